@@ -75,9 +75,10 @@ fn result(outcome: &OperationReply<'_>) -> Value {
         OperationReply::LeasePage(_) | OperationReply::UndoPlan(_) => json!({}),
         OperationReply::Granted { lease, ttl } => json!({"lease": lease.to_string(), "ttl_ns": ttl.0}),
         OperationReply::Refreshed(ttls) => json!({"ttls_ns": ttls.items().map(|ttl| ttl.0).collect::<Vec<_>>()}),
-        OperationReply::Lease { lease, ttl, left, keys } => {
+        OperationReply::Lease { lease, ttl, left, keys, rest } => {
             let keys: Vec<Value> = keys.items().map(|key| bytes_object("key", key)).collect();
-            json!({"lease": lease.to_string(), "ttl_ns": ttl.0, "left_ns": left.0, "keys": keys})
+            let more = rest.is_some();
+            json!({"lease": lease.to_string(), "ttl_ns": ttl.0, "left_ns": left.0, "keys": keys, "more": more})
         }
         OperationReply::Leases { leases, more } => {
             json!({"leases": leases.items().map(|lease| lease.to_string()).collect::<Vec<_>>(), "more": more})

@@ -39,6 +39,7 @@ pub fn is_truncated(operations: List<'_, Operation<'_>>, outcomes: &[OperationRe
         (Operation::If { then, otherwise, .. }, OperationReply::Branch { succeeded, outcomes }) => {
             is_truncated(if *succeeded { then } else { otherwise }, outcomes)
         }
+        (_, OperationReply::Lease { rest, .. }) => rest.is_some(),
         _ => false,
     })
 }

@@ -12,7 +12,7 @@
 //!          06  succeeded u8  outcome*                          transaction; the outcomes of the branch
 //!          07  lease u64  ttl u64                              lease granted
 //!          08  ttl u64 *                                       leases refreshed; 0 for those that do not exist
-//!          09  lease u64  ttl u64  left u64  key*              a lease, with its remaining time and its keys
+//!          09  lease u64  ttl u64  left u64  key*  rest?       a lease, with its remaining time and its keys
 //!          0a  more u8  lease u64 *                            ids of leases
 //!          0b                                                  done, without a result
 //!          0c  byte*                                           the reply to a request about users
@@ -33,6 +33,7 @@ pub(crate) mod undo;
 pub use changes::{ChangePage, Event, StampedEvent};
 
 use super::{
+    Keys,
     auth::{AuthError, AuthReply},
     codec::{Codec, Cursor, List, push_bytes, push_tagged, push_words},
     limits::WorkLimits,
@@ -136,6 +137,9 @@ pub enum OperationReply<'a> {
         /// The time left until the lease ends. A stale read or a quorum read may count from the last batch.
         left: Span,
         keys: List<'a, &'a [u8]>,
+        /// The range with the keys that did not fit. The index of a lease's keys has no history, so the client reads
+        /// this range at the revision of the reply, and keeps the keys that have the lease.
+        rest: Option<Keys<'a>>,
     },
     Leases {
         leases: List<'a, LeaseId>,
@@ -441,6 +445,7 @@ fn decode_outcome<'a>(from: &mut Cursor<'a>, depth_left: usize) -> Option<Operat
             ttl: Span(from.u64()?),
             left: Span(from.u64()?),
             keys: decode_list(from)?,
+            rest: Codec::decode(from)?,
         },
         LEASES => OperationReply::Leases { more: from.flag()?, leases: decode_list(from)? },
         CHANGES => OperationReply::Changes(ChangePage::decode(from)?),
@@ -535,6 +540,12 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
+    fn reserve_next_key(&mut self, key: &[u8]) -> Result<(), ExecutionError> {
+        self.next_key_bytes_left = self.next_key_bytes_left.checked_sub(key.len()).ok_or(ExecutionError::TooLarge)?;
+        self.meter.charge(work::copying(key.len()));
+        Ok(())
+    }
+
     /// Fails if the request has done more work than it may.
     pub fn check_work(&self) -> Result<(), ExecutionError> {
         if self.meter.reading() > self.work_max { Err(ExecutionError::TooLarge) } else { Ok(()) }
@@ -625,20 +636,22 @@ impl<'a> Writer<'a> {
         self.length_prefixed(|writer| ttls.for_each(|ttl| ttl.encode(writer.out)));
     }
 
+    /// Returns whether all keys fit.
     pub fn lease<'k>(
         &mut self,
         [lease, ttl, left]: [u64; 3],
-        mut keys: impl Iterator<Item = &'k [u8]>,
-    ) -> Result<(), ExecutionError> {
+        mut keys: impl DoubleEndedIterator<Item = &'k [u8]>,
+    ) -> Result<bool, ExecutionError> {
         self.out.push(LEASE);
         push_words(self.out, [lease, ttl, left]);
-        self.length_prefixed(|writer| {
-            keys.try_for_each(|key| {
-                writer.reserve_bytes(4 + key.len())?;
-                key.encode(writer.out);
-                Ok(())
-            })
-        })
+        let next = self.length_prefixed(|writer| {
+            keys.find(|key| writer.reserve_bytes(4 + key.len()).map(|()| key.encode(writer.out)).is_err())
+        });
+        let end = next.map_or(Vec::new(), |next| [keys.next_back().unwrap_or(next), &[0]].concat());
+        self.reserve_next_key(next.unwrap_or_default())?;
+        self.reserve_next_key(&end)?;
+        next.map(|next| Keys::Between(next, &end)).encode(self.out);
+        Ok(next.is_none())
     }
 
     pub fn leases(&mut self, mut leases: impl Iterator<Item = LeaseId>) {
@@ -706,9 +719,7 @@ impl PairsWriter<'_, '_> {
 
     /// Ends the list. `next` is the key at which to continue, if `more` is set.
     pub fn end(self, more: bool, next: &[u8]) -> Result<(), ExecutionError> {
-        let bytes_left = &mut self.writer.next_key_bytes_left;
-        *bytes_left = bytes_left.checked_sub(next.len()).ok_or(ExecutionError::TooLarge)?;
-        self.writer.meter.charge(work::copying(next.len()));
+        self.writer.reserve_next_key(next)?;
         let out = &mut *self.writer.out;
         let length = u32::try_from(out.len() - self.start - 12).expect("replies are bounded far below 4 GiB");
         out[self.start..self.start + 8].copy_from_slice(&self.count.to_le_bytes());

@@ -103,6 +103,23 @@ fn a_rust_client_has_the_rights_of_its_user() {
 }
 
 #[test]
+fn a_user_with_one_prefix_lists_a_lease_that_exceeds_one_reply() {
+    let (cluster, leader) = protected(1);
+    as_root(&cluster, &["user", "add", "ada", "--prefix", "ada/"]);
+    let credentials = Some(Credentials { user: "ada".into(), password: "marker-ada".into() });
+    let options = ClientOptions { credentials, ..ClientOptions::default() };
+    let ada = Store::with_options(cluster.client_addresses(), Duration::from_secs(15), options).unwrap();
+    let lease = iosdb_core::LeaseId(7);
+    ada.execute(iosdb_store::Operation::Grant { lease, ttl: iosdb_core::Span::secs(600) }).unwrap();
+    let keys: Vec<_> = (0..5).map(|number| format!("ada/{number}{}", "k".repeat(600_000)).into_bytes()).collect();
+    keys.iter().for_each(|key| _ = ada.execute(iosdb_store::Operation::put_with_lease(key, b"", lease)).unwrap());
+    ada.put("ada/4", "has no lease").unwrap();
+    assert!(ada.lease(lease).unwrap().unwrap().keys == keys);
+    let query = br#"{"ID": 7, "keys": true}"#;
+    assert_eq!(ask(cluster.etcd_address(leader), "POST /v3/lease/timetolive", &basic("ada"), query).0, 200);
+}
+
+#[test]
 fn built_in_roles_suffice_and_no_secret_leaks_into_files() {
     let (mut cluster, leader) = protected(3);
     let backup = cluster.root.path().join("backup").display().to_string();

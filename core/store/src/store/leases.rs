@@ -99,7 +99,7 @@ impl Leases {
     }
 
     /// The keys of a lease, in order.
-    pub fn keys(&self, lease: LeaseId) -> impl ExactSizeIterator<Item = &Key> {
+    pub fn keys(&self, lease: LeaseId) -> impl ExactSizeIterator<Item = &Key> + DoubleEndedIterator {
         self.leases.get(&lease).map(|lease| lease.keys.iter()).unwrap_or_default()
     }
 

@@ -60,8 +60,9 @@ impl Store {
             Operation::ShowLease { lease, keys } => {
                 let expiry = self.leases.expiry(lease, self.log_time).ok_or(ExecutionError::LeaseNotFound(lease))?;
                 let time_left = expiry.end.since(self.log_time + writer.idle_time);
-                let attached_keys = self.leases.keys(lease).filter(|_| keys).map(Key::as_slice);
-                writer.lease([lease.0, expiry.ttl.0, time_left.0], attached_keys)
+                let attached_keys = keys.then(|| self.leases.keys(lease)).into_iter().flatten().map(Key::as_slice);
+                let is_whole = writer.lease([lease.0, expiry.ttl.0, time_left.0], attached_keys)?;
+                if is_whole || pagination == Pagination::Allowed { Ok(()) } else { Err(ExecutionError::TooLarge) }
             }
             Operation::Sizes(query) if pagination == Pagination::Allowed => {
                 self.read_sizes(query, writer);

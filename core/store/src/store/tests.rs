@@ -91,7 +91,7 @@ fn show_outcome(outcome: &OperationReply<'_>) -> String {
         OperationReply::Refreshed(ttls) => {
             format!("{:?}", ttls.items().map(|ttl| format!("{ttl}")).collect::<Vec<_>>())
         }
-        OperationReply::Lease { lease, ttl, left, keys } => {
+        OperationReply::Lease { lease, ttl, left, keys, .. } => {
             let keys: Vec<_> = keys.items().map(|key| key.escape_ascii().to_string()).collect();
             format!("lease {lease} {left} of {ttl}{}", keys.iter().map(|key| format!(" {key}")).collect::<String>())
         }

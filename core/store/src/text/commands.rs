@@ -299,7 +299,8 @@ fn format_outcome(operation: &Operation<'_>, outcome: &OperationReply<'_>, is_co
             Some(Span::ZERO) | None => b"lease not found".to_vec(),
             Some(ttl) => ttl.to_string().into_bytes(),
         },
-        (_, OperationReply::Lease { ttl, left, keys, .. }) => {
+        (_, OperationReply::Lease { ttl, left, keys, rest, .. }) => {
+            *is_complete &= rest.is_none();
             let text = format!("{} of {ttl} left", Span::millis(left.0 / 1_000_000)).into_bytes();
             [&text[..]].into_iter().chain(keys.items()).collect::<Vec<_>>().join(&b'\n')
         }

@@ -82,6 +82,12 @@ impl Range {
         Ok(keys)
     }
 
+    pub(super) async fn keys_of(self, lease: iosdb_core::LeaseId) -> Result<Vec<Vec<u8>>, StoreError> {
+        let (mut keys, key_of) = (Vec::new(), |(key, value): Entry| (value.metadata().lease == lease).then_some(key));
+        self.read_pages(Part::Keys, |page| keys.extend(page.entries.into_iter().filter_map(key_of))).await?;
+        Ok(keys)
+    }
+
     /// Reads the changes of the keys, newest first. [`Range::at`] sets the newest revision to include, and
     /// [`Range::limit`] sets the maximum number of changes.
     pub async fn history(self) -> Result<Vec<PastChange>, StoreError> {

@@ -164,7 +164,14 @@ impl Store {
     /// must fit into one reply.
     pub async fn execute(&self, operation: impl Into<transaction::Operation>) -> Result<Executed, StoreError> {
         let request = Bytes::from(operation.into());
-        complete_result(&request, &self.send(request.clone()).await?)
+        let answer = self.send(request.clone()).await?;
+        let [OperationReply::Lease { lease, rest: Some(rest), .. }] = answer.outcomes()?[..] else {
+            return complete_result(&request, &answer);
+        };
+        let mut executed = answer.executed()?;
+        let OperationResult::Lease(info) = &mut executed.result else { return Err(StoreError::UnexpectedReply) };
+        info.keys.extend(Range::new(self.clone(), rest).at(answer.revision).keys_of(lease).await?);
+        Ok(executed)
     }
 
     /// Executes operations concurrently, each as a request of its own. Returns their results in the same order.

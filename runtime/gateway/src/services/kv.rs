@@ -72,7 +72,7 @@ pub async fn range_stream(call: &Call, request: RangeRequest) -> Result<(), Erro
 /// Reads the first page of a reply. If `is_long` says that the reply is long, the call also needs a permit
 /// ([`LongReply`]). If the call has to wait for the permit, it drops the page to free the memory, and reads the page
 /// again afterwards.
-async fn begin_read<T>(
+pub(super) async fn begin_read<T>(
     call: &Call,
     read: impl AsyncFn(ReadStrategy) -> Result<(Revision, T), Error>,
     is_long: impl Fn(&T) -> bool,

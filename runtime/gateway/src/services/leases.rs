@@ -2,6 +2,7 @@
 
 use super::{
     OperationResult, decode,
+    kv::begin_read,
     long_messages::{Items, LongMessage},
     long_ranges::Pages,
     only_result,
@@ -9,7 +10,7 @@ use super::{
     request,
 };
 use crate::{
-    calls::{Call, LongReply},
+    calls::Call,
     error::{self, Error},
     messages::etcdserverpb::{
         LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
@@ -19,7 +20,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, Span, client::ExecutionMode, message::ReadMode};
-use iosdb_store::{List, Operation, encode_list};
+use iosdb_store::{Keys, List, Operation, encode_list};
 
 /// The longest time to live that etcd grants, in seconds. Ios accepts requests up to the same limit, but shortens the
 /// granted TTL to at most a hundred years.
@@ -75,46 +76,43 @@ pub async fn keep_alive(call: &Call) -> Result<(), Error> {
     Ok(())
 }
 
+/// As in etcd, an unknown lease has a TTL of -1.
 pub async fn time_to_live(call: &Call, query: LeaseTimeToLiveRequest) -> Result<(), Error> {
-    match show(call, query.id, query.keys).await {
-        Err(error) if error.kind == error::Kind::RequestTooLarge => {
-            return Box::pin(reply_with_many_keys(call, query.id)).await;
-        }
-        result => call.reply(&result?.1),
+    let (revision, (response, rest), _permit) =
+        begin_read(call, async |_| show(call, &query).await, |(_, rest)| rest.is_some()).await?;
+    let mut message = LongMessage::new(&response);
+    drop(response);
+    if let Some(rest) = rest {
+        let pages = Pages::open(call, rest, Snapshot::at(revision), None).await?;
+        message.add_range(call, pages, Items::KeysOf { tag: 5, lease: lease(query.id) }).await?;
     }
-    Ok(())
+    message.send(call).await
 }
 
-/// Reads the TTL of a lease, and also its keys if `keys` is set. As in etcd, an unknown lease has a TTL of -1.
-async fn show(call: &Call, id: i64, keys: bool) -> Result<(Revision, LeaseTimeToLiveResponse), Error> {
+/// Returns the response with the first page of keys, and the range that has the other keys.
+async fn show(
+    call: &Call,
+    &LeaseTimeToLiveRequest { id, keys }: &LeaseTimeToLiveRequest,
+) -> Result<(Revision, (LeaseTimeToLiveResponse, Option<RangeRequest>)), Error> {
     let operation = Operation::ShowLease { lease: lease(id), keys };
     let (revision, reply) = call.execute(ExecutionMode::Read(ReadMode::Leader), request(operation)).await?;
     let not_found = LeaseTimeToLiveResponse { header: call.header(revision), id, ttl: -1, ..Default::default() };
-    match only_result(&reply) {
-        Ok(OperationResult::Lease { ttl, left, keys, .. }) => {
-            let keys = keys.items().map(|key| reply.slice_ref(key)).collect();
-            Ok((revision, LeaseTimeToLiveResponse { ttl: seconds(left), granted_ttl: seconds(ttl), keys, ..not_found }))
+    let (ttl, granted_ttl, keys, rest) = match only_result(&reply) {
+        Ok(OperationResult::Lease { ttl, left, keys, rest, .. }) => (seconds(left), seconds(ttl), keys, rest),
+        Ok(_) => return Err(error::UNEXPECTED_REPLY),
+        Err(error) if error.kind == error::Kind::LeaseNotFound => return Ok((revision, (not_found, None))),
+        Err(error) => return Err(error),
+    };
+    let rest = match rest {
+        None => None,
+        Some(Keys::Between(first, end)) => {
+            let [key, range_end] = [first, end].map(Bytes::copy_from_slice);
+            Some(RangeRequest { key, range_end, keys_only: true, ..Default::default() })
         }
-        Ok(_) => Err(error::UNEXPECTED_REPLY),
-        Err(error) if error.kind == error::Kind::LeaseNotFound => Ok((revision, not_found)),
-        Err(error) => Err(error),
-    }
-}
-
-/// Answers `LeaseTimeToLive` for a lease whose keys do not fit into one reply of the store. The keys are read in pages,
-/// and all pages must be read at the same revision. But the store's index from leases to keys has no history. So this
-/// function scans all keys and filters them by lease.
-async fn reply_with_many_keys(call: &Call, id: i64) -> Result<(), Error> {
-    let mut permit = LongReply::request(call);
-    permit.wait(call).await?;
-    let (revision, response) = show(call, id, false).await?;
-    let mut message = LongMessage::new(&response);
-    if response.ttl >= 0 {
-        let all_keys = RangeRequest { range_end: Bytes::from_static(b"\0"), keys_only: true, ..Default::default() };
-        let pages = Pages::open(call, all_keys, Snapshot::at(revision), None).await?;
-        message.add_range(call, pages, Items::KeysOf { tag: 5, lease: lease(id) }).await?;
-    }
-    message.send(call).await
+        Some(_) => return Err(error::UNEXPECTED_REPLY),
+    };
+    let keys = keys.items().map(|key| reply.slice_ref(key)).collect();
+    Ok((revision, (LeaseTimeToLiveResponse { ttl, granted_ttl, keys, ..not_found }, rest)))
 }
 
 pub async fn list(call: &Call, _: LeaseLeasesRequest) -> Result<(), Error> {

@@ -297,12 +297,20 @@ impl<'a> Execution<'a> {
         let Lease { ttl, end, .. } = self.lease(id)?;
         let mut keys = Vec::new();
         let attached: Vec<Rc<Entry>> = self.state.entries.attached_to(id).filter(|_| with_keys).cloned().collect();
-        for entry in attached {
+        let mut rest = vec![0];
+        for entry in &attached {
             let mut key = with_length(&entry.key);
-            self.spend_reply_bytes(key.len())?;
-            keys.append(&mut key);
+            match self.spend_reply_bytes(key.len()) {
+                Ok(()) => keys.append(&mut key),
+                Err(error) if !self.is_read() => return Err(error),
+                Err(_) => {
+                    let end = [&attached[attached.len() - 1].key[..], &[0]].concat();
+                    rest = encode_list(&[Some(Keys::Between(&entry.key, &end))]);
+                    break;
+                }
+            }
         }
-        Ok([tagged_numbers(9, &[id.0, ttl.0, self.state.time_until(end).0]), with_length(&keys)].concat())
+        Ok([tagged_numbers(9, &[id.0, ttl.0, self.state.time_until(end).0]), with_length(&keys), rest].concat())
     }
 
     fn list_leases(&self, from: LeaseId) -> Vec<u8> {

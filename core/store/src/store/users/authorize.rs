@@ -17,7 +17,7 @@ use core::{cell::OnceCell, num::NonZeroU64};
 use iosdb_core::{
     CallerRef, LeaseId, Principal,
     rights::{Action, Denial, Right},
-    service::KeyRange,
+    service::{Access, KeyRange},
     work::{self, Meter, Work},
 };
 
@@ -108,11 +108,11 @@ struct Check<'s> {
     meter: &'s Meter,
     /// The permissions of all `roles`, merged into one role. It is built only after many searches.
     merged: OnceCell<Role>,
-    /// The leases whose keys have already been checked. A request may name the same lease many times.
-    checked_leases: BTreeSet<LeaseId>,
+    /// The leases whose keys have been checked, and whether for writing. A request may name the same lease many times.
+    checked_leases: BTreeSet<(LeaseId, bool)>,
 }
 
-impl<'s> Check<'s> {
+impl Check<'_> {
     fn allows_all(&mut self, operations: List<'_, Operation<'_>>) -> bool {
         operations.into_iter().all(|operation| operation.is_some_and(|operation| self.allows_operation(operation)))
     }
@@ -150,7 +150,7 @@ impl<'s> Check<'s> {
             Operation::PlanUndo(query) => self.may_read(query.keys),
             Operation::DescribeLeases(query) => self.may_read(query.locks.unwrap_or(Keys::ALL)),
             Operation::Revoke { lease } => self.owns(lease) || self.may_use_lease(lease),
-            Operation::ShowLease { lease, keys } => !keys || self.keys_of(lease).all(|key| self.may_read(key)),
+            Operation::ShowLease { lease, keys } => !keys || self.covers_keys_of(lease, Access::Read),
             Operation::Leases { from: _ } => self.may_read(Keys::ALL),
             Operation::Grant { .. } | Operation::AllowRewrites | Operation::AllowLarge => true,
             Operation::Backup(_) => self.has_right(Right::Backup),
@@ -222,26 +222,27 @@ impl<'s> Check<'s> {
         match self.store.users.owners.get(&lease.0) {
             Some(owner) if self.store.leases.first_key_from(lease, b"").is_none() => *owner == self.user.id,
             None if !self.store.leases.exists(lease) => true,
-            _ => !self.checked_leases.insert(lease) || self.may_write_keys_of(lease),
+            _ => self.covers_keys_of(lease, Access::Write),
         }
     }
 
-    /// Whether all keys of `lease` are writable. Checks one key per writable interval, so the cost does not grow with
-    /// the number of keys.
-    fn may_write_keys_of(&self, lease: LeaseId) -> bool {
+    /// Whether the user has `access` to all keys of `lease`. Checks one key per interval, so the cost does not grow
+    /// with the number of keys.
+    fn covers_keys_of(&mut self, lease: LeaseId, access: Access) -> bool {
+        let is_write = access == Access::Write;
+        if !self.checked_leases.insert((lease, is_write)) {
+            return true;
+        }
+        let intervals: fn(&Role) -> &Intervals = if is_write { |role| &role.writable } else { |role| &role.readable };
         let mut from: &[u8] = b"";
         while let Some(key) = self.store.leases.first_key_from(lease, from) {
             self.meter.charge(work::SEARCH);
-            let Some(range) = self.interval_of(|role| &role.writable, key.as_slice()) else {
+            let Some(range) = self.interval_of(intervals, key.as_slice()) else {
                 return false;
             };
             let Some(end) = &range.end else { break };
             from = end;
         }
         true
-    }
-
-    fn keys_of(&self, lease: LeaseId) -> impl Iterator<Item = Keys<'s>> + use<'s> {
-        self.store.leases.keys(lease).map(|key| Keys::One(key.as_slice()))
     }
 }
