@@ -233,6 +233,11 @@ fn process_bytes(name: &str) -> u64 {
     number_after(&fs::read_to_string("/proc/self/status").unwrap_or_default(), name).unwrap_or_default() << 10
 }
 
+/// The resident memory of this process that the system cannot reclaim. Zero if the system does not tell.
+pub(crate) fn anonymous_bytes() -> u64 {
+    process_bytes("RssAnon:")
+}
+
 /// The number of open files. Linux 6.2 and later report it as the size of the directory `/proc/self/fd`. The entries
 /// are counted only on older kernels, because counting thousands of them delays the event loop.
 fn open_files() -> u64 {

@@ -32,7 +32,12 @@ pub fn keep_free_memory() {
     unsafe { mi_option_set_default(PURGE_DELAY_OPTION, PURGE_DELAY_MS) };
 }
 
+/// Also gives up huge pages, which keep 2 MiB resident for each byte in use.
 pub fn keep_free_memory_briefly() {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
+        tracing::warn!(%error, "huge pages stay enabled, so this member may need more memory");
+    }
     // SAFETY: as in `keep_free_memory`.
     unsafe { mi_option_set_default(PURGE_DELAY_OPTION, SHORT_PURGE_DELAY_MS) };
 }

@@ -15,6 +15,7 @@ mod certificate_checks;
 mod connection;
 mod deadlines;
 mod native;
+mod pressure;
 mod receive;
 mod send;
 mod strangers;

@@ -72,7 +72,7 @@ impl Clients {
         while let Some(id) = self.strangers.next_eviction(self.table.memory(&self.gateway).limit as usize) {
             self.close(now, id, "it holds too much memory for a connection without a user", inputs);
         }
-        for id in self.table.evictions_for_memory(&mut self.gateway) {
+        for id in self.table.evictions_for_memory(now, &mut self.gateway) {
             self.close(now, id, "the memory for clients is used up, and this connection holds the most", inputs);
         }
     }

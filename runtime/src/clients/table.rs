@@ -25,6 +25,7 @@
 use super::{
     connection::{Accepted, Connection, Protocol},
     deadlines::Deadlines,
+    pressure::Pressure,
 };
 use crate::metrics::Counter;
 use iosdb_core::{
@@ -80,6 +81,8 @@ pub struct ClientLimits {
     /// Bounds `memory` plus [`ClientLimits::CONNECTION_BYTES`] for each open connection. So buffers may use the room of
     /// connections that are not open.
     pub total_memory: usize,
+    /// The budget of the whole process, in bytes. Clients get less than `memory` while resident memory is near it.
+    pub resident_memory: u64,
     /// Maximum number of sessions that carry etcd calls, per thread.
     pub sessions: usize,
     /// Maximum number of concurrent etcd calls per thread, including streams.
@@ -101,6 +104,7 @@ impl Default for ClientLimits {
             connections: 16_384,
             memory: 1 << 30,
             total_memory: usize::MAX,
+            resident_memory: u64::MAX,
             sessions: Limits::default().sessions_max,
             calls: Limits::default().calls_max,
             idle: Span::secs(3600),
@@ -185,6 +189,7 @@ pub(super) struct Table {
     memory: usize,
     /// The part of `memory` that unidentified connections hold.
     unidentified_memory: usize,
+    pressure: Pressure,
     refusals: Refusals,
     refusal_log: LogLimiter,
     evictions: Counter,
@@ -204,6 +209,7 @@ impl Table {
             deadlines: Deadlines::default(),
             memory: 0,
             unidentified_memory: 0,
+            pressure: Pressure::default(),
             refusals: Refusals::default(),
             refusal_log: LogLimiter::default(),
             evictions,
@@ -458,8 +464,9 @@ impl Table {
     }
 
     /// Enforces the memory budget: aborts streams, and returns the connections that must be closed.
-    pub(super) fn evictions_for_memory(&mut self, gateway: &mut Gateway) -> Vec<ConnectionId> {
-        let mut excess = (self.memory + gateway.memory()).saturating_sub(self.memory_max());
+    pub(super) fn evictions_for_memory(&mut self, now: Time, gateway: &mut Gateway) -> Vec<ConnectionId> {
+        let used = self.memory + gateway.memory();
+        let mut excess = used.saturating_sub(self.memory_max().min(self.pressure.allowance(now, used, &self.limits)));
         if excess == 0 {
             return Vec::new();
         }

@@ -149,6 +149,7 @@ impl ClusterFile {
             connections: granted.connections,
             memory: self.clients_memory.unwrap_or(with_borrowed_bytes),
             total_memory: granted.client_bytes + connection_bytes,
+            resident_memory: self.memory_budget(),
             // Half of the cluster's sessions are left for native clients.
             sessions: (granted.sessions / 2 / gateways).clamp(1, self.limits.sessions),
             ..self.limits

@@ -6,7 +6,7 @@ use iosdb_config::ClusterFile;
 use iosdb_core::{NodeId, Span, rights::UserLimits};
 use iosdb_harness::{Addresses, configuration, unique_loopback_address};
 use iosdb_net::clock::Clock;
-use iosdb_server::{Persistence, Server, ServerConfig};
+use iosdb_server::{ClientLimits, Persistence, Server, ServerConfig};
 use iosdb_store::{Operation, Store, archive::BackupRequest};
 
 /// The member's setting `memory`.
@@ -41,7 +41,8 @@ impl Member {
         let (peers, data) = ([(node, addresses.peer.to_string())].into(), directory.path().join("n0"));
         let mut config = ServerConfig {
             options: reserved.options,
-            limits: reserved.clients,
+            // The search tests the counts, and shares its process with the member.
+            limits: ClientLimits { resident_memory: u64::MAX, ..reserved.clients },
             retention: reserved.retention,
             persistence: Persistence::None,
             ..ServerConfig::new(node, file.configuration.clone(), peers, ports.client.to_string(), data)

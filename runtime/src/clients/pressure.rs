@@ -1,0 +1,52 @@
+//! Lowers the memory for clients when the kernel's count nears the budget. The member's own counts miss spare capacity,
+//! the state inside libraries and fragmentation, and a hostile client can multiply each.
+
+use super::table::ClientLimits;
+use crate::host_info::anonymous_bytes;
+use iosdb_core::{Span, Time};
+
+const SAMPLE_INTERVAL: Span = Span::millis(5);
+/// Clients that together hold less are not the cause of a shortage.
+const HELD_BYTES_MIN: usize = 64 << 10;
+
+#[derive(Default)]
+pub(super) struct Pressure {
+    next_sample: Time,
+    /// The resident memory at which clients last lost half of theirs. The allocator keeps what they freed, so only
+    /// further growth shows that this was not enough.
+    halved_at: u64,
+}
+
+impl Pressure {
+    /// How many bytes the clients may keep, who hold `held` by the member's counts.
+    pub(super) fn allowance(&mut self, now: Time, held: usize, limits: &ClientLimits) -> usize {
+        if held < HELD_BYTES_MIN || now < self.next_sample {
+            return usize::MAX;
+        }
+        self.next_sample = now + SAMPLE_INTERVAL;
+        self.allowance_at(anonymous_bytes(), held, limits)
+    }
+
+    fn allowance_at(&mut self, resident: u64, held: usize, limits: &ClientLimits) -> usize {
+        let (budget, scarce) = (limits.resident_memory, (limits.memory / 8).max(2 * limits.message_bytes()));
+        self.halved_at = self.halved_at.min(resident);
+        if resident > budget.max(self.halved_at + budget / 64) {
+            self.halved_at = resident;
+            return scarce.min(held / 2);
+        }
+        if resident > budget / 8 * 7 { scarce } else { usize::MAX }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_get_an_eighth_near_the_budget_and_lose_half_at_each_growth_beyond_it() {
+        let limits = ClientLimits { memory: 64 << 20, resident_memory: 640, ..ClientLimits::default() };
+        let mut pressure = Pressure::default();
+        let allowances = [560, 561, 641, 651, 652, 100, 641].map(|it| pressure.allowance_at(it, 1000, &limits));
+        assert_eq!(allowances, [usize::MAX, 8 << 20, 500, 8 << 20, 500, usize::MAX, 500]);
+    }
+}
