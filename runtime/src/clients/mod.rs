@@ -41,6 +41,7 @@ use certificate_checks::CertificateChecks;
 use connection::{Accepted, Connection, Protocol};
 use iosdb_core::{
     ConnectionId, Input, Span, Time,
+    fair::{FairQueue, Tenant},
     message::{ClientResponse, Refusals},
     wire::Encoder,
 };
@@ -82,6 +83,8 @@ impl ClientMetrics {
     }
 }
 
+type ReadQueue = FairQueue<(Tenant, ConnectionId)>;
+
 pub(crate) struct Clients {
     listeners: Vec<(Listener, Scope)>,
     /// Accepted connections that wait to be assigned to [workers]. `None` without workers.
@@ -93,8 +96,8 @@ pub(crate) struct Clients {
     pub(crate) root_on_loopback: bool,
     /// False while the node is still reading its state from disk.
     is_open: bool,
-    /// Connections to read from, in this order. Some may be closed already.
-    readable: VecDeque<ConnectionId>,
+    /// Connections to read from. Some may be closed already.
+    readable: ReadQueue,
     strangers: Strangers,
     /// Connections with unsent responses, oldest response first. Some may be closed already.
     unsent: Vec<ConnectionId>,
@@ -123,7 +126,7 @@ impl Clients {
             password_worker: PasswordWorker::default(),
             root_on_loopback: false,
             is_open: false,
-            readable: VecDeque::new(),
+            readable: ReadQueue::default(),
             strangers: Strangers::while_opening(),
             unsent: Vec::new(),
             read_buffer: ReadBuffer::default(),
@@ -183,7 +186,7 @@ impl Clients {
             Source::Client(id) => {
                 let Some(connection) = self.table.get_mut(id) else { return };
                 connection.pipe.ready(event);
-                mark_readable(&mut self.readable, id, connection);
+                mark_readable(&mut self.readable, id, connection, &self.gateway);
                 if connection.pipe.queued() > 0 || connection.has_backpressure() {
                     mark_unsent(&mut self.unsent, id, connection);
                 }
@@ -408,9 +411,10 @@ fn queue_input(inputs: &mut VecDeque<Input>, input: Input) {
     }
 }
 
-fn mark_readable(readable: &mut VecDeque<ConnectionId>, id: ConnectionId, connection: &mut Connection) {
+fn mark_readable(readable: &mut ReadQueue, id: ConnectionId, connection: &mut Connection, gateway: &Gateway) {
     if connection.may_read() && !std::mem::replace(&mut connection.is_in_read_queue, true) {
-        readable.push_back(id);
+        let tenant = gateway.last_caller(id).unwrap_or(&connection.caller).borrowed().tenant();
+        readable.push_back(tenant, receive::REQUEST_BYTES, (tenant, id));
     }
 }
 

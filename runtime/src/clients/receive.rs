@@ -17,6 +17,12 @@ use std::collections::VecDeque;
 
 /// Maximum bytes read from all clients in one loop iteration. The last read may overshoot it.
 const READ_BYTES_PER_TURN: usize = 1 << 20;
+/// The size of one read.
+const READ_BYTES: usize = 32 << 10;
+/// A native request, and a read, count as this many bytes besides their length.
+pub(super) const REQUEST_BYTES: usize = 256;
+/// A byte of HTTP counts this many times, because a dozen bytes can open a stream.
+const HTTP_WEIGHT: usize = 16;
 /// Maximum number of deadlines handled in one loop iteration. A limit is needed because many connections may be opened
 /// together, and then they also time out together.
 const DEADLINES_PER_TURN: usize = 64;
@@ -83,14 +89,15 @@ impl Clients {
     /// Reads from connections round-robin, until this iteration's read budget is used up.
     fn read_round_robin(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         let mut budget = READ_BYTES_PER_TURN;
-        // A connection that has more data returns to the end of the queue, and waits for the next iteration.
-        for _ in 0..self.readable.len() {
-            let Some(id) = self.readable.pop_front_if(|_| budget > 0) else { break };
+        // A connection that has more data returns to the end of its tenant's queue.
+        while let Some((tenant, id)) = self.readable.pop_front_if(|_| budget > 0) {
+            let before = budget;
             if let Some(connection) = self.table.get(id).filter(|it| self.strangers.include(id, it, &self.gateway)) {
                 self.strangers.readable.push_back(tenant_of(connection.address), strangers::READ_BYTES, id);
             } else if let Err(why) = self.read(now, id, &mut budget, inputs) {
                 self.close(now, id, &why, inputs);
             }
+            self.readable.charge(tenant, before - budget);
         }
     }
 
@@ -124,7 +131,7 @@ impl Clients {
         let was_identified = connection.is_identified() && !is_promoted;
         let result = match self.strangers.include(id, connection, &self.gateway) {
             true => self.read_stranger(now, id, budget, inputs),
-            false => self.read_socket(now, id, (budget, usize::MAX), inputs).map(drop),
+            false => self.read_user(now, id, budget, inputs),
         };
         match result {
             Ok(()) => {}
@@ -145,7 +152,7 @@ impl Clients {
             Protocol::Unknown(_) | Protocol::Closing { .. } => {}
         }
         self.strangers.charge(id, connection, &self.gateway);
-        mark_readable(&mut self.readable, id, connection);
+        mark_readable(&mut self.readable, id, connection, &self.gateway);
         if connection.pipe.queued() > 0 || connection.is_at_eof {
             mark_unsent(&mut self.unsent, id, connection);
         }
@@ -156,6 +163,22 @@ impl Clients {
             self.table.on_identified(id, &self.gateway).map_err(|error| error.to_string())?;
         }
         Ok(self.table.charge(id)?)
+    }
+
+    /// Reads one piece, and subtracts its cost from `budget`.
+    fn read_user(
+        &mut self,
+        now: Time,
+        id: ConnectionId,
+        budget: &mut usize,
+        inputs: &mut VecDeque<Input>,
+    ) -> Result<(), StreamError> {
+        let (mut unread, known_inputs) = (READ_BYTES, inputs.len());
+        let result = self.read_socket(now, id, (&mut unread, READ_BYTES), inputs);
+        let is_http = self.table.get(id).is_some_and(|it| matches!(it.protocol, Protocol::Http { .. }));
+        let bytes = (READ_BYTES - unread) * if is_http { HTTP_WEIGHT } else { 1 };
+        *budget = budget.saturating_sub(bytes + (1 + inputs.len() - known_inputs) * REQUEST_BYTES);
+        result.map(drop)
     }
 
     /// Reads one small piece, and subtracts its cost from `budget`.

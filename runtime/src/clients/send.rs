@@ -113,7 +113,7 @@ impl Clients {
             Protocol::Closing { .. } | Protocol::Unknown(_) => {}
         }
         self.strangers.charge(id, connection, &self.gateway);
-        mark_readable(&mut self.readable, id, connection);
+        mark_readable(&mut self.readable, id, connection, &self.gateway);
         if !matches!(connection.protocol, Protocol::Native(_)) {
             if !connection.has_http_head && self.gateway.is_identified(id) {
                 connection.has_http_head = true;

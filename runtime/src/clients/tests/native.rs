@@ -215,7 +215,7 @@ fn one_turn_reads_a_limited_number_of_bytes() {
     }
     // Each request is small enough to fit completely into the socket buffers.
     let request =
-        frame(&ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; 32 << 10]) }));
+        frame(&ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: Bytes::from(vec![7; 31 << 10]) }));
     for socket in &mut sockets {
         socket.write_all(&request).unwrap();
     }
