@@ -55,6 +55,11 @@ use std::{
 
 /// Maximum number of times that a node is woken in one loop iteration, before the loop serves its connections again.
 const WAKES_PER_ITERATION: usize = 64;
+/// Time budget for the requests of clients in one loop iteration. The others wait for the next, and meanwhile no client
+/// is read. This bounds what a request costs before it reaches a queue of the node.
+const REQUEST_TIME_PER_ITERATION: Span = Span::millis(10);
+/// The clock is read after this many inputs.
+const INPUTS_PER_READING: usize = 8;
 /// Time budget for waking the node in one loop iteration, so that messages from peers are not starved.
 const WAKE_TIME_PER_ITERATION: Span = Span::millis(5);
 /// After this many bytes of answers, the loop stops feeding the node and sends the answers. One read from a socket
@@ -121,6 +126,10 @@ pub(crate) struct Resources {
 /// State of one loop iteration. The buffers are kept to reuse their memory.
 struct LoopState {
     inputs: VecDeque<Input>,
+    /// The last iteration has left requests of clients in `inputs`.
+    has_backlog: bool,
+    /// The last iteration has read no client. It may have consumed the only wake-up from a worker.
+    has_skipped_clients: bool,
     out: Vec<Output>,
     operations: Vec<(OpId, DiskAction)>,
     encoder: Encoder,
@@ -146,6 +155,8 @@ impl<S: Service> EventLoop<S> {
         clients.hand_over(&mut workers);
         let state = LoopState {
             inputs: VecDeque::new(),
+            has_backlog: false,
+            has_skipped_clients: false,
             out: Vec::new(),
             operations: Vec::new(),
             encoder: Encoder::default(),
@@ -230,8 +241,10 @@ impl<S: Service> EventLoop<S> {
     }
 
     fn wait(&mut self, events: &mut Events) -> io::Result<()> {
-        let has_pending_work =
-            !self.state.inputs.is_empty() || self.peers.is_ready() || self.clients.needs_diagnostics();
+        let has_pending_work = !self.state.inputs.is_empty()
+            || self.state.has_skipped_clients
+            || self.peers.is_ready()
+            || self.clients.needs_diagnostics();
         let deadlines = [
             self.node.deadline().map(|(at, _)| at),
             Some(self.monitor.deadline()),
@@ -264,12 +277,15 @@ impl<S: Service> EventLoop<S> {
     /// Collects all inputs for the node.
     fn collect_inputs(&mut self) {
         let now = self.clock.now();
-        let LoopState { inputs, read_buffer, is_stopping, is_disk_blocked, .. } = &mut self.state;
+        self.state.has_skipped_clients = self.state.has_backlog;
+        let LoopState { inputs, has_backlog, read_buffer, is_stopping, is_disk_blocked, .. } = &mut self.state;
         inputs.push_front(Input::TimeOfDay { unix_ns: unix_ns() });
         self.peers.connect_and_receive(now, self.poll.registry(), read_buffer, inputs);
-        let workers_need_diagnostics = self.workers.receive(inputs);
+        let workers_need_diagnostics = !*has_backlog && self.workers.receive(inputs);
         self.clients.set_auth_enabled(self.node.service().auth_status().is_enabled);
-        self.clients.receive(now, self.poll.registry(), inputs);
+        if !*has_backlog {
+            self.clients.receive(now, self.poll.registry(), inputs);
+        }
         self.clients.hand_over(&mut self.workers);
         // A sync may have ended during these reads. Handling its completion now lets the requests just received join
         // the next group commit at once.
@@ -311,9 +327,8 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
-    /// Feeds all collected inputs to the node, then wakes it until nothing is due. Stops early if the responses reach
-    /// [`RESPONSE_BYTES_PER_ITERATION`], or if waking the node yields a peer message or a disk operation; the next
-    /// iteration does the rest.
+    /// Feeds the collected inputs to the node, then wakes it until nothing is due. Clients beyond the budgets wait for
+    /// the next iteration, in their order. Waking also ends when it yields a peer message or a disk operation.
     fn step_all(&mut self) {
         // One reading of the clock serves all inputs, because all of them had arrived by this time.
         self.state.step_started_at = self.clock.now();
@@ -324,15 +339,21 @@ impl<S: Service> EventLoop<S> {
             counted_outputs = out.len();
             response_bytes >= RESPONSE_BYTES_PER_ITERATION
         };
-        while let Some(input) = self.state.inputs.pop_front() {
+        let (deadline, mut has_room) = (self.state.step_started_at + REQUEST_TIME_PER_ITERATION, true);
+        for number in 1..=self.state.inputs.len() {
+            let input = self.state.inputs.pop_front().expect("the inputs were counted");
+            if !has_room && matches!(input, Input::Client { .. } | Input::ClientClosed { .. }) {
+                self.state.inputs.push_back(input);
+                continue;
+            }
             if let Input::Client { connection, request } = &input {
                 self.meter.count_request(*connection, request);
             }
             self.feed(input);
-            if is_over_budget(&self.state.out) {
-                return;
-            }
+            has_room &= !is_over_budget(&self.state.out)
+                && (!number.is_multiple_of(INPUTS_PER_READING) || self.clock.now() < deadline);
         }
+        self.state.has_backlog = !self.state.inputs.is_empty();
         let LoopState { out, step_started_at, .. } = &mut self.state;
         for _ in 0..WAKES_PER_ITERATION {
             let now = self.clock.now();
@@ -499,7 +520,11 @@ pub(crate) fn member_status<S: Service>(node: &Node<S>, disk: &Disk, now: Time) 
 }
 
 /// If `output` is an answer to a client, returns the length in bytes of its payload (the service's reply or watch
-/// events). Returns zero for other outputs.
+/// events), or the memory of a report or roster. Returns zero for other outputs.
 fn response_length(output: &Output) -> usize {
-    if let Output::Reply { response, .. } = output { response.payload_len() } else { 0 }
+    match output {
+        Output::Reply { response: ClientResponse::Report { .. } | ClientResponse::Roster { .. }, .. } => 4 << 10,
+        Output::Reply { response, .. } => response.payload_len(),
+        _ => 0,
+    }
 }

@@ -17,7 +17,7 @@ use crate::{
     },
     rights::{Action, Denial, Need, Right, USE_OF_SESSION},
     service::{Access, CommandResult, Service},
-    time::Time,
+    time::{Span, Time},
     work::{self, Debts, Work},
 };
 use alloc::{boxed::Box, string::ToString, vec::Vec};
@@ -29,6 +29,7 @@ const URGENT_BYTES_MAX: usize = 128 << 10;
 /// The read of an unknown user waits for the state that answers it, which may know the user. A read of more bytes than
 /// this is denied at once, and is neither parsed nor kept.
 const STRANGER_READ_BYTES_MAX: usize = 1 << 10;
+const CHECK_INTERVAL: Span = Span::millis(200);
 
 /// The response to a request, `Ok(None)` if the response is sent later, or a refusal.
 pub(super) type RequestOutcome = Result<Option<ClientResponse>, Refusal>;
@@ -250,13 +251,13 @@ impl<S: Service> Node<S> {
         out.push(Output::Reply { connection: read.connection, response });
     }
 
-    /// A check may read the state. The writes that arrive at the same time share a bound on that work.
+    /// A check may read the state. The writes of one [`CHECK_INTERVAL`] share a bound on that work.
     #[inline]
     fn check_write(&mut self, caller: CallerRef<'_>, payload: &[u8]) -> Result<(), Refusal> {
         self.machine.check(Access::Write, payload)?;
         let (service, (since, debts)) = (self.machine.service(), &mut self.check_debts);
-        if core::mem::replace(since, self.now) != self.now {
-            *debts = Debts::default();
+        if self.now.since(*since) >= CHECK_INTERVAL {
+            (*since, *debts) = (self.now, Debts::default());
         }
         if debts.bars(|| caller.tenant()) {
             return Err(Refusal::OVERLOADED);
