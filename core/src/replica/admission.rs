@@ -199,38 +199,46 @@ impl BatchCapacity {
 
 /// Maps requests to their queue numbers. It has no iterator, so no behaviour can depend on the hash table's order.
 #[derive(Clone, Default)]
-struct RequestNumbers(HashTable<(RequestKey, u64)>);
+struct RequestNumbers {
+    table: HashTable<(RequestKey, u64)>,
+    /// Clients choose the keys, so they must not know the hashes. The seed collects readings of this node's clock.
+    seed: u64,
+}
 
 /// Prints in the order of the keys, because the explorer compares states by this text.
 impl fmt::Debug for RequestNumbers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(self.0.iter().copied().collect::<BTreeMap<_, _>>()).finish()
+        f.debug_map().entries(self.table.iter().copied().collect::<BTreeMap<_, _>>()).finish()
     }
 }
 
 impl RequestNumbers {
     #[inline]
-    fn hash(key: RequestKey) -> u64 {
-        let (number, seed) = match key {
-            RequestKey::Tag(tag) => (tag, 0),
-            RequestKey::Write(session, sequence) => (sequence.0, (session.index.0 << 16) ^ u64::from(session.position)),
+    fn hash(seed: u64, key: RequestKey) -> u64 {
+        let words = match key {
+            RequestKey::Tag(tag) => [tag, 0, 0],
+            RequestKey::Write(session, sequence) => [sequence.0, session.index.0, session.position.into()],
         };
-        xxh3_64_with_seed(&number.to_le_bytes(), seed)
+        xxh3_64_with_seed(words.map(u64::to_le_bytes).as_flattened(), seed)
     }
 
     #[inline]
     fn get(&self, key: RequestKey) -> Option<u64> {
-        self.0.find(Self::hash(key), |it| it.0 == key).map(|it| it.1)
+        self.table.find(Self::hash(self.seed, key), |it| it.0 == key).map(|it| it.1)
     }
 
     #[inline]
-    fn insert(&mut self, key: RequestKey, number: u64) {
-        self.0.entry(Self::hash(key), |it| it.0 == key, |it| Self::hash(it.0)).insert((key, number));
+    fn insert(&mut self, now: Time, key: RequestKey, number: u64) {
+        if self.table.is_empty() {
+            self.seed = Self::hash(self.seed, RequestKey::Tag(now.0));
+        }
+        let hash = |key| Self::hash(self.seed, key);
+        self.table.entry(hash(key), |it| it.0 == key, |it| hash(it.0)).insert((key, number));
     }
 
     #[inline]
     fn remove(&mut self, key: RequestKey) {
-        if let Ok(entry) = self.0.find_entry(Self::hash(key), |it| it.0 == key) {
+        if let Ok(entry) = self.table.find_entry(Self::hash(self.seed, key), |it| it.0 == key) {
             entry.remove();
         }
     }
@@ -375,7 +383,7 @@ impl Backlog {
         }
         self.last_number += 1;
         if let Some(write) = request.waiter.write() {
-            self.writes.insert(write, self.last_number);
+            self.writes.insert(turn.now, write, self.last_number);
         } else if let Waiter::Client { connection, request, .. } = request.waiter {
             self.session_requests.insert((connection, request));
         }
@@ -678,7 +686,7 @@ impl Backlog {
         }
         // A follower may hold two attempts of one write, and forgets the write when the first attempt is finished.
         let pending_writes = writes.iter().filter(|write| self.has(**write)).count();
-        audit::compare("pending writes", self.writes.0.len(), pending_writes)?;
+        audit::compare("pending writes", self.writes.table.len(), pending_writes)?;
         audit::require(self.session_requests.is_subset(&session_requests), "a finished request is still pending")?;
         self.window.audit()
     }
