@@ -11,6 +11,22 @@ use crate::{
 };
 use alloc::{collections::BTreeSet, vec::Vec};
 
+/// The index compares bounds with each other at every change, so it gets only this many bytes of them.
+const BOUND_BYTES_MAX: usize = 1 << 10;
+
+/// An interval with short bounds that contains `keys`. A watch that is woken in vain finds no events.
+pub(super) fn widened(keys: &KeyRange) -> KeyRange {
+    let cut = |bound: &[u8]| bound[..bound.len().min(BOUND_BYTES_MAX)].to_vec();
+    let end = match &keys.end {
+        Some(end) if end.len() > BOUND_BYTES_MAX => {
+            let last = end[..BOUND_BYTES_MAX].iter().rposition(|byte| *byte < u8::MAX);
+            last.map(|last| [&end[..last], &[end[last] + 1]].concat())
+        }
+        end => end.clone(),
+    };
+    KeyRange { first: cut(&keys.first), end }
+}
+
 /// An interval of keys and its watchers. Equal intervals share one entry.
 #[derive(Clone, Debug)]
 struct Interval<W> {
@@ -210,6 +226,14 @@ mod tests {
         ChaCha8Rng,
         rand_core::{RngCore, SeedableRng},
     };
+
+    #[test]
+    fn long_bounds_are_rounded_outward() {
+        let bound = |head: &[u8], fill| [head, &[fill; 5000]].concat();
+        let widen = |end| widened(&KeyRange { first: bound(&[], 1), end: Some(end) });
+        assert_eq!(widen(bound(&[2], 255)), KeyRange { first: vec![1; BOUND_BYTES_MAX], end: Some(vec![3]) });
+        assert_eq!([bound(&[], 255), vec![2]].map(|end| widen(end).end), [None, Some(vec![2])]);
+    }
 
     #[test]
     fn a_search_skips_the_intervals_that_it_has_found() {

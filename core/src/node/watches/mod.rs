@@ -257,7 +257,7 @@ impl Watches {
         from: Revision,
         credit: u32,
     ) -> Result<(), Refusal> {
-        let keys = service.watched_keys(request)?;
+        let keys = index::widened(&service.watched_keys(request)?);
         if self.watches.contains_key(&id) {
             return Err(Refusal::Invalid("this connection has a watch with the same tag".to_string()));
         }
