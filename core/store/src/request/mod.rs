@@ -147,6 +147,9 @@ fn check_list(operations: List<'_, Operation<'_>>, depth: usize) -> Result<usize
                 count += check_list(then, depth + 1)? + check_list(otherwise, depth + 1)?;
             }
             Operation::Refresh { leases } if !leases.is_valid() => return Err(BadRequest::Malformed),
+            Operation::Refresh { leases } if leases.into_iter().nth(OPERATIONS_MAX).is_some() => {
+                return Err(BadRequest::TooManyOperations);
+            }
             Operation::RaiseRevision { revision } if revision > RAISED_REVISION_MAX => {
                 return Err(BadRequest::RevisionTooHigh);
             }

@@ -3,7 +3,7 @@
 //! The [quota](super::quota) is checked at admission, so concurrent writes can pass it together. The *ceiling*, a
 //! little above the quota, is checked at execution. The history gets the memory that the state leaves free.
 
-use super::Store;
+use super::{Store, leases::LEASE_BYTES};
 use crate::ExecutionError;
 
 /// The ceiling is above the quota by a sixteenth, and by at least this many bytes.
@@ -62,6 +62,13 @@ impl Store {
 
     pub(super) fn history_bytes_max(&self) -> u64 {
         self.history_bytes.min(self.history_room())
+    }
+
+    /// How many leases a user without a limit may own: as many as still fit in the quota, or a quarter of the reserve.
+    pub(super) fn lease_share(&self) -> u64 {
+        let quota = self.capacity.map_or(u64::MAX, |capacity| capacity.quota_bytes);
+        let Footprint { ordinary, reserved } = self.footprint();
+        quota.saturating_sub(ordinary + reserved).max(reserve(quota) / 4) / LEASE_BYTES
     }
 
     pub(super) fn footprint(&self) -> Footprint {

@@ -111,7 +111,7 @@ impl Store {
                 }
                 Operation::Grant { lease, ttl } => self.grant(execution, lease, ttl, writer)?,
                 Operation::Refresh { leases } => {
-                    let (log_time, charge) = (self.log_time, |_: &_| execution.meter.charge(work::SEARCH));
+                    let (log_time, charge) = (self.log_time, |_: &_| execution.meter.charge(2 * work::SEARCH));
                     let refresh = |lease| self.leases.refresh(lease, log_time).unwrap_or(Span::ZERO);
                     writer.refreshed(leases.into_iter().flatten().inspect(charge).map(refresh));
                 }
@@ -340,7 +340,7 @@ impl Store {
         if self.leases.exists(lease) {
             return Err(ExecutionError::LeaseExists(lease));
         }
-        self.users.check_lease_limit(execution.at.caller)?;
+        self.users.check_lease_limit(execution.at.caller, self.lease_share())?;
         // A rollback would not remove the lease.
         let before = self.footprint();
         self.check_ceiling(before, Footprint { reserved: before.reserved + LEASE_BYTES, ..before })?;
@@ -363,8 +363,8 @@ impl Store {
         }
         let first = at.index.0 << 16 | u64::from(at.position & 0xffff);
         // If a batch has more than 65536 grants, their ids run into the range of the next index.
-        let mut ids = (first..).map(LeaseId).inspect(|_| self.meter.charge(work::VISIT));
-        ids.find(|lease| !self.leases.exists(*lease)).expect("there are fewer leases than numbers")
+        let used = self.leases.all_ids_from(LeaseId(first)).zip(first..).take_while(|(lease, id)| lease.0 == *id);
+        LeaseId(first + used.inspect(|_| self.meter.charge(work::SKIP)).count() as u64)
     }
 
     /// Revokes expired leases.

@@ -257,8 +257,18 @@ impl Store {
         Ok(self.refresh_all(&[lease]).await?[0].is_some())
     }
 
-    /// Refreshes several leases with one request. Returns the time to live of each, or `None` if it has ended.
+    /// Refreshes leases, 10,000 with each request. Returns the time to live of each, or `None` if it has ended.
     pub async fn refresh_all(&self, leases: &[LeaseId]) -> Result<Vec<Option<Duration>>, StoreError> {
+        // A request of this size still has priority under overload.
+        const LEASES_PER_REQUEST: usize = 10_000;
+        let mut ttls = Vec::new();
+        for part in leases.chunks(LEASES_PER_REQUEST) {
+            ttls.extend(self.refresh_together(part).await?);
+        }
+        Ok(ttls)
+    }
+
+    async fn refresh_together(&self, leases: &[LeaseId]) -> Result<Vec<Option<Duration>>, StoreError> {
         let request = Bytes::from(encode_list(&[Operation::Refresh { leases: List::new(&encode_list(leases)) }]));
         let mut answer = self.send(request.clone()).await?;
         // A second refresh does no harm.

@@ -195,7 +195,7 @@ impl Store {
         block_on(self.0.refresh(lease))
     }
 
-    /// Refreshes several leases with one request. Returns the time to live of each, or `None` if it has ended.
+    /// Refreshes leases, 10,000 with each request. Returns the time to live of each, or `None` if it has ended.
     pub fn refresh_all(&self, leases: &[LeaseId]) -> Result<Vec<Option<Duration>>, StoreError> {
         block_on(self.0.refresh_all(leases))
     }

@@ -111,14 +111,14 @@ impl Users {
         self.limits.set((subject, name.into()), Some(limits).filter(|limits| *limits != UserLimits::default()));
     }
 
-    /// Fails if the caller has reached the lease limit.
-    pub fn check_lease_limit(&self, caller: CallerRef<'_>) -> Result<(), ExecutionError> {
-        match (self.limits_of(caller).leases, self.identify(caller)) {
-            (Some(limit), Ok(Some(user))) if self.lease_counts.of(Tenant(user.get())) >= limit.get() as usize => {
-                Err(ExecutionError::TooManyLeases(limit.get().into()))
-            }
-            _ => Ok(()),
-        }
+    /// Fails if the caller has reached the lease limit. No prefix quota counts leases, so a user without a limit gets
+    /// `share`.
+    pub fn check_lease_limit(&self, caller: CallerRef<'_>, share: u64) -> Result<(), ExecutionError> {
+        let (true, Ok(Some((_, user)))) = (self.status.is_enabled, self.user_of(caller)) else { return Ok(()) };
+        let share = if user.roles.contains(ROOT) { u64::MAX } else { share };
+        let limit = self.limits_of(caller).leases.map_or(share, |limit| limit.get().into());
+        let has_room = (self.lease_counts.of(Tenant(user.id.get())) as u64) < limit;
+        if has_room { Ok(()) } else { Err(ExecutionError::TooManyLeases(limit)) }
     }
 }
 

@@ -506,6 +506,15 @@ fn quota_check_reads_no_keys_for_an_unauthorized_caller() {
 }
 
 #[test]
+fn the_leases_of_one_user_leave_half_of_the_store_free() {
+    let mut it = Harness::new();
+    it.store.set_capacity(Some(iosdb_core::Capacity { quota_bytes: 1 << 20, ..iosdb_core::Capacity::UNLIMITED }));
+    let failure = (1..).find_map(|id| it.failure(&[Operation::Grant { lease: LeaseId(id), ttl: Span::secs(10) }]));
+    assert!(matches!(failure, Some(ExecutionError::TooManyLeases(_))), "{failure:?}");
+    assert!(it.store.leases.bytes().abs_diff(512 << 10) < 1 << 10);
+}
+
+#[test]
 fn cost_estimate_respects_the_work_limit() {
     let mut it = Harness::new();
     (0..100).for_each(|key| assert!(it.may("root", Operation::put(&[key + 1], b""))));
