@@ -5,7 +5,7 @@ use crate::{
     scene::{HASH, LEASE, PREFIX, RANGE, Scene, key},
 };
 use iosdb_core::{
-    Change, ConfigurationDraft, Credentials, Epoch, Index, LeaseId, NodeId, SessionId, Span, UnixTime,
+    Change, ConfigurationDraft, Credentials, Epoch, Index, LeaseId, NodeId, Sequence, SessionId, Span, UnixTime,
     message::{Admin, Alarm, AlarmKind, Body, ReadMode, RequestKey, SnapshotSeal, Topic},
     rights::{Right, UserLimits},
 };
@@ -37,6 +37,7 @@ fn reads(scene: &Scene) -> Rows<Operation<'_>> {
         ("last", sorted(SortBy::Key)),
         ("by value", sorted(SortBy::Value)),
         ("", Operation::ShowLease { lease: LEASE, keys: true }),
+        ("time", Operation::ShowLease { lease: LEASE, keys: false }),
         ("", Operation::Leases { from: LeaseId::NONE }),
         ("keys", sizes(Measure::Keys { depth: u8::MAX })),
         ("history", sizes(Measure::History { depth: u8::MAX })),
@@ -93,7 +94,7 @@ fn operations<T>(scene: &Scene, borrower: impl FnOnce(Rows<Operation<'_>>) -> T)
         .map(|target| encode_list(&[Compare { keys: RANGE, relation: Relation::NotEqual, target }]));
     let none = List::new(&[]);
     let when = |compares| Operation::If { compares: List::new(compares), then: none, otherwise: none };
-    let leases = encode_list(&(0..scene.size as u64).map(|number| LeaseId(1 + number / 16)).collect::<Vec<_>>());
+    let leases = encode_list(&(1..=scene.size as u64).map(LeaseId).collect::<Vec<_>>());
     let keep = |previous| Operation::Put(Put { key, value: None, lease: PutLease::Keep, previous });
     let quota = |limit| Operation::Auth(AuthRequest::SetQuota { prefix: b"eve/", limit });
     let time = UnixTime(u64::MAX);
@@ -136,7 +137,9 @@ fn messages(scene: &Scene) -> Rows<Body> {
     let all = Watch { previous: true, ..Watch::new(RANGE) };
     let change = Box::new(Change::of_settings(Epoch::ZERO, ConfigurationDraft::default()));
     let seal = SnapshotSeal { index: Index(1), state_hash: 0, block: 1 << 10, length: 1, checksum: 0 };
+    let (payload, timeout) = (encode_list(&[Operation::AllowLarge]).into(), Span::secs(30));
     vec![
+        ("invented", Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout, payload }),
         ("", Body::Hello),
         ("", Body::Members),
         ("", Body::Register),
@@ -164,6 +167,26 @@ fn messages(scene: &Scene) -> Rows<Body> {
         ("", Admin::Survey(Topic::Clients).into()),
         ("", Admin::Survey(Topic::Overview).into()),
     ]
+}
+
+/// The message `number` of a pipeline. Tables and indexes are cheap while all their keys are equal.
+fn vary(mut body: Body, scene: &Scene, number: usize) -> Body {
+    match &mut body {
+        // The second half retries the first.
+        Body::Write { session, .. } => {
+            let number = (number % scene.size.div_ceil(2)) as u32;
+            *session = SessionId { index: Index(number.into()), position: number << 16 };
+        }
+        Body::Watch { payload, .. } => {
+            let long_end = || format!("{PREFIX}{}", "9".repeat(scene.size * 16));
+            let (first, end) =
+                (key(number), if number.is_multiple_of(scene.size.div_ceil(3)) { long_end() } else { key(number + 1) });
+            let watch = Watch::from_bytes(payload).expect("the tables have valid watches");
+            *payload = Watch { keys: Keys::Between(first.as_bytes(), end.as_bytes()), ..watch }.to_bytes();
+        }
+        _ => {}
+    }
+    body
 }
 
 fn encode(operation: Operation<'_>, scene: &Scene, shape: Shape) -> Wire {
@@ -203,7 +226,12 @@ pub fn requests() -> Vec<Request> {
         door: Door::Native,
         name: name(&body, note),
         effect: if matches!(body, Body::Login(_)) { Effect::Waits } else { Effect::Answers },
-        encode: Box::new(move |scene, _| Wire::Message(messages(scene).swap_remove(row).1)),
+        encode: Box::new(move |scene, shape| match (messages(scene).swap_remove(row).1, shape) {
+            (body, Shape::Repeated) => {
+                Wire::Pipeline((0..scene.size).map(|at| vary(body.clone(), scene, at)).collect())
+            }
+            (body, _) => Wire::Message(body),
+        }),
     };
     let scene = Scene::new(1);
     let mut all: Vec<Request> = operations(&scene, |rows| rows.into_iter().enumerate().map(of_operation).collect());

@@ -19,7 +19,7 @@ pub enum Shape {
     Once,
     /// With long values, names and new keys.
     Long,
-    /// Many times in one transaction, line or stream.
+    /// Many times in one transaction, line, stream or pipeline.
     Repeated,
     /// A read as part of a write, so that every member executes it. Repeated, if the request allows that.
     Logged,
@@ -41,9 +41,18 @@ pub enum Effect {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Wire {
     Message(Body),
+    /// Messages that are sent without waiting for answers.
+    Pipeline(Vec<Body>),
     Write(Bytes),
-    Grpc { path: &'static str, messages: Vec<Vec<u8>> },
-    Http { line: String, body: Bytes, is_monitoring: bool },
+    Grpc {
+        path: &'static str,
+        messages: Vec<Vec<u8>>,
+    },
+    Http {
+        line: String,
+        body: Bytes,
+        is_monitoring: bool,
+    },
 }
 
 impl Wire {
@@ -52,6 +61,7 @@ impl Wire {
         match self {
             Wire::Write(payload) | Wire::Message(Body::Read { payload, .. }) => payload.len(),
             Wire::Message(_) => 0,
+            Wire::Pipeline(bodies) => 8 * size_of_val(&bodies[..]),
             Wire::Grpc { messages, .. } => messages.iter().map(Vec::len).sum(),
             Wire::Http { line, body, .. } => line.len() + body.len(),
         }

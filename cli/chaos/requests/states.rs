@@ -37,6 +37,15 @@ pub static STATES: &[State] = &[
     State { name: "compacted deletions", build: |stage, n| stage.deletions(n).and_then(|()| stage.compact()) },
     State { name: "long history", build: Stage::history },
     State { name: "many locks", build: |stage, n| stage.locks(n / 16) },
+    State { name: "many leases", build: Stage::leases },
+    State {
+        name: "distinct watches",
+        build: |stage, n| {
+            stage.put(n, 1, leased)?;
+            stage.mark()?;
+            stage.hold_as(Shape::Repeated, Door::Native, "Watch new", 1)
+        },
+    },
     State { name: "many roles", build: |stage, n| stage.roles(n / 16) },
     State {
         name: "many watches",
@@ -65,6 +74,10 @@ pub fn worst() -> Vec<(&'static State, Case)> {
         Some((STATES.iter().find(|it| it.name == state)?, *cases.iter().find(|it| it.to_string() == case)?))
     };
     include_str!("worst.txt").lines().map(|line| find(line).unwrap_or_else(|| panic!("not a case: {line}"))).collect()
+}
+
+fn lease(number: usize) -> LeaseId {
+    LeaseId(2 + number as u64)
 }
 
 fn leased(number: usize) -> (String, LeaseId) {
@@ -164,13 +177,17 @@ impl Stage {
         self.eve.write_all(std::iter::repeat_n([encode_list(&[Operation::AllowRewrites]), puts].concat(), changes / 16))
     }
 
-    /// Waiters for one lock, each with a lease.
-    fn locks(&mut self, count: usize) -> io::Result<()> {
-        let lease = |number| LeaseId(2 + number as u64);
+    fn leases(&mut self, count: usize) -> io::Result<()> {
         if self.grant(lease(0))? {
             let grant = |number| encode_list(&[Operation::Grant { lease: lease(number), ttl: TTL }]);
             self.eve.write_all((1..count).map(grant))?;
         }
+        Ok(())
+    }
+
+    /// Waiters for one lock, each with a lease.
+    fn locks(&mut self, count: usize) -> io::Result<()> {
+        self.leases(count)?;
         self.put(count, 1, |number| (format!("{PREFIX}{:x}", lease(number).0), lease(number)))
     }
 
@@ -191,8 +208,12 @@ impl Stage {
     }
 
     fn hold(&mut self, door: Door, name: &str, copies: usize) -> io::Result<()> {
+        self.hold_as(Shape::Once, door, name, copies)
+    }
+
+    fn hold_as(&mut self, shape: Shape, door: Door, name: &str, copies: usize) -> io::Result<()> {
         let request = REQUESTS.iter().find(|it| it.door == door && it.name == name).expect("the tables have it");
-        let mut exchange = self.sender.prepare(self.member, &request.encode(&self.scene, Shape::Once), copies)?;
+        let mut exchange = self.sender.prepare(self.member, &request.encode(&self.scene, shape), copies)?;
         exchange.await_answers()?;
         self.held.push(exchange);
         Ok(())

@@ -137,12 +137,17 @@ impl Sender {
 
     /// Connects, and queues copies of a request, so that [`Exchange::turn`] sends them together.
     pub fn prepare(&self, member: Ports, wire: &Wire, copies: usize) -> io::Result<Exchange> {
-        let (mut exchange, copies) = (Exchange::default(), copies.min(BATCH_BYTES / wire.bytes().max(1)));
+        let (mut exchange, copies) = (Exchange::default(), copies.min(BATCH_BYTES / wire.bytes().max(1)).max(1));
         let token = self.login.as_ref().map(|(_, token)| token.as_str());
         match wire {
             Wire::Message(body) => {
                 self.log_in(member, &mut exchange)?;
                 exchange.queue(tagged(vec![body.clone(); copies]), copies)?;
+            }
+            Wire::Pipeline(bodies) => {
+                self.log_in(member, &mut exchange)?;
+                // Retries of a write share one answer.
+                exchange.queue(tagged(std::iter::repeat_n(bodies, copies).flatten().cloned()), 1)?;
             }
             Wire::Write(payload) => {
                 self.log_in(member, &mut exchange)?;

@@ -60,6 +60,9 @@ pub struct CostlyOptions {
     /// Quota of the limited user. Her states and requests grow with it
     #[arg(long, value_name = "SIZE", default_value = "10MiB", value_parser = units::size)]
     quota: u64,
+    /// Give the user only her quota, and no limits on requests, watches and leases
+    #[arg(long)]
+    no_limits: bool,
     /// How long to send requests
     #[arg(long = "for", value_name = "TIME", default_value = "10m", value_parser = span)]
     length: Span,
@@ -96,7 +99,8 @@ pub fn costly(global: &Global, options: &CostlyOptions) -> Result<Exit, CommandE
     cluster.await_leader(START_TIMEOUT)?;
     let members: Vec<Ports> = cluster.members().iter().map(ports).collect();
     let failed = |error| CommandError::system("prepare the users", error);
-    add_users(members[0], options.quota, LIMITS).map_err(failed)?;
+    let limits = if options.no_limits { UserLimits::default() } else { LIMITS };
+    add_users(members[0], options.quota, limits).map_err(failed)?;
     let root = Sender::new(Caller::Root, members[0]).map_err(failed)?;
     let statuses = || members.iter().filter_map(|member| status(&root, *member)).collect::<Vec<_>>();
     let view = |statuses: &[Status]| statuses.iter().map(|status| status.view).max().unwrap_or(View::ZERO);

@@ -14,6 +14,8 @@ pub const BUDGET: u64 = 256 << 20;
 const QUOTA: u64 = 40 << 20;
 const KEPT_BYTES_MIN: u64 = 32 << 10;
 const TIMEOUT: Span = Span::secs(120);
+/// A client hangs up on a member that works this long for it, in however short steps.
+const PATIENCE: Span = Span::secs(5);
 /// For each unit of size, the client reads this much of the replies. Then it hangs up.
 const READ_BYTES: usize = 256;
 
@@ -109,6 +111,8 @@ impl Member {
                 } else if !needs_answers || exchange.is_answered() {
                     return;
                 }
+            } else if needs_answers && waited > PATIENCE {
+                return;
             }
             pause(Span(waited.0 / 16).min(Span::millis(2)));
         }
