@@ -46,7 +46,10 @@ pub static STATES: &[State] = &[
             stage.hold_as(Shape::Repeated, Door::Native, "Watch new", 1)
         },
     },
-    State { name: "many roles", build: |stage, n| stage.roles(n / 16) },
+    State {
+        name: "many roles",
+        build: |stage, n| stage.roles(n / 16).and_then(|()| stage.hold(Door::Native, "Watch new", n / 16)),
+    },
     State {
         name: "many watches",
         build: |stage, n| {

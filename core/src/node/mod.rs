@@ -138,7 +138,7 @@ pub struct Node<S> {
     is_execution_deferred: bool,
     /// The work spent on batches since the last [`Input::Wake`] began.
     batch_work: Work,
-    /// The unpaid work of checking the writes that have arrived since this time.
+    /// The unpaid work of checking the requests that have arrived since this time.
     check_debts: (Time, Debts),
     /// The configurations that result from the log up to `applied`. Unrelated to the service's history of revisions.
     history: ConfigurationHistory,

@@ -251,10 +251,20 @@ impl<S: Service> Node<S> {
         out.push(Output::Reply { connection: read.connection, response });
     }
 
-    /// A check may read the state. The writes of one [`CHECK_INTERVAL`] share a bound on that work.
     #[inline]
     fn check_write(&mut self, caller: CallerRef<'_>, payload: &[u8]) -> Result<(), Refusal> {
         self.machine.check(Access::Write, payload)?;
+        self.metered_check(caller, payload, |service| Ok(service.check_quota(caller, payload)?))
+    }
+
+    /// A check may read the state. The requests of one [`CHECK_INTERVAL`] share a bound on that work.
+    #[inline]
+    fn metered_check(
+        &mut self,
+        caller: CallerRef<'_>,
+        payload: &[u8],
+        check: impl FnOnce(&S) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
         let (service, (since, debts)) = (self.machine.service(), &mut self.check_debts);
         if self.now.since(*since) >= CHECK_INTERVAL {
             (*since, *debts) = (self.now, Debts::default());
@@ -263,9 +273,9 @@ impl<S: Service> Node<S> {
             return Err(Refusal::OVERLOADED);
         }
         let before = service.work();
-        let result = service.check_quota(caller, payload);
+        let result = check(service);
         debts.charge(|| caller.tenant(), payload, service.work() - before);
-        Ok(result?)
+        result
     }
 
     fn read(&mut self, out: &mut Vec<Output>, mode: ReadMode, read: Read) -> RequestOutcome {
@@ -345,16 +355,17 @@ impl<S: Service> Node<S> {
 
     /// Checks that this member can serve a watch. A member without a leader may be cut off from the others, so it
     /// accepts only watches that tolerate stale data.
-    fn check_watch(&self, out: &mut Vec<Output>, caller: &Caller, watch: &[u8]) -> Result<(), Refusal> {
+    fn check_watch(&mut self, out: &mut Vec<Output>, caller: &Caller, watch: &[u8]) -> Result<(), Refusal> {
         let has_state = self.participates() && !self.replica.has_lost_state() && !self.origin().is_waiting();
         if !has_state || self.has_outdated_rights(caller.borrowed()) {
             return Err(Refusal::NotReady);
         }
-        let (service, action) = (self.machine.service(), Action::Watch(watch));
-        if let Err(denial) = service.authorize(caller.borrowed(), action) {
-            return Err(report_denial(out, caller, denial, &service.summarize(action)));
-        }
-        let is_served = self.replica.leader().is_some() || service.is_stale_watch(watch);
+        let action = Action::Watch(watch);
+        self.metered_check(caller.borrowed(), watch, |service| {
+            let report = |denial| report_denial(out, caller, denial, &service.summarize(action));
+            service.authorize(caller.borrowed(), action).map_err(report)
+        })?;
+        let is_served = self.replica.leader().is_some() || self.machine.service().is_stale_watch(watch);
         if is_served { Ok(()) } else { Err(Refusal::NotLeader { leader: None }) }
     }
 

@@ -151,7 +151,11 @@ impl<S: Service> EventLoop<S> {
     /// This member's answer to a survey.
     fn answer_survey(&mut self, now: Time, question: Question) -> Vec<u8> {
         let (service, caller) = (self.node.service(), question.caller.borrowed());
-        let may = |action: iosdb_core::rights::Action<'_>| service.authorize(caller, action).is_ok();
+        // With thousands of adjacent permissions, a check takes milliseconds. Keys beyond this work stay hidden.
+        let work_end = service.work() + iosdb_core::Limits::DEFAULT.work_per_step as u64;
+        let may = |action: iosdb_core::rights::Action<'_>| {
+            service.work() < work_end && service.authorize(caller, action).is_ok()
+        };
         let viewer = Viewer::new(caller, &may);
         match question.topic {
             Topic::Top => usage::top::part(&self.meter.totals(now), &viewer),

@@ -123,6 +123,8 @@ struct Watch {
     is_new: bool,
     /// Whether a response must be sent even if there are no events.
     is_response_due: bool,
+    /// Users or roles have changed since the watch was last served.
+    is_check_due: bool,
     /// The flow-control credit in bytes. A large revision may make it negative.
     credit: i64,
     /// The last value of `next` that was sent to the client.
@@ -169,9 +171,9 @@ impl Watch {
             + 2 * (self.keys.first.len() + self.keys.end.as_ref().map_or(0, Vec::len))
     }
 
-    /// Whether the watch needs to be served: a response is due, or it can read events.
+    /// Whether the watch needs to be served: a response or a check is due, or it can read events.
     fn wants_turn(&self) -> bool {
-        self.is_response_due || self.can_read()
+        self.is_response_due || self.is_check_due || self.can_read()
     }
 
     fn can_read(&self) -> bool {
@@ -279,6 +281,7 @@ impl Watches {
             is_queued: false,
             is_new: true,
             is_response_due: true,
+            is_check_due: false,
             credit: credit.into(),
             reported: from,
         };
@@ -379,23 +382,19 @@ impl Watches {
                 woken = self.look_up_changes(service);
             }
             if self.auth_revision != service.auth_status().revision {
-                self.queue_forbidden(service);
+                self.queue_checks(service);
             }
         }
         woken as Work * work::SEARCH
     }
 
-    /// Queues the watches that are no longer authorized, so that they are cancelled even if their keys never change.
+    /// Queues all watches, so that those which are no longer authorized end even if their keys never change.
     #[cold]
-    fn queue_forbidden<S: Service>(&mut self, service: &S) {
+    fn queue_checks<S: Service>(&mut self, service: &S) {
         self.auth_revision = service.auth_status().revision;
-        let is_forbidden =
-            |watch: &Watch| service.authorize(watch.caller.borrowed(), Action::Watch(&watch.request)).is_err();
-        let forbidden = self.watches.iter().filter(|(_, watch)| is_forbidden(watch));
-        for id in forbidden.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.watches.get_mut(&id).expect("the id was taken from `watches`").is_response_due = true;
-            self.enqueue(id);
-        }
+        self.watches.values_mut().for_each(|watch| watch.is_check_due = true);
+        let idle: Vec<_> = self.watches.iter().filter(|(_, watch)| !watch.is_queued).map(|(id, _)| *id).collect();
+        idle.into_iter().for_each(|id| self.enqueue(id));
     }
 
     /// Returns the number of affected watches.
@@ -471,15 +470,17 @@ impl Watches {
             return tags.push(id.1);
         }
         let watch = self.watches.get_mut(&id).expect("only existing watches are queued");
-        watch.is_queued = false;
+        (watch.is_queued, watch.is_check_due) = (false, false);
         step.work += SERVE_WORK;
         let work_before = service.work();
         if let Err(denial) = service.authorize(watch.caller.borrowed(), Action::Watch(&watch.request)) {
             Output::put_denial(out, watch.caller.borrowed(), denial, &service.summarize(Action::Watch(&watch.request)));
+            step.work += service.work() - work_before;
             return self.refuse(id, Refusal::Denied(denial), out);
         }
         let oldest = if core::mem::take(&mut watch.is_new) { service.oldest() } else { service.oldest_in_memory() };
         if watch.is_behind && watch.next < oldest {
+            step.work += service.work() - work_before;
             return self.refuse(id, Refusal::Compacted { oldest: service.oldest() }, out);
         }
         if watch.can_read() && watch.may_scan_in_vain && (step.has_scanned_in_vain || !self.scan.is_empty()) {
