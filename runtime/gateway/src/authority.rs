@@ -27,6 +27,8 @@ const FRAME_HEADER_LENGTH: usize = 9;
 const PAYLOAD_MAX: usize = 16 << 10;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const GOAWAY: u8 = 7;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 /// The index of the name `:authority` in HPACK's static table.
@@ -52,11 +54,13 @@ pub(crate) struct AuthorityFilter {
     frame: BytesMut,
     /// A `RST_STREAM` frame has arrived since the last [`AuthorityFilter::take_reset`].
     has_reset: bool,
+    /// Counts the frames for which `h2` visits every stream.
+    pub broadcasts: usize,
 }
 
 impl Default for AuthorityFilter {
     fn default() -> Self {
-        Self { passthrough_bytes: PREFACE_LENGTH, frame: BytesMut::new(), has_reset: false }
+        Self { passthrough_bytes: PREFACE_LENGTH, frame: BytesMut::new(), has_reset: false, broadcasts: 0 }
     }
 }
 
@@ -78,6 +82,7 @@ impl AuthorityFilter {
             let Some(length) = self.frame_length() else { continue };
             let kind = self.frame[3];
             if !matches!(kind, HEADERS | RST_STREAM) || length > FRAME_HEADER_LENGTH + PAYLOAD_MAX {
+                self.broadcasts += usize::from(matches!(kind, SETTINGS | GOAWAY));
                 self.passthrough_bytes = length - self.frame.len();
                 out.extend_from_slice(&self.frame);
                 self.frame.clear();

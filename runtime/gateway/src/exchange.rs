@@ -8,7 +8,7 @@ use crate::{
     calls::credentials_of,
     error::{self, Code, Error},
     json::{self, Encoder, Method},
-    limits::STRANGER_BYTES_MAX,
+    limits::{STRANGER_BYTES_MAX, pop_and_shrink},
     refusals::Limit,
     services,
     transport::{Event, ReplyPart},
@@ -206,7 +206,9 @@ impl Exchange {
     /// Turns queued parts into JSON, until `budget` is used up. Returns the work.
     pub fn render(&mut self, budget: Work) -> Work {
         let (Some(method), mut work) = (self.method, 0) else { return 0 };
-        while let Some(part) = self.unrendered.pop_front_if(|_| work < budget) {
+        while work < budget
+            && let Some(part) = pop_and_shrink(&mut self.unrendered)
+        {
             work += self.render_part(method, part, budget - work);
         }
         if let Some(result) = self.result.take_if(|_| self.unrendered.is_empty()) {

@@ -5,7 +5,13 @@ use crate::{
     refusals::Limit,
 };
 use flate2::bufread::GzDecoder;
-use std::io::Read;
+use miniz_oxide::inflate::{
+    TINFLStatus,
+    core::{
+        DecompressorOxide, decompress,
+        inflate_flags::{TINFL_FLAG_STOP_ON_BLOCK_BOUNDARY, TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF},
+    },
+};
 
 /// The size in bytes of the prefix before each message: a compression flag, and the length.
 pub(crate) const PREFIX_LENGTH: usize = 5;
@@ -40,18 +46,35 @@ pub(crate) fn is_compressed(data: &[u8]) -> bool {
 /// Decompresses a message into `plain`. Fails as soon as the output exceeds `limit` bytes, regardless of the length
 /// that the message declares.
 pub(crate) fn gunzip(message: &[u8], limit: usize, plain: &mut Vec<u8>) -> Result<(), Error> {
-    let mut decoder = GzDecoder::new(message).take(limit as u64 + 1);
-    match decoder.read_to_end(plain) {
-        // Reject trailing data, such as a second gzip stream, which would otherwise be silently dropped.
-        Ok(length) if length <= limit && !decoder.get_ref().get_ref().is_empty() => Err(error::BAD_MESSAGE),
-        Ok(length) if length <= limit => Ok(()),
-        Ok(_) => {
-            let text = format!("grpc: received message after decompression larger than max {limit}");
-            Err(Error::with_text(Code::ResourceExhausted, text).at(Limit::MaxRequestBytes))
+    let failed =
+        |why| Error::with_text(Code::Internal, format!("grpc: failed to decompress the received message: {why}"));
+    let header = GzDecoder::new(message);
+    let mut rest = header.header().map(|_| *header.get_ref()).ok_or_else(|| failed("invalid gzip header"))?;
+    let flags = TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF | TINFL_FLAG_STOP_ON_BLOCK_BOUNDARY;
+    let (mut state, mut length, mut blocks) = (DecompressorOxide::new(), 0, 0);
+    loop {
+        let (status, read, written) = decompress(&mut state, rest, plain, length, flags);
+        (rest, length) = (&rest[read..], length + written);
+        match status {
+            _ if length > limit => {
+                let text = format!("grpc: received message after decompression larger than max {limit}");
+                return Err(Error::with_text(Code::ResourceExhausted, text).at(Limit::MaxRequestBytes));
+            }
+            TINFLStatus::Done => break,
+            TINFLStatus::HasMoreOutput => plain.resize((2 * length + 256).min(limit + 1), 0),
+            // A block of ten bits costs as much as a kilobyte of output. Real compressors make far longer blocks.
+            TINFLStatus::BlockBoundary if blocks < 16 + length / 1024 => blocks += 1,
+            TINFLStatus::BlockBoundary => return Err(failed("too many short blocks")),
+            _ => return Err(failed("corrupt deflate stream")),
         }
-        Err(why) => {
-            Err(Error::with_text(Code::Internal, format!("grpc: failed to decompress the received message: {why}")))
-        }
+    }
+    plain.truncate(length);
+    plain.shrink_to_fit();
+    match rest.strip_prefix([crc32fast::hash(plain), length as u32].map(u32::to_le_bytes).as_flattened()) {
+        Some([]) => Ok(()),
+        // Trailing data, such as a second gzip stream, would be silently dropped.
+        Some(_) => Err(error::BAD_MESSAGE),
+        None => Err(failed("wrong checksum")),
     }
 }
 
@@ -86,6 +109,12 @@ pub fn percent_decoded(text: &str) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_flood_of_empty_blocks_is_refused() {
+        let message = |n| [&[0x1f, 0x8b, 8][..], &[0; 7], &[2, 8, 0x20, 0x80, 0].repeat(n), &[3], &[0; 9]].concat();
+        assert_eq!([4, 5].map(|n| gunzip(&message(n), 100, &mut Vec::new()).is_ok()), [true, false]);
+    }
 
     #[test]
     fn percent_decoding_round_trips_and_rejects_invalid_input() {

@@ -7,6 +7,7 @@ use crate::{
     browsers::AllowedHosts,
     error::{self, Error},
     exchange::{Exchange, PartialBody, head_bytes, refusal},
+    limits::pop_and_shrink,
     shared_replies::SharedReplies,
     transport::{CloseReason, Event, Pipe, Protocol, RECEIVE_TIMEOUT, ReplyPart},
 };
@@ -133,7 +134,7 @@ impl Body for ResponseBody {
             return Poll::Pending;
         }
         let mut current = self.0.borrow_mut();
-        match current.exchange.parts.pop_front() {
+        match pop_and_shrink(&mut current.exchange.parts) {
             Some((part, length)) => {
                 current.sent_bytes += length;
                 Poll::Ready(Some(Ok(Frame::data(part))))

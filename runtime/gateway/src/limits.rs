@@ -5,7 +5,11 @@ use crate::{
     transport::{MESSAGE_MAX, OUTPUT_MAX},
 };
 use iosdb_core::Span;
-use std::{cell::RefCell, collections::BTreeSet, rc::Rc};
+use std::{
+    cell::RefCell,
+    collections::{BTreeSet, VecDeque},
+    rc::Rc,
+};
 
 /// A request of up to this many bytes is never refused for lack of memory, because every call needs more memory than
 /// that for its own state.
@@ -79,6 +83,15 @@ impl Default for Limits {
             work_per_turn: 8 << 20,
         }
     }
+}
+
+/// Takes the first item of a queue that belongs to one stream. Only its items count as memory, so it must not keep the
+/// capacity of a past burst.
+pub(crate) fn pop_and_shrink<T>(queue: &mut VecDeque<T>) -> Option<T> {
+    if queue.capacity() > 4 * (queue.len() + 1) {
+        queue.shrink_to(2 * queue.len());
+    }
+    queue.pop_front()
 }
 
 /// The limits that a gateway has reached. Clones share their state.

@@ -1,6 +1,6 @@
 //! The inbox of a gRPC or JSON call: everything that has arrived for the call, and the memory that the call holds.
 
-use crate::{error::Error, ids::RequestId};
+use crate::{error::Error, ids::RequestId, limits::pop_and_shrink};
 use bytes::Bytes;
 use iosdb_core::{
     Revision,
@@ -149,7 +149,7 @@ impl Inbox {
     }
 
     pub fn pop(&mut self) -> Option<CallEvent> {
-        let event = self.events.pop_front()?;
+        let event = pop_and_shrink(&mut self.events)?;
         self.memory.remove(event.size());
         match event {
             CallEvent::Message(_) => self.message_bytes -= event.size(),

@@ -5,7 +5,7 @@ use crate::{
     calls::credentials_of,
     error::{self, Code, Error},
     grpc::{self, PREFIX_LENGTH},
-    limits::STRANGER_BYTES_MAX,
+    limits::{STRANGER_BYTES_MAX, pop_and_shrink},
     services,
     shared_replies::SharedReplies,
     transport::{Event, ReplyPart},
@@ -43,6 +43,8 @@ pub(super) struct Stream {
     /// Received bytes that are not delivered yet: either an incomplete message, or a compressed message and the bytes
     /// after it.
     buffer: BytesMut,
+    /// Delivered bytes that the allocation of `buffer` may still hold.
+    taken_bytes: usize,
     /// Whether the client's messages may be compressed with gzip.
     uses_gzip: bool,
     /// False while the call waits for the check of its caller.
@@ -72,6 +74,8 @@ impl Stream {
         let encoding = request.headers().get("grpc-encoding").filter(|encoding| *encoding != "identity");
         let uses_gzip = encoding.is_some_and(|encoding| encoding == "gzip");
         let end = encoding.filter(|_| !uses_gzip).map(|encoding| {
+            // One byte of HPACK can repeat a long header.
+            let encoding = String::from_utf8_lossy(&encoding.as_bytes()[..encoding.len().min(32)]);
             let text = format!("grpc: Decompressor is not installed for grpc-encoding {encoding:?}");
             Err(Error::with_text(Code::Unimplemented, text))
         });
@@ -92,6 +96,7 @@ impl Stream {
             awaits_request: !CLIENT_STREAMS.contains(&request.uri().path()),
             body: end.is_none().then(|| request.into_body()),
             buffer: BytesMut::new(),
+            taken_bytes: 0,
             uses_gzip,
             may_decompress: true,
             is_public,
@@ -152,7 +157,7 @@ impl Stream {
     /// Decompresses and delivers the waiting message, and the uncompressed messages after it. Returns the work.
     pub fn decompress(&mut self, stream: u32, events: &mut Vec<Event>) -> Work {
         let length = self.message_length(&self.buffer).ok().flatten().expect("the message is complete");
-        let (compressed, mut decompressed) = (self.buffer.split_to(length), Vec::new());
+        let (compressed, mut decompressed) = (self.take_buffered(length), Vec::new());
         let result = grpc::gunzip(&compressed[PREFIX_LENGTH..], self.message_max, &mut decompressed);
         let cost = 4 * work::copying(GZIP_SETUP_COST + length + decompressed.len());
         let result = result.and_then(|()| {
@@ -192,14 +197,21 @@ impl Stream {
 
     fn extract_buffered_messages(&mut self, stream: u32, events: &mut Vec<Event>) -> Result<(), Error> {
         while let Some(length) = self.uncompressed_message_length(&self.buffer)? {
-            let message = self.buffer.split_to(length).freeze();
+            let message = self.take_buffered(length);
             self.deliver(stream, message, events);
         }
-        if self.buffer.is_empty() {
-            // Drop the empty buffer: it shares the messages' allocation, and would keep it alive until the call ends.
-            self.buffer = BytesMut::new();
-        }
         Ok(())
+    }
+
+    /// Both halves of a split buffer keep its whole allocation alive. So a short message or a short rest is copied.
+    fn take_buffered(&mut self, length: usize) -> Bytes {
+        let message = self.buffer.split_to(length);
+        self.taken_bytes += length;
+        let is_short = 2 * length < self.taken_bytes + self.buffer.len();
+        if self.taken_bytes >= self.buffer.len() {
+            (self.buffer, self.taken_bytes) = (self.buffer[..].into(), 0);
+        }
+        if is_short { Bytes::copy_from_slice(&message) } else { message.freeze() }
     }
 
     /// The length of the first message with its prefix; `None` until the prefix is complete.
@@ -275,7 +287,7 @@ impl Stream {
             if !part.is_empty() {
                 break;
             }
-            self.unsent_parts.pop_front();
+            pop_and_shrink(&mut self.unsent_parts);
         }
         sent_bytes
     }

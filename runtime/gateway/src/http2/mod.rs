@@ -49,6 +49,8 @@ pub(crate) const MONITORING_STREAMS_MAX: u32 = 32;
 /// Maximum number of streams that a client may reset before the gateway accepts them. A higher number counts as an
 /// attack (CVE-2023-44487).
 const EARLY_RESETS_MAX: usize = 2048;
+/// Maximum number of unread `SETTINGS` and `GOAWAY` frames. Each visits all streams.
+const BROADCASTS_MAX: usize = 16;
 const HEADER_BYTES_MAX: u32 = 16 << 10;
 /// The memory overhead of a stream in bytes: the stream's state here and in `h2`, and the state of its call.
 pub(crate) const STREAM_OVERHEAD_BYTES: usize = 2 << 10;
@@ -202,6 +204,9 @@ impl Http2Connection {
 
 impl Protocol for Http2Connection {
     fn receive(&mut self, bytes: &[u8]) {
+        if self.pipe.unread_bytes() == 0 {
+            self.filter.broadcasts = 0;
+        }
         self.pipe.receive(|input| self.filter.process(bytes, input));
         self.has_resets |= self.filter.take_reset();
     }
@@ -315,6 +320,9 @@ impl Protocol for Http2Connection {
     }
 
     fn advance(&mut self, now: Time, events: &mut Vec<Event>) -> Result<(), CloseReason> {
+        if self.filter.broadcasts > BROADCASTS_MAX {
+            return Err("it sends a flood of SETTINGS or GOAWAY frames".to_owned());
+        }
         let context = &mut Context::from_waker(Waker::noop());
         if let ConnectionPhase::Handshake(handshake) = &mut self.phase {
             match Pin::new(handshake).poll(context) {

@@ -5,6 +5,7 @@ use super::send_part;
 use crate::{
     browsers::AllowedHosts,
     exchange::{Exchange, HEADER_COUNT_MAX, PartialBody, head_bytes},
+    limits::pop_and_shrink,
     transport::Event,
 };
 use bytes::Bytes;
@@ -162,7 +163,7 @@ impl Stream {
                 return sent;
             }
             events.push(Event::ReplyConsumed { stream, bytes: *message_length });
-            self.exchange.parts.pop_front();
+            pop_and_shrink(&mut self.exchange.parts);
         }
         if self.exchange.is_complete {
             // An error means that the client has reset the stream.

@@ -320,7 +320,7 @@ fn learner_serves_only_serializable_reads() {
 }
 
 #[test]
-fn floods_of_resets_and_of_continuation_frames_close_the_connection() {
+fn floods_of_resets_continuations_and_settings_close_the_connection() {
     let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
         [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
     };
@@ -329,9 +329,14 @@ fn floods_of_resets_and_of_continuation_frames_close_the_connection() {
     let open_and_reset = |stream| [frame(1, 4, stream, headers), frame(3, 0, stream, &[0, 0, 0, 8])].concat();
     let resets = |count: u32| (0..count).flat_map(|number| open_and_reset(2 * number + 1)).collect::<Vec<u8>>();
     let continuations = |count| [frame(1, 0, 1, headers), frame(9, 0, 1, b"\0\x01a\x01b").repeat(count)].concat();
-    for (frames, closed_count) in
-        [(resets(10), 0), (resets(10_000), 1), (continuations(2), 0), (continuations(10_000), 1)]
-    {
+    for (frames, closed_count) in [
+        (resets(10), 0),
+        (resets(10_000), 1),
+        (continuations(2), 0),
+        (continuations(10_000), 1),
+        (frame(4, 0, 0, b"").repeat(10), 0),
+        (frame(4, 0, 0, b"").repeat(20), 1),
+    ] {
         let mut world = World::new();
         world.gateway.connect(ConnectionId(8));
         world.gateway.receive(
