@@ -9,6 +9,7 @@ mod native;
 mod etcd;
 mod routes;
 mod exchange;
+mod frames;
 mod users;
 mod cases;
 mod states;

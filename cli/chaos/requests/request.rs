@@ -12,6 +12,8 @@ pub enum Door {
     Http,
     /// HTTP at the address `metrics`.
     Monitoring,
+    /// Raw HTTP/2.
+    Frames,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -44,6 +46,10 @@ pub enum Wire {
     /// Messages that are sent without waiting for answers.
     Pipeline(Vec<Body>),
     Write(Bytes),
+    Frames {
+        row: usize,
+        size: usize,
+    },
     Grpc {
         path: &'static str,
         messages: Vec<Vec<u8>>,
@@ -61,6 +67,7 @@ impl Wire {
         match self {
             Wire::Write(payload) | Wire::Message(Body::Read { payload, .. }) => payload.len(),
             Wire::Message(_) => 0,
+            Wire::Frames { size, .. } => size << 10,
             Wire::Pipeline(bodies) => 8 * size_of_val(&bodies[..]),
             Wire::Grpc { messages, .. } => messages.iter().map(Vec::len).sum(),
             Wire::Http { line, body, .. } => line.len() + body.len(),

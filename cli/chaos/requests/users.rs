@@ -2,6 +2,7 @@
 
 use crate::{
     exchange::{Exchange, Protocol},
+    frames,
     request::Wire,
     scene::{HASH, PASSWORD},
 };
@@ -148,6 +149,10 @@ impl Sender {
                 self.log_in(member, &mut exchange)?;
                 // Retries of a write share one answer.
                 exchange.queue(tagged(std::iter::repeat_n(bodies, copies).flatten().cloned()), 1)?;
+            }
+            Wire::Frames { row, size } => {
+                let bytes = Bytes::from(frames::encode(*row, *size, token.unwrap_or_default()));
+                (0..copies).try_for_each(|_| exchange.connect(member.client, Protocol::Http, bytes.clone(), 0))?;
             }
             Wire::Write(payload) => {
                 self.log_in(member, &mut exchange)?;

@@ -228,8 +228,15 @@ impl<'a> Attacker<'a> {
                 return pause(PATIENCE);
             }
         };
-        let deadline = now() + if case.request.effect == Effect::Waits { TICK.times(20) } else { PATIENCE };
-        while (exchange.turn() || !exchange.is_answered()) && now() < deadline {
+        let (start, waits) = (now(), case.request.effect == Effect::Waits);
+        let mut moved_at = start;
+        while now().since(start) < PATIENCE {
+            let is_done = if waits { now().since(moved_at) > TICK.times(20) } else { exchange.is_answered() };
+            if exchange.turn() {
+                moved_at = now();
+            } else if is_done {
+                break;
+            }
             pause(TICK);
         }
         tracing::info!(state, %case, copies, exchange.successes, exchange.refusal, "sent");

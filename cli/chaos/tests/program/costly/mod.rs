@@ -14,6 +14,8 @@ use std::{
 };
 
 const STEP_BYTES_MAX: u64 = BUDGET;
+/// The profile `nightly` is at least three times as slow as an optimised build.
+const STEP_MS_MAX: u64 = if cfg!(debug_assertions) { 300 } else { 100 };
 const COPIES_MAX: u64 = 512;
 
 type Measure = fn(&Cost) -> u64;
@@ -174,8 +176,11 @@ fn no_step_takes_too_long() {
     let variable = |name| std::env::var_os(name).map(|value| value.into_string().unwrap());
     let number = |name, default| variable(name).map_or(default, |text| text.parse().unwrap());
     let filter = variable("COSTLY_ONLY").unwrap_or_default();
-    let mut search =
-        Search::new(256, number("COSTLY_SIZE", 65_536) as usize, Some(number("COSTLY_STEP_MS", 100) * 1_000_000));
+    let mut search = Search::new(
+        256,
+        number("COSTLY_SIZE", 65_536) as usize,
+        Some(number("COSTLY_STEP_MS", STEP_MS_MAX) * 1_000_000),
+    );
     assert!(search.size_max >= 4 * search.size, "COSTLY_SIZE must be at least {}", 4 * search.size);
     search.run(|state, case| {
         let name = format!("{}, {case}", state.name);
