@@ -18,6 +18,8 @@ use iosdb_core::{
 
 /// Scanning this many changes takes about as long as visiting one key.
 const CHANGES_PER_VISIT: u64 = 8;
+/// Examining an entry in a scan that no page ends: for a condition, or in a write. Such long scans miss the caches.
+const EXAMINE_WORK: Work = 2 * work::VISIT;
 
 /// Whether a result may be paginated.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -103,11 +105,12 @@ impl Store {
     }
 
     pub(super) fn holds(&self, compare: &Compare<'_>, writer: &mut Writer<'_>) -> Result<bool, ExecutionError> {
-        let mut is_empty = true;
+        let (mut is_empty, condition_work) = (true, if let Keys::One(_) = compare.keys { 0 } else { EXAMINE_WORK });
         for (_, entry) in self.entries_at(compare.keys, ReadView::at(self.revision), writer.meter) {
             writer.visit()?;
             let Some(entry) = entry else { continue };
             is_empty = false;
+            writer.meter.charge(condition_work);
             if let Target::Value(expected) = compare.target {
                 writer.meter.charge(work::comparing(expected.len().min(entry.value.len())));
             }
@@ -171,6 +174,7 @@ impl Store {
         let visited_max = if range.part == Part::Count { request_keys } else { range_keys };
         for (visited, (key, entry)) in self.entries_at(range.keys, view, meter).enumerate() {
             let entry = entry.filter(|entry| passes_filters(range, &entry.metadata));
+            meter.charge(if pagination == Pagination::Forbidden && visited > 0 { EXAMINE_WORK } else { 0 });
             let is_at_limit = entry.is_some() && found.count() == u64::from(range.limit);
             let may_visit = !is_at_limit && visited < visited_max && found.visit().is_ok();
             let is_processed = may_visit
