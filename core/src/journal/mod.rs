@@ -28,8 +28,8 @@
 //!
 //! *Reusing files.* A new file is filled with zeros, which a disk has to write like all other data. To avoid that work,
 //! the file of an obsolete segment is reused for the next segment, once the identity durably records that a snapshot
-//! has replaced the old segment. The file gets a new name and header, and keeps its old content. That content cannot be
-//! mistaken for new records: each slot and record stores its segment number, numbers are never reused, and a record
+//! has replaced the old segment. The file gets a new name, header and id table, and keeps its old data. That cannot be
+//! mistaken for new records: each record stores its segment number, numbers are never reused, and a record
 //! with an older number counts as never written. After a crash between the rename and the header write, recovery
 //! ignores the file: it is either obsolete, or not yet listed in the identity.
 //!
@@ -83,7 +83,7 @@
 //! - An old copy of the whole directory, or an earlier state of the segment that the last incarnation wrote last. The
 //!   file that an interrupted start has left under the same name counts as such a state.
 //! - An old copy of the identity file, if no later segment has more than one seal.
-//! - The loss of both the slots and the data of the newest records, so that zeros or an older segment's content remain.
+//! - Damage to the newest records, together with an earlier version of the blocks that hold their slots.
 //! - With [`Seal::Lazy`]: a crash combined with corruption of a recent record and of all later records. Recent means
 //!   younger than 5 * `seal_idle` plus the time of three syncs.
 //!
@@ -142,7 +142,7 @@ pub use locations::{EvictedBatch, Location};
 pub use options::{JournalOptions, Persistence, Seal};
 pub use record::Record;
 pub use seal::{UnsealedDisk, seal};
-pub use segment::{id_table_end, segment_bytes_min};
+pub use segment::segment_bytes_min;
 pub use snapshot::{BlockRead, checksum};
 
 use crate::{
@@ -171,7 +171,7 @@ pub const DISK_FULL_RETRY_INTERVAL: Span = Span::millis(500);
 const TIME_PER_KIB: Span = Span::millis(20);
 
 /// Version of every file format in this module.
-const FORMAT_VERSION: u32 = 9;
+const FORMAT_VERSION: u32 = 10;
 
 /// A position in the journal. Once the ticket is durable, so is everything that was appended before the ticket was
 /// taken.

@@ -324,14 +324,10 @@ impl Slot {
         if let Slot::Good(header) = self { Some(*header) } else { None }
     }
 
-    /// Decodes the [`SLOT_BYTES`] bytes of an id slot. The caller must check that the slot's ordinal and segment match
-    /// the place where the bytes were read.
+    /// Decodes the [`SLOT_BYTES`] bytes of an id slot that is not blank. The caller must check that the slot's ordinal
+    /// and segment match the place where the bytes were read.
     pub(super) fn decode(bytes: &[u8]) -> Slot {
-        match Header::decode(SLOT_MAGIC, bytes) {
-            Some(header) => Slot::Good(header),
-            None if *bytes == [0; SLOT_BYTES] => Slot::Blank,
-            None => Slot::Unreadable,
-        }
+        Header::decode(SLOT_MAGIC, bytes).map_or(Slot::Unreadable, Slot::Good)
     }
 }
 

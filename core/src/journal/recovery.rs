@@ -18,7 +18,7 @@ use super::{
     identity::StoredIdentity,
     image::Image,
     record::{HEADER_BYTES, Header, RECORD_MAGIC, SLOT_BYTES, Slot, StoredRecord},
-    segment::{HEADER_COPIES, SegmentHeader, TABLE_OFFSET, slot_offset},
+    segment::{HEADER_COPIES, SegmentHeader, TABLE_OFFSET, blank_slot, slot_offset},
 };
 use crate::{
     ids::{DiskNonce, Incarnation, Index, View},
@@ -396,8 +396,10 @@ impl<'a> SegmentReader<'a> {
         if !self.image.read(slot_offset(ordinal), SLOT_BYTES as u64, &mut self.buffer) {
             return Slot::Unreadable;
         }
+        if self.buffer == blank_slot(self.header.nonce, self.header.segment, ordinal) {
+            return Slot::Blank;
+        }
         match Slot::decode(&self.buffer) {
-            Slot::Good(header) if self.is_left_over(&header) => Slot::Blank,
             Slot::Good(header) if !self.belongs_to_segment(&header) || header.ordinal != ordinal => Slot::Unreadable,
             slot => slot,
         }
@@ -427,11 +429,6 @@ impl<'a> SegmentReader<'a> {
         }
         let header = Header::decode(RECORD_MAGIC, &self.buffer)?;
         (self.belongs_to_segment(&header) && header.offset == offset).then_some(header)
-    }
-
-    /// Whether the header is left over from an earlier segment in a reused file, and has not been overwritten since.
-    fn is_left_over(&self, header: &Header) -> bool {
-        header.nonce == self.header.nonce && header.segment < self.header.segment
     }
 
     fn belongs_to_segment(&self, header: &Header) -> bool {

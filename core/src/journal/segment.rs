@@ -7,6 +7,11 @@
 //! ```
 //! The segment's header is written once, when the file is created or reused. It is stored twice, in different disk
 //! blocks, so that one flipped bit does not lose every record of the segment.
+//!
+//! The same write fills the table with *blank* slots, each of which names its disk, segment and ordinal. Recovery drops
+//! a damaged record only under its blank slot. Zeros, or a block from elsewhere, therefore never pass for the end of
+//! the log. A crash cannot leave a table half filled in a segment that is read: the identity lists a segment only after
+//! its creation is durable.
 
 use super::{
     block::{self, BLOCK_BYTES, Block},
@@ -21,6 +26,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 const MAGIC: [u8; 4] = *b"ioSg";
+const BLANK_MAGIC: [u8; 4] = *b"ioBl";
 /// Number of copies of the header at the start of a segment.
 pub(super) const HEADER_COPIES: usize = 2;
 /// Offset of the id table.
@@ -31,14 +37,6 @@ pub fn segment_bytes_min(records: u32) -> u64 {
     data_offset(records) + BLOCK_BYTES as u64
 }
 
-/// The offset at which the id table ends in a file that starts with `head`. `None` if the file is not a segment.
-pub fn id_table_end(head: &[u8]) -> Option<u64> {
-    match SegmentHeader::decode(head.get(..BLOCK_BYTES)?) {
-        Block::Good(header) => Some(header.data_offset()),
-        Block::OtherVersion(_) | Block::Bad => None,
-    }
-}
-
 /// Offset of the data area in a segment with room for `records` records.
 pub(super) fn data_offset(records: u32) -> u64 {
     TABLE_OFFSET + (u64::from(records) * SLOT_BYTES as u64).next_multiple_of(BLOCK_BYTES as u64)
@@ -47,6 +45,15 @@ pub(super) fn data_offset(records: u32) -> u64 {
 /// Offset of a record's id slot.
 pub(super) fn slot_offset(ordinal: u32) -> u64 {
     TABLE_OFFSET + u64::from(ordinal) * SLOT_BYTES as u64
+}
+
+pub(super) fn blank_slot(nonce: DiskNonce, segment: u64, ordinal: u32) -> [u8; SLOT_BYTES] {
+    let mut slot = [0; SLOT_BYTES];
+    slot[..4].copy_from_slice(&BLANK_MAGIC);
+    slot[4..8].copy_from_slice(&ordinal.to_le_bytes());
+    slot[8..16].copy_from_slice(&segment.to_le_bytes());
+    slot[16..32].copy_from_slice(&nonce.0.to_le_bytes());
+    slot
 }
 
 /// The segment number in the file's header, or 0 if neither copy of the header is readable.
@@ -93,8 +100,10 @@ pub(super) struct IncarnationStart {
 impl SegmentHeader {
     /// The operation that creates the file, or reuses the file of segment `old`.
     pub(super) fn create(&self, old: Option<u64>) -> DiskAction {
-        let block = block::encode(MAGIC, self);
-        let head = Bytes::from([block.as_slice(), &block].concat());
+        let mut head = block::encode(MAGIC, self).repeat(HEADER_COPIES);
+        head.reserve_exact(self.records as usize * SLOT_BYTES);
+        (0..self.records).for_each(|ordinal| head.extend_from_slice(&blank_slot(self.nonce, self.segment, ordinal)));
+        let head = Bytes::from(head);
         let file = FileId::Segment(self.segment);
         match old.map(FileId::Segment) {
             Some(old) => DiskAction::Reuse { file, old, head },

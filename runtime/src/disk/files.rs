@@ -8,7 +8,7 @@ use super::{
 };
 use crate::directory::{Folder, disk_error, is_shortage};
 use bytes::Bytes;
-use iosdb_core::{DiskAction, DiskError, DiskResult, FileId, Span, Time, journal::id_table_end, message::Storage};
+use iosdb_core::{DiskAction, DiskError, DiskResult, FileId, Span, Time, message::Storage};
 use iosdb_net::clock::Clock;
 use rustix::fs::{OFlags, fstat};
 use std::{
@@ -33,10 +33,6 @@ const ZEROING_TIMEOUT: Span = Span::secs(1);
 /// If the average group commit is larger than this, the data area of a new segment is allocated but not zeroed. Zeroing
 /// doubles the bytes written for the log. In return, zeroing saves only one metadata update per sync, and such an
 /// update writes about 4 KiB.
-///
-/// The segment's id table, which lies before the data area and lists the records, is zeroed even then. Otherwise the
-/// file would have two unwritten ranges. Its extents would then not fit into an ext4 inode, and each sync would write
-/// one more block.
 const ZEROING_COMMIT_BYTES_MAX: usize = 4 << 10;
 /// The moving average of the group commit size covers about this many group commits.
 const AVERAGED_COMMITS: usize = 64;
@@ -212,42 +208,47 @@ impl Files {
         }
         // The file is opened without `O_DSYNC` and synced explicitly, because making each of the many small writes
         // durable on its own would take much longer.
-        file.write_all(head)?;
         let mut clock = Clock::default();
-        let table_end = id_table_end(head).unwrap_or(0);
-        self.write_zeros(&mut file, head.len() as u64..size, table_end, || clock.now())?;
-        self.persistence.sync_with_length(&file)?;
+        self.write_in_pieces(&mut file, head, size, || clock.now())?;
         self.sync_directory(id)
     }
 
-    /// Makes `range` read as zeros. The range starts at the current position of `file`. `table_end` is the offset at
-    /// which the id table ends.
-    fn write_zeros(
+    /// Writes `head` and then zeros, up to `size`, into a file that was just opened. Syncs the file.
+    fn write_in_pieces(
         &self,
         file: &mut File,
-        mut range: Range<u64>,
-        table_end: u64,
+        head: &[u8],
+        size: u64,
         mut clock: impl FnMut() -> Time,
     ) -> io::Result<()> {
-        let zeros = vec![0; (*ZERO_PIECE_SIZES.end()).min(range.end as usize)];
+        let (mut head, mut zero_range) = (head, head.len() as u64..size);
+        let zeros = vec![0; (*ZERO_PIECE_SIZES.end()).min(size as usize)];
         let (start, mut piece_max) = (clock(), *ZERO_PIECE_SIZES.start());
         let has_large_commits = self.health.state().average_commit_bytes > ZEROING_COMMIT_BYTES_MAX;
-        while !range.is_empty() {
-            let (piece_start, is_in_table) = (clock(), range.start < table_end);
+        loop {
+            let piece_start = clock();
             let is_late = piece_start.since(start) > ZEROING_TIMEOUT;
-            if (is_late || has_large_commits && !is_in_table) && allocate_zeros(file, &range)? {
-                break;
+            let piece;
+            (piece, head) = head.split_at(if is_late { head.len() } else { head.len().min(piece_max) });
+            // The identity is replaced by one write, so that the end of a process cannot tear it.
+            let chunk_bytes = if size <= piece_max as u64 { piece_max } else { FOLIO_BYTES };
+            piece.chunks(chunk_bytes).try_for_each(|chunk| file.write_all(chunk))?;
+            if head.is_empty() && !zero_range.is_empty() {
+                if (is_late || has_large_commits) && allocate_zeros(file, &zero_range)? {
+                    return self.persistence.sync_with_length(file);
+                }
+                let length = piece_max.min((zero_range.end - zero_range.start) as usize);
+                zeros[..length].chunks(FOLIO_BYTES).try_for_each(|folio| file.write_all(folio))?;
+                zero_range.start += length as u64;
             }
-            let end = if is_in_table { table_end.min(range.end) } else { range.end };
-            let piece = piece_max.min((end - range.start) as usize);
-            zeros[..piece].chunks(FOLIO_BYTES).try_for_each(|folio| file.write_all(folio))?;
-            range.start += piece as u64;
             self.persistence.sync_with_length(file)?;
+            if head.is_empty() && zero_range.is_empty() {
+                return Ok(());
+            }
             if clock().since(piece_start) < FAST_PIECE_TIME {
                 piece_max = (2 * piece_max).min(*ZERO_PIECE_SIZES.end());
             }
         }
-        Ok(())
     }
 
     /// Reuses a file under a new name, and overwrites its first bytes with `head`. The file's blocks are already
@@ -270,9 +271,8 @@ impl Files {
         }
         self.folder.rename(old, id)?;
         let write_head = || {
-            let file = self.folder.file(id, OFlags::WRONLY | self.persistence.flags())?;
-            file.write_all_at(head, 0)?;
-            self.persistence.sync(&file)?;
+            let (mut file, mut clock) = (self.folder.file(id, OFlags::WRONLY)?, Clock::default());
+            self.write_in_pieces(&mut file, head, head.len() as u64, || clock.now())?;
             self.sync_directory(id)
         };
         if let Err(error) = write_head() {

@@ -130,7 +130,7 @@ fn without_persistence_nothing_is_written_and_everything_counts_as_durable() {
 
 /// If the hashes of the files change, the format has changed: increase `FORMAT_VERSION`.
 #[test]
-fn the_format_is_that_of_version_9() {
+fn the_format_is_that_of_version_10() {
     let options = options(8, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.journal.promise(view(2));
@@ -144,6 +144,6 @@ fn the_format_is_that_of_version_9() {
     harness.disk.write(FileId::Segment(1), crate::journal::segment::data_offset(8) + 100, b"rot");
     let harness = harness.reopen(&options);
     let hashes: Vec<u64> = harness.disk.files.values().map(|bytes| xxhash_rust::xxh3::xxh3_64(bytes)).collect();
-    let expected = [0x68c6_51de_5f6c_523e, 0x975c_1653_a93f_0014, 0x234d_592b_dd37_5740];
+    let expected = [0xa1819bc96703a0db, 0x2a9d6ccaf53338e8, 0x5120a4850475a36e];
     assert_eq!(hashes, expected, "identity and two segments: {hashes:x?}");
 }

@@ -177,10 +177,6 @@ fn damaged_ranges_of_any_size_are_detected() {
                 let mut damages = Vec::new();
                 if file != FileId::Identity || length <= 4096 {
                     damages.push(Damage::Fill { file, offset, length, byte: 0xA5 });
-                }
-                if length <= 4096 {
-                    // Fill at most one block with zeros. A larger range could erase both a record and its id slot, and
-                    // the record would then look as if it had never been written.
                     damages.push(Damage::Fill { file, offset, length, byte: 0 });
                 }
                 if file != FileId::Identity {

@@ -1,5 +1,6 @@
 //! Tests of the journal, on a disk in memory that can crash between any two bytes.
 
+mod any_format;
 mod basic;
 mod crash;
 mod damage;

@@ -4,10 +4,10 @@
 //! `accepted(v, i)` is the record of an acceptance in view `v` at index `i`.
 
 use super::{
-    super::segment::{data_offset, slot_offset},
+    super::segment::{blank_slot, data_offset, slot_offset},
     *,
 };
-use crate::journal::record::{HEADER_BYTES, SLOT_BYTES};
+use crate::journal::record::HEADER_BYTES;
 use alloc::{format, string::String};
 use expect_test::expect;
 
@@ -50,12 +50,12 @@ fn recover_damaged(body: RecordDamage, slot: SlotDamage, has_later_round: bool) 
     }
     match slot {
         SlotDamage::Good => {}
-        SlotDamage::Blank => disk.write(file, slot_at, &[0; SLOT_BYTES]),
+        SlotDamage::Blank => disk.write(file, slot_at, &blank_slot(NONCE, 1, 1)),
         SlotDamage::Unreadable => disk.write(file, slot_at + 70, b"rot"),
     }
     if !has_later_round {
         disk.write(file, record_at + record_bytes(), &vec![0; record_bytes() as usize]);
-        disk.write(file, slot_offset(2), &[0; SLOT_BYTES]);
+        disk.write(file, slot_offset(2), &blank_slot(NONCE, 1, 2));
     }
     Harness::open_until_ready(disk, &options).recovered
 }

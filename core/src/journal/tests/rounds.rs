@@ -4,7 +4,7 @@
 //! Slots are written later than their records, several at a time. That write is called a *seal*.
 
 use super::*;
-use crate::journal::{DurabilityTracker, Fact, extents, facts, id_table_end};
+use crate::journal::{DurabilityTracker, Fact, extents, facts};
 
 /// For each pending disk operation, its file and the number of pieces (byte ranges) that it writes. The number is 0 for
 /// an operation that creates a file.
@@ -117,13 +117,6 @@ fn the_next_segment_is_created_when_the_current_one_is_half_full() {
     harness.step();
     assert_eq!(pending_writes(&harness), [(FileId::Segment(2), 0)]);
     assert_eq!(harness.journal.waiting_since(), None);
-}
-
-#[test]
-fn the_head_of_a_segment_tells_where_its_id_table_ends() {
-    let harness = Harness::open_until_ready(Disk::formatted(), &options(100, 64 << 10));
-    let table_end = |file| id_table_end(&harness.disk.files[&file]);
-    assert_eq!((table_end(FileId::Segment(1)), table_end(FileId::Identity)), (Some(6 * 4096), None));
 }
 
 /// Snapshots seldom align with segment boundaries, so no file is freed for a while, and then two are freed at once.

@@ -261,11 +261,11 @@ fn old_content_is_zeroed_even_on_a_slow_disk() {
         clock_reads += 1;
         Time::ZERO + Span::millis(200 * clock_reads)
     };
-    files.write_zeros(&mut file, 0..4 << 20, 1 << 20, slow_clock).unwrap();
+    files.write_in_pieces(&mut file, &vec![0; 1 << 20], 4 << 20, slow_clock).unwrap();
     assert!(fs::read(&path).unwrap() == vec![0; 4 << 20]);
     // The clock is read once at the start, and twice for each piece of zeros. If the file system can allocate zeros,
-    // writing stops at a timeout after 3 pieces. Otherwise 64 pieces of the smallest size are written.
-    assert_eq!(clock_reads, if can_allocate { 1 + 2 * 3 + 1 } else { 1 + 2 * 64 });
+    // writing stops at a timeout after 3 pieces. Otherwise 48 more pieces of the smallest size are written.
+    assert_eq!(clock_reads, if can_allocate { 1 + 2 * 3 + 1 } else { 2 * (3 + 48) });
 }
 
 #[test]
@@ -298,7 +298,7 @@ fn only_the_id_table_is_zeroed_while_group_commits_are_large() {
         fs::write(&path, vec![7; 1 << 20]).unwrap();
         let mut file = File::options().write(true).open(&path).unwrap();
         let can_allocate = allocate_zeros(&file, &(0..1)).unwrap();
-        files.write_zeros(&mut file, 0..2 << 20, TABLE_END, || Time::ZERO).unwrap();
+        files.write_in_pieces(&mut file, &vec![0; TABLE_END as usize], 2 << 20, || Time::ZERO).unwrap();
         assert!(fs::read(&path).unwrap() == vec![0; 2 << 20]);
         assert_eq!(file.stream_position().unwrap(), if is_large && can_allocate { TABLE_END } else { 2 << 20 });
     }

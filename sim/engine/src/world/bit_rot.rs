@@ -47,7 +47,7 @@ impl World {
             self.ghost().on_disk_mended();
         }
         sometimes!(self.outcome, NewestRecordRots, self.budget.is_newest_sealed_eagerly(id, record));
-        self.budget.record_rot(id, record, part, damage, (file, offset, length));
+        self.budget.record_rot(id, record, part, (file, offset, length));
         sometimes!(self.outcome, ReliesOnRepairedCopy, self.budget.relies_on_repairs());
         self.describe(id, || {
             let (part, damage) = (part.word(), damage.word());
@@ -106,11 +106,6 @@ impl World {
                     return false;
                 };
                 let source_bytes = disk.read_durable(file, source_offset, source_length.min(length) as usize);
-                // Do not copy zeros. An id slot (the second copy of a record's header) that is all zeros looks as if it
-                // was never written, and rule 1 of the fault budget restricts that kind of damage.
-                if source_bytes.iter().all(|byte| *byte == 0) {
-                    return false;
-                }
                 bytes[..source_bytes.len()].copy_from_slice(&source_bytes);
             }
             Damage::Unreadable => return disk.make_unreadable(file, offset, length),

@@ -9,8 +9,7 @@
 //!    then finds a bad body under a good slot and reports the index as unknown, never as empty. With the option
 //!    `Seal::Eager` (*eager seals*), a node must not acknowledge a batch before the slot is durable. So the body may
 //!    rot from the acknowledgement on, even if a faulty node has not written the slot. A durable slot may rot at any
-//!    time. Both the body and the slot of one record may rot, unless the slot becomes zeros: a bad body without a slot
-//!    looks like a torn write, and recovery cannot tell that the record was acknowledged.
+//!    time. Both the body and the slot of one record may rot, also to zeros.
 //!
 //! 2. *A clean phase 1 quorum.* The stable members with a clean disk must contain a phase 1 quorum. Every phase 2
 //!    quorum intersects that quorum, so each chosen batch keeps at least one intact copy on a node that runs in the
@@ -65,7 +64,7 @@
 //!
 //! Bytes overwritten by a misdirected write count as damaged. Damage of the kind *unreadable* affects whole sectors,
 //! with every record in them. Such damage could hit a record that rule 1 does not allow to rot, so it is never applied
-//! to a file in which the slot of a record is missing or blank.
+//! to a file in which the slot of a record is missing.
 //!
 //! A whole log file may rot whenever rule 2 allows it, even if records lack slots: the header rots too, so the file
 //! cannot be mistaken for a shorter one. A snapshot may also rot whenever rule 2 allows it: the identity file still
@@ -157,9 +156,6 @@ struct RecordLocation {
     slot: Option<(u64, u64)>,
     /// Whether the node promises to detect damage to the body even if there is no slot.
     is_detection_promised: bool,
-    is_body_damaged: bool,
-    is_slot_damaged: bool,
-    is_slot_blank: bool,
 }
 
 /// Whether every phase 1 quorum shares with every phase 2 quorum a member that is not in `lying_disks`.
@@ -480,8 +476,7 @@ impl FaultBudget {
         }
         let file_allows =
             |location: &RecordLocation| damage != Damage::Unreadable || !disk.has_undetectable_record(location.file);
-        let is_eligible =
-            |numbered: &&(usize, &RecordLocation)| numbered.1.allows(part, damage) && file_allows(numbered.1);
+        let is_eligible = |numbered: &&(usize, &RecordLocation)| numbered.1.allows(part) && file_allows(numbered.1);
         let all: Vec<(usize, &RecordLocation)> = disk.records.iter().enumerate().collect();
         let found = match index {
             // The newest record of an index is the one that counts.
@@ -555,18 +550,9 @@ impl FaultBudget {
         id: NodeId,
         record: Option<usize>,
         part: RotPart,
-        damage: Damage,
-        range: (FileId, u64, u64),
+        (file, offset, _): (FileId, u64, u64),
     ) {
         let disk = &mut self.disks[usize::from(id.0)];
-        let (file, offset, length) = range;
-        if damage == Damage::Unreadable {
-            let overlaps = |(from, count): (u64, u64)| from < offset + length && offset < from + count;
-            for location in disk.records.iter_mut().filter(|location| location.file == file) {
-                location.is_body_damaged |= overlaps(location.body);
-                location.is_slot_damaged |= location.slot.is_some_and(overlaps);
-            }
-        }
         match record {
             None if part == RotPart::Segment => {
                 disk.records.retain(|location| location.file != file);
@@ -574,13 +560,7 @@ impl FaultBudget {
             }
             None if part == RotPart::Snapshot => self.mark_damaged(id),
             None => disk.damaged_identity_slots.push(offset),
-            Some(position) => {
-                let location = &mut disk.records[position];
-                location.is_body_damaged |= part == RotPart::Body;
-                location.is_slot_damaged |= part == RotPart::Slot;
-                location.is_slot_blank |= part == RotPart::Slot && damage == Damage::Zero;
-                self.mark_damaged(id);
-            }
+            Some(_) => self.mark_damaged(id),
         }
     }
 }
@@ -622,18 +602,7 @@ fn add_location(records: &mut Vec<RecordLocation>, file: FileId, fact: &Fact, ex
         }
         _ => return,
     };
-    records.push(RecordLocation {
-        file,
-        view,
-        index,
-        digest,
-        body: extent,
-        slot: None,
-        is_detection_promised: false,
-        is_body_damaged: false,
-        is_slot_damaged: false,
-        is_slot_blank: false,
-    });
+    records.push(RecordLocation { file, view, index, digest, body: extent, slot: None, is_detection_promised: false });
 }
 
 impl DiskState {
@@ -649,18 +618,18 @@ impl DiskState {
 }
 
 impl RecordLocation {
-    /// Whether rule 1 allows this damage to this part of the record.
-    fn allows(&self, part: RotPart, damage: Damage) -> bool {
+    /// Whether rule 1 allows damage to this part of the record.
+    fn allows(&self, part: RotPart) -> bool {
         match part {
             RotPart::Body => self.is_detectable(),
-            RotPart::Slot => self.slot.is_some() && (damage != Damage::Zero || !self.is_body_damaged),
+            RotPart::Slot => self.slot.is_some(),
             RotPart::Identity | RotPart::Snapshot | RotPart::Segment => false,
         }
     }
 
     /// Whether recovery must notice damage to the body.
     fn is_detectable(&self) -> bool {
-        (self.slot.is_some() || self.is_detection_promised) && !self.is_slot_blank
+        self.slot.is_some() || self.is_detection_promised
     }
 }
 

@@ -70,11 +70,11 @@ fn try_rot(budget: &mut FaultBudget, node: u8, part: RotPart, damage: Damage) ->
         RotTarget::Nothing => "nothing",
         RotTarget::Forbidden => "forbidden",
         RotTarget::Snapshot(_) | RotTarget::Segment(_) => {
-            budget.record_rot(NodeId(node), None, part, damage, (FileId::Identity, 0, 1));
+            budget.record_rot(NodeId(node), None, part, (FileId::Identity, 0, 1));
             "done"
         }
         RotTarget::Bytes(record, file, (offset, length)) => {
-            budget.record_rot(NodeId(node), record, part, damage, (file, offset, length));
+            budget.record_rot(NodeId(node), record, part, (file, offset, length));
             "done"
         }
     }
@@ -122,28 +122,14 @@ fn wipe_is_allowed_only_outside_the_stable_members_after_bootstrap() {
 }
 
 #[test]
-fn body_rot_and_zeroed_slot_exclude_each_other() {
-    let mut slot_first = budget(QuorumSpec::Majority, &[]);
-    assert_eq!(try_rot(&mut slot_first, 0, RotPart::Slot, Damage::Zero), "done");
-    assert_eq!(try_rot(&mut slot_first, 0, RotPart::Body, Damage::Bit), "nothing");
-    let mut body_first = budget(QuorumSpec::Majority, &[]);
-    assert_eq!(try_rot(&mut body_first, 0, RotPart::Body, Damage::Bit), "done");
-    assert_eq!(try_rot(&mut body_first, 0, RotPart::Slot, Damage::Zero), "nothing");
-    assert_eq!(try_rot(&mut body_first, 0, RotPart::Slot, Damage::Whole), "done");
-}
-
-#[test]
-fn no_sector_becomes_unreadable_in_a_file_with_a_missing_or_blank_slot() {
+fn no_sector_becomes_unreadable_in_a_file_with_a_missing_slot() {
     let mut budget = budget(QuorumSpec::Majority, &[]);
     let last = *budget.disks[0].records.last().expect("n0 has accepted something");
     budget.disks[0].records.push(RecordLocation { index: Index(2), slot: None, ..last });
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Unreadable), "nothing");
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Bit), "done");
-    budget.disks[0].records[1] = RecordLocation { index: Index(2), is_slot_blank: true, ..last };
-    assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Unreadable), "nothing");
     budget.disks[0].records.pop();
     assert_eq!(try_rot(&mut budget, 0, RotPart::Body, Damage::Unreadable), "done");
-    assert!(budget.disks[0].records[0].is_body_damaged);
 }
 
 #[test]
