@@ -141,7 +141,7 @@ impl CommandError {
     pub fn from_fault(fault: &Fault) -> Self {
         let exit = match fault {
             Fault::Disk { .. } => Exit::Disk,
-            Fault::Divergence { .. } | Fault::State { .. } => Exit::Divergence,
+            Fault::Divergence { .. } | Fault::State { .. } | Fault::Memory => Exit::Divergence,
             // The mistake is in the configuration file.
             Fault::Refused { why: LinkRefusal::Version | LinkRefusal::Genesis | LinkRefusal::Stranger, .. } => {
                 Exit::Usage

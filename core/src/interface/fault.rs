@@ -27,6 +27,8 @@ pub enum Fault {
     Removed { epoch: Epoch },
     /// This learner has no memory for the cluster's state and history.
     TooSmall,
+    /// Data in memory does not match its checksum.
+    Memory,
 }
 
 impl fmt::Display for Fault {
@@ -50,6 +52,10 @@ impl fmt::Display for Fault {
                 "the data of this member differs from that of other members after index {index}, and no majority \
                  agrees with it. It stops before clients read wrong data. Check the memory of its machine, keep its \
                  data directory, and report this as a fault of Ios. The others go on without this member"
+            ),
+            Fault::Memory => f.write_str(
+                "data in the memory of this member does not match its checksum. It stops before the damage reaches a \
+                 snapshot or a backup. Check the memory of its machine, then start it again with the same directory",
             ),
             Fault::TooSmall => f.write_str(
                 "this member is too small for the data and the history of its cluster, so it stops before it runs out \

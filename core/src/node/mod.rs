@@ -681,6 +681,7 @@ impl<S: Service> Node<S> {
                 return self.retire(out, by, ticket);
             }
             Some(fault) => return self.stop(out, Output::Fence(fault)),
+            None if self.machine.service().is_corrupt() => return self.stop(out, Output::Fence(Fault::Memory)),
             None if !self.votes() && self.service_bytes() > self.config.options.learner_bytes_max => {
                 return self.stop(out, Output::Fence(Fault::TooSmall));
             }

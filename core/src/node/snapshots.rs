@@ -127,7 +127,10 @@ impl<S: Service> Node<S> {
         }
         let size = self.config.options.snapshot_block as usize;
         let written = snapshotter.block(&mut self.machine, size, |block| self.journal.write_block(block, out));
-        if written.is_none() && snapshotter.is_finished() {
+        if self.machine.service().is_corrupt() {
+            // Sealing would replace an intact log. The node stops at the end of this step.
+            self.snapshotter = None;
+        } else if written.is_none() && snapshotter.is_finished() {
             self.snapshotter = None;
             self.journal.seal_snapshot();
         } else if written.is_none() {

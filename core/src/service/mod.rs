@@ -369,6 +369,12 @@ count_methods! {
         /// appends nothing and ends the snapshot.
         fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured;
 
+        /// Whether [`Service::snapshot_next`] has met data that does not match its checksum. The node then stops, and
+        /// keeps its log and its previous snapshot.
+        fn is_corrupt(&self) -> bool {
+            false
+        }
+
         /// Aborts the current snapshot, if there is one.
         fn snapshot_end(&mut self);
 

@@ -130,6 +130,8 @@ pub struct Store {
     /// The state of the stream of changes that continuous backups read.
     stream: stream::Stream,
     snapshot_progress: Option<snapshot::SnapshotProgress>,
+    /// A snapshot has met an entry that does not match its hash.
+    is_corrupt: bool,
 }
 
 /// The value of a key, with its metadata.
@@ -152,6 +154,10 @@ impl Entry {
         let words = hash_words([key_hash, created.0, modified.0, version, lease.0, change.0]);
         let hash = xxh3_64_with_seed(&value, words ^ stamp.bits());
         Self { value, metadata, change, stamp, hash }
+    }
+
+    fn is_intact(&self, key: &Key) -> bool {
+        self.hash == Self::new(xxh3_64(key.as_slice()), self.value.clone(), self.metadata, self.change, self.stamp).hash
     }
 
     /// Approximate memory use of this entry and its key, in bytes.
@@ -198,6 +204,7 @@ impl Store {
             stamps: Stamps::new(&work_limits),
             stream: stream::Stream::default(),
             snapshot_progress: None,
+            is_corrupt: false,
         }
     }
 
@@ -464,6 +471,10 @@ impl Service for Store {
         }
     }
 
+    fn is_corrupt(&self) -> bool {
+        self.is_corrupt
+    }
+
     fn has_garbage(&self) -> bool {
         self.history.can_free(self.compacted_bytes_max())
     }
@@ -511,10 +522,8 @@ impl Service for Store {
         let entries = || self.entries.range(core::ops::Bound::Unbounded);
         let mut hash_sum = 0_u64;
         for (key, entry) in entries() {
-            let hash =
-                Entry::new(xxh3_64(key.as_slice()), entry.value.clone(), entry.metadata, entry.change, entry.stamp)
-                    .hash;
-            hash_sum = hash_sum.wrapping_add(hash);
+            audit::require(entry.is_intact(key), "an entry does not match its hash")?;
+            hash_sum = hash_sum.wrapping_add(entry.hash);
             audit::compare("entry of a key", self.entries.get(key.as_slice()), Some(entry))?;
         }
         audit::compare("hash of entries", self.hash_sum, hash_sum)?;

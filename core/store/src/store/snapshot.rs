@@ -107,6 +107,7 @@ impl Store {
             SnapshotStage::Entries => {
                 let first = |from: Bound<&Key>| self.entries.range(from).next();
                 let take = |key: &Key, entry: &Entry| {
+                    self.is_corrupt |= !entry.is_intact(key);
                     part.push(ENTRY);
                     push_bytes(part, key.as_slice());
                     encode_entry(part, entry);
@@ -114,7 +115,10 @@ impl Store {
                 (snapshot_progress.entries.step(first, take), SnapshotStage::Changes)
             }
             SnapshotStage::Changes => {
-                let captured = self.history.snapshot_next(|change| encode_change(part, change));
+                let captured = self.history.snapshot_next(|change| {
+                    self.is_corrupt |= change.before.as_ref().is_some_and(|entry| !entry.is_intact(&change.key));
+                    encode_change(part, change);
+                });
                 if captured == Captured::End {
                     self.end_snapshot();
                 }

@@ -81,7 +81,7 @@ pub fn for_fault(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>, 
         | Fault::Disk { .. }
         | Fault::Divergence { .. }
         | Fault::State { .. } => replacement_advice(Leftovers::Files, file, command, tls),
-        Fault::Refused { .. } | Fault::Removed { .. } | Fault::TooSmall => None,
+        Fault::Refused { .. } | Fault::Removed { .. } | Fault::TooSmall | Fault::Memory => None,
     }
 }
 

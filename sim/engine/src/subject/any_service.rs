@@ -195,6 +195,10 @@ iosdb_core::count_methods! {
             delegate!(self, service => service.work())
         }
 
+        fn is_corrupt(&self) -> bool {
+            delegate!(self, service => service.is_corrupt())
+        }
+
         fn has_garbage(&self) -> bool {
             delegate!(self, service => service.has_garbage())
         }

@@ -151,3 +151,20 @@ fn a_slow_snapshot_keeps_only_the_changes_that_it_writes() {
     assert_eq!(harness.store.oldest_in_memory(), Revision(1000));
     assert_eq!(write_snapshot(&mut harness.store), at_once);
 }
+
+#[test]
+fn a_snapshot_notices_a_flipped_bit_in_a_current_or_past_value() {
+    let is_corrupt = |(value, is_replaced): (&[u8], bool)| {
+        let mut harness = Harness::default();
+        harness.run(&[put(b"k", b"1000")]);
+        harness.store.entries.get_mut(b"k", xxh3_64(b"k")).unwrap().1.value = value.into();
+        if is_replaced {
+            let at = ApplyContext { index: Index(9), position: 0, log_time: Time::ZERO, caller: Default::default() };
+            harness.store.apply(&at, &encode_list(&[put(b"k", b"new")]), &mut Vec::new());
+        }
+        harness.store.snapshot_begin();
+        while harness.store.snapshot_next(&mut Vec::new()) != Captured::End {}
+        harness.store.is_corrupt()
+    };
+    assert_eq!([(&b"1000"[..], true), (b"9000", false), (b"9000", true)].map(is_corrupt), [false, true, true]);
+}
