@@ -1,8 +1,8 @@
 //! `ios export` and `ios import`: keys and values as lines of JSON, in the format of [`iosdb_store::files::export`].
 //!
-//! An import checks the whole file before it writes anything.
+//! An import checks the whole file before it writes anything. It leaves the keys of live leases alone, because their
+//! holders rely on them: a lock whose key is deleted, or moved to another lease, gets a second holder.
 
-use super::lists::DELETE_BATCH_KEYS;
 use crate::{
     connection::endpoints,
     exit::{CommandError, Exit},
@@ -12,7 +12,7 @@ use crate::{
 use iosdb_client::{OperationResult, Store, StoreError, driver::find_cluster};
 use iosdb_core::{ClusterId, LeaseId, Revision, Span};
 use iosdb_store::{
-    Codec, ExecutionError, Keys, Limits, List, Operation, OperationReply, Pair, Part,
+    Codec, Compare, ExecutionError, Keys, Limits, Operation, OperationReply, Pair, Part, Target, Transaction,
     auth::AuthRequest,
     encode,
     files::export::{self, FORMAT},
@@ -20,19 +20,20 @@ use iosdb_store::{
 use serde::Deserialize;
 use serde_json::json;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ffi::OsStr,
     fs::File,
     io::{self, BufRead, BufReader, IsTerminal, Read, Seek},
     path::Path,
 };
 
-/// Maximum number of keys in one request of an import. With `--replace`, each key also needs a delete operation. The
-/// help text of `ios import` quotes this number.
+/// Maximum number of keys in one request of an import. The help text of `ios import` quotes this number.
 const IMPORT_BATCH_KEYS: usize = 500;
 /// An import request is sent once it reaches this many bytes. The last key may push the request over this size. That
 /// is safe, because a member accepts requests of this size plus the largest key and value.
 const REQUEST_BYTES: usize = 400 << 10;
+/// A longer key may not fit into a request twice, so its lease is checked by a read instead of a condition.
+const CONDITION_KEY_BYTES_MAX: usize = 64 << 10;
 /// The lowest `max_request_bytes` that a member can have. So every member accepts a key or a value of this length.
 const ALWAYS_ACCEPTED_BYTES: usize = 1 << 10;
 /// The maximum line length in bytes. JSON escapes a byte as up to six characters, so the largest value (10 MiB) needs
@@ -43,9 +44,12 @@ const LINE_BYTES_MAX: u64 = 64 << 20;
 
 /// Prints all keys with a prefix, as they were at one revision.
 pub fn export(store: &Store, global: &Global, prefix: &[u8], at: Option<Revision>) -> Result<Exit, CommandError> {
+    export_of(cluster_id(global)?, store, prefix, at)
+}
+
+fn cluster_id(global: &Global) -> Result<ClusterId, CommandError> {
     let cluster = find_cluster(&endpoints(global)?, tls().as_ref(), global.timeout);
-    let cluster = cluster.map_err(|error| CommandError::unreachable("", error))?;
-    export_of(cluster, store, prefix, at)
+    cluster.map_err(|error| CommandError::unreachable("", error))
 }
 
 /// Like `export`, for a caller that already knows the cluster's id.
@@ -128,6 +132,7 @@ struct LineFields {
 
 /// The first line of an export.
 struct ExportHeader {
+    cluster: Option<String>,
     revision: Revision,
     prefix: Vec<u8>,
 }
@@ -170,7 +175,7 @@ impl<'f> Reader<'f> {
     fn open(mut file: &'f File, name: &Path, scope: &[u8]) -> Result<Self, CommandError> {
         let is_backup = file.rewind().is_ok() && iosdb_backup::is_backup(file);
         file.rewind().map_err(|error| CommandError::system(&format!("read {}", name.display()), error))?;
-        let header = ExportHeader { revision: Revision(0), prefix: Vec::new() };
+        let header = ExportHeader { cluster: None, revision: Revision(0), prefix: Vec::new() };
         let name = name.display().to_string();
         let mut reader = Self { input: BufReader::new(file), name, line_number: 0, header, keys: 0, last_key: None };
         if is_backup {
@@ -191,7 +196,7 @@ impl<'f> Reader<'f> {
         }
         let revision = Revision(fields.revision.ok_or_else(|| reader.error_at_line("there is no revision"))?);
         encode(&[Operation::RaiseRevision { revision }]).map_err(|error| reader.error_at_line(&error.to_string()))?;
-        reader.header = ExportHeader { revision, prefix };
+        reader.header = ExportHeader { cluster: fields.cluster, revision, prefix };
         Ok(reader)
     }
 
@@ -340,8 +345,9 @@ pub fn import(
     let path = path.unwrap_or(Path::new("-"));
     let file = open_seekable(path)?;
     let mut reader = Reader::open(&file, path, scope).map_err(nothing_written)?;
-    let mut longest = 0;
-    while let Some(ExportEntry { key, value, .. }) = reader.next().map_err(nothing_written)? {
+    let (mut longest, mut file_leases) = (0, BTreeSet::new());
+    while let Some(ExportEntry { key, value, lease }) = reader.next().map_err(nothing_written)? {
+        file_leases.extend(lease.map(|(lease, _)| lease));
         longest = longest.max(key.len()).max(value.len());
     }
     if longest > ALWAYS_ACCEPTED_BYTES {
@@ -355,8 +361,13 @@ pub fn import(
 
     let mut reader = Reader::open(&file, path, scope)?;
     let revision = raise_revision(store, reader.header.revision, scope).map_err(nothing_written)?;
-    let leases = BTreeMap::new();
-    let mut import = Import { store, written: 0, deleted: 0, has_lost_results: false, revision, leases };
+    // In another cluster, the same id means another lease. A cluster without any write may have no id yet.
+    if !file_leases.is_empty() && (revision.0 <= 1 || reader.header.cluster != Some(cluster_id(global)?.to_string())) {
+        file_leases.clear();
+    }
+    let (leases, live) = (BTreeMap::new(), live_leases(store, file_leases).map_err(nothing_written)?);
+    let mut import =
+        Import { store, written: 0, deleted: 0, leased: 0, has_lost_results: false, revision, leases, live };
     import.run(&mut reader, replace).map_err(|error| {
         let Import { written, .. } = import;
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
@@ -364,16 +375,19 @@ pub fn import(
         let message = format!("{written} of {total} keys were written before an error: {error}; {advice}");
         CommandError { exit, message, ..error }
     })?;
-    let Import { written, deleted, revision, .. } = import;
+    let Import { written, deleted, leased, revision, .. } = import;
     super::show_final_revision(global, revision);
-    if replace && import.has_lost_results {
-        notice("an answer was lost, so more keys may have been deleted than are counted here");
+    if import.has_lost_results {
+        notice("an answer was lost, so more keys may have been written than are counted here");
+    }
+    if leased > 0 {
+        notice(format_args!("{leased} keys are left alone, because their leases are alive: see `ios lease ls`"));
     }
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple if replace => line(format_args!("{written} keys written, {deleted} deleted"))?,
         Format::Simple => line(format_args!("{written} keys written"))?,
         Format::Json => line(json!({
-            "operation": "import", "written": written, "deleted": deleted, "revision": revision.0,
+            "operation": "import", "written": written, "deleted": deleted, "leased": leased, "revision": revision.0,
         }))?,
         Format::Table | Format::Wide => {
             let row = vec![written.to_string(), deleted.to_string()];
@@ -381,6 +395,15 @@ pub fn import(
         }
     }
     Ok(Exit::Ok)
+}
+
+fn live_leases(store: &Store, leases: BTreeSet<LeaseId>) -> Result<BTreeSet<LeaseId>, CommandError> {
+    let live = |lease| match ttl_of(store, lease) {
+        // The lease belongs to another user.
+        Err(error) if error.is_denial() => Some(Ok(lease)),
+        ttl => ttl.map(|ttl| ttl.and(Some(lease))).transpose(),
+    };
+    leases.into_iter().filter_map(live).collect()
 }
 
 fn nothing_written(mut error: CommandError) -> CommandError {
@@ -392,12 +415,16 @@ struct Import<'c> {
     store: &'c Store,
     written: u64,
     deleted: u64,
-    /// Whether the results of a request were lost, so that `deleted` may be too low.
+    /// The number of keys that were left alone.
+    leased: u64,
+    /// Whether the results of a request were lost, so that `written` may be too low.
     has_lost_results: bool,
     /// The store's revision after the latest write.
     revision: Revision,
     /// Maps each lease in the file to the new lease that replaces it.
     leases: BTreeMap<LeaseId, LeaseId>,
+    /// The leases in the file that are still alive. If one of their keys is gone, its holder has given it up.
+    live: BTreeSet<LeaseId>,
 }
 
 impl Import<'_> {
@@ -405,39 +432,63 @@ impl Import<'_> {
         let prefix = reader.header.prefix.clone();
         let mut end = Vec::new();
         let range = Keys::with_prefix(&prefix, b"", &mut end);
-        // A gap is the range between two consecutive keys of the export. With `replace`, the keys that the store has in
-        // a gap are deleted.
-        let mut gap_start = prefix.clone();
+        let mut start = prefix.clone();
         loop {
-            let (entries, is_last_batch) = read_batch(reader)?;
+            let (mut entries, is_last_batch) = read_batch(reader)?;
+            if replace {
+                let next = entries.last().map_or(Vec::new(), |last| [&last.key[..], b"\0"].concat());
+                let keys = if is_last_batch { range.starting_at(&start) } else { Keys::Between(&start, &next) };
+                self.delete_others(keys, &entries)?;
+                start = next;
+            }
+            let count = entries.len();
+            entries.retain(|entry| entry.lease.is_none_or(|(lease, _)| !self.live.contains(&lease)));
+            self.leased += (count - entries.len()) as u64;
             self.renew_leases(&entries)?;
-            let mut batch = Vec::new();
-            for ExportEntry { key, value, lease } in &entries {
-                if replace {
-                    let gap = Keys::Between(&gap_start, key);
-                    Operation::Delete { keys: gap, limit: DELETE_BATCH_KEYS, previous: false }.encode(&mut batch);
-                }
+            let puts = entries.iter().map(|ExportEntry { key, value, lease }| {
                 let lease = lease.map_or(LeaseId::NONE, |(lease, _)| self.leases[&lease]);
-                Operation::put_with_lease(key, value, lease).encode(&mut batch);
-                gap_start = [&key[..], b"\0"].concat();
-            }
-            if is_last_batch && replace {
-                Operation::Delete { keys: range.starting_at(&gap_start), limit: DELETE_BATCH_KEYS, previous: false }
-                    .encode(&mut batch);
-            }
-            if !batch.is_empty() {
-                self.send(&batch)?;
-            }
-            self.written += entries.len() as u64;
+                (&key[..], Operation::put_with_lease(key, value, lease))
+            });
+            self.written += self.write_unless_leased(puts.collect())?;
             if is_last_batch {
                 return Ok(());
             }
         }
     }
 
-    /// Sends operations as one request. If a delete operation stopped at its limit of keys, deletes the rest of that
-    /// operation's range afterwards.
-    fn send(&mut self, batch: &[u8]) -> Result<(), CommandError> {
+    /// Deletes those of `keys` that are not among `entries`.
+    fn delete_others(&mut self, keys: Keys<'_>, entries: &[ExportEntry]) -> Result<(), CommandError> {
+        for page in self.store.select(keys).pages(Part::Keys) {
+            let mut others = page?.entries;
+            others.retain(|(key, _)| entries.binary_search_by(|entry| entry.key.cmp(key)).is_err());
+            let deletions = others.iter().map(|(key, _)| (&key[..], Operation::delete(key)));
+            self.deleted += self.write_unless_leased(deletions.collect())?;
+        }
+        Ok(())
+    }
+
+    /// Executes each write on the condition that its key has no lease. Returns how many were executed.
+    fn write_unless_leased(&mut self, writes: Vec<(&[u8], Operation<'_>)>) -> Result<u64, CommandError> {
+        let (mut batch, mut executed) = (Vec::new(), 0);
+        for (number, &(key, write)) in (1..).zip(&writes) {
+            let transaction = Transaction::default().then(write);
+            if key.len() <= CONDITION_KEY_BYTES_MAX {
+                let has_no_lease = Compare { target: Target::Lease(LeaseId::NONE), ..Compare::absent(key) };
+                transaction.when(has_no_lease).operation().encode(&mut batch);
+            } else if self.store.get(key)?.is_none_or(|value| value.lease == LeaseId::NONE) {
+                transaction.operation().encode(&mut batch);
+            }
+            let is_full = batch.len() >= REQUEST_BYTES || number % IMPORT_BATCH_KEYS == 0 || number == writes.len();
+            if is_full && !batch.is_empty() {
+                executed += self.send(&std::mem::take(&mut batch))?;
+            }
+        }
+        self.leased += writes.len() as u64 - executed;
+        Ok(executed)
+    }
+
+    /// Sends transactions as one request. Returns how many have succeeded.
+    fn send(&mut self, batch: &[u8]) -> Result<u64, CommandError> {
         let mut answer = self.store.send(batch.to_vec())?;
         // The batch is idempotent, so it can be repeated to get results.
         while answer.has_lost_results() {
@@ -445,15 +496,8 @@ impl Import<'_> {
             answer = self.store.send(batch.to_vec())?;
         }
         self.revision = answer.revision;
-        for (operation, outcome) in List::<Operation<'_>>::new(batch).items().zip(answer.outcomes()?) {
-            if let (Operation::Delete { keys, .. }, OperationReply::Deleted(found)) = (operation, outcome) {
-                self.deleted += found.count;
-                if found.more {
-                    self.store.select(keys).delete_in_batches(DELETE_BATCH_KEYS, |count, _| self.deleted += count)?;
-                }
-            }
-        }
-        Ok(())
+        let outcomes = answer.outcomes()?.into_iter();
+        Ok(outcomes.filter(|outcome| matches!(outcome, OperationReply::Branch { succeeded: true, .. })).count() as u64)
     }
 
     /// Grants or refreshes the leases that these entries need, so that each has its full TTL. The import uses a new
@@ -486,9 +530,8 @@ fn read_batch(reader: &mut Reader<'_>) -> Result<(Vec<ExportEntry>, bool), Comma
     let (mut entries, mut bytes) = (Vec::new(), 0);
     while entries.len() < IMPORT_BATCH_KEYS && bytes < REQUEST_BYTES {
         let Some(entry) = reader.next()? else { return Ok((entries, true)) };
-        // The key's length counts three times: once for the put, and twice for the bounds of the range that `--replace`
-        // deletes before the key.
-        bytes += 3 * entry.key.len() + entry.value.len();
+        // The key counts twice: for the put, and for its condition.
+        bytes += 2 * entry.key.len() + entry.value.len();
         entries.push(entry);
     }
     Ok((entries, false))

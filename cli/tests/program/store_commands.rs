@@ -169,7 +169,8 @@ fn export_is_complete_and_imports_into_another_cluster() {
     assert_success(&ios_with_stdin(&new, &[], (extra_puts + "put k0001x 1; put z 1; put k0001 old\n").as_bytes()));
     check(&new, &["import", export_path], "3001 keys written\n", 0);
     check(&new, &["count"], "4503\n", 0);
-    check(&new, &["import", export_path, "--replace", "--all"], "3001 keys written, 1502 deleted\n", 0);
+    let printed = new.ios(&["import", export_path, "--replace", "--all"]);
+    assert_eq!(printed, "2997 keys written, 1502 deleted\n", "four keys have live leases by now");
     let listed = |cluster: &Cluster| cluster.command(&["ls"]).output().unwrap().stdout;
     assert_eq!(listed(&new), listed(&old));
     assert_eq!(new.command(&["get", "k\u{1}\"\\", "--raw"]).output().unwrap().stdout, bytes);
@@ -186,8 +187,21 @@ fn export_is_complete_and_imports_into_another_cluster() {
     let partial_export = old.command(&["export", "k000"]).output().unwrap().stdout;
     new.ios(&["txn", "delete k0001; put k0002 old; put k000x 1; put k 1"]);
     let output = ios_with_stdin(&new, &["import", "--replace", "--prefix", "k"], &partial_export);
-    assert_eq!(String::from_utf8(output.stdout).unwrap(), "10 keys written, 1 deleted\n");
+    assert_eq!(String::from_utf8(output.stdout).unwrap(), "8 keys written, 1 deleted\n");
     check(&new, &["txn", "get k0001; get k0002; get k; exists k000x"], "1; 2; 1; false\n", 0);
+}
+
+#[test]
+fn an_import_leaves_the_keys_of_live_leases_alone() {
+    let cluster = start("");
+    let lease = cluster.ios(&["lease", "grant", "1h"]).trim().to_owned();
+    cluster.ios(&["txn", &format!("put held 1 --lease {lease}; put released 1 --lease {lease}; put taken 1; put z 1")]);
+    let export = cluster.ios(&["export"]);
+    cluster.ios(&["txn", &format!("delete released; put taken 2 --lease {lease}; put new 2 --lease {lease}; put y 2")]);
+    let output = ios_with_stdin(&cluster, &["import", "--replace", "--all"], export.as_bytes());
+    assert!(String::from_utf8_lossy(&output.stderr).contains("4 keys are left alone"), "{output:?}");
+    check(&cluster, &["ls"], "held, 1\nnew, 2\ntaken, 2\nz, 1\n", 0);
+    assert!(cluster.ios(&["lease", "show", &lease]).ends_with("held\nnew\ntaken\n"));
 }
 
 #[test]
