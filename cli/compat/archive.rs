@@ -110,6 +110,25 @@ fn an_encrypted_archive_is_not_continued_in_plaintext() {
     archive.expect(&cluster, "backup --follow TARGET", 2, "Specify --recipient");
 }
 
+/// A cluster, a local archive with a secret key, and the option that encrypts for that key.
+fn start_encrypted() -> (Cluster, Archive, String) {
+    let cluster = Cluster::start(1, "");
+    cluster.ios(&["put", "conf/a", "first"]);
+    let [target, key] = ["archive", "key"].map(|name| cluster.root.path().join(name).display().to_string());
+    let [_, recipient] = ["-o", "-y"].map(|option| require(tool("age-keygen").args([option, &key])));
+    (cluster, Archive { target, variables: vec![("IOS_IDENTITY", key)] }, format!("--recipient {recipient}"))
+}
+
+#[test]
+fn a_follower_replaces_a_damaged_base_without_the_secret_key() {
+    let (cluster, archive, recipient) = start_encrypted();
+    // The second follower has no checksum of the bases that it finds.
+    for _ in 0..2 {
+        let _follower = archive.follow(&cluster, &format!("--flush-every 50ms --warn-after 1s {recipient}"));
+        archive.survive_damaged_bases(&cluster);
+    }
+}
+
 #[test]
 fn frozen_encrypted_backups_are_decrypted() {
     let script = r#"for file in $(find . -name backup.age); do

@@ -34,7 +34,17 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
     let path = arguments.file.as_deref().expect("there is a file or a subcommand");
     let &Backup { stale, every, keep, warn_after, flush_every, keep_for, .. } = arguments;
     let (cluster, client, recipients) = (global.cluster(), client_options(), arguments.recipient.clone());
-    let job = Job { cluster, client, recipients, stale, every, keep, warn_after, notify: Arc::new(|it| notice(it)) };
+    let job = Job {
+        cluster,
+        client,
+        recipients,
+        stale,
+        every,
+        keep,
+        warn_after,
+        notify: Arc::new(|it| notice(it)),
+        checksums: Default::default(),
+    };
     if arguments.follow {
         let folder = Location::of(path).map_err(BackupError::from)?;
         let (stop, stops) = mpsc::channel();

@@ -102,6 +102,13 @@ fn a_damaged_or_missing_segment_is_never_skipped() {
 }
 
 #[test]
+fn a_running_follower_replaces_a_damaged_base() {
+    let (cluster, archive) = start("");
+    let _follower = archive.follow(&cluster, "--flush-every 50ms --warn-after 1s");
+    archive.survive_damaged_bases(&cluster);
+}
+
+#[test]
 fn pruning_deletes_old_objects_and_no_other_file() {
     let (cluster, archive) = start("");
     drop(archive.follow(&cluster, FLUSH_OFTEN));

@@ -69,9 +69,7 @@ impl Archive {
     }
 
     pub fn read_segment(&self, file: &Location) -> Result<Vec<u8>, BackupError> {
-        let (input, mut content) = (input::open(file, self.identities.as_ref())?, Vec::new());
-        input.take(SEGMENT_BYTES_MAX).read_to_end(&mut content).map_err(file.unreadable())?;
-        Ok(content)
+        read_segment(file, input::open(file, self.identities.as_ref())?)
     }
 
     /// The state at the moment `at`, or the newest state if `at` is `None`.
@@ -142,6 +140,12 @@ impl Archive {
         (backup.head.revision, backup.head.time) = (backup.state.revision(), utc(time.0.saturating_mul(1_000_000)));
         Ok(backup)
     }
+}
+
+pub(crate) fn read_segment(file: &Location, input: impl Read) -> Result<Vec<u8>, BackupError> {
+    let mut content = Vec::new();
+    input.take(SEGMENT_BYTES_MAX).read_to_end(&mut content).map_err(file.unreadable())?;
+    Ok(content)
 }
 
 /// The time from which a timestamp counts as being in the future: now, plus the tolerated clock skew.

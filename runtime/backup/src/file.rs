@@ -5,7 +5,7 @@ use crate::{
     input,
     keys::Identities,
     location::Location,
-    target::{Target, Writer},
+    target::{Checksums, Target, Writer},
 };
 use iosdb_core::{
     ClusterId, Configuration, ConfigurationDraft, ConfigurationHistory, LeaseId, NodeId,
@@ -43,7 +43,7 @@ pub fn write(
         }
     }
     writer.write(&encoder.finish().expect("our own snapshot is valid"))?;
-    writer.finish().map(|_| head)
+    writer.finish(&Checksums::default()).map(|_| head)
 }
 
 /// A complete backup with a valid checksum.
@@ -83,6 +83,14 @@ fn ends_with_checksum(mut input: impl Read) -> io::Result<bool> {
         checksum.add(tail.drain(..tail.len().saturating_sub(SHA256_BYTES)).as_slice());
     }
     Ok(checksum.end() == tail)
+}
+
+/// Checks the checksum of the decompressed content of a backup, and returns its head.
+pub(crate) fn check_backup(file: &Location, input: impl Read) -> Result<Head, BackupError> {
+    let (mut input, mut line) = (BufReader::new(input), Vec::new());
+    input.by_ref().take(HEAD_MAX as u64).read_until(b'\n', &mut line).map_err(file.unreadable())?;
+    let is_intact = ends_with_checksum(line.as_slice().chain(input)).map_err(file.unreadable())?;
+    Head::parse(&line).filter(|_| is_intact).ok_or_else(|| file.defective(Defect::Damaged))
 }
 
 /// Reads a backup in a single pass, and restores its state in memory for a cluster that will use `configuration`.

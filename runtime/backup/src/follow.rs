@@ -28,8 +28,14 @@ use std::{
 /// While a task keeps failing, a warning is printed at this interval.
 const REMINDER_INTERVAL: Span = Span::secs(60);
 /// The names of the threads, in the order of [`thread_of`].
-const THREADS: [&str; 5] =
-    ["reading changes", "reporting to the cluster", "storing changes", "taking a base", "pruning"];
+const THREADS: [&str; 6] = [
+    "reading changes",
+    "reporting to the cluster",
+    "storing changes",
+    "taking a base",
+    "pruning",
+    "reading files back",
+];
 
 fn thread_of(task: &Task) -> usize {
     match task {
@@ -38,6 +44,7 @@ fn thread_of(task: &Task) -> usize {
         Task::Store(..) => 2,
         Task::TakeBase => 3,
         Task::Delete(_) => 4,
+        Task::Verify(_) => 5,
     }
 }
 
@@ -118,6 +125,7 @@ fn options(job: &Job, schedule: Schedule) -> FollowOptions {
         segment_every,
         empty_segment_every: default.empty_segment_every.min(idle_max).max(segment_every),
         base_every: job.every.unwrap_or(default.base_every),
+        verify_every: if warn_after == Span::ZERO { default.verify_every } else { warn_after },
         keep_for: schedule.keep_for,
         warn_after,
         ..default
@@ -138,7 +146,7 @@ fn prepare(job: &Job, folder: &Location) -> Result<Catalog, BackupError> {
         let (folder, archived) = (folder.to_string(), catalog.cluster);
         return Err(Mistake::ForeignArchive { folder, archived, actual: cluster }.into());
     }
-    // A follower may lack the permission to read objects, so an unreadable base is not an error.
+    // An unreadable base must not keep the follower from taking a new one.
     let last_base = catalog.bases.last().map(|base| folder.join(&Object::Base(*base).name(cluster)));
     if job.recipients.is_empty() && last_base.is_some_and(|base| base.open().is_ok_and(is_encrypted)) {
         return Err(Mistake::EncryptedArchive(folder.to_string()).into());
@@ -187,18 +195,25 @@ impl Worker {
                 let mut writer =
                     Writer::open(&Target::new_file(self.folder.join(&object.name(self.cluster))), recipients)?;
                 writer.write(content)?;
-                writer.finish()?;
+                writer.finish(&self.job.checksums)?;
             }
             Task::TakeBase => {
                 let copy = copy_from_any_source(&self.job, Destination::Base(&self.folder, self.cluster))?;
                 let (folder, revision) = (&self.folder, copy.head.revision);
                 (self.job.notify)(Notice::NewBase { folder, revision, bytes: copy.bytes });
                 done.base = copy.point;
+                // The segments before this base are never read back again.
+                self.job.checksums.lock().retain(|name, _| {
+                    !matches!(Object::parse(name), Some((_, Object::Segment(it))) if Some(it.end) < copy.point)
+                });
                 if self.schedule.keep_for.is_some() {
                     done.listed = self.list();
                 }
             }
             Task::Delete(object) => self.folder.join(&object.name(self.cluster)).delete()?,
+            Task::Verify(object) => {
+                done.verdict = Some(self.job.verify(&self.folder.join(&object.name(self.cluster)))?)
+            }
         }
         Ok(done)
     }

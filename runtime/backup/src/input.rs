@@ -10,19 +10,19 @@ use flate2::read::MultiGzDecoder;
 use iosdb_store::files::backup::{HEAD_MAX, Head, other_format};
 use std::io::{self, BufRead, BufReader, Read};
 
-const AGE_MAGIC: &[u8] = b"age-encryption.org/";
+pub const AGE_MAGIC: &[u8] = b"age-encryption.org/";
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 
 type Input<'a> = Box<dyn Read + 'a>;
 
 /// Returns whether `input` begins with `prefix`, and a reader that still yields all of `input`.
-fn peek<'a>(mut input: Input<'a>, prefix: &[u8]) -> io::Result<(bool, Input<'a>)> {
+pub fn peek<'a>(mut input: Input<'a>, prefix: &[u8]) -> io::Result<(bool, Input<'a>)> {
     let mut first = Vec::new();
     input.by_ref().take(prefix.len() as u64).read_to_end(&mut first)?;
     Ok((first == prefix, Box::new(io::Cursor::new(first).chain(input))))
 }
 
-fn decompress(input: Input<'_>) -> io::Result<Input<'_>> {
+pub fn decompress(input: Input<'_>) -> io::Result<Input<'_>> {
     let (is_compressed, input) = peek(input, GZIP_MAGIC)?;
     Ok(if is_compressed { Box::new(MultiGzDecoder::new(input)) } else { input })
 }

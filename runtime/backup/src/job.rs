@@ -12,7 +12,7 @@ use crate::{
     notice::{Notice, Notify},
     series::{FOLDER_SERIES, dated_path, delete_oldest},
     snapshot_copy::SnapshotCopy,
-    target::{Target, Writer, remove_abandoned},
+    target::{Checksums, Target, Writer, remove_abandoned},
 };
 use iosdb_client::{Answer, ClientOptions, MemberErrors, Store, StoreError, WhyNotDone, driver::find_cluster};
 use iosdb_core::{
@@ -73,6 +73,8 @@ pub struct Job {
     /// The age of the last backup at which the cluster warns; zero for never. The default depends on `every`.
     pub warn_after: Option<Span>,
     pub notify: Notify,
+    /// Empty at first.
+    pub checksums: Checksums,
 }
 
 /// A complete and durable backup.
@@ -299,7 +301,7 @@ fn copy_from(
     let mut writer = unused_writer.take().map_or_else(|| Writer::open(target, &job.recipients), Ok)?;
     writer.write(&first_bytes)?;
     let point = encoder.point();
-    match write_backup(copy, encoder, writer) {
+    match write_backup(job, copy, encoder, writer) {
         Ok(bytes) => Ok(Copied { head, point, bytes }),
         // A stream cannot be rewound for a retry.
         Err(CopyError::Member(error)) if target.is_stream() => {
@@ -313,7 +315,7 @@ fn not_a_snapshot(_: SnapshotError) -> io::Error {
     io::Error::other("the received data is not a snapshot")
 }
 
-fn write_backup(mut copy: SnapshotCopy, mut encoder: Encoder, mut writer: Writer) -> Result<u64, CopyError> {
+fn write_backup(job: &Job, mut copy: SnapshotCopy, mut encoder: Encoder, mut writer: Writer) -> Result<u64, CopyError> {
     let mut clock = Clock::default();
     let mut started = clock.now();
     while let Some(block) = copy.next_block()? {
@@ -323,5 +325,5 @@ fn write_backup(mut copy: SnapshotCopy, mut encoder: Encoder, mut writer: Writer
         started = clock.now();
     }
     writer.write(&encoder.finish().map_err(not_a_snapshot)?)?;
-    Ok(writer.finish()?)
+    Ok(writer.finish(&job.checksums)?)
 }

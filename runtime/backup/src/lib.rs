@@ -22,6 +22,7 @@ mod series;
 mod snapshot_copy;
 mod target;
 pub mod temporary;
+mod verify;
 
 pub use archive::{Archive, future};
 pub use error::{BackupError, Defect, Mistake, RequestError, S3Mistake};
@@ -32,4 +33,4 @@ pub use job::{Job, SERIES_RETRY_DELAY, Taken};
 pub use keys::{Identities, Recipient};
 pub use location::Location;
 pub use notice::{Notice, Notify};
-pub use target::Target;
+pub use target::{Checksums, Target};

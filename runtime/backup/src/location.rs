@@ -58,6 +58,11 @@ impl Location {
         }
     }
 
+    /// The last part of the path.
+    pub(crate) fn name(&self) -> String {
+        self.to_string().rsplit('/').next().unwrap_or_default().to_owned()
+    }
+
     /// The name in errors about the content.
     pub(crate) fn input_name(&self) -> String {
         if self.is_standard_stream() { "standard input".to_owned() } else { self.to_string() }
@@ -104,7 +109,10 @@ impl Location {
                 return Err(Mistake::TerminalInput.into());
             }
             _ if self.is_standard_stream() => Box::new(io::stdin()),
-            Self::Local(path) => Box::new(File::open(path).map_err(self.error("read"))?),
+            Self::Local(path) => {
+                // A copy in the page cache would hide damage on the disk.
+                Box::new(File::open(path).inspect(drop_from_cache).map_err(self.error("read"))?)
+            }
             Self::S3(path) => Box::new(path.open().map_err(self.error("read"))?),
         })
     }
@@ -118,5 +126,12 @@ impl Location {
         result.or_else(
             |error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(self.error("delete")(error)) },
         )
+    }
+}
+
+pub(crate) fn drop_from_cache(_file: &File) {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = rustix::fs::fadvise(_file, 0, None, rustix::fs::Advice::DontNeed) {
+        tracing::debug!(%error, "the backup stays in the page cache");
     }
 }

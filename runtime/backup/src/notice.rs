@@ -16,6 +16,7 @@ pub enum Notice<'a> {
     TaskWorksAgain { name: &'a str },
     Follower { error: FollowError },
     NotListed { error: BackupError },
+    Lost { error: BackupError },
     NotDrained,
     NotRecorded { error: BackupError },
     LaterBackupKept { name: &'a str },
@@ -36,6 +37,9 @@ impl fmt::Display for Notice<'_> {
             Self::TaskWorksAgain { name } => write!(f, "{name} works again"),
             Self::Follower { error } => write!(f, "warning: {error}"),
             Self::NotListed { error } => write!(f, "warning: {error}. Files of failed uploads may outlive --keep-for"),
+            Self::Lost { error } => {
+                write!(f, "warning: {error}. Check the storage; `ios backup inspect` shows what can be restored")
+            }
             Self::NotDrained => {
                 write!(f, "warning: the archive may lack the last changes; start this command again to add them")
             }

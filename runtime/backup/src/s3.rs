@@ -120,7 +120,8 @@ fn refusal(response: Response<Body>) -> io::Error {
         403 => ". Check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and the rights of that key",
         _ => "",
     };
-    io::Error::other(format!("S3 answers {status} ({}){advice}", details.escape_debug()))
+    let kind = if status == 404 { io::ErrorKind::NotFound } else { io::ErrorKind::Other };
+    io::Error::new(kind, format!("S3 answers {status} ({}){advice}", details.escape_debug()))
 }
 
 impl fmt::Display for S3Path {

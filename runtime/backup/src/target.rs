@@ -5,14 +5,15 @@ use crate::{
     error::{BackupError, Mistake, io_error},
     input::{is_backup, is_encrypted},
     keys::{Output, Recipient},
-    location::Location,
+    location::{Location, drop_from_cache},
     s3::{S3Path, Upload},
     series::is_in_series,
     temporary::TemporaryPath,
 };
-use flate2::{Compression, write::GzEncoder};
+use flate2::{Compression, CrcWriter, write::GzEncoder};
 use rustix::fs::{FlockOperation, OFlags, flock};
 use std::{
+    collections::BTreeMap,
     fs::{self, File, Metadata},
     io::{self, ErrorKind, IsTerminal, Write},
     os::{
@@ -20,6 +21,7 @@ use std::{
         unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt},
     },
     path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 /// Bytes that are written between two syncs. Syncing the whole file at once would stall a member that uses the same
@@ -99,12 +101,21 @@ fn is_stdout(file: &Metadata) -> bool {
     stdout().and_then(|stdout| stdout.metadata()).is_ok_and(|it| (it.dev(), it.ino()) == (file.dev(), file.ino()))
 }
 
+/// The CRC-32 of the files that this process has written, by file name.
+#[derive(Clone, Default)]
+pub struct Checksums(Arc<Mutex<BTreeMap<String, u32>>>);
+
+impl Checksums {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, BTreeMap<String, u32>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// Writes a backup or a segment of an archive. The data is compressed with gzip, and then encrypted if there are
 /// recipients (public keys). Dropping the writer before [`Writer::finish`] removes the unfinished file.
 pub(crate) struct Writer {
     compressor: GzEncoder<Vec<u8>>,
-    output: Output<Sink>,
-    /// For error messages.
+    output: Output<CrcWriter<Sink>>,
     location: Location,
 }
 
@@ -116,7 +127,7 @@ enum Sink {
 impl Writer {
     pub fn open(target: &Target, recipients: &[Recipient]) -> Result<Self, BackupError> {
         let (sink, location) = Sink::open(target)?;
-        let output = Output::new(sink, recipients).map_err(location.error("write"))?;
+        let output = Output::new(CrcWriter::new(sink), recipients).map_err(location.error("write"))?;
         Ok(Self { compressor: GzEncoder::new(Vec::new(), Compression::fast()), output, location })
     }
 
@@ -131,11 +142,13 @@ impl Writer {
         self.drain()
     }
 
-    /// Makes the file durable under its name. Returns its length.
-    pub fn finish(mut self) -> Result<u64, BackupError> {
+    /// Makes the file durable under its name, and adds it to `checksums`. Returns its length.
+    pub fn finish(mut self, checksums: &Checksums) -> Result<u64, BackupError> {
         self.compressor.try_finish().expect("the compressor writes to memory");
         self.drain()?;
-        match self.output.finish().map_err(self.location.error("write"))? {
+        let sink = self.output.finish().map_err(self.location.error("write"))?;
+        checksums.lock().insert(self.location.name(), sink.crc().sum());
+        match sink.into_inner() {
             Sink::File(file) => file.finish(),
             Sink::Object(upload) => upload.finish().map_err(self.location.error("write")),
         }
@@ -211,11 +224,8 @@ impl FileWriter {
         self.written_bytes += bytes.len() as u64;
         if self.temporary_file.is_some() && before / SYNC_INTERVAL_BYTES < self.written_bytes / SYNC_INTERVAL_BYTES {
             self.file.sync_data()?;
-            // The file will not be read soon, so it should not occupy the page cache.
-            #[cfg(target_os = "linux")]
-            if let Err(error) = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed) {
-                tracing::debug!(%error, "the backup stays in the page cache");
-            }
+            // A large backup should not displace the files of a member.
+            drop_from_cache(&self.file);
         }
         Ok(())
     }

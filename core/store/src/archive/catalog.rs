@@ -30,6 +30,13 @@ impl fmt::Display for Period {
 }
 
 impl Object {
+    /// The newest state that the object holds.
+    pub fn end(self) -> Point {
+        match self {
+            Self::Base(end) | Self::Segment(Period { end, .. }) => end,
+        }
+    }
+
     /// The object's name. It contains the cluster id, and the time, revision and position of each of the object's
     /// points.
     pub fn name(self, cluster: ClusterId) -> String {
@@ -218,16 +225,16 @@ impl Catalog {
         Plan { cluster: self.cluster, base, segments, until }
     }
 
-    /// The next object to prune: one that is not needed to restore any state at `time` or later. Bases are pruned
-    /// before segments, so an interrupted pruning leaves no gap.
-    pub(super) fn expired(&self, time: UnixTime) -> Option<Object> {
-        let oldest_needed_base = self.bases.iter().take_while(|base| base.time <= time).last()?;
-        let base = self.bases.first().filter(|base| *base < oldest_needed_base).copied().map(Object::Base);
-        base.or(self
-            .segments
-            .first()
-            .filter(|segment| segment.end <= *oldest_needed_base)
-            .copied()
-            .map(Object::Segment))
+    /// The newest base, and the segments that continue it.
+    pub(super) fn newest_objects(&self) -> impl Iterator<Item = Object> {
+        let objects = |base: &Point| [Object::Base(*base)].into_iter().chain(self.chain(*base).map(Object::Segment));
+        self.bases.last().into_iter().flat_map(objects)
+    }
+
+    /// An object that is not needed to restore any state from `base` on. Bases come before segments, so an interrupted
+    /// pruning leaves no gap.
+    pub(super) fn superseded_by(&self, base: Point) -> Option<Object> {
+        let older_base = self.bases.first().filter(|first| **first < base).copied().map(Object::Base);
+        older_base.or(self.segments.first().filter(|segment| segment.end <= base).copied().map(Object::Segment))
     }
 }

@@ -7,7 +7,7 @@
 //! The [parent module](super) defines the terms *stream*, *position*, *base* and *segment*. To *seal* a segment is to
 //! stop adding changes to it and to queue it for storing.
 
-use super::{BackupRequest, Catalog, Object, Page, Period, Point};
+use super::{BackupRequest, Catalog, Object, Page, Period, Point, Verdict, verifier::Verifier};
 use crate::{Codec, ExecutionError, OperationReply, Reply};
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
@@ -23,6 +23,8 @@ pub struct FollowOptions {
     /// While the cluster is idle, an empty segment is stored at this interval, to record that nothing has changed.
     pub empty_segment_every: Span,
     pub base_every: Span,
+    /// The interval at which the objects of the newest state are read back again.
+    pub verify_every: Span,
     /// The delay before a failed task is repeated. For a base the delay doubles with each failure, because each attempt
     /// puts load on a member.
     pub retry_after: Span,
@@ -43,6 +45,7 @@ impl Default for FollowOptions {
             segment_every: Span::secs(2),
             empty_segment_every: Span::secs(60),
             base_every: Span::secs(3600),
+            verify_every: Span::secs(300),
             retry_after: Span::millis(500),
             keep_for: None,
             warn_after: Span::secs(300),
@@ -61,6 +64,8 @@ pub enum Task {
     /// Store a backup as [`Object::Base`]. Then, if [`FollowOptions::keep_for`] is set, list the archive's objects.
     TakeBase,
     Delete(Object),
+    /// Read the object back.
+    Verify(Object),
 }
 
 /// The result of a task that has succeeded.
@@ -69,6 +74,7 @@ pub struct Done {
     /// The cluster's reply, if the task was a read or a write.
     pub reply: Option<Bytes>,
     pub base: Option<Point>,
+    pub verdict: Option<Verdict>,
     /// The objects that [`Task::TakeBase`] has listed. Without this listing, the follower would not know of some
     /// objects and would never prune them: a base that was stored although its task failed, or a segment that arrived
     /// late from an earlier follower.
@@ -110,6 +116,7 @@ struct Timers {
     store: Time,
     base: Time,
     delete: Time,
+    verify: Time,
 }
 
 #[derive(Debug)]
@@ -117,6 +124,7 @@ pub struct Follower {
     options: FollowOptions,
     /// The objects that are known to be stored.
     catalog: Catalog,
+    verifier: Verifier,
     /// When this follower started, by the monotonic clock and as a time of day.
     started: (Time, UnixTime),
     timers: Timers,
@@ -153,7 +161,8 @@ impl Follower {
         Self {
             options,
             started: (now, time_of_day),
-            timers: Timers { read: now, write: now, store: now, base: now, delete: now },
+            timers: Timers { read: now, write: now, store: now, base: now, delete: now, verify: now },
+            verifier: Verifier::default(),
             open_segment: last.map(|last| Period { start: last, end: last }),
             pages: Vec::new(),
             sealed: (now, false),
@@ -176,7 +185,13 @@ impl Follower {
     }
 
     pub fn is_drained(&self) -> bool {
-        self.reads_left == Some(0) && self.queue.is_empty() && self.needs_base_from.is_none()
+        self.reads_left == Some(0) && self.queue.is_empty() && !self.needs_base()
+    }
+
+    fn needs_base(&self) -> bool {
+        // A new base would not supersede an object that is ahead of the stream.
+        let is_behind = |point| self.open_segment.is_some_and(|open_segment| point <= open_segment.end);
+        self.needs_base_from.is_some() || self.verifier.broken_at.is_some_and(is_behind)
     }
 
     /// The tasks to begin. The driver calls this after each task, and at least every [`FollowOptions::read_every`].
@@ -193,19 +208,19 @@ impl Follower {
                 let Point { position, time, .. } = self.unverified_base.unwrap_or(open_segment.end);
                 tasks.push(Task::Read(BackupRequest::Read { position, time }));
             }
-            let is_base_due = self.needs_base_from.is_some() || now >= self.next_periodic_base;
+            let is_base_due = self.needs_base() || now >= self.next_periodic_base;
             if is_base_due && !self.may_have_diverged && begin(&mut self.timers.base) {
                 tasks.push(Task::TakeBase);
             }
         }
         // A report is a write, so it also advances the time of an idle cluster. That lets the end time of the archive
         // advance too. To spare the members' disks, an idle cluster gets one report, just before each empty segment.
-        let position = self.catalog.end().map(|end| end.position);
+        let position = self.verifier.restorable.map(|end| end.position);
         let has_news = !self.is_idle() || self.open_segment.is_none() || position != self.reported_position;
         let is_due = has_news || now + self.options.segment_every >= self.sealed.0 + self.options.empty_segment_every;
         if is_due && begin(&mut self.timers.write) {
             self.reported_position = position;
-            let time = self.catalog.end().map_or(UnixTime::UNKNOWN, |end| end.time);
+            let time = self.verifier.restorable.map_or(UnixTime::UNKNOWN, |end| end.time);
             let report = BackupRequest::Report { time, warn_after: self.options.warn_after };
             tasks.push(Task::Write(if self.open_segment.is_some() { report } else { BackupRequest::Follow }));
         }
@@ -213,14 +228,20 @@ impl Follower {
             tasks.push(Task::Store(Object::Segment(*segment), content.clone()));
         }
         tasks.extend(self.expired(now).filter(|_| begin(&mut self.timers.delete)).map(Task::Delete));
+        if begin(&mut self.timers.verify) {
+            match self.verifier.due(&self.catalog, now, self.options.verify_every) {
+                Some(object) => tasks.push(Task::Verify(object)),
+                None => self.timers.verify = now + self.options.retry_after,
+            }
+        }
         tasks
     }
 
     /// An object that has expired by both the cluster's clock and the local clock. Both are checked so that a single
     /// wrong clock cannot cause an early deletion.
-    fn expired(&self, now: Time) -> Option<Object> {
+    fn expired(&mut self, now: Time) -> Option<Object> {
         let local_time = UnixTime(self.started.1.0 + UnixTime::from_nanos(now.since(self.started.0).0).0);
-        self.catalog.expired(local_time.min(self.open_segment?.end.time) - self.options.keep_for?)
+        self.verifier.expired(&self.catalog, local_time.min(self.open_segment?.end.time) - self.options.keep_for?)
     }
 
     fn is_idle(&self) -> bool {
@@ -247,7 +268,7 @@ impl Follower {
 
     /// Ends a task. `done` is `None` if it has failed.
     pub fn finish(&mut self, now: Time, task: &Task, done: Option<Done>) -> Result<(), FollowError> {
-        let (has_succeeded, Done { reply, base, listed }) = (done.is_some(), done.unwrap_or_default());
+        let (has_succeeded, Done { reply, base, verdict, listed }) = (done.is_some(), done.unwrap_or_default());
         // A listing may contain an object that was pruned meanwhile. That object is then deleted a second time.
         self.catalog.extend(listed);
         match task {
@@ -256,6 +277,7 @@ impl Follower {
             Task::Store(..) => self.on_stored(now, has_succeeded),
             Task::TakeBase => self.on_base(now, base),
             Task::Delete(object) => self.on_deleted(now, has_succeeded.then_some(*object)),
+            Task::Verify(object) => self.on_verified(now, *object, verdict),
         }
         Ok(())
     }
@@ -316,12 +338,21 @@ impl Follower {
     fn on_base(&mut self, now: Time, base: Option<Point>) {
         if let Some(base) = base {
             self.catalog.bases.insert(base);
+            self.verifier.record(&self.catalog, Object::Base(base), None);
             self.needs_base_from.take_if(|position| *position <= base.position);
             self.next_periodic_base = now + self.options.base_every;
-            self.base_retry_delay = self.options.retry_after;
         }
         self.timers.base = now + self.base_retry_delay;
         self.base_retry_delay = self.base_retry_delay.times(2).min(self.options.retry_after.times(64));
+    }
+
+    fn on_verified(&mut self, now: Time, object: Object, verdict: Option<Verdict>) {
+        self.timers.verify = if verdict.is_some() { now } else { now + self.options.retry_after };
+        self.verifier.record(&self.catalog, object, verdict.map(|verdict| (now, verdict)));
+        // Only now has a base succeeded. Otherwise a target that damages every file would be flooded with bases.
+        if let (Object::Base(_), Some(Verdict::Intact)) = (object, verdict) {
+            self.base_retry_delay = self.options.retry_after;
+        }
     }
 
     fn on_deleted(&mut self, now: Time, deleted: Option<Object>) {
@@ -330,6 +361,9 @@ impl Follower {
             Some(Object::Base(base)) => _ = self.catalog.bases.remove(&base),
             Some(Object::Segment(segment)) => _ = self.catalog.segments.remove(&segment),
             None => self.timers.delete = now + self.options.segment_every,
+        }
+        if let Some(object) = deleted {
+            self.verifier.record(&self.catalog, object, None);
         }
     }
 }

@@ -4,7 +4,7 @@
 //! *position*, a sequence number that is the same at all members. An archive has two kinds of objects: a *base* is a
 //! backup, and a *segment* is a piece of the stream.
 //!
-//! - [`Follower`] reads the stream, and decides which objects to store or delete. It is a client, not a member.
+//! - [`Follower`] reads the stream, and decides which objects to store, verify or delete. It is a client.
 //! - [`Catalog`] uses the names of the objects to determine which moments can be restored.
 //! - [`Replay`] applies segments to a base.
 //!
@@ -17,8 +17,10 @@ mod follower;
 mod replay;
 #[cfg(test)]
 mod tests;
+mod verifier;
 
 pub use crate::stream::{BackupRequest, Page, Point};
 pub use catalog::{Catalog, Object, Period, Plan, Uncovered, Until};
 pub use follower::{Done, FollowError, FollowOptions, Follower, Task};
 pub use replay::{DamagedSegment, Replay};
+pub use verifier::Verdict;

@@ -45,13 +45,44 @@ fn a_moment_in_a_gap_cannot_be_restored() {
     assert_eq!(catalog.plan(None), Err(Uncovered::Gap(period(9, 11))), "an older state is no fallback for the newest");
 }
 
+/// The tasks of a follower that keeps ten seconds. Its reports succeed, and `verdict` answers what it reads back.
+fn tasks(catalog: Catalog, local_seconds: u64, verdict: impl Fn(Object) -> Option<Verdict>) -> Vec<Task> {
+    let options = FollowOptions { keep_for: Some(Span::secs(10)), segment_every: Span::ZERO, ..Default::default() };
+    let mut follower = Follower::new(options, catalog, Time::ZERO, UnixTime(local_seconds * 1000));
+    let mut tasks = Vec::new();
+    for _ in 0..9 {
+        for task in follower.poll(Time::ZERO) {
+            let verdict = if let Task::Verify(object) = task { verdict(object) } else { None };
+            follower.finish(Time::ZERO, &task, Some(Done { verdict, ..Done::default() })).unwrap();
+            tasks.push(task);
+        }
+    }
+    tasks
+}
+
+#[test]
+fn pruning_and_reports_rely_only_on_objects_that_were_read_back() {
+    let prunes_and_reports = |suspect, verdict| {
+        let verdict = |object| if object == suspect { verdict } else { Some(Verdict::Intact) };
+        let tasks = tasks(catalog(&[1, 5, 12], &[(1, 15)]), 15, verdict);
+        let report = BackupRequest::Report { time: point(15).time, warn_after: FollowOptions::default().warn_after };
+        [Task::Delete(Object::Base(point(1))), Task::Write(report)].map(|task| tasks.contains(&task))
+    };
+    let [kept, newest] = [5, 12].map(|base| Object::Base(point(base)));
+    assert_eq!(prunes_and_reports(kept, Some(Verdict::Unknown)), [true, true]);
+    assert_eq!(prunes_and_reports(newest, Some(Verdict::Unknown)), [false, false]);
+    for verdict in [None, Some(Verdict::Lost)] {
+        assert_eq!(prunes_and_reports(kept, verdict), [false, true]);
+        assert_eq!(prunes_and_reports(newest, verdict), [false, false]);
+        assert_eq!(prunes_and_reports(Object::Segment(period(1, 15)), verdict), [false, false]);
+    }
+}
+
 #[test]
 fn a_base_is_pruned_only_if_it_is_old_by_both_the_cluster_clock_and_the_local_clock() {
     let prunes = |cluster_seconds: u64, local_seconds: u64| {
-        let options = FollowOptions { keep_for: Some(Span::secs(10)), ..FollowOptions::default() };
         let catalog = catalog(&[1, 5], &[(1, cluster_seconds)]);
-        let mut follower = Follower::new(options, catalog, Time::ZERO, UnixTime(local_seconds * 1000));
-        follower.poll(Time::ZERO).contains(&Task::Delete(Object::Base(point(1))))
+        tasks(catalog, local_seconds, |_| Some(Verdict::Intact)).contains(&Task::Delete(Object::Base(point(1))))
     };
     assert_eq!([prunes(15, 15), prunes(14, 9999), prunes(9999, 14)], [true, false, false]);
 }

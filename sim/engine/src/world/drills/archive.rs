@@ -11,6 +11,7 @@
 //! - A restore to a given moment is either refused, or yields exactly the keys, leases, users, times and authors of
 //!   that moment. That also holds if one object of the archive is missing. A damaged segment is refused.
 //! - Once the faults end, the archive reaches the newest state, and the follower reports that to the cluster.
+//! - After the loss of an object, the running follower makes the newest state restorable again.
 //! - Every moment from the first base to the end of the archive can be restored, except for moments older than
 //!   `keep_for`. This does not hold if compaction has *outrun* the follower: removed changes before they were read.
 
@@ -36,7 +37,7 @@ use iosdb_store::{
     BackupFilter, Codec, Keys, Limits, List, Operation, Store, WorkLimits,
     archive::{
         BackupRequest, Catalog, Done, FollowError, FollowOptions, Follower, Object, Plan, Point, Replay, Task,
-        Uncovered, Until,
+        Uncovered, Until, Verdict,
     },
     auth::AuthRequest,
     encode_list,
@@ -104,6 +105,7 @@ pub(super) fn run(random: &mut Random, marks: &mut Coverage) -> AuditResult {
     audit::require(reported <= run.catalog().end().map(|end| end.time), "a follower reports more than it has stored")?;
     run.check_moments(!run.was_outrun)?;
     run.check_lost_object()?;
+    run.check_repair()?;
     run.drill.audit()
 }
 
@@ -139,6 +141,7 @@ impl<'a> Run<'a> {
             segment_every: STEP.times(1 + random.below(8)),
             empty_segment_every: STEP.times(10),
             base_every: STEP.times(*random.pick(&[30, 100, 100_000])),
+            verify_every: STEP.times(20),
             retry_after: STEP,
             keep_for: *random.pick(&[None, Some(STEP.times(60))]),
             segment_bytes: *random.pick(&[1, 300, 1 << 20]),
@@ -281,6 +284,9 @@ impl<'a> Run<'a> {
                 self.first_base = self.first_base.or(done.base);
                 done.listed = self.objects.keys().copied().filter(|_| self.options.keep_for.is_some()).collect();
             }
+            Task::Verify(object) => {
+                done.verdict = Some(if self.objects.contains_key(object) { Verdict::Intact } else { Verdict::Lost });
+            }
             Task::Delete(object) => {
                 self.marks.insert(Mark::ArchivePruned);
                 self.objects.remove(object);
@@ -373,5 +379,14 @@ impl<'a> Run<'a> {
             audit::require(Replay::verify(CLUSTER, segment, &content).is_err(), "a damaged segment is accepted")?;
         }
         self.check_moments(false)
+    }
+
+    fn check_repair(&mut self) -> AuditResult {
+        let (lost_at, mut steps) = (self.store()?.time_of_day(), 0..CALM_STEPS_MAX);
+        while self.catalog().end().map(|end| end.time) <= lost_at {
+            audit::require(steps.next().is_some(), "a follower does not notice that its archive has lost an object")?;
+            self.step(false)?;
+        }
+        Ok(())
     }
 }

@@ -1,0 +1,77 @@
+//! Decides which objects the [`Follower`](super::Follower) reads back, and what follows from the results.
+//!
+//! A name in the catalog does not prove that a restore would work. So the objects that the newest state needs are read
+//! back after they are stored, and again at an interval. So is the oldest base that remains after a pruning.
+
+use super::{Catalog, Object, Point};
+use alloc::collections::BTreeMap;
+use iosdb_core::{Span, Time, UnixTime};
+
+/// The result of reading a file back.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    Intact,
+    /// The file exists, but this process cannot vouch for it, for example because another process has encrypted it.
+    Unknown,
+    /// The file is missing or damaged.
+    Lost,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Verifier {
+    /// When each object was last read back, and with which result.
+    results: BTreeMap<Object, (Time, Verdict)>,
+    /// The oldest base that pruning must keep.
+    kept_base: Option<Point>,
+    /// The newest state whose objects were all read back.
+    pub restorable: Option<Point>,
+    /// The end of the object at which a restore of the newest state may fail. Only a new base helps then.
+    pub broken_at: Option<Point>,
+}
+
+impl Verifier {
+    fn verdict(&self, object: Object) -> Option<Verdict> {
+        self.results.get(&object).map(|(_, verdict)| *verdict)
+    }
+
+    /// `result` is `None` if the object was stored again, deleted, or could not be read.
+    pub fn record(&mut self, catalog: &Catalog, object: Object, result: Option<(Time, Verdict)>) {
+        match result {
+            Some(result) => self.results.insert(object, result),
+            None => self.results.remove(&object),
+        };
+        (self.restorable, self.broken_at) = (None, None);
+        for object in catalog.newest_objects() {
+            match (object, self.verdict(object)) {
+                (_, None) => break,
+                // An unknown segment after an intact base comes from a second follower, which reads it back itself.
+                (_, Some(Verdict::Intact)) | (Object::Segment(_), Some(Verdict::Unknown)) => {
+                    self.restorable = Some(object.end());
+                }
+                _ => {
+                    (self.restorable, self.broken_at) = (None, Some(object.end()));
+                    break;
+                }
+            }
+        }
+    }
+
+    /// The next object to read back. Those that were never read come first.
+    pub fn due(&self, catalog: &Catalog, now: Time, interval: Span) -> Option<Object> {
+        let read_at = |object: &Object| self.results.get(object).map(|(time, _)| *time);
+        let kept_base = self.kept_base.filter(|base| catalog.superseded_by(*base).is_some()).map(Object::Base);
+        let next = catalog.newest_objects().chain(kept_base).min_by_key(read_at)?;
+        read_at(&next).is_none_or(|time| now.since(time) >= interval).then_some(next)
+    }
+
+    /// The next object to prune: one that is not needed to restore any state at `time` or later.
+    pub fn expired(&mut self, catalog: &Catalog, time: UnixTime) -> Option<Object> {
+        let old_bases = catalog.bases.iter().copied().take_while(|base| base.time <= time);
+        let base = old_bases.filter(|base| self.verdict(Object::Base(*base)) != Some(Verdict::Lost)).last()?;
+        if self.kept_base.replace(base) != Some(base) {
+            // An earlier result may be days old.
+            self.record(catalog, Object::Base(base), None);
+        }
+        self.restorable.and(self.verdict(Object::Base(base))).and(catalog.superseded_by(base))
+    }
+}

@@ -1,0 +1,57 @@
+//! Reads stored files back, without a secret key and without holding a state in memory.
+//!
+//! A file that is not encrypted has its own checksum. An encrypted file is compared with the checksum of the bytes that
+//! this process has written.
+
+use crate::{
+    archive::read_segment,
+    error::{BackupError, Defect},
+    file::check_backup,
+    input::{AGE_MAGIC, decompress, peek},
+    job::Job,
+    location::Location,
+    notice::Notice,
+};
+use flate2::CrcReader;
+use iosdb_store::archive::{Object, Replay, Verdict};
+use std::io::{self, ErrorKind};
+
+impl Job {
+    /// Reads a file back, and warns if it is missing or damaged.
+    pub(crate) fn verify(&self, file: &Location) -> Result<Verdict, BackupError> {
+        self.read_back(file).or_else(|error| {
+            let is_missing = matches!(&error, BackupError::Io { error, .. } if error.kind() == ErrorKind::NotFound);
+            if !is_missing && !matches!(error, BackupError::Defective { .. }) {
+                return Err(error);
+            }
+            (self.notify)(Notice::Lost { error });
+            Ok(Verdict::Lost)
+        })
+    }
+
+    /// Fails if the file is missing or damaged.
+    pub(crate) fn read_back(&self, file: &Location) -> Result<Verdict, BackupError> {
+        let (is_encrypted, input) = peek(file.open()?, AGE_MAGIC).map_err(file.unreadable())?;
+        let damaged = file.defective(Defect::Damaged);
+        if is_encrypted {
+            let Some(written) = self.checksums.lock().get(&file.name()).copied() else { return Ok(Verdict::Unknown) };
+            let mut input = CrcReader::new(input);
+            io::copy(&mut input, &mut io::sink()).map_err(file.unreadable())?;
+            return if input.crc().sum() == written { Ok(Verdict::Intact) } else { Err(damaged) };
+        }
+        let input = decompress(input).map_err(file.unreadable())?;
+        match Object::parse(&file.name()) {
+            Some((cluster, Object::Segment(period))) => {
+                Replay::verify(cluster, period, &read_segment(file, input)?).map_err(|_| damaged)?;
+            }
+            base => {
+                let head = check_backup(file, input)?;
+                if base.is_some_and(|(cluster, base)| (cluster, base.end().revision) != (head.cluster, head.revision)) {
+                    return Err(file.defective(Defect::Misnamed));
+                }
+            }
+        }
+        // Where files are encrypted, anybody may have added one that is not.
+        Ok(if self.recipients.is_empty() { Verdict::Intact } else { Verdict::Unknown })
+    }
+}
