@@ -146,7 +146,8 @@ fn a_large_backup_goes_to_s3_over_tls_and_the_program_age_can_decrypt_it() {
     // Fill the first page of the listing with a thousand other objects, so that the backups are on the second page.
     require(&mut s3.curl(&format!("{folder}/[1-1000]"), "-X PUT"));
     archive.expect(&cluster, "put small 1", 0, "");
-    archive.expect(&cluster, "backup TARGET/ios-20010101T000000Z.backup", 0, "revision 2");
+    let id = cluster.status(0).unwrap().cluster.unwrap();
+    archive.expect(&cluster, &format!("backup TARGET/ios-20010101T000000Z-{id}.backup"), 0, "revision 2");
     for _ in 0..2 {
         archive.expect(&cluster, &format!("backup replaced.backup --recipient {}", s3.recipient), 0, "");
     }

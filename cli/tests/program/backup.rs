@@ -383,10 +383,23 @@ fn a_new_backup_is_kept_although_others_have_later_dates() {
     cluster.ios(&["put", "a", "1"]);
     let (output, exit) = shell(
         &cluster,
-        "mkdir series; cd series; touch b-20010101T000000Z b-29990101T000000Z; IOS backup b --keep 1; \
-         test ! -e b-20010101T000000Z; test -e b-29990101T000000Z; IOS backup inspect b-20*",
+        "mkdir series; cd series; IOS backup b --keep 1; id=$(ls | cut -d- -f3); \
+         touch b-20010101T000000Z-$id b-29990101T000000Z-$id; IOS backup b --keep 1; \
+         test ! -e b-20010101T000000Z-$id; test -e b-29990101T000000Z-$id; IOS backup inspect b-20*",
     );
-    assert!(exit == 0 && output.contains("b-29990101T000000Z has a later date"), "{output}");
+    assert!(exit == 0 && output.contains("has a later date"), "{output}");
+}
+
+#[test]
+fn a_damaged_backup_does_not_count_as_kept() {
+    let cluster = Cluster::start(1, "");
+    cluster.ios(&["put", "a", "1"]);
+    let (output, exit) = shell(
+        &cluster,
+        "mkdir series; cd series; IOS backup b --keep 2; id=$(ls | cut -d- -f3); mv b-* b-20010101T000000Z-$id; \
+         head -c 100 b-2001* > b-20020101T000000Z-$id; IOS backup b --keep 2; IOS backup inspect b-2001*",
+    );
+    assert!(exit == 0 && output.contains("is cut off"), "{output}");
 }
 
 fn names(directory: &Path) -> Vec<String> {

@@ -7,7 +7,7 @@ use crate::{
     keys::Identities,
     location::Location,
     notice::{Notice, Notify},
-    series::{FOLDER_SERIES, dated_path, is_in_series},
+    series::{Dated, FOLDER_SERIES, date_of},
 };
 use iosdb_core::{Configuration, ConfigurationDraft, UnixTime, message::Host, service::Service};
 use iosdb_net::clock::unix_ns;
@@ -39,9 +39,8 @@ pub struct Archive {
     pub location: Location,
     /// `None` if `ios backup --follow` has not written here.
     pub catalog: Option<Catalog>,
-    /// The names of the plain backups in the folder, oldest first. A plain backup is one that is not part of an
-    /// archive.
-    pub backups: Vec<String>,
+    /// The plain backups in the folder, oldest first. A plain backup is one that is not part of an archive.
+    pub(crate) backups: Vec<Dated>,
     /// The configuration of the cluster that will use the restored state.
     pub configuration: Configuration,
     /// The private keys that decrypt encrypted files.
@@ -52,10 +51,9 @@ pub struct Archive {
 impl Archive {
     pub fn open(target: &Path, identities: Option<Identities>, notify: Notify) -> Result<Self, BackupError> {
         let location = Location::of(target)?;
-        let mut backups = if location.is_folder() { location.list()? } else { Vec::new() };
-        let catalog = catalog_of(&location, &backups)?;
-        backups.retain(|name| is_in_series(Path::new(FOLDER_SERIES), name));
-        backups.sort_unstable();
+        let names = if location.is_folder() { location.list()? } else { Vec::new() };
+        let catalog = catalog_of(&location, &names)?;
+        let backups = Dated::all(Path::new(FOLDER_SERIES), &names);
         if location.is_folder() && catalog.is_none() && backups.is_empty() {
             return Err(Mistake::EmptyFolder(location.to_string()).into());
         }
@@ -91,7 +89,7 @@ impl Archive {
             }
             return self.replay(&plan, None);
         }
-        let file = self.backups.last().map_or(self.location.clone(), |name| self.location.join(name));
+        let file = self.backups.last().map_or(self.location.clone(), |file| self.location.join(&file.name));
         let backup = self.read_backup(&file)?;
         let revision = backup.head.revision;
         if at.is_some_and(|at| at != Until::Revision(revision)) {
@@ -105,8 +103,8 @@ impl Archive {
     /// revisions are compared too.
     fn backup_after(&self, catalog: &Catalog) -> Result<Option<Backup>, BackupError> {
         let time = catalog.end().map_or(0, |end| end.time.0.saturating_mul(1_000_000));
-        let date = dated_path(Path::new(FOLDER_SERIES), &utc(time));
-        let Some(name) = self.backups.last().filter(|name| Path::new(name) > &*date) else { return Ok(None) };
+        let date = date_of(&utc(time));
+        let Some(Dated { name, .. }) = self.backups.last().filter(|file| file.date > date) else { return Ok(None) };
         let backup = self.read_backup(&self.location.join(name))?;
         let archive_end = catalog.end().map(|end| catalog.segments.last().map_or(end, |segment| end.max(segment.end)));
         if archive_end.is_some_and(|end| backup.head.revision < end.revision) {

@@ -43,7 +43,8 @@ pub fn write(
         }
     }
     writer.write(&encoder.finish().expect("our own snapshot is valid"))?;
-    writer.finish(&Checksums::default()).map(|_| head)
+    writer.finish(&Checksums::default())?;
+    target.location().map_or(Ok(head), |file| check_backup(&file, input::open(&file, None)?))
 }
 
 /// A complete backup with a valid checksum.

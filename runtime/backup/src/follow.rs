@@ -198,7 +198,7 @@ impl Worker {
                 writer.finish(&self.job.checksums)?;
             }
             Task::TakeBase => {
-                let copy = copy_from_any_source(&self.job, Destination::Base(&self.folder, self.cluster))?;
+                let copy = copy_from_any_source(&self.job, self.cluster, Destination::Base(&self.folder))?;
                 let (folder, revision) = (&self.folder, copy.head.revision);
                 (self.job.notify)(Notice::NewBase { folder, revision, bytes: copy.bytes });
                 done.base = copy.point;

@@ -4,6 +4,7 @@ use crate::{
     Archive,
     error::{BackupError, Defect},
     file::{Backup, Contents},
+    series::Dated,
 };
 use iosdb_core::ClusterId;
 use iosdb_store::{
@@ -30,7 +31,7 @@ impl Archive {
     /// Checks all files of the folder. Damage is part of the result, and no error.
     pub fn inspect(&self) -> Result<Inspection, BackupError> {
         let (mut damage, mut backups) = (Damage::default(), Vec::new());
-        for name in &self.backups {
+        for Dated { name, .. } in &self.backups {
             if let Some(Backup { head, state, .. }) = damage.check(self.read_backup(&self.location.join(name)))? {
                 backups.push(PlainBackup { name: name.clone(), head, keys: Contents::of(&state).keys });
             }

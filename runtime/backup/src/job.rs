@@ -92,11 +92,17 @@ impl Job {
     pub fn take(&self, path: &Path) -> Result<Taken, BackupError> {
         keys::check(&self.recipients)?;
         let series = series_of(self, path)?.inspect(|series| remove_abandoned(series));
-        let path = series.as_ref().map_or(path.to_owned(), |series| dated_path(series, &utc(unix_ns())));
-        let target = Target::of(&path)?;
-        let Copied { head, bytes, .. } = copy_from_any_source(self, Destination::Plain(&target))?;
+        // A wrong name is reported even if the cluster is down.
+        let single_file = series.is_none().then(|| Target::of(path));
+        let (single_file, cluster) = (single_file.transpose()?, self.cluster_id()?);
+        let path = series.as_ref().map_or(path.to_owned(), |series| dated_path(series, &utc(unix_ns()), cluster));
+        let target = single_file.map_or_else(|| Target::of(&path), Ok)?;
+        let Copied { head, bytes, .. } = copy_from_any_source(self, cluster, Destination::Plain(&target))?;
+        if let Some(file) = target.location() {
+            self.read_back(&file)?;
+        }
         if let Some((series, keep)) = series.zip(self.keep) {
-            delete_oldest(&series, &path, keep as usize, &*self.notify)?;
+            delete_oldest(&series, (&path, cluster), keep as usize, &|file| self.verify(file), &*self.notify)?;
         }
         if !self.stale {
             report(self);
@@ -168,9 +174,9 @@ fn series_of(job: &Job, path: &Path) -> Result<Option<PathBuf>, BackupError> {
 #[derive(Clone, Copy)]
 pub(crate) enum Destination<'a> {
     Plain(&'a Target),
-    /// A new base (a full backup) in an archive. The fields are the archive's folder and the archived cluster. The name
-    /// of a base contains its [`Point`], so the name is known only after the copy has begun.
-    Base(&'a Location, ClusterId),
+    /// A new base (a full backup) in the archive in this folder. The name of a base contains its [`Point`], so the name
+    /// is known only after the copy has begun.
+    Base(&'a Location),
 }
 
 pub(crate) struct Copied {
@@ -214,14 +220,16 @@ impl From<BackupError> for CopyError {
 }
 
 /// Copies a snapshot from a member that has reached the current revision. With `--stale`, any member will do.
-pub(crate) fn copy_from_any_source(job: &Job, destination: Destination<'_>) -> Result<Copied, BackupError> {
-    let cluster = job.cluster_id()?;
+pub(crate) fn copy_from_any_source(
+    job: &Job,
+    cluster: ClusterId,
+    destination: Destination<'_>,
+) -> Result<Copied, BackupError> {
     let revision = if job.stale { Revision(0) } else { current_revision(job)? };
     // Opening a pipe blocks until it has a reader, so the target is opened before the timeout starts.
     let mut writer = match destination {
         Destination::Plain(target) => Some(Writer::open(target, &job.recipients)?),
-        Destination::Base(_, archived_cluster) if archived_cluster == cluster => None,
-        Destination::Base(..) => return Err(BackupError::OtherCluster),
+        Destination::Base(_) => None,
     };
     let mut clock = Clock::default();
     let deadline = clock.now() + job.cluster.timeout;
@@ -289,7 +297,7 @@ fn copy_from(
     let (mut encoder, mut first_bytes) = Encoder::begin(&head);
     let target = match destination {
         Destination::Plain(target) => target,
-        Destination::Base(folder, _) => &loop {
+        Destination::Base(folder) => &loop {
             if let Some(point) = encoder.point() {
                 break Target::new_file(folder.join(&Object::Base(point).name(cluster)));
             }

@@ -1,7 +1,7 @@
 //! Progress, and problems that do not end the work.
 
 use crate::{BackupError, Location};
-use iosdb_core::Revision;
+use iosdb_core::{ClusterId, Revision};
 use iosdb_store::archive::FollowError;
 use std::{fmt, sync::Arc};
 
@@ -19,6 +19,7 @@ pub enum Notice<'a> {
     Lost { error: BackupError },
     NotDrained,
     NotRecorded { error: BackupError },
+    ForeignFilesKept { folder: &'a Location, cluster: ClusterId },
     LaterBackupKept { name: &'a str },
     BackupNotUsed { name: &'a str, revision: Revision },
 }
@@ -46,6 +47,11 @@ impl fmt::Display for Notice<'_> {
             Self::NotRecorded { error } => {
                 write!(f, "warning: the backup is complete, but the cluster has not recorded it: {error}")
             }
+            Self::ForeignFilesKept { folder, cluster } => write!(
+                f,
+                "{folder}: only the files of this cluster, {cluster}, are pruned. Delete the others once you no longer \
+                 need them"
+            ),
             Self::LaterBackupKept { name } => {
                 write!(f, "warning: {name} has a later date than the new backup, so it is kept. Check the clock")
             }

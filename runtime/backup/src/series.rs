@@ -1,6 +1,8 @@
 //! Names and prunes a series of backups.
 
 use crate::{durable::directory_of, error::BackupError, location::Location, notice::Notice};
+use iosdb_core::ClusterId;
+use iosdb_store::archive::Verdict;
 use std::path::{Path, PathBuf};
 
 /// The base name of the backups that are written to a folder. [`dated_path`] adds the date of each backup to this name.
@@ -8,12 +10,21 @@ pub const FOLDER_SERIES: &str = "ios.backup";
 /// The length of the date in a file name, such as `20261222T134006Z`.
 const DATE_LENGTH: usize = 16;
 
-/// The name of a backup in a series: `path` with the date before its extension. `time` is formatted like
-/// `2026-12-22T13:40:06Z`, as in the head of a backup.
-pub fn dated_path(path: &Path, time: &str) -> PathBuf {
-    let date: String = time.chars().filter(|letter| !matches!(letter, '-' | ':')).collect();
+/// The name of a backup in a series: `path` with the date and the cluster before its extension. The name has the
+/// cluster, because the writer cannot look into an encrypted file.
+pub fn dated_path(path: &Path, time: &str, cluster: ClusterId) -> PathBuf {
     let (stem, suffix) = name_parts(path);
-    path.with_file_name(format!("{stem}-{date}{suffix}"))
+    path.with_file_name(format!("{stem}-{}-{cluster}{suffix}", date_of(time)))
+}
+
+/// `time` is formatted like `2026-12-22T13:40:06Z`, as in the head of a backup.
+pub fn date_of(time: &str) -> String {
+    time.replace(['-', ':'], "")
+}
+
+/// Parses the id of a cluster, as it appears in the names of files.
+pub fn parse_cluster(text: &str) -> Option<ClusterId> {
+    u128::from_str_radix(text, 16).ok().map(ClusterId).filter(|cluster| cluster.to_string() == text)
 }
 
 /// Splits a file name into its stem and its extension, including the dot. In a series, the date goes between the two.
@@ -23,38 +34,65 @@ fn name_parts(path: &Path) -> (String, String) {
     (stem, suffix)
 }
 
-/// Whether `name` has the form that [`dated_path`] gives to the file name of `path`.
-pub(crate) fn is_in_series(path: &Path, name: &str) -> bool {
-    let (stem, suffix) = name_parts(path);
-    let date = name.strip_prefix(&format!("{stem}-")).and_then(|rest| rest.strip_suffix(&suffix));
-    date.is_some_and(|date| {
+/// A file of a series.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub struct Dated {
+    pub date: String,
+    /// `None` if a person has chosen the name, and has left out the cluster.
+    pub cluster: Option<ClusterId>,
+    pub name: String,
+}
+
+impl Dated {
+    /// The inverse of [`dated_path`].
+    pub fn parse(path: &Path, name: &str) -> Option<Self> {
+        let (stem, suffix) = name_parts(path);
+        let (date, rest) =
+            name.strip_prefix(&format!("{stem}-"))?.strip_suffix(&suffix)?.split_at_checked(DATE_LENGTH)?;
+        let cluster = if rest.is_empty() { None } else { Some(parse_cluster(rest.strip_prefix('-')?)?) };
         let fits_format = |(position, letter): (usize, char)| match position {
             8 => letter == 'T',
             15 => letter == 'Z',
             _ => letter.is_ascii_digit(),
         };
-        date.len() == DATE_LENGTH && date.chars().enumerate().all(fits_format)
-    })
+        date.chars().enumerate().all(fits_format).then(|| Self { date: date.into(), cluster, name: name.into() })
+    }
+
+    /// The files of the series among `names`, oldest first.
+    pub fn all(path: &Path, names: &[String]) -> Vec<Self> {
+        let mut files: Vec<_> = names.iter().filter_map(|name| Self::parse(path, name)).collect();
+        files.sort_unstable();
+        files
+    }
 }
 
-/// Deletes the oldest backups of a series, so that `keep` remain, including `new_backup`. Files with a later date than
-/// `new_backup` are neither counted nor deleted: a wrong clock must not make the new backup look like the oldest.
+/// Deletes the oldest backups of `cluster` in a series, so that `keep` remain that pass `verify`. The caller has
+/// verified `new_backup`. Files with a later date are neither counted nor deleted: a wrong clock must not make the new
+/// backup look like the oldest.
 pub fn delete_oldest(
     path: &Path,
-    new_backup: &Path,
+    (new_backup, cluster): (&Path, ClusterId),
     keep: usize,
+    verify: &dyn Fn(&Location) -> Result<Verdict, BackupError>,
     notify: &dyn Fn(Notice<'_>),
 ) -> Result<(), BackupError> {
     let folder = Location::of(directory_of(path))?;
-    let mut names = folder.list()?;
-    names.retain(|name| is_in_series(path, name));
-    names.sort_unstable();
-    let first_later = names.partition_point(|name| Some(name.as_ref()) <= new_backup.file_name());
-    if let Some(later) = names.split_off(first_later).last() {
-        notify(Notice::LaterBackupKept { name: later });
+    let (mut files, foreign): (Vec<_>, _) =
+        Dated::all(path, &folder.list()?).into_iter().partition(|file| file.cluster == Some(cluster));
+    if !foreign.is_empty() {
+        notify(Notice::ForeignFilesKept { folder: &folder, cluster });
     }
-    let surplus = names.len().saturating_sub(keep);
-    names[..surplus].iter().try_for_each(|name| folder.join(name).delete())
+    if let Some(later) = files.last().filter(|file| Some(file.name.as_ref()) > new_backup.file_name()) {
+        notify(Notice::LaterBackupKept { name: &later.name });
+    }
+    files.retain(|file| Some(file.name.as_ref()) < new_backup.file_name());
+    let mut kept = 1;
+    while kept < keep
+        && let Some(file) = files.pop()
+    {
+        kept += usize::from(verify(&folder.join(&file.name))? != Verdict::Lost);
+    }
+    files.iter().try_for_each(|file| folder.join(&file.name).delete())
 }
 
 #[cfg(test)]
@@ -67,14 +105,17 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("all.ios");
         let times = ["2026-12-22T13:40:06Z", "2026-12-22T13:40:05Z", "2027-01-01T00:00:00Z", "2026-02-22T13:40:06Z"];
-        let series = times.map(|time| dated_path(&path, time));
-        assert_eq!(series[0].file_name().unwrap(), "all-20261222T134006Z.ios");
+        let series = times.map(|time| dated_path(&path, time, ClusterId(7)));
+        assert_eq!(series[0].file_name().unwrap(), "all-20261222T134006Z-00000000000000000000000000000007.ios");
         let others = ["all.ios", "all-20251222T134006Z.io", "all-20251222T13400Z.ios", "x-20251222T134006Z.ios"];
-        let others = others.map(|name| root.path().join(name));
+        let mut others = others.map(|name| root.path().join(name)).to_vec();
+        others.extend([dated_path(&path, times[3], ClusterId(8)), root.path().join("all-20251222T134006Z.ios")]);
+        let prune = |keep, verdict| delete_oldest(&path, (&series[2], ClusterId(7)), keep, &|_| Ok(verdict), &|_| ());
         series.iter().chain(&others).for_each(|file| fs::write(file, b"").unwrap());
-        delete_oldest(&path, &series[2], 5, &|_| ()).unwrap();
+        prune(2, Verdict::Lost).unwrap();
+        prune(5, Verdict::Intact).unwrap();
         assert!(series.iter().all(|file| file.exists()));
-        delete_oldest(&path, &series[2], 2, &|_| ()).unwrap();
+        prune(2, Verdict::Intact).unwrap();
         assert_eq!(series.each_ref().map(|file| file.exists()), [true, false, true, false]);
         assert!(others.iter().all(|file| file.exists()));
     }

@@ -7,7 +7,7 @@ use crate::{
     keys::{Output, Recipient},
     location::{Location, drop_from_cache},
     s3::{S3Path, Upload},
-    series::is_in_series,
+    series::Dated,
     temporary::TemporaryPath,
 };
 use flate2::{Compression, CrcWriter, write::GzEncoder};
@@ -77,6 +77,15 @@ impl Target {
         match location {
             Location::Local(path) => Self::File(path),
             Location::S3(object) => Self::Object(object),
+        }
+    }
+
+    /// Where the backup can be read back. `None` for a stream.
+    pub(crate) fn location(&self) -> Option<Location> {
+        match self {
+            Self::File(path) => Some(Location::Local(path.clone())),
+            Self::Object(object) => Some(Location::S3(object.clone())),
+            Self::Stream(_) | Self::Stdout => None,
         }
     }
 
@@ -249,7 +258,7 @@ impl FileWriter {
 /// lock on the file.
 pub fn remove_abandoned(path: &Path) {
     remove_unlocked_parts(directory_of(path), |name| {
-        path.file_name() == Some(name.as_ref()) || is_in_series(path, name)
+        path.file_name() == Some(name.as_ref()) || Dated::parse(path, name).is_some()
     });
 }
 
