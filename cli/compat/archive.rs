@@ -130,6 +130,18 @@ fn a_follower_replaces_a_damaged_base_without_the_secret_key() {
 }
 
 #[test]
+fn an_unencrypted_file_does_not_override_an_encrypted_archive() {
+    let (cluster, archive, recipient) = start_encrypted();
+    drop(archive.follow(&cluster, &format!("--flush-every 50ms {recipient}")));
+    cluster.ios(&["put", "conf/a", "planted"]);
+    archive.expect(&cluster, "backup TARGET/ios-21000101T000000Z.backup", 0, "");
+    for line in ["backup inspect TARGET", "restore TARGET --data new"] {
+        archive.expect(&cluster, line, 4, "is not encrypted");
+    }
+    archive.expect(&cluster, "get conf/a --archive TARGET --allow-unencrypted", 0, "planted");
+}
+
+#[test]
 fn frozen_encrypted_backups_are_decrypted() {
     let script = r#"for file in $(find . -name backup.age); do
         "$0" backup inspect "$file" --identity "${file%/*}/age-identity"
@@ -373,7 +385,7 @@ fn release_backup_page_works_with_s3() {
     terminal.follow("$ ios get conf/limit\n10");
     terminal.follow(&encrypt);
 
-    terminal.run("export IOS_IDENTITY=backup.key");
+    terminal.run("export IOS_IDENTITY=backup.key PUBLIC_KEY=$(age-keygen -y backup.key)");
     terminal.follow(&follow);
     terminal.wait_for("ios history conf/limit --archive s3://bucket/ios 2>&1 | grep 'the archive ends'");
     terminal.run("ios put conf/limit 20");

@@ -7,7 +7,7 @@ use crate::{
     process::output::notice,
 };
 use clap::{Args, Subcommand, value_parser};
-use iosdb_backup::{Archive, BackupError, Identities, Recipient};
+use iosdb_backup::{Archive, BackupError, Decryption, Identities, Recipient};
 use iosdb_core::Span;
 use std::{
     path::{Path, PathBuf},
@@ -88,12 +88,16 @@ pub struct Identity {
     /// The file from `age-keygen` with the secret key of an encrypted backup
     #[arg(long, value_name = "FILE", env = "IOS_IDENTITY")]
     identity: Option<PathBuf>,
+    /// With --identity: also read files that are not encrypted
+    #[arg(long)]
+    allow_unencrypted: bool,
 }
 
 impl Identity {
     /// Opens a backup or an archive with these keys.
     pub fn open(&self, target: &Path) -> Result<Archive, CommandError> {
         let identities = self.identity.as_deref().map(Identities::read).transpose().map_err(BackupError::from)?;
-        Ok(Archive::open(target, identities, Arc::new(|it| notice(it)))?)
+        let decryption = Decryption { identities, allow_unencrypted: self.allow_unencrypted };
+        Ok(Archive::open(target, decryption, Arc::new(|it| notice(it)))?)
     }
 }

@@ -3,8 +3,7 @@
 use crate::{
     error::{BackupError, Defect, Mistake},
     file::{self, Backup},
-    input,
-    keys::Identities,
+    input::{self, Decryption},
     location::Location,
     notice::{Notice, Notify},
     series::{Dated, FOLDER_SERIES, date_of},
@@ -43,13 +42,12 @@ pub struct Archive {
     pub(crate) backups: Vec<Dated>,
     /// The configuration of the cluster that will use the restored state.
     pub configuration: Configuration,
-    /// The private keys that decrypt encrypted files.
-    identities: Option<Identities>,
+    decryption: Decryption,
     notify: Notify,
 }
 
 impl Archive {
-    pub fn open(target: &Path, identities: Option<Identities>, notify: Notify) -> Result<Self, BackupError> {
+    pub fn open(target: &Path, decryption: Decryption, notify: Notify) -> Result<Self, BackupError> {
         let location = Location::of(target)?;
         let names = if location.is_folder() { location.list()? } else { Vec::new() };
         let catalog = catalog_of(&location, &names)?;
@@ -59,15 +57,15 @@ impl Archive {
         }
         let draft = ConfigurationDraft { history_bytes: HISTORY_BYTES_MAX, ..ConfigurationDraft::default() };
         let configuration = Configuration::new(draft).expect("the defaults are valid");
-        Ok(Self { location, catalog, backups, configuration, identities, notify })
+        Ok(Self { location, catalog, backups, configuration, decryption, notify })
     }
 
     pub fn read_backup(&self, file: &Location) -> Result<Backup, BackupError> {
-        file::read(file, self.identities.as_ref(), &self.configuration)
+        file::read(file, &self.decryption, &self.configuration)
     }
 
     pub fn read_segment(&self, file: &Location) -> Result<Vec<u8>, BackupError> {
-        read_segment(file, input::open(file, self.identities.as_ref())?)
+        read_segment(file, input::open(file, &self.decryption)?)
     }
 
     /// The state at the moment `at`, or the newest state if `at` is `None`.

@@ -133,6 +133,8 @@ pub enum Defect {
     Export,
     #[error("does not hold the state that its name says")]
     Misnamed,
+    #[error("is not encrypted, although a key was given. If you know who wrote it, add --allow-unencrypted")]
+    NotEncrypted,
     #[error("holds only revision {0}. Give that number, or an archive from `ios backup --follow`")]
     OnlyRevision(Revision),
     #[error("mixes the archives of two clusters. Move away the files of {0} or those of {1}")]

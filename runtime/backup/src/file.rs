@@ -2,8 +2,7 @@
 
 use crate::{
     error::{BackupError, Defect, Mistake},
-    input,
-    keys::Identities,
+    input::{self, Decryption},
     location::Location,
     target::{Checksums, Target, Writer},
 };
@@ -44,7 +43,7 @@ pub fn write(
     }
     writer.write(&encoder.finish().expect("our own snapshot is valid"))?;
     writer.finish(&Checksums::default())?;
-    target.location().map_or(Ok(head), |file| check_backup(&file, input::open(&file, None)?))
+    target.location().map_or(Ok(head), |file| check_backup(&file, input::open(&file, &Decryption::default())?))
 }
 
 /// A complete backup with a valid checksum.
@@ -95,13 +94,9 @@ pub(crate) fn check_backup(file: &Location, input: impl Read) -> Result<Head, Ba
 }
 
 /// Reads a backup in a single pass, and restores its state in memory for a cluster that will use `configuration`.
-pub fn read(
-    file: &Location,
-    identities: Option<&Identities>,
-    configuration: &Configuration,
-) -> Result<Backup, BackupError> {
+pub fn read(file: &Location, decryption: &Decryption, configuration: &Configuration) -> Result<Backup, BackupError> {
     let (damaged, unreadable) = (|| file.defective(Defect::Damaged), file.unreadable());
-    let mut input = BufReader::with_capacity(CHUNK_BYTES, input::open(file, identities)?);
+    let mut input = BufReader::with_capacity(CHUNK_BYTES, input::open(file, decryption)?);
     let mut line = Vec::new();
     input.by_ref().take(HEAD_MAX as u64).read_until(b'\n', &mut line).map_err(unreadable)?;
     if let Some(format) = other_format(&line) {

@@ -2,7 +2,7 @@
 //! encrypted, and whether it is compressed.
 
 use crate::{
-    error::BackupError,
+    error::{BackupError, Defect},
     keys::{Identities, decrypt},
     location::Location,
 };
@@ -27,11 +27,22 @@ pub fn decompress(input: Input<'_>) -> io::Result<Input<'_>> {
     Ok(if is_compressed { Box::new(MultiGzDecoder::new(input)) } else { input })
 }
 
+/// Which files can be read.
+#[derive(Default)]
+pub struct Decryption {
+    pub identities: Option<Identities>,
+    /// Anybody who may write to a folder can add a file that is not encrypted. So a reader who has keys refuses such a
+    /// file, unless this is set.
+    pub allow_unencrypted: bool,
+}
+
 /// The content of a file, decrypted and decompressed.
-pub fn open(file: &Location, identities: Option<&Identities>) -> Result<Input<'static>, BackupError> {
+pub fn open(file: &Location, decryption: &Decryption) -> Result<Input<'static>, BackupError> {
     let (is_encrypted, mut input) = peek(file.open()?, AGE_MAGIC).map_err(file.unreadable())?;
     if is_encrypted {
-        input = decrypt(file, input, identities)?;
+        input = decrypt(file, input, decryption.identities.as_ref())?;
+    } else if decryption.identities.is_some() && !decryption.allow_unencrypted {
+        return Err(file.defective(Defect::NotEncrypted));
     }
     decompress(input).map_err(file.unreadable())
 }

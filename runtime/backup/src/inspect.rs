@@ -115,7 +115,7 @@ mod tests {
             fs::write(root.path().join(&name), b"").unwrap();
             name
         });
-        let archive = Archive::open(root.path(), None, Arc::new(|_| ())).unwrap();
+        let archive = Archive::open(root.path(), Default::default(), Arc::new(|_| ())).unwrap();
         fs::remove_file(root.path().join(pruned)).unwrap();
         intact_objects(&archive, archive.catalog.as_ref().unwrap(), &mut damage).unwrap();
         assert!(matches!(&damage.0[..], [error] if error.to_string().contains(&damaged)), "{:?}", damage.0);

@@ -27,7 +27,7 @@ mod verify;
 pub use archive::{Archive, future};
 pub use error::{BackupError, Defect, Mistake, RequestError, S3Mistake};
 pub use follow::{Schedule, follow};
-pub use input::is_backup;
+pub use input::{Decryption, is_backup};
 pub use inspect::{Inspection, PlainBackup};
 pub use job::{Job, SERIES_RETRY_DELAY, Taken};
 pub use keys::{Identities, Recipient};
