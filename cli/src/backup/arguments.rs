@@ -7,8 +7,8 @@ use crate::{
     process::output::notice,
 };
 use clap::{Args, Subcommand, value_parser};
-use iosdb_backup::{Archive, BackupError, Decryption, Identities, Recipient};
-use iosdb_core::Span;
+use iosdb_backup::{Archive, BackupError, Decryption, Identities, Recipient, parse_cluster};
+use iosdb_core::{ClusterId, Span};
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
@@ -91,6 +91,13 @@ pub struct Identity {
     /// With --identity: also read files that are not encrypted
     #[arg(long)]
     allow_unencrypted: bool,
+    /// In a folder with backups of several clusters, read only those of this one
+    #[arg(long, value_name = "ID", value_parser = cluster_id)]
+    pub timeline: Option<ClusterId>,
+}
+
+fn cluster_id(text: &str) -> Result<ClusterId, &'static str> {
+    parse_cluster(text).ok_or("expected the id of a cluster, as `ios backup inspect` prints it")
 }
 
 impl Identity {
@@ -98,6 +105,6 @@ impl Identity {
     pub fn open(&self, target: &Path) -> Result<Archive, CommandError> {
         let identities = self.identity.as_deref().map(Identities::read).transpose().map_err(BackupError::from)?;
         let decryption = Decryption { identities, allow_unencrypted: self.allow_unencrypted };
-        Ok(Archive::open(target, decryption, Arc::new(|it| notice(it)))?)
+        Ok(Archive::open(target, self.timeline, decryption, Arc::new(|it| notice(it)))?)
     }
 }

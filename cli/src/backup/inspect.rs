@@ -17,7 +17,7 @@ pub fn run(global: &Global, archive: &Archive) -> Result<Exit, CommandError> {
 }
 
 fn inspect_file(global: &Global, archive: &Archive) -> Result<Exit, CommandError> {
-    let file::Backup { head, bytes, state, configuration } = archive.read_backup(&archive.location)?;
+    let file::Backup { head, bytes, state, configuration, .. } = archive.read_backup(&archive.location)?;
     let file::Contents { keys, leases, leased_keys } = file::Contents::of(&state);
     let members: Vec<String> = configuration.members.iter().map(ToString::to_string).collect();
     let Head { cluster, member, time, revision, index, .. } = &head;
@@ -41,14 +41,15 @@ fn inspect_file(global: &Global, archive: &Archive) -> Result<Exit, CommandError
 }
 
 fn inspect_folder(global: &Global, archive: &Archive) -> Result<Exit, CommandError> {
-    let Inspection { backups: plain_backups, intact, damage } = archive.inspect()?;
+    let Inspection { backups: plain_backups, timelines, damage } = archive.inspect()?;
     let (mut text, mut backups) = (String::new(), Vec::new());
     for PlainBackup { name, head, keys } in plain_backups {
         text += &format!("backup    {name}: revision {}, {keys} keys\n", head.revision);
         backups.push(json!({ "file": name, "time": head.time, "revision": head.revision.0, "keys": keys }));
     }
     let (mut report, mut has_gaps) = (json!({ "backups": backups }), false);
-    if let Some((catalog, intact)) = archive.catalog.as_ref().zip(intact) {
+    let mut archives = Vec::new();
+    for (catalog, intact) in timelines {
         let (cluster, bases, segments) = (catalog.cluster, catalog.bases.len(), catalog.segments.len());
         text += &format!("cluster   {cluster}\narchive   {bases} bases, {segments} segments\n");
         let (covered, gaps) = (intact.covered(), intact.gaps());
@@ -56,13 +57,17 @@ fn inspect_folder(global: &Global, archive: &Archive) -> Result<Exit, CommandErr
             text += &format!("covers    {period}\n");
             text.extend(gaps.get(number).map(|gap| format!("gap       {gap}\n")));
         }
-        has_gaps = !gaps.is_empty();
+        has_gaps |= !gaps.is_empty();
         let point = |point: Point| json!({ "time": point.time.to_string(), "revision": point.revision.0 });
         let period = |period: &Period| json!({ "from": point(period.start), "to": point(period.end) });
         let [covered, gaps] = [covered, gaps].map(|periods| periods.iter().map(period).collect::<Vec<_>>());
-        report["archive"] = json!({
+        archives.push(json!({
             "cluster": cluster.to_string(), "bases": bases, "segments": segments, "covers": covered, "gaps": gaps,
-        });
+        }));
+    }
+    if let Some(newest) = archives.pop() {
+        report["archive"] = newest;
+        report["earlier_timelines"] = archives.into();
     }
     text.extend(damage.iter().map(|message| format!("damage    {message}\n")));
     let (state, exit) = match (damage.is_empty(), has_gaps) {

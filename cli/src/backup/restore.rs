@@ -64,6 +64,9 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         };
         notice(format_args!("{leases} leases with {leased_keys} keys {lease_handling}"));
     }
+    for other in archive.other_clusters(head.cluster) {
+        notice(format_args!("warning: the folder also holds another cluster. To restore that one: --timeline {other}"));
+    }
     let now = utc(unix_ns());
     if let Some(warning) = iosdb_server::clock_warning(origin) {
         notice(format_args!("warning: {warning}"));

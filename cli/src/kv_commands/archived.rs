@@ -51,6 +51,9 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Option<Exit>, Command
 
 impl FromArchive {
     pub(super) fn open(&self) -> Result<Option<Archive>, CommandError> {
+        if self.archive.is_none() && self.identity.timeline.is_some() {
+            return Err(CommandError::new(Exit::Usage, "--timeline needs --archive TARGET"));
+        }
         self.archive.as_ref().map(|target| self.identity.open(target)).transpose()
     }
 }
@@ -72,7 +75,8 @@ struct Search<'a> {
 }
 
 fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Exit, CommandError> {
-    let Some(catalog) = &archive.catalog else {
+    let timelines = archive.timelines()?;
+    let Some(catalog) = timelines.last() else {
         let why = format!("{} has no history; only an archive from `ios backup --follow` has one", archive.location);
         return Err(CommandError::new(Exit::Usage, why));
     };
@@ -83,20 +87,17 @@ fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Ex
     let (printer, mut range_end) = (Printer::new(global), Vec::new());
     let query = printer.query(arguments, &mut range_end)?;
     let until = arguments.to.map_or(Until::Revision(Revision(u64::MAX)), Until::from);
-    let (mut search, gaps) = (Search { archive, catalog, after, until, query, printer }, catalog.gaps());
-    for (number, period) in catalog.covered().into_iter().enumerate().rev() {
-        if let Some(gap) = gaps.get(number).filter(|gap| search.needs(**gap)) {
-            notice(format_args!("warning: the archive has a gap from {gap}, whose changes are not shown"));
+    let mut search = Search { archive, catalog, after, until, query, printer };
+    for catalog in timelines.iter().rev() {
+        if timelines.len() > 1 {
+            notice(format_args!("the timeline of the cluster {}:", catalog.cluster));
         }
-        search.print(period)?;
-    }
-    if let Some(end) = catalog.end().filter(|end| until.reaches(*end)) {
-        notice(format_args!("the archive ends at {}, with revision {}", end.time, end.revision));
-    }
-    if search.query.limit == 0 {
-        notice("older changes may follow; raise --limit to see them");
-    } else if let Some(first) = catalog.bases.first().filter(|first| !after.is_some_and(|it| it.reaches(**first))) {
-        notice(format_args!("the archive begins at {}, with revision {}", first.time, first.revision));
+        search.catalog = catalog;
+        search.print_timeline()?;
+        if search.query.limit == 0 {
+            notice("older changes may follow; raise --limit to see them");
+            break;
+        }
     }
     if search.printer.is_empty {
         notice("no change found");
@@ -105,6 +106,24 @@ fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Ex
 }
 
 impl Search<'_> {
+    fn print_timeline(&mut self) -> Result<(), CommandError> {
+        let (catalog, gaps) = (self.catalog, self.catalog.gaps());
+        for (number, period) in catalog.covered().into_iter().enumerate().rev() {
+            if let Some(gap) = gaps.get(number).filter(|gap| self.needs(**gap)) {
+                notice(format_args!("warning: the archive has a gap from {gap}, whose changes are not shown"));
+            }
+            self.print(period)?;
+        }
+        if let Some(end) = catalog.end().filter(|end| self.until.reaches(*end)) {
+            notice(format_args!("the archive ends at {}, with revision {}", end.time, end.revision));
+        }
+        let first = catalog.bases.first().filter(|first| !self.after.is_some_and(|it| it.reaches(**first)));
+        if let Some(first) = first.filter(|_| self.query.limit > 0) {
+            notice(format_args!("the archive begins at {}, with revision {}", first.time, first.revision));
+        }
+        Ok(())
+    }
+
     /// Whether this period may hold changes that are still to be printed.
     fn needs(&self, Period { start, end }: Period) -> bool {
         self.query.limit > 0 && self.until.reaches(start) && !self.after.is_some_and(|after| after.reaches(end))

@@ -65,7 +65,62 @@ fn compacted_values_come_back_from_the_archive() {
     assert_eq!(history(&cluster, &archive, "--prefix conf/ --to 5 --limit 1"), "third");
     let new = archive.restore(3, &format!("--at {before}"));
     assert_eq!(new.ios(&["ls"]), "conf/a, second\nleased, 1\n");
-    archive.expect(&new, "backup --follow TARGET", 2, "needs a new path");
+}
+
+#[test]
+fn the_archive_goes_on_after_a_restore() {
+    let (mut cluster, archive) = start("");
+    let old = cluster.status(0).unwrap().cluster.unwrap();
+    let follower = archive.follow(&cluster, "--flush-every 50ms --timeout 3s");
+    cluster.ios(&["put", "conf/a", "mistake"]);
+    archive.catch_up(&cluster);
+    cluster.kill(0);
+    fs::remove_dir_all(cluster.data(0)).unwrap();
+    let restore = format!("restore TARGET --at 2 --data {}", cluster.data(0).display());
+    archive.expect(&cluster, &restore, 0, "restored");
+    cluster.start_member(0);
+    archive.expect(&cluster, "put conf/a new", 0, "OK");
+    archive.catch_up(&cluster);
+    drop(follower);
+    drop(archive.follow(&cluster, "--flush-every 50ms --keep-for 1ms"));
+    archive.expect(&cluster, "backup inspect TARGET", 0, &old.to_string());
+    for (options, value) in [("", "new"), ("--at 2", "first"), (&format!("--timeline {old}"), "mistake")] {
+        archive.expect(&cluster, &format!("get conf/a --archive TARGET {options}"), 0, value);
+    }
+    let history = history(&cluster, &archive, "conf/a");
+    assert!(history.starts_with("new") && history.ends_with("mistake first"), "{history}");
+}
+
+#[test]
+fn a_backup_with_a_wrong_date_or_of_an_unrelated_cluster_is_not_taken_for_the_newest() {
+    let ((cluster, archive), (other, _)) = (start(""), start(""));
+    let (plant, restore) = ("backup TARGET/ios-21000101T000000Z.backup", "restore TARGET --data new");
+    archive.expect(&cluster, "backup TARGET/", 0, "");
+    archive.expect(&cluster, plant, 0, "");
+    archive.expect(&cluster, restore, 4, "has a wrong date");
+    other.ios(&["put", "conf/a", "foreign"]);
+    archive.expect(&other, plant, 0, "");
+    archive.expect(&cluster, restore, 4, "Choose one with --timeline");
+    drop(archive.follow(&cluster, FLUSH_OFTEN));
+    for line in [restore, "backup inspect TARGET"] {
+        archive.expect(&cluster, line, 4, "Choose one with --timeline");
+    }
+    archive.expect(&other, "backup --follow TARGET", 2, "was not restored from it");
+    let id = cluster.status(0).unwrap().cluster.unwrap();
+    archive.expect(&cluster, &format!("get conf/a --archive TARGET --timeline {id}"), 0, "first");
+}
+
+#[test]
+fn a_drill_beside_the_archived_cluster_does_not_take_its_place() {
+    let (cluster, archive) = start("");
+    let mut follower = archive.follow(&cluster, FLUSH_OFTEN);
+    let drill = archive.restore(1, "");
+    let _second = archive.follow(&drill, FLUSH_OFTEN);
+    eventually("the drill is archived", || objects(&archive).any(|(object, _)| object.end().revision.0 > 2));
+    moment();
+    cluster.ios(&["put", "conf/a", "second"]);
+    follower.stop(rustix::process::Signal::TERM);
+    archive.expect(&cluster, "restore TARGET --data new", 4, "Choose one with --timeline");
 }
 
 #[test]

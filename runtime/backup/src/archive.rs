@@ -7,15 +7,16 @@ use crate::{
     location::Location,
     notice::{Notice, Notify},
     series::{Dated, FOLDER_SERIES, date_of},
+    timeline::{continues, extent, is_restored, timelines},
 };
-use iosdb_core::{Configuration, ConfigurationDraft, UnixTime, message::Host, service::Service};
+use iosdb_core::{ClusterId, Configuration, ConfigurationDraft, UnixTime, message::Host, service::Service};
 use iosdb_net::clock::unix_ns;
 use iosdb_store::{
     Keys,
     archive::{Catalog, Object, Period, Plan, Replay, Until},
     files::backup::utc,
 };
-use std::{io::Read, path::Path};
+use std::{collections::BTreeSet, io::Read, path::Path};
 
 /// No valid segment is this large. The limit bounds the memory that reading a damaged segment takes.
 const SEGMENT_BYTES_MAX: u64 = 256 << 20;
@@ -23,21 +24,13 @@ const SEGMENT_BYTES_MAX: u64 = 256 << 20;
 /// changes to a busy prefix might not fit into memory.
 const HISTORY_BYTES_MAX: u64 = 128 << 20;
 
-/// The catalog of the archive's files (bases and segments) among `names`; `None` if there is no such file.
-pub fn catalog_of(folder: &Location, names: &[String]) -> Result<Option<Catalog>, BackupError> {
-    let objects: Vec<_> = names.iter().filter_map(|name| Object::parse(name)).collect();
-    let Some(&(cluster, _)) = objects.first() else { return Ok(None) };
-    if let Some((other, _)) = objects.iter().find(|(other, _)| *other != cluster) {
-        return Err(folder.defective(Defect::TwoClusters(cluster, *other)));
-    }
-    Ok(Some(Catalog::new(cluster, objects.into_iter().map(|(_, object)| object))))
-}
-
 /// A source of past states: a single backup file, or a folder that holds plain backups, an archive, or both.
 pub struct Archive {
     pub location: Location,
-    /// `None` if `ios backup --follow` has not written here.
-    pub catalog: Option<Catalog>,
+    /// One catalog for each cluster that `ios backup --follow` has archived here, oldest first.
+    pub(crate) timelines: Vec<Catalog>,
+    /// The only cluster whose files are used.
+    chosen: Option<ClusterId>,
     /// The plain backups in the folder, oldest first. A plain backup is one that is not part of an archive.
     pub(crate) backups: Vec<Dated>,
     /// The configuration of the cluster that will use the restored state.
@@ -47,17 +40,26 @@ pub struct Archive {
 }
 
 impl Archive {
-    pub fn open(target: &Path, decryption: Decryption, notify: Notify) -> Result<Self, BackupError> {
+    pub fn open(
+        target: &Path,
+        chosen: Option<ClusterId>,
+        decryption: Decryption,
+        notify: Notify,
+    ) -> Result<Self, BackupError> {
         let location = Location::of(target)?;
         let names = if location.is_folder() { location.list()? } else { Vec::new() };
-        let catalog = catalog_of(&location, &names)?;
-        let backups = Dated::all(Path::new(FOLDER_SERIES), &names);
-        if location.is_folder() && catalog.is_none() && backups.is_empty() {
-            return Err(Mistake::EmptyFolder(location.to_string()).into());
+        let (mut timelines, mut backups) = (timelines(&names), Dated::all(Path::new(FOLDER_SERIES), &names));
+        if let Some(chosen) = chosen {
+            timelines.retain(|timeline| timeline.cluster == chosen);
+            backups.retain(|file| file.cluster == Some(chosen));
+        }
+        if location.is_folder() && timelines.is_empty() && backups.is_empty() {
+            let no_timeline = chosen.map(|chosen| Mistake::NoTimeline(location.to_string(), chosen));
+            return Err(no_timeline.unwrap_or(Mistake::EmptyFolder(location.to_string())).into());
         }
         let draft = ConfigurationDraft { history_bytes: HISTORY_BYTES_MAX, ..ConfigurationDraft::default() };
         let configuration = Configuration::new(draft).expect("the defaults are valid");
-        Ok(Self { location, catalog, backups, configuration, decryption, notify })
+        Ok(Self { location, timelines, chosen, backups, configuration, decryption, notify })
     }
 
     pub fn read_backup(&self, file: &Location) -> Result<Backup, BackupError> {
@@ -68,47 +70,81 @@ impl Archive {
         read_segment(file, input::open(file, &self.decryption)?)
     }
 
+    /// The archived clusters, oldest first. Fails unless each may have replaced the one before it.
+    pub fn timelines(&self) -> Result<&[Catalog], BackupError> {
+        match self.timelines.windows(2).find(|pair| !continues(&pair[0], &pair[1])) {
+            Some(pair) => Err(self.location.defective(Defect::TwoClusters(pair[0].cluster, pair[1].cluster))),
+            None => Ok(&self.timelines),
+        }
+    }
+
+    /// The clusters in the names of the files, except for `cluster`.
+    pub fn other_clusters(&self, cluster: ClusterId) -> BTreeSet<ClusterId> {
+        let archived = self.timelines.iter().map(|timeline| timeline.cluster);
+        archived.chain(self.backups.iter().filter_map(|file| file.cluster)).filter(|it| *it != cluster).collect()
+    }
+
     /// The state at the moment `at`, or the newest state if `at` is `None`.
     pub fn state_at(&self, at: Option<Until>) -> Result<Backup, BackupError> {
-        if let Some(catalog) = &self.catalog {
-            if at.is_none()
-                && let Some(backup) = self.backup_after(catalog)?
-            {
-                return Ok(backup);
-            }
-            let uncovered = |why| BackupError::Uncovered { folder: self.location.to_string(), at, why };
-            let plan = catalog.plan(at).map_err(uncovered)?;
-            // A change with a timestamp in the future comes from a wrong clock, and may really be older than the
-            // requested time. So a request for a time is refused if the plan's last segment ends with such a change.
-            if let (Until::Time(time), Some(Period { start, end })) = (plan.until, plan.segments.last())
-                && (time..end.time).contains(&future())
-            {
-                return Err(self.location.defective(Defect::FutureTimestamps(start.revision)));
-            }
-            return self.replay(&plan, None);
-        }
-        let file = self.backups.last().map_or(self.location.clone(), |file| self.location.join(&file.name));
-        let backup = self.read_backup(&file)?;
-        let revision = backup.head.revision;
-        if at.is_some_and(|at| at != Until::Revision(revision)) {
-            return Err(file.defective(Defect::OnlyRevision(revision)));
+        let backup = self.load(at)?;
+        if let Some(chosen) = self.chosen.filter(|chosen| *chosen != backup.head.cluster) {
+            return Err(Mistake::NoTimeline(self.location.to_string(), chosen).into());
         }
         Ok(backup)
     }
 
-    /// The last plain backup, if it is newer than the end of the archive. A later date in the backup's name does not
-    /// prove that, because the backup may come from a lagging member, or the clock may have been wrong. So the
-    /// revisions are compared too.
-    fn backup_after(&self, catalog: &Catalog) -> Result<Option<Backup>, BackupError> {
-        let time = catalog.end().map_or(0, |end| end.time.0.saturating_mul(1_000_000));
-        let date = date_of(&utc(time));
-        let Some(Dated { name, .. }) = self.backups.last().filter(|file| file.date > date) else { return Ok(None) };
-        let backup = self.read_backup(&self.location.join(name))?;
-        let archive_end = catalog.end().map(|end| catalog.segments.last().map_or(end, |segment| end.max(segment.end)));
-        if archive_end.is_some_and(|end| backup.head.revision < end.revision) {
+    fn load(&self, at: Option<Until>) -> Result<Backup, BackupError> {
+        let timelines = self.timelines()?;
+        let has_begun = |timeline: &&Catalog| at.is_none_or(|at| at.reaches(extent(timeline).start));
+        let Some(catalog) = timelines.iter().rfind(has_begun).or(timelines.first()) else {
+            let backup = self.newest_backup()?.map_or_else(|| self.read_backup(&self.location), Ok)?;
             let revision = backup.head.revision;
-            (self.notify)(Notice::BackupNotUsed { name, revision });
-            return Ok(None);
+            if at.is_some_and(|at| at != Until::Revision(revision)) {
+                return Err(backup.file.defective(Defect::OnlyRevision(revision)));
+            }
+            return Ok(backup);
+        };
+        if at.is_none()
+            && let Some(backup) = self.newest_backup()?
+        {
+            return Ok(backup);
+        }
+        let uncovered = |why| BackupError::Uncovered { folder: self.location.to_string(), at, why };
+        let plan = catalog.plan(at).map_err(uncovered)?;
+        // A change with a timestamp in the future comes from a wrong clock, and may really be older than the
+        // requested time. So a request for a time is refused if the plan's last segment ends with such a change.
+        if let (Until::Time(time), Some(Period { start, end })) = (plan.until, plan.segments.last())
+            && (time..end.time).contains(&future())
+        {
+            return Err(self.location.defective(Defect::FutureTimestamps(start.revision)));
+        }
+        self.replay(&plan, None)
+    }
+
+    /// The last plain backup, if it is the newest state in the folder. A later date in the backup's name does not prove
+    /// that: it may come from a lagging member or another cluster, and the clock may have been wrong.
+    pub(crate) fn newest_backup(&self) -> Result<Option<Backup>, BackupError> {
+        let date_at = |time: UnixTime| date_of(&utc(time.0.saturating_mul(1_000_000)));
+        let timeline = self.timelines()?.last();
+        let end = timeline.and_then(Catalog::end);
+        let last = self.backups.last().filter(|file| end.is_none_or(|end| file.date > date_at(end.time)));
+        let Some(Dated { name, date, cluster: named }) = last else { return Ok(None) };
+        let backup = self.read_backup(&self.location.join(name))?;
+        let (cluster, revision) = (backup.head.cluster, backup.head.revision);
+        if named.is_some_and(|named| named != cluster) {
+            return Err(backup.file.defective(Defect::Misnamed));
+        }
+        if let Some(timeline) = timeline.filter(|timeline| timeline.cluster == cluster) {
+            if end.is_some() && revision < extent(timeline).end.revision {
+                (self.notify)(Notice::BackupNotUsed { name, revision });
+                return Ok(None);
+            }
+        } else if let Some(other) = self.other_clusters(cluster).first()
+            && (timeline.is_some() || !is_restored(revision))
+        {
+            return Err(self.location.defective(Defect::TwoClusters(*other, cluster)));
+        } else if *date > date_of(&backup.head.time).min(date_at(future())) {
+            return Err(backup.file.defective(Defect::Misdated));
         }
         Ok(Some(backup))
     }

@@ -75,6 +75,8 @@ pub enum Mistake {
     LinkLoop(PathBuf),
     #[error("{0} holds no archive, and no file ios-DATE.backup. Give the path of a backup file")]
     EmptyFolder(String),
+    #[error("{0} holds nothing of the cluster {1}. `ios backup inspect {0}` shows its clusters")]
+    NoTimeline(String, ClusterId),
     #[error("{name} has format {format}, and this version of Ios reads {FORMAT} only. Use the version that wrote it")]
     OtherFormat { name: String, format: String },
     #[error("--every and --keep write files with a date in the name. Specify a file, not a stream")]
@@ -83,8 +85,8 @@ pub enum Mistake {
     #[error("--follow writes many files, and lists them to resume. Specify a directory or s3://BUCKET/PATH")]
     ArchiveInFile,
     #[error(
-        "{folder} holds the archive of the cluster {archived}, but this cluster is {actual}. Even a restored cluster \
-         needs a new path"
+        "{folder} holds the archive of the cluster {archived}, but this cluster is {actual}, which was not \
+         restored from it. Run `ios restore {folder}`, or follow into a new path"
     )]
     ForeignArchive { folder: String, archived: ClusterId, actual: ClusterId },
     #[error("{0} holds an encrypted archive. Specify --recipient, or follow into a new path")]
@@ -133,11 +135,13 @@ pub enum Defect {
     Export,
     #[error("does not hold the state that its name says")]
     Misnamed,
+    #[error("has a wrong date, so it may not be the newest backup. Check the clock, or give the path of a file")]
+    Misdated,
     #[error("is not encrypted, although a key was given. If you know who wrote it, add --allow-unencrypted")]
     NotEncrypted,
     #[error("holds only revision {0}. Give that number, or an archive from `ios backup --follow`")]
     OnlyRevision(Revision),
-    #[error("mixes the archives of two clusters. Move away the files of {0} or those of {1}")]
+    #[error("mixes the files of the clusters {0} and {1}. Choose one with --timeline ID")]
     TwoClusters(ClusterId, ClusterId),
     #[error("has timestamps in the future after revision {0}. Give a revision instead")]
     FutureTimestamps(Revision),

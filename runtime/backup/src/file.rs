@@ -48,6 +48,8 @@ pub fn write(
 
 /// A complete backup with a valid checksum.
 pub struct Backup {
+    /// The file that was read. For a state from an archive, this is the base.
+    pub file: Location,
     pub head: Head,
     /// The uncompressed size of the backup in bytes.
     pub bytes: u64,
@@ -145,5 +147,11 @@ pub fn read(file: &Location, decryption: &Decryption, configuration: &Configurat
     if trailer != expected || state.revision() != head.revision {
         return Err(damaged());
     }
-    Ok(Backup { head, bytes: bytes + (line.len() + trailer.len()) as u64, state, configuration: source_configuration })
+    Ok(Backup {
+        file: file.clone(),
+        head,
+        bytes: bytes + (line.len() + trailer.len()) as u64,
+        state,
+        configuration: source_configuration,
+    })
 }

@@ -3,7 +3,6 @@
 //! a slow task does not delay tasks of other kinds.
 
 use crate::{
-    archive::catalog_of,
     error::{BackupError, Mistake},
     input::is_encrypted,
     job::{Destination, Job, ask, copy_from_any_source},
@@ -11,6 +10,7 @@ use crate::{
     location::Location,
     notice::Notice,
     target::{Target, Writer, remove_unlocked_parts},
+    timeline::{may_succeed, timelines},
 };
 use bytes::Bytes;
 use iosdb_client::Store;
@@ -72,6 +72,20 @@ pub fn follow<S: Copy>(
     schedule: Schedule,
     signals: &Receiver<S>,
 ) -> Result<S, BackupError> {
+    loop {
+        if let Some(signal) = follow_cluster(job, folder.clone(), schedule, signals)? {
+            return Ok(signal);
+        }
+    }
+}
+
+/// Writes one timeline. Returns `None` once another cluster answers at the same addresses.
+fn follow_cluster<S: Copy>(
+    job: &Job,
+    folder: Location,
+    schedule: Schedule,
+    signals: &Receiver<S>,
+) -> Result<Option<S>, BackupError> {
     let catalog = prepare(job, &folder)?;
     (job.notify)(match catalog.segments.last() {
         Some(last) => Notice::ArchiveContinues { folder: &folder, revision: last.end.revision },
@@ -94,7 +108,7 @@ pub fn follow<S: Copy>(
             if !follower.is_drained() {
                 (job.notify)(Notice::NotDrained);
             }
-            return Ok(signal);
+            return Ok(Some(signal));
         }
         if threads.iter().any(|(_, thread)| thread.is_finished()) {
             return Err(BackupError::ThreadEnded);
@@ -103,9 +117,11 @@ pub fn follow<S: Copy>(
             // The send fails only if the thread has ended, which the next iteration of the outer loop detects.
             let _ = threads[thread_of(&task)].0.send(task);
         }
-        if let Ok((task, done)) = finished.recv_timeout(options.read_every.into())
-            && let Err(error) = follower.finish(clock.now(), &task, done)
-        {
+        let Ok((task, result)) = finished.recv_timeout(options.read_every.into()) else { continue };
+        if matches!(result, Err(BackupError::OtherCluster)) && follower.is_flushed() && shutdown.is_none() {
+            return Ok(None);
+        }
+        if let Err(error) = follower.finish(clock.now(), &task, result.ok()) {
             if let FollowError::Diverged(_) = error {
                 return Err(Mistake::Diverged { folder: worker.folder.to_string(), error }.into());
             }
@@ -132,29 +148,33 @@ fn options(job: &Job, schedule: Schedule) -> FollowOptions {
     }
 }
 
-/// Checks for mistakes that no retry would correct, and returns the catalog of the folder.
+/// Checks for mistakes that no retry would correct, and returns the catalog of this cluster's timeline.
 fn prepare(job: &Job, folder: &Location) -> Result<Catalog, BackupError> {
     keys::check(&job.recipients)?;
     if folder.is_standard_stream() || matches!(folder, Location::S3(_)) && !folder.is_folder() {
         return Err(Mistake::ArchiveInFile.into());
     }
-    job.ask_once(Operation::Backup(BackupRequest::Follow))?;
+    let revision = job.ask_once(Operation::Backup(BackupRequest::Follow))?.revision;
     let cluster = job.cluster_id()?;
     folder.make_folder()?;
-    let catalog = catalog_of(folder, &folder.list()?)?.unwrap_or(Catalog::new(cluster, []));
-    if catalog.cluster != cluster {
-        let (folder, archived) = (folder.to_string(), catalog.cluster);
+    let timelines = timelines(&folder.list()?);
+    let own = timelines.iter().find(|timeline| timeline.cluster == cluster);
+    if let Some(last) = timelines.last().filter(|last| own.is_none() && !may_succeed(revision, last)) {
+        let (folder, archived) = (folder.to_string(), last.cluster);
         return Err(Mistake::ForeignArchive { folder, archived, actual: cluster }.into());
     }
     // An unreadable base must not keep the follower from taking a new one.
-    let last_base = catalog.bases.last().map(|base| folder.join(&Object::Base(*base).name(cluster)));
-    if job.recipients.is_empty() && last_base.is_some_and(|base| base.open().is_ok_and(is_encrypted)) {
+    let last_base = timelines.iter().rev().find_map(|it| Some(Object::Base(*it.bases.last()?).name(it.cluster)));
+    if job.recipients.is_empty() && last_base.is_some_and(|base| folder.join(&base).open().is_ok_and(is_encrypted)) {
         return Err(Mistake::EncryptedArchive(folder.to_string()).into());
     }
     if let Location::Local(directory) = folder {
         remove_unlocked_parts(directory, |name| Object::parse(name).is_some());
     }
-    Ok(catalog)
+    if timelines.iter().any(|timeline| timeline.cluster != cluster) {
+        (job.notify)(Notice::ForeignFilesKept { folder, cluster });
+    }
+    Ok(own.cloned().unwrap_or(Catalog::new(cluster, [])))
 }
 
 impl Worker {
@@ -164,7 +184,7 @@ impl Worker {
     fn start(
         self,
         name: &'static str,
-        results: Sender<(Task, Option<Done>)>,
+        results: Sender<(Task, Result<Done, BackupError>)>,
     ) -> (Sender<Task>, thread::JoinHandle<()>) {
         let (sender, tasks) = mpsc::channel();
         let work = move || {
@@ -179,7 +199,7 @@ impl Worker {
                     }
                     _ => {}
                 }
-                if results.send((task, result.ok())).is_err() {
+                if results.send((task, result)).is_err() {
                     break;
                 }
             }
@@ -231,9 +251,14 @@ impl Worker {
 
     /// Sends a request, and connects first if necessary. The cluster's id is checked once per connection, after the
     /// first reply. That is enough, because a client never switches to another cluster after its first reply.
+    /// Its requests fail instead, so the id is also checked after a failure.
     fn ask(&self, connection: &mut Option<Store>, request: BackupRequest) -> Result<Bytes, BackupError> {
         if let Some(connection) = connection {
-            return Ok(ask(connection, Operation::Backup(request))?.reply);
+            let answer = ask(connection, Operation::Backup(request));
+            if answer.is_err() && self.job.cluster_id().is_ok_and(|cluster| cluster != self.cluster) {
+                return Err(BackupError::OtherCluster);
+            }
+            return Ok(answer?.reply);
         }
         let new_connection = self.job.connect()?;
         let reply = ask(&new_connection, Operation::Backup(request))?.reply;

@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 pub struct Inspection {
     /// The undamaged backups that are not part of the archive, oldest first.
     pub backups: Vec<PlainBackup>,
-    /// The undamaged part of the archive, if the folder has an archive.
-    pub intact: Option<Catalog>,
+    /// For each archived cluster, oldest first: all its objects, and the undamaged ones.
+    pub timelines: Vec<(Catalog, Catalog)>,
     pub damage: Vec<BackupError>,
 }
 
@@ -36,11 +36,18 @@ impl Archive {
                 backups.push(PlainBackup { name: name.clone(), head, keys: Contents::of(&state).keys });
             }
         }
-        let intact = self.catalog.as_ref().map(|catalog| intact_objects(self, catalog, &mut damage)).transpose()?;
-        if intact.as_ref().is_some_and(|intact| intact.covered().is_empty()) {
+        let mut timelines = Vec::new();
+        for catalog in &self.timelines {
+            timelines.push((catalog.clone(), intact_objects(self, catalog, &mut damage)?));
+        }
+        if timelines.last().is_some_and(|(_, intact)| intact.covered().is_empty()) {
             damage.0.push(self.location.defective(Defect::NoBase));
         }
-        Ok(Inspection { backups, intact, damage: damage.0 })
+        // A restore also refuses intact files that do not belong together.
+        if damage.0.is_empty() {
+            damage.check(self.newest_backup())?;
+        }
+        Ok(Inspection { backups, timelines, damage: damage.0 })
     }
 }
 
@@ -115,9 +122,9 @@ mod tests {
             fs::write(root.path().join(&name), b"").unwrap();
             name
         });
-        let archive = Archive::open(root.path(), Default::default(), Arc::new(|_| ())).unwrap();
+        let archive = Archive::open(root.path(), None, Default::default(), Arc::new(|_| ())).unwrap();
         fs::remove_file(root.path().join(pruned)).unwrap();
-        intact_objects(&archive, archive.catalog.as_ref().unwrap(), &mut damage).unwrap();
+        intact_objects(&archive, &archive.timelines[0], &mut damage).unwrap();
         assert!(matches!(&damage.0[..], [error] if error.to_string().contains(&damaged)), "{:?}", damage.0);
     }
 }

@@ -22,6 +22,7 @@ mod series;
 mod snapshot_copy;
 mod target;
 pub mod temporary;
+mod timeline;
 mod verify;
 
 pub use archive::{Archive, future};
@@ -33,4 +34,5 @@ pub use job::{Job, SERIES_RETRY_DELAY, Taken};
 pub use keys::{Identities, Recipient};
 pub use location::Location;
 pub use notice::{Notice, Notify};
+pub use series::parse_cluster;
 pub use target::{Checksums, Target};

@@ -188,6 +188,11 @@ impl Follower {
         self.reads_left == Some(0) && self.queue.is_empty() && !self.needs_base()
     }
 
+    /// Whether all changes that were read are stored.
+    pub fn is_flushed(&self) -> bool {
+        self.pages.is_empty() && self.queue.is_empty()
+    }
+
     fn needs_base(&self) -> bool {
         // A new base would not supersede an object that is ahead of the stream.
         let is_behind = |point| self.open_segment.is_some_and(|open_segment| point <= open_segment.end);

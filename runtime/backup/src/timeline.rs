@@ -1,0 +1,41 @@
+//! A restored cluster has a new id, and goes on in the same folder. The files of each cluster form a *timeline*.
+//!
+//! A cluster does not know from which other cluster it was restored. Its revisions only show that it was restored, and
+//! that this happened later. That rules out a cluster that started empty. A restore warns about the rest.
+
+use iosdb_core::{Revision, backup::RESTORE_GAP};
+use iosdb_store::archive::{Catalog, Object, Period};
+use std::collections::BTreeMap;
+
+/// The catalogs of the bases and segments among `names`, oldest first. None of them is empty.
+pub fn timelines(names: &[String]) -> Vec<Catalog> {
+    let mut clusters = BTreeMap::<_, Vec<_>>::new();
+    for (cluster, object) in names.iter().filter_map(|name| Object::parse(name)) {
+        clusters.entry(cluster).or_default().push(object);
+    }
+    let mut timelines: Vec<_> = clusters.into_iter().map(|(cluster, it)| Catalog::new(cluster, it)).collect();
+    timelines.sort_by_cached_key(|timeline| extent(timeline).start.time);
+    timelines
+}
+
+/// From the end of the first object to the end of the last one, including any gaps.
+pub fn extent(timeline: &Catalog) -> Period {
+    let points = timeline.bases.iter().copied().chain(timeline.segments.iter().map(|segment| segment.end));
+    let (start, end) = points.clone().min().zip(points.max()).expect("a timeline is not empty");
+    Period { start, end }
+}
+
+pub fn is_restored(revision: Revision) -> bool {
+    revision.0 >= RESTORE_GAP
+}
+
+/// Whether a cluster at `revision` may have been restored from `timeline`.
+pub fn may_succeed(revision: Revision, timeline: &Catalog) -> bool {
+    is_restored(revision) && revision > extent(timeline).end.revision
+}
+
+/// Whether `later` may have replaced `earlier`. A cluster that ran beside the other one, as in a drill, has not.
+pub fn continues(earlier: &Catalog, later: &Catalog) -> bool {
+    let start = extent(later).start;
+    may_succeed(start.revision, earlier) && extent(earlier).end.time <= start.time
+}
