@@ -8,13 +8,19 @@ use crate::{
     process::output::notice,
     server::serve::{data, member_id, write_for_owner},
 };
-use iosdb_backup::file::{Backup, Contents};
+use iosdb_backup::{
+    Location,
+    file::{Backup, Contents},
+};
 use iosdb_config::Listen;
-use iosdb_core::backup::{Origin, RestoredLeases};
+use iosdb_core::{
+    backup::{Origin, RestoredLeases},
+    service::Service,
+};
 use iosdb_net::clock::unix_ns;
 use iosdb_operator::serve_command::ServeCommand;
 use iosdb_server::{DirectoryError, ServerError};
-use iosdb_store::files::backup::utc;
+use iosdb_store::files::backup::{Head, utc};
 use std::{net::TcpStream, time::Duration};
 
 /// How long to wait when checking whether the member is running. Its address is normally on this machine, so a short
@@ -27,13 +33,14 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     let data = data(&arguments.member, id);
     let mut archive = arguments.identity.open(&arguments.file)?;
     archive.configuration = config.configuration.clone();
-    let Backup { head, state, configuration, .. } = archive.state_at(arguments.at.map(Into::into))?;
+    let Backup { file, head, state, configuration, .. } = archive.state_at(arguments.at.map(Into::into))?;
     let (theirs, ours) = (&configuration.application, &config.configuration.draft().application);
     if theirs != ours {
         let message = format!("the backup comes from a cluster that runs the service {theirs}; ios runs only {ours}");
         return Err(CommandError::new(Exit::Usage, message));
     }
     let Contents { keys, leases, leased_keys } = Contents::of(&state);
+    let source = describe(&file, &head, state.service().auth_status().is_enabled);
     let policy = if arguments.drop_leases { RestoredLeases::Drop } else { RestoredLeases::Keep };
     // The check whether the member is running must come before the data is written, because a member that waits for its
     // data directory briefly closes its ports when the data appears.
@@ -57,6 +64,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     let command = ServeCommand { id, config: config_file, data: &data, listen: &listen, log: None };
     let restored_keys = if arguments.drop_leases { keys - leased_keys } else { keys };
     notice(format_args!("restored {id} of a new cluster with {restored_keys} keys, as of revision {}", head.revision));
+    notice(source);
     if leases > 0 {
         let lease_handling = match policy {
             RestoredLeases::Keep => "are kept, with new lease ids and restarted TTLs; --drop-leases leaves them out",
@@ -67,16 +75,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     for other in archive.other_clusters(head.cluster) {
         notice(format_args!("warning: the folder also holds another cluster. To restore that one: --timeline {other}"));
     }
-    let now = utc(unix_ns());
-    if let Some(warning) = iosdb_server::clock_warning(origin) {
-        notice(format_args!("warning: {warning}"));
-    } else if now < head.time {
-        notice(format_args!(
-            "warning: the clock of this machine shows {now}, but the backup was taken at {}. The first revision comes \
-             from the time of day, so check the clock before the cluster starts",
-            head.time
-        ));
-    }
+    check_clock(origin, &head);
     if config.members.len() > 1 {
         // All members must restore the same state. A relative `--at`, or the newest state of a growing archive, would
         // select a later state when the next member is restored. So the notice names an absolute time or a revision.
@@ -97,6 +96,25 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         notice(format_args!("start this member: {start}"));
     }
     Ok(Exit::Ok)
+}
+
+/// What an operator needs to notice that this is the wrong backup.
+fn describe(file: &Location, Head { cluster, time, .. }: &Head, has_authentication: bool) -> String {
+    let authentication = if has_authentication { "on" } else { "off" };
+    format!("source: the cluster {cluster} at {time}, from {file}\nauthentication is {authentication}")
+}
+
+fn check_clock(origin: Origin, head: &Head) {
+    let now = utc(unix_ns());
+    if let Some(warning) = iosdb_server::clock_warning(origin) {
+        notice(format_args!("warning: {warning}"));
+    } else if now < head.time {
+        notice(format_args!(
+            "warning: the clock of this machine shows {now}, but the backup was taken at {}. The first revision comes \
+             from the time of day, so check the clock before the cluster starts",
+            head.time
+        ));
+    }
 }
 
 fn accepts_connections(address: &str) -> bool {

@@ -77,7 +77,8 @@ fn the_archive_goes_on_after_a_restore() {
     cluster.kill(0);
     fs::remove_dir_all(cluster.data(0)).unwrap();
     let restore = format!("restore TARGET --at 2 --data {}", cluster.data(0).display());
-    archive.expect(&cluster, &restore, 0, "restored");
+    let printed = archive.expect(&cluster, &restore, 0, &format!("source: the cluster {old}"));
+    assert!(printed.contains("authentication is off"), "{printed}");
     cluster.start_member(0);
     archive.expect(&cluster, "put conf/a new", 0, "OK");
     archive.catch_up(&cluster);
