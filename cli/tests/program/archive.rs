@@ -4,7 +4,7 @@
 use crate::fixture::{
     Cluster, Process,
     archive::{Archive, moment},
-    eventually,
+    code_and_text, eventually,
 };
 use iosdb_store::archive::Object;
 use std::{fs, path::PathBuf, process::Command};
@@ -109,6 +109,17 @@ fn a_backup_with_a_wrong_date_or_of_an_unrelated_cluster_is_not_taken_for_the_ne
     archive.expect(&other, "backup --follow TARGET", 2, "was not restored from it");
     let id = cluster.status(0).unwrap().cluster.unwrap();
     archive.expect(&cluster, &format!("get conf/a --archive TARGET --timeline {id}"), 0, "first");
+}
+
+#[test]
+fn a_restored_cluster_warns_until_it_is_archived_again() {
+    let (cluster, archive) = start("");
+    drop(archive.follow(&cluster, "--flush-every 50ms --warn-after 1s"));
+    let new = archive.restore(1, "");
+    let warns = || code_and_text(&mut new.command(&["doctor"])).1.contains("a backup is overdue");
+    eventually("the cluster warns", warns);
+    let _follower = archive.follow(&new, FLUSH_OFTEN);
+    eventually("the warning ends", || !warns());
 }
 
 #[test]

@@ -174,7 +174,7 @@ fn backup_overdue(report: &Report) -> Option<String> {
     let (backup, now) = (report.usage.backup?, UnixTime::from_nanos(report.host.unix_ns));
     (now > backup.overdue_at?).then(|| match backup.time.is_known() {
         true => format!("a backup is overdue: the last one has the state as of {}", backup.time),
-        false => "a backup is overdue: `ios backup --follow` has not stored one yet".to_owned(),
+        false => "a backup is overdue: `ios backup` has not stored one of this cluster yet".to_owned(),
     })
 }
 

@@ -32,7 +32,7 @@ impl Store {
         self.history = History::new(Position(next_position), self.revision);
         self.stamps.forget_history();
         self.alarms.clear();
-        self.stream = Default::default();
+        self.stream = self.stream.restored();
         self.users.forget_tokens();
         self.revision.0.max(self.leases.id_counter)
     }

@@ -82,6 +82,12 @@ impl Stream {
         self.state.last_backup
     }
 
+    /// The stream of a restored cluster. It has no backup yet, and inherits the deadline for the next one.
+    pub fn restored(&self) -> Self {
+        let last_backup = self.state.last_backup.map(|it| LastBackup { time: UnixTime::UNKNOWN, ..it });
+        Self { state: State { last_backup, ..State::default() }, ..Self::default() }
+    }
+
     pub fn hash_with(&self, hash: u64) -> u64 {
         let State { first, next_row, last_backup } = self.state;
         if self.state == State::default() {
@@ -255,7 +261,11 @@ impl Store {
     /// Prepares a store that was restored from a backup for a replay of later changes. Returns `None` if the backup was
     /// not taken at `base`.
     pub(crate) fn begin_replay(&mut self, base: Point) -> Option<()> {
-        let changes = base.position.checked_sub(core::mem::take(&mut self.stream).state.next_row)?;
+        let State { next_row, last_backup, .. } = core::mem::take(&mut self.stream).state;
+        // The first base may precede the first report. A cluster that is restored from it must expect backups too.
+        let due = LastBackup { time: UnixTime::UNKNOWN, overdue_at: Some(base.time) };
+        self.stream.state.last_backup = last_backup.or(Some(due));
+        let changes = base.position.checked_sub(next_row)?;
         self.history = History::new(Position(changes), self.revision);
         (changes < SNAPSHOT_COUNTER_MAX && (base.time, base.revision) == (self.stamps.now, self.revision)).then_some(())
     }
