@@ -37,7 +37,7 @@ use crate::{
     journal::{EnteredEpoch, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
     limits::Limit,
     membership::{Addresses, Roster},
-    message::{Body, Host, InForce, LinkRefusal, Report, Role, Status, Utilization},
+    message::{Body, Host, InForce, LinkRefusal, PeerMessage, Report, Role, Status, Utilization},
     options::{NodeConfig, OptionError},
     replica::{
         Replica, choice,
@@ -309,18 +309,11 @@ impl<S: Service> Node<S> {
             self.execute_all(out);
         }
         match input {
-            Input::Peer { message, .. } if self.is_forbidden_change(&message) => {
-                out.push(Output::Note(Note::Ignored(Ignored::Unasked)))
-            }
-            Input::Peer { from, message } if self.participates() => {
-                self.with_turn(out, |replica, turn| replica.receive(turn, from, message));
-            }
+            Input::Peer { from, message } => self.receive(out, from, message),
             Input::Transferring { peer } if self.participates() => {
                 self.with_turn(out, |replica, turn| replica.transferring(turn, peer));
             }
-            Input::Peer { .. } | Input::Transferring { .. } => {
-                out.push(Output::Note(Note::Ignored(Ignored::NotRunning)))
-            }
+            Input::Transferring { .. } => out.push(Output::Note(Note::Ignored(Ignored::NotRunning))),
             Input::Link { peer, up } => self.link(out, peer, up),
             Input::TimeOfDay { .. } => unreachable!("handled above"),
             Input::Client { connection, request } => {
@@ -623,6 +616,21 @@ impl<S: Service> Node<S> {
         matches!(self.phase, Phase::Running | Phase::TransferringLeadership)
     }
 
+    #[inline]
+    fn receive(&mut self, out: &mut Vec<Output>, from: NodeId, message: PeerMessage) {
+        let has_batches = matches!(message, PeerMessage::Accept { .. } | PeerMessage::Entries { .. });
+        if self.is_forbidden_change(&message) {
+            out.push(Output::Note(Note::Ignored(Ignored::Unasked)));
+        } else if has_batches && self.is_turn_long() && self.has_execution_backlog() {
+            // This is a lost message, and so is safe. Each turn shortens the backlog, and the batches are sent again.
+            Output::put_limit(out, Limit::LogMemoryBytes);
+        } else if self.participates() {
+            self.with_turn(out, |replica, turn| replica.receive(turn, from, message));
+        } else {
+            out.push(Output::Note(Note::Ignored(Ignored::NotRunning)));
+        }
+    }
+
     /// Shuts down. A leader transfers its leadership first. A second call ends the wait for that transfer.
     fn shut_down(&mut self, out: &mut Vec<Output>) {
         if self.phase == Phase::Running && self.with_turn(out, Replica::begin_transfer) {
@@ -722,15 +730,23 @@ impl<S: Service> Node<S> {
             })
     }
 
-    /// Whether the committed batches wait for the next [`Input::Wake`], because this turn has done enough. They do not
-    /// wait if too many pile up: they cannot be evicted, and only a node that stops reading slows its peers down.
+    /// Whether the committed batches wait for the next [`Input::Wake`], because this turn has done enough. A turn is
+    /// longer while too many pile up, because they cannot be evicted.
     fn pauses_execution(&self) -> bool {
-        let (log, limits) = (self.replica.log(), &self.config.options.limits);
+        self.batch_work >= self.config.options.limits.work_per_step as Work
+            && self.participates()
+            && (self.is_turn_long() || !self.has_execution_backlog())
+    }
+
+    fn is_turn_long(&self) -> bool {
+        self.batch_work >= 8 * self.config.options.limits.work_per_step as Work
+    }
+
+    fn has_execution_backlog(&self) -> bool {
+        let log = self.replica.log();
         let mut waiting = (self.applied.0 + 1..=log.commit_index().0).map_while(|index| log.committed(Index(index)));
         let fit = |room: usize, batch: &Batch| room.checked_sub(batch.bytes().len().max(WAITING_BATCH_BYTES_MIN));
-        self.batch_work >= limits.work_per_step as Work
-            && self.participates()
-            && waiting.try_fold(limits.log_memory_bytes, fit).is_some()
+        waiting.try_fold(self.config.options.limits.log_memory_bytes, fit).is_none()
     }
 
     /// Executes what is committed, and lets a new leader accept requests once it has applied the entries
