@@ -90,7 +90,11 @@ pub fn delete_oldest(
     while kept < keep
         && let Some(file) = files.pop()
     {
-        kept += usize::from(verify(&folder.join(&file.name))? != Verdict::Lost);
+        match verify(&folder.join(&file.name)) {
+            Ok(verdict) => kept += usize::from(verdict != Verdict::Lost),
+            // A failed run is repeated soon, and its new files would displace the whole series.
+            Err(error) => notify(Notice::Lost { error }),
+        }
     }
     files.iter().try_for_each(|file| folder.join(&file.name).delete())
 }
@@ -113,6 +117,8 @@ mod tests {
         let prune = |keep, verdict| delete_oldest(&path, (&series[2], ClusterId(7)), keep, &|_| Ok(verdict), &|_| ());
         series.iter().chain(&others).for_each(|file| fs::write(file, b"").unwrap());
         prune(2, Verdict::Lost).unwrap();
+        let unreadable = |file: &Location| Err(file.unreadable()(std::io::ErrorKind::PermissionDenied.into()));
+        delete_oldest(&path, (&series[2], ClusterId(7)), 2, &unreadable, &|_| ()).unwrap();
         prune(5, Verdict::Intact).unwrap();
         assert!(series.iter().all(|file| file.exists()));
         prune(2, Verdict::Intact).unwrap();
