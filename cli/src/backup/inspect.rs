@@ -5,7 +5,7 @@ use crate::{
     options::{Format, Global},
     process::output::{data, line},
 };
-use iosdb_backup::{Archive, Inspection, PlainBackup, file};
+use iosdb_backup::{Archive, BackupError, Defect, Inspection, PlainBackup, file};
 use iosdb_store::{
     archive::{Period, Point},
     files::backup::Head,
@@ -73,6 +73,9 @@ fn inspect_folder(global: &Global, archive: &Archive) -> Result<Exit, CommandErr
     let (state, exit) = match (damage.is_empty(), has_gaps) {
         (true, false) => ("whole and undamaged", Exit::Ok),
         (true, true) => ("undamaged, but no moment in a gap can be restored", Exit::NotDone),
+        _ if matches!(damage[..], [BackupError::Defective { defect: Defect::TwoClusters(..), .. }]) => {
+            ("no file is damaged, but a restore needs --timeline", Exit::NotDone)
+        }
         (false, _) => ("damaged. Move the damaged files away, so that a restore uses the others", Exit::NotDone),
     };
     report["damage"] = damage.iter().map(ToString::to_string).collect();

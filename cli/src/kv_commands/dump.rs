@@ -381,7 +381,10 @@ pub fn import(
         notice("an answer was lost, so more keys may have been written than are counted here");
     }
     if leased > 0 {
-        notice(format_args!("{leased} keys are left alone, because their leases are alive: see `ios lease ls`"));
+        notice(format_args!(
+            "{leased} keys are left alone, even if they are missing now, because their leases are alive. Only their \
+             holders write them: see `ios lease ls`"
+        ));
     }
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple if replace => line(format_args!("{written} keys written, {deleted} deleted"))?,

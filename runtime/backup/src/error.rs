@@ -73,7 +73,7 @@ pub enum Mistake {
     WouldOverwrite(PathBuf),
     #[error("{0} is a loop of symbolic links")]
     LinkLoop(PathBuf),
-    #[error("{0} holds no archive, and no file ios-DATE.backup. Give the path of a backup file")]
+    #[error("{0} holds no archive, and no file ios-DATE-CLUSTER.backup. Give the path of a backup file")]
     EmptyFolder(String),
     #[error("{0} holds nothing of the cluster {1}. `ios backup inspect {0}` shows its clusters")]
     NoTimeline(String, ClusterId),
