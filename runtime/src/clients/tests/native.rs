@@ -282,7 +282,7 @@ fn requests_of_many_clients_are_read_in_order_and_answered() {
                 "{input:?}"
             );
         }
-        ids.iter().for_each(|id| fixture.reply(*id, tag as usize * 20));
+        ids.iter().for_each(|id| fixture.reply(*id, tag as usize * 2));
     }
     fixture.turn();
     for socket in &mut sockets {
@@ -292,7 +292,7 @@ fn requests_of_many_clients_are_read_in_order_and_answered() {
             ClientResponse::Read { payload, .. } => payload.len(),
             other => panic!("{other:?}"),
         });
-        assert!(lengths.eq((0..150).map(|tag| tag * 20)));
+        assert!(lengths.eq((0..150).map(|tag| tag * 2)));
     }
 }
 
