@@ -16,6 +16,15 @@ const ROWS: &[(&str, Build)] = &[
         frames.calls(n / 4, WATCH, "gzip", b"");
         frames.calls(1, WATCH, "gzip", &empty_gzip(0).repeat(n / 16));
     }),
+    // Reads all keys with different limits, through a window that leaves the end of a reply of 1 MiB unsent.
+    ("unread tails", |frames, n| {
+        frames.push(4, 0, 0, &[0, 4, 0, 16, 0, 0]);
+        frames.push(8, 0, 0, &[0x7f, 0, 0, 0]);
+        for number in 0..n / 32 {
+            let range = [&b"\x0a\x06eve/s/\x12\x06eve/s0\x18"[..], &[0x80 | (number % 8) as u8, 2]].concat();
+            frames.calls(1, "/etcdserverpb.KV/Range", "identity", &message(0, &range));
+        }
+    }),
     ("empty blocks", |frames, n| frames.calls(n / 64, HEALTH, "gzip", &empty_gzip(1600))),
     ("long header", |frames, n| frames.calls(n / 4, HEALTH, &"%".repeat(3000), b"")),
     ("empty messages", |frames, n| frames.calls(n / 32, WATCH, "identity", &[0; 21_000])),

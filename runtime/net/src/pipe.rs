@@ -45,6 +45,8 @@ pub struct Pipe {
     coalesced: BytesMut,
     /// Total bytes in `queue` and `coalesced`.
     queued_bytes: usize,
+    /// The bytes that were sent of the first piece in `queue`.
+    sent_of_piece: usize,
 }
 
 /// Why a connection can no longer be used.
@@ -75,6 +77,7 @@ impl Pipe {
             queue,
             coalesced,
             queued_bytes: 0,
+            sent_of_piece: 0,
         }
     }
 
@@ -306,6 +309,11 @@ impl Pipe {
         self.socket.write_vectored(&pieces[..count])
     }
 
+    /// The memory of the send queue. A piece is freed only when all of it is sent.
+    pub fn held_bytes(&self) -> usize {
+        self.queued() + self.sent_of_piece
+    }
+
     /// Queues the `close_notify` alert, if TLS is in use. Nothing may be queued afterwards.
     pub fn finish(&mut self) {
         self.tls.iter_mut().for_each(|tls| tls.close());
@@ -320,6 +328,7 @@ impl Pipe {
     fn discard_sent(&mut self, mut written: usize) {
         self.queued_bytes -= written;
         if self.queued_bytes == 0 {
+            self.sent_of_piece = 0;
             self.queue.clear();
             self.coalesced.clear();
             if self.coalesced.capacity() > RETAINED_MAX {
@@ -333,9 +342,11 @@ impl Pipe {
         while let Some(front) = self.queue.front_mut() {
             if front.len() > written {
                 bytes::Buf::advance(front, written);
+                self.sent_of_piece += written;
                 return;
             }
             written -= front.len();
+            self.sent_of_piece = 0;
             self.queue.pop_front();
         }
     }

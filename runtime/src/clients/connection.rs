@@ -148,6 +148,6 @@ impl Connection {
 
     /// Bytes of unsent responses and of an incomplete native request. The gateway counts its own buffers.
     pub(super) fn memory(&self) -> usize {
-        self.pipe.queued() + if let Protocol::Native(native) = &self.protocol { native.memory() } else { 0 }
+        self.pipe.held_bytes() + if let Protocol::Native(native) = &self.protocol { native.memory() } else { 0 }
     }
 }

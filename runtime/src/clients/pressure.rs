@@ -8,6 +8,8 @@ use iosdb_core::{Span, Time};
 const SAMPLE_INTERVAL: Span = Span::millis(5);
 /// Clients that together hold less are not the cause of a shortage.
 const HELD_BYTES_MIN: usize = 64 << 10;
+/// Clients begin to lose half of their memory this far below the budget, because one iteration can allocate as much.
+const HEADROOM_BYTES: u64 = 24 << 20;
 
 #[derive(Default)]
 pub(super) struct Pressure {
@@ -30,7 +32,7 @@ impl Pressure {
     fn allowance_at(&mut self, resident: u64, held: usize, limits: &ClientLimits) -> usize {
         let (budget, scarce) = (limits.resident_memory, (limits.memory / 8).max(2 * limits.message_bytes()));
         self.halved_at = self.halved_at.min(resident);
-        if resident > budget.max(self.halved_at + budget / 64) {
+        if resident > (budget - HEADROOM_BYTES.min(budget / 8)).max(self.halved_at + budget / 64) {
             self.halved_at = resident;
             return scarce.min(held / 2);
         }
@@ -43,10 +45,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_get_an_eighth_near_the_budget_and_lose_half_at_each_growth_beyond_it() {
-        let limits = ClientLimits { memory: 64 << 20, resident_memory: 640, ..ClientLimits::default() };
+    fn clients_get_an_eighth_near_the_budget_and_lose_half_at_each_further_growth() {
+        let limits = ClientLimits { memory: 64 << 20, resident_memory: 640 << 20, ..ClientLimits::default() };
         let mut pressure = Pressure::default();
-        let allowances = [560, 561, 641, 651, 652, 100, 641].map(|it| pressure.allowance_at(it, 1000, &limits));
+        let allowances = [560, 561, 617, 627, 628, 100, 617].map(|it| pressure.allowance_at(it << 20, 1000, &limits));
         assert_eq!(allowances, [usize::MAX, 8 << 20, 500, 8 << 20, 500, usize::MAX, 500]);
     }
 }

@@ -58,6 +58,8 @@ pub(super) struct Stream {
     reply: Option<SendStream<Bytes>>,
     /// Parts of messages that `h2` has not taken yet.
     unsent_parts: VecDeque<Bytes>,
+    /// The bytes that were sent of the first unsent part. Its rest keeps them allocated.
+    sent_of_part: usize,
     /// The result of the call, which is sent after its messages.
     pub end: Option<Result<(), Error>>,
 }
@@ -104,6 +106,7 @@ impl Stream {
             responder,
             reply: None,
             unsent_parts: VecDeque::new(),
+            sent_of_part: 0,
             end,
         }
     }
@@ -177,7 +180,7 @@ impl Stream {
     pub fn cancel(&mut self, stream: u32, error: Error, events: &mut Vec<Event>) {
         self.body = None;
         self.buffer = BytesMut::new();
-        self.unsent_parts.clear();
+        (self.unsent_parts, self.sent_of_part) = (VecDeque::new(), 0);
         events.extend(error.limit.map(Event::Refused));
         self.end = Some(Err(error));
         events.push(Event::Cancel { stream });
@@ -243,7 +246,7 @@ impl Stream {
     }
 
     pub fn buffered_bytes(&self) -> usize {
-        self.buffer.len() + self.unsent_parts.iter().map(Bytes::len).sum::<usize>()
+        self.buffer.len() + self.sent_of_part + self.unsent_parts.iter().map(Bytes::len).sum::<usize>()
     }
 
     fn is_reset(&mut self, context: &mut Context<'_>) -> bool {
@@ -283,7 +286,7 @@ impl Stream {
                     Err(_) => return 0,
                 },
             };
-            sent_bytes += send_part(reply, part);
+            sent_bytes += send_part(reply, part, &mut self.sent_of_part);
             if !part.is_empty() {
                 break;
             }

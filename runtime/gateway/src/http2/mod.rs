@@ -356,7 +356,7 @@ impl Protocol for Http2Connection {
 
 /// Passes as much of `part` to `h2` as flow control allows, and leaves the rest in `part`. Returns the number of bytes
 /// passed.
-fn send_part(reply: &mut SendStream<Bytes>, part: &mut Bytes) -> usize {
+fn send_part(reply: &mut SendStream<Bytes>, part: &mut Bytes, sent_of_part: &mut usize) -> usize {
     let initial_length = part.len();
     while !part.is_empty() {
         reply.reserve_capacity(part.len());
@@ -366,5 +366,7 @@ fn send_part(reply: &mut SendStream<Bytes>, part: &mut Bytes) -> usize {
             break;
         }
     }
-    initial_length - part.len()
+    let sent = initial_length - part.len();
+    *sent_of_part = if part.is_empty() { 0 } else { *sent_of_part + sent };
+    sent
 }

@@ -37,6 +37,8 @@ pub(super) struct Stream {
     /// Whether the driver (the server around the gateway) answers the request. Such a request starts no RPC call.
     pub is_for_driver: bool,
     pub exchange: Exchange,
+    /// The bytes that were sent of the first unsent part. Its rest keeps them allocated.
+    sent_of_part: usize,
     responder: SendResponse<Bytes>,
     /// `None` until the head of the response is sent.
     reply: Option<SendStream<Bytes>>,
@@ -63,6 +65,7 @@ impl Stream {
             body_max,
             is_for_driver: false,
             exchange: Exchange::default(),
+            sent_of_part: 0,
             responder,
             reply: None,
             is_finished: false,
@@ -155,7 +158,7 @@ impl Stream {
         }
         let Some(reply) = &mut self.reply else { return sent };
         while let Some((part, message_length)) = self.exchange.parts.front_mut() {
-            let length = send_part(reply, part);
+            let length = send_part(reply, part, &mut self.sent_of_part);
             if length > 0 {
                 *sent.get_or_insert(0) += length;
             }
@@ -181,5 +184,6 @@ impl Stream {
     pub fn buffered_bytes(&self) -> usize {
         self.request.as_ref().map_or(0, |_| self.head_bytes + self.partial_body.buffered_bytes())
             + self.exchange.buffered_bytes()
+            + self.sent_of_part
     }
 }

@@ -40,7 +40,7 @@ fn events_that_a_client_does_not_read_count_as_memory_and_pause_its_watches() {
     world.run();
     assert!(world.watches.len() == 8 && memory(&world) < MIB);
     (0..20).for_each(|_| put(&mut world, "a", MIB));
-    assert!((4 * MIB..9 * MIB).contains(&memory(&world)), "the gateway holds only the first few events");
+    assert!((4 * MIB..10 * MIB).contains(&memory(&world)), "the gateway holds only the first few events");
     world.gateway.disconnect(CONNECTION);
     world.run();
     assert!(world.gateway.memory() == 0 && world.watches.is_empty());
@@ -215,4 +215,15 @@ fn a_waiting_transaction_counts_with_its_decoded_size() {
     call.send(&transaction);
     world.run();
     assert!(world.gateway.memory() > 420 * size_of::<RequestOp>());
+}
+
+#[test]
+fn a_reply_counts_in_full_until_its_last_byte_is_sent() {
+    let mut world = World::new();
+    world.client = Client::with_windows("http://h:2379", 999_000, 8 << 20);
+    world.put("a", &"v".repeat(1_000_000));
+    let mut call = world.open("/etcdserverpb.KV/Range", &[]);
+    call.send(&RangeRequest { key: bytes("a"), ..Default::default() });
+    world.run();
+    assert!(world.gateway.memory() > 1_000_000);
 }
