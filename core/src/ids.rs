@@ -220,6 +220,14 @@ impl Index {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Digest(pub u64);
 
+impl Digest {
+    /// The *log hash* after this batch, given the one before it. It identifies a committed prefix of the log, and is 0
+    /// where a cluster's log begins.
+    pub fn chain(self, log_hash: u64) -> u64 {
+        xxhash_rust::xxh3::xxh3_64_with_seed(&self.0.to_le_bytes(), log_hash)
+    }
+}
+
 /// Counts the starts of a node on one disk: one incarnation is one run of the member's process. The number is durable
 /// before the first message of that run.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]

@@ -136,7 +136,7 @@ fn messages(scene: &Scene) -> Rows<Body> {
     let read = |mode| Body::Read { mode, payload: encode_list(&[Operation::count(RANGE)]).into() };
     let all = Watch { previous: true, ..Watch::new(RANGE) };
     let change = Box::new(Change::of_settings(Epoch::ZERO, ConfigurationDraft::default()));
-    let seal = SnapshotSeal { index: Index(1), state_hash: 0, block: 1 << 10, length: 1, checksum: 0 };
+    let seal = SnapshotSeal { index: Index(1), state_hash: 0, log_hash: 0, block: 1 << 10, length: 1, checksum: 0 };
     let (payload, timeout) = (encode_list(&[Operation::AllowLarge]).into(), Span::secs(30));
     vec![
         ("invented", Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout, payload }),

@@ -60,7 +60,7 @@ impl RestoreFormatter {
             bootstrapped: None,
             entered: None,
         };
-        let (draft, create) = Draft::begin(&identity, index, state_hash, block_bytes, None);
+        let (draft, create) = Draft::begin(&identity, index, (state_hash, 0), block_bytes, None);
         (Self { identity, draft }, create)
     }
 

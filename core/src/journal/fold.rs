@@ -257,6 +257,7 @@ impl<'r> Fold<'r> {
         self,
         identity: super::Identity,
         snapshot: Option<SnapshotSeal>,
+        base_hash: u64,
     ) -> (Recovered, Locations, Vec<StoredRecord>) {
         let last_evicted = self.last_evicted();
         let has_gap = !self.has_all_committed_batches(last_evicted);
@@ -275,6 +276,7 @@ impl<'r> Fold<'r> {
         let recovered = Recovered {
             identity,
             base: self.base,
+            base_hash,
             snapshot,
             evicted: self.evicted,
             entries: entries.collect(),

@@ -232,6 +232,8 @@ pub struct Recovered {
     pub identity: Identity,
     /// Everything up to this index is in a snapshot and not in `entries`.
     pub base: Index,
+    /// The [log hash](crate::Digest::chain) after `base`.
+    pub base_hash: u64,
     /// The descriptor of the snapshot at `base`, if the snapshot is undamaged. If it is damaged, the state up to `base`
     /// is lost, but those indexes are known to be committed.
     pub snapshot: Option<SnapshotSeal>,
@@ -417,7 +419,8 @@ impl Journal {
         let opened = &mut identity.stored.identity;
         opened.promised = opened.promised.max(tail.promised);
         opened.incarnation = Incarnation(opened.incarnation.0 + 1);
-        let (recovered, locations, barrier) = fold.finish(opened.clone(), snapshot);
+        let (recovered, locations, barrier) =
+            fold.finish(opened.clone(), snapshot, stored_seal.map_or(0, |seal| seal.log_hash));
         // A member accepts entries of an epoch only after its identity records that epoch.
         let views = recovered.entries.iter().filter_map(|entry| entry.accepted.as_ref().map(|(view, _)| *view));
         let views = views.chain(recovered.entries.iter().filter_map(|entry| entry.unknown.map(|unknown| unknown.view)));

@@ -100,11 +100,11 @@ impl Draft {
     pub(super) fn begin(
         identity: &Identity,
         index: Index,
-        state_hash: u64,
+        (state_hash, log_hash): (u64, u64),
         block: u32,
         op: Option<OpId>,
     ) -> (Self, DiskAction) {
-        let seal = SnapshotSeal { index, state_hash, block, length: 0, checksum: 0 };
+        let seal = SnapshotSeal { index, state_hash, log_hash, block, length: 0, checksum: 0 };
         let header = Header { node: identity.node, nonce: identity.nonce, index, block };
         let head = Bytes::from(super::block::encode(MAGIC, &header));
         let create = DiskAction::Create { file: file_of(&seal), size: BLOCK_BYTES as u64, head };
@@ -285,14 +285,15 @@ impl Journal {
 
     /// Starts to write a snapshot, with `block` bytes of its stream in each block. An unfinished snapshot is abandoned.
     /// The file of the snapshot that the identity lists is overwritten only if that snapshot is damaged.
-    pub fn draft_snapshot(&mut self, index: Index, state_hash: u64, block: u32, out: &mut Vec<Output>) {
+    /// `hashes` are those of the state and of the log.
+    pub fn draft_snapshot(&mut self, index: Index, hashes: (u64, u64), block: u32, out: &mut Vec<Output>) {
         assert!(self.can_write_snapshots(), "the caller has checked `can_write_snapshots`");
         assert!(self.snapshot().is_none_or(|seal| seal.index < index), "a snapshot is only replaced by a newer one");
         let stored_seal = self.identity.stored.snapshot;
         assert!(stored_seal.is_none_or(|seal| seal.index <= index), "the identity refers to no newer snapshot");
         self.abandon_snapshot(out);
         let op = self.next_op();
-        let (draft, create) = Draft::begin(self.identity(), index, state_hash, block, Some(op));
+        let (draft, create) = Draft::begin(self.identity(), index, hashes, block, Some(op));
         // The new file replaces a leftover of the same name.
         self.snapshots.to_remove.retain(|to_remove| *to_remove != create.file());
         out.push(Output::Disk { op, action: create });
@@ -507,7 +508,7 @@ mod tests {
 
     #[test]
     fn a_block_is_damaged_after_three_read_errors_in_a_row_or_one_wrong_checksum() {
-        let seal = SnapshotSeal { index: Index(1), state_hash: 0, block: 64, length: 128, checksum: 0 };
+        let seal = SnapshotSeal { index: Index(1), state_hash: 0, log_hash: 0, block: 64, length: 128, checksum: 0 };
         let mut snapshots = Snapshots::default();
         let mut read = |number, result: &DiskResult| {
             snapshots.reads.push((OpId(1), seal, number));

@@ -14,6 +14,8 @@ pub struct SnapshotSeal {
     pub index: Index,
     /// Hash of the state in the snapshot.
     pub state_hash: u64,
+    /// The [log hash](crate::Digest::chain) after `index`.
+    pub log_hash: u64,
     /// The block size: how many bytes of the snapshot stream each block holds. The last block may hold fewer.
     pub block: u32,
     /// The length of the whole snapshot stream in bytes.

@@ -81,7 +81,9 @@ impl<S: Service> Node<S> {
         let snapshotter = Snapshotter::begin(&mut self.machine, &self.history);
         self.started_snapshot_revision = self.machine.revision();
         self.peak_history_bytes = self.machine.service().history_size();
-        self.journal.draft_snapshot(index, snapshotter.state_hash(), self.config.options.snapshot_block, out);
+        let hashes =
+            (snapshotter.state_hash(), self.replica.log().hash_at(index).expect("the state is in the log's range"));
+        self.journal.draft_snapshot(index, hashes, self.config.options.snapshot_block, out);
         self.snapshotter = Some(snapshotter);
         out.push(Output::Note(Note::SnapshotBegun { index }));
     }

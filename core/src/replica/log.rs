@@ -112,6 +112,8 @@ pub struct Log {
     /// The entries after the evicted ones.
     entries: VecDeque<LogEntry>,
     commit_index: Index,
+    /// The [log hash](Digest::chain) after each index from the base to the commit index.
+    hashes: VecDeque<u64>,
     /// The configurations that follow from the log up to the commit index. They are unknown while the snapshot that
     /// covers the base is lost.
     history: ConfigurationHistory,
@@ -133,9 +135,14 @@ pub struct Diverged(pub Index);
 impl Log {
     /// Creates a log whose only entries above `base` are the `evicted` batches. `history` has the configurations up to
     /// the last of those batches.
-    pub fn above(base: Index, evicted: Vec<EvictedBatch>, history: ConfigurationHistory) -> Self {
+    pub fn above(base: Index, base_hash: u64, evicted: Vec<EvictedBatch>, history: ConfigurationHistory) -> Self {
         let evicted_bytes = evicted.iter().map(|evicted| evicted.location.bytes()).sum();
+        let mut hashes = VecDeque::from([base_hash]);
+        for (position, evicted) in evicted.iter().enumerate() {
+            hashes.push_back(evicted.location.digest().chain(hashes[position]));
+        }
         Self {
+            hashes,
             first: base.next(),
             compacted_digests: VecDeque::new(),
             commit_index: base.plus(evicted.len() as u64),
@@ -206,6 +213,7 @@ impl Log {
         while self.first <= to {
             let digest = self.remove_first();
             self.first = self.first.next();
+            self.hashes.pop_front();
             if self.compacted_digests.len() as u64 == WINDOW_MAX {
                 self.compacted_digests.pop_front();
             }
@@ -227,7 +235,7 @@ impl Log {
 
     /// Replaces everything up to `base` by an installed snapshot with this history, and keeps the entries above it.
     /// `base` must be above the commit index.
-    pub fn install(&mut self, base: Index, history: ConfigurationHistory) {
+    pub fn install(&mut self, base: Index, base_hash: u64, history: ConfigurationHistory) {
         assert!(base > self.commit_index, "an older snapshot never replaces a newer state");
         let covered_count =
             usize::try_from(base.0 - self.last_evicted().0).unwrap_or(usize::MAX).min(self.entries.len());
@@ -238,6 +246,7 @@ impl Log {
         (self.evicted, self.evicted_bytes) = (VecDeque::new(), 0);
         (self.first, self.commit_index, self.history) = (base.next(), base, history);
         self.compacted_digests.clear();
+        self.hashes = VecDeque::from([base_hash]);
         self.advance_commit_index();
     }
 
@@ -263,6 +272,16 @@ impl Log {
     /// The commit index: everything up to here is committed, and its batches are in the log or in a snapshot.
     pub fn commit_index(&self) -> Index {
         self.commit_index
+    }
+
+    /// The [log hash](Digest::chain) after `index`. `None` below the base and above the commit index.
+    pub fn hash_at(&self, index: Index) -> Option<u64> {
+        self.hashes.get(usize::try_from(index.0.checked_sub(self.base().0)?).ok()?).copied()
+    }
+
+    /// The log hash after the commit index.
+    pub fn commit_hash(&self) -> u64 {
+        *self.hashes.back().expect("the base has a hash")
     }
 
     /// Number of entries with a lost record of which only the header survived.
@@ -493,6 +512,7 @@ impl Log {
             self.entries.get(end).and_then(|entry| entry.accepted.as_ref().filter(|_| entry.committed))
         {
             self.history.observe(last_evicted.next().plus(end as u64), batch);
+            self.hashes.push_back(batch.digest().chain(self.commit_hash()));
             end += 1;
         }
         self.commit_index = last_evicted.plus(end as u64);
@@ -527,7 +547,7 @@ mod tests {
         assert_eq!(above(1 << 40, (1 << 40) + GAP_MAX, 1 << 40), Ok(()), "the gap is measured from the base");
         assert_eq!(above(7, 8 + GAP_MAX, 7), Err(LogGap(Index(7), Index(8 + GAP_MAX))));
         // `is_within_gap` and `check_gaps` must have the same limit.
-        let mut log = Log::above(Index::ZERO, Vec::new(), history());
+        let mut log = Log::above(Index::ZERO, 0, Vec::new(), history());
         assert!(
             log.is_within_gap(Index(GAP_MAX), GAP_MAX as usize)
                 && !log.is_within_gap(Index(GAP_MAX + 1), GAP_MAX as usize)
@@ -542,7 +562,7 @@ mod tests {
     #[test]
     fn compaction_and_snapshot_install_keep_later_entries() {
         let view = View { round: 1, node: crate::ids::NodeId(0) };
-        let mut log = Log::above(Index::ZERO, Vec::new(), history());
+        let mut log = Log::above(Index::ZERO, 0, Vec::new(), history());
         for index in 1..=6 {
             log.accept(view, Index(index), Batch::noop()).unwrap();
         }
@@ -558,10 +578,14 @@ mod tests {
         assert_eq!(log.learn(Index(2), &Batch::noop()), Ok((false, false)), "compacted entries count as known");
         assert_eq!(log.learn(Index(6), &Batch::noop()), Ok((true, false)));
         assert_eq!(log.bytes(), 3 * batch_bytes, "a learned batch replaces the accepted one");
-        log.install(Index(5), history());
+        log.install(Index(5), 7, history());
+        assert_eq!(
+            [4, 5, 6, 7].map(|at| log.hash_at(Index(at))),
+            [None, Some(7), Some(Batch::noop().digest().chain(7)), None]
+        );
         assert_eq!(log.bytes(), batch_bytes);
         assert_eq!((log.base(), log.commit_index(), log.last()), (Index(5), Index(6), Index(6)));
-        log.install(Index(100), history());
+        log.install(Index(100), 0, history());
         assert_eq!(
             (log.base(), log.commit_index(), log.last(), log.is_empty()),
             (Index(100), Index(100), Index(100), true)

@@ -206,7 +206,7 @@ impl Replica {
         now: Time,
         rng: &mut ChaCha8Rng,
     ) -> Self {
-        let mut log = Log::above(recovered.base, recovered.evicted, history);
+        let mut log = Log::above(recovered.base, recovered.base_hash, recovered.evicted, history);
         for entry in recovered.entries {
             let certain = entry.certain || !recovered.loss;
             let (accepted, committed, unknown) = (entry.accepted, entry.committed, entry.unknown.map(Box::new));

@@ -196,8 +196,7 @@ impl Replica {
                 return turn.ignore(Ignored::Duplicate);
             }
             _ => {
-                let (index, state_hash) = (seal.index, seal.state_hash);
-                turn.journal.draft_snapshot(index, state_hash, seal.block, turn.out);
+                turn.journal.draft_snapshot(seal.index, (seal.state_hash, seal.log_hash), seal.block, turn.out);
                 self.begin_snapshot();
                 self.snapshots.pending_events = VecDeque::from([SnapshotEvent::Begin]);
                 let (requested_at, progress_at) = (turn.now, turn.now);
@@ -295,7 +294,7 @@ impl Replica {
         self.snapshots.has_lost_state = false;
         turn.note(Note::Installed { index, state_hash });
         if index > self.log.commit_index() {
-            self.log.install(index, history);
+            self.log.install(index, seal.log_hash, history);
         } else {
             self.log.restore_history(index, history);
         }

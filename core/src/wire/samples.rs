@@ -56,7 +56,14 @@ fn promise() -> Promise {
 
 /// The metadata that identifies a complete snapshot.
 fn seal() -> SnapshotSeal {
-    SnapshotSeal { index: Index(1000), state_hash: 1 << 60, block: 256 << 10, length: 1 << 20, checksum: u64::MAX }
+    SnapshotSeal {
+        index: Index(1000),
+        state_hash: 1 << 60,
+        log_hash: 5,
+        block: 256 << 10,
+        length: 1 << 20,
+        checksum: u64::MAX,
+    }
 }
 
 /// At least one message of each variant, in the order of the enum. The samples include empty, small and large payloads.

@@ -25,7 +25,8 @@ impl Backup {
         while !snapshotter.is_finished() {
             stream.extend(snapshotter.block(&mut state, 4096, <[u8]>::to_vec).unwrap_or_default());
         }
-        let seal = SnapshotSeal { index, state_hash, block: 4096, length: stream.len() as u64, checksum: 0 };
+        let seal =
+            SnapshotSeal { index, state_hash, log_hash: 0, block: 4096, length: stream.len() as u64, checksum: 0 };
         Self { snapshot: DurableSnapshot { seal, revision: state.revision() }, stream }
     }
 }

@@ -45,7 +45,7 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
     let digest = Digest(words.number("digest"));
     let index = words.index("index");
     let view = words.view();
-    let seal = SnapshotSeal { index, state_hash: 0, block: 64, length: 128, checksum: 0 };
+    let seal = SnapshotSeal { index, state_hash: 0, log_hash: 0, block: 64, length: 128, checksum: 0 };
     Ok(match words.0.first().copied().unwrap_or("") {
         "PreVote" => PeerMessage::PreVote { view: view? },
         "PreVoteReply" => PeerMessage::PreVoteReply { view: view?, missing_leader: true, promised: words.promised() },

@@ -214,7 +214,7 @@ fn every_native_request_checks_its_caller() {
     let (mut eve, mut root) = (open(Some(("eve", "marker-eve"))), open(Some(("root", "marker-root"))));
     let ClientResponse::Roster { roster, .. } = root.ask(Admin::Roster) else { panic!("no roster") };
     let (session, get) = (eve.register(), encode(&[Operation::get(b"k")]).unwrap());
-    let seal = SnapshotSeal { index: Index(1), state_hash: 0, block: 1, length: 1, checksum: 0 };
+    let seal = SnapshotSeal { index: Index(1), state_hash: 0, log_hash: 0, block: 1, length: 1, checksum: 0 };
     let read = |mode, payload| Body::Read { mode, payload };
     let privileged: [Body; 11] = [
         write(session, encode(&[Operation::put(b"k", b"")]).unwrap()),
@@ -292,7 +292,7 @@ fn the_audit_log_has_requests_and_outcomes_despite_a_flood_of_refusals() {
         [None, Some(("eve", "marker-eve")), Some(("root", "marker-root"))].map(open);
     (0..200).for_each(|_| _ = stranger.ask(Admin::Report));
     eve.ask(watch());
-    let seal = SnapshotSeal { index: Index(1), state_hash: 0, block: 1, length: 9, checksum: 0 };
+    let seal = SnapshotSeal { index: Index(1), state_hash: 0, log_hash: 0, block: 1, length: 9, checksum: 0 };
     (1..9).for_each(|number| _ = root.ask(Admin::SnapshotBlock { seal, number }));
     let why = refusal(root.ask(Admin::Transfer { to: None })).unwrap().to_string();
     as_root(&cluster, &["cluster", "set", "window=9"]);

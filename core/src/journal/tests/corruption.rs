@@ -44,7 +44,7 @@ impl Run {
         } else {
             match actions.next() {
                 None => return false,
-                Some(Action::Snapshot(index)) => self.journal.draft_snapshot(index, index.0, 64, &mut out),
+                Some(Action::Snapshot(index)) => self.journal.draft_snapshot(index, (index.0, 0), 64, &mut out),
                 Some(Action::Append(records)) => {
                     self.now = self.now + half_seal_interval(&self.journal.options);
                     records.into_iter().for_each(|record| self.journal.append(record));

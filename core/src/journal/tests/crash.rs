@@ -361,7 +361,7 @@ impl Explorer {
                 match actions.next() {
                     Some(Action::Snapshot(index)) => {
                         history.started_snapshot = index;
-                        journal.draft_snapshot(index, index.0, 64, &mut out);
+                        journal.draft_snapshot(index, (index.0, 0), 64, &mut out);
                     }
                     Some(Action::Append(records)) => {
                         now = now + half_seal_interval(&self.options);

@@ -218,7 +218,7 @@ impl Harness {
     /// Starts a snapshot. The operation that creates its file is then the last in `pending`.
     fn draft_snapshot(&mut self, index: u64) {
         let mut out = Vec::new();
-        self.journal.draft_snapshot(Index(index), index, 64, &mut out);
+        self.journal.draft_snapshot(Index(index), (index, 0), 64, &mut out);
         self.pending.extend(out);
     }
 

@@ -206,7 +206,8 @@ fn differing_slots_are_damage_unless_an_interrupted_update_could_explain_them() 
 #[test]
 fn identity_with_impossible_values_is_unreadable() {
     const HUGE: u64 = u64::MAX / 2;
-    const SEAL: SnapshotSeal = SnapshotSeal { index: Index(1), state_hash: 0, block: 64, length: 1, checksum: 0 };
+    const SEAL: SnapshotSeal =
+        SnapshotSeal { index: Index(1), state_hash: 0, log_hash: 0, block: 64, length: 1, checksum: 0 };
     let is_readable = |change: fn(&mut StoredIdentity)| {
         let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 4096));
         change(&mut harness.journal.identity.stored);

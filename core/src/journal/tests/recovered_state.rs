@@ -73,7 +73,7 @@ fn check(items: impl IntoIterator<Item = StoredRecord>, expected: Expect) {
     let mut fold = Fold::new(Index::ZERO, replay);
     fold.begin_incarnation(1, 0);
     items.into_iter().zip(0..).for_each(|(item, ordinal)| fold.replay((1, ordinal), item));
-    expected.assert_eq(&describe(&fold.finish(identity(), None).0));
+    expected.assert_eq(&describe(&fold.finish(identity(), None, 0).0));
 }
 
 #[test]

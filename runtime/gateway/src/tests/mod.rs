@@ -257,7 +257,8 @@ impl World {
             // The content of a snapshot is opaque to the gateway.
             ClientRequest { tag, body: Body::Admin(Admin::Snapshot { above }), .. } => {
                 assert_eq!(above, Index(self.applied));
-                let seal = SnapshotSeal { index: above, state_hash: 7, block: 1000, length: 2500, checksum: 0 };
+                let seal =
+                    SnapshotSeal { index: above, state_hash: 7, log_hash: 0, block: 1000, length: 2500, checksum: 0 };
                 let taken = DurableSnapshot { seal, revision: self.store.revision() };
                 let snapshot = self.snapshot_written.is_none().then_some(Box::new(taken));
                 ClientResponse::Snapshot { tag, snapshot, written: self.snapshot_written.unwrap_or(0) }

@@ -393,7 +393,7 @@ fn detects_unrestorable_backup() {
     let (mut world, id) = started_world();
     world.begin_backup(id);
     let tag = world.backup.tag();
-    let seal = SnapshotSeal { index: Index(9), state_hash: 7, block: 64, length: 3, checksum: 0 };
+    let seal = SnapshotSeal { index: Index(9), state_hash: 7, log_hash: 0, block: 64, length: 3, checksum: 0 };
     let snapshot = Some(Box::new(DurableSnapshot { seal, revision: Revision(1) }));
     world.on_backup_response(id, &ClientResponse::Snapshot { tag, snapshot, written: 0 });
     assert_eq!(violated_oracle(&world), None);

@@ -229,6 +229,7 @@ fn recovered_state(identity: Identity, base: Index, entries: Vec<RecoveredEntry>
         identity,
         base,
         snapshot: None,
+        base_hash: 0,
         evicted: Vec::new(),
         entries,
         commit_index: base,
@@ -245,7 +246,7 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
         test.applies(N0, 1, 1, Span::millis(1), 77);
         test
     };
-    let seal = SnapshotSeal { index: Index(1), state_hash: 77, block: 64, length: 100, checksum: 5 };
+    let seal = SnapshotSeal { index: Index(1), state_hash: 77, log_hash: 0, block: 64, length: 100, checksum: 5 };
     let snapshot = |state_hash| Fact::Snapshot(SnapshotSeal { state_hash, ..seal });
     let restart = |test: &mut Fixture| {
         let recovered = recovered_state(identity(N1, view(1, N0), 1), Index(1), Vec::new());

@@ -27,6 +27,7 @@ impl Fixture {
             identity: identity(node, promised, 1),
             base: Index::ZERO,
             snapshot: None,
+            base_hash: 0,
             evicted: Vec::new(),
             entries: Vec::new(),
             commit_index: Index::ZERO,
