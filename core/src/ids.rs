@@ -197,6 +197,8 @@ pub struct Index(pub u64);
 impl Index {
     /// Before the first index.
     pub const ZERO: Index = Index(0);
+    /// Above every index of a log.
+    pub const MAX: Index = Index(u64::MAX);
 
     #[must_use]
     pub fn next(self) -> Index {

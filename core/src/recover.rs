@@ -219,7 +219,9 @@ impl<S: Service> Recovery<S> {
             let empty = || is_declared_lost.then(|| Answer { complete: true, ..Answer::default() });
             let mut answer = self.disks.get(disk).cloned().or_else(empty)?;
             // Otherwise a damaged disk would block a decision that is possible without that disk.
-            answer.loss &= self.declared_lost.is_none();
+            if self.declared_lost.is_some() {
+                answer.lost_through = Index::ZERO;
+            }
             Some((*node, answer))
         };
         self.voters = configuration.members().iter().zip(disks).filter_map(answer).collect();

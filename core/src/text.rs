@@ -271,7 +271,11 @@ impl<P: Display> Display for Promise<P> {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         write!(f, "Promise {} covers={}..{} end={}", self.view, self.from, self.to, self.end)?;
         write!(f, " commit={} compacted={}", self.commit_index, self.compacted_through)?;
-        flag(f, "loss", self.loss)?;
+        match self.lost_through {
+            Index::ZERO => {}
+            Index::MAX => f.write_str(" loss")?,
+            index => write!(f, " lost_through={index}")?,
+        }
         list(f, self.entries.iter())
     }
 }
@@ -418,19 +422,11 @@ impl Display for Fact {
             Fact::Accepted { view, index, digest } => write!(f, "accepted {view} {index} {digest}"),
             Fact::Committed { index, digest } => write!(f, "committed {index} {digest}"),
             Fact::CommitIndex { index } => write!(f, "commit={index}"),
-            Fact::Unknown { view, index, digest, committed } => {
-                write!(f, "unknown {view} {index} {digest}")?;
-                flag(f, "committed", *committed)
-            }
-            Fact::Loss => f.write_str("loss"),
-            Fact::Whole => f.write_str("whole"),
-            Fact::Barrier => f.write_str("barrier"),
             Fact::Slot { ordinal, .. } => write!(f, "slot {ordinal}"),
             Fact::Identity(identity) => {
                 write!(f, "incarnation={} promised={}", identity.incarnation, identity.promised)?;
                 flag(f, "bootstrapped", identity.bootstrapped.is_some())
             }
-            Fact::Newest { segment } => write!(f, "newest={segment}"),
             Fact::Snapshot(seal) => write!(f, "snapshot={}", seal.index),
         }
     }

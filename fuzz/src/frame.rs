@@ -143,7 +143,7 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
         end: Index(4),
         compacted_through: Index(0),
         commit_index: Index(1),
-        loss: false,
+        lost_through: Index::ZERO,
         entries: vec![entry(2, Some((VIEW, batch())), None), entry(3, Some((VIEW, Batch::noop())), Some(unknown))],
     };
     let accept = PeerMessage::Accept {

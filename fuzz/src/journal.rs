@@ -90,7 +90,7 @@ fn check_recovered(recovered: &Recovered) {
     assert!(pairs.into_iter().all(|pair| pair[0].index < pair[1].index), "one entry per index, in order");
     for entry in &recovered.entries {
         assert!(entry.accepted.is_some() || entry.unknown.is_some(), "an empty entry at {}", entry.index);
-        assert!(recovered.loss || entry.certain, "entry {} is uncertain although nothing is lost", entry.index);
+        assert!(recovered.has_loss() || entry.certain, "entry {} is uncertain although nothing is lost", entry.index);
     }
 }
 
@@ -199,6 +199,11 @@ fn batch(payload_len: usize) -> Batch {
     builder.finish(Stamp::without_leader(Time(1)))
 }
 
+fn commit_index(index: usize) -> Record {
+    let hash = (1..=index).fold(0, |hash, index| batch(index).digest().chain(hash));
+    Record::CommitIndex { index: Index(index as u64), hash }
+}
+
 /// Sample directories written by nodes, at several stages of their life, some of them damaged.
 pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
     let mut fresh = Directory::default();
@@ -210,12 +215,12 @@ pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
         opened.journal.record_bootstrap(configuration.cluster_id(&[DiskNonce(7)]), vec![DiskNonce(7)]);
         opened.journal.promise(View { round: 1, node: NodeId(0) });
         (1..=5).for_each(|index| opened.accept(index));
-        opened.append(Record::CommitIndex { index: Index(3) });
+        opened.append(commit_index(3));
     });
     let second = run_incarnation(first.clone(), |opened| {
         opened.append(Record::Committed { index: Index(4), batch: batch(4) });
         (6..=9).for_each(|index| opened.accept(index));
-        opened.append(Record::CommitIndex { index: Index(6) });
+        opened.append(commit_index(6));
     });
     let long = run_incarnation(first.clone(), |opened| (6..=40).for_each(|index| opened.accept(index)));
     let crashed = run_incarnation(first.clone(), |opened| {
@@ -339,7 +344,7 @@ mod tests {
         assert_eq!(find("long").entries.len(), 40);
         assert_eq!(find("crashed").entries.len(), 7);
         assert!(find("rotten").entries.iter().any(|entry| entry.unknown.is_some()), "{:?}", find("rotten"));
-        assert!(find("unreadable").loss);
+        assert!(find("unreadable").has_loss());
         let snapshot = find("snapshot").snapshot.expect("its snapshot can be read");
         assert_eq!((find("snapshot_lost").snapshot, find("snapshot_lost").base), (None, snapshot.index));
         assert!(samples.iter().any(|(_, recovered)| recovered.entries.iter().any(|entry| entry.committed)));

@@ -107,7 +107,7 @@ impl DataDirectory {
     }
 
     fn problems(&self) -> Vec<String> {
-        let Recovered { base, snapshot, entries, loss, divergence, .. } = &self.recovered;
+        let Recovered { base, snapshot, entries, divergence, .. } = &self.recovered;
         let mut problems = Vec::new();
         if !self.damaged_slots.is_empty() {
             problems.push(format!("identity: copies {:?} are damaged; the others agree", self.damaged_slots));
@@ -132,7 +132,7 @@ impl DataDirectory {
                 count_with_verb(unknown.len(), "record")
             ));
         }
-        if *loss {
+        if self.recovered.has_loss() {
             problems.push(
                 "log: incomplete, but the lost records cannot be identified; the member repairs them from peers"
                     .to_owned(),
@@ -197,9 +197,7 @@ impl FileSummary {
     fn of(id: FileId, bytes: u64, image: Bytes) -> Self {
         let facts = if matches!(id, FileId::Segment(_)) { contents(&image) } else { Vec::new() };
         let record_id = |extent: &Extent| match extent.fact {
-            Fact::Accepted { index, digest, .. }
-            | Fact::Committed { index, digest }
-            | Fact::Unknown { index, digest, .. } => Some((index, digest)),
+            Fact::Accepted { index, digest, .. } | Fact::Committed { index, digest } => Some((index, digest)),
             _ => None,
         };
         let records: BTreeSet<(Index, Digest)> = facts.iter().filter_map(record_id).collect();

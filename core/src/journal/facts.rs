@@ -10,7 +10,7 @@ use crate::{
     ids::{Digest, Index, View},
     interface::{DiskAction, FileId},
 };
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -23,18 +23,6 @@ pub enum Fact {
     Committed { index: Index, digest: Digest },
     /// Everything up to `index` is committed.
     CommitIndex { index: Index },
-    /// An acceptance or committed batch whose payload is lost.
-    Unknown {
-        view: View,
-        index: Index,
-        digest: Digest,
-        /// Whether the batch was known to be committed.
-        committed: bool,
-    },
-    /// A lost record that cannot be identified.
-    Loss,
-    /// All records lost by earlier incarnations are repaired.
-    Whole,
     /// The id slot of a record: a second copy of its header. Fields that the record's kind does not use are zero.
     Slot {
         /// The number of the record within its segment, from 0.
@@ -45,12 +33,8 @@ pub enum Fact {
     },
     /// The identity of the disk, including the member's promise.
     Identity(Identity),
-    /// The newest segment in use. Segments with higher numbers are not in use yet, so recovery ignores them.
-    Newest { segment: u64 },
     /// A snapshot replaces everything up to its index.
     Snapshot(SnapshotSeal),
-    /// A barrier: commit index records after it do not commit the batches that were recorded before it.
-    Barrier,
 }
 
 /// A fact, and the bytes of the file that store it.
@@ -63,8 +47,7 @@ pub struct Extent {
     pub fact: Fact,
 }
 
-/// The facts that a [`DiskAction::Write`] makes durable. Records in a segment are valid only once the identity file
-/// names that segment, or a later one, as the newest. [`DurabilityTracker`] applies this rule; this function does not.
+/// The facts that a [`DiskAction::Write`] makes durable.
 pub fn facts(file: FileId, writes: &[(u64, Bytes)]) -> Vec<Fact> {
     extents(file, writes).into_iter().map(|extent| extent.fact).collect()
 }
@@ -75,7 +58,7 @@ pub fn extents(file: FileId, writes: &[(u64, Bytes)]) -> Vec<Extent> {
         FileId::Identity => identity::agreed_state(writes).map_or(Vec::new(), |stored| {
             let offset = writes.iter().map(|(offset, _)| *offset).min().unwrap_or(0);
             let length = writes.iter().map(|(_, bytes)| bytes.len() as u64).sum();
-            let facts = [Fact::Identity(stored.identity), Fact::Newest { segment: stored.newest_segment }];
+            let facts = [Fact::Identity(stored.identity)];
             let snapshot = stored.snapshot.map(Fact::Snapshot);
             facts.into_iter().chain(snapshot).map(|fact| Extent { offset, length, fact }).collect()
         }),
@@ -133,7 +116,8 @@ fn parse_records(run_offset: u64, run: &[u8], segment: u64, extents: &mut Vec<Ex
                 (is_intact && header.segment >= segment).then(|| fact_of(&header)),
             )
         } else if let Some(header) = Header::decode(SLOT_MAGIC, rest) {
-            let Header { ordinal, view, index, digest, .. } = header;
+            let Header { ordinal, view, index, .. } = header;
+            let digest = if header.kind == Kind::CommitIndex { Digest(0) } else { header.digest };
             (SLOT_BYTES, (header.segment >= segment).then_some(Fact::Slot { ordinal, view, index, digest }))
         } else {
             break;
@@ -145,70 +129,21 @@ fn parse_records(run_offset: u64, run: &[u8], segment: u64, extents: &mut Vec<Ex
 }
 
 fn fact_of(header: &Header) -> Fact {
-    let Header { view, index, digest, committed, .. } = *header;
+    let Header { view, index, digest, .. } = *header;
     match header.kind {
         Kind::Accepted => Fact::Accepted { view, index, digest },
         Kind::Committed => Fact::Committed { index, digest },
         Kind::CommitIndex => Fact::CommitIndex { index },
-        Kind::Unknown => Fact::Unknown { view, index, digest, committed },
-        Kind::Loss => Fact::Loss,
-        Kind::Whole => Fact::Whole,
-        Kind::Barrier => Fact::Barrier,
     }
 }
 
-/// Tracks the operations of one disk as they become durable. Facts in a segment that the identity file does not list
-/// yet are held back, because a crash would undo them.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct DurabilityTracker {
-    newest_segment: u64,
-    /// The facts that are held back, by segment.
-    deferred_facts: BTreeMap<u64, Vec<Fact>>,
-}
-
-impl DurabilityTracker {
-    /// Records that `action` is durable, and returns the facts that a crash can no longer undo. `visit` receives
-    /// every fact written to a segment, even those that are held back.
-    pub fn durable(&mut self, action: &DiskAction, visit: impl FnMut(&Extent)) -> Vec<Fact> {
-        match action {
-            DiskAction::Create { file: FileId::Segment(segment), .. }
-            | DiskAction::Reuse { file: FileId::Segment(segment), .. } => {
-                self.deferred_facts.remove(segment);
-                Vec::new()
-            }
-            DiskAction::Create { file: FileId::Identity, head, .. } => {
-                *self = Self::default();
-                facts(FileId::Identity, &[(0, head.clone())])
-            }
-            DiskAction::Remove { .. }
-            | DiskAction::Reuse { .. }
-            | DiskAction::Read { .. }
-            | DiskAction::Create { file: FileId::Snapshot(_), .. }
-            | DiskAction::Write { file: FileId::Snapshot(_), .. } => Vec::new(),
-            DiskAction::Write { file: FileId::Segment(segment), writes } => {
-                let extents = extents(FileId::Segment(*segment), writes);
-                extents.iter().for_each(visit);
-                let new_facts = extents.into_iter().map(|extent| extent.fact);
-                if *segment <= self.newest_segment {
-                    return new_facts.collect();
-                }
-                self.deferred_facts.entry(*segment).or_default().extend(new_facts);
-                Vec::new()
-            }
-            // The identity file is updated by two writes, and a crash may undo the first one: see the module
-            // documentation of `identity`.
-            DiskAction::Write { file: FileId::Identity, writes } if !identity::ends_update(writes) => Vec::new(),
-            DiskAction::Write { file: FileId::Identity, writes } => {
-                let mut new_facts = facts(FileId::Identity, writes);
-                for fact in &new_facts {
-                    if let Fact::Newest { segment } = fact {
-                        self.newest_segment = *segment;
-                    }
-                }
-                let still_deferred = self.deferred_facts.split_off(&(self.newest_segment + 1));
-                new_facts.extend(core::mem::replace(&mut self.deferred_facts, still_deferred).into_values().flatten());
-                new_facts
-            }
-        }
+/// The facts that a crash can no longer undo once `action` is durable.
+pub fn durable_extents(action: &DiskAction) -> Vec<Extent> {
+    match action {
+        DiskAction::Create { file: FileId::Identity, head, .. } => extents(FileId::Identity, &[(0, head.clone())]),
+        // The identity is updated by two writes, and a crash may undo the first one.
+        DiskAction::Write { file: FileId::Identity, writes } if !identity::ends_update(writes) => Vec::new(),
+        DiskAction::Write { file, writes } => extents(*file, writes),
+        _ => Vec::new(),
     }
 }

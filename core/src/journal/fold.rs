@@ -5,74 +5,55 @@
 //!   promise of its view was not durable. A committed batch overrides every acceptance and is never replaced.
 //! * A record with a lost payload (*unknown*) hides the older records of its index, unless one of them holds the same
 //!   batch.
-//! * A commit index record commits each index up to the one it names, with the batch that the index holds *at that
-//!   point of the replay*. The commit index record applies only to records written since the last loss (see below),
-//!   because the lost record may have replaced an older batch.
-//! * A *loss* marks the position of a record that cannot be identified. It makes every index without a newer record
-//!   uncertain. A later [`Record::Whole`] marks the loss as repaired: by then, every index that an earlier incarnation
-//!   could have written was committed, and covered by a commit index record. `Whole` does not repair a loss among the
-//!   records of the incarnation that wrote `Whole`. Nor does it cover older records that are corrupted after the
-//!   repair, although these look like repaired losses. Such corruption is detected when an index at or below the commit
-//!   index has no committed batch. In that case, no loss counts as repaired.
-//! * A *barrier* has the same effect on commit index records as a loss: those after the barrier do not apply to records
-//!   before it. An incarnation writes a barrier if the log may look different at a later opening. That is the case
-//!   after a loss, and after an acceptance that contradicts a committed batch. The incarnation that wrote such an
-//!   acceptance could not read the record of the commit, and that record may become unreadable again.
+//! * A commit record states the [log hash](Digest::chain) at its index. The batches between two known hashes are
+//!   committed only if their digests lead from the one to the other. So no damage makes it commit another batch.
+//! * A *loss* makes the indexes up to its bound uncertain, except those with a record in a later segment. It is over
+//!   once all of them are committed: no acceptance matters then.
 //! * As the committed prefix grows, its batches are offered to [`Replay::spill`], which may execute them so that they
 //!   can be evicted from memory. That is safe because no later record replaces a committed batch. Only the view and the
 //!   disk location of an evicted batch are kept.
 
 use super::{
-    EvictedBatch, Recovered, RecoveredEntry, Replay, SnapshotSeal,
+    EvictedBatch, Identity, Recovered, RecoveredEntry, Replay, SnapshotSeal,
     locations::Locations,
-    record::{Header, Record, StoredRecord},
+    record::{Header, Kind, Record},
 };
 use crate::{
     batch::Batch,
     ids::{Digest, Index, View},
     message::Unknown,
 };
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    vec::Vec,
-};
-use core::{iter, ops::Bound};
+use alloc::{collections::BTreeMap, vec::Vec};
 
-/// Position of a record: segment, and ordinal within it.
-pub(super) type Position = (u64, u32);
+/// An index, and the log hash after it.
+type Prefix = (Index, u64);
 
 pub(super) struct Fold<'r> {
     replay: &'r mut dyn Replay,
-    /// A snapshot replaces everything up to this index.
-    base: Index,
+    /// A snapshot replaces this prefix.
+    base: Prefix,
+    /// Every index up to here has a committed batch, or at least its digest.
+    committed: Prefix,
+    /// The commit records above `committed`.
+    commits: BTreeMap<Index, u64>,
+    commit_index: Index,
     /// The batches that were evicted from memory, starting at the index after `base`.
     evicted: Vec<EvictedBatch>,
     locations: Locations,
     /// The payload bytes of the records added to `entries`, minus those of the evicted batches.
     held_bytes: usize,
     entries: BTreeMap<Index, IndexState>,
-    /// The indexes that a commit index record can still commit: recorded since the last loss, and not yet committed.
-    uncommitted: BTreeSet<Index>,
-    commit_index: Index,
-    losses: Vec<Position>,
-    /// Repaired losses. They count as unrepaired again if an index up to the commit index has no committed batch.
-    repaired_losses: Vec<Position>,
-    /// The position of the latest incarnation's first record, not counting the records that it copied. `None` while
-    /// the position is unknown.
-    incarnation_start: Option<Position>,
-    /// The start positions of later incarnations. Each comes with the number of copied records that are still to be
-    /// replayed before that incarnation's own records begin.
-    next_starts: Vec<(Position, u32)>,
+    /// Each segment that has lost records, with a bound of their indexes.
+    losses: Vec<(u64, Index)>,
+    promised: View,
     /// The first index that was found to have two different committed batches.
     divergence: Option<Index>,
-    last_barrier: Option<Position>,
-    /// Whether a loss or a contradicting acceptance follows the last barrier.
-    needs_barrier: bool,
 }
 
+#[derive(Default)]
 struct IndexState {
-    /// The position of the newest record of this index.
-    position: Position,
+    /// The segment with the newest record of this index.
+    segment: u64,
     accepted: Option<(View, Batch)>,
     committed: bool,
     unknown: Option<Unknown>,
@@ -81,85 +62,118 @@ struct IndexState {
 }
 
 impl<'r> Fold<'r> {
-    pub(super) fn new(base: Index, replay: &'r mut dyn Replay) -> Self {
+    pub(super) fn new(base: Prefix, promised: View, replay: &'r mut dyn Replay) -> Self {
         Self {
             replay,
             base,
+            committed: base,
+            commits: BTreeMap::new(),
+            commit_index: base.0,
             evicted: Vec::new(),
             locations: Locations::default(),
             held_bytes: 0,
             entries: BTreeMap::new(),
-            uncommitted: BTreeSet::new(),
-            commit_index: Index::ZERO,
             losses: Vec::new(),
-            repaired_losses: Vec::new(),
-            incarnation_start: None,
-            next_starts: Vec::new(),
+            promised,
             divergence: None,
-            last_barrier: None,
-            needs_barrier: false,
         }
     }
 
-    /// Notes where the next record is stored.
-    pub(super) fn locate(&mut self, header: &Header) {
-        if header.index > self.last_evicted() {
-            self.locations.record(header);
-        }
+    pub(super) fn may_vote(&self) -> bool {
+        self.replay.may_vote()
     }
 
     fn last_evicted(&self) -> Index {
-        self.base.plus(self.evicted.len() as u64)
+        self.base.0.plus(self.evicted.len() as u64)
     }
 
-    /// Notes that a new incarnation has written `segment`. The incarnation's own records follow after `copies` records
-    /// that it copied from earlier incarnations. The replay counts the copies instead of relying on their positions,
-    /// because the next restart may have moved them to the next segment.
-    pub(super) fn begin_incarnation(&mut self, segment: u64, copies: u32) {
-        self.next_starts.push(((segment, copies), copies));
+    /// Notes that `segment` has lost records of indexes up to `through`.
+    pub(super) fn lose(&mut self, segment: u64, through: Index) {
+        self.losses.push((segment, through));
     }
 
-    /// Replays the next record.
-    pub(super) fn replay(&mut self, position: Position, item: StoredRecord) {
-        let starts = self.next_starts.extract_if(.., |(_, copies)| *copies == 0).map(|(start, _)| start);
-        self.incarnation_start = self.incarnation_start.max(starts.max());
-        self.next_starts.iter_mut().for_each(|(_, copies)| *copies -= 1);
-        if item.index().is_some_and(|index| index > self.last_evicted()) {
-            self.held_bytes += item.payload().map_or(0, |payload| payload.len());
+    /// Replays the next record. `record` is `None` if its payload is lost.
+    pub(super) fn replay(&mut self, header: &Header, record: Option<Record>) {
+        // A later epoch means that the node crashed while it entered that epoch, and has promised nothing there.
+        if header.promised.epoch() == self.promised.epoch() {
+            self.promised = self.promised.max(header.promised);
         }
-        if let Some((index, digest, is_committed)) = item.batch_id() {
-            if self.committed_digest(index).is_some_and(|committed| committed != digest) {
-                self.divergence = self.divergence.or(is_committed.then_some(index));
-                self.needs_barrier = true;
+        match record {
+            Some(Record::CommitIndex { index, hash }) => self.on_commit((index, hash)),
+            Some(Record::Accepted { batch, .. } | Record::Committed { batch, .. }) => {
+                self.on_batch(header, Some(batch))
             }
-            if index <= self.last_evicted() {
-                return;
+            None => self.on_batch(header, None),
+        }
+        if header.kind != Kind::Accepted {
+            while self.extend_committed().is_some() {}
+            while self.spill_next().is_some() {}
+        }
+    }
+
+    fn on_batch(&mut self, header: &Header, batch: Option<Batch>) {
+        let (Header { view, index, digest, .. }, committed) = (*header, header.kind == Kind::Committed);
+        let committed_digest = self.committed_digest(index);
+        let contradicts = committed_digest.is_some_and(|known| known != digest);
+        self.divergence = self.divergence.or((contradicts && committed).then_some(index));
+        if contradicts || index <= self.last_evicted() {
+            return;
+        }
+        if batch.is_some() {
+            self.locations.record(header);
+            self.held_bytes += header.length as usize;
+        }
+        let entry = self.entries.entry(index).or_default();
+        entry.segment = header.segment;
+        if entry.committed {
+            return;
+        }
+        match batch.or_else(|| entry.find_batch(digest)) {
+            Some(batch) if committed => entry.commit(batch),
+            Some(batch) => {
+                (entry.committed, entry.unknown) = (committed_digest.is_some(), None);
+                entry.accept(view, batch);
+            }
+            None => entry.unknown = Some(Unknown { view, digest, committed: committed || committed_digest.is_some() }),
+        }
+    }
+
+    fn on_commit(&mut self, (index, hash): Prefix) {
+        self.commit_index = self.commit_index.max(index);
+        // After a gap, the previous commit record is the only known hash.
+        if let Some((&from, &from_hash)) = self.commits.range(..index).next_back() {
+            self.commit_between((from, from_hash), (index, hash));
+        }
+        if index >= self.committed.0 {
+            self.commits.insert(index, hash);
+        }
+    }
+
+    /// Extends the committed prefix by one index, or commits the batches up to the next commit record.
+    fn extend_committed(&mut self) -> Option<()> {
+        let (index, hash) = self.committed;
+        if self.commits.remove(&index).is_some_and(|recorded| recorded != hash) {
+            self.divergence = self.divergence.or(Some(index));
+        }
+        if let Some(digest) = self.committed_digest(index.next()) {
+            self.committed = (index.next(), digest.chain(hash));
+            return Some(());
+        }
+        let (&to, &to_hash) = self.commits.first_key_value()?;
+        self.commit_between(self.committed, (to, to_hash))
+    }
+
+    /// Commits the batches after one prefix, if they lead to the other.
+    fn commit_between(&mut self, (from, from_hash): Prefix, (to, to_hash): Prefix) -> Option<()> {
+        let chain = |hash, index| Some(self.entries.get(&Index(index))?.newest_digest()?.chain(hash));
+        (from.next().0..=to.0).try_fold(from_hash, chain).filter(|hash| *hash == to_hash)?;
+        for (_, entry) in self.entries.range_mut(from.next()..=to) {
+            match &mut entry.unknown {
+                Some(unknown) => unknown.committed = true,
+                None => entry.committed = true,
             }
         }
-        match item {
-            StoredRecord::Record(Record::Accepted { view, index, batch }) => {
-                self.on_accepted(position, view, index, batch)
-            }
-            StoredRecord::Record(Record::Committed { index, batch }) => self.on_committed(position, index, batch),
-            StoredRecord::Unknown { index, unknown } => self.on_unknown(position, index, unknown),
-            StoredRecord::Record(Record::CommitIndex { index }) => self.on_commit_index(index),
-            StoredRecord::Loss => {
-                self.uncommitted.clear();
-                self.losses.push(position);
-                self.needs_barrier = true;
-            }
-            StoredRecord::Barrier => {
-                self.uncommitted.clear();
-                (self.last_barrier, self.needs_barrier) = (Some(position), false);
-            }
-            StoredRecord::Record(Record::Whole) => {
-                let incarnation_start = self.incarnation_start;
-                self.repaired_losses.extend(self.losses.extract_if(.., |loss| {
-                    incarnation_start.is_some_and(|incarnation_start| *loss < incarnation_start)
-                }));
-            }
-        }
-        while self.spill_next().is_some() {}
+        Some(())
     }
 
     /// Evicts the oldest batch in memory, if it is committed and [`Replay::spill`] agrees.
@@ -178,135 +192,43 @@ impl<'r> Fold<'r> {
 
     /// The digest of the committed batch at `index`, if one is known and is not in the snapshot.
     fn committed_digest(&self, index: Index) -> Option<Digest> {
-        match self.evicted.get(index.0.checked_sub(self.base.next().0)? as usize) {
+        match self.evicted.get(index.0.checked_sub(self.base.0.next().0)? as usize) {
             Some(evicted) => Some(evicted.location.digest()),
             None => self.entries.get(&index)?.committed_digest(),
         }
     }
 
-    fn on_accepted(&mut self, position: Position, view: View, index: Index, batch: Batch) {
-        let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(position));
-        entry.position = position;
-        if entry.committed {
-            return;
-        }
-        // If an unknown record is committed, only a batch with the same digest can replace it.
-        let replaced = entry.unknown.take_if(|unknown| !unknown.committed || unknown.digest == batch.digest());
-        entry.committed = replaced.is_some_and(|unknown| unknown.committed);
-        entry.accept(view, batch);
-        self.update_uncommitted(index);
-    }
-
-    fn on_committed(&mut self, position: Position, index: Index, batch: Batch) {
-        let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(position));
-        entry.position = position;
-        if entry.committed_digest().is_none_or(|digest| digest == batch.digest()) {
-            entry.commit(batch);
-        }
-        self.update_uncommitted(index);
-    }
-
-    fn on_unknown(&mut self, position: Position, index: Index, unknown: Unknown) {
-        let entry = self.entries.entry(index).or_insert_with(|| IndexState::new(position));
-        entry.position = position;
-        if entry.committed_digest().is_none() {
-            match entry.find_batch(unknown.digest) {
-                Some(batch) if unknown.committed => entry.commit(batch),
-                Some(batch) => {
-                    entry.unknown = None;
-                    entry.accept(unknown.view, batch);
-                }
-                None => entry.unknown = Some(unknown),
-            }
-        }
-        self.update_uncommitted(index);
-    }
-
-    fn on_commit_index(&mut self, index: Index) {
-        self.commit_index = self.commit_index.max(index);
-        let still_uncommitted = self.uncommitted.split_off(&index.next());
-        for covered_index in core::mem::replace(&mut self.uncommitted, still_uncommitted) {
-            let entry = self.entries.get_mut(&covered_index).expect("uncommitted indexes have entries");
-            match &mut entry.unknown {
-                Some(unknown) => unknown.committed = true,
-                None => entry.committed = true,
-            }
-        }
-    }
-
-    /// Updates whether a commit index record can still commit this index.
-    fn update_uncommitted(&mut self, index: Index) {
-        if self.entries[&index].committed_digest().is_none() {
-            self.uncommitted.insert(index);
-        } else {
-            self.uncommitted.remove(&index);
-        }
-    }
-
-    /// Whether the committed batch, or at least its digest, is known for every index above `base` up to the commit
-    /// index.
-    fn has_all_committed_batches(&self, base: Index) -> bool {
-        let commit_index = self.commit_index.max(base);
-        let covered = self.entries.range((Bound::Excluded(base), Bound::Included(commit_index)));
-        covered.filter(|(_, entry)| entry.committed_digest().is_some()).count() as u64 == commit_index.0 - base.0
-    }
-
-    /// Returns the recovered state, the locations of its entries, and the records that the new incarnation must write
-    /// first. That list of records is either empty, or a barrier followed by [restatements](restatement).
-    pub(super) fn finish(
-        self,
-        identity: super::Identity,
-        snapshot: Option<SnapshotSeal>,
-        base_hash: u64,
-    ) -> (Recovered, Locations, Vec<StoredRecord>) {
-        let last_evicted = self.last_evicted();
-        let has_gap = !self.has_all_committed_batches(last_evicted);
-        let last_loss = self.losses.iter().chain(self.repaired_losses.iter().filter(|_| has_gap)).max().copied();
-        // Records before a barrier can vanish without leaving a loss behind: a segment that becomes readable again may
-        // state that its predecessor ends before those records.
-        let last_possible_loss = last_loss.max(self.last_barrier.filter(|_| has_gap));
+    /// Returns the recovered state, and the locations of its entries.
+    pub(super) fn finish(mut self, identity: Identity, snapshot: Option<SnapshotSeal>) -> (Recovered, Locations) {
+        while self.extend_committed().is_some() {}
+        self.losses.retain(|(_, through)| *through > self.committed.0);
+        let lost_through = self.losses.iter().map(|(_, through)| *through).max().unwrap_or(Index::ZERO);
+        let last_damaged = self.losses.iter().map(|(segment, _)| *segment).max();
         let entries = self.entries.into_iter().map(|(index, entry)| RecoveredEntry {
             index,
-            certain: Some(entry.position)
-                > if entry.committed_digest().is_some() { last_loss } else { last_possible_loss },
+            certain: index > lost_through || Some(entry.segment) > last_damaged,
             accepted: entry.accepted,
             committed: entry.committed,
             unknown: entry.unknown,
         });
         let recovered = Recovered {
-            identity,
-            base: self.base,
-            base_hash,
+            identity: Identity { promised: self.promised, ..identity },
+            base: self.base.0,
+            base_hash: self.base.1,
             snapshot,
             evicted: self.evicted,
             entries: entries.collect(),
-            commit_index: self.commit_index.max(self.base),
-            // The barrier that is about to be written counts too, as it will at the next opening.
-            loss: last_possible_loss.is_some() || has_gap && self.needs_barrier,
+            commit_index: self.commit_index,
+            lost_through,
             divergence: self.divergence,
         };
-        let restated = recovered.entries.iter().filter_map(restatement);
-        // An entry that was uncertain when the last barrier was written may be certain now.
-        let needs_barrier = self.needs_barrier || restated.clone().any(|(index, _)| !self.uncommitted.contains(&index));
-        let restatements = restated.map(|(index, unknown)| StoredRecord::Unknown { index, unknown });
-        let barrier =
-            if needs_barrier { iter::once(StoredRecord::Barrier).chain(restatements).collect() } else { Vec::new() };
-        (recovered, self.locations, barrier)
+        (recovered, self.locations)
     }
 }
 
-/// A *restatement* is a record that repeats an uncommitted entry after a barrier, so that a commit index record can
-/// still commit the entry. It holds only the digest of the batch. An uncertain entry needs no restatement, because the
-/// replica records that entry again.
-fn restatement(entry: &RecoveredEntry) -> Option<(Index, Unknown)> {
-    let of_batch = |(view, batch): &(View, Batch)| Unknown { view: *view, digest: batch.digest(), committed: false };
-    let unknown = entry.unknown.or(entry.accepted.as_ref().map(of_batch))?;
-    (entry.certain && !entry.committed && !unknown.committed).then_some((entry.index, unknown))
-}
-
 impl IndexState {
-    fn new(position: Position) -> Self {
-        Self { position, accepted: None, committed: false, unknown: None, earlier_batches: Vec::new() }
+    fn newest_digest(&self) -> Option<Digest> {
+        self.unknown.map(|unknown| unknown.digest).or(self.accepted.as_ref().map(|(_, batch)| batch.digest()))
     }
 
     /// The digest of the committed batch, if one is known.

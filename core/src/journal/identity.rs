@@ -9,20 +9,17 @@
 //! and picks the one with the highest counter. The next update uses a counter above that of *every* readable slot, so
 //! that a single leftover slot of an interrupted update can never match a slot of a later update.
 //!
-//! The state found when opening may not be durable yet. Suppose a process dies while the second half of an update is in
-//! the page cache only. The next incarnation starts its own update by overwriting the first half, and then the power
-//! fails. The file may then be back in the state that preceded both updates. Nothing relies on the lost state. The
-//! incarnation that wrote that state would have acted only after both halves were durable. The incarnation that read
-//! that state acts only after its own first update is durable.
+//! After a crash, the second half may be torn, or in the page cache only. So a start first [writes it
+//! again](restore_second_half), before the next update puts the first half at risk. The state found when opening may
+//! still not be durable. Nothing relies on it until the first update of the new incarnation is durable.
 //!
-//! A power loss may also bring back a *newer* state than the one that the node picked when opening. That can happen if
-//! the page cache shows only one readable slot of the newer state, while the disk holds two. The newer state may list
-//! the segment that the node is about to replace. So a node that finds a single newer slot first *rolls back* the
-//! interrupted update: the node writes the state that it picked to all slots.
+//! The counter is the identity's *generation*. Every record names the generation that was durable when it was written.
+//! So a single later record exposes an identity that has lost an update.
 
 use super::{
     Identity, JournalError, SnapshotSeal,
     block::{self, BLOCK_BYTES, Block},
+    manifest::{LostTail, SegmentEntry},
     seal,
 };
 use crate::{
@@ -32,7 +29,7 @@ use crate::{
     message::SNAPSHOT_BLOCK_MAX,
     time::Time,
 };
-use alloc::{boxed::Box, vec::Vec};
+use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -47,10 +44,11 @@ pub(super) const FILE_BYTES: u64 = (SLOTS * BLOCK_BYTES) as u64;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct StoredIdentity {
     /// Grows with every update, so that the newest slots can be recognized.
-    counter: u64,
+    pub(super) generation: u64,
     pub(super) identity: Identity,
-    /// The newest segment in use; 0 if there is no segment yet. Files with higher numbers are leftovers.
-    pub(super) newest_segment: u64,
+    /// The newest entries of the [manifest](super::manifest), ascending. Files with higher numbers are leftovers.
+    pub(super) segments: Vec<SegmentEntry>,
+    pub(super) lost_tail: Option<LostTail>,
     /// The oldest segment in use. Files with lower numbers are removed or reused.
     pub(super) oldest_segment: u64,
     /// The metadata of the snapshot in use. The snapshot replaces the log up to its index.
@@ -60,15 +58,20 @@ pub(super) struct StoredIdentity {
 }
 
 impl StoredIdentity {
+    /// The newest segment in use; 0 if there is none yet.
+    pub(super) fn newest_segment(&self) -> u64 {
+        self.segments.last().map_or(0, |entry| entry.number)
+    }
+
     /// Whether the values are in the range that a correct node writes. Counters must be far from overflow.
     fn is_plausible(&self) -> bool {
         let snapshot_index_or_length = self.snapshot.map_or(0, |seal| seal.index.0.max(seal.length));
         let block_bytes = self.snapshot.map_or(1, |seal| seal.block);
         let is_after_first_epoch = self.identity.promised.epoch() > Epoch::ZERO;
-        self.counter.max(self.newest_segment).max(self.identity.incarnation.0).max(snapshot_index_or_length)
+        self.generation.max(self.newest_segment()).max(self.identity.incarnation.0).max(snapshot_index_or_length)
             < u64::MAX / 2
             && is_after_first_epoch == self.identity.entered.is_some()
-            && (1..=self.newest_segment.max(1)).contains(&self.oldest_segment)
+            && (1..=self.newest_segment().max(1)).contains(&self.oldest_segment)
             && (1..=SNAPSHOT_BLOCK_MAX).contains(&block_bytes)
     }
 }
@@ -78,19 +81,28 @@ impl StoredIdentity {
 pub(super) fn create(identity: Identity, snapshot: Option<SnapshotSeal>) -> DiskAction {
     let slot = block::encode(
         MAGIC,
-        &StoredIdentity { counter: 1, identity, newest_segment: 0, oldest_segment: 1, snapshot, level: FIRST_LEVEL },
+        &StoredIdentity {
+            generation: 1,
+            identity,
+            segments: Vec::new(),
+            lost_tail: None,
+            oldest_segment: 1,
+            snapshot,
+            level: FIRST_LEVEL,
+        },
     );
     DiskAction::Create { file: FileId::Identity, size: FILE_BYTES, head: Bytes::from(slot.repeat(SLOTS)) }
 }
 
 /// Opens the identity file. `genesis` is the hash of the cluster's first configuration. Fails if the file belongs to
-/// another node or configuration, or if the disk may never vote again because it is sealed or retired.
+/// another node or configuration, or if the disk may never vote again because it is sealed or retired. Also returns
+/// the write that must be durable before the first update.
 pub(super) fn open(
     node: NodeId,
     genesis: u64,
     files: &[(FileId, u64)],
     disk: &mut dyn ReadDisk,
-) -> Result<IdentityFile, JournalError> {
+) -> Result<(IdentityFile, DiskAction), JournalError> {
     if files.is_empty() {
         return Err(JournalError::NotFormatted);
     }
@@ -112,7 +124,15 @@ pub(super) fn open(
     if found.incarnation == Incarnation::RETIRED {
         return Err(JournalError::Retired);
     }
-    Ok(file)
+    let restoration = restore_second_half(&image, &file.stored);
+    Ok((file, restoration))
+}
+
+/// The write that gives the second half three equal, durable copies. If two of its slots agree, they keep their bytes.
+/// Otherwise an update was interrupted there, so `picked` is durable in the first half.
+fn restore_second_half(image: &[u8], picked: &StoredIdentity) -> DiskAction {
+    let own = choose(image.get(SLOTS_PER_HALF * BLOCK_BYTES..).unwrap_or_default());
+    write_half(true, &block::encode(MAGIC, own.as_ref().map_or(picked, |half| &half.stored)).into())
 }
 
 /// Reads the file. An unreadable slot counts as blank, unless all slots are unreadable.
@@ -192,10 +212,10 @@ pub(super) fn choose(image: &[u8]) -> Result<IdentityFile, JournalError> {
         return Err(JournalError::OtherVersion { file: FileId::Identity, version });
     }
     let slots: Vec<StoredIdentity> = blocks.into_iter().filter_map(plausible_state).collect();
-    let counter = slots.iter().map(|slot| slot.counter).max().unwrap_or(0);
+    let counter = slots.iter().map(|slot| slot.generation).max().unwrap_or(0);
     let stored = newest_agreed_state(&slots).ok_or(JournalError::IdentityUnreadable { readable: slots.len() })?;
-    let rollback = (counter > stored.counter).then(|| Box::new(stored.clone()));
-    Ok(IdentityFile { stored, rollback, counter, changes: 0, durable_changes: 0, update: None })
+    let durable = Version::of(&stored, 0);
+    Ok(IdentityFile { stored, counter, changes: 0, durable, update: None })
 }
 
 fn plausible_state(block: Block<StoredIdentity>) -> Option<StoredIdentity> {
@@ -205,7 +225,7 @@ fn plausible_state(block: Block<StoredIdentity>) -> Option<StoredIdentity> {
 /// The state with the highest counter among those that occur in at least two slots.
 fn newest_agreed_state(slots: &[StoredIdentity]) -> Option<StoredIdentity> {
     let paired = slots.iter().enumerate().filter(|(position, slot)| slots[..*position].contains(slot));
-    paired.map(|(_, slot)| slot).max_by_key(|slot| slot.counter).cloned()
+    paired.map(|(_, slot)| slot).max_by_key(|slot| slot.generation).cloned()
 }
 
 /// The identity in memory, and the update in progress.
@@ -213,16 +233,27 @@ fn newest_agreed_state(slots: &[StoredIdentity]) -> Option<StoredIdentity> {
 pub(super) struct IdentityFile {
     /// The state in memory, including changes that are not durable yet. Its counter is that of the last update started.
     pub(super) stored: StoredIdentity,
-    /// The state that the rollback will write: the state that was picked when the file was opened. `None` if no slot is
-    /// newer than that state, or if the rollback has already started.
-    rollback: Option<Box<StoredIdentity>>,
     /// The highest counter on the disk.
     counter: u64,
     /// Number of changes made in memory.
     changes: u64,
-    /// How many of those changes are durable.
-    durable_changes: u64,
+    pub(super) durable: Version,
     update: Option<Update>,
+}
+
+/// What the journal may rely on once an update is durable.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Version {
+    /// The number of changes that the update includes.
+    changes: u64,
+    pub(super) generation: u64,
+    pub(super) oldest_segment: u64,
+}
+
+impl Version {
+    fn of(stored: &StoredIdentity, changes: u64) -> Self {
+        Self { changes, generation: stored.generation, oldest_segment: stored.oldest_segment }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -230,8 +261,7 @@ struct Update {
     op: OpId,
     /// When the write of the current half was started.
     since: Time,
-    /// Number of changes that are durable once this update completes.
-    last_change: u64,
+    version: Version,
     /// The bytes that are written to each slot.
     slot: Bytes,
     is_second_half: bool,
@@ -251,12 +281,12 @@ impl IdentityFile {
 
     /// Whether change number `change` is durable, so that the node may act on it.
     pub(super) fn is_durable(&self, change: u64) -> bool {
-        self.durable_changes >= change
+        self.durable.changes >= change
     }
 
     /// Whether an update should start: there are new changes, and no update is in progress.
     pub(super) fn wants_update(&self) -> bool {
-        self.update.is_none() && self.changes > self.durable_changes
+        self.update.is_none() && self.changes > self.durable.changes
     }
 
     /// When the write in progress was started.
@@ -264,21 +294,13 @@ impl IdentityFile {
         self.update.as_ref().map(|update| update.since)
     }
 
-    /// Whether an interrupted update must be rolled back before anything else is written.
-    pub(super) fn needs_rollback(&self) -> bool {
-        self.rollback.is_some()
-    }
-
-    /// Starts the rollback if one is needed, or else an update with every change made so far.
+    /// Starts an update with every change made so far.
     pub(super) fn start(&mut self, now: Time, op: OpId, out: &mut Vec<Output>) {
         assert!(self.update.is_none(), "one identity update at a time");
         self.counter += 1;
-        self.stored.counter = self.counter;
-        let (slot, last_change) = match self.rollback.take() {
-            Some(picked_state) => (block::encode(MAGIC, &StoredIdentity { counter: self.counter, ..*picked_state }), 0),
-            None => (block::encode(MAGIC, &self.stored), self.changes),
-        };
-        let update = Update { op, since: now, last_change, slot: slot.into(), is_second_half: false };
+        self.stored.generation = self.counter;
+        let (slot, version) = (block::encode(MAGIC, &self.stored), Version::of(&self.stored, self.changes));
+        let update = Update { op, since: now, version, slot: slot.into(), is_second_half: false };
         out.push(update.write());
         self.update = Some(update);
     }
@@ -292,7 +314,7 @@ impl IdentityFile {
     pub(super) fn advance(&mut self, now: Time, next: OpId, out: &mut Vec<Output>) {
         let mut update = self.update.take().expect("an identity update is under way");
         if update.is_second_half {
-            self.durable_changes = update.last_change;
+            self.durable = update.version;
         } else {
             (update.op, update.since, update.is_second_half) = (next, now, true);
             out.push(update.write());
@@ -303,9 +325,12 @@ impl IdentityFile {
 
 impl Update {
     fn write(&self) -> Output {
-        let first = if self.is_second_half { SLOTS_PER_HALF } else { 0 };
-        let writes =
-            (first..first + SLOTS_PER_HALF).map(|slot| ((slot * BLOCK_BYTES) as u64, self.slot.clone())).collect();
-        Output::Disk { op: self.op, action: DiskAction::Write { file: FileId::Identity, writes } }
+        Output::Disk { op: self.op, action: write_half(self.is_second_half, &self.slot) }
     }
+}
+
+fn write_half(is_second: bool, bytes: &Bytes) -> DiskAction {
+    let first = if is_second { SLOTS_PER_HALF } else { 0 };
+    let writes = (first..first + SLOTS_PER_HALF).map(|slot| ((slot * BLOCK_BYTES) as u64, bytes.clone())).collect();
+    DiskAction::Write { file: FileId::Identity, writes }
 }

@@ -17,6 +17,7 @@ pub(super) struct Image<'a> {
     file: FileId,
     length: u64,
     pieces: Vec<Piece>,
+    has_read_errors: bool,
 }
 
 struct Piece {
@@ -37,11 +38,15 @@ fn find_in(bytes: &[u8], magic: [u8; 4]) -> Option<usize> {
 
 impl<'a> Image<'a> {
     pub(super) fn new(disk: &'a mut dyn ReadDisk, file: FileId, length: u64) -> Self {
-        Self { disk, file, length, pieces: Vec::with_capacity(CACHED_PIECES) }
+        Self { disk, file, length, pieces: Vec::with_capacity(CACHED_PIECES), has_read_errors: false }
     }
 
     pub(super) fn length(&self) -> u64 {
         self.length
+    }
+
+    pub(super) fn has_read_errors(&self) -> bool {
+        self.has_read_errors
     }
 
     /// Reads `length` bytes at `offset`, replacing the content of `into`. Returns false if any byte is unreadable.
@@ -99,6 +104,7 @@ impl<'a> Image<'a> {
         if let Ok(bytes) = self.disk.read(self.file, start, length as usize) {
             return Piece { start, bytes, unreadable_ranges: Vec::new() };
         }
+        self.has_read_errors = true;
         let mut piece = Piece { start, bytes: vec![0; length as usize], unreadable_ranges: Vec::new() };
         let mut pending = vec![(start, start + length)];
         while let Some((from, to)) = pending.pop() {

@@ -5,7 +5,7 @@
 //! performs them.
 //!
 //! # Files
-//! The file `identity` holds this disk's id, its promise, and the number of the newest segment (see [`identity`]). A
+//! The file `identity` holds this disk's id, its promise, and the [`manifest`] of the log (see [`identity`]). A
 //! segment file is created by one operation:
 //!
 //! ```text
@@ -24,7 +24,7 @@
 //!
 //! When a segment is full, its last round is sealed, then the identity lists the next segment, and only then is the
 //! next segment used. So the identity always lists the segment being written, and all records of older segments are
-//! durable and sealed. Each record of a segment also states how many records the previous segment has.
+//! durable and sealed. A roll and a clean stop *close* a segment: the manifest then has all of its records.
 //!
 //! *Reusing files.* A new file is filled with zeros, which a disk has to write like all other data. To avoid that work,
 //! the file of an obsolete segment is reused for the next segment, once the identity durably records that a snapshot
@@ -37,55 +37,30 @@
 //! A record that does not match its checksum is either *torn* or *corrupt*. A torn record was being written when the
 //! node died, and was never acknowledged. A corrupt record was durable, and may have been acknowledged. Dropping a
 //! corrupt record can lose acknowledged data; keeping a torn one as "something unknown was here" can block the cluster.
-//! [`recovery`] uses a decision table. Its inputs are the record, its slot, and any later write that proves that the
-//! record was durable. A corrupt record is reported as *unknown* if its index, view and digest can still be read from
-//! its header or slot. Otherwise it is reported as a *loss*. After a loss, the member knows for certain what it
-//! accepted at an index only if that index has a record that is newer than the loss ([`fold`]).
+//! [`recovery`] tells them apart. A corrupt record is *unknown* if its index, view and digest can still be read from
+//! its header or slot. Otherwise it is a *loss*: up to some index, the member no longer knows all that it has accepted.
 //!
 //! # Opening
-//! Opening only reads. Then, before the first message is sent:
-//! 1. a fresh segment is created;
-//! 2. the records whose slots were written by the *last seal*, and all later records, are copied into the fresh segment
-//!    with slots, and synced; unknown records and losses are copied too, as markers without a payload;
-//! 3. the identity is updated with the new incarnation and the new segment.
+//! Opening only reads. The new incarnation appends to the newest segment, so a start takes no space. Before the first
+//! message is sent, each of these steps is synced:
+//! 1. The records of the tail that are not proven durable are written again, with the same bytes.
+//! 2. The slots of the tail are written.
+//! 3. The identity gets the new incarnation, and a manifest that includes the tail or says that it is lost.
+//! 4. If the file is not fit for more records, the journal rolls to a new one.
 //!
-//! The fresh segment's header stores the *cut*: a position in the old segment. From that position on, the old records
-//! are superseded by their copies. Until the updated identity is durable, the fresh segment is a leftover that the next
-//! opening replaces.
+//! *The page cache* (H7). A dead process leaves writes that can be read but are not durable. After a *failed* sync, no
+//! later sync stores them either. So steps 1 and 2 write again all that is in doubt. A torn write of the same bytes
+//! damages nothing. The proof that a record is durable may itself be in the page cache: its writer has seen the sync.
 //!
-//! *The page cache* (H7). If a process dies, its unsynced writes stay in the page cache, and the next incarnation reads
-//! them as if they were durable. If the power fails later, those writes are gone, even if that incarnation acknowledged
-//! them. In this journal, every record that an incarnation relies on is either before the cut or in the fresh segment.
-//! The fresh segment was synced by this incarnation. The records before the cut are durable, because a slot of a later
-//! seal exists, and a seal is written only after all earlier rounds and seals are synced. That slot may be in the page
-//! cache only, but it was written by a process that had seen those syncs complete. A *failed* sync leaves pages that
-//! are readable but not on the disk. Those pages belong to the last round or the last seal, so their records are copied
-//! as well. If the slots of the last seal are corrupt, recovery mistakes an older seal for the last one, and copies
-//! more records than necessary.
+//! *The second opening.* After step 3, the manifest covers every record that the incarnation relies on, so none can
+//! look torn later. Leftovers of the torn write have an older generation than the manifest demands, so none can come
+//! back. An incarnation that dies before step 3 has sent no message, and the next one may judge differently.
 //!
-//! *The second opening.* A record judged torn must not look corrupt at a later opening, when a newer segment could be
-//! taken as evidence that it was durable. This cannot happen, because the record lies after the cut, where nothing is
-//! read again. Likewise, a corrupt record must not look torn later, even if the evidence of its durability is damaged
-//! meanwhile. This cannot happen either: every record before the cut counts as durable. Every copy counts as durable
-//! too, because the identity listed the fresh segment only after the copies were synced. Records that lie after the cut
-//! and were judged unknown or lost were copied with that verdict. So the verdicts of an incarnation that has sent
-//! messages are final. If an incarnation died before the identity listed its fresh segment, it has sent no message, so
-//! the next incarnation may judge differently.
+//! *Damage that goes away.* The manifest says what was written, not what a start could read. So a file that matches
+//! again is simply used. A commit record names its batches by a hash, so it means the same whatever is readable
+//! ([`fold`]). Only a lost tail is remembered, because the manifest cannot tell whether it is back.
 //!
-//! *Damage that goes away.* A file may be unreadable at one opening and readable at the next. A commit index record
-//! does not name the batches that it commits. So it must never apply to a part of the log that looked different when
-//! the commit index was written, because an index there may now hold another batch. After a loss, the copies therefore
-//! end with a *barrier*, and with the digest of each batch that is still to be committed. A commit index record after a
-//! barrier does not apply to any record before that barrier ([`fold`]).
-//!
-//! # Faults that no journal can detect
-//! - A disk that acknowledges a sync and loses the data.
-//! - An old copy of the whole directory, or an earlier state of the segment that the last incarnation wrote last. The
-//!   file that an interrupted start has left under the same name counts as such a state.
-//! - An old copy of the identity file, if no later segment has more than one seal.
-//! - Damage to the newest records, together with an earlier version of the blocks that hold their slots.
-//! - With [`Seal::Lazy`]: a crash combined with corruption of a recent record and of all later records. Recent means
-//!   younger than 5 * `seal_idle` plus the time of three syncs.
+//! `docs/reference/faults.md` lists the faults that cannot be detected.
 //!
 //! # Snapshots
 //! A [`snapshot`] that the identity lists replaces every record up to the snapshot's index. The log then starts with
@@ -100,8 +75,7 @@
 //! continues: the snapshot is abandoned, and the creation of the segment is retried every [`DISK_FULL_RETRY_INTERVAL`].
 //! When the current segment is full too, records wait. [`Journal::waiting_since`] then reports when the wait began, and
 //! the replica leaves leadership to other members. One obsolete segment file is always kept, because it can become the
-//! next segment without new space. A node that starts on a full disk retries its first segment in the same way, and
-//! acknowledges nothing until that segment exists.
+//! next segment without new space. A start needs a new file only if the newest one is damaged.
 //!
 //! # A blocked disk
 //! A driver may find that nothing can be written at all: the data directory was deleted or unmounted, or its file
@@ -123,6 +97,7 @@ mod bootstrap;
 mod identity;
 mod image;
 mod locations;
+mod manifest;
 mod options;
 mod record;
 mod recovery;
@@ -136,7 +111,7 @@ mod writer;
 pub use crate::message::SnapshotSeal;
 pub use bootstrap::RestoreFormatter;
 pub use error::JournalError;
-pub use facts::{DurabilityTracker, Extent, Fact, contents, extents, facts};
+pub use facts::{Extent, Fact, contents, durable_extents, extents, facts};
 pub use identity::{damaged_slots, identity_of, is_unfinished};
 pub use locations::{EvictedBatch, Location};
 pub use options::{JournalOptions, Persistence, Seal};
@@ -158,10 +133,11 @@ use alloc::{boxed::Box, vec::Vec};
 use fold::Fold;
 use identity::IdentityFile;
 use locations::{BatchReads, Locations};
-use record::{Header, StoredRecord};
+use manifest::SegmentEntry;
+use record::Header;
 use serde::{Deserialize, Serialize};
-use snapshot::{LossStatus, Snapshots};
-use writer::{Creation, Round, Segment, WriterStage};
+use snapshot::Snapshots;
+use writer::{Creation, Cursor, Round, WriterStage};
 
 /// The interval between attempts to create a file on a full disk.
 pub const DISK_FULL_RETRY_INTERVAL: Span = Span::millis(500);
@@ -171,7 +147,7 @@ pub const DISK_FULL_RETRY_INTERVAL: Span = Span::millis(500);
 const TIME_PER_KIB: Span = Span::millis(20);
 
 /// Version of every file format in this module.
-const FORMAT_VERSION: u32 = 10;
+const FORMAT_VERSION: u32 = 11;
 
 /// A position in the journal. Once the ticket is durable, so is everything that was appended before the ticket was
 /// taken.
@@ -243,11 +219,19 @@ pub struct Recovered {
     pub entries: Vec<RecoveredEntry>,
     /// The commit index.
     pub commit_index: Index,
-    /// Whether some lost records cannot be identified.
-    pub loss: bool,
+    /// Records that cannot be identified may be lost up to this index: zero if none is, and [`Index::MAX`] if no bound
+    /// is known.
+    pub lost_through: Index,
     /// An index with two different committed batches, if any; `entries` has the first batch. This never happens on a
     /// correct node.
     pub divergence: Option<Index>,
+}
+
+impl Recovered {
+    /// Whether records are lost that cannot be identified.
+    pub fn has_loss(&self) -> bool {
+        self.lost_through > Index::ZERO
+    }
 }
 
 /// Rebuilds the state while a journal opens: first from the snapshot, then from the prefix of the log that does not fit
@@ -341,27 +325,28 @@ pub struct Journal {
     options: JournalOptions,
     identity: IdentityFile,
     stage: WriterStage,
+    is_ready: bool,
     /// Number of the last disk operation in this incarnation.
     last_op: u64,
 
-    /// The recovered records to copy into the fresh segment.
-    copies: Vec<StoredRecord>,
-    /// For the fresh segment's header: the cut in the old segment.
-    cut: u32,
-    /// For the fresh segment's header: the number of records in the segment before the old segment.
-    previous_records: Option<u32>,
-
-    /// The current segment, the one being created, and the next one once it is ready for use.
-    segment: Option<Segment>,
+    /// The segments in use, ascending.
+    manifest: Vec<SegmentEntry>,
+    /// The remaining writes of the opening, the next one last.
+    opening_writes: Vec<DiskAction>,
+    /// `None` if the newest segment takes no more records.
+    cursor: Option<Cursor>,
+    /// The segment being created, and the next one once it is ready for use.
     creation: Option<Creation>,
-    next_segment: Option<Segment>,
+    next_segment: Option<SegmentEntry>,
+    /// See [`Journal::close_segment`].
+    wants_roll: bool,
     /// Set while the disk is full.
     disk_full: Option<DiskFull>,
     /// Whether the driver has reported that nothing can be written.
     is_disk_blocked: bool,
 
     /// Records that wait for a round. Callers limit their total size by checking [`Journal::backlog`].
-    staged: Vec<StoredRecord>,
+    staged: Vec<Record>,
     staged_bytes: usize,
     round: Option<Round>,
     snapshots: Snapshots,
@@ -410,17 +395,16 @@ impl Journal {
         replay: &mut dyn Replay,
     ) -> Result<(Journal, Recovered), JournalError> {
         let files = disk.files().map_err(JournalError::ListFailed)?;
-        let mut identity = identity::open(node, genesis, &files, disk)?;
+        let (mut identity, restoration) = identity::open(node, genesis, &files, disk)?;
         let (stored_seal, oldest) = (identity.stored.snapshot, identity.stored.oldest_segment);
         let snapshot = stored_seal.filter(|seal| snapshot::read_snapshot(disk, seal, replay));
-        let may_vote = replay.may_vote();
-        let mut fold = Fold::new(stored_seal.map_or(Index::ZERO, |seal| seal.index), replay);
-        let tail = recovery::read_log(disk, &files, &identity.stored, may_vote, &mut fold)?;
+        let base = stored_seal.map_or((Index::ZERO, 0), |seal| (seal.index, seal.log_hash));
+        let mut fold = Fold::new(base, identity.stored.identity.promised, replay);
+        let (manifest, tail) = recovery::read_log(disk, &files, &mut identity.stored, &mut fold)?;
         let opened = &mut identity.stored.identity;
-        opened.promised = opened.promised.max(tail.promised);
         opened.incarnation = Incarnation(opened.incarnation.0 + 1);
-        let (recovered, locations, barrier) =
-            fold.finish(opened.clone(), snapshot, stored_seal.map_or(0, |seal| seal.log_hash));
+        let (recovered, locations) = fold.finish(opened.clone(), snapshot);
+        opened.promised = recovered.identity.promised;
         // A member accepts entries of an epoch only after its identity records that epoch.
         let views = recovered.entries.iter().filter_map(|entry| entry.accepted.as_ref().map(|(view, _)| *view));
         let views = views.chain(recovered.entries.iter().filter_map(|entry| entry.unknown.map(|unknown| unknown.view)));
@@ -436,26 +420,22 @@ impl Journal {
         let snapshots = Snapshots {
             current: recovered.snapshot,
             to_remove: files.iter().map(|(file, _)| *file).filter(|file| !is_in_use(file)).collect(),
-            segments: tail.segments,
-            loss: if recovered.loss { LossStatus::Unrepaired } else { LossStatus::None },
             ..Snapshots::default()
         };
-        let mut copies = tail.items;
-        // A `Whole` record declares that the losses before it are repaired. A loss marker that is copied to a later
-        // position would count as unrepaired again, so a repaired loss is copied as a barrier instead.
-        for marker in copies.iter_mut().filter(|item| !recovered.loss && **item == StoredRecord::Loss) {
-            *marker = StoredRecord::Barrier;
-        }
-        copies.extend(barrier);
+        let is_first_start = manifest.is_empty() && !files.iter().any(|(file, _)| matches!(file, FileId::Segment(_)));
         let journal = Journal {
             options,
             identity,
-            stage: WriterStage::Closed,
+            stage: WriterStage::Unstarted,
+            is_ready: false,
             last_op: 0,
-            copies,
-            cut: tail.cut,
-            previous_records: tail.previous_records,
-            segment: None,
+            cursor: manifest
+                .last()
+                .zip(tail.next_offset)
+                .map(|(entry, offset)| Cursor { ordinal: entry.records, offset }),
+            manifest,
+            opening_writes: (!is_first_start).then_some(restoration).into_iter().chain(tail.writes()).collect(),
+            wants_roll: false,
             creation: None,
             next_segment: None,
             disk_full: None,
@@ -480,13 +460,9 @@ impl Journal {
         Ok((journal, recovered))
     }
 
-    /// Whether the opening is complete: the fresh segment and the new incarnation are durable.
+    /// Whether the opening is complete: the recovered records and the new incarnation are durable.
     pub fn ready(&self) -> bool {
-        if self.is_volatile() {
-            return true;
-        }
-        // The first update of the identity lists the fresh segment, and starts only when that segment is complete.
-        self.identity.is_durable(1)
+        self.is_ready || self.is_volatile()
     }
 
     /// The identity in memory. The node must honor its promise, even if that promise is not durable yet.
@@ -551,13 +527,10 @@ impl Journal {
         if let Record::Accepted { batch, .. } | Record::Committed { batch, .. } = &record {
             self.require_level(batch.level());
         }
-        if record == Record::Whole && self.snapshots.loss == LossStatus::Unrepaired {
-            self.snapshots.loss = LossStatus::Repaired(self.appended + 1);
-        }
-        if let Record::CommitIndex { index } = record {
-            // Nothing waits for a commit index record, so of several consecutive ones only the last is kept.
-            if let Some(StoredRecord::Record(Record::CommitIndex { index: last })) = self.staged.last_mut() {
-                *last = index.max(*last);
+        if let Record::CommitIndex { .. } = record {
+            // Of several consecutive commit records, the last one says everything.
+            if let Some(last @ Record::CommitIndex { .. }) = self.staged.last_mut() {
+                *last = record;
                 return;
             }
             self.appended += 1;
@@ -565,15 +538,22 @@ impl Journal {
             self.appended += 1;
             self.last_urgent = self.appended;
         }
-        let item = StoredRecord::Record(record);
-        self.staged_bytes += item.footprint() as usize;
-        self.staged.push(item);
+        self.staged_bytes += record.footprint() as usize;
+        self.staged.push(record);
     }
 
     /// Appends a commit index record that must become durable: a ticket taken after this call covers it.
-    pub fn append_commit_index(&mut self, index: Index) {
-        self.append(Record::CommitIndex { index });
+    pub fn append_commit_index(&mut self, index: Index, hash: u64) {
+        self.append(Record::CommitIndex { index, hash });
         self.last_urgent = self.appended;
+    }
+
+    /// Records what a repair has shown: no record that was lost so far matters above `through`.
+    pub fn bound_loss(&mut self, through: Index) {
+        if let Some(lost) = self.identity.stored.lost_tail.as_mut().filter(|lost| lost.through == Index::MAX) {
+            lost.through = through;
+            self.identity.record_change();
+        }
     }
 
     /// A ticket for everything appended so far.
@@ -607,7 +587,7 @@ impl Journal {
 
     /// Whether [`Journal::flush`] has something to do now.
     pub fn wants_flush(&self) -> bool {
-        self.stage == WriterStage::Closed && !self.is_volatile()
+        self.stage == WriterStage::Unstarted && !self.is_volatile()
             || self.may_write_identity() && self.identity.wants_update()
             || self.wants_round()
             || self.has_deferred_writes() && self.deferred_since.is_none()
@@ -715,9 +695,8 @@ impl Journal {
         let creating_since =
             self.disk_full.map(|full| full.since).or(self.creation.as_ref().map(|creation| creation.since));
         let creation = creating_since.and_then(|creating_since| match self.stage {
-            WriterStage::Running | WriterStage::RestoringIdentity | WriterStage::UpdatingIdentity { .. } => None,
             WriterStage::Rolling { since } => Some(creating_since.max(since)),
-            WriterStage::Closed | WriterStage::Creating | WriterStage::Copying => Some(creating_since),
+            _ => None,
         });
         let round = self.round.as_ref().map(|round| round.since);
         Time::earlier(self.identity.waiting_since(), Time::earlier(creation, round))
@@ -769,7 +748,7 @@ impl Journal {
         }
         let creation = self.creation.as_ref().filter(|creation| creation.op == op);
         let round = self.round.as_ref().filter(|round| round.op == op);
-        let file = creation.map(Creation::file).or_else(|| round.map(Round::file));
+        let file = creation.map(Creation::file).or_else(|| round.map(|round| round.file));
         file.or_else(|| self.snapshots.file_of_op(op)).or_else(|| self.batch_reads.file_of_op(op))
     }
 }

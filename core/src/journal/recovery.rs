@@ -1,15 +1,12 @@
-//! Recovery: reads the log back after a restart, and tells torn records from corrupt ones.
+//! Recovery: reads the log back after a restart, and compares it with the [manifest](super::manifest).
 //!
-//! A *torn* record was being written when the node died. It was never acknowledged, so it is dropped. A *corrupt*
-//! record was durable, may have been acknowledged, and was damaged later: it is never dropped silently.
+//! A record's header comes from its slot, or else from the data area. The headers of a segment's sealed records must
+//! give the hash in the manifest. Otherwise records are lost, and the manifest bounds their indexes.
 //!
-//! Records are written in *rounds* (group commits). Each record also has an *id slot*: a second copy of its header, in
-//! the segment's id table. The slots of several rounds are written later, in one write called a *seal*. A record is
-//! *sealed* once its slot is durable. A record's *ordinal* is its position in its segment.
-//!
-//! Recovery tells torn records from corrupt ones by looking for writes that happen only after a round is durable: the
-//! round's id slots, or a record of a later round. Each header stores the range of records in its round, and each slot
-//! stores the range of records in its seal. These ranges make the distinction exact (H8).
+//! Only the tail of the newest segment needs a judgement, and only after a crash. A record there is *torn* if it is not
+//! intact and nothing shows that it was durable. It was never acknowledged, and the log ends before it. The evidence is
+//! a write that happens only after the record's sync: a slot, or a record of a later round. So a crash alone never
+//! looks like damage (H8). The manifest records the judgement, and no later start repeats it.
 
 use super::{
     JournalError,
@@ -17,474 +14,257 @@ use super::{
     fold::Fold,
     identity::StoredIdentity,
     image::Image,
-    record::{HEADER_BYTES, Header, RECORD_MAGIC, SLOT_BYTES, Slot, StoredRecord},
-    segment::{HEADER_COPIES, SegmentHeader, TABLE_OFFSET, blank_slot, slot_offset},
+    manifest::{self, LostTail, SegmentEntry},
+    record::{HEADER_BYTES, Header, RECORD_MAGIC, Record, SLOT_BYTES, SLOT_MAGIC},
+    segment::{HEADER_COPIES, SegmentHeader, blank_slot, data_offset, slot_offset},
 };
 use crate::{
-    ids::{DiskNonce, Incarnation, Index, View},
+    ids::{DiskNonce, Index},
     interface::{FileId, ReadDisk},
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 
-/// Condition of a record's header and payload.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum BodyState {
-    /// Both are readable.
-    Good,
-    /// The header is readable, the payload is not.
-    HeaderOnly,
-    /// The header is not readable, or was never written.
-    Bad,
-}
-
-/// Condition of a record's id slot.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum SlotState {
-    Good,
-    Blank,
-    Unreadable,
-}
-
-/// The decision about a record.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Verdict {
-    /// The record is intact, and is kept.
-    Keep,
-    /// The record was durable and is damaged, but its header or slot still identifies it.
-    Unknown,
-    /// The record was never durable. It is dropped, together with all later records of the segment.
-    Torn,
-    /// A durable record was here, and it cannot be identified.
-    Loss,
-}
-
-/// The decision table. `slot` is the condition of the record's id slot. `has_later_write` is true if there is evidence
-/// of a write made after this record's round was durable.
-fn verdict(body: BodyState, slot: SlotState, has_later_write: bool) -> Verdict {
-    match (body, slot, has_later_write) {
-        (BodyState::Good, _, _) => Verdict::Keep,
-        (BodyState::HeaderOnly | BodyState::Bad, SlotState::Good, _) => Verdict::Unknown,
-        (BodyState::HeaderOnly | BodyState::Bad, SlotState::Blank, false) => Verdict::Torn,
-        (BodyState::HeaderOnly, SlotState::Blank, true) => Verdict::Unknown,
-        (BodyState::Bad, SlotState::Blank, true) => Verdict::Loss,
-        // A slot is written only after its round is durable. Even an unreadable slot proves that.
-        (BodyState::HeaderOnly, SlotState::Unreadable, _) => Verdict::Unknown,
-        (BodyState::Bad, SlotState::Unreadable, _) => Verdict::Loss,
-    }
-}
-
 /// The end of the recovered log, where the new incarnation continues.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Tail {
-    /// The first ordinal of the newest segment's last seal. Records from here on might be in the page cache only, or
-    /// lack their slots, so they are copied to a fresh segment.
-    pub(super) cut: u32,
-    /// Number of records in the segment before the newest, or `None` if that earlier segment is unreadable.
-    pub(super) previous_records: Option<u32>,
-    /// The surviving records from `cut` onward, in order.
-    pub(super) items: Vec<StoredRecord>,
-    /// The highest promise of the identity's epoch in any header or slot.
-    pub(super) promised: View,
-    /// The segments read, each with the highest index in it.
-    pub(super) segments: Vec<(u64, Index)>,
+    /// The records that might be in the page cache only.
+    pub(super) unsynced: Vec<(Header, Record)>,
+    /// The records whose slots might not be durable.
+    pub(super) unsealed: Vec<Header>,
+    /// Where the next record goes. `None` if the newest file is not fit for more records.
+    pub(super) next_offset: Option<u64>,
 }
 
-/// Reads the segments that the identity lists, oldest first. Earlier segments have been replaced by a snapshot, and
-/// later ones are leftovers of a crash. See [`Replay::may_vote`](super::Replay::may_vote) for `may_vote`.
+/// Replays the log. Returns the manifest as it is once the tail is sealed, and notes a lost tail in `stored`.
 pub(super) fn read_log(
     disk: &mut dyn ReadDisk,
     files: &[(FileId, u64)],
-    StoredIdentity { identity, oldest_segment, newest_segment, .. }: &StoredIdentity,
-    may_vote: bool,
+    stored: &mut StoredIdentity,
     fold: &mut Fold<'_>,
-) -> Result<Tail, JournalError> {
-    let unlisted = last_unlisted_segment(disk, files, identity.nonce, *newest_segment);
-    if unlisted.is_some() && may_vote {
-        return Err(JournalError::IdentityOutdated);
-    }
-    let (oldest, newest) = (*oldest_segment, unlisted.unwrap_or(*newest_segment));
-    let promised = View::first_of(identity.promised.epoch());
-    let mut tail = Tail { cut: 0, previous_records: None, items: Vec::new(), promised, segments: Vec::new() };
-    // Each header is read once, because a second read might return a different result.
-    let (segments, mut readable) = (segments(files, oldest, newest), BTreeMap::new());
-    for segment in &segments {
-        readable.extend(open_segment(disk, files, identity.nonce, *segment)?.map(|opened| (*segment, opened)));
-    }
-    drop_outdated(&mut readable, newest, identity.incarnation);
-    let (mut record_count, mut previous_end) = (None, None);
-    for segment in segments {
-        let following = |distance| readable.get(&segment.checked_add(distance)?);
-        let end = if segment < newest { end_of(disk, following(1), following(2)) } else { SegmentEnd::Open };
-        (tail.cut, tail.previous_records, tail.items) = (0, record_count, Vec::new());
-        tail.segments.push((segment, Index::ZERO));
-        // A missing segment counts as a loss, unless it is known to have had no records. Even then it counts in two
-        // cases. If its successor is missing too, it stands for the whole gap of missing segments. And if it was the
-        // only source of its predecessor's record count, the predecessor's unsealed records are lost with it.
-        let is_loss_if_missing =
-            end != SegmentEnd::Exactly(0) || following(1).is_none() || previous_end == Some(SegmentEnd::Lost);
-        record_count = readable.get(&segment).map(|opened| read_segment(disk, opened, end, fold, &mut tail));
-        if record_count.is_none() && is_loss_if_missing {
-            fold.replay((segment, 0), StoredRecord::Loss);
-            tail.items.push(StoredRecord::Loss);
-        }
-        previous_end = Some(end);
-    }
-    if unlisted.is_some() {
-        // Nothing proves that this segment was the last one.
-        fold.replay((newest.saturating_add(1), 0), StoredRecord::Loss);
-    }
-    tail.items.dedup_by(|item, before| *item == StoredRecord::Loss && *before == StoredRecord::Loss);
-    Ok(tail)
-}
-
-/// Drops each old file that has come back in place of its replacement, such as an unused spare. The replacement is
-/// missing, with everything it acknowledged.
-///
-/// Each incarnation creates the segments that it lists, and lists at least one. So the newest segment belongs to the
-/// identity's `incarnation`, and any other is at most one incarnation older than its successor. The second rule keeps a
-/// file dropped at later openings, when it is no longer the newest.
-fn drop_outdated(readable: &mut BTreeMap<u64, OpenSegment>, newest: u64, incarnation: Incarnation) {
-    let creators: BTreeMap<u64, u64> =
-        readable.iter().map(|(segment, opened)| (*segment, opened.header.incarnation.0)).collect();
-    readable.retain(|segment, opened| {
-        if *segment == newest {
-            return opened.header.incarnation >= incarnation;
-        }
-        creators.get(&(segment + 1)).is_none_or(|next| next.saturating_sub(1) <= opened.header.incarnation.0)
-    });
-}
-
-/// The last segment after `newest` that has been in use. Such a segment proves that the identity has lost an update.
-///
-/// A leftover of a crash has no records, or only copies. All copies belong to one seal, which starts at ordinal 0. A
-/// later seal is written only after the identity durably lists the segment.
-fn last_unlisted_segment(
-    disk: &mut dyn ReadDisk,
-    files: &[(FileId, u64)],
-    nonce: DiskNonce,
-    newest: u64,
-) -> Option<u64> {
-    let if_used = |(file, _): &(FileId, u64)| match *file {
-        FileId::Segment(segment) if segment > newest => {
-            let opened = open_segment(disk, files, nonce, segment).ok()??;
-            (SegmentReader::new(disk, &opened, SegmentEnd::Open).read_table() > 0).then_some(segment)
-        }
-        _ => None,
-    };
-    files.iter().filter_map(if_used).max()
-}
-
-/// The segments to read: all that exist from `oldest` to `newest`, the newest even if it is missing, and the first
-/// missing segment of each gap. That missing segment yields a single loss, which represents the whole gap.
-fn segments(files: &[(FileId, u64)], oldest: u64, newest: u64) -> Vec<u64> {
-    let mut segments: Vec<u64> = [oldest, newest].into();
-    for (file, _) in files {
-        if let FileId::Segment(segment) = file {
-            segments.extend([*segment, segment.saturating_add(1)]);
+) -> Result<(Vec<SegmentEntry>, Tail), JournalError> {
+    let (nonce, lengths) = (stored.identity.nonce, BTreeMap::from_iter(files.iter().copied()));
+    let length_of = |entry: &SegmentEntry| lengths.get(&entry.file()).copied().unwrap_or(0);
+    let headers = read_segment_headers(disk, files, stored)?;
+    let mut manifest = manifest::assemble(stored.oldest_segment, &stored.segments, &headers);
+    let mut is_outdated = false;
+    for SegmentHeader { entry, .. } in headers.range(stored.newest_segment() + 1..).filter_map(|(_, it)| it.as_ref()) {
+        if entry.id > stored.generation || SegmentReader::new(disk, nonce, *entry, length_of(entry)).was_used() {
+            is_outdated = true;
+            manifest.push(*entry);
         }
     }
-    segments.retain(|segment| (oldest..=newest).contains(segment));
-    segments.sort_unstable();
-    segments.dedup();
-    segments
-}
-
-/// A segment file with a readable header.
-struct OpenSegment {
-    header: SegmentHeader,
-    length: u64,
-}
-
-/// The number of records in a segment, according to its successor.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum SegmentEnd {
-    /// The segment has exactly this many records. All of them were durable and sealed before the successor was used.
-    Exactly(u32),
-    /// The number is unknown, but all records were durable and sealed.
-    Sealed,
-    /// The successor is missing, so only the sealed records count. An earlier recovery has either copied the unsealed
-    /// records into the successor, or dropped them after a torn write. Dropped records must not reappear.
-    Lost,
-    /// This is the newest segment, so its last round may be torn.
-    Open,
-}
-
-/// Reads the header of a segment. Returns `None` if the file is missing, or neither copy of the header is readable.
-fn open_segment(
-    disk: &mut dyn ReadDisk,
-    files: &[(FileId, u64)],
-    nonce: DiskNonce,
-    segment: u64,
-) -> Result<Option<OpenSegment>, JournalError> {
-    let file = FileId::Segment(segment);
-    let Some((_, length)) = files.iter().find(|(listed, _)| *listed == file) else { return Ok(None) };
-    let mut bytes = Vec::new();
-    for copy in 0..HEADER_COPIES {
-        let mut image = Image::new(disk, file, (*length).min(TABLE_OFFSET));
-        if !image.read((copy * BLOCK_BYTES) as u64, BLOCK_BYTES as u64, &mut bytes) {
-            continue;
+    let (newest, mut tail) = (manifest.last().map_or(0, |entry| entry.number), Tail::default());
+    for entry in &mut manifest {
+        let mut reader = SegmentReader::new(disk, nonce, *entry, length_of(entry));
+        reader.find_headers(entry.number >= stored.newest_segment());
+        if reader.headers.values().any(|header| header.generation > stored.generation) {
+            (is_outdated, entry.is_closed) = (true, false);
         }
-        match SegmentHeader::decode(&bytes) {
-            Block::OtherVersion(version) => return Err(JournalError::OtherVersion { file, version }),
-            Block::Good(header) if header.nonce != nonce => return Err(JournalError::ForeignSegment { file }),
-            Block::Good(header) if header.segment == segment => {
-                return Ok(Some(OpenSegment { header, length: *length }));
+        let matches = reader.check_hash();
+        let is_judged = entry.number < newest || stored.lost_tail.is_some_and(|lost| lost.segment == newest);
+        reader.replay_durable(if is_judged && !entry.is_closed { entry.capacity } else { entry.records }, fold);
+        if !is_judged {
+            // A file that may have gone back in time can lack any number of later records.
+            let is_current = matches && !reader.slots.iter().take(entry.records as usize).any(|it| *it == Slot::Blank);
+            if entry.is_closed || reader.replay_tail(entry, fold, &mut tail) && is_current {
+                tail.next_offset = reader.next_offset(entry.records).filter(|_| matches);
+                (entry.generation, entry.is_closed) = (stored.generation + 1, tail.next_offset.is_none());
+            } else {
+                stored.lost_tail = Some(LostTail { segment: newest, through: Index::MAX });
             }
-            Block::Good(_) | Block::Bad => {}
+        }
+        if !matches {
+            fold.lose(entry.number, entry.highest_index);
         }
     }
-    Ok(None)
+    if is_outdated {
+        if fold.may_vote() {
+            return Err(JournalError::IdentityOutdated);
+        }
+        // Nothing proves that this segment was the last one.
+        stored.lost_tail = Some(LostTail { segment: newest, through: Index::MAX });
+    }
+    stored.lost_tail.into_iter().for_each(|lost| fold.lose(lost.segment, lost.through));
+    Ok((manifest, tail))
 }
 
-/// The number of records in a segment, as stated by one of the two following segments: `next`, or else `after_next`.
-fn end_of(disk: &mut dyn ReadDisk, next: Option<&OpenSegment>, after_next: Option<&OpenSegment>) -> SegmentEnd {
-    let begin = |segment: &OpenSegment| segment.header.begin;
-    let count = next.and_then(|next| begin(next).map(|begin| begin.cut).or_else(|| records_before(disk, next)));
-    let count = count.or_else(|| after_next.and_then(begin)?.previous_records);
-    count.map_or(if next.is_some() { SegmentEnd::Sealed } else { SegmentEnd::Lost }, SegmentEnd::Exactly)
-}
-
-/// The number of records in the predecessor of `segment`, as stated by the first record of `segment`, or else by its
-/// first readable slot.
-fn records_before(disk: &mut dyn ReadDisk, segment: &OpenSegment) -> Option<u32> {
-    let mut reader = SegmentReader::new(disk, segment, SegmentEnd::Open);
-    let first = reader.header_at(segment.header.data_offset(), 0);
-    let mut slots = 0..segment.header.records;
-    first.or_else(|| slots.find_map(|ordinal| reader.read_slot(ordinal).header())).map(|header| header.previous_records)
-}
-
-/// Passes a segment's records to `fold`. For the newest segment, also keeps the records from [`Tail::cut`] onward in
-/// `tail`. Returns the number of records in the segment.
-fn read_segment(
+/// Every segment file that no snapshot has replaced, with its header if one of the copies is readable.
+fn read_segment_headers(
     disk: &mut dyn ReadDisk,
-    opened: &OpenSegment,
-    end: SegmentEnd,
-    fold: &mut Fold<'_>,
-    tail: &mut Tail,
-) -> u32 {
-    let segment = opened.header.segment;
-    if let Some(begin) = opened.header.begin {
-        fold.begin_incarnation(segment, begin.copies);
-    }
-    let mut tail_records = Vec::new();
-    let promised = max_in_epoch(tail.promised, opened.header.promised);
-    let mut reader = SegmentReader { promised, ..SegmentReader::new(disk, opened, end) };
-    let (mut highest_index, last_seal_start) = (Index::ZERO, reader.read_table());
-    let records = reader.read(|ordinal, item, intact_header| {
-        highest_index = highest_index.max(item.index().unwrap_or(Index::ZERO));
-        if end == SegmentEnd::Open && ordinal >= last_seal_start {
-            tail_records.push(item.clone());
+    files: &[(FileId, u64)],
+    stored: &StoredIdentity,
+) -> Result<BTreeMap<u64, Option<SegmentHeader>>, JournalError> {
+    let mut headers: BTreeMap<u64, Option<SegmentHeader>> = BTreeMap::new();
+    for &(file, _) in files.iter().filter(|(file, _)| *file >= FileId::Segment(stored.oldest_segment)) {
+        let FileId::Segment(number) = file else { continue };
+        let (found, is_listed) = (headers.entry(number).or_default(), number <= stored.newest_segment());
+        for copy in 0..HEADER_COPIES {
+            let bytes = disk.read(file, (copy * BLOCK_BYTES) as u64, BLOCK_BYTES).unwrap_or_default();
+            match SegmentHeader::decode(&bytes) {
+                Block::Good(header) if header.nonce == stored.identity.nonce => {
+                    *found = found.take().or(Some(header).filter(|header| header.entry.number == number));
+                }
+                Block::Good(_) if is_listed => return Err(JournalError::ForeignSegment { file }),
+                Block::OtherVersion(version) if is_listed => return Err(JournalError::OtherVersion { file, version }),
+                _ => {}
+            }
         }
-        intact_header.into_iter().for_each(|header| fold.locate(header));
-        fold.replay((segment, ordinal), item);
-    });
-    tail.cut = last_seal_start;
-    tail.items.extend(tail_records);
-    tail.promised = reader.promised;
-    tail.segments.last_mut().expect("the caller has added this segment").1 = highest_index;
-    records
+    }
+    Ok(headers)
 }
 
-/// The higher of two promises, within the epoch of `promised`. A header has a later epoch than the identity if the node
-/// crashed while entering that epoch. Nothing was promised in that epoch yet.
-fn max_in_epoch(promised: View, in_header: View) -> View {
-    if in_header.epoch() == promised.epoch() { promised.max(in_header) } else { promised }
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Slot {
+    Blank,
+    /// Anything but the blank pattern. Even a damaged slot counts as evidence that its record was durable.
+    Written,
+    /// The disk reports an error. A write of less than a block would fail too.
+    Unreadable,
 }
 
+/// Reads one segment. A missing file is read as an empty one.
 struct SegmentReader<'a> {
     image: Image<'a>,
-    header: &'a SegmentHeader,
-    end: SegmentEnd,
-    /// The id table up to its last written slot.
+    nonce: DiskNonce,
+    entry: SegmentEntry,
     slots: Vec<Slot>,
-    /// Every record below this ordinal is known to have been durable.
-    durable_records: u32,
-    /// The offset just after the last record located so far.
-    located_end: u64,
-    /// The headers that a search found after a damaged header, by ordinal. `None` until a search is necessary.
-    search_results: Option<BTreeMap<u32, Header>>,
-    promised: View,
-    buffer: Vec<u8>,
+    headers: BTreeMap<u32, Header>,
+    /// Every record below this ordinal is proven to have been durable.
+    durable: u32,
 }
 
 impl<'a> SegmentReader<'a> {
-    fn new(disk: &'a mut dyn ReadDisk, segment: &'a OpenSegment, end: SegmentEnd) -> Self {
-        let header = &segment.header;
-        Self {
-            image: Image::new(disk, FileId::Segment(header.segment), segment.length),
-            header,
-            end,
-            slots: Vec::new(),
-            durable_records: match end {
-                SegmentEnd::Exactly(records) => records,
-                SegmentEnd::Sealed | SegmentEnd::Lost => 0,
-                SegmentEnd::Open => header.begin.map_or(0, |begin| begin.copies),
-            },
-            located_end: header.data_offset(),
-            search_results: None,
-            promised: View::ZERO,
-            buffer: Vec::new(),
+    fn new(disk: &'a mut dyn ReadDisk, nonce: DiskNonce, entry: SegmentEntry, length: u64) -> Self {
+        let image = Image::new(disk, entry.file(), length);
+        Self { image, nonce, entry, slots: Vec::new(), headers: BTreeMap::new(), durable: 0 }
+    }
+
+    /// Whether a record was written here. That happens only after the identity lists the segment.
+    fn was_used(&mut self) -> bool {
+        self.read_table(self.entry.capacity);
+        self.durable > 0 || self.header_at(data_offset(self.entry.capacity)).is_some()
+    }
+
+    /// The newest segment is read to its end even if it is closed: a record there exposes an outdated identity.
+    fn find_headers(&mut self, is_newest: bool) {
+        let count = if self.entry.is_closed && !is_newest { self.entry.records } else { self.entry.capacity };
+        self.read_table(count);
+        if self.headers.len() == count as usize {
+            return;
         }
-    }
-
-    /// Two upper bounds on the segment's record count. The first comes from the segment's header and its successor. The
-    /// second is also limited by the size of the file, which may be truncated.
-    fn record_count_bounds(&self) -> (u32, u32) {
-        let count = match self.end {
-            SegmentEnd::Exactly(records) => records.min(self.header.records),
-            SegmentEnd::Sealed | SegmentEnd::Lost | SegmentEnd::Open => self.header.records,
-        };
-        // A truncated file has no records beyond its end. A single loss represents all the missing ones.
-        (count, count.min(u32::try_from(self.image.length() / SLOT_BYTES as u64).unwrap_or(u32::MAX)))
-    }
-
-    /// Validates the records in order, after [`Self::read_table`]. Passes each record to `visit`: an intact record with
-    /// its header, a corrupt one as an unknown record or a loss. Returns the number of records in the segment that
-    /// precede the first torn one.
-    fn read(&mut self, mut visit: impl FnMut(u32, StoredRecord, Option<&Header>)) -> u32 {
-        let (count, count_in_file) = self.record_count_bounds();
-        let mut next_offset = Some(self.header.data_offset());
-        for ordinal in 0..count_in_file {
-            let slot = self.slots.get(ordinal as usize).copied().unwrap_or(Slot::Blank);
-            let header = self.locate(ordinal, next_offset, slot);
-            let item = header.and_then(|header| self.read_record(&header));
-            let body = match (header, &item) {
-                (Some(_), Some(_)) => BodyState::Good,
-                (Some(_), None) => BodyState::HeaderOnly,
-                (None, _) => BodyState::Bad,
-            };
-            // Only a damaged record without a slot needs `was_durable`, which may search the whole file.
-            let has_later_write = body != BodyState::Good && slot == Slot::Blank && self.was_durable(ordinal);
-            let known_header = header.or(slot.header());
-            match (verdict(body, SlotState::of(slot), has_later_write), item, known_header) {
-                (Verdict::Keep, Some(item), _) => visit(ordinal, item, header.as_ref()),
-                (Verdict::Unknown, _, Some(known_header)) => visit(ordinal, known_header.without_payload(), None),
-                (Verdict::Torn, ..) => return ordinal,
-                _ => visit(ordinal, StoredRecord::Loss, None),
-            }
-            next_offset = known_header.map(|known_header| known_header.end());
-            self.located_end = self.located_end.max(next_offset.unwrap_or(0));
-        }
-        count
-    }
-
-    /// Reads the id table. Finds the newest seal that has a readable slot, and returns that seal's first ordinal. Every
-    /// earlier record is durable and sealed.
-    fn read_table(&mut self) -> u32 {
-        let (mut last_seal_start, (_, limit)) = (0, self.record_count_bounds());
-        for ordinal in 0..limit {
-            let slot = self.read_slot(ordinal);
-            if slot == Slot::Blank {
-                continue;
-            }
-            self.slots.resize(ordinal as usize, Slot::Blank);
-            self.slots.push(slot);
-            if let Some(header) = slot.header() {
-                // Slots are written only once their records and all earlier seals are durable.
-                self.durable_records = self.durable_records.max(header.round_last.saturating_add(1));
-                last_seal_start = last_seal_start.max(header.round_first);
-                self.record_evidence(&header);
-            }
-        }
-        if self.end == SegmentEnd::Lost {
-            self.end = SegmentEnd::Exactly(self.durable_records);
-        }
-        last_seal_start
-    }
-
-    fn read_slot(&mut self, ordinal: u32) -> Slot {
-        if !self.image.read(slot_offset(ordinal), SLOT_BYTES as u64, &mut self.buffer) {
-            return Slot::Unreadable;
-        }
-        if self.buffer == blank_slot(self.header.nonce, self.header.segment, ordinal) {
-            return Slot::Blank;
-        }
-        match Slot::decode(&self.buffer) {
-            Slot::Good(header) if !self.belongs_to_segment(&header) || header.ordinal != ordinal => Slot::Unreadable,
-            slot => slot,
-        }
-    }
-
-    /// Finds the header of a record: at `next_offset`, where the previous record ends, or at the offset in the slot.
-    /// Searches the file only if neither offset is known.
-    fn locate(&mut self, ordinal: u32, next_offset: Option<u64>, slot: Slot) -> Option<Header> {
-        let offset_in_slot = slot.header().map(|header| header.offset);
-        let offsets = [next_offset, offset_in_slot.filter(|_| offset_in_slot != next_offset)];
-        let header_at_known_offset = offsets.into_iter().flatten().find_map(|offset| self.header_at(offset, ordinal));
-        if header_at_known_offset.is_some() || offsets != [None, None] {
-            return header_at_known_offset;
-        }
-        self.search().get(&ordinal).copied()
-    }
-
-    fn header_at(&mut self, offset: u64, ordinal: u32) -> Option<Header> {
-        let header = self.any_header_at(offset).filter(|header| header.ordinal == ordinal)?;
-        self.record_evidence(&header);
-        Some(header)
-    }
-
-    fn any_header_at(&mut self, offset: u64) -> Option<Header> {
-        if !self.image.read(offset, HEADER_BYTES as u64, &mut self.buffer) {
-            return None;
-        }
-        let header = Header::decode(RECORD_MAGIC, &self.buffer)?;
-        (self.belongs_to_segment(&header) && header.offset == offset).then_some(header)
-    }
-
-    fn belongs_to_segment(&self, header: &Header) -> bool {
-        header.nonce == self.header.nonce && header.segment == self.header.segment
-    }
-
-    /// The record, if its payload is readable and matches its header.
-    fn read_record(&mut self, header: &Header) -> Option<StoredRecord> {
-        let mut payload = Vec::new();
-        let readable = self.image.read(header.offset + HEADER_BYTES as u64, u64::from(header.length), &mut payload);
-        if readable { header.with_payload(payload.into()) } else { None }
-    }
-
-    /// Whether there is evidence of a write that happens only once this record is durable.
-    fn was_durable(&mut self, ordinal: u32) -> bool {
-        if ordinal >= self.durable_records {
-            self.search();
-        }
-        ordinal < self.durable_records
-    }
-
-    /// Searches for records after a damaged header, where record lengths no longer lead to the next record.
-    fn search(&mut self) -> &BTreeMap<u32, Header> {
-        if self.search_results.is_none() {
-            let mut search_results = BTreeMap::new();
-            let mut from = self.located_end;
-            while let Some(offset) = self.image.find(RECORD_MAGIC, from) {
-                from = offset + 1;
-                if let Some(header) = self.any_header_at(offset) {
-                    self.record_evidence(&header);
-                    search_results.insert(header.ordinal, header);
+        let last_in_a_row = (0..).map_while(|ordinal| self.headers.get(&ordinal)).last();
+        let mut from = last_in_a_row.map_or(data_offset(self.entry.capacity), Header::end);
+        while let Some(offset) = self.image.find(RECORD_MAGIC, from) {
+            from = offset + 1;
+            if let Some(header) = self.header_at(offset) {
+                // A round starts only once the previous one is durable.
+                self.durable = self.durable.max(header.round_first);
+                if *self.headers.entry(header.ordinal).or_insert(header) == header {
+                    from = header.end();
                 }
             }
-            self.search_results = Some(search_results);
         }
-        self.search_results.get_or_insert_default()
     }
 
-    /// Notes what a readable header or slot proves: which records were durable, and which view was promised.
-    fn record_evidence(&mut self, header: &Header) {
-        // A round starts only once the previous one is durable. In a sealed segment, all rounds are durable.
-        let durable_count = match self.end {
-            SegmentEnd::Sealed => header.round_last.saturating_add(1),
-            SegmentEnd::Exactly(_) | SegmentEnd::Lost | SegmentEnd::Open => header.round_first,
-        };
-        self.durable_records = self.durable_records.max(durable_count);
-        self.promised = max_in_epoch(self.promised, header.promised);
+    fn read_table(&mut self, count: u32) {
+        let (mut bytes, length) = (Vec::new(), self.image.length());
+        for ordinal in (0..count).take_while(|ordinal| slot_offset(*ordinal) < length) {
+            let slot = match self.image.read(slot_offset(ordinal), SLOT_BYTES as u64, &mut bytes) {
+                false => Slot::Unreadable,
+                true if bytes == blank_slot(self.nonce, &self.entry, ordinal) => Slot::Blank,
+                true => Slot::Written,
+            };
+            self.slots.push(slot);
+            if let Some(header) = self.decode(SLOT_MAGIC, &bytes).filter(|header| header.ordinal == ordinal) {
+                self.headers.insert(ordinal, header);
+                self.durable = ordinal + 1;
+            }
+        }
+    }
+
+    fn header_at(&mut self, offset: u64) -> Option<Header> {
+        let mut bytes = Vec::new();
+        self.image.read(offset, HEADER_BYTES as u64, &mut bytes);
+        self.decode(RECORD_MAGIC, &bytes).filter(|header| header.offset == offset)
+    }
+
+    /// The header in `bytes`, unless it is from another file or is a leftover.
+    fn decode(&self, magic: [u8; 4], bytes: &[u8]) -> Option<Header> {
+        let (header, entry) = (Header::decode(magic, bytes)?, &self.entry);
+        let is_own = header.nonce == self.nonce && header.segment == entry.number;
+        let fits = header.ordinal < entry.capacity
+            && header.offset >= data_offset(entry.capacity)
+            && header.end() <= entry.size;
+        let is_leftover = header.ordinal >= entry.records && header.generation < entry.generation;
+        (is_own && fits && !is_leftover).then_some(header)
+    }
+
+    /// Whether the sealed records are those of the manifest, which then proves them durable.
+    fn check_hash(&mut self) -> bool {
+        let sealed = self.headers.range(..self.entry.records);
+        let found = sealed.fold((0, 0), |(count, hash), (_, header)| (count + 1, header.chain(hash)));
+        let matches = found == (self.entry.records, self.entry.hash);
+        if matches {
+            self.durable = self.durable.max(self.entry.records);
+        }
+        matches
+    }
+
+    /// Replays the records below `end` that were durable. Others may have been dropped as torn, and must not reappear.
+    fn replay_durable(&mut self, end: u32, fold: &mut Fold<'_>) {
+        for (_, header) in self.headers.range(..end.min(self.durable)) {
+            fold.replay(header, read_record(&mut self.image, header));
+        }
+    }
+
+    /// Replays the tail up to its first torn record. Returns whether every record before that one is identified, and
+    /// adds those before the first lost one to `entry`.
+    fn replay_tail(&mut self, entry: &mut SegmentEntry, fold: &mut Fold<'_>, tail: &mut Tail) -> bool {
+        let mut is_complete = true;
+        for ordinal in entry.records..entry.capacity {
+            let Some(&slot) = self.slots.get(ordinal as usize) else { return false };
+            let header = self.headers.get(&ordinal).copied();
+            let record = header.and_then(|header| read_record(&mut self.image, &header));
+            if record.is_none() && slot == Slot::Blank && ordinal >= self.durable {
+                break;
+            }
+            let Some(header) = header else {
+                is_complete = false;
+                continue;
+            };
+            if ordinal >= self.durable {
+                tail.unsynced.extend(record.clone().map(|record| (header, record)));
+            }
+            if slot != Slot::Unreadable {
+                tail.unsealed.push(header);
+            }
+            if is_complete {
+                entry.push(&header);
+            }
+            fold.replay(&header, record);
+        }
+        is_complete
+    }
+
+    /// The offset after the first `records` records, if the rest of the file can be used.
+    fn next_offset(&self, records: u32) -> Option<u64> {
+        let tail = self.entry.records..records;
+        let is_fit = self.image.length() == self.entry.size
+            && !self.image.has_read_errors()
+            && self.slots.len() == self.entry.capacity as usize
+            && self
+                .slots
+                .iter()
+                .zip(0..)
+                .all(|(slot, ordinal)| (*slot == Slot::Blank) == (ordinal >= records) || tail.contains(&ordinal));
+        let ends = self.headers.range(..records).map(|(_, header)| header.end());
+        is_fit.then(|| ends.max().unwrap_or(data_offset(self.entry.capacity)))
     }
 }
 
-impl SlotState {
-    fn of(slot: Slot) -> SlotState {
-        match slot {
-            Slot::Good(_) => SlotState::Good,
-            Slot::Blank => SlotState::Blank,
-            Slot::Unreadable => SlotState::Unreadable,
-        }
-    }
+/// The record, if its payload is readable and matches its header.
+fn read_record(image: &mut Image<'_>, header: &Header) -> Option<Record> {
+    let mut payload = Vec::new();
+    image.read(header.offset + HEADER_BYTES as u64, u64::from(header.length), &mut payload);
+    header.with_payload(payload.into())
 }

@@ -6,7 +6,7 @@
 //! 4096     4096                    rounded up to 4096              the rest
 //! ```
 //! The segment's header is written once, when the file is created or reused. It is stored twice, in different disk
-//! blocks, so that one flipped bit does not lose every record of the segment.
+//! blocks. The records can be read without it.
 //!
 //! The same write fills the table with *blank* slots, each of which names its disk, segment and ordinal. Recovery drops
 //! a damaged record only under its blank slot. Zeros, or a block from elsewhere, therefore never pass for the end of
@@ -15,13 +15,15 @@
 
 use super::{
     block::{self, BLOCK_BYTES, Block},
+    manifest::SegmentEntry,
     record::SLOT_BYTES,
 };
 use crate::{
-    ids::{DiskNonce, Incarnation, NodeId, View},
+    ids::{DiskNonce, NodeId},
     interface::{DiskAction, FileId},
     journal::JournalOptions,
 };
+use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -47,12 +49,13 @@ pub(super) fn slot_offset(ordinal: u32) -> u64 {
     TABLE_OFFSET + u64::from(ordinal) * SLOT_BYTES as u64
 }
 
-pub(super) fn blank_slot(nonce: DiskNonce, segment: u64, ordinal: u32) -> [u8; SLOT_BYTES] {
+pub(super) fn blank_slot(nonce: DiskNonce, entry: &SegmentEntry, ordinal: u32) -> [u8; SLOT_BYTES] {
     let mut slot = [0; SLOT_BYTES];
     slot[..4].copy_from_slice(&BLANK_MAGIC);
     slot[4..8].copy_from_slice(&ordinal.to_le_bytes());
-    slot[8..16].copy_from_slice(&segment.to_le_bytes());
+    slot[8..16].copy_from_slice(&entry.number.to_le_bytes());
     slot[16..32].copy_from_slice(&nonce.0.to_le_bytes());
+    slot[32..40].copy_from_slice(&entry.id.to_le_bytes());
     slot
 }
 
@@ -60,7 +63,7 @@ pub(super) fn blank_slot(nonce: DiskNonce, segment: u64, ordinal: u32) -> [u8; S
 pub(super) fn number_of(bytes: &[u8]) -> u64 {
     let copies = bytes.chunks_exact(BLOCK_BYTES).take(HEADER_COPIES).map(SegmentHeader::decode);
     copies
-        .filter_map(|copy| if let Block::Good(header) = copy { Some(header.segment) } else { None })
+        .filter_map(|copy| if let Block::Good(header) = copy { Some(header.entry.number) } else { None })
         .max()
         .unwrap_or(0)
 }
@@ -68,46 +71,26 @@ pub(super) fn number_of(bytes: &[u8]) -> u64 {
 /// The header at the start of a segment.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(super) struct SegmentHeader {
-    pub(super) segment: u64,
     pub(super) node: NodeId,
     pub(super) nonce: DiskNonce,
-    /// The incarnation that created the segment.
-    pub(super) incarnation: Incarnation,
-    /// The promised view when the segment was created.
-    pub(super) promised: View,
-    /// Maximum number of records.
-    pub(super) records: u32,
-    /// Size of the file in bytes.
-    pub(super) size: u64,
-    /// `Some` only in the first segment of an incarnation.
-    pub(super) begin: Option<IncarnationStart>,
-}
-
-/// How the first segment of an incarnation continues the log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct IncarnationStart {
-    /// An ordinal in the previous segment. The records from that ordinal on are superseded by their copies in this
-    /// segment.
-    pub(super) cut: u32,
-    /// Number of records in segment N - 2, where N is this segment. Each record of segment N - 1 states that number
-    /// too, so this field is needed only if none of those records is readable.
-    pub(super) previous_records: Option<u32>,
-    /// Number of records that were copied into this segment, with their slots, when the journal was opened. They were
-    /// copied before this segment was added to the identity file.
-    pub(super) copies: u32,
+    /// The entry of this segment when it was empty.
+    pub(super) entry: SegmentEntry,
+    /// The final entries that the identity held when this segment was created.
+    pub(super) earlier: Vec<SegmentEntry>,
 }
 
 impl SegmentHeader {
     /// The operation that creates the file, or reuses the file of segment `old`.
     pub(super) fn create(&self, old: Option<u64>) -> DiskAction {
         let mut head = block::encode(MAGIC, self).repeat(HEADER_COPIES);
-        head.reserve_exact(self.records as usize * SLOT_BYTES);
-        (0..self.records).for_each(|ordinal| head.extend_from_slice(&blank_slot(self.nonce, self.segment, ordinal)));
+        head.reserve_exact(self.entry.capacity as usize * SLOT_BYTES);
+        (0..self.entry.capacity)
+            .for_each(|ordinal| head.extend_from_slice(&blank_slot(self.nonce, &self.entry, ordinal)));
         let head = Bytes::from(head);
-        let file = FileId::Segment(self.segment);
+        let file = self.entry.file();
         match old.map(FileId::Segment) {
             Some(old) => DiskAction::Reuse { file, old, head },
-            None => DiskAction::Create { file, size: self.size, head },
+            None => DiskAction::Create { file, size: self.entry.size, head },
         }
     }
 
@@ -115,16 +98,9 @@ impl SegmentHeader {
     pub(super) fn decode(bytes: &[u8]) -> Block<SegmentHeader> {
         block::decode(MAGIC, bytes)
     }
-
-    /// Offset of the segment's data area.
-    pub(super) fn data_offset(&self) -> u64 {
-        data_offset(self.records)
-    }
 }
 
-/// Capacity in records, and size in bytes, of a segment that must hold `records` records with a total of `bytes` bytes.
-/// The results are at least `options.segment_records` and `options.segment_bytes`.
-pub(super) fn geometry(options: &JournalOptions, records: u32, bytes: u64) -> (u32, u64) {
-    let capacity = records.max(options.segment_records);
-    (capacity, options.segment_bytes.max(data_offset(capacity) + bytes))
+/// The size in bytes of a new segment that has room for a record of `bytes` bytes.
+pub(super) fn size_for(options: &JournalOptions, bytes: u64) -> u64 {
+    options.segment_bytes.max(data_offset(options.segment_records) + bytes)
 }

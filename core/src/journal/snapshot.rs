@@ -17,9 +17,8 @@
 //! between any two disk operations leaves either the old log, or the snapshot and the log that follows the snapshot.
 //!
 //! A segment is dropped only if all its records are at or below the snapshot's index. Dropping a segment does not lose
-//! the promises in its headers, because the identity has those promises too. A *loss* (a lost record, see
-//! [`super::recovery`]) may concern any index, so no segment is dropped until every loss is repaired, and the repair is
-//! durable.
+//! the promises in its headers, because the identity has those promises too. A segment with a lost tail stays until
+//! the snapshot covers that loss.
 //!
 //! The blocks of a snapshot are written one at a time, each with its own sync, so that concurrent group commits still
 //! complete quickly. While the node runs, a snapshot is read block by block, to be sent to a peer.
@@ -154,27 +153,11 @@ pub(super) struct Snapshots {
     pub(super) finished_reads: VecDeque<(SnapshotSeal, u64, BlockRead)>,
     /// The number of read errors in a row, by snapshot index and block number.
     pub(super) read_errors: BTreeMap<(Index, u64), u8>,
-    /// All segments in use except the current one, ascending, each with the highest index in it.
-    pub(super) segments: Vec<(u64, Index)>,
     /// The segments whose files can be reused once they are obsolete, ascending. All of them were filled by this
     /// incarnation.
     pub(super) reusable: VecDeque<u64>,
     /// Obsolete segments whose files will be reused for the next segments.
     pub(super) spares: VecDeque<u64>,
-    /// Whether the log has lost records, and whether that loss is repaired.
-    pub(super) loss: LossStatus,
-}
-
-/// The repair status of the losses found when the journal was opened.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) enum LossStatus {
-    /// No record was lost.
-    #[default]
-    None,
-    Unrepaired,
-    /// The losses are repaired. The value is the sequence number of the `Whole` record, which marks the end of the
-    /// repair.
-    Repaired(u64),
 }
 
 impl Snapshots {
@@ -252,12 +235,6 @@ impl Snapshots {
         let surplus = self.spares.split_off(self.spares.len().min(1));
         self.to_remove.extend(surplus.into_iter().map(FileId::Segment));
     }
-
-    /// The oldest segment with a record above `index`. Falls back to `current`, the segment that is being written.
-    fn oldest_above(&self, index: Index, current: u64) -> u64 {
-        let above = self.segments.iter().find(|(_, highest)| *highest > index);
-        above.map_or(current, |(segment, _)| *segment)
-    }
 }
 
 impl Journal {
@@ -323,20 +300,23 @@ impl Journal {
     /// be durable already.
     pub fn seal_snapshot(&mut self) {
         assert!(self.wants_block(), "a snapshot is sealed when all of it is durable");
-        let current = self.current_segment();
-        let losses_are_repaired = match self.snapshots.loss {
-            LossStatus::None => true,
-            LossStatus::Unrepaired => false,
-            LossStatus::Repaired(record) => self.synced >= record,
-        };
         let draft = self.snapshots.draft.as_mut().expect("checked above");
         let seal = draft.seal;
         let old_seal = self.identity.stored.snapshot.replace(seal);
         draft.replaced_file = old_seal.map(|old_seal| file_of(&old_seal)).filter(|file| *file != file_of(&seal));
         draft.seal_change = Some(self.identity.record_change());
-        if losses_are_repaired {
-            let oldest = self.snapshots.oldest_above(seal.index, current);
-            self.identity.stored.oldest_segment = oldest.max(self.identity.stored.oldest_segment);
+        self.drop_segments(seal.index);
+    }
+
+    /// Takes the segments out of use that the snapshot at `index` replaces. The newest one always stays.
+    fn drop_segments(&mut self, index: Index) {
+        let (newest, stored) = (self.segment().number, &mut self.identity.stored);
+        stored.lost_tail.take_if(|lost| lost.through <= index);
+        let needed = self.manifest.iter().find(|entry| entry.highest_index > index).map_or(newest, |it| it.number);
+        let oldest = needed.min(stored.lost_tail.map_or(newest, |lost| lost.segment));
+        if oldest > stored.oldest_segment {
+            stored.oldest_segment = oldest;
+            self.identity.record_change();
         }
     }
 
@@ -372,12 +352,14 @@ impl Journal {
             self.snapshots.sealed = Some(draft.seal);
             self.snapshots.read_errors.clear();
             self.locations.forget_up_to(draft.seal.index);
-            let oldest = self.identity.stored.oldest_segment;
-            let obsolete_count = self.snapshots.segments.partition_point(|(segment, _)| *segment < oldest);
-            let segments: Vec<u64> =
-                self.snapshots.segments.drain(..obsolete_count).map(|(segment, _)| segment).collect();
-            self.snapshots.release_segments(segments, self.spares_max(&draft.seal));
             self.snapshots.to_remove.extend(draft.replaced_file);
+        }
+        if let Some(seal) = self.snapshots.current.filter(|_| self.ready()) {
+            self.drop_segments(seal.index);
+            let oldest = self.identity.durable.oldest_segment;
+            let obsolete_count = self.manifest.partition_point(|entry| entry.number < oldest);
+            let segments = self.manifest.drain(..obsolete_count).map(|entry| entry.number).collect();
+            self.snapshots.release_segments(segments, self.spares_max(&seal));
         }
         self.remove_obsolete(out);
     }
@@ -409,7 +391,7 @@ impl Journal {
     /// Checks that every file on the disk is in use, is kept for reuse, or is about to be removed.
     pub(super) fn audit_files(&self, files: &[FileId]) -> AuditResult {
         let (snapshots, stored) = (&self.snapshots, &self.identity.stored);
-        let segments = snapshots.segments.iter().map(|(segment, _)| *segment).chain(snapshots.spares.iter().copied());
+        let segments = self.manifest.iter().map(|entry| entry.number).chain(snapshots.spares.iter().copied());
         let known: Vec<FileId> = (segments.chain(self.creation.as_ref().and_then(|creation| creation.old)))
             .map(FileId::Segment)
             .chain(stored.snapshot.iter().chain(self.draft()).map(file_of))
@@ -419,7 +401,7 @@ impl Journal {
             .collect();
         let is_leaked = |file: &&FileId| match file {
             FileId::Identity => false,
-            FileId::Segment(segment) if *segment >= stored.newest_segment => false,
+            FileId::Segment(segment) if *segment >= stored.newest_segment() => false,
             _ => !known.contains(file),
         };
         audit::compare("leaked file", files.iter().find(is_leaked), None)?;

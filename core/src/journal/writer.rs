@@ -6,8 +6,10 @@
 
 use super::{
     Journal,
-    record::{ALIGN, HEADER_BYTES, Header, Kind, RECORD_MAGIC, SLOT_BYTES, SLOT_MAGIC, StoredRecord, footprint},
-    segment::{IncarnationStart, SegmentHeader, geometry, slot_offset},
+    manifest::{self, SegmentEntry},
+    record::{ALIGN, HEADER_BYTES, Header, Kind, RECORD_MAGIC, Record, SLOT_BYTES, SLOT_MAGIC, footprint},
+    recovery::Tail,
+    segment::{SegmentHeader, data_offset, size_for, slot_offset},
 };
 use crate::{
     ids::{Digest, Index, OpId, View},
@@ -26,43 +28,31 @@ const PENDING_SLOTS_MAX: usize = 128;
 /// The state of the journal's segments.
 ///
 /// ```text
-/// Closed -> [RestoringIdentity ->] Creating -> Copying -> UpdatingIdentity -> Running
+/// Unstarted -> Syncing -> UpdatingIdentity -> Running -> Closed
 /// Running -> Rolling -> UpdatingIdentity -> Running
 /// ```
+/// A start that has no segment to append to rolls before it runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum WriterStage {
     /// The disk has been read, and nothing is written yet.
-    Closed,
-    /// An interrupted update of the identity is being rolled back.
-    RestoringIdentity,
-    /// The first segment of this incarnation is being created.
-    Creating,
-    /// The recovered records of the last seal, and all later ones, are being copied into this incarnation's first
-    /// segment.
-    Copying,
-    /// The identity is being updated to point to the new segment. `change` is the number of that identity change.
+    Unstarted,
+    /// What a crash may have left in the page cache is being written again.
+    Syncing,
+    /// Records wait until the identity's change with this number is durable.
     UpdatingIdentity { change: u64 },
     /// Records are written as they arrive, in rounds (group commits).
     Running,
     /// The segment is full. Its last round is being sealed, and the next segment is needed.
     Rolling { since: Time },
+    /// The node stops, and the manifest has the end of the log.
+    Closed,
 }
 
-/// The current segment, or the one after it.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Segment {
-    pub(super) number: u64,
-    /// The maximum number of records that the segment can hold.
-    records_max: u32,
-    /// The size of the segment's file in bytes.
-    size: u64,
-    /// Number of valid records in the previous segment.
-    previous_records: u32,
-    /// The ordinal of the next record: how many records precede it in this segment.
-    next_ordinal: u32,
-    next_offset: u64,
-    /// The highest index in any of its records.
-    highest_index: Index,
+/// Where the next record goes in the newest segment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Cursor {
+    pub(super) ordinal: u32,
+    pub(super) offset: u64,
 }
 
 /// A segment file that is being created.
@@ -70,7 +60,7 @@ pub(super) struct Segment {
 pub(super) struct Creation {
     pub(super) op: OpId,
     pub(super) since: Time,
-    segment: Segment,
+    segment: SegmentEntry,
     /// The number of the obsolete segment whose file is reused.
     pub(super) old: Option<u64>,
 }
@@ -80,7 +70,7 @@ pub(super) struct Creation {
 pub(super) struct Round {
     pub(super) op: OpId,
     pub(super) since: Time,
-    segment: u64,
+    pub(super) file: FileId,
     /// Number of appended records that become durable with this write.
     records: u64,
     /// The total number of sealed records once this write has completed, including those sealed earlier.
@@ -88,6 +78,8 @@ pub(super) struct Round {
     bytes: usize,
     /// The headers of the records in this write, to be written as slots later.
     headers: Vec<Header>,
+    /// The headers of the records that this write seals.
+    slots: Vec<Header>,
 }
 
 /// One disk write under construction. Small pieces share a buffer, large payloads are written from their own buffers.
@@ -104,41 +96,36 @@ enum Piece {
 
 impl Creation {
     pub(super) fn file(&self) -> FileId {
-        FileId::Segment(self.segment.number)
+        self.segment.file()
     }
 }
 
-impl Round {
-    pub(super) fn file(&self) -> FileId {
-        FileId::Segment(self.segment)
-    }
-}
-
-impl Segment {
-    fn of(header: &SegmentHeader) -> Self {
-        Self {
-            number: header.segment,
-            records_max: header.records,
-            size: header.size,
-            previous_records: header.begin.map_or(0, |begin| begin.cut),
-            next_ordinal: 0,
-            next_offset: header.data_offset(),
-            highest_index: Index::ZERO,
-        }
+impl Cursor {
+    fn start_of(segment: &SegmentEntry) -> Self {
+        Self { ordinal: 0, offset: data_offset(segment.capacity) }
     }
 
-    fn has_room(&self, record_count: u64, bytes: u64) -> bool {
-        u64::from(self.next_ordinal) + record_count <= u64::from(self.records_max)
-            && self.next_offset + bytes <= self.size
+    fn has_room(self, segment: &SegmentEntry, record_count: u64, bytes: u64) -> bool {
+        u64::from(self.ordinal) + record_count <= u64::from(segment.capacity) && self.offset + bytes <= segment.size
     }
 
     /// Whether half of the slots or half of the data area is used. Then it is time to create the next segment.
-    fn is_half_full(&self) -> bool {
-        self.next_ordinal >= self.records_max / 2 || self.next_offset >= self.size / 2 + self.data_offset() / 2
+    fn is_past_half(self, segment: &SegmentEntry) -> bool {
+        self.ordinal >= segment.capacity / 2 || self.offset >= segment.size / 2 + data_offset(segment.capacity) / 2
     }
+}
 
-    fn data_offset(&self) -> u64 {
-        super::segment::data_offset(self.records_max)
+impl Tail {
+    /// The writes that make the tail durable and sealed, the first one last. Each needs a sync of its own, because a
+    /// slot must never be durable before its record.
+    pub(super) fn writes(self) -> Vec<DiskAction> {
+        let (headers, records): (Vec<Header>, Vec<Record>) = self.unsynced.into_iter().unzip();
+        let mut slots = WriteBuilder::with_capacity_for(self.unsealed.len(), &[]);
+        self.unsealed.chunk_by(|header, next| header.ordinal + 1 == next.ordinal).for_each(|run| slots.slots(run));
+        let mut bodies = WriteBuilder::with_capacity_for(0, &records);
+        headers.chunks(1).zip(records.chunks(1)).for_each(|(header, record)| bodies.records(header, record));
+        let writes = [(slots, self.unsealed.first()), (bodies, headers.first())];
+        writes.into_iter().filter_map(|(pieces, first)| Some(pieces.write(FileId::Segment(first?.segment)))).collect()
     }
 }
 
@@ -146,105 +133,102 @@ impl Journal {
     /// Starts every disk operation that is ready, except rounds, which wait for the end of the driver's loop iteration.
     pub(super) fn proceed(&mut self, now: Time, out: &mut Vec<Output>) {
         match self.stage {
-            WriterStage::Closed if self.identity.needs_rollback() => {
-                self.stage = WriterStage::RestoringIdentity;
-                let op = self.next_op();
-                self.identity.start(now, op, out);
+            WriterStage::Unstarted if self.opening_writes.is_empty() => {
+                self.stage = WriterStage::Rolling { since: now }
             }
-            WriterStage::RestoringIdentity if self.identity.waiting_since().is_some() => {}
-            WriterStage::Closed | WriterStage::RestoringIdentity => {
-                self.stage = WriterStage::Creating;
-                self.create_initial_segment(now, out);
+            WriterStage::Unstarted | WriterStage::Syncing if self.round.is_none() => self.sync_recovered(now, out),
+            WriterStage::UpdatingIdentity { change } if self.identity.is_durable(change) => {
+                self.is_ready = self.cursor.is_some();
+                self.stage = if self.is_ready { WriterStage::Running } else { WriterStage::Rolling { since: now } };
             }
-            WriterStage::Creating => {
-                if let Some(fresh) = self.next_segment.take() {
-                    self.segment = Some(fresh);
-                    self.stage = WriterStage::Copying;
-                    self.write_copies(now, out);
-                } else if self.creation.is_none() && self.may_create() {
-                    // The disk was full, and may have space now.
-                    self.create_initial_segment(now, out);
-                }
-            }
-            WriterStage::Running => {
-                let needs_next_segment = self.segment().is_half_full() && self.next_segment.is_none();
-                if needs_next_segment && self.creation.is_none() && self.may_create() {
-                    self.create_next_segment(now, 0, out);
-                }
-            }
-            WriterStage::Rolling { .. } => self.roll(now, out),
-            WriterStage::Copying | WriterStage::UpdatingIdentity { .. } => {}
+            _ => {}
         }
-        if self.stage == WriterStage::Copying && self.round.is_none() {
-            self.record_segment_in_identity();
+        if self.stage == WriterStage::Running {
+            if self.next_segment.is_none() && (self.wants_roll || self.cursor().is_past_half(self.segment())) {
+                self.create_next_segment(now, 0, out);
+            } else if self.wants_roll {
+                self.stage = WriterStage::Rolling { since: now };
+            }
         }
+        if let WriterStage::Rolling { .. } = self.stage {
+            self.roll(now, out);
+        }
+        self.proceed_with_snapshot(out);
         if self.may_write_identity() && self.identity.wants_update() {
+            self.identity.stored.segments = manifest::listed(&self.manifest).to_vec();
             let op = self.next_op();
             self.identity.start(now, op, out);
         }
-        if let WriterStage::UpdatingIdentity { change } = self.stage
-            && self.identity.is_durable(change)
-        {
-            self.stage = WriterStage::Running;
-        }
-        self.proceed_with_snapshot(out);
     }
 
-    /// The number of the current segment.
-    pub(super) fn current_segment(&self) -> u64 {
-        self.segment().number
-    }
-
-    /// Whether the identity may be written. If it were written before this incarnation's first segment is complete, it
-    /// would record the new incarnation together with the old segment.
+    /// Whether the identity may be written. Its manifest includes the recovered tail, which must be durable first.
     pub(super) fn may_write_identity(&self) -> bool {
-        matches!(self.stage, WriterStage::UpdatingIdentity { .. } | WriterStage::Running | WriterStage::Rolling { .. })
+        !matches!(self.stage, WriterStage::Unstarted | WriterStage::Syncing)
     }
 
-    fn segment(&self) -> &Segment {
-        self.segment.as_ref().expect("a running journal has a segment")
+    pub(super) fn segment(&self) -> &SegmentEntry {
+        self.manifest.last().expect("a running journal has a segment")
     }
 
-    fn create_initial_segment(&mut self, now: Time, out: &mut Vec<Output>) {
-        let copies = u32::try_from(self.copies.len()).expect("no more copies than a segment holds");
-        let bytes = self.copies.iter().map(StoredRecord::footprint).sum();
-        let begin = IncarnationStart { cut: self.cut, previous_records: self.previous_records, copies };
-        let header = self.header(self.identity.stored.newest_segment + 1, copies, bytes, Some(begin));
-        self.create(now, &header, None, out);
+    fn segment_mut(&mut self) -> &mut SegmentEntry {
+        self.manifest.last_mut().expect("a running journal has a segment")
     }
 
-    fn create_next_segment(&mut self, now: Time, bytes: u64, out: &mut Vec<Output>) {
-        let header = self.header(self.segment().number + 1, 0, bytes, None);
-        let can_reuse_file = self.has_standard_size(header.records, header.size);
-        let old = if can_reuse_file { self.snapshots.spares.pop_front() } else { None };
-        self.create(now, &header, old, out);
+    fn cursor(&self) -> Cursor {
+        self.cursor.expect("a running journal appends to its segment")
     }
 
-    fn header(&self, segment: u64, records: u32, bytes: u64, begin: Option<IncarnationStart>) -> SegmentHeader {
-        let identity = &self.identity.stored.identity;
-        let (records, size) = geometry(&self.options, records, bytes);
-        SegmentHeader {
-            segment,
-            node: identity.node,
-            nonce: identity.nonce,
-            incarnation: identity.incarnation,
-            promised: identity.promised,
-            records,
-            size,
-            begin,
+    fn sync_recovered(&mut self, now: Time, out: &mut Vec<Output>) {
+        let Some(action) = self.opening_writes.pop() else {
+            return self.stage = WriterStage::UpdatingIdentity { change: self.identity.record_change() };
+        };
+        let (op, file, headers, slots) = (self.next_op(), action.file(), Vec::new(), Vec::new());
+        out.push(Output::Disk { op, action });
+        self.round = Some(Round { op, since: now, file, records: 0, sealed_records: 0, bytes: 0, headers, slots });
+        self.stage = WriterStage::Syncing;
+    }
+
+    /// Moves on to a new segment as soon as its file exists, so that a snapshot can replace the current one.
+    pub fn close_segment(&mut self, now: Time, out: &mut Vec<Output>) {
+        self.wants_roll = true;
+        self.proceed(now, out);
+    }
+
+    /// Records the end of the log, if the journal is idle and all records are sealed. No record is written afterwards.
+    /// Returns false while the node should wait for that update.
+    pub fn close(&mut self, now: Time, out: &mut Vec<Output>) -> bool {
+        if self.stage == WriterStage::Running && self.round.is_none() && self.unsealed.is_empty() {
+            (self.stage, self.segment_mut().is_closed) = (WriterStage::Closed, true);
+            self.identity.record_change();
+            self.proceed(now, out);
         }
+        self.identity.waiting_since().is_none()
+    }
+
+    /// Creates the next segment, with room for a record of `bytes` bytes, unless that has to wait.
+    fn create_next_segment(&mut self, now: Time, bytes: u64, out: &mut Vec<Output>) {
+        if self.creation.is_some() || !self.may_create() {
+            return;
+        }
+        let mut earlier = manifest::listed(&self.manifest).to_vec();
+        let segment = SegmentEntry {
+            number: earlier.pop().map_or(1, |current| current.number + 1),
+            id: self.identity.durable.generation,
+            capacity: self.options.segment_records,
+            size: size_for(&self.options, bytes),
+            ..SegmentEntry::default()
+        };
+        let old = if self.has_standard_size(&segment) { self.snapshots.spares.pop_front() } else { None };
+        let (op, identity) = (self.next_op(), self.identity());
+        let header = SegmentHeader { node: identity.node, nonce: identity.nonce, entry: segment, earlier };
+        out.push(Output::Disk { op, action: header.create(old) });
+        self.next_segment = None;
+        self.creation = Some(Creation { op, since: now, segment, old });
     }
 
     /// Whether a segment has the standard size, so that its file can be reused.
-    fn has_standard_size(&self, records: u32, size: u64) -> bool {
-        (records, size) == geometry(&self.options, 0, 0)
-    }
-
-    fn create(&mut self, now: Time, header: &SegmentHeader, old: Option<u64>, out: &mut Vec<Output>) {
-        let op = self.next_op();
-        out.push(Output::Disk { op, action: header.create(old) });
-        self.next_segment = None;
-        self.creation = Some(Creation { op, since: now, segment: Segment::of(header), old });
+    fn has_standard_size(&self, segment: &SegmentEntry) -> bool {
+        segment.size == size_for(&self.options, 0)
     }
 
     /// Handles the completed creation of a segment file.
@@ -253,50 +237,28 @@ impl Journal {
         self.clear_disk_full();
     }
 
-    /// Copies the recovered records with their slots, in one write. The segment is used only when this write is durable
-    /// and the durable identity points to the segment.
-    fn write_copies(&mut self, now: Time, out: &mut Vec<Output>) {
-        let copies = core::mem::take(&mut self.copies);
-        if copies.is_empty() {
-            return;
-        }
-        let headers = self.assign_positions(&copies);
-        let mut pieces = WriteBuilder::with_capacity_for(headers.len(), &copies);
-        pieces.slots(&headers);
-        pieces.records(&headers, &copies);
-        let (op, segment) = (self.next_op(), self.segment().number);
-        out.push(pieces.write(op, segment));
-        self.round =
-            Some(Round { op, since: now, segment, records: 0, sealed_records: 0, bytes: 0, headers: Vec::new() });
-    }
-
-    /// Schedules an identity update that names the current segment as the newest.
-    fn record_segment_in_identity(&mut self) {
-        self.identity.stored.newest_segment = self.segment().number;
-        self.stage = WriterStage::UpdatingIdentity { change: self.identity.record_change() };
-    }
-
     /// Continues the switch to the next segment: seals the current one, and creates the next one. An existing next
     /// segment is used if it has room for the first staged record (the oldest one that waits for a round).
     fn roll(&mut self, now: Time, out: &mut Vec<Output>) {
-        let bytes = self.staged.first().map_or(0, StoredRecord::footprint);
-        let next_segment_fits = self.next_segment.as_ref().is_some_and(|next| next.has_room(1, bytes));
-        if !next_segment_fits && self.creation.is_none() && self.may_create() {
+        let bytes = self.staged.first().map_or(0, Record::footprint);
+        let next = self.next_segment.filter(|next| Cursor::start_of(next).has_room(next, 1, bytes));
+        if next.is_none() {
             self.create_next_segment(now, bytes, out);
         }
         if self.round.is_none() && !self.unsealed.is_empty() {
             self.write_round(now, 0, out);
         }
-        if next_segment_fits && self.round.is_none() {
-            let Segment { number, next_ordinal: previous_records, highest_index, records_max, size, .. } =
-                *self.segment();
-            self.snapshots.segments.push((number, highest_index));
-            if self.has_standard_size(records_max, size) {
-                self.snapshots.reusable.push_back(number);
+        let Some(next) = next.filter(|_| self.round.is_none()) else { return };
+        if self.cursor.is_some() {
+            self.segment_mut().is_closed = true;
+            if self.has_standard_size(self.segment()) && !self.wants_roll {
+                self.snapshots.reusable.push_back(self.segment().number);
             }
-            self.segment = self.next_segment.take().map(|next| Segment { previous_records, ..next });
-            self.record_segment_in_identity();
         }
+        let highest_index = self.manifest.last().map_or(Index::ZERO, |entry| entry.highest_index);
+        self.manifest.push(SegmentEntry { highest_index, ..next });
+        (self.cursor, self.next_segment, self.wants_roll) = (Some(Cursor::start_of(&next)), None, false);
+        self.stage = WriterStage::UpdatingIdentity { change: self.identity.record_change() };
     }
 
     /// Whether [`Journal::flush`] would start a round. Commit index records alone do not cause a round.
@@ -311,7 +273,7 @@ impl Journal {
         let (mut fitting_count, mut bytes) = (0, 0);
         for item in &self.staged {
             bytes += item.footprint();
-            if !self.segment().has_room(fitting_count as u64 + 1, bytes) {
+            if !self.cursor().has_room(self.segment(), fitting_count as u64 + 1, bytes) {
                 break;
             }
             fitting_count += 1;
@@ -330,20 +292,19 @@ impl Journal {
         let mut staged = core::mem::take(&mut self.staged);
         let items = &staged[..count];
         let headers = self.assign_positions(items);
-        let unsealed =
-            if count == 0 || self.wants_seal(now) { core::mem::take(&mut self.unsealed) } else { Vec::new() };
+        let slots = if count == 0 || self.wants_seal(now) { core::mem::take(&mut self.unsealed) } else { Vec::new() };
         let sealed_records = if self.unsealed.is_empty() { self.synced } else { self.sealed };
-        let mut pieces = WriteBuilder::with_capacity_for(unsealed.len(), items);
-        pieces.slots(&unsealed);
+        let mut pieces = WriteBuilder::with_capacity_for(slots.len(), items);
+        pieces.slots(&slots);
         pieces.records(&headers, items);
         let bytes = items.iter().map(|item| item.footprint() as usize).sum();
         staged.drain(..count);
         self.staged = staged;
         self.staged_bytes -= bytes;
         self.submitted += count as u64;
-        let (op, segment) = (self.next_op(), self.segment().number);
-        out.push(pieces.write(op, segment));
-        self.round = Some(Round { op, since: now, segment, records: count as u64, sealed_records, bytes, headers });
+        let (op, file) = (self.next_op(), self.segment().file());
+        out.push(Output::Disk { op, action: pieces.write(file) });
+        self.round = Some(Round { op, since: now, file, records: count as u64, sealed_records, bytes, headers, slots });
         self.deferred_since = None;
     }
 
@@ -357,34 +318,30 @@ impl Journal {
     }
 
     /// Assigns the next positions in the current segment to `items`, and returns their headers.
-    fn assign_positions(&mut self, items: &[StoredRecord]) -> Vec<Header> {
+    fn assign_positions(&mut self, items: &[Record]) -> Vec<Header> {
         let identity = &self.identity.stored.identity;
-        let segment = self.segment.as_mut().expect("records have a segment to go to");
-        let first = segment.next_ordinal;
+        let Cursor { ordinal, offset } = self.cursor();
         let mut next = Header {
             nonce: identity.nonce,
-            segment: segment.number,
-            offset: segment.next_offset,
-            ordinal: first,
-            round_first: first,
-            round_last: (first + items.len() as u32).saturating_sub(1),
-            previous_records: segment.previous_records,
+            segment: self.segment().number,
+            offset,
+            ordinal,
+            round_first: ordinal,
+            generation: self.identity.durable.generation,
             length: 0,
             promised: identity.promised,
-            kind: Kind::Loss,
+            kind: Kind::CommitIndex,
             view: View::ZERO,
             index: Index::ZERO,
             digest: Digest(0),
-            committed: false,
         };
         let mut headers = Vec::with_capacity(items.len());
         for item in items {
             let header = next.describe(item);
-            segment.highest_index = segment.highest_index.max(header.index);
             headers.push(header);
             (next.ordinal, next.offset) = (header.ordinal + 1, header.end());
         }
-        (segment.next_ordinal, segment.next_offset) = (next.ordinal, next.offset);
+        self.cursor = Some(Cursor { ordinal: next.ordinal, offset: next.offset });
         headers
     }
 
@@ -393,6 +350,7 @@ impl Journal {
         let round = self.round.take().expect("a round is under way");
         self.sealed = round.sealed_records;
         self.synced += round.records;
+        round.slots.iter().for_each(|header| self.segment_mut().push(header));
         round.headers.iter().for_each(|header| self.locations.record(header));
         if self.unsealed.is_empty() {
             (self.unsealed_since, self.unsealed_bytes) = (now, 0);
@@ -424,27 +382,25 @@ impl Journal {
 }
 
 impl WriteBuilder {
-    fn with_capacity_for(slots: usize, items: &[StoredRecord]) -> Self {
+    fn with_capacity_for(slots: usize, items: &[Record]) -> Self {
         let copied_bytes = |length| if length < ZERO_COPY_BYTES_MIN { length } else { 0 };
-        let payload = |item: &StoredRecord| item.payload().map_or(0, |payload| copied_bytes(payload.len()));
+        let payload = |item: &Record| item.payload().map_or(0, |payload| copied_bytes(payload.len()));
         let records: usize = items.iter().map(|item| HEADER_BYTES + payload(item) + ALIGN as usize).sum();
         Self { buffer: Vec::with_capacity(slots * SLOT_BYTES + records), pieces: Vec::new() }
     }
 
-    /// Adds the slots of one seal. In a slot, `round_first` and `round_last` are the ordinals of the first and last
-    /// record of the seal, which may span several rounds.
+    /// Adds the slots of consecutive records.
     fn slots(&mut self, headers: &[Header]) {
-        let (Some(first), Some(last)) = (headers.first(), headers.last()) else { return };
-        let (round_first, round_last) = (first.ordinal, last.ordinal);
+        let Some(first) = headers.first() else { return };
         let from = self.buffer.len();
         for header in headers {
-            Header { round_first, round_last, ..*header }.encode(SLOT_MAGIC, &mut self.buffer);
+            header.encode(SLOT_MAGIC, &mut self.buffer);
             self.buffer.resize(self.buffer.len() + SLOT_BYTES - HEADER_BYTES, 0);
         }
         self.pieces.push((slot_offset(first.ordinal), Piece::Buffered { from, to: self.buffer.len() }));
     }
 
-    fn records(&mut self, headers: &[Header], items: &[StoredRecord]) {
+    fn records(&mut self, headers: &[Header], items: &[Record]) {
         let Some(first) = headers.first() else { return };
         let mut from = self.buffer.len();
         let mut offset = first.offset;
@@ -468,13 +424,13 @@ impl WriteBuilder {
         }
     }
 
-    fn write(self, op: OpId, segment: u64) -> Output {
+    fn write(self, file: FileId) -> DiskAction {
         let buffer = Bytes::from(self.buffer);
         let bytes = |piece| match piece {
             Piece::Buffered { from, to } => buffer.slice(from..to),
             Piece::ZeroCopy(payload) => payload,
         };
         let writes = self.pieces.into_iter().map(|(offset, piece)| (offset, bytes(piece))).collect();
-        Output::Disk { op, action: DiskAction::Write { file: FileId::Segment(segment), writes } }
+        DiskAction::Write { file, writes }
     }
 }

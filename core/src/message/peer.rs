@@ -515,9 +515,8 @@ pub struct Promise<P = Batch> {
     pub compacted_through: Index,
     /// The sender knows everything up to here to be committed.
     pub commit_index: Index,
-    /// Whether the sender's log is incomplete. If so, a newer record may have been lost at any index whose entry is not
-    /// marked `certain`.
-    pub loss: bool,
+    /// Up to this index, the sender may have lost records that it cannot identify, except at entries marked `certain`.
+    pub lost_through: Index,
     /// In ascending order of index.
     pub entries: Vec<PromiseEntry<P>>,
 }

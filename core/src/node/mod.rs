@@ -240,7 +240,9 @@ impl<S: Service> Node<S> {
         }
         let indexes = recovered.entries.iter().map(|entry| entry.index);
         let last_evicted = recovered.base.plus(recovered.evicted.len() as u64);
-        check_gaps(last_evicted, indexes, recovered.commit_index, recovered.loss).map_err(OpenError::LogGap)?;
+        let reached =
+            recovered.commit_index.max(Some(recovered.lost_through).filter(|it| *it < Index::MAX).unwrap_or_default());
+        check_gaps(last_evicted, indexes, reached, recovered.has_loss()).map_err(OpenError::LogGap)?;
         // A node ignores a peer's round above `ROUND_MAX`, and a candidate only adds one to the highest round seen. So
         // the rounds of valid views stay far below twice `ROUND_MAX`.
         if recovered.identity.promised.round_in_epoch() > 2 * View::ROUND_MAX {
@@ -808,7 +810,10 @@ impl<S: Service> Node<S> {
     /// Abandoning those writes is safe, because their records were never acknowledged.
     fn is_ready_to_stop(&mut self, out: &mut Vec<Output>) -> bool {
         let timeout = self.config.options.election_timeout;
-        self.replica.is_settled() && !self.journal.wants_flush() && !self.journal.is_writing()
+        self.replica.is_settled()
+            && !self.journal.wants_flush()
+            && !self.journal.is_writing()
+            && self.journal.close(self.now, out)
             || self.journal.waiting_since().is_some_and(|since| self.now.since(since) >= timeout)
             || self.with_turn(out, |replica, turn| replica.is_disk_stalled(turn))
     }
@@ -850,7 +855,7 @@ fn recovery_notes(recovered: &Recovered) -> Vec<Output> {
         incarnation: recovered.identity.incarnation,
         promised: recovered.identity.promised,
         unknown: recovered.entries.iter().filter(|entry| entry.unknown.is_some()).count() as u64,
-        loss: recovered.loss,
+        loss: recovered.has_loss(),
     };
     let base = recovered.base;
     let snapshot = match recovered.snapshot {

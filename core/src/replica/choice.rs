@@ -70,8 +70,8 @@ pub struct Answer {
     pub compacted_through: Index,
     /// The member knows everything up to here to be committed.
     pub commit_index: Index,
-    /// Whether the member's log is incomplete: it cannot identify every record that it lost.
-    pub loss: bool,
+    /// Up to this index, the member may have lost records that it cannot identify.
+    pub lost_through: Index,
     /// Whether the member has asked for a snapshot after it sent this answer. That shows that the member has lost its
     /// state, so it has no snapshot to send.
     pub has_lost_state: bool,
@@ -178,7 +178,7 @@ pub fn decide(
     let mut hiding = silent;
     for (node, answer) in complete_answers() {
         let entry = answer.entries.get(&k);
-        let may_have_lost_record = answer.loss && !entry.is_some_and(|entry| entry.certain);
+        let may_have_lost_record = k <= answer.lost_through && !entry.is_some_and(|entry| entry.certain);
         let has_newer_unknown =
             entry.and_then(|entry| entry.unknown).is_some_and(|unknown| unknown.committed || unknown.view > u);
         if may_have_lost_record || has_newer_unknown || k <= answer.compacted_through {
@@ -202,14 +202,17 @@ pub fn decide(
 }
 
 /// Whether the answers prove that nothing is chosen above the highest index that they report. Only members that did not
-/// answer, or cannot identify every lost record, could hide something there.
+/// answer, or know no bound of their lost records, could hide something there.
 pub fn rules_out_later_entries(
     quorums: &QuorumSystem,
     required: RequiredReports,
     answers: &BTreeMap<NodeId, Answer>,
 ) -> bool {
-    let fully_reported: NodeSet =
-        answers.iter().filter(|(_, answer)| answer.complete && !answer.loss).map(|(node, _)| *node).collect();
+    let fully_reported: NodeSet = answers
+        .iter()
+        .filter(|(_, answer)| answer.complete && answer.lost_through <= answer.end.minus(1))
+        .map(|(node, _)| *node)
+        .collect();
     required.are_present(
         quorums,
         quorums.members().difference(fully_reported),

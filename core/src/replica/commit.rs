@@ -19,7 +19,12 @@
 //! replica that accepted anything at that index in this leader's view accepted the same batch.
 //! With index exclusivity, the leader steps down in more cases: see [`super::proposing`].
 
-use super::{Replica, Role, eviction::BatchRequest, log::Log, turn::Turn};
+use super::{
+    Replica, Role,
+    eviction::BatchRequest,
+    log::{Log, LogEntry},
+    turn::Turn,
+};
 use crate::{
     batch::Batch,
     ids::{Digest, Incarnation, Index, NodeId, NodeSet, View},
@@ -72,12 +77,24 @@ struct Fetch {
     at: Time,
 }
 
-/// The log is incomplete: recovery could not tell which records are lost, so any index may be affected. Repair
-/// ends when everything up to `repair_target` is committed here. The target is one window above a leader's commit
-/// index. The leader must have reported that commit index in answer to a request of this replica's current incarnation.
-#[derive(Clone, Debug, Default)]
+/// The log is incomplete: recovery could not tell which records up to `lost_through` are lost. Repair ends when
+/// everything up to `repair_target` is committed here. If the loss has no bound, the target is one window above a
+/// leader's commit index. The leader must have reported it in answer to a request of this replica's incarnation.
+#[derive(Clone, Debug)]
 pub(super) struct IncompleteLog {
+    lost_through: Index,
     repair_target: Option<Index>,
+}
+
+impl IncompleteLog {
+    /// `None` if nothing is lost. Extends `log` to the bound of the loss, so that a candidate decides up to there.
+    pub(super) fn new(lost_through: Index, log: &mut Log) -> Option<Self> {
+        let repair_target = (lost_through < Index::MAX).then_some(lost_through);
+        if repair_target > Some(log.last()) {
+            log.restore(lost_through, LogEntry::default());
+        }
+        (lost_through > Index::ZERO).then_some(Self { lost_through, repair_target })
+    }
 }
 
 impl CommitTracker {
@@ -159,8 +176,8 @@ impl Replica {
         let Some((batch, was_certain)) = self.log.commit(index) else { return };
         turn.note(Note::Committed { index, digest: batch.digest(), how });
         if !was_certain {
-            // The log is incomplete, and a lost record may have belonged to this index. A commit index in the journal
-            // covers only the records written after the loss, so the entry is journalled again.
+            // The log is incomplete, and a lost record may have belonged to this index. That record could come back
+            // and hide this one, so the entry is journalled again.
             turn.journal.append(Record::Committed { index, batch: batch.clone() });
         }
     }
@@ -182,11 +199,16 @@ impl Replica {
         {
             self.incomplete_log = None;
             self.log.make_certain();
-            self.recorded_commit_index = commit_index;
-            turn.journal.append(Record::CommitIndex { index: commit_index });
-            turn.journal.append(Record::Whole);
+            self.record_commit_index(turn);
+            turn.journal.bound_loss(commit_index);
             turn.note(Note::Whole);
         }
+    }
+
+    /// Appends a commit record that is synced at once.
+    pub(super) fn record_commit_index(&mut self, turn: &mut Turn) {
+        self.recorded_commit_index = self.log.commit_index();
+        turn.journal.append_commit_index(self.log.commit_index(), self.log.commit_hash());
     }
 
     pub(super) fn chosen_received(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, digest: Digest) {
@@ -490,6 +512,11 @@ impl Replica {
     }
 
     // ---- Incomplete logs.
+
+    /// See [`Recovered::lost_through`](crate::journal::Recovered::lost_through).
+    pub(super) fn lost_through(&self) -> Index {
+        self.incomplete_log.as_ref().map_or(Index::ZERO, |incomplete| incomplete.lost_through)
+    }
 
     /// Sets the index up to which an incomplete log must be committed to count as repaired. `commit_index` comes from a
     /// leader that has committed its recovered range, in answer to a request of this replica's current incarnation.

@@ -187,10 +187,8 @@ impl Replica {
         if matches!(self.role, Role::Leader(_)) {
             self.send_heartbeat(turn);
         }
-        let commit_index = self.log.commit_index();
-        self.recorded_commit_index = commit_index;
-        self.epochs.recording_end = Some(commit_index);
-        turn.journal.append_commit_index(commit_index);
+        self.epochs.recording_end = Some(self.log.commit_index());
+        self.record_commit_index(turn);
         self.withheld.push(turn.journal, || Effect::EpochEnded);
         true
     }

@@ -355,7 +355,7 @@ impl Log {
                 return Err(Diverged(index));
             }
             // A repeated acceptance needs no new record, but only if the entry is `certain`. An uncertain entry is
-            // journalled again, because a commit index record commits only the records written since the last loss.
+            // journalled again, so that its record is newer than every lost one.
             Some((accepted, stored_batch))
                 if *accepted == view && stored_batch.digest() == batch.digest() && !repaired && entry.certain =>
             {

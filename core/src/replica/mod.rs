@@ -208,9 +208,8 @@ impl Replica {
     ) -> Self {
         let mut log = Log::above(recovered.base, recovered.base_hash, recovered.evicted, history);
         for entry in recovered.entries {
-            let certain = entry.certain || !recovered.loss;
             let (accepted, committed, unknown) = (entry.accepted, entry.committed, entry.unknown.map(Box::new));
-            log.restore(entry.index, LogEntry { accepted, committed, unknown, certain });
+            log.restore(entry.index, LogEntry { accepted, committed, unknown, certain: entry.certain });
         }
         let identity = recovered.identity;
         let options = config.options.clone();
@@ -228,6 +227,7 @@ impl Replica {
             promise_ticket: ticket,
             highest_round: identity.promised.round,
             role: Role::Follower,
+            incomplete_log: IncompleteLog::new(recovered.lost_through, &mut log),
             log,
             withheld: WithheldEffects::default(),
             links: Links::new(config, &identity, &epoch_config),
@@ -235,7 +235,6 @@ impl Replica {
             delegations: Delegations::default(),
             forwards: Forwards::new(&options),
             handover: None,
-            incomplete_log: recovered.loss.then(IncompleteLog::default),
             requests: RequestQueue::new(&options),
             reads: Reads::default(),
             quorum_reads: QuorumReads::default(),
@@ -430,7 +429,8 @@ impl Replica {
         }
         if self.log.commit_index() > self.recorded_commit_index && turn.journal.wants_flush() {
             self.recorded_commit_index = self.log.commit_index();
-            turn.journal.append(Record::CommitIndex { index: self.recorded_commit_index });
+            turn.journal
+                .append(Record::CommitIndex { index: self.recorded_commit_index, hash: self.log.commit_hash() });
         }
     }
 
@@ -448,6 +448,9 @@ impl Replica {
     pub fn shut_down(&mut self, turn: &mut Turn) {
         if self.is_leader_or_candidate() {
             self.become_follower(turn, StepDown::Stopping);
+        }
+        if self.log.commit_index() > self.recorded_commit_index {
+            self.record_commit_index(turn);
         }
         self.refuse_waiting(turn);
         self.give_up_quorum_reads(turn, Time::NEVER);

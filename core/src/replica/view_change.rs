@@ -475,7 +475,7 @@ impl Replica {
         answer.end = answer.end.max(promise.end);
         answer.commit_index = answer.commit_index.max(promise.commit_index);
         answer.compacted_through = answer.compacted_through.max(promise.compacted_through);
-        answer.loss |= promise.loss;
+        answer.lost_through = answer.lost_through.max(promise.lost_through);
         answer.entries.extend(promise.entries.into_iter().map(|entry| (entry.index, entry)));
         answer.complete = answer.covered >= answer.end;
         if answer.complete {
@@ -548,7 +548,7 @@ impl Replica {
             end,
             compacted_through: self.log.base(),
             commit_index: self.commits.known_commit_index(&self.log),
-            loss: self.incomplete_log.is_some(),
+            lost_through: self.lost_through(),
             has_lost_state: self.has_lost_state(),
             entries: entries.collect(),
             complete: true,
@@ -668,7 +668,7 @@ impl Replica {
             end,
             compacted_through: self.log.base(),
             commit_index: self.commits.known_commit_index(&self.log),
-            loss: self.incomplete_log.is_some(),
+            lost_through: self.lost_through(),
             entries,
         }
     }

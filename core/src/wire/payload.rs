@@ -187,7 +187,7 @@ fn try_map_batches<'m, P, Q, E>(
 
 impl<P> Promise<P> {
     fn try_map_payloads<'m, Q, E>(&'m self, convert: &mut impl FnMut(&'m P) -> Result<Q, E>) -> Result<Promise<Q>, E> {
-        let Promise { view, from, to, end, compacted_through, commit_index, loss, ref entries } = *self;
+        let Promise { view, from, to, end, compacted_through, commit_index, lost_through, ref entries } = *self;
         let mut converted = Vec::with_capacity(entries.len());
         for &PromiseEntry { index, ref accepted, omitted, committed, unknown, certain } in entries {
             let accepted = match accepted {
@@ -196,7 +196,7 @@ impl<P> Promise<P> {
             };
             converted.push(PromiseEntry { index, accepted, omitted, committed, unknown, certain });
         }
-        Ok(Promise { view, from, to, end, compacted_through, commit_index, loss, entries: converted })
+        Ok(Promise { view, from, to, end, compacted_through, commit_index, lost_through, entries: converted })
     }
 }
 

@@ -44,7 +44,7 @@ fn promise() -> Promise {
         end: Index(12),
         compacted_through: Index(2),
         commit_index: Index(4),
-        loss: true,
+        lost_through: Index::MAX,
         entries: vec![
             entry(5, Some((VIEW, batch(3))), None),
             entry(6, Some((VIEW, Batch::noop())), Some(unknown)),

@@ -57,7 +57,7 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
             end: words.index("end"),
             compacted_through: Index::ZERO,
             commit_index: words.index("commit"),
-            loss: false,
+            lost_through: Index::ZERO,
             entries: Vec::new(),
         })),
         "Transfer" => PeerMessage::Transfer { view: view? },

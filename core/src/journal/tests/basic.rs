@@ -39,7 +39,7 @@ fn written_records_are_read_back() {
         assert_eq!(one.accepted, Some((view(1), batch(1001, 8))));
         assert_eq!(two.accepted, Some((view(1), batch(1002, 8))));
         assert_eq!(three.accepted, Some((View::ZERO, batch(9, 10_000))));
-        assert!(!harness.recovered.loss);
+        assert!(!harness.recovered.has_loss());
     }
 }
 
@@ -130,7 +130,7 @@ fn without_persistence_nothing_is_written_and_everything_counts_as_durable() {
 
 /// If the hashes of the files change, the format has changed: increase `FORMAT_VERSION`.
 #[test]
-fn the_format_is_that_of_version_10() {
+fn the_format_is_that_of_version_11() {
     let options = options(8, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.journal.promise(view(2));
@@ -138,12 +138,25 @@ fn the_format_is_that_of_version_10() {
         accepted(2, 1),
         commit_index(1),
         Record::Committed { index: Index(2), batch: batch(3, 9) },
-        Record::Whole,
     ]);
     harness.run_until_idle();
     harness.disk.write(FileId::Segment(1), crate::journal::segment::data_offset(8) + 100, b"rot");
     let harness = harness.reopen(&options);
     let hashes: Vec<u64> = harness.disk.files.values().map(|bytes| xxhash_rust::xxh3::xxh3_64(bytes)).collect();
-    let expected = [0xa1819bc96703a0db, 0x2a9d6ccaf53338e8, 0x5120a4850475a36e];
-    assert_eq!(hashes, expected, "identity and two segments: {hashes:x?}");
+    expect_test::expect!["[6adbcc770dbbff74, 7dc20ab5f46856fc]"].assert_eq(&alloc::format!("{hashes:x?}"));
+}
+
+#[test]
+fn starts_take_no_space() {
+    let options = options(1024, 128 << 10);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    let files = harness.disk.files();
+    for start in 1..=200 {
+        harness.append_in_rounds([accepted(start, 1)]);
+        if start % 2 == 0 {
+            harness.close();
+        }
+        harness = harness.reopen(&options);
+    }
+    assert_eq!(harness.disk.files(), files);
 }

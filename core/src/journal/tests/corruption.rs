@@ -22,12 +22,13 @@ struct Run {
     disk: CachedDisk,
     pending: VecDeque<Output>,
     now: Time,
+    written: Vec<(Index, Batch)>,
 }
 
 impl Run {
     fn open(disk: CachedDisk, options: &JournalOptions) -> Run {
         let (journal, recovered) = open(&mut disk.visible_files(), options).unwrap_or_else(|error| panic!("{error}"));
-        Run { journal, recovered, disk, pending: VecDeque::new(), now: Time(1) }
+        Run { journal, recovered, disk, pending: VecDeque::new(), now: Time(1), written: Vec::new() }
     }
 
     /// Does one thing: completes a disk operation, flushes, continues the snapshot, or performs the next of `actions`.
@@ -44,10 +45,12 @@ impl Run {
         } else {
             match actions.next() {
                 None => return false,
-                Some(Action::Snapshot(index)) => self.journal.draft_snapshot(index, (index.0, 0), 64, &mut out),
+                Some(Action::Snapshot(index)) => {
+                    self.journal.draft_snapshot(index, (index.0, log_hash(&self.written, index)), 64, &mut out)
+                }
                 Some(Action::Append(records)) => {
                     self.now = self.now + half_seal_interval(&self.journal.options);
-                    records.into_iter().for_each(|record| self.journal.append(record));
+                    records.into_iter().for_each(|record| self.journal.append(with_hash(record, &self.written)));
                 }
                 Some(Action::Promise(view)) => self.journal.promise(view),
                 Some(Action::Idle) => {
@@ -80,7 +83,7 @@ fn batches_appended_by(actions: &[Action]) -> Vec<(Index, Batch)> {
         actions.iter().flat_map(|action| if let Action::Append(records) = action { records.clone() } else { vec![] });
     let batches = records.filter_map(|record| match record {
         Record::Accepted { index, batch, .. } | Record::Committed { index, batch } => Some((index, batch)),
-        Record::CommitIndex { .. } | Record::Whole => None,
+        Record::CommitIndex { .. } => None,
     });
     batches.collect()
 }
@@ -92,7 +95,7 @@ fn batches_appended_by(actions: &[Action]) -> Vec<(Index, Batch)> {
 fn explore(options: &JournalOptions, actions: &[Action], granularity: Granularity) -> (usize, usize) {
     let written = batches_appended_by(actions);
     let (mut identified, mut lost) = (0, 0);
-    let mut incarnation = Run::open(CachedDisk::formatted(), options);
+    let mut incarnation = Run { written: written.clone(), ..Run::open(CachedDisk::formatted(), options) };
     let mut remaining_actions = actions.iter().cloned();
     loop {
         for crash in incarnation.disk.crashes(&incarnation.pending, granularity) {
@@ -106,18 +109,18 @@ fn explore(options: &JournalOptions, actions: &[Action], granularity: Granularit
                 let segment_records = options.segment_records;
                 for header in record_headers(&disk, file, segment_records) {
                     let mut corrupted = disk.clone();
-                    corrupted.write(file, header.offset + 70, b"rot");
+                    corrupted.write(file, header.offset, &vec![0x55; (header.end() - header.offset) as usize]);
                     let (_, mut found) = open(&mut corrupted, options).unwrap();
                     found.identity = clean.identity.clone();
                     assert_eq!(check_recovered(&clean, &written, &found), Ok(()), "{header:?}");
-                    assert!(!found.loss, "no loss: the intact slot identifies {header:?}");
+                    assert!(!found.has_loss(), "no loss: the intact slot identifies {header:?}");
                     identified += usize::from(found != clean);
 
                     corrupted.write(file, slot_offset(header.ordinal), &[0; SLOT_BYTES]);
                     let (_, mut found) = open(&mut corrupted, options).unwrap();
                     found.identity = clean.identity.clone();
                     assert_eq!(check_recovered(&clean, &written, &found), Ok(()), "{header:?} and its slot");
-                    lost += usize::from(found.loss);
+                    lost += usize::from(found.has_loss());
                 }
             }
         }

@@ -256,11 +256,10 @@ fn model(records: &[Record]) -> (BTreeMap<Index, (View, Batch, bool)>, Index) {
             Record::Committed { index, batch } => {
                 entries.insert(*index, (View::ZERO, batch.clone(), true));
             }
-            Record::CommitIndex { index } => {
+            Record::CommitIndex { index, .. } => {
                 last_committed = last_committed.max(*index);
                 entries.range_mut(..=*index).for_each(|(_, entry)| entry.2 = true);
             }
-            Record::Whole => {}
         }
     }
     (entries, last_committed)
@@ -289,9 +288,13 @@ impl History {
         }
     }
 
+    fn batches(&self) -> Vec<(Index, Batch)> {
+        model(&self.records).0.into_iter().map(|(index, (_, batch, _))| (index, batch)).collect()
+    }
+
     /// Compares the recovered state with the history. Then truncates the history to the records that survived.
     fn check_after_reopen(&mut self, recovered: &Recovered) {
-        assert!(!recovered.loss, "nothing is corrupt");
+        assert!(!recovered.has_loss(), "nothing is corrupt");
         assert!(recovered.entries.iter().all(|entry| entry.unknown.is_none() && entry.certain), "{recovered:?}");
         assert!(self.sealed_snapshot <= recovered.base && recovered.base <= self.started_snapshot, "{recovered:?}");
         let snapshot = recovered.snapshot.map_or(Index::ZERO, |seal| seal.index);
@@ -361,13 +364,13 @@ impl Explorer {
                 match actions.next() {
                     Some(Action::Snapshot(index)) => {
                         history.started_snapshot = index;
-                        journal.draft_snapshot(index, (index.0, 0), 64, &mut out);
+                        journal.draft_snapshot(index, (index.0, log_hash(&history.batches(), index)), 64, &mut out);
                     }
                     Some(Action::Append(records)) => {
                         now = now + half_seal_interval(&self.options);
                         records.into_iter().for_each(|record| {
                             history.records.push(record.clone());
-                            journal.append(record);
+                            journal.append(with_hash(record, &history.batches()));
                         });
                         tickets.push_back((journal.ticket(), history.records.len(), history.requested_promise));
                     }

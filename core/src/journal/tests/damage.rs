@@ -64,7 +64,7 @@ fn populated_harness(options: &JournalOptions) -> Harness {
     harness.append_in_rounds([commit_index(6), accepted(5, 8)]);
     harness.append_in_rounds([accepted(5, 10), Record::Committed { index: Index(12), batch: batch(12, 700) }]);
     harness.run_until_idle();
-    assert!(harness.disk.files.len() > 4);
+    assert!(harness.disk.files.len() > 3);
     harness
 }
 
@@ -79,7 +79,7 @@ pub(super) fn check_recovered(
     ensure(damaged.identity == clean.identity, "the identity survives any single fault")?;
     ensure(damaged.divergence.is_none(), "no divergence")?;
     ensure(damaged.commit_index <= clean.commit_index, "the commit index does not grow")?;
-    ensure(damaged.commit_index == clean.commit_index || damaged.loss, "a commit index is not lost silently")?;
+    ensure(damaged.commit_index == clean.commit_index || damaged.has_loss(), "a commit index is not lost silently")?;
     for entry in &damaged.entries {
         let was_written = |(_, found): &(View, Batch)| written.contains(&(entry.index, found.clone()));
         ensure(entry.accepted.as_ref().is_none_or(was_written), "every recovered batch was written")?;
@@ -91,18 +91,21 @@ pub(super) fn check_recovered(
     for original in &clean.entries {
         let (view, batch) = original.accepted.clone().expect("an undamaged entry has its batch");
         let Some(entry) = damaged.entries.iter().find(|entry| entry.index == original.index) else {
-            ensure(damaged.loss, "an entry is not lost silently")?;
+            ensure(damaged.has_loss(), "an entry is not lost silently")?;
             continue;
         };
         let has_batch = entry.accepted.as_ref().is_some_and(|(_, found)| *found == batch);
         let is_identified = entry.unknown.as_ref().is_some_and(|unknown| unknown.digest == batch.digest());
         let is_current =
             has_batch && (entry.committed || entry.accepted.as_ref().is_some_and(|(found, _)| *found == view));
-        ensure(is_current || is_identified || damaged.loss && !entry.certain, "a newer record is not lost silently")?;
+        ensure(
+            is_current || is_identified || damaged.has_loss() && !entry.certain,
+            "a newer record is not lost silently",
+        )?;
         ensure(!entry.committed || has_batch, "an entry marked committed has the committed batch")?;
         ensure(!entry.committed || original.committed, "nothing becomes committed by damage")?;
         let known_committed = entry.committed || entry.unknown.is_some_and(|unknown| unknown.committed);
-        ensure(known_committed || !original.committed || damaged.loss, "a commit is not lost silently")?;
+        ensure(known_committed || !original.committed || damaged.has_loss(), "a commit is not lost silently")?;
     }
     Ok(())
 }
@@ -134,7 +137,11 @@ impl Fixture {
         }
         let second = Harness::open(first.disk, &self.options).recovered;
         let same = second.entries == first.recovered.entries && second.commit_index == first.recovered.commit_index;
-        assert!(same && second.loss == first.recovered.loss, "{damages:?}: {:#?}\nthen\n{second:#?}", first.recovered);
+        assert!(
+            same && second.has_loss() == first.recovered.has_loss(),
+            "{damages:?}: {:#?}\nthen\n{second:#?}",
+            first.recovered
+        );
         first.recovered != self.clean
     }
 }

@@ -196,13 +196,17 @@ fn journal_is_backlogged_while_many_bytes_wait_for_a_full_disk() {
 }
 
 #[test]
-fn an_incarnation_that_starts_on_a_full_disk_acknowledges_nothing_before_there_is_space() {
+fn a_start_that_needs_a_new_segment_acknowledges_nothing_before_there_is_space() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 64 << 10));
     harness.append_in_rounds([accepted(1, 1)]);
+    harness.disk.write(FileId::Segment(1), crate::journal::segment::slot_offset(9), b"rot");
     let mut harness = Harness::open(harness.disk, &options(32, 64 << 10));
     harness.append(accepted(1, 2));
     let ticket = harness.journal.ticket();
     harness.flush();
+    while pending_file(&harness) != Some(FileId::Segment(2)) {
+        assert!(harness.step());
+    }
     let full_since = harness.now;
     for _ in 0..3 {
         assert_eq!(pending_file(&harness), Some(FileId::Segment(2)));

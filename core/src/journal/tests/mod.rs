@@ -202,7 +202,20 @@ impl Harness {
         if let Record::Accepted { index, batch, .. } | Record::Committed { index, batch } = &record {
             self.written.push((*index, batch.clone()));
         }
-        self.journal.append(record);
+        self.journal.append(with_hash(record, &self.written));
+    }
+
+    fn begin_close(&mut self) {
+        let mut out = Vec::new();
+        assert!(!self.journal.close(self.now, &mut out));
+        self.pending.extend(out);
+    }
+
+    /// Stops cleanly.
+    fn close(&mut self) {
+        self.run_until_idle();
+        self.begin_close();
+        self.settle();
     }
 
     /// Appends these records, each in its own round (group commit). The rounds are so far apart that each round also
@@ -218,7 +231,7 @@ impl Harness {
     /// Starts a snapshot. The operation that creates its file is then the last in `pending`.
     fn draft_snapshot(&mut self, index: u64) {
         let mut out = Vec::new();
-        self.journal.draft_snapshot(Index(index), (index, 0), 64, &mut out);
+        self.journal.draft_snapshot(Index(index), (index, log_hash(&self.written, Index(index))), 64, &mut out);
         self.pending.extend(out);
     }
 
@@ -230,7 +243,7 @@ impl Harness {
         self.settle();
     }
 
-    /// Reopens the same directory after a clean shutdown.
+    /// Reopens the same directory as it is.
     fn reopen(self, options: &JournalOptions) -> Harness {
         Harness { written: self.written, ..Harness::open_until_ready(self.disk, options) }
     }
@@ -256,6 +269,20 @@ fn accepted(view_round: u64, index: u64) -> Record {
     Record::Accepted { view: view(view_round), index: Index(index), batch: batch(view_round * 1000 + index, 8) }
 }
 
+/// A commit record, which gets its hash from [`with_hash`].
 fn commit_index(index: u64) -> Record {
-    Record::CommitIndex { index: Index(index) }
+    Record::CommitIndex { index: Index(index), hash: 0 }
+}
+
+/// The log hash of the newest batches in `written`.
+fn log_hash(written: &[(Index, Batch)], index: Index) -> u64 {
+    let newest = BTreeMap::from_iter(written.iter().map(|(index, batch)| (*index, batch.digest())));
+    newest.range(..=index).fold(0, |hash, (_, digest)| digest.chain(hash))
+}
+
+fn with_hash(record: Record, written: &[(Index, Batch)]) -> Record {
+    match record {
+        Record::CommitIndex { index, hash: 0 } => Record::CommitIndex { index, hash: log_hash(written, index) },
+        record => record,
+    }
 }

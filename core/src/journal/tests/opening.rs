@@ -107,6 +107,8 @@ fn a_leftover_of_an_interrupted_update_is_never_paired() {
         let mut harness = Harness::open(disk, &options);
         assert_eq!(harness.recovered.identity.promised, view(2));
         harness.flush();
+        // The first write only restores the second half.
+        harness.step();
         while let Some(Output::Disk { action, .. }) = harness.pending.front() {
             if let DiskAction::Write { file: FileId::Identity, writes } = action {
                 // The counter is the first field of a slot.
@@ -124,7 +126,25 @@ fn a_leftover_of_an_interrupted_update_is_never_paired() {
     }
 }
 
-/// The log repeats the promise in every segment header, in every record, and in the segment's slot for that record.
+#[test]
+fn identity_survives_a_torn_half_at_each_of_two_power_losses() {
+    let (mut disk, writes, options) = identity_update();
+    let tear = |disk: &mut Disk, action| {
+        slots_of(&action).iter().for_each(|(offset, slot)| disk.write(FileId::Identity, *offset, &slot[..14]));
+    };
+    disk.perform(&writes[0]);
+    tear(&mut disk, writes[1].clone());
+    let mut harness = Harness::open(disk, &options);
+    harness.flush();
+    while let Some(Output::Disk { action, .. }) = harness.pending.front() {
+        let mut disk = harness.disk.clone();
+        tear(&mut disk, action.clone());
+        assert_eq!(open(&mut disk, &options).unwrap().1.identity.promised, view(5));
+        harness.step();
+    }
+}
+
+/// The log repeats the promise in every record, and in the segment's slot for that record.
 #[test]
 fn promise_is_recovered_from_log_if_identity_is_outdated() {
     let options = options(32, 4096);
@@ -148,7 +168,10 @@ fn promise_is_recovered_from_log_despite_a_record_of_a_later_epoch() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     let old = harness.disk.files[&FileId::Identity].clone();
     harness.journal.promise(view(7));
-    harness.append_in_rounds([accepted(7, 1)]);
+    harness.append(accepted(7, 1));
+    harness.flush();
+    harness.pending.pop_front();
+    harness.settle();
     enter_next_epoch(&mut harness);
     harness.append_in_rounds([accepted(7, 2)]);
     harness.disk.files.insert(FileId::Identity, old);
@@ -215,10 +238,9 @@ fn identity_with_impossible_values_is_unreadable() {
         harness.settle();
         identity_of(&harness.disk.files[&FileId::Identity]).is_ok()
     };
-    assert!(is_readable(|stored| (stored.newest_segment, stored.snapshot) = (HUGE - 1, Some(SEAL))));
-    assert!(!is_readable(|stored| stored.newest_segment = HUGE));
+    assert!(is_readable(|stored| stored.snapshot = Some(SEAL)));
     assert!(!is_readable(|stored| stored.oldest_segment = 0));
-    assert!(!is_readable(|stored| stored.oldest_segment = stored.newest_segment + 1));
+    assert!(!is_readable(|stored| stored.oldest_segment = stored.newest_segment() + 1));
     assert!(!is_readable(|stored| stored.identity.incarnation = Incarnation(HUGE)));
     assert!(!is_readable(|stored| stored.identity.promised = View::first_of(Epoch(1))));
     assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotSeal { index: Index(HUGE), ..SEAL })));
@@ -374,13 +396,13 @@ fn open_errors_state_cause_and_remedy() {
     check_open_error(
         |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Identity).unwrap())[..BLOCK_BYTES]),
         expect![[r#"
-            identity has format 8, and this version of Ios reads format 10 only. Start the
+            identity has format 8, and this version of Ios reads format 11 only. Start the
             version of Ios that wrote the file"#]],
     );
     check_open_error(
         |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Segment(1)).unwrap())[..BLOCK_BYTES]),
         expect![[r#"
-            log/00000001.seg has format 8, and this version of Ios reads format 10 only.
+            log/00000001.seg has format 8, and this version of Ios reads format 11 only.
             Start the version of Ios that wrote the file"#]],
     );
     check_open_error(

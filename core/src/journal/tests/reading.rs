@@ -78,5 +78,5 @@ fn a_segment_is_not_searched_for_a_record_whose_offset_is_known() {
     harness.disk.write(FileId::Segment(1), data_offset(4), b"rot");
     let mut disk = ByteCountingDisk(harness.disk, 0);
     let (_, recovered) = Journal::open(NODE, configuration().genesis_hash(), options, &mut disk).unwrap();
-    assert!(recovered.entries[0].unknown.is_some() && disk.1 < 100 << 10, "{} bytes were read", disk.1);
+    assert!(recovered.entries[0].accepted.is_some() && disk.1 < 100 << 10, "{} bytes were read", disk.1);
 }

@@ -1,16 +1,15 @@
 //! Tests of the state that recovery finds for each index after damage. They cover commit indexes, corrupt records, and
 //! the repair of an incomplete log. A corrupt record is *unknown* if it can still be identified, and a *loss* if not.
-//! A `Record::Whole` marks the end of a repair.
 
 use super::{
     super::{
         fold::Fold,
-        record::StoredRecord,
+        record::{Header, Kind},
         segment::{data_offset, slot_offset},
     },
     *,
 };
-use crate::{ids::Incarnation, journal::Identity};
+use crate::{ids::Digest, journal::Identity};
 use alloc::{format, string::String};
 use expect_test::{Expect, expect};
 
@@ -18,8 +17,11 @@ fn identity() -> Identity {
     Harness::open(Disk::formatted(), &options(32, 4096)).recovered.identity
 }
 
+/// A record, and whether its payload is readable.
+type StoredRecord = (Record, bool);
+
 fn intact(record: Record) -> StoredRecord {
-    StoredRecord::Record(record)
+    (record, true)
 }
 
 /// What remains of `accepted(view_round, index)` when its payload is lost.
@@ -28,8 +30,7 @@ fn unknown(view_round: u64, index: u64, committed: bool) -> StoredRecord {
 }
 
 fn unknown_of(view_round: u64, index: u64, batch: Batch, committed: bool) -> StoredRecord {
-    let unknown = Unknown { view: view(view_round), digest: batch.digest(), committed };
-    StoredRecord::Unknown { index: Index(index), unknown }
+    (if committed { self::committed(index, batch) } else { accepted_with(view_round, index, batch) }, false)
 }
 
 fn accepted_with(view_round: u64, index: u64, batch: Batch) -> Record {
@@ -48,7 +49,12 @@ fn batch_tag(batch: &Batch) -> u64 {
 /// A summary line, and one line per index. `1: 2001 in 2.n2` means that index 1 holds the batch with tag 2001, accepted
 /// in view 2.n2.
 fn describe(recovered: &Recovered) -> String {
-    let mut text = format!("commit index {}{}", recovered.commit_index, if recovered.loss { ", loss" } else { "" });
+    let loss = match recovered.lost_through {
+        Index::ZERO => String::new(),
+        Index::MAX => ", loss".into(),
+        bound => format!(", loss through {bound}"),
+    };
+    let mut text = format!("commit index {}{}", recovered.commit_index, loss);
     if let Some(index) = recovered.divergence {
         text += &format!(", divergence at {index}");
     }
@@ -70,10 +76,29 @@ fn describe(recovered: &Recovered) -> String {
 /// Replays these records, all of one incarnation, and compares the recovered state with `expected`.
 fn check(items: impl IntoIterator<Item = StoredRecord>, expected: Expect) {
     let replay = &mut |_: &[u8]| true;
-    let mut fold = Fold::new(Index::ZERO, replay);
-    fold.begin_incarnation(1, 0);
-    items.into_iter().zip(0..).for_each(|(item, ordinal)| fold.replay((1, ordinal), item));
-    expected.assert_eq(&describe(&fold.finish(identity(), None, 0).0));
+    let (mut fold, mut written) = (Fold::new((Index::ZERO, 0), View::ZERO, replay), Vec::new());
+    let blank = Header {
+        nonce: NONCE,
+        segment: 1,
+        offset: 0,
+        ordinal: 0,
+        round_first: 0,
+        generation: 0,
+        length: 0,
+        promised: View::ZERO,
+        kind: Kind::Accepted,
+        view: View::ZERO,
+        index: Index::ZERO,
+        digest: Digest(0),
+    };
+    for (record, is_intact) in items {
+        if let Record::Accepted { index, batch, .. } | Record::Committed { index, batch } = &record {
+            written.push((*index, batch.clone()));
+        }
+        let record = with_hash(record, &written);
+        fold.replay(&blank.describe(&record), is_intact.then_some(record));
+    }
+    expected.assert_eq(&describe(&fold.finish(identity(), None).0));
 }
 
 #[test]
@@ -126,17 +151,13 @@ fn a_commit_index_record_commits_the_records_before_it() {
             commit index 1
             1: 1001 in 1.n1 unknown in 2.n2 committed"#]],
     );
+    // The record of the batch that was committed at index 1 is gone.
+    let chosen = [(Index(1), batch(7, 8)), (Index(2), batch(1002, 8))];
     check(
-        [
-            intact(accepted(1, 1)),
-            StoredRecord::Loss,
-            intact(commit_index(1)),
-            intact(accepted(1, 2)),
-            intact(commit_index(2)),
-        ],
+        [accepted(1, 1), commit_index(1), accepted(1, 2), commit_index(2)].map(|it| intact(with_hash(it, &chosen))),
         expect![[r#"
-            commit index 2, loss
-            1: 1001 in 1.n1 uncertain
+            commit index 2
+            1: 1001 in 1.n1
             2: 1002 in 1.n1 committed"#]],
     );
 }
@@ -179,7 +200,7 @@ fn unknown_record_hides_older_records_unless_digest_matches() {
         [unknown(2, 1, true), intact(accepted(3, 1))],
         expect![[r#"
             commit index 0
-            1: 3001 in 3.n0 unknown in 2.n2 committed"#]],
+            1: unknown in 0.n0 committed"#]],
     );
     check(
         [unknown(2, 1, true), intact(accepted_with(3, 1, batch(2001, 8)))],
@@ -197,13 +218,13 @@ fn unknown_record_hides_older_records_unless_digest_matches() {
         [unknown(2, 1, true), intact(committed(1, batch(5, 8)))],
         expect![[r#"
             commit index 0, divergence at 1
-            1: unknown in 2.n2 committed"#]],
+            1: unknown in 0.n0 committed"#]],
     );
     check(
         [unknown(2, 1, true), unknown(3, 1, false)],
         expect![[r#"
             commit index 0
-            1: unknown in 2.n2 committed"#]],
+            1: unknown in 0.n0 committed"#]],
     );
     check(
         [intact(committed(1, batch(5, 8))), unknown(2, 1, true)],
@@ -223,144 +244,36 @@ fn destroy_record(disk: &mut Disk, segment: u64, segment_records: u32, ordinal: 
 }
 
 #[test]
-fn a_loss_makes_older_entries_uncertain_until_a_later_incarnation_has_repaired_the_log() {
+fn a_lost_tail_needs_a_bound_and_the_commits_up_to_it() {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3), accepted(1, 4)]);
+    harness.append_in_rounds((1..=3).map(|index| accepted(1, index)));
     harness.run_until_idle();
     destroy_record(&mut harness.disk, 1, 32, 1);
+    let mut harness = harness.reopen(&options);
+    harness.append_in_rounds([accepted(2, 2)]);
     let mut harness = harness.reopen(&options);
     expect![[r#"
         commit index 0, loss
         1: 1001 in 1.n1 uncertain
-        3: 1003 in 1.n1
-        4: 1004 in 1.n1"#]]
-    .assert_eq(&describe(&harness.recovered));
-
-    harness.append_in_rounds([accepted(2, 1), accepted(2, 2)]);
-    let mut harness = harness.reopen(&options);
-    expect![[r#"
-        commit index 0, loss
-        1: 2001 in 2.n2
         2: 2002 in 2.n2
-        3: 1003 in 1.n1
-        4: 1004 in 1.n1"#]]
+        3: 1003 in 1.n1 uncertain"#]]
     .assert_eq(&describe(&harness.recovered));
-
-    harness.append_in_rounds([Record::Whole]);
-    let harness = harness.reopen(&options).reopen(&options);
-    expect![[r#"
-        commit index 0
-        1: 2001 in 2.n2
-        2: 2002 in 2.n2
-        3: 1003 in 1.n1
-        4: 1004 in 1.n1"#]]
-    .assert_eq(&describe(&harness.recovered));
-    assert_eq!(harness.recovered.identity.incarnation, Incarnation(5));
-}
-
-/// On disk, new corruption looks the same as old, repaired damage. Recovery notices the new loss only
-/// because some index at or below the commit index has no committed batch.
-#[test]
-fn corruption_after_repair_is_a_new_loss() {
-    let options = options(32, 4096);
-    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds([
-        accepted(1, 1),
-        accepted(1, 2),
-        accepted(1, 3),
-        accepted(1, 4),
-        commit_index(4),
-        accepted(1, 5),
-    ]);
-    harness.run_until_idle();
-    destroy_record(&mut harness.disk, 1, 32, 1);
-    let mut harness = harness.reopen(&options);
-    harness.append_in_rounds([
-        committed(1, batch(1001, 8)),
-        committed(2, batch(1002, 8)),
-        commit_index(4),
-        Record::Whole,
-    ]);
-    let mut harness = harness.reopen(&options);
-    expect![[r#"
-        commit index 4
-        1: 1001 in 1.n1 committed
-        2: 1002 in 0.n0 committed
-        3: 1003 in 1.n1 committed
-        4: 1004 in 1.n1 committed
-        5: 1005 in 1.n1"#]]
-    .assert_eq(&describe(&harness.recovered));
+    let lost_through = |harness: &Harness| harness.clone().reopen(&options).recovered.lost_through;
+    harness.journal.bound_loss(Index(3));
+    harness.settle();
+    assert_eq!(lost_through(&harness), Index(3));
+    harness.append_in_rounds([commit_index(3), accepted(2, 4)]);
+    assert_eq!(lost_through(&harness), Index::ZERO);
     destroy_record(&mut harness.disk, 1, 32, 2);
-    let mut harness = harness.reopen(&options);
-    expect![[r#"
-        commit index 4, loss
-        1: 1001 in 1.n1 committed
-        2: 1002 in 0.n0 committed
-        4: 1004 in 1.n1 committed
-        5: 1005 in 1.n1"#]]
-    .assert_eq(&describe(&harness.recovered));
-    harness.append_in_rounds([committed(3, batch(1003, 8)), commit_index(4), Record::Whole]);
-    expect![[r#"
-        commit index 4
-        1: 1001 in 1.n1 committed
-        2: 1002 in 0.n0 committed
-        3: 1003 in 0.n0 committed
-        4: 1004 in 1.n1 committed
-        5: 1005 in 1.n1"#]]
-    .assert_eq(&describe(&harness.clone().reopen(&options).recovered));
+    assert_eq!(lost_through(&harness), Index(3), "new damage to the old file");
     harness.snapshot(2);
-    assert!(!harness.reopen(&options).recovered.loss, "indexes in a snapshot need no batch");
-}
-
-#[test]
-fn the_end_of_a_repair_does_not_cover_losses_among_records_of_the_same_incarnation() {
-    let options = options(32, 4096);
-    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds([accepted(1, 1), accepted(1, 2), Record::Whole, accepted(1, 3), accepted(1, 4)]);
-    harness.run_until_idle();
-    destroy_record(&mut harness.disk, 1, 32, 1);
-    let mut harness = harness.reopen(&options);
-    expect![[r#"
-        commit index 0, loss
-        1: 1001 in 1.n1 uncertain
-        3: 1003 in 1.n1
-        4: 1004 in 1.n1"#]]
-    .assert_eq(&describe(&harness.recovered));
-    harness.append_in_rounds([Record::Whole]);
-    expect![[r#"
-        commit index 0
-        1: 1001 in 1.n1
-        3: 1003 in 1.n1
-        4: 1004 in 1.n1"#]]
-    .assert_eq(&describe(&harness.reopen(&options).recovered));
-}
-
-#[test]
-fn copying_the_end_of_a_repair_at_a_restart_does_not_make_it_cover_more_losses() {
-    let options = options(32, 4096);
-    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.append_in_rounds([accepted(1, 1), accepted(1, 2), accepted(1, 3), Record::Whole]);
-    harness.run_until_idle();
-    for restarts in 0..4 {
-        let mut damaged = harness.clone();
-        destroy_record(&mut damaged.disk, 1, 32, 1);
-        assert!(damaged.reopen(&options).recovered.loss, "after {restarts} restarts");
-        harness = harness.reopen(&options);
-    }
-}
-
-#[test]
-fn a_gap_that_begins_with_an_empty_segment_is_a_loss() {
-    let options = options(32, 4096);
-    let mut harness = Harness::open_until_ready(Disk::formatted(), &options).reopen(&options);
-    harness.append_in_rounds((1..=4).map(|index| accepted(1, index)));
-    harness.run_until_idle();
-    let mut harness = harness.reopen(&options);
-    for segment in [1, 2] {
-        assert!(harness.disk.files.remove(&FileId::Segment(segment)).is_some());
-    }
-    assert!(harness.reopen(&options).recovered.loss);
+    assert!(harness.disk.files.contains_key(&FileId::Segment(1)));
+    let mut again = harness.clone();
+    again.disk.files.remove(&FileId::Segment(2));
+    assert_eq!(lost_through(&again), Index::MAX, "another lost tail needs a new bound");
+    harness.snapshot(3);
+    assert!(lost_through(&harness) == Index::ZERO && !harness.disk.files.contains_key(&FileId::Segment(1)));
 }
 
 #[test]
@@ -380,21 +293,37 @@ fn a_loss_among_the_newest_records_is_remembered_across_restarts() {
 }
 
 #[test]
-fn a_missing_segment_is_a_loss_at_every_opening() {
-    let options = options(4, 4096);
-    for missing in 1..=3 {
-        let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-        harness.append_in_rounds((1..=10).map(|index| accepted(1, index)));
-        harness.run_until_idle();
-        assert!(harness.disk.files.remove(&FileId::Segment(missing)).is_some());
-        for _ in 0..3 {
+fn missing_segments_are_a_bounded_loss_until_they_come_back() {
+    let options = options(2, 4096);
+    let mut stopped = Harness::open_until_ready(Disk::formatted(), &options);
+    stopped.append_in_rounds((1..=120).map(|index| accepted(1, index)));
+    stopped.close();
+    for missing in [1..=1, 30..=30, 60..=60, 5..=40, 1..=60] {
+        let mut harness = stopped.clone();
+        let is_missing = |file: &FileId| matches!(file, FileId::Segment(number) if missing.contains(number));
+        harness.disk.files.retain(|file, _| !is_missing(file));
+        for _ in 0..2 {
             harness = harness.reopen(&options);
-            assert!(harness.recovered.loss);
-            let lost = (missing - 1) * 4 + 1..=missing * 4;
-            assert!(harness.recovered.entries.iter().all(|entry| !lost.contains(&entry.index.0)));
-            assert!(harness.recovered.entries.iter().all(|entry| entry.certain == (entry.index.0 > *lost.end())));
+            let Recovered { lost_through, entries, .. } = &harness.recovered;
+            assert_eq!((lost_through.0, entries.len()), (2 * missing.end(), 120 - 2 * missing.clone().count()));
+            assert!(entries.iter().all(|entry| entry.certain == (entry.index > *lost_through)));
         }
+        harness.disk.files.extend(stopped.disk.files.clone().into_iter().filter(|(file, _)| is_missing(file)));
+        let recovered = harness.reopen(&options).recovered;
+        assert_eq!((recovered.has_loss(), recovered.entries.len()), (false, 120));
     }
+}
+
+#[test]
+fn an_open_segment_from_before_the_last_start_has_lost_its_tail() {
+    let options = options(32, 4096);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    let old = harness.disk.files[&FileId::Segment(1)].clone();
+    harness.append_in_rounds([accepted(1, 1)]);
+    harness = harness.reopen(&options);
+    harness.append_in_rounds([accepted(1, 9)]);
+    harness.disk.files.insert(FileId::Segment(1), old);
+    assert_eq!(harness.reopen(&options).recovered.lost_through, Index::MAX);
 }
 
 /// The spare segment is away for one start, so the next incarnation creates and fills a new file of that name. Then the
@@ -407,13 +336,13 @@ fn an_old_spare_in_place_of_the_newest_segment_is_a_loss() {
     harness.run_until_idle();
     let spare = harness.disk.files.remove(&FileId::Segment(2)).expect("the next segment is prepared");
     harness = harness.reopen(&options);
-    harness.append_in_rounds([accepted(1, 4)]);
+    harness.append_in_rounds([accepted(1, 4), accepted(1, 5)]);
     harness.run_until_idle();
-    assert!(!harness.recovered.loss && harness.journal.identity.stored.newest_segment == 2);
+    assert!(!harness.recovered.has_loss() && harness.journal.identity.stored.newest_segment() == 2);
     harness.disk.files.insert(FileId::Segment(2), spare);
     for _ in 0..3 {
         harness = harness.reopen(&options);
-        assert!(harness.recovered.loss && harness.recovered.entries.iter().all(|entry| !entry.certain));
+        assert!(harness.recovered.has_loss() && harness.recovered.entries.iter().all(|entry| !entry.certain));
     }
 }
 
@@ -433,28 +362,6 @@ fn an_identity_from_before_the_newest_used_segment_is_refused() {
         }
         harness.disk.files.insert(FileId::Identity, old_identity);
         assert_eq!(open(&mut harness.disk, &options).err(), Some(JournalError::IdentityOutdated));
-    }
-}
-
-/// The old file comes from a copy of the directory, in which it began an incarnation. Its cut must never apply, because
-/// it would drop a record of the preceding segment that the first opening has found.
-#[test]
-fn an_outdated_segment_stays_dropped_when_it_is_no_longer_the_newest() {
-    let options = options(4, 4096);
-    let mut copy = Harness::open_until_ready(Disk::formatted(), &options);
-    copy.append_in_rounds((1..=5).map(|index| accepted(1, index)));
-    copy.run_until_idle();
-    let outdated = copy.reopen(&options).disk.files.remove(&FileId::Segment(3)).expect("the second start creates it");
-
-    let mut harness = Harness::open_until_ready(Disk::formatted(), &options).reopen(&options);
-    harness.append_in_rounds((1..=2).map(|index| accepted(1, index)));
-    harness.run_until_idle();
-    harness = harness.reopen(&options);
-    assert_eq!(harness.journal.identity.stored.newest_segment, 3);
-    harness.disk.files.insert(FileId::Segment(3), outdated);
-    for opening in 1..=3 {
-        harness = harness.reopen(&options);
-        assert_eq!((harness.recovered.loss, harness.recovered.entries.len()), (true, 2), "opening {opening}");
     }
 }
 

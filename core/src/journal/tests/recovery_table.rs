@@ -50,12 +50,12 @@ fn recover_damaged(body: RecordDamage, slot: SlotDamage, has_later_round: bool) 
     }
     match slot {
         SlotDamage::Good => {}
-        SlotDamage::Blank => disk.write(file, slot_at, &blank_slot(NONCE, 1, 1)),
+        SlotDamage::Blank => disk.write(file, slot_at, &blank_slot(NONCE, harness.journal.segment(), 1)),
         SlotDamage::Unreadable => disk.write(file, slot_at + 70, b"rot"),
     }
     if !has_later_round {
         disk.write(file, record_at + record_bytes(), &vec![0; record_bytes() as usize]);
-        disk.write(file, slot_offset(2), &blank_slot(NONCE, 1, 2));
+        disk.write(file, slot_offset(2), &blank_slot(NONCE, harness.journal.segment(), 2));
     }
     Harness::open_until_ready(disk, &options).recovered
 }
@@ -80,7 +80,7 @@ fn recovery_table_covers_all_combinations() {
                 assert_eq!(describe(&recovered, 1), "kept");
                 let (second, third) = (describe(&recovered, 2), describe(&recovered, 3));
                 let (body, slot) = (format!("{body:?}"), format!("{slot:?}"));
-                let row = format!("{body:7} {slot:10} {later:5}  {second:8} {third:6} {}\n", recovered.loss);
+                let row = format!("{body:7} {slot:10} {later:5}  {second:8} {third:6} {}\n", recovered.has_loss());
                 table.push_str(&row);
             }
         }
@@ -99,8 +99,8 @@ fn recovery_table_covers_all_combinations() {
         Payload Blank      true   unknown  kept   false
         Payload Unreadable false  unknown  -      false
         Payload Unreadable true   unknown  kept   false
-        Header  Good       false  unknown  -      false
-        Header  Good       true   unknown  kept   false
+        Header  Good       false  kept     -      false
+        Header  Good       true   kept     kept   false
         Header  Blank      false  -        -      false
         Header  Blank      true   -        kept   true
         Header  Unreadable false  -        -      true
@@ -126,37 +126,20 @@ fn a_torn_group_commit_is_dropped_from_its_first_missing_record_on() {
     assert_eq!(recovered.commit_index, Index(0), "the commit index record after the torn one is dropped");
     assert_eq!(recovered.entries.len(), 2);
     assert!(recovered.entries.iter().all(|entry| !entry.committed && entry.unknown.is_none()));
-    assert!(!recovered.loss);
+    assert!(!recovered.has_loss());
 }
 
-/// A torn record is followed by an intact acceptance of view 2 at index 1, so recovery drops both records. Later, the
-/// batch of view 1 is committed at that index. If the dropped acceptance reappeared unnoticed after the loss of a
-/// segment, the commit index record would commit the wrong batch.
+/// A torn record is followed by an intact one, so recovery drops both. The next record fills the hole exactly.
 #[test]
-fn a_record_behind_a_torn_one_is_never_committed() {
+fn a_record_behind_a_torn_one_never_comes_back() {
     let options = options(RECORDS, 4096);
-    for lost_segments in [&[2][..], &[3], &[2, 3]] {
-        let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-        harness.append_in_rounds([accepted(1, 1), accepted(1, 2)]);
-        harness.run_until_idle();
-        harness.append(accepted(2, 3));
-        harness.append(accepted(2, 1));
-        harness.settle();
-        let torn_offset = data_offset(RECORDS) + 2 * record_bytes();
-        harness.disk.write(FileId::Segment(1), torn_offset, &vec![0; record_bytes() as usize]);
-        let mut harness = harness.reopen(&options).reopen(&options).reopen(&options);
-        harness.append_in_rounds([commit_index(1)]);
-        harness.run_until_idle();
-        for segment in lost_segments {
-            assert!(harness.disk.files.remove(&FileId::Segment(*segment)).is_some());
-        }
-        let recovered = harness.reopen(&options).recovered;
-        let first = &recovered.entries[0];
-        let accepted_view = first.accepted.as_ref().unwrap().0;
-        if lost_segments.len() == 1 {
-            assert_eq!((accepted_view, first.committed, recovered.loss), (view(1), true, false), "{lost_segments:?}");
-        } else {
-            assert_eq!((accepted_view, first.committed, first.certain), (view(1), false, false));
-        }
-    }
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append(accepted(1, 1));
+    harness.append(accepted(1, 2));
+    harness.settle();
+    harness.disk.write(FileId::Segment(1), data_offset(RECORDS), &[0; 8]);
+    let mut harness = harness.reopen(&options);
+    harness.append_in_rounds([accepted(2, 1)]);
+    let recovered = harness.reopen(&options).recovered;
+    assert_eq!((describe(&recovered, 1), describe(&recovered, 2), recovered.has_loss()), ("kept", "-", false));
 }

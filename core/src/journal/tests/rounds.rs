@@ -4,7 +4,7 @@
 //! Slots are written later than their records, several at a time. That write is called a *seal*.
 
 use super::*;
-use crate::journal::{DurabilityTracker, Fact, extents, facts};
+use crate::journal::{Fact, durable_extents, extents, facts};
 
 /// For each pending disk operation, its file and the number of pieces (byte ranges) that it writes. The number is 0 for
 /// an operation that creates a file.
@@ -165,26 +165,29 @@ fn the_wait_for_a_new_segment_starts_when_the_segment_is_needed() {
 }
 
 #[test]
-fn tracker_withholds_records_until_identity_is_durable() {
+fn a_start_syncs_records_before_their_slots_and_the_identity_last() {
     let options = options(32, 64 << 10);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append_in_rounds([accepted(1, 1)]);
-    let mut tracker = DurabilityTracker::default();
     let mut harness = Harness::open(harness.disk, &options);
     harness.flush();
-    let mut accepted_counts = Vec::new();
+    let mut durable = Vec::new();
     while let Some(Output::Disk { action, .. }) = harness.pending.front() {
-        let facts = tracker.durable(action, |_| {});
-        accepted_counts.push(facts.iter().filter(|fact| matches!(fact, Fact::Accepted { .. })).count());
+        durable.push(durable_extents(action).pop().map(|extent| extent.fact));
         harness.step();
     }
-    // The four operations: create the segment, copy the recovered records, and write each half of the identity.
-    assert_eq!(accepted_counts, [0, 0, 0, 1]);
+    use Fact::{Accepted, Identity, Slot};
+    assert!(matches!(
+        durable[..],
+        [Some(Accepted { .. }), Some(Slot { .. }), Some(Identity(_)), None, Some(Identity(_))]
+    ));
     harness.append(accepted(2, 1));
     harness.flush();
     let Some(Output::Disk { action, .. }) = harness.pending.front() else { panic!("expected a round") };
     let digest = batch(2001, 8).digest();
-    assert!(tracker.durable(action, |_| {}).contains(&Fact::Accepted { view: view(2), index: Index(1), digest }));
+    assert!(
+        durable_extents(action).iter().any(|extent| extent.fact == Accepted { view: view(2), index: Index(1), digest })
+    );
     let DiskAction::Write { file, writes } = action else { panic!("expected a write") };
     for extent in extents(*file, writes) {
         let extent_bytes =

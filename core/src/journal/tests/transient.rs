@@ -6,7 +6,7 @@
 
 use super::{
     super::{
-        record::{Header, SLOT_BYTES, Slot},
+        record::{Header, SLOT_BYTES, SLOT_MAGIC},
         segment::slot_offset,
     },
     *,
@@ -23,7 +23,7 @@ const SEGMENT_RECORDS: u32 = 12;
 enum Damage {
     /// A whole segment file is missing.
     Segment(u64),
-    /// The header of a sealed record is corrupt, but its slot is intact.
+    /// The end of a sealed record is corrupt, but its slot is intact.
     Body(Header),
     /// Both the header and the slot of a sealed record are corrupt.
     Record(Header),
@@ -43,8 +43,7 @@ struct History {
 }
 
 impl History {
-    /// Opens the journal from a damaged copy of the disk. Later writes go to the undamaged disk. That is safe because
-    /// the journal never writes to old segments again.
+    /// Opens the journal from a damaged copy of the disk. Later writes go to the undamaged disk.
     fn open(&self) -> Harness {
         let mut damaged = self.disk.clone();
         for damage in &self.damage {
@@ -55,7 +54,7 @@ impl History {
             };
             match damage {
                 Damage::Segment(segment) => drop(damaged.files.remove(&FileId::Segment(*segment))),
-                Damage::Body(header) => overwrite(header, header.offset),
+                Damage::Body(header) => overwrite(header, header.end() - 8),
                 Damage::Record(header) => {
                     overwrite(header, header.offset);
                     overwrite(header, slot_offset(header.ordinal));
@@ -71,13 +70,19 @@ impl History {
         for _ in 0..self.random.random_range(0..3) {
             let segment = newest.saturating_sub(self.random.random_range(0..3)).max(1);
             let offset = slot_offset(self.random.random_range(0..SEGMENT_RECORDS / 2));
-            let slot = Slot::decode(&self.disk.read(FileId::Segment(segment), offset, SLOT_BYTES).unwrap());
+            let slot =
+                Header::decode(SLOT_MAGIC, &self.disk.read(FileId::Segment(segment), offset, SLOT_BYTES).unwrap());
             self.damage.extend(match self.random.random_range(0..4) {
                 0 => Some(Damage::Segment(segment)),
-                1 => slot.header().map(Damage::Body),
-                _ => slot.header().map(Damage::Record),
+                1 => slot.map(Damage::Body),
+                _ => slot.map(Damage::Record),
             });
         }
+    }
+
+    fn commit_record(&self, index: u64) -> Record {
+        let hash = self.chosen[..index as usize].iter().fold(0, |hash, batch| batch.digest().chain(hash));
+        Record::CommitIndex { index: Index(index), hash }
     }
 
     fn new_batch(&mut self) -> Batch {
@@ -90,7 +95,7 @@ impl History {
         harness.settle();
         let mut log: BTreeMap<u64, RecoveredEntry> =
             harness.recovered.entries.iter().map(|entry| (entry.index.0, entry.clone())).collect();
-        let mut repair_target = harness.recovered.loss.then_some(self.last_index);
+        let mut repair_target = harness.recovered.has_loss().then_some(self.last_index);
         for _ in 0..self.random.random_range(0..12) {
             let first_open = (1..).find(|index| !log.get(index).is_some_and(|entry| entry.committed)).unwrap();
             match self.random.random_range(0..8) {
@@ -105,8 +110,8 @@ impl History {
             }
             if repair_target.take_if(|target| first_open > *target).is_some() {
                 log.values_mut().for_each(|entry| entry.certain = true);
-                harness.append(commit_index(first_open - 1));
-                harness.append(Record::Whole);
+                harness.append(self.commit_record(first_open - 1));
+                harness.journal.bound_loss(Index(first_open - 1));
             }
         }
         self.crash(harness);
@@ -136,7 +141,7 @@ impl History {
         if recorded.as_ref() != Some(&batch) {
             harness.append(Record::Committed { index, batch: batch.clone() });
         }
-        harness.append(commit_index(index.0));
+        harness.append(self.commit_record(index.0));
         let accepted = Some((View::ZERO, batch));
         log.insert(index.0, RecoveredEntry { index, accepted, committed: true, unknown: None, certain: true });
         self.last_index = self.last_index.max(index.0);
@@ -156,7 +161,7 @@ impl History {
             }
         }
         self.disk = harness.disk;
-        self.move_damage(harness.journal.identity.stored.newest_segment);
+        self.move_damage(harness.journal.identity.stored.newest_segment());
     }
 
     /// Checks two conditions. Every batch that recovery reports as committed must be the chosen batch of its index. And
@@ -172,7 +177,7 @@ impl History {
             }
             committed_count += u64::from(entry.index <= recovered.commit_index);
         }
-        recovered.divergence.is_none() && (recovered.loss || committed_count == recovered.commit_index.0)
+        recovered.divergence.is_none() && (recovered.has_loss() || committed_count == recovered.commit_index.0)
     }
 }
 
@@ -194,7 +199,7 @@ fn check_histories(seeds: u64) {
         let mut was_whole = false;
         (0..8).any(|_| {
             let harness = history.open();
-            let (is_undamaged, loss) = (history.damage.is_empty(), harness.recovered.loss);
+            let (is_undamaged, loss) = (history.damage.is_empty(), harness.recovered.has_loss());
             let is_correct = history.is_correct(&harness.recovered) && !(was_whole && is_undamaged && loss);
             was_whole = is_undamaged && !loss;
             history.run(harness);

@@ -61,7 +61,9 @@ fn only_complete_answers_of_members_count() {
     let partial = Answer { complete: false, ..empty() };
     assert_eq!(decision([empty(), partial.clone()]), Decision::Wait);
     assert_eq!(decision([empty(), empty(), partial.clone(), accepted(1)]), Decision::Propose(Batch::noop()));
-    for (second, is_ruled_out) in [(empty(), true), (partial, false), (Answer { loss: true, ..empty() }, false)] {
+    for (second, is_ruled_out) in
+        [(empty(), true), (partial, false), (Answer { lost_through: Index::MAX, ..empty() }, false)]
+    {
         assert_eq!(rules_out_later_entries(&quorums(), Phase1Quorum, &by_member([empty(), second])), is_ruled_out);
     }
 }
@@ -80,8 +82,8 @@ fn nothing_is_proposed_while_a_quorum_may_hide_an_acceptance() {
     for (second, expected) in [
         (unknown(3, 3, false), Decision::Wait),
         (unknown(2, 3, false), Decision::Propose(batch(2))),
-        (Answer { loss: true, ..accepted(1) }, Decision::Wait),
-        (Answer { loss: true, ..answer(|entry| entry.certain = true) }, Decision::Propose(batch(2))),
+        (Answer { lost_through: Index::MAX, ..accepted(1) }, Decision::Wait),
+        (Answer { lost_through: Index::MAX, ..answer(|entry| entry.certain = true) }, Decision::Propose(batch(2))),
         (Answer { compacted_through: K, ..empty() }, Decision::Install(NodeId(1))),
         (Answer { compacted_through: K.minus(1), ..empty() }, Decision::Propose(batch(2))),
     ] {
@@ -108,7 +110,8 @@ fn omitted_batch_is_fetched_from_its_holders() {
 #[test]
 fn half_of_four_members_suffice_only_if_no_disk_ignores_syncs() {
     let quorums = QuorumSystem::new(&QuorumSpec::Majority, (0..4).map(NodeId).collect()).unwrap();
-    let answers = by_member([accepted(1), empty(), Answer { compacted_through: K, loss: true, ..empty() }]);
+    let answers =
+        by_member([accepted(1), empty(), Answer { compacted_through: K, lost_through: Index::MAX, ..empty() }]);
     for (required, decision, is_ruled_out) in [
         (OneOfEachPhase2Quorum, Decision::Propose(batch(1)), true),
         (Phase1Quorum, Decision::Install(NodeId(2)), false),
@@ -121,7 +124,7 @@ fn half_of_four_members_suffice_only_if_no_disk_ignores_syncs() {
 #[test]
 fn one_intact_member_of_two_suffices_if_both_have_answered() {
     let quorums = QuorumSystem::new(&QuorumSpec::Majority, (0..2).map(NodeId).collect()).unwrap();
-    let answers = by_member([accepted(1), Answer { loss: true, ..empty() }]);
+    let answers = by_member([accepted(1), Answer { lost_through: Index::MAX, ..empty() }]);
     assert_eq!(decide(K, &quorums, Phase1Quorum, Index::ZERO, &answers, None), Decision::Propose(batch(1)));
     assert!(rules_out_later_entries(&quorums, Phase1Quorum, &answers));
     assert!(!rules_out_later_entries(&quorums, Phase1Quorum, &by_member([accepted(1)])));

@@ -5,7 +5,7 @@
 
 use iosdb_core::{
     Digest, DiskAction, Index, RamDisk, View,
-    journal::{DurabilityTracker, Fact},
+    journal::{Fact, durable_extents},
 };
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -13,7 +13,6 @@ use std::{collections::BTreeMap, sync::Arc};
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     last: Option<Arc<CompletedOperation>>,
-    durability: DurabilityTracker,
     pub summary: Summary,
 }
 
@@ -38,7 +37,7 @@ impl Disk {
     /// Records that an operation has become durable. Returns the journal facts, such as promises and acceptances, that
     /// are durable as a result.
     pub fn perform(&mut self, action: DiskAction) -> Vec<Fact> {
-        let facts = self.durability.durable(&action, |_| {});
+        let facts: Vec<Fact> = durable_extents(&action).into_iter().map(|extent| extent.fact).collect();
         self.last = Some(Arc::new(CompletedOperation { previous: self.last.take(), action }));
         for fact in &facts {
             self.summary.add(fact);

@@ -16,6 +16,8 @@ pub(super) struct Losses {
     /// The members with an incomplete log. The value is the last index that the member durably accepted before its
     /// latest start.
     incomplete: BTreeMap<NodeId, Index>,
+    /// The bound of its loss that each member found at its latest start. Its entries above the bound are checked then.
+    pub(super) bounds: BTreeMap<NodeId, Index>,
     /// Members whose snapshot was unreadable, and the last index that the snapshot covered.
     stateless: BTreeMap<NodeId, Index>,
 }
@@ -33,7 +35,8 @@ impl Ghost {
         self.losses.stateless.remove(&node);
         self.losses.incomplete.remove(&node);
         if loss {
-            let mut descending = (self.log.first().0..=self.log.last().0).rev().map(Index);
+            let bound = self.losses.bounds.get(&node).copied().unwrap_or(Index::MAX);
+            let mut descending = (self.log.first().0..=self.log.last().min(bound).0).rev().map(Index);
             let last = descending.find(|index| self.log.accepted(node, *index, VIEW_MAX).is_some());
             self.losses.incomplete.insert(node, last.unwrap_or(Index::ZERO));
         }

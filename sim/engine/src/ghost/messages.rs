@@ -29,8 +29,8 @@ pub(super) struct ReportScope {
     pub(super) below_view: View,
     /// The report may omit commit records that became durable after this event number.
     pub(super) until_event: u64,
-    /// Whether the node's log is incomplete. If so, entries that are missing or not marked as certain count as unknown.
-    pub(super) loss: bool,
+    /// Up to this index, entries that are missing or not marked as certain count as unknown.
+    pub(super) lost_through: Index,
 }
 
 impl Ghost {
@@ -215,7 +215,7 @@ impl Ghost {
         self.check_promise_durable(node, promise.view, "Promise")?;
         self.check_commit_index(node, "Promise", promise.commit_index)?;
         self.checks.count(Oracle::Recovery);
-        if !promise.loss {
+        if promise.lost_through == Index::ZERO {
             self.check_log_complete(node, Oracle::Recovery, "promises with a complete log")?;
         }
         let reported = promise.entries.iter().map(|entry| ReportedEntry {
@@ -230,7 +230,13 @@ impl Ghost {
         // need not be reported at all, because they were made after the promise.
         let from = promise.from.max(promise.commit_index.max(promise.compacted_through).next());
         let until_event = self.member(node).volatile.promised_at(promise.view);
-        let scope = ReportScope { from, to: promise.to, below_view: promise.view, until_event, loss: promise.loss };
+        let scope = ReportScope {
+            from,
+            to: promise.to,
+            below_view: promise.view,
+            until_event,
+            lost_through: promise.lost_through,
+        };
         self.check_reported_entries(node, scope, reported, "promises")?;
         for entry in &promise.entries {
             let Some((view, digest)) = entry.acceptance() else { continue };
@@ -259,7 +265,7 @@ impl Ghost {
             let accepted = self.log.accepted(node, index, scope.below_view);
             let committed = self.members[usize::from(node.0)].committed_by(index, scope.until_event);
             let durable = DurableEntry { accepted, committed };
-            if !durable.agrees_with(entry, scope.loss) {
+            if !durable.agrees_with(entry, index <= scope.lost_through) {
                 let reported = describe(entry);
                 return Err((
                     Oracle::Recovery,

@@ -383,14 +383,8 @@ impl Ghost {
                 self.check_commit_index(node, "records", index)
             }
             Fact::Snapshot(seal) => self.check_snapshot(node, seal),
-            // These facts prove no acceptance. A slot only repeats the header of a record, whose own fact is checked
-            // above. The others are bookkeeping of the journal, such as markers of lost records.
-            Fact::Unknown { .. }
-            | Fact::Loss
-            | Fact::Whole
-            | Fact::Barrier
-            | Fact::Slot { .. }
-            | Fact::Newest { .. } => Ok(()),
+            // A slot only repeats the header of a record, whose own fact is checked above.
+            Fact::Slot { .. } => Ok(()),
         };
         self.record_violation(now, result);
     }
@@ -402,6 +396,7 @@ impl Ghost {
         }
         self.refine(now, node, |mapping| mapping.on_restart(node, recovered));
         self.checks.count(Oracle::Recovery);
+        self.losses.bounds.insert(node, recovered.lost_through);
         let evicted = (recovered.base.next().0..).zip(&recovered.evicted).map(|(index, evicted)| ReportedEntry {
             index: Index(index),
             accepted: Some((evicted.view, evicted.location.digest())),
@@ -429,7 +424,7 @@ impl Ghost {
             to: Index(u64::MAX),
             below_view: VIEW_MAX,
             until_event: u64::MAX,
-            loss: recovered.loss,
+            lost_through: recovered.lost_through,
         };
         let result = self.check_reported_entries(node, scope, evicted.chain(reported), "recovers");
         self.record_violation(now, result);

@@ -126,9 +126,8 @@ impl World {
         if self.listener.is_some() {
             self.trace_durable(id, &facts);
         }
-        let is_record = |fact: &Fact| {
-            matches!(fact, Fact::Accepted { .. } | Fact::Committed { .. } | Fact::CommitIndex { .. } | Fact::Whole)
-        };
+        let is_record =
+            |fact: &Fact| matches!(fact, Fact::Accepted { .. } | Fact::Committed { .. } | Fact::CommitIndex { .. });
         let has_records = facts.iter().any(is_record);
         for fact in facts {
             self.mark_durable(id, &fact);

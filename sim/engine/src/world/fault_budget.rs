@@ -86,7 +86,7 @@ use crate::{
 };
 use iosdb_core::{
     Configuration, Digest, DiskAction, FileId, Index, NodeId, NodeSet, Seal, View,
-    journal::{DurabilityTracker, Fact, Recovered},
+    journal::{Fact, Recovered, durable_extents},
 };
 
 /// Size of an identity slot in bytes.
@@ -125,7 +125,6 @@ pub struct FaultBudget {
 /// What the budget knows about one disk.
 #[derive(Clone, Debug, Default)]
 struct DiskState {
-    durability: DurabilityTracker,
     records: Vec<RecordLocation>,
     /// Offsets of identity slots that have rotted.
     damaged_identity_slots: Vec<u64>,
@@ -251,8 +250,7 @@ impl FaultBudget {
 
     /// Records that a disk operation is durable. Returns the facts that have become durable with it.
     pub fn record_durable(&mut self, id: NodeId, action: &DiskAction) -> Vec<Fact> {
-        let DiskState { durability, records, damaged_identity_slots, snapshot, .. } =
-            &mut self.disks[usize::from(id.0)];
+        let DiskState { records, damaged_identity_slots, snapshot, .. } = &mut self.disks[usize::from(id.0)];
         match action {
             DiskAction::Create { file, .. } | DiskAction::Remove { file } => {
                 records.retain(|location| location.file != *file);
@@ -266,12 +264,11 @@ impl FaultBudget {
             }
             DiskAction::Write { .. } | DiskAction::Read { .. } => {}
         }
-        let tracks_records = self.tracks_records;
-        let facts = durability.durable(action, |extent| {
-            if tracks_records {
-                add_location(records, action.file(), &extent.fact, (extent.offset, extent.length));
-            }
-        });
+        let extents = durable_extents(action);
+        for extent in extents.iter().filter(|_| self.tracks_records) {
+            add_location(records, action.file(), &extent.fact, (extent.offset, extent.length));
+        }
+        let facts: Vec<Fact> = extents.into_iter().map(|extent| extent.fact).collect();
         for fact in &facts {
             if let Fact::Snapshot(seal) = fact {
                 *snapshot = Some(seal.index);
@@ -297,7 +294,7 @@ impl FaultBudget {
         self.damage_undetected.remove(id);
         let has_base_state = recovered.base == Index::ZERO || recovered.snapshot.is_some();
         let is_complete =
-            has_base_state && !recovered.loss && recovered.entries.iter().all(|entry| entry.unknown.is_none());
+            has_base_state && !recovered.has_loss() && recovered.entries.iter().all(|entry| entry.unknown.is_none());
         // Unsynced writes may hold the only intact copies of some records, and a power loss can remove them.
         if is_complete && !has_unsynced_writes {
             self.mark_clean(id);
@@ -587,6 +584,10 @@ pub(super) const SNAPSHOT_ROT_BYTES: u64 = 64;
 
 /// Adds the location of a journal record, or of its id slot, to `records`.
 fn add_location(records: &mut Vec<RecordLocation>, file: FileId, fact: &Fact, extent: (u64, u64)) {
+    // A start writes records and slots again.
+    if records.iter().any(|known| known.file == file && (known.body == extent || known.slot == Some(extent))) {
+        return;
+    }
     let (view, index, digest) = match *fact {
         Fact::Accepted { view, index, digest } => (view, index, digest),
         Fact::Committed { index, digest } => (View::ZERO, index, digest),

@@ -128,10 +128,13 @@ impl Mapping {
         let member = self.member(node);
         member.unannounced.retain(|(view, index, _)| has_survived(recovered, *index, view_value(*view)));
         let m = member.id;
-        if recovered.loss {
+        if recovered.lost_through == Index::MAX {
             self.model.step(Action::RestartIncomplete, &[m])?;
         }
         for [_, i, u, ..] in self.model.rows("logged", &[m]) {
+            if (Index(i)..Index::MAX).contains(&recovered.lost_through) {
+                self.model.step(Action::Doubt, &[m, i])?;
+            }
             if !has_survived(recovered, Index(i), u) {
                 self.model.step(Action::LoseRecord, &[m, i, u])?;
             }

@@ -37,14 +37,16 @@ impl Mapping {
             for (view, digest) in entry.acceptance().into_iter().chain(unknown) {
                 self.model.step(Action::Report, &[m, v, entry.index.0, view_value(view), digest.0])?;
             }
-            if let Some((newest, _)) = entry.acceptance().max(unknown).filter(|_| entry.certain || !promise.loss) {
+            if let Some((newest, _)) =
+                entry.acceptance().max(unknown).filter(|_| entry.certain || entry.index > promise.lost_through)
+            {
                 self.model.step(Action::ReportNewest, &[m, v, entry.index.0, view_value(newest)])?;
             }
         }
-        if promise.loss {
+        if promise.lost_through == Index::MAX {
             return Ok(());
         }
-        for i in promise.from.max(compacted.next()).0..promise.to.0 {
+        for i in promise.from.max(compacted.max(promise.lost_through).next()).0..promise.to.0 {
             if promise.entries.binary_search_by_key(&i, |entry| entry.index.0).is_err() {
                 self.model.step(Action::ReportEmpty, &[m, v, i])?;
             }

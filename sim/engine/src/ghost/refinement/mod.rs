@@ -166,7 +166,9 @@ impl Mapping {
                 self.install(node, index)?;
                 self.member(node).reader.applied = index;
             }
-            Note::Whole => self.model.step(Action::FinishRepair, &[m, commit_index.0])?,
+            Note::Whole if self.model.holds("incomplete", &[m]) => {
+                self.model.step(Action::FinishRepair, &[m, commit_index.0])?
+            }
             Note::Entered { epoch, first } => self.enter(m, epoch, first)?,
             Note::ReadQueued { index } => self.on_read_queued(node, index)?,
             Note::QuorumReadConfirmed { high, .. } => self.confirm_quorum_read(node, high)?,

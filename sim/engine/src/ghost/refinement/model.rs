@@ -46,6 +46,7 @@ actions! {
     Install = "install(m, _, c)",
     Compact = "compact(m, c)",
     RestartIncomplete = "restart_incomplete(m)",
+    Doubt = "doubt(m, i)",
     LoseRecord = "lose_record(m, i, u)",
     AnswerRepair = "answer_repair(m, v, c)",
     SetRepairTarget = "set_repair_target(m, v, c, k)",

@@ -162,7 +162,13 @@ fn detects_promise_that_omits_an_acceptance() {
         test.proposes(old, 1, 1);
         test.stores(N1, old, 1, 1);
         test.stores_identity(N1, new, 1);
-        test.sends(N1, PeerMessage::Promise(Box::new(Promise { loss, ..promise(new, entries.clone()) })));
+        test.sends(
+            N1,
+            PeerMessage::Promise(Box::new(Promise {
+                lost_through: if loss { Index::MAX } else { Index::ZERO },
+                ..promise(new, entries.clone())
+            })),
+        );
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Recovery, "accepted") }
     }
 }
@@ -233,7 +239,7 @@ fn recovered_state(identity: Identity, base: Index, entries: Vec<RecoveredEntry>
         evicted: Vec::new(),
         entries,
         commit_index: base,
-        loss: false,
+        lost_through: Index::ZERO,
         divergence: None,
     }
 }
@@ -340,10 +346,10 @@ fn member_with_incomplete_log_must_say_so_in_promises_and_must_not_answer_quorum
     test.assert_violation(Oracle::Read, "although it has lost records");
 
     let mut test = with_incomplete_log();
-    let with_loss = || Promise { loss: true, ..promise(view(1, N0), Vec::new()) };
+    let with_loss = || Promise { lost_through: Index::MAX, ..promise(view(1, N0), Vec::new()) };
     test.sends(N1, PeerMessage::Promise(Box::new(with_loss())));
     test.assert_ok();
-    test.sends(N1, PeerMessage::Promise(Box::new(Promise { loss: false, ..with_loss() })));
+    test.sends(N1, PeerMessage::Promise(Box::new(Promise { lost_through: Index::ZERO, ..with_loss() })));
     test.assert_violation(Oracle::Recovery, "although it has lost records");
 }
 

@@ -197,7 +197,7 @@ fn promise(view: View, entries: Vec<PromiseEntry>) -> Promise {
         end: Index(10),
         compacted_through: Index::ZERO,
         commit_index: Index::ZERO,
-        loss: false,
+        lost_through: Index::ZERO,
         entries,
     }
 }

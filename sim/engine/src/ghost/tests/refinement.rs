@@ -31,7 +31,7 @@ impl Fixture {
             evicted: Vec::new(),
             entries: Vec::new(),
             commit_index: Index::ZERO,
-            loss,
+            lost_through: if loss { Index::MAX } else { Index::ZERO },
             divergence: None,
         };
         self.ghost.on_restart(self.now, node, &recovered);

@@ -151,7 +151,7 @@ fn recovered_state(loss: bool) -> Recovered {
     journal::format(N0, DiskNonce(1), &configuration).into_iter().for_each(|action| disk.apply_now(action));
     let genesis = configuration.genesis_hash();
     let (_, recovered) = Journal::open(N0, genesis, JournalOptions::default(), &mut disk).unwrap();
-    Recovered { loss, ..recovered }
+    Recovered { lost_through: if loss { Index::MAX } else { Index::ZERO }, ..recovered }
 }
 
 #[test]

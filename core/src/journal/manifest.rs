@@ -1,0 +1,87 @@
+//! The manifest: what each segment must contain. A file matches its entry or is damaged, whatever its neighbours hold.
+//!
+//! The identity has room for the newest [`LISTED_SEGMENTS`] entries. An entry is final once a later segment is in use,
+//! and the headers of the following segments repeat it. So a log may have any number of segments, and an entry is lost
+//! only together with 15 files in a row.
+
+use super::{record::Header, segment::SegmentHeader};
+use crate::{ids::Index, interface::FileId};
+use alloc::{
+    collections::{BTreeMap, BTreeSet},
+    vec::Vec,
+};
+use serde::{Deserialize, Serialize};
+
+const LISTED_SEGMENTS: usize = 16;
+
+/// What the manifest says about one segment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct SegmentEntry {
+    pub(super) number: u64,
+    /// The generation in which the file was created. It tells the file from an earlier one of the same name.
+    pub(super) id: u64,
+    /// The number of slots in the id table.
+    pub(super) capacity: u32,
+    /// The size of the file in bytes.
+    pub(super) size: u64,
+    /// The number of sealed records. Later ones are the segment's *tail*.
+    pub(super) records: u32,
+    /// [`Header::chain`] over the sealed records.
+    pub(super) hash: u64,
+    /// The highest index among the sealed records of this and all earlier segments.
+    pub(super) highest_index: Index,
+    /// The first generation of the last incarnation that wrote here. Older records in the tail are leftovers of a torn
+    /// write.
+    pub(super) generation: u64,
+    /// Whether the segment has no tail. An open segment is either the newest one, or its tail was lost.
+    pub(super) is_closed: bool,
+}
+
+impl SegmentEntry {
+    pub(super) fn file(&self) -> FileId {
+        FileId::Segment(self.number)
+    }
+
+    /// Adds the next record, whose slot must be durable before this entry is.
+    pub(super) fn push(&mut self, header: &Header) {
+        self.records += 1;
+        self.hash = header.chain(self.hash);
+        self.highest_index = self.highest_index.max(header.index);
+    }
+}
+
+/// The latest tail in which records were lost. Nothing on the disk says which indexes they had.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct LostTail {
+    pub(super) segment: u64,
+    /// No lost record matters above this index. [`Index::MAX`] until a repair has shown a bound.
+    pub(super) through: Index,
+}
+
+/// The entries that the identity holds.
+pub(super) fn listed(manifest: &[SegmentEntry]) -> &[SegmentEntry] {
+    &manifest[manifest.len().saturating_sub(LISTED_SEGMENTS)..]
+}
+
+/// The entries from segment `oldest` to the last of `listed`. A lost entry is replaced by one that no file matches. One
+/// such entry stands for any number of missing files before it.
+pub(super) fn assemble(
+    oldest: u64,
+    listed: &[SegmentEntry],
+    headers: &BTreeMap<u64, Option<SegmentHeader>>,
+) -> Vec<SegmentEntry> {
+    let Some(newest) = listed.last() else { return Vec::new() };
+    let repeated = headers.values().flatten().flat_map(|header| &header.earlier);
+    let known: BTreeMap<u64, SegmentEntry> = repeated.chain(listed).map(|entry| (entry.number, *entry)).collect();
+    let with_predecessors = known.keys().flat_map(|number| [number.saturating_sub(1), *number]);
+    let numbers: BTreeSet<u64> = with_predecessors.chain(headers.keys().copied()).collect();
+    let entry = |number: &u64| {
+        let (_, next) = known.range(number..).next().expect("the newest entry is known");
+        if next.number == *number {
+            return *next;
+        }
+        let created = headers.get(number).and_then(Option::as_ref).map(|header| header.entry).unwrap_or_default();
+        SegmentEntry { number: *number, records: 0, hash: 1, highest_index: next.highest_index, ..created }
+    };
+    numbers.range(oldest..=newest.number).map(entry).collect()
+}
