@@ -399,7 +399,7 @@ pub(super) fn corrupt_segment(draw: &mut Draw, scenario: &mut Scenario) {
     let node = Target::Node(NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
     let at = Time(draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
     let crash_at = at + Span(draw.log_uniform_nanos(10_000, Span::millis(50).0));
-    let damage = *draw.pick(&[Damage::Whole, Damage::Zero, Damage::Unreadable]);
+    let damage = *draw.pick(&[Damage::Whole, Damage::Zero, Damage::Unreadable, Damage::Misdirected, Damage::Older]);
     let rot = Rot { node, part: RotPart::Segment, index: None, damage }.into();
     let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, Span::millis(200).0)));
     for (at, action) in
@@ -418,14 +418,14 @@ pub(super) fn corrupt_segment(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// Corrupts parts of a node's disk. A node detects damage only when it starts, so a crash follows soon.
 fn rot(draw: &mut Draw, scenario: &mut Scenario) {
-    use Damage::{Bit, Misdirected, Unreadable, Whole, Zero};
+    use Damage::{Bit, Misdirected, Older, Unreadable, Whole, Zero};
     use RotPart::{Body, Identity, Slot, Snapshot};
     let node = Target::Node(NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8));
     let at = Time(draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0 * 8 / 10));
     let crash_at = at + Span(draw.log_uniform_nanos(10_000, Span::millis(50).0));
     for _ in 0..draw.log_uniform(1, 6) {
         let part = *draw.pick(&[Body, Body, Body, Slot, Identity, Snapshot]);
-        let damage = *draw.pick(&[Bit, Bit, Whole, Zero, Misdirected, Unreadable]);
+        let damage = *draw.pick(&[Bit, Bit, Whole, Zero, Misdirected, Unreadable, Older]);
         let index =
             if matches!(part, Body | Slot) && draw.coin() { Some(Index(draw.log_uniform(1, 64))) } else { None };
         let action = Rot { node, part, index, damage }.into();

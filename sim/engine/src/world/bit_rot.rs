@@ -16,7 +16,7 @@ use crate::{
         faults::{Damage, RotPart},
     },
 };
-use iosdb_core::{DiskAction, FileId, NodeId, Timer, journal::Fact};
+use iosdb_core::{DiskAction, FileId, NodeId, ReadDisk, Timer, journal::Fact};
 
 impl World {
     /// Damages durable bytes of a node's disk, if the fault budget allows. Returns whether anything was damaged.
@@ -98,6 +98,14 @@ impl World {
                     let noise = (random_bits(position as u64 + 1) | 1).to_le_bytes();
                     word.copy_from_slice(&noise[..word.len()]);
                 }
+            }
+            Damage::Older => bytes = disk.read_earlier(file, offset, bytes.len()),
+            Damage::Misdirected if part == RotPart::Segment => {
+                let files = disk.files().expect("a simulated directory can be listed");
+                let (other, _) = files[random_bits(0) as usize % files.len()];
+                let length = bytes.len();
+                bytes = disk.read_durable(other, 0, length);
+                bytes.resize(length, 0);
             }
             Damage::Misdirected => {
                 let Some((source_offset, source_length)) =

@@ -244,6 +244,11 @@ impl SimDisk {
         }
     }
 
+    /// Reads an earlier version of a file's durable bytes.
+    pub fn read_earlier(&mut self, id: FileId, offset: u64, length: usize) -> Vec<u8> {
+        self.find(id).map_or(Vec::new(), |file| file.earlier.0.read(offset, length))
+    }
+
     /// The total size of all files in bytes.
     pub fn size(&self) -> u64 {
         self.files.iter().map(|file| file.size).sum()
@@ -415,6 +420,7 @@ impl SimDisk {
             entry,
             size,
             durable_bytes: Extents::default(),
+            earlier: Default::default(),
             unsynced: Vec::new(),
             unreadable: Vec::new(),
         })

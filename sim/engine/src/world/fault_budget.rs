@@ -5,7 +5,8 @@
 //! and is stored apart from the record's body. An *identity slot* is something else: one of six copies of the node's
 //! state in the identity file. These are the rules and their reasons:
 //!
-//! 1. *Only damage that the node has promised to detect.* A record's body may rot once its id slot is durable: recovery
+//! 1. *Any damage, except what `docs/reference/faults.md` lists as undetectable.* The id table of the newest file does
+//!    not go back to an earlier version. A record's body may rot once its id slot is durable: recovery
 //!    then finds a bad body under a good slot and reports the index as unknown, never as empty. With the option
 //!    `Seal::Eager` (*eager seals*), a node must not acknowledge a batch before the slot is durable. So the body may
 //!    rot from the acknowledgement on, even if a faulty node has not written the slot. A durable slot may rot at any
@@ -461,9 +462,13 @@ impl FaultBudget {
                 Some(index) => RotTarget::Snapshot(FileId::Snapshot(index.0)),
             };
         }
+        let is_undetectable = |file: FileId| {
+            damage == Damage::Older && part != RotPart::Body && disk.records.last().is_some_and(|it| it.file == file)
+        };
         if part == RotPart::Segment {
             let mut files: Vec<FileId> = disk.records.iter().map(|location| location.file).collect();
             files.dedup();
+            files.retain(|file| !is_undetectable(*file));
             let last = (files.len() as u64).saturating_sub(1);
             return match files.get(choose.between(0, last, Stream::Rot, &[rng_key[0], rng_key[1], last]) as usize) {
                 None => RotTarget::Nothing,
@@ -471,8 +476,10 @@ impl FaultBudget {
                 Some(file) => RotTarget::Segment(*file),
             };
         }
-        let file_allows =
-            |location: &RecordLocation| damage != Damage::Unreadable || !disk.has_undetectable_record(location.file);
+        let file_allows = |location: &RecordLocation| {
+            !is_undetectable(location.file)
+                && (damage != Damage::Unreadable || !disk.has_undetectable_record(location.file))
+        };
         let is_eligible = |numbered: &&(usize, &RecordLocation)| numbered.1.allows(part) && file_allows(numbered.1);
         let all: Vec<(usize, &RecordLocation)> = disk.records.iter().enumerate().collect();
         let found = match index {

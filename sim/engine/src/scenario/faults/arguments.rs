@@ -102,7 +102,7 @@ pub enum RotPart {
     Slot,
     /// One of the six slots of the identity file, each of which holds a copy of the disk's identity.
     Identity,
-    /// A whole log file that contains records. It is filled with noise or zeros, or becomes unreadable.
+    /// A whole log file that contains records. A misdirected write replaces it by another file.
     Segment,
 }
 
@@ -130,6 +130,8 @@ pub enum Damage {
     Misdirected,
     /// The bytes stay unchanged, but cannot be read until they are written again.
     Unreadable,
+    /// The whole part goes back to an earlier version of itself.
+    Older,
 }
 
 impl Keyword for Damage {
@@ -140,6 +142,7 @@ impl Keyword for Damage {
         ("zero", Damage::Zero),
         ("misdirected", Damage::Misdirected),
         ("unreadable", Damage::Unreadable),
+        ("older", Damage::Older),
     ];
 }
 

@@ -33,8 +33,8 @@ impl Rot {
         check::require(!is_segment || index.is_none(), || {
             "a segment takes no index, because it holds the records of many indexes".into()
         })?;
-        check::require(!is_segment || !matches!(damage, Damage::Bit | Damage::Misdirected), || {
-            "the kind of damage to a segment must be \"whole\", \"zero\" or \"unreadable\"".into()
+        check::require(!is_segment || !matches!(damage, Damage::Bit), || {
+            "the kind of damage to a segment cannot be \"bit\": use \"body\" or \"slot\" for that".into()
         })
     }
 }

@@ -36,6 +36,8 @@ pub(super) struct File {
     pub(super) size: u64,
     /// Durable bytes, all below `size`.
     pub(super) durable_bytes: Extents,
+    /// `durable_bytes` before one of the writes so far, and the number of those writes.
+    pub(super) earlier: (Extents, u32),
     pub(super) unsynced: Vec<CachedWrite>,
     /// Unreadable ranges, as start and end offsets.
     pub(super) unreadable: Vec<(u64, u64)>,
@@ -45,6 +47,10 @@ impl File {
     /// Makes the cached writes durable. A cached write whose sync has failed stays unsynced, unless one of `writes`
     /// overlaps it. `writes` are the new writes, which the caller stores afterwards.
     pub(super) fn sync(&mut self, writes: &[(u64, Bytes)]) {
+        self.earlier.1 += 1;
+        if self.earlier.1.is_power_of_two() {
+            self.earlier.0 = self.durable_bytes.clone();
+        }
         for write in std::mem::take(&mut self.unsynced) {
             let end = write.offset + write.bytes.len() as u64;
             let overlaps = |(offset, bytes): &(u64, Bytes)| *offset < end && write.offset < offset + bytes.len() as u64;
