@@ -45,6 +45,7 @@ mod interface;
 pub mod journal;
 mod level;
 mod limits;
+mod lineage;
 mod membership;
 pub mod message;
 mod node;
@@ -83,6 +84,7 @@ pub use interface::{
 };
 pub use level::{FIRST_LEVEL, NEWEST_LEVEL, SYNTHETIC_LEVEL};
 pub use limits::{Limit, Limits};
+pub use lineage::{Lineage, RecoveredVotes, Sighting, Start};
 pub use membership::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting};
 pub use node::{Node, OpenError, WatchStatus};
 pub use options::{Delegate, JournalOptions, NodeConfig, OptionError, Options, Participant, Persistence, Seal};

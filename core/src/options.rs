@@ -103,6 +103,9 @@ pub struct Options {
     /// The addresses of the members, this one included. Addresses that a configuration change specifies take
     /// precedence over these. The node does not use addresses itself: it only reports them to others.
     pub addresses: BTreeMap<NodeId, Addresses>,
+    /// False if the driver reports writes as durable without a sync. Then peers do not expect a later start to remember
+    /// this one.
+    pub has_syncs: bool,
     /// How this node was started. The driver may omit this information. If it is present, other members receive it and
     /// show it to operators.
     pub launch: Option<Box<Launch>>,
@@ -213,6 +216,7 @@ impl Default for Options {
             capacity: None,
             learner_bytes_max: u64::MAX,
             addresses: BTreeMap::new(),
+            has_syncs: true,
             launch: None,
         }
     }

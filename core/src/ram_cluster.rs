@@ -42,7 +42,7 @@ pub struct RamCluster<S, O = (), D = RamDisk> {
     /// The links that drop all messages, as directed pairs (from, to).
     pub cuts: BTreeSet<(NodeId, NodeId)>,
     /// Whether a `Hello`, the first message on a link, waits in `network` like other messages. If not, it is delivered
-    /// immediately.
+    /// immediately, as `Progress` always is.
     pub queues_hellos: bool,
     /// Whether [`RamCluster::step`] leaves the turn open, so that further inputs can join the same turn. A *turn* is
     /// one iteration of a driver's loop: it feeds the inputs that are ready, and ends with `Input::Wake`.
@@ -339,7 +339,8 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         for output in outputs.drain(..) {
             match output {
                 Output::Send { to, message } => {
-                    let is_instant = !self.queues_hellos && matches!(message, PeerMessage::Hello(_));
+                    let is_instant = !self.queues_hellos && matches!(message, PeerMessage::Hello(_))
+                        || matches!(message, PeerMessage::Progress(_));
                     let queue = if is_instant { &mut hellos } else { &mut *network };
                     let receivers: NodeSet = to.iter().filter(|peer| reaches(members, *peer)).collect();
                     // The last receiver gets the message itself, which saves a copy.
@@ -349,7 +350,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
                 Output::Reply { response, .. } => self.last_response = Some(response),
                 Output::Disk { op, action } => members[position].pending.push_back((op, action)),
                 Output::Fence(_) | Output::Stopped => has_stopped = true,
-                Output::Close { .. } | Output::Note(_) => {}
+                Output::Close { .. } | Output::Note(_) | Output::Newcomer { .. } => {}
             }
         }
         if has_stopped {

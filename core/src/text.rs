@@ -164,6 +164,9 @@ impl<P: Display> Display for PeerMessage<P> {
                 write!(f, "ChangeAnswer {}", Nonce(nonce))?;
                 flag(f, "refused", refusal.is_some())
             }
+            PeerMessage::Progress(seen) => write!(f, "Progress promised={} accepted={}", seen.promised, seen.accepted),
+            PeerMessage::Challenge(start) => write!(f, "Challenge incarnation={}", start.incarnation),
+            PeerMessage::ChallengeAck(start) => write!(f, "ChallengeAck incarnation={}", start.incarnation),
             PeerMessage::Survey(_) => f.write_str("Survey"),
             PeerMessage::Forwarded { nonce, outcome } => write!(f, "Forwarded {} {outcome}", Nonce(nonce)),
             PeerMessage::HighWaterAsk { nonce } => write!(f, "HighWaterAsk {}", Nonce(nonce)),
@@ -466,6 +469,8 @@ impl Display for Output {
             Output::Disk { op, action } => write!(f, "{op} {action}"),
             Output::Note(note) => Display::fmt(note, f),
             Output::Fence(fault) => write!(f, "Fence: {fault}"),
+            Output::Newcomer { peer, refusal: None, .. } => write!(f, "admit newcomer {peer}"),
+            Output::Newcomer { peer, refusal: Some(refusal), .. } => write!(f, "-> newcomer {peer} {refusal}"),
             Output::Stopped => f.write_str("Stopped"),
         }
     }
@@ -486,6 +491,7 @@ impl Display for Input {
             Input::Disk { op, result: DiskResult::Read(bytes) } => write!(f, "{op} read bytes={}", bytes.len()),
             Input::Wake => f.write_str("wake"),
             Input::Shutdown => f.write_str("shutdown"),
+            Input::Newcomer { peer, start } => write!(f, "newcomer {peer} incarnation={}", start.incarnation),
             Input::Transferring { peer } => write!(f, "transferring {peer}"),
             Input::TimeOfDay { unix_ns } => write!(f, "time of day {unix_ns}"),
             Input::DiskBlocked { blocked } => {

@@ -130,6 +130,9 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
         genesis: 77,
         answer: false,
         capacity: None,
+        lineage: Default::default(),
+        recovered: iosdb_core::RecoveredVotes::NONE,
+        has_syncs: true,
     };
     let unknown = Unknown { view: VIEW, digest: batch().digest(), committed: false };
     let entry = |index, accepted, unknown| {

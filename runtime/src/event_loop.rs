@@ -478,6 +478,9 @@ impl<S: Service> EventLoop<S> {
                         _ => {}
                     }
                 }
+                Output::Newcomer { peer, start, refusal } => {
+                    self.peers.answer_newcomer(now, (peer, start), refusal.as_deref(), inputs);
+                }
                 Output::Fence(fault) => return Some(End::Fenced(fault)),
                 Output::Stopped => return Some(End::Stopped),
             }

@@ -427,7 +427,9 @@ fn open_node<S: Service>(
     directory: &mut Directory,
 ) -> Result<Node<S>, ServerError> {
     let genesis = directory.genesis(&config.configuration);
-    let node_config = NodeConfig { node: config.node, configuration: genesis.clone(), options: config.options.clone() };
+    let mut options = config.options.clone();
+    options.has_syncs &= config.persistence != Persistence::None;
+    let node_config = NodeConfig { node: config.node, configuration: genesis.clone(), options };
     let node = Node::open(node_config, service, seed, now, directory);
     directory.finish_reading();
     let node = node.map_err(|error| ServerError::Open { data: config.data.clone(), error })?;

@@ -24,7 +24,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         Oracle::Encoding => 10.0,
         // The following oracles are checked only in seeds that take a backup, request a configuration change, or end
         // with a drill (a scripted test on a separate cluster).
-        Oracle::Restore | Oracle::Requests | Oracle::Costs => 3.0,
+        Oracle::Restore | Oracle::Requests | Oracle::Costs | Oracle::Copies => 3.0,
         Oracle::Change => 30.0,
         Oracle::Divergence => 1.2,
         _ => 70.0,

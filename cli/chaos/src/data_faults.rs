@@ -110,20 +110,16 @@ fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
 /// Replaces the directory of a member with an older copy, which the other members must refuse. Then restores the
 /// original directory.
 ///
-/// The others recognise an old copy because they have seen a higher incarnation number from the same disk. But every
-/// start raises that number by one, including the start from the copy. So after the copy is made, the member must start
-/// at least twice from the original. The others must not restart after that, or they would forget the number.
+/// The copy starts with the incarnation that the others have seen last, so only its token gives it away.
 pub fn old_copy(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let data = cluster.members.get(id).data.clone();
     let [copy, original] = ["old", "own"].map(|name| cluster.members.root().join(format!("n{id}-{name}")));
     cluster.stop(id)?;
     copy_directory(&data, &copy)?;
-    for _ in 0..2 {
-        cluster.start(id)?;
-        cluster.await_recovery()?;
-        cluster.stop(id)?;
-    }
+    cluster.start(id)?;
+    cluster.await_recovery()?;
+    cluster.stop(id)?;
     rename(&data, &original)?;
     rename(&copy, &data)?;
     let reason = expect_refusal(cluster, id, "an old copy")?;

@@ -78,9 +78,12 @@ fn advice_for(why: LinkRefusal) -> &'static str {
             "Give all members the same configuration, then start this member again. To add this member to a running \
              cluster, delete its data directory, and run `ios serve` with `--join HOST:PORT` in place of `--init`"
         }
-        LinkRefusal::Disk | LinkRefusal::Incarnation => {
-            "Start this member with the data directory that it used last. If that directory is lost, delete the \
-             current directory, and run `ios serve` as before, with `--join HOST:PORT --replace` and the client \
+        LinkRefusal::InUse | LinkRefusal::Clone => {
+            "Leave this machine stopped. For a second cluster with the same data, use `ios backup` and `ios restore`"
+        }
+        LinkRefusal::Disk | LinkRefusal::Incarnation | LinkRefusal::OldCopy => {
+            "Start this member with the data directory that it used last. If that directory is lost, move the \
+             current one aside, and run `ios serve` as before, with `--join HOST:PORT --replace` and the client \
              address of a running member"
         }
         LinkRefusal::Taken(_) => {

@@ -17,10 +17,11 @@ use crate::{
     caller::CallerRef,
     ids::{ConnectionId, NodeId, NodeSet, OpId},
     limits::Limit,
+    lineage::Start,
     message::{ClientRequest, ClientResponse, PeerMessage},
     rights::Denial,
 };
-use alloc::vec::Vec;
+use alloc::{boxed::Box, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 /// An event that the driver reports to the node.
@@ -66,6 +67,9 @@ pub enum Input {
     /// iteration. The input causes no output. A leader stamps its batches with this time, and a cluster that was
     /// restored from a backup derives its first revision from this time.
     TimeOfDay { unix_ns: u64 },
+    /// A `Hello` on a new connection [competes with](crate::message::Hello::competes_with) the one on the link to
+    /// `peer`: a restart or a clone. The driver keeps the link, and holds the connection until [`Output::Newcomer`].
+    Newcomer { peer: NodeId, start: Start },
 }
 
 /// An action that the node asks its driver to perform.
@@ -94,6 +98,9 @@ pub enum Output {
     Fence(Fault),
     /// The node has shut down. No output follows.
     Stopped,
+    /// Send `refusal` on the connection that is held for this start. Without a refusal, make that connection the link,
+    /// and deliver its `Hello`.
+    Newcomer { peer: NodeId, start: Start, refusal: Option<Box<PeerMessage>> },
 }
 
 impl Output {

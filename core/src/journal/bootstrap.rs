@@ -59,6 +59,7 @@ impl RestoreFormatter {
             genesis: genesis_hash(configuration.genesis_hash(), nonce),
             bootstrapped: None,
             entered: None,
+            lineage: Default::default(),
         };
         let (draft, create) = Draft::begin(&identity, index, (state_hash, 0), block_bytes, None);
         (Self { identity, draft }, create)

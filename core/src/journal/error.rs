@@ -64,7 +64,7 @@ pub enum JournalError {
         /// Hash of the configuration supplied for this start.
         wanted: u64,
     },
-    /// This disk is an old copy. The cluster has seen a later incarnation of this member, and so has refused the disk.
+    /// This disk has proved to be an old copy, or a clone of a running member.
     #[error(
         "this data directory is an old copy: the cluster has seen a newer copy, and has refused the old copy \
          permanently. Start the member with the directory that it used last. If that directory is lost, the \

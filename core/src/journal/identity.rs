@@ -215,7 +215,7 @@ pub(super) fn choose(image: &[u8]) -> Result<IdentityFile, JournalError> {
     let counter = slots.iter().map(|slot| slot.generation).max().unwrap_or(0);
     let stored = newest_agreed_state(&slots).ok_or(JournalError::IdentityUnreadable { readable: slots.len() })?;
     let durable = Version::of(&stored, 0);
-    Ok(IdentityFile { stored, counter, changes: 0, durable, update: None })
+    Ok(IdentityFile { stored, counter, changes: 0, durable, is_dirty: false, update: None })
 }
 
 fn plausible_state(block: Block<StoredIdentity>) -> Option<StoredIdentity> {
@@ -238,6 +238,8 @@ pub(super) struct IdentityFile {
     /// Number of changes made in memory.
     changes: u64,
     pub(super) durable: Version,
+    /// Whether a change that nothing waits for needs an update.
+    pub(super) is_dirty: bool,
     update: Option<Update>,
 }
 
@@ -286,7 +288,7 @@ impl IdentityFile {
 
     /// Whether an update should start: there are new changes, and no update is in progress.
     pub(super) fn wants_update(&self) -> bool {
-        self.update.is_none() && self.changes > self.durable.changes
+        self.update.is_none() && (self.changes > self.durable.changes || self.is_dirty)
     }
 
     /// When the write in progress was started.
@@ -297,6 +299,7 @@ impl IdentityFile {
     /// Starts an update with every change made so far.
     pub(super) fn start(&mut self, now: Time, op: OpId, out: &mut Vec<Output>) {
         assert!(self.update.is_none(), "one identity update at a time");
+        self.is_dirty = false;
         self.counter += 1;
         self.stored.generation = self.counter;
         let (slot, version) = (block::encode(MAGIC, &self.stored), Version::of(&self.stored, self.changes));

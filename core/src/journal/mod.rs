@@ -90,6 +90,7 @@
 //! peers ask for. It does not retry a failed write: the failure stops the node. It knows nothing of quorums.
 
 mod block;
+mod compact_draft;
 mod error;
 mod facts;
 mod fold;
@@ -126,6 +127,7 @@ use crate::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{ClusterId, DiskNonce, Incarnation, Index, NodeId, OpId, View},
     interface::{DiskAction, DiskError, DiskResult, Fault, FileId, Note, Output, ReadDisk},
+    lineage::Lineage,
     message::{BootstrapInfo, Unknown},
     time::{Span, Time},
 };
@@ -178,6 +180,7 @@ pub struct Identity {
     pub bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
     /// The epoch in which this disk votes: the epoch of the view `promised`. `None` in the first epoch.
     pub entered: Option<Box<EnteredEpoch>>,
+    pub lineage: Lineage,
 }
 
 impl Identity {
@@ -193,6 +196,7 @@ pub struct EnteredEpoch {
     /// The first index of the epoch. Everything below it is committed.
     pub first: Index,
     /// The configuration of the epoch.
+    #[serde(with = "compact_draft")]
     pub draft: ConfigurationDraft,
     /// The disk that votes for each member, in member order. Empty as long as the voters are the disks with which the
     /// cluster was bootstrapped.
@@ -306,7 +310,16 @@ fn format_actions(
     bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
 ) -> Vec<DiskAction> {
     let (incarnation, promised) = (Incarnation(0), View::ZERO);
-    let identity = Identity { node, nonce, incarnation, promised, genesis, bootstrapped, entered: None };
+    let identity = Identity {
+        node,
+        nonce,
+        incarnation,
+        promised,
+        genesis,
+        bootstrapped,
+        entered: None,
+        lineage: Lineage::default(),
+    };
     Vec::from([identity::create(identity, None)])
 }
 
@@ -512,6 +525,19 @@ impl Journal {
     pub fn retire(&mut self) -> Ticket {
         self.identity.stored.identity.incarnation = Incarnation::RETIRED;
         Ticket { records: 0, identity: self.identity.record_change() }
+    }
+
+    /// Changes become durable with the next update of the identity.
+    pub(crate) fn lineage_mut(&mut self) -> &mut Lineage {
+        &mut self.identity.stored.identity.lineage
+    }
+
+    /// Starts an update of the identity that no ticket waits for.
+    pub(crate) fn store_lineage(&mut self, now: Time, out: &mut Vec<Output>) {
+        if !self.is_volatile() {
+            self.identity.is_dirty = true;
+            self.proceed(now, out);
+        }
     }
 
     /// Records the bootstrap of the cluster.

@@ -7,6 +7,7 @@ use crate::{
     configuration::Change,
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View},
     level,
+    lineage::{Lineage, RecoveredVotes, Sighting, Start},
     membership::Addresses,
     message::{Launch, SnapshotSeal},
     time::{Span, Time},
@@ -234,6 +235,12 @@ pub enum PeerMessage<P = Batch> {
     },
     /// A message from driver to driver. A node neither sends nor reads it.
     Survey(Box<super::SurveyMessage>),
+    /// The sender's durable votes, for the receiver to remember.
+    Progress(Box<Sighting>),
+    /// Asks whether the receiver still runs, because this other start of its disk has connected.
+    Challenge(Start),
+    /// Echoes a `Challenge`.
+    ChallengeAck(Start),
 }
 
 /// An operator's request for a change, on its way from a follower to the leader.
@@ -381,6 +388,7 @@ impl<P> PeerMessage<P> {
                 | PeerMessage::SnapshotAck { .. }
                 | PeerMessage::SnapshotChunk { .. }
                 | PeerMessage::Launched(_)
+                | PeerMessage::Progress(_)
                 | PeerMessage::Standing(_)
                 | PeerMessage::Forward { .. }
                 | PeerMessage::Forwarded { .. }
@@ -427,6 +435,9 @@ impl<P> PeerMessage<P> {
             | PeerMessage::Forwarded { .. }
             | PeerMessage::ForwardChange(_)
             | PeerMessage::ChangeAnswer { .. }
+            | PeerMessage::Progress(_)
+            | PeerMessage::Challenge(_)
+            | PeerMessage::ChallengeAck(_)
             | PeerMessage::Survey(_)
             | PeerMessage::ReadIndexAsk { .. }
             | PeerMessage::ReadIndex { .. }
@@ -457,6 +468,21 @@ pub struct Hello {
     /// Whether the sender asks for an answer, because it is still waiting for the receiver's `Hello`.
     pub answer: bool,
     pub capacity: Option<Capacity>,
+    pub lineage: Lineage,
+    pub recovered: RecoveredVotes,
+    /// Whether this run makes its start and its votes durable.
+    pub has_syncs: bool,
+}
+
+impl Hello {
+    pub fn start(&self) -> Start {
+        self.lineage.start(self.incarnation)
+    }
+
+    /// Whether this comes from another start of the same disk as `linked`: see [`crate::Input::Newcomer`].
+    pub fn competes_with(&self, linked: &Hello) -> bool {
+        self.nonce == linked.nonce && self.start() != linked.start()
+    }
 }
 
 /// The reason why a link was refused.
@@ -472,11 +498,24 @@ pub enum LinkRefusal {
     Stranger,
     /// The id is known to belong to another disk: the directory was emptied or replaced.
     Disk,
-    /// A later incarnation of the same disk is known: the node runs on an old copy, or two processes use one directory.
+    /// A later incarnation of the same disk is known: the node runs on an old copy, or a clone has taken its place.
     Incarnation,
     /// The id is taken: a voter with the same id but another disk is connected. The field is the epoch of the refusing
     /// member.
     Taken(Epoch),
+    /// The disk lacks a start or a vote that the refusing member has seen.
+    OldCopy,
+    /// A later incarnation of the same disk is connected, and answers.
+    InUse,
+    /// Another process of the same disk was connected first and answers, and its incarnation is not higher.
+    Clone,
+}
+
+impl LinkRefusal {
+    /// Whether the refused disk is certainly a copy, and must never vote again.
+    pub fn retires_disk(self) -> bool {
+        matches!(self, LinkRefusal::OldCopy | LinkRefusal::Clone)
+    }
 }
 
 impl fmt::Display for LinkRefusal {
@@ -492,7 +531,9 @@ impl fmt::Display for LinkRefusal {
             LinkRefusal::Disk => {
                 "it was in this cluster before, with other data; an empty or replaced data directory cannot vote again"
             }
-            LinkRefusal::Incarnation => {
+            LinkRefusal::Incarnation => "its data directory is an old copy, or a clone of it has taken its place",
+            LinkRefusal::InUse | LinkRefusal::Clone => "it is already running, on another copy of its data directory",
+            LinkRefusal::OldCopy => {
                 "its data directory is an old copy, and a newer one has been in use since; it has forgotten votes and \
                  cannot rejoin"
             }

@@ -45,7 +45,7 @@ use crate::{
         turn::Turn,
     },
     service::{
-        CommandResult, Machine, Service,
+        CommandResult, Machine, Service, hash_words,
         snapshot::{Restorer, Snapshotter},
     },
     time::{Span, Time},
@@ -178,10 +178,11 @@ enum Phase {
     TransferringLeadership,
     /// Shutting down: waits for the disk.
     Stopping,
-    /// A peer has refused this node, because the peer knows a later incarnation of this node's disk. Before the node
-    /// stops, it waits for the journal to record the refusal. That record prevents a restart.
+    /// A peer has refused this node, because its disk is a copy. Before the node stops, it waits for the journal to
+    /// record the refusal. That record prevents a restart.
     Retiring {
         by: NodeId,
+        why: LinkRefusal,
         ticket: Ticket,
     },
     Stopped,
@@ -191,7 +192,8 @@ enum Phase {
 type SurvivingState<S> = (Machine<S>, ConfigurationHistory);
 
 impl<S: Service> Node<S> {
-    /// Opens a node from the content of its disk. Nothing is written before the first [`Node::step`].
+    /// Opens a node from the content of its disk. Nothing is written before the first [`Node::step`]. `seed`
+    /// must be random, because peers tell the starts of a disk and of its copies apart by it.
     pub fn open(
         config: NodeConfig,
         service: S,
@@ -225,7 +227,7 @@ impl<S: Service> Node<S> {
         observer: Option<&mut dyn FnMut(&Recovered)>,
     ) -> Result<Self, OpenError> {
         let genesis = config.configuration.genesis_hash();
-        let (journal, recovered) =
+        let (mut journal, recovered) =
             Journal::open_with(config.node, genesis, config.options.journal.clone(), disk, &mut replay)
                 .map_err(OpenError::Journal)?;
         if recovered.identity.bootstrapped.is_none() && !config.configuration.members().contains(&config.node) {
@@ -248,6 +250,7 @@ impl<S: Service> Node<S> {
         if recovered.identity.promised.round_in_epoch() > 2 * View::ROUND_MAX {
             return Err(OpenError::Promise(recovered.identity.promised));
         }
+        journal.lineage_mut().record_start(hash_words([seed, recovered.identity.incarnation.0]) as u32);
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let StateReplay { machine, history, snapshot_revision: revision, trace, .. } = replay;
         let opening_notes = [recovery_notes(&recovered), trace.unwrap_or_default()].concat();
@@ -315,7 +318,12 @@ impl<S: Service> Node<S> {
             Input::Transferring { peer } if self.participates() => {
                 self.with_turn(out, |replica, turn| replica.transferring(turn, peer));
             }
-            Input::Transferring { .. } => out.push(Output::Note(Note::Ignored(Ignored::NotRunning))),
+            Input::Newcomer { peer, start } if self.participates() => {
+                self.with_turn(out, |replica, turn| replica.newcomer(turn, peer, start));
+            }
+            Input::Transferring { .. } | Input::Newcomer { .. } => {
+                out.push(Output::Note(Note::Ignored(Ignored::NotRunning)))
+            }
             Input::Link { peer, up } => self.link(out, peer, up),
             Input::TimeOfDay { .. } => unreachable!("handled above"),
             Input::Client { connection, request } => {
@@ -660,7 +668,7 @@ impl<S: Service> Node<S> {
     fn after_input(&mut self, out: &mut Vec<Output>, is_urgent: bool) {
         match self.phase {
             Phase::Stopped => return,
-            Phase::Retiring { by, ticket } => return self.retire(out, by, ticket),
+            Phase::Retiring { by, why, ticket } => return self.retire(out, by, why, ticket),
             _ => {}
         }
         if self.phase == Phase::Opening && self.journal.ready() {
@@ -685,10 +693,10 @@ impl<S: Service> Node<S> {
         self.collect_reads(out);
         self.announce_members(out);
         match self.replica.take_fault() {
-            Some(Fault::Refused { by, why: LinkRefusal::Incarnation }) => {
+            Some(Fault::Refused { by, why }) if why.retires_disk() => {
                 self.cancel_snapshot();
                 let ticket = self.journal.retire();
-                return self.retire(out, by, ticket);
+                return self.retire(out, by, why, ticket);
             }
             Some(fault) => return self.stop(out, Output::Fence(fault)),
             None if self.machine.service().is_corrupt() => return self.stop(out, Output::Fence(Fault::Memory)),
@@ -819,11 +827,11 @@ impl<S: Service> Node<S> {
     }
 
     /// Stops a node that runs on an old copy of its disk, once the journal has recorded that the copy is old. Without
-    /// the record, each restart would increment the incarnation, until the old copy appeared to be the newest (H12).
-    fn retire(&mut self, out: &mut Vec<Output>, by: NodeId, ticket: Ticket) {
-        self.phase = Phase::Retiring { by, ticket };
+    /// the record, a supervisor would restart the copy until it met no witness (H12).
+    fn retire(&mut self, out: &mut Vec<Output>, by: NodeId, why: LinkRefusal, ticket: Ticket) {
+        self.phase = Phase::Retiring { by, why, ticket };
         if self.journal.covers(ticket) {
-            self.stop(out, Output::Fence(Fault::Refused { by, why: LinkRefusal::Incarnation }));
+            self.stop(out, Output::Fence(Fault::Refused { by, why }));
         }
     }
 

@@ -3,6 +3,7 @@
 //! A disk (a data directory) is identified by its random nonce, not by the node id written on it. An emptied or
 //! replaced directory with a known id has forgotten its promises and must not vote (H12). So every link starts with
 //! `Hello`, and all other messages are ignored until the peer's disk and incarnation have been verified.
+//! [`super::copies`] tells a disk from its copies.
 //!
 //! # Bootstrapping
 //! The cluster id is a hash of the first configuration and of the disk nonces of its members, the *first members*.
@@ -46,6 +47,7 @@ use crate::{
     interface::{Fault, Ignored, Note},
     journal::Identity,
     level,
+    lineage::Start,
     message::{BootstrapInfo, Hello, Launch, LinkRefusal, PeerMessage, PeerStatus},
     options::NodeConfig,
     time::Time,
@@ -90,8 +92,8 @@ struct Peer {
     voter: Option<DiskNonce>,
     /// The disk that most recently sent a valid `Hello` on the link.
     linked_disk: Option<DiskNonce>,
-    /// The latest incarnation seen of each disk.
-    incarnations: BTreeMap<DiskNonce, Incarnation>,
+    /// The latest start of each disk that this process has admitted.
+    incarnations: BTreeMap<DiskNonce, Start>,
     /// The last time that the peer may have been behind: when it connected, or when it fetched old entries.
     lagged_at: Time,
     /// When the link to the voting disk last went down.
@@ -266,7 +268,7 @@ impl Links {
         if is_bootstrapping {
             peer.voter = Some(hello.nonce);
         }
-        peer.incarnations.insert(hello.nonce, hello.incarnation);
+        peer.incarnations.insert(hello.nonce, hello.start());
         let protected_disks = [peer.voter, Some(hello.nonce)];
         if peer.incarnations.len() > DISKS_REMEMBERED_MAX
             && let Some(old) = peer.incarnations.keys().copied().find(|disk| !protected_disks.contains(&Some(*disk)))
@@ -336,8 +338,17 @@ impl Links {
 
     /// The latest incarnation seen of the disk that votes.
     pub(super) fn incarnation(&self, peer: NodeId) -> Option<Incarnation> {
-        let Peer { voter, incarnations, .. } = self.peer(peer);
-        incarnations.get(voter.as_ref()?).copied()
+        Some(self.latest_start(peer, self.voter(peer)?)?.incarnation)
+    }
+
+    pub(super) fn latest_start(&self, peer: NodeId, disk: DiskNonce) -> Option<Start> {
+        self.peer(peer).incarnations.get(&disk).copied()
+    }
+
+    /// The process at the other end of the link, once it is admitted.
+    pub(super) fn linked_start(&self, peer: NodeId) -> Option<(DiskNonce, Start)> {
+        let disk = self.peer(peer).linked_disk?;
+        Some((disk, self.latest_start(peer, disk)?))
     }
 
     /// The capacity that `disk` has announced, if it was the last to use the link to `id`.
@@ -374,7 +385,7 @@ impl Links {
             Some(LinkRefusal::Stranger)
         } else if matches!((&self.bootstrap, &hello.bootstrapped), (Some(ours), Some(theirs)) if ours != theirs) {
             Some(LinkRefusal::Cluster)
-        } else if peer.incarnations.get(&hello.nonce).is_some_and(|known| hello.incarnation < *known) {
+        } else if peer.incarnations.get(&hello.nonce).is_some_and(|known| hello.incarnation < known.incarnation) {
             Some(LinkRefusal::Incarnation)
         } else if self.is_learner(from, hello) {
             let is_taken = self.verified.contains(from)
@@ -415,6 +426,7 @@ impl Replica {
             return turn.ignore(Ignored::Stranger);
         }
         // The peer may have restarted.
+        self.reset_witness(turn, peer);
         self.links.unlink(peer, turn.now);
         self.bulk_transfers.remove(&peer);
         if up {
@@ -450,6 +462,9 @@ impl Replica {
             genesis: self.links.genesis,
             answer: wants_answer,
             capacity: self.options.capacity,
+            lineage: turn.journal.identity().lineage.clone(),
+            recovered: self.copies.recovered,
+            has_syncs: self.has_syncs(),
         };
         turn.send(to, PeerMessage::Hello(Box::new(hello)));
     }
@@ -458,7 +473,9 @@ impl Replica {
         // The journal has the level of a change as soon as this member accepts that change.
         let level_min = turn.journal.level().max(self.log.history().level());
         let requirements = (level_min, self.epoch(), turn.now - self.options.heartbeat);
-        if let Some(why) = self.links.link_refusal(from, &hello, requirements) {
+        if let Some(why) =
+            self.links.link_refusal(from, &hello, requirements).or_else(|| Self::judge_sender(turn, &hello))
+        {
             turn.note(Note::RefusedLink { peer: from, why });
             let (nonce, incarnation) = (hello.nonce, hello.incarnation);
             return turn.send(NodeSet::only(from), PeerMessage::Refused { nonce, incarnation, why });
@@ -474,6 +491,9 @@ impl Replica {
             // The cluster was bootstrapped with another disk under this node's id.
             return self.stop_with_fault(Fault::Refused { by: from, why: LinkRefusal::Disk });
         }
+        if let Some(why) = self.judge_self(turn, &hello) {
+            return self.accused(turn, &hello, why);
+        }
         let is_learner = self.links.is_learner(from, &hello);
         let is_newly_bound = self.links.record_hello(from, &hello, turn.now);
         if is_newly_bound {
@@ -487,6 +507,7 @@ impl Replica {
         } else {
             self.bootstrap(turn, None);
         }
+        self.witness_hello(turn, &hello);
         self.complete_bootstrap(turn, hello.complete);
         if matches!(&self.role, Role::Leader(leader) if leader.is_window_open) {
             self.update_capacities();
@@ -570,7 +591,11 @@ impl Replica {
         // vote. A refusal by a node of another cluster must not stop a node that has bootstrapped. Before the
         // bootstrap, any refusal means a misconfiguration.
         let must_stop = match why {
-            LinkRefusal::Incarnation => true,
+            LinkRefusal::InUse | LinkRefusal::Clone => true,
+            // The proof is in the peer's `Hello`.
+            LinkRefusal::OldCopy => false,
+            // A peer that is not admitted may be a copy itself.
+            LinkRefusal::Incarnation => self.links.is_verified(by),
             // If this disk has stored the bootstrap meanwhile, the refusal is obsolete: it answers an earlier `Hello`.
             LinkRefusal::Disk => !self.links.is_bootstrap_durable,
             // The sender may not have heard yet that this disk has replaced the previous voter.

@@ -8,6 +8,7 @@
 //! | file | messages | purpose |
 //! | --- | --- | --- |
 //! | `links` | `Hello`, `Refused`, `Launched` | identify the peer and its disk; bootstrap the cluster |
+//! | `copies` | `Progress`, `Challenge`, `ChallengeAck` | tell a restart from an old copy or a clone of a disk |
 //! | `view_change` | `PreVote`, `Prepare`, `Promise`, `Reject` | leader election: pre-vote and phase 1 |
 //! | `omitted` | `BatchesAsk`, `Batches` | a candidate fetches the batches for which promises carry only a digest |
 //! | `admission`, `request_queue`, `proposing` | client requests | admit and batch commands, propose them within the window |
@@ -55,6 +56,7 @@ mod changes;
 pub mod choice;
 mod commit;
 mod congestion;
+mod copies;
 mod delegation;
 mod divergence;
 mod epochs;
@@ -90,6 +92,7 @@ use crate::{
     ids::{ClusterId, ConnectionId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, StepDown},
     journal::{Record, Recovered, Ticket},
+    lineage::RecoveredVotes,
     message::{self, Launch, PeerMessage, Refusal, RequestKey},
     options::{NodeConfig, Options},
     time::{Expiries, Span, Time},
@@ -98,6 +101,7 @@ use admission::ExecutionTime;
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 use commit::{CommitTracker, IncompleteLog};
 use congestion::BulkTransfers;
+use copies::Copies;
 use delegation::Delegations;
 use divergence::Checkpoints;
 use epochs::Epochs;
@@ -137,6 +141,7 @@ pub struct Replica {
     log: Log,
     withheld: WithheldEffects,
     links: Links,
+    copies: Copies,
     commits: CommitTracker,
     delegations: Delegations,
     forwards: Forwards,
@@ -228,6 +233,10 @@ impl Replica {
             highest_round: identity.promised.round,
             role: Role::Follower,
             incomplete_log: IncompleteLog::new(recovered.lost_through, &mut log),
+            copies: Copies::new(RecoveredVotes {
+                promised: identity.promised,
+                last: log.last().max(recovered.lost_through),
+            }),
             log,
             withheld: WithheldEffects::default(),
             links: Links::new(config, &identity, &epoch_config),
@@ -272,8 +281,8 @@ impl Replica {
 
     // ---- Inputs.
 
-    /// Handles a message from a peer. Until the peer has sent a valid `Hello`, all of its messages except `Hello` and
-    /// `Refused` are ignored.
+    /// Handles a message from a peer. Until the peer has sent a valid `Hello`, only the messages of the handshake
+    /// are processed.
     pub fn receive(&mut self, turn: &mut Turn, from: NodeId, message: PeerMessage) {
         if !self.is_peer(from) {
             return turn.ignore(Ignored::Stranger);
@@ -283,6 +292,8 @@ impl Replica {
             PeerMessage::Refused { nonce, incarnation, why } => {
                 return self.link_refusal_received(turn, from, nonce, incarnation, why);
             }
+            PeerMessage::Challenge(start) => return self.challenge_received(turn, from, start),
+            PeerMessage::ChallengeAck(start) => return self.challenge_acked(turn, from, start),
             _ => {}
         }
         if let Some(why) = self.reason_to_ignore(from, &message) {
@@ -297,7 +308,11 @@ impl Replica {
     #[inline(always)]
     fn dispatch(&mut self, turn: &mut Turn, from: NodeId, message: PeerMessage) {
         match message {
-            PeerMessage::Hello(_) | PeerMessage::Refused { .. } => unreachable!("the caller handles these"),
+            PeerMessage::Hello(_)
+            | PeerMessage::Refused { .. }
+            | PeerMessage::Challenge(_)
+            | PeerMessage::ChallengeAck(_) => unreachable!("the caller handles these"),
+            PeerMessage::Progress(seen) => self.progress_received(turn, from, *seen),
             PeerMessage::Launched(launch) => self.launch_received(turn, from, launch),
             PeerMessage::Standing(status) => self.status_received(turn, from, status),
             PeerMessage::PreVote { view } => self.pre_vote_received(turn, from, view),
@@ -319,6 +334,7 @@ impl Replica {
                     self.links.unverify(from);
                     return turn.ignore(Ignored::Unverified);
                 }
+                self.witness_acceptance(turn, (from, incarnation), view, index);
                 self.accepted_received(turn, from, view, index, digest);
             }
             PeerMessage::Chosen { view, index, digest } => self.chosen_received(turn, from, view, index, digest),
@@ -391,6 +407,7 @@ impl Replica {
                 Effect::Send { to, message } => turn.send(NodeSet::only(to), *message),
                 Effect::Accepted { view, index, digest, coordinator } => {
                     turn.note(Note::Accepted { view, index, digest });
+                    self.copies.accepted = self.copies.accepted.max(index);
                     self.requests.note_durable(index, turn.now);
                     if coordinator == self.me {
                         self.accepted_received(turn, self.me, view, index, digest);

@@ -86,6 +86,7 @@ impl Replica {
     fn retry(&mut self, turn: &mut Turn) {
         self.timers[Timer::Retry] = turn.now + self.retry_interval();
         self.retry_hello(turn);
+        self.retry_challenges(turn);
         if self.is_running() {
             self.retry_promises(turn);
             self.retry_late(turn);
@@ -96,6 +97,7 @@ impl Replica {
             self.retry_quorum_reads(turn);
             self.retry_read_index(turn);
             self.report_status(turn);
+            self.exchange_progress(turn);
             self.leave_if_removed(turn);
         }
     }

@@ -167,6 +167,9 @@ impl<P> PeerMessage<P> {
             PeerMessage::Batches { ref batches } => {
                 PeerMessage::Batches { batches: try_map_batches(batches, convert)? }
             }
+            PeerMessage::Progress(ref seen) => PeerMessage::Progress(seen.clone()),
+            PeerMessage::Challenge(start) => PeerMessage::Challenge(start),
+            PeerMessage::ChallengeAck(start) => PeerMessage::ChallengeAck(start),
             PeerMessage::Probe(probe) => PeerMessage::Probe(probe),
             PeerMessage::ProbeAck(probe) => PeerMessage::ProbeAck(probe),
             PeerMessage::Survey(ref message) => PeerMessage::Survey(message.clone()),

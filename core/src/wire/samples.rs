@@ -54,6 +54,11 @@ fn promise() -> Promise {
     }
 }
 
+fn sighting() -> crate::Sighting {
+    let start = crate::Start { incarnation: Incarnation(3), token: 9 };
+    crate::Sighting { node: NodeId(2), disk: DiskNonce(1), start, promised: VIEW, accepted: Index(5) }
+}
+
 /// The metadata that identifies a complete snapshot.
 fn seal() -> SnapshotSeal {
     SnapshotSeal {
@@ -79,6 +84,9 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         genesis: u64::MAX,
         answer: true,
         capacity: Some(crate::Capacity { quota_bytes: 1, service_bytes: 2, sessions: 3, reply_bytes: 4 }),
+        lineage: crate::Lineage { tokens: vec![7, u32::MAX], sightings: vec![sighting()] },
+        recovered: crate::RecoveredVotes { promised: VIEW, last: Index(6) },
+        has_syncs: true,
     };
     let hello_before_bootstrap = Hello { bootstrapped: None, complete: false, answer: false, ..hello.clone() };
     let (request_id, commit_index) = ((incarnation, 77), Index(4));
@@ -165,6 +173,9 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
             SurveyMessage::Request { number: 7, caller: Caller::member(), request: Admin::Report }.into(),
         ),
         PeerMessage::Survey(SurveyMessage::Response { number: 7, response: vec![1, 2] }.into()),
+        PeerMessage::Progress(Box::new(sighting())),
+        PeerMessage::Challenge(sighting().start),
+        PeerMessage::ChallengeAck(sighting().start),
     ]
 }
 

@@ -235,6 +235,7 @@ impl StepObserver for Transcript {
                     }
                 }
                 Output::Send { message: PeerMessage::Hello(_), .. } if !self.shows_hellos => {}
+                Output::Send { message: PeerMessage::Progress(_), .. } => {}
                 Output::Send { .. } if self.hide_sends => {}
                 Output::Send { to, .. } => {
                     let lost: NodeSet = to.iter().filter(|to| !(step.reaches)(*to)).collect();
@@ -244,7 +245,9 @@ impl StepObserver for Transcript {
                 Output::Reply { response, .. } => self.record_reply(id, response),
                 Output::Disk { .. } if step.is_disk_paused => self.lines.push(format!("{id} disk {text}")),
                 Output::Disk { .. } => {}
-                Output::Close { .. } | Output::Fence(_) | Output::Stopped => self.lines.push(format!("{id} {text}")),
+                Output::Close { .. } | Output::Fence(_) | Output::Stopped | Output::Newcomer { .. } => {
+                    self.lines.push(format!("{id} {text}"))
+                }
             }
         }
     }

@@ -8,7 +8,8 @@
 //! The member with the higher id connects first. After a second without a link, the other member dials too. This helps
 //! if the member with the higher id has an outdated address for its peer, or does not know that peer yet.
 //!
-//! A new connection from a peer replaces the old one: the peer reconnects only if the old one is dead. The core checks
+//! A new connection from a peer replaces the old one: the peer reconnects only if the old one is dead. But another
+//! start of the same disk may be a clone, so its connection stays unidentified until the core decides. The core checks
 //! the content of messages, and whether the sender belongs to the cluster. This module checks that every Hello on a
 //! connection names the same sender. With TLS, a link is up only after the handshake, and only while the peer's
 //! certificate is valid and [admitted](super::admission).
@@ -30,9 +31,9 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Input, NodeId, NodeSet, Options, Span, Time,
-    message::PeerMessage,
-    wire::{FrameError, Kind},
+    Input, NodeId, NodeSet, Options, Span, Start, Time,
+    message::{Hello, PeerMessage},
+    wire::{Encoder, FrameError, Kind},
 };
 use iosdb_net::{
     Listener, LogLimiter, Pipe, PipeError, ReadBuffer, Slab, StreamError,
@@ -111,6 +112,8 @@ struct Socket {
     /// The address of the other end.
     remote: SocketAddr,
     state: LinkState,
+    /// The latest Hello from the other end.
+    hello: Option<Box<Hello>>,
     /// Whether the connection is listed in `Peers::ready`.
     is_ready: bool,
     /// Whether the connection is listed in `Peers::unsent`.
@@ -432,7 +435,7 @@ impl Peers {
         let number = self.sockets.next_key();
         let mut stream = PeerStream::new(pipe, &self.options);
         stream.pipe.register(registry, Source::Peer(number).token())?;
-        self.sockets.insert(Socket { stream, remote, state, is_ready: false, has_unsent: false });
+        self.sockets.insert(Socket { stream, remote, state, hello: None, is_ready: false, has_unsent: false });
         Ok(())
     }
 
@@ -531,7 +534,9 @@ impl Peers {
                 Err(error) => return self.close(now, number, &error.to_string(), inputs),
             },
             LinkState::Unidentified { deadline } if now >= deadline => {
-                return self.close(now, number, "it sent no Hello in time", inputs);
+                let why =
+                    if socket.hello.is_some() { "its member is connected already" } else { "it sent no Hello in time" };
+                return self.close(now, number, why, inputs);
             }
             LinkState::Unidentified { .. } | LinkState::Up { .. } => {}
         }
@@ -570,7 +575,8 @@ impl Peers {
     ) -> Result<(), String> {
         let mut received = std::mem::take(&mut self.received);
         let socket = self.sockets.get_mut(number).expect("the caller checked that the socket exists");
-        let read = socket.stream.read(now, matches!(socket.state, LinkState::Up { .. }), read_buffer, &mut received);
+        let is_identified = matches!(socket.state, LinkState::Up { .. }) || socket.hello.is_some();
+        let read = socket.stream.read(now, is_identified, read_buffer, &mut received);
         if matches!(
             read,
             Err(StreamError::Frame(FrameError::WrongKind { actual: Kind::Request, .. } | FrameError::Version(_)))
@@ -608,7 +614,11 @@ impl Peers {
             LinkEvent::Message(PeerMessage::Hello(hello)) => Some(hello.node),
             _ => None,
         };
-        let state = self.sockets.get(number).expect("the socket was just read").state;
+        let socket = self.sockets.get_mut(number).expect("the socket was just read");
+        if let LinkEvent::Message(PeerMessage::Hello(hello)) = &event {
+            socket.hello = Some(hello.clone());
+        }
+        let (state, has_hello) = (socket.state, socket.hello.is_some());
         let from = match (state, hello_sender) {
             (LinkState::Up { peer }, None) => peer,
             (LinkState::Up { peer }, Some(node)) if node == peer => peer,
@@ -619,10 +629,16 @@ impl Peers {
             }
             (_, Some(node)) if node != self.me => {
                 self.check_certificate(now, number, node)?;
+                if let Some(start) = self.competing_start(number, node) {
+                    inputs.push_back(Input::Newcomer { peer: node, start });
+                    return Ok(());
+                }
                 self.link_up(now, number, node, inputs);
                 node
             }
             (_, Some(node)) => return Err(format!("it claims to be {node}, which is the id of this member")),
+            // A newcomer does not know that it is held back.
+            (_, None) if has_hello => return Ok(()),
             (_, None) => return Err("its first message is not a Hello".to_owned()),
         };
         if hello_sender.is_some() {
@@ -639,6 +655,40 @@ impl Peers {
             LinkEvent::Transferring => Input::Transferring { peer: from },
         });
         Ok(())
+    }
+
+    /// The start behind a connection, if another start of the same disk has the link to `peer`.
+    fn competing_start(&self, number: u64, peer: NodeId) -> Option<Start> {
+        let hello_on = |number| self.sockets.get(number)?.hello.as_deref();
+        let (new, linked) = (hello_on(number)?, hello_on(*self.links.get(&peer)?)?);
+        new.competes_with(linked).then(|| new.start())
+    }
+
+    /// Performs [`iosdb_core::Output::Newcomer`], unless the newcomer has gone or has got the link meanwhile.
+    pub(crate) fn answer_newcomer(
+        &mut self,
+        now: Time,
+        (peer, start): (NodeId, Start),
+        refusal: Option<&PeerMessage>,
+        inputs: &mut VecDeque<Input>,
+    ) {
+        let held = self.sockets.iter_mut().find_map(|(number, socket)| {
+            let hello = socket.hello.as_ref().filter(|hello| (hello.node, hello.start()) == (peer, start))?.clone();
+            matches!(socket.state, LinkState::Unidentified { .. }).then_some((number, socket, hello))
+        });
+        let Some((number, socket, hello)) = held else { return };
+        if let Some(refusal) = refusal {
+            socket.stream.push_control(Encoder::default().encode(refusal).expect("a refusal fits into a frame"));
+            enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
+            if let Some(suppressed) = self.refusal_log.record(now) {
+                let address = socket.remote;
+                tracing::warn!(%peer, %address, suppressed, "refused a second copy of a running member");
+            }
+        } else {
+            self.link_up(now, number, peer, inputs);
+            self.reachability.record_hello(now, peer);
+            inputs.push_back(Input::Peer { from: peer, message: PeerMessage::Hello(hello) });
+        }
     }
 
     /// Whether a link to `peer` would stay within [`NON_MEMBERS_MAX`]. Every peer that this member dials counts as a

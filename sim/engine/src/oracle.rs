@@ -137,6 +137,9 @@ oracles! {
     Change = "change",
     /// A member with a wrong state stops soon after the next comparison of state hashes, and no other member stops.
     Divergence = "divergence",
+    /// A copy of a disk stops if its original answers, or if it meets a witness of what it has forgotten. No other
+    /// member stops, and no acknowledged write is lost.
+    Copies = "copies",
     /// Without faults, every member serves or redirects each request as its options say, without a retry or a timeout.
     Requests = "requests",
     /// Without faults, each operation takes the message delays and syncs of the table of costs, and waits for no timer.

@@ -335,6 +335,7 @@ impl<'a> Cluster<'a> {
             }
             Output::Disk { op, action } => self.submit_disk_op(id, op, action),
             Output::Note(note) => self.note(id, &note),
+            Output::Newcomer { .. } => unreachable!("a study reports no newcomer"),
             Output::Close { .. } | Output::Stopped => unreachable!("a study never asks a node to stop"),
             Output::Fence(fault) => panic!("{id} stops itself although nothing is wrong: {fault}"),
         }

@@ -96,6 +96,9 @@ fn peer(id: u8) -> Protocol {
         genesis: 0,
         answer: true,
         capacity: None,
+        lineage: Default::default(),
+        recovered: iosdb_core::RecoveredVotes::NONE,
+        has_syncs: true,
     };
     Protocol("ios-peer", frame(&PeerMessage::Hello(Box::new(hello))))
 }

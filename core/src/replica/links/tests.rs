@@ -23,6 +23,9 @@ fn hello(disk: u128, incarnation: u64) -> Hello {
         genesis: 0,
         answer: false,
         capacity: None,
+        lineage: Default::default(),
+        recovered: crate::RecoveredVotes::NONE,
+        has_syncs: true,
     }
 }
 
@@ -30,7 +33,16 @@ fn links() -> Links {
     let (node, draft) = (NodeId(0), ConfigurationDraft { members: vec![NodeId(0), N1], ..Default::default() });
     let configuration = Configuration::new(draft).unwrap();
     let Hello { nonce, incarnation, genesis, bootstrapped, .. } = hello(1, 1);
-    let identity = Identity { node, nonce, incarnation, promised: View::ZERO, genesis, bootstrapped, entered: None };
+    let identity = Identity {
+        node,
+        nonce,
+        incarnation,
+        promised: View::ZERO,
+        genesis,
+        bootstrapped,
+        entered: None,
+        lineage: Default::default(),
+    };
     let epoch_config = EpochConfiguration::genesis(configuration.clone());
     let options = Options { level: 2, ..Options::default() };
     let mut links = Links::new(&NodeConfig { node, configuration, options }, &identity, &epoch_config);

@@ -77,7 +77,10 @@ fn is_member_file(name: &str) -> bool {
 /// Like [`for_start_error`], for a member that stopped itself because of a fault.
 pub fn for_fault(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>, tls: Option<Tls>) -> Option<String> {
     match fault {
-        Fault::Refused { why: LinkRefusal::Disk | LinkRefusal::Incarnation | LinkRefusal::Taken(_), .. }
+        Fault::Refused {
+            why: LinkRefusal::Disk | LinkRefusal::Incarnation | LinkRefusal::OldCopy | LinkRefusal::Taken(_),
+            ..
+        }
         | Fault::Disk { .. }
         | Fault::Divergence { .. }
         | Fault::State { .. } => replacement_advice(Leftovers::Files, file, command, tls),

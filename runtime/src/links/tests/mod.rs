@@ -135,6 +135,9 @@ fn hello(node: NodeId) -> PeerMessage {
         genesis: 7,
         answer: false,
         capacity: None,
+        lineage: Default::default(),
+        recovered: iosdb_core::RecoveredVotes::NONE,
+        has_syncs: true,
     }))
 }
 

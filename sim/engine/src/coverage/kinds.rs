@@ -50,17 +50,18 @@ macro_rules! kinds {
 
 kinds! {
     // `Survey` is not a goal: only the real runtime sends it, and the simulator does not run that code.
+    // Challenges, and the refusals that follow them, occur only in the drill with copies.
     PeerMessage {
         Hello Refused PreVote PreVoteReply Prepare Promise Reject Accept Accepted Chosen Heartbeat HeartbeatAck Fetch
         Entries Delegate Forward Forwarded HighWaterAsk HighWater Transfer SnapshotAsk SnapshotOffer SnapshotAck
         SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing AcceptDigest Missing BatchesAsk Batches
-        Probe ProbeAck ForwardChange ChangeAnswer
-    } never { Survey };
+        Probe ProbeAck ForwardChange ChangeAnswer Progress
+    } never { Survey Challenge ChallengeAck };
     ForwardOutcome { Proposed Refused Overloaded Received };
     // The `never` variants are not expected: simulated members have the same configuration and compatible software, and
     // an empty disk is started only where it may join. `Taken` is possible but rare: a joining disk is refused because
     // the disk that it replaces has not timed out yet.
-    LinkRefusal { Incarnation } never { Version Genesis Cluster Stranger Disk Taken };
+    LinkRefusal { Incarnation } never { Version Genesis Cluster Stranger Disk Taken OldCopy InUse Clone };
     // `Login` and `Relay` are not goals: they are for the real driver.
     Body {
         Hello Members Register AskOffer KeepAlive Close Write Read Inquire Suggest Watch WatchCredit Unwatch Admin

@@ -110,6 +110,7 @@ pub fn family(kind: MessageKind) -> &'static str {
         | MessageKind::Launched
         | MessageKind::Standing
         | MessageKind::Probe
+        | MessageKind::Progress
         | MessageKind::ProbeAck => "link",
         MessageKind::Request | MessageKind::Response => "client",
     }

@@ -31,6 +31,7 @@ pub const IGNORED_FIELDS: &[(&str, &str)] = &[
     ("progress", "only for pre-votes"),
     ("election_reset_at", "only for elections that clients suggest"),
     ("grants", "only for leases, which are not explored"),
+    ("copies", "only for copies of a disk, which are not explored"),
     ("bootstrapped_members", "only for the bootstrap"),
     ("bytes_added", "a sum over the whole incarnation, only for snapshots by size, which are off"),
     ("bytes_added_at_durable", "an earlier value of `bytes_added`"),

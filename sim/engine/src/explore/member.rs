@@ -259,7 +259,7 @@ impl ExploredMember {
                     self.report_violation(Oracle::Health, format!("{} stops itself: {fault}", self.id))
                 }
                 Output::Reply { response, .. } => self.on_reply(&response, applied),
-                Output::Close { .. } | Output::Stopped => {}
+                Output::Close { .. } | Output::Stopped | Output::Newcomer { .. } => {}
             }
         }
         if has_opened_window && self.last_index() == Index::ZERO {

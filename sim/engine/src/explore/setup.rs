@@ -98,7 +98,8 @@ impl Setup {
         self.check()?;
         let configuration = self.cluster.configuration()?;
         // Snapshots are triggered by the number of batches only. A size threshold is useless in a log of a few entries.
-        let options = Options { snapshot_growth: 0, ..self.cluster.options.clone() };
+        // The search copies no disk, and what members remember of each other would multiply its states.
+        let options = Options { snapshot_growth: 0, has_syncs: false, ..self.cluster.options.clone() };
         let config = |node| NodeConfig { node, configuration: configuration.clone(), options: options.clone() };
         let configs: Vec<NodeConfig> = self.cluster.members().into_iter().map(config).collect();
         let (initial_members, spares) = configs.split_at(configuration.members().len());

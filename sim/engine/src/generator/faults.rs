@@ -309,9 +309,9 @@ pub(super) fn lying_disk(draw: &mut Draw, scenario: &mut Scenario) {
 }
 
 /// Copies a member's disk and restores the copy later. There are two cases:
-/// - The copy is restored in the same incarnation, so the other members cannot detect the restore. This is done only if
+/// - The copy is restored in the same incarnation, so the other members may miss the restore. This is done only if
 ///   every phase 1 quorum intersects every phase 2 quorum in some other member.
-/// - The copy is restored at least two incarnations later. The other members have then seen the newer incarnations, and
+/// - The copy is restored in a later incarnation. The other members have then seen the newer incarnations, and
 ///   reject the member. So this is done only to a non-stable member.
 pub(super) fn restore_old_disk_copy(draw: &mut Draw, scenario: &mut Scenario) {
     let (stable, configuration) =
@@ -329,7 +329,7 @@ pub(super) fn restore_old_disk_copy(draw: &mut Draw, scenario: &mut Scenario) {
     add_line(copied_at, CopyDisk { node: target }.into());
     let mut at = copied_at;
     let gap = |draw: &mut Draw| draw.log_uniform_nanos(Span::millis(1).0, run / 8);
-    for _ in 0..if undetectable { 0 } else { draw.range(2, 3) } {
+    for _ in 0..if undetectable { 0 } else { draw.range(1, 3) } {
         at += gap(draw);
         let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(1).0, Span::millis(50).0)));
         add_line(at, Crash { node: target, power: Power(draw.coin()), restart_after: downtime }.into());

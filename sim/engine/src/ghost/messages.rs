@@ -107,6 +107,7 @@ impl Ghost {
             }
             PeerMessage::ForwardChange(request) => self.check_request_number(node, request.nonce),
             PeerMessage::ChangeAnswer { nonce, .. } => self.check_change_answer(node, to, *nonce),
+            PeerMessage::Progress(seen) => self.check_incarnation(node, seen.start.incarnation),
             PeerMessage::Standing(standing) => self.check_commit_index(node, "Standing", standing.commit_index),
             PeerMessage::SnapshotOffer { seal } => self.check_snapshot_offer(node, seal),
             PeerMessage::SnapshotChunk { seal, .. } => self.check_snapshot_offer(node, seal),
@@ -120,6 +121,8 @@ impl Ghost {
             | PeerMessage::Batches { .. }
             | PeerMessage::Probe(_)
             | PeerMessage::ProbeAck(_)
+            | PeerMessage::Challenge(_)
+            | PeerMessage::ChallengeAck(_)
             | PeerMessage::Survey(_)
             | PeerMessage::Launched(_) => Ok(()),
         }

@@ -52,10 +52,11 @@ pub enum MessageKind {
     Batches,
     Probe,
     ProbeAck,
+    Progress,
 }
 
 impl MessageKind {
-    pub const NAMES: [(MessageKind, &'static str); 38] = [
+    pub const NAMES: [(MessageKind, &'static str); 39] = [
         (MessageKind::Hello, "Hello"),
         (MessageKind::Refused, "Refused"),
         (MessageKind::PreVote, "PreVote"),
@@ -94,6 +95,7 @@ impl MessageKind {
         (MessageKind::Batches, "Batches"),
         (MessageKind::Probe, "Probe"),
         (MessageKind::ProbeAck, "ProbeAck"),
+        (MessageKind::Progress, "Progress"),
     ];
 }
 
@@ -151,8 +153,9 @@ impl Subject {
             PeerMessage::Missing { view, index, .. } => (MessageKind::Missing, Some(*view), Some(*index)),
             PeerMessage::BatchesAsk { view, .. } => (MessageKind::BatchesAsk, Some(*view), None),
             PeerMessage::Batches { batches } => (MessageKind::Batches, None, batches.first().map(|batch| batch.0)),
-            PeerMessage::Probe(_) => (MessageKind::Probe, None, None),
-            PeerMessage::ProbeAck(_) => (MessageKind::ProbeAck, None, None),
+            PeerMessage::Progress(_) => (MessageKind::Progress, None, None),
+            PeerMessage::Probe(_) | PeerMessage::Challenge(_) => (MessageKind::Probe, None, None),
+            PeerMessage::ProbeAck(_) | PeerMessage::ChallengeAck(_) => (MessageKind::ProbeAck, None, None),
             PeerMessage::Accepted { view, index, .. } => (MessageKind::Accepted, Some(*view), Some(*index)),
             PeerMessage::Chosen { view, index, .. } => (MessageKind::Chosen, Some(*view), Some(*index)),
             PeerMessage::Heartbeat { view, .. } => (MessageKind::Heartbeat, Some(*view), None),

@@ -343,6 +343,7 @@ impl World {
                 self.fence(id, &fault);
                 false
             }
+            Output::Newcomer { .. } => unreachable!("only the drill with copies reports newcomers"),
             Output::Stopped => {
                 self.on_shutdown(id);
                 false
@@ -608,8 +609,10 @@ impl World {
                 let restart_after = restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10)));
                 self.stop(id, false, restart_after);
             }
-            (Fault::Refused { why: LinkRefusal::Incarnation, .. }, _) if self.is_old_copy(id) => {
-                self.reject_old_copy(id)
+            (Fault::Refused { why: why @ (LinkRefusal::Incarnation | LinkRefusal::OldCopy), .. }, _)
+                if self.is_rolled_back(id) =>
+            {
+                self.reject_old_copy(id, *why)
             }
             // The node has joined with a new disk, and its peers have not yet noticed that the old disk is gone.
             (Fault::Refused { why: LinkRefusal::Taken(_), .. }, _) if self.has_joined(id) => {

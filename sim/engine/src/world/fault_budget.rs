@@ -46,13 +46,13 @@
 //!    has campaigned for a view since the lie began, the simulator must not drop the writes made during the lie. The
 //!    node would forget its promise for that view, and could then lead the view twice.
 //!
-//! 6. *An old copy of a disk is restored only if all peers would detect the restore, or if no peer would.* Restoring a
-//!    copy from the latest incarnation has the same effect as a lie, so rule 5 suffices: the next incarnation gets a
-//!    number that was never used.
+//! 6. *An old copy of a disk is restored only if the log cannot fork*, because the ghost follows one log. The drill
+//!    with copies has no such rule. Restoring a copy from the latest incarnation has at worst the effect of a lie, so
+//!    rule 5 suffices: the next incarnation gets a number that was never used.
 //!
 //!    An older copy makes the member reuse an incarnation number. Peers that do not notice the reuse would count the
 //!    member's votes, and a peer that notices cannot undo those votes. Therefore every other running member must have
-//!    seen a later incarnation than the one that starts from the copy. A peer forgets those incarnations when it
+//!    seen a start that the copy lacks. A peer may forget the latest start of a member when it crashes and
 //!    restarts, so the simulator cuts the restored member's power before any other member starts. Under these
 //!    conditions every peer rejects the restored member as outdated. That member never votes again, so its disk counts
 //!    as lost under rule 4. The restored member must not form a phase 1 quorum alone, because then it would not ask any
@@ -231,6 +231,10 @@ impl FaultBudget {
     /// The stable members: the nodes that must complete all work in the liveness phase.
     pub fn stable_members(&self) -> NodeSet {
         self.stable_members
+    }
+
+    pub fn is_stable_machine(&self, id: NodeId) -> bool {
+        self.stable_machines.contains(id)
     }
 
     /// Removes a member from the stable members, if the others contain a quorum of each phase. Returns

@@ -206,7 +206,7 @@ impl World {
                 self.notify_peers(id, previous.1 + 1, true);
                 self.schedule(id);
             }
-            (Err(error), None) if self.budget.may_refuse_to_start(id) => {
+            (Err(error), None) if self.budget.may_refuse_to_start(id) || self.is_rolled_back(id) => {
                 self.outcome.counters.count(Counter::OpensRefused);
                 if self.listener.is_some() {
                     self.trace(TraceEvent::StartRefused { node: id, why: error.to_string() });
@@ -225,6 +225,7 @@ impl World {
         let may_be_older = self.scenario.cluster.upgrades && !self.is_healed(id);
         let capacity = self.scenario.cluster.capacities.then(|| self.draw_capacity(id));
         let service = self.empty_service();
+        let has_syncs = self.has_witnesses(id);
         let process = &mut self.processes[usize::from(id.0)];
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
         let is_older = may_be_older && self.choose.chance(500_000, Stream::SoftwareVersion, &rng_key);
@@ -234,6 +235,7 @@ impl World {
             let mut config = NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };
             config.options.level = process.level;
             config.options.capacity = capacity;
+            config.options.has_syncs = has_syncs;
             let mut keep_recovered = |found: &Recovered| recovered = Some(found.clone());
             match Node::open_with(config, service.clone(), seed, now, &mut process.disk, Some(&mut keep_recovered)) {
                 Err(OpenError::Level(level)) => process.level = level,

@@ -6,13 +6,17 @@
 //! restore  the machine loses power, and the copy replaces the contents of the disk
 //! ```
 //! The expected behaviour depends on what the other members know; see rules 5 and 6 of the
-//! [fault budget](super::fault_budget). If the copy was taken in the latest incarnation, nothing reveals the restore,
-//! and the run continues as after a lie. If the member restarts with a lower incarnation number than the others have
-//! seen, they reject the copy: the member stops itself, is restarted as if by a supervisor, and must refuse to open.
+//! [fault budget](super::fault_budget). If the copy was taken in the latest incarnation, the peers may miss the
+//! restore, and the run continues as after a lie. If they have seen a later start, they reject the copy: the member
+//! stops itself, is restarted as if by a supervisor, and must refuse to open once it has retired its disk.
 
 use super::{World, event_queue::Class, process::Process, scheduled::Scheduled, trace_event::FaultText};
-use crate::{oracle::Oracle, outcome::Counter};
-use iosdb_core::{Incarnation, NodeId, Span, journal::Recovered};
+use crate::{
+    oracle::Oracle,
+    outcome::Counter,
+    scenario::{Action, Target},
+};
+use iosdb_core::{Incarnation, NodeId, Span, journal::Recovered, message::LinkRefusal};
 
 /// The delay after which a supervisor restarts a member.
 const RESTART_DELAY: Span = Span::millis(10);
@@ -23,6 +27,8 @@ pub enum DiskVersion {
     /// The latest state.
     #[default]
     Current,
+    /// A copy from the latest incarnation. The peers reject it only if they have witnessed a vote that it lacks.
+    RolledBack,
     /// An old copy that the peers have not rejected yet, but will reject when they hear from the member.
     OldCopy,
     /// An old copy that the peers have rejected.
@@ -103,10 +109,12 @@ impl World {
         let Some(copied_in) = copied_in.filter(|_| *disk_version == DiskVersion::Current) else { return false };
         let undetected = self.ghost().is_incarnation_durable(id, copied_in)
             && self.budget.may_lose_data_undetected(id)
-            && !self.ghost().has_campaigned(id);
+            && !self.ghost().has_campaigned(id)
+            && (!self.has_witnesses(id) || self.budget.may_wipe(id, self.is_bootstrapped()));
         let next = Incarnation(copied_in.0 + 1);
         let will_be_rejected = self.budget.may_restore_outdated_copy(id, self.is_bootstrapped())
-            && self.peers_saw_later_incarnation(id, next);
+            && self.has_witnesses(id)
+            && self.peers_saw_incarnation(id, next);
         if !undetected && !will_be_rejected {
             self.outcome.counters.count(Counter::CopiesRefused);
             return false;
@@ -116,10 +124,15 @@ impl World {
             self.schedule_after(Some(RESTART_DELAY), Scheduled::Start { node: id, incarnation });
         }
         self.break_links(id);
+        let disk_version = match (undetected, self.has_witnesses(id)) {
+            (false, _) => DiskVersion::OldCopy,
+            (true, true) => DiskVersion::RolledBack,
+            (true, false) => DiskVersion::Current,
+        };
         let process = &mut self.processes[position];
         process.disk.restore();
         process.copied_in = None;
-        process.disk_version = if undetected { DiskVersion::Current } else { DiskVersion::OldCopy };
+        process.disk_version = disk_version;
         self.budget.record_restore(id, undetected);
         self.ghost().resolve_rollback(id, undetected);
         if !undetected {
@@ -155,25 +168,42 @@ impl World {
         self.processes[usize::from(id.0)].disk_version == DiskVersion::OldCopy
     }
 
+    pub(super) fn is_rolled_back(&self, id: NodeId) -> bool {
+        self.processes[usize::from(id.0)].disk_version != DiskVersion::Current
+    }
+
+    /// Whether peers remember the votes of a member. If its disk will lie, or is rolled back although the liveness
+    /// phase needs it, the member declares that it does not sync. That is the worst case: nobody notices the loss.
+    pub(super) fn has_witnesses(&self, id: NodeId) -> bool {
+        let may_hit = |target| !matches!(target, Target::Node(other) if other != id);
+        !self.scenario.plan.iter().any(|line| match &line.action {
+            Action::Lie(lie) => may_hit(lie.node),
+            Action::CopyDisk(copy) => may_hit(copy.node) && self.budget.is_stable_machine(id),
+            _ => false,
+        })
+    }
+
     /// Handles a member that stops itself because its disk is an old copy, and schedules its restart.
-    pub(super) fn reject_old_copy(&mut self, id: NodeId) {
-        self.processes[usize::from(id.0)].disk_version = DiskVersion::Rejected;
-        self.outcome.counters.count(Counter::OldCopiesRejected);
+    pub(super) fn reject_old_copy(&mut self, id: NodeId, why: LinkRefusal) {
+        if why == LinkRefusal::OldCopy {
+            self.processes[usize::from(id.0)].disk_version = DiskVersion::Rejected;
+            self.outcome.counters.count(Counter::OldCopiesRejected);
+        }
         self.stop(id, false, Some(RESTART_DELAY));
     }
 
-    /// Whether every other running member has seen a later incarnation of member `id` than `incarnation`.
-    fn peers_saw_later_incarnation(&self, id: NodeId, incarnation: Incarnation) -> bool {
+    /// Whether every other running member has seen `incarnation` of member `id`, or a later one.
+    fn peers_saw_incarnation(&self, id: NodeId, incarnation: Incarnation) -> bool {
         let mut others = self.processes.iter().filter(|other| other.id != id && other.is_running());
-        others.all(|other| other.peer_incarnations[usize::from(id.0)] > incarnation)
+        others.all(|other| other.peer_incarnations[usize::from(id.0)] >= incarnation)
     }
 
     /// Whether the simulator lets a newly opened node run. A node on an old copy runs only if every running peer has
-    /// seen a later incarnation, and will therefore reject that copy.
+    /// seen a start that the copy lacks, and will therefore reject that copy.
     pub(super) fn may_run(&mut self, id: NodeId, recovered: &Recovered) -> bool {
         match self.processes[usize::from(id.0)].disk_version {
-            DiskVersion::Current => true,
-            DiskVersion::OldCopy => self.peers_saw_later_incarnation(id, recovered.identity.incarnation),
+            DiskVersion::Current | DiskVersion::RolledBack => true,
+            DiskVersion::OldCopy => self.peers_saw_incarnation(id, recovered.identity.incarnation),
             DiskVersion::Rejected => {
                 self.report_violation(Oracle::Health, format!("{id} opens an old copy that the others have rejected"));
                 false
@@ -187,7 +217,7 @@ impl World {
     }
 
     /// Before the member `starting` starts, cuts the power of every other member that runs on an old copy. A member
-    /// that has just started remembers no incarnations of its peers, and therefore could not reject an old copy.
+    /// that has just started may not have stored the latest start of its peer, and then would admit an old copy.
     pub(super) fn power_off_old_copies(&mut self, starting: NodeId) {
         for position in 0..self.processes.len() {
             let id = self.processes[position].id;

@@ -284,10 +284,9 @@ fn an_old_copy_is_refused_once_peers_have_seen_a_later_incarnation() {
     let restore = "at 1600ms restore n2";
     let lines = [liveness, copy, restarts[0], restarts[1], restore].join("\n");
     check(&lines, &[(OldCopiesDetectable, 1), (OldCopiesRejected, 1), (OpensRefused, 1)]);
-    // A start from the copy reuses an incarnation number. The peers notice the reuse only if they have seen a higher
-    // number, and that takes two restarts. So after only one restart, the simulator refuses to restore the copy.
-    let outcome = run_plan(&[liveness, copy, restarts[0], restore].join("\n"));
-    assert_eq!((outcome.violation, outcome.counters.get(CopiesRefused)), (None, 1));
+    // After one restart, the copy reuses the latest incarnation. Only its token differs.
+    let lines = [liveness, copy, restarts[0], restore].join("\n");
+    check(&lines, &[(CopiesRefused, 0), (OldCopiesRejected, 1), (OpensRefused, 1)]);
 }
 
 #[test]
@@ -473,6 +472,9 @@ fn detects_failed_encoding_round_trip() {
             genesis: 1,
             answer: true,
             capacity: None,
+            lineage: Default::default(),
+            recovered: iosdb_core::RecoveredVotes::NONE,
+            has_syncs: true,
         };
         let (to, message) = (NodeSet::only(NodeId(1)), PeerMessage::Hello(Box::new(hello)));
         world.perform(n0, world.processes[0].incarnation, Output::Send { to, message });
@@ -651,13 +653,15 @@ fn lease_of_paused_leader_expires() {
 
 #[test]
 fn runs_refine_the_proved_model_and_the_refinement_check_does_not_change_them() {
-    let mut runs_with_acceptances = 0;
     for seed in 0..10 {
         let scenario = generate(Profile::Swarm, seed);
         let checked = run(&format!("{scenario}refinement on\n").parse().unwrap());
         assert_eq!((checked.violation, checked.digest), (None, run(&scenario).digest), "seed {seed}");
-        runs_with_acceptances += u32::from(checked.model_steps.actions["accept"] > 0);
+        // A disk that is rolled back ends the check early.
+        let may_end_early = [" restore ", " lie "].iter().any(|fault| scenario.to_string().contains(fault));
+        assert!(
+            checked.model_steps.actions["accept"] > 0 || may_end_early || checked.counters.get(Counter::Accepted) == 0,
+            "seed {seed}"
+        );
     }
-    // A disk that is rolled back ends the check early.
-    assert!(runs_with_acceptances >= 9);
 }

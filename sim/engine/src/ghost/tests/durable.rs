@@ -69,6 +69,9 @@ fn detects_message_sent_before_incarnation_is_durable() {
             genesis: 0,
             answer: true,
             capacity: None,
+            lineage: Default::default(),
+            recovered: iosdb_core::RecoveredVotes::NONE,
+            has_syncs: true,
         };
         test.sends(N1, PeerMessage::Hello(Box::new(hello)));
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Promise, "sends as incarnation 2") }

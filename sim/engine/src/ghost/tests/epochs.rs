@@ -104,6 +104,9 @@ fn with_replaced_disk() -> Fixture {
         genesis: 0,
         answer: true,
         capacity: None,
+        lineage: Default::default(),
+        recovered: iosdb_core::RecoveredVotes::NONE,
+        has_syncs: true,
     };
     test.sends(N2, PeerMessage::Hello(Box::new(hello)));
     test.assert_ok();

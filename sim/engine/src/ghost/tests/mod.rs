@@ -186,7 +186,16 @@ impl Fixture {
 
 fn identity(node: NodeId, promised: View, incarnation: u64) -> Identity {
     let (nonce, incarnation) = (DiskNonce(u128::from(node.0)), Incarnation(incarnation));
-    Identity { node, nonce, incarnation, promised, genesis: 0, bootstrapped: None, entered: None }
+    Identity {
+        node,
+        nonce,
+        incarnation,
+        promised,
+        genesis: 0,
+        bootstrapped: None,
+        entered: None,
+        lineage: Default::default(),
+    }
 }
 
 fn promise(view: View, entries: Vec<PromiseEntry>) -> Promise {

@@ -12,8 +12,10 @@
 
 mod archive;
 mod change;
+mod copies;
 mod costs;
 mod divergence;
+mod machines;
 mod requests;
 mod restore;
 
@@ -41,6 +43,7 @@ use std::collections::BTreeSet;
 /// Probabilities, per million, of the drills. The restore drill also needs a backup from the run.
 const RESTORE_PPM: u32 = 100_000;
 const CHANGE_PPM: u32 = 50_000;
+const COPIES_PPM: u32 = 50_000;
 const DIVERGENCE_PPM: u32 = 25_000;
 const REQUESTS_PPM: u32 = 50_000;
 const COSTS_PPM: u32 = 50_000;
@@ -73,6 +76,9 @@ impl World {
         if let Some(mut random) = draw(DIVERGENCE_PPM, 2) {
             let options = self.draw_options(&mut random);
             self.record_drill(Oracle::Divergence, divergence::run(&self.scenario.cluster, options, &mut random));
+        }
+        if let Some(mut random) = draw(COPIES_PPM, 40) {
+            self.record_drill(Oracle::Copies, copies::run(durable_options(&mut random), &mut random));
         }
         if let Some(mut random) = draw(REQUESTS_PPM, 3) {
             let options = self.draw_options(&mut random);

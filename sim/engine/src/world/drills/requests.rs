@@ -68,8 +68,13 @@ pub(super) fn run(mut options: Options, random: &mut Random) -> AuditResult {
     }
 
     drill.cluster.observer.sent_kinds.clear();
+    // Each acceptance is followed by one report to the witnesses.
+    drill.run_for_timeouts(1);
+    drill.cluster.observer.sent_kinds.remove(&MessageKind::Progress);
     drill.run_for_timeouts(2);
-    let needless = drill.cluster.observer.sent_kinds.iter().find(|kind| !IDLE_MESSAGES.contains(kind));
+    let sent = &drill.cluster.observer.sent_kinds;
+    let is_report = |kind: &MessageKind| *kind == MessageKind::Progress && sent.contains(&MessageKind::Accepted);
+    let needless = sent.iter().find(|kind| !IDLE_MESSAGES.contains(kind) && !is_report(kind));
     audit::compare("needless message sent by an idle cluster", needless, None)?;
 
     let follower = NodeId((leader.0 + 1) % size);

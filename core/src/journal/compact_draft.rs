@@ -1,0 +1,67 @@
+//! The encoding of a configuration in the identity. Explicit quorums name their members by position instead of by id.
+//! With high ids they would take 2.5 KB, and the largest identity would not fit into its block.
+
+use crate::{
+    configuration::ConfigurationDraft,
+    ids::{NodeId, NodeSet},
+    quorum::QuorumSpec,
+};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+pub(super) fn serialize<W: Serializer>(draft: &ConfigurationDraft, serializer: W) -> Result<W::Ok, W::Error> {
+    rename(draft.clone(), |members, id| Some(NodeId(members.rank(id) as u8))).serialize(serializer)
+}
+
+pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ConfigurationDraft, D::Error> {
+    Ok(rename(Deserialize::deserialize(deserializer)?, |members, position| members.iter().nth(position.0.into())))
+}
+
+fn rename(mut draft: ConfigurationDraft, name: fn(NodeSet, NodeId) -> Option<NodeId>) -> ConfigurationDraft {
+    let members = draft.members.iter().copied().collect();
+    if let QuorumSpec::Explicit { phase2, phase1 } = &mut draft.quorum {
+        for set in phase2.iter_mut().chain(phase1) {
+            *set = set.iter().filter_map(|id| name(members, id)).collect();
+        }
+    }
+    draft
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        ClusterId, DiskNonce, Incarnation, Index, Lineage, Sighting, Start, View,
+        configuration::APPLICATION_NAME_MAX,
+        journal::{EnteredEpoch, Identity, block::BLOCK_BYTES},
+        lineage::STARTS_MAX,
+        quorum::{MEMBERS_MAX, SETS_MAX},
+    };
+    use alloc::{vec, vec::Vec};
+
+    /// For the manifest (1137 bytes) and the rest of a slot, and for the longest numbers in a configuration.
+    const RESERVED_BYTES: usize = 1300;
+
+    #[test]
+    fn largest_identity_fits_into_a_block() {
+        let members: Vec<NodeId> = (NodeId::LIMIT - MEMBERS_MAX as u8..NodeId::LIMIT).map(NodeId).collect();
+        let (node, disk, incarnation) = (members[0], DiskNonce(u128::MAX), Incarnation(u64::MAX));
+        let sets = vec![members[1..].iter().copied().collect(); SETS_MAX];
+        let quorum = QuorumSpec::Explicit { phase2: sets.clone(), phase1: sets };
+        let application = "a".repeat(APPLICATION_NAME_MAX);
+        let draft = ConfigurationDraft { members, quorum, application, ..Default::default() };
+        let (promised, first, disks) = (View { round: u64::MAX, node }, Index(u64::MAX), vec![disk; MEMBERS_MAX]);
+        let seen = Sighting { node, disk, start: Start { incarnation, token: u32::MAX }, promised, accepted: first };
+        let identity = Identity {
+            node,
+            nonce: disk,
+            incarnation,
+            promised,
+            genesis: u64::MAX,
+            bootstrapped: Some((ClusterId(u128::MAX), disks.clone())),
+            entered: Some(EnteredEpoch { first, draft, disks, is_removed: false }.into()),
+            lineage: Lineage { tokens: vec![u32::MAX; STARTS_MAX], sightings: vec![seen; MEMBERS_MAX] },
+        };
+        let mut room = [0; BLOCK_BYTES - RESERVED_BYTES];
+        assert_eq!(postcard::from_bytes(postcard::to_slice(&identity, &mut room).unwrap()), Ok(identity));
+    }
+}
