@@ -124,7 +124,7 @@ impl<P: Display> Display for PeerMessage<P> {
                 write!(f, "PreVoteReply {view} promised={promised}")?;
                 flag(f, "missing_leader", *missing_leader)
             }
-            PeerMessage::Prepare { view, from } => write!(f, "Prepare {view} from={from}"),
+            PeerMessage::Prepare { view, from, .. } => write!(f, "Prepare {view} from={from}"),
             PeerMessage::Promise(promise) => Display::fmt(promise, f),
             PeerMessage::Reject { view, promised } => write!(f, "Reject {view} promised={promised}"),
             PeerMessage::Accept { view, index, batch, commit_index, coordinator } => {
@@ -134,15 +134,15 @@ impl<P: Display> Display for PeerMessage<P> {
                 write!(f, "Accepted {view} {index} {digest} incarnation={incarnation}")
             }
             PeerMessage::Chosen { view, index, digest } => write!(f, "Chosen {view} {index} {digest}"),
-            PeerMessage::Heartbeat { view, round, commit_index } => {
+            PeerMessage::Heartbeat { view, round, commit_index, .. } => {
                 write!(f, "Heartbeat {view} round={round} commit={commit_index}")
             }
-            PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint } => {
+            PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint, .. } => {
                 write!(f, "HeartbeatAck {view} round={round}")?;
                 option(f, "incomplete_until", *incomplete_until)?;
                 checkpoint.iter().try_for_each(|state| write!(f, " state={:016x} at={}", state.1, state.0))
             }
-            PeerMessage::Fetch { nonce, from, to } => write!(f, "Fetch {from}..={to} {}", Nonce(nonce)),
+            PeerMessage::Fetch { nonce, from, to, .. } => write!(f, "Fetch {from}..={to} {}", Nonce(nonce)),
             PeerMessage::Entries { nonce: (incarnation, counter), leading, entries } => {
                 write!(f, "Entries nonce={incarnation}/{counter}")?;
                 leading.iter().try_for_each(|leader| write!(f, " leading={} commit={}", leader.0, leader.1))?;
@@ -165,15 +165,16 @@ impl<P: Display> Display for PeerMessage<P> {
                 flag(f, "refused", refusal.is_some())
             }
             PeerMessage::Progress(seen) => write!(f, "Progress promised={} accepted={}", seen.promised, seen.accepted),
+            PeerMessage::Forked(prefix) => write!(f, "Forked {}", prefix.index),
             PeerMessage::Challenge(start) => write!(f, "Challenge incarnation={}", start.incarnation),
             PeerMessage::ChallengeAck(start) => write!(f, "ChallengeAck incarnation={}", start.incarnation),
             PeerMessage::Survey(_) => f.write_str("Survey"),
             PeerMessage::Forwarded { nonce, outcome } => write!(f, "Forwarded {} {outcome}", Nonce(nonce)),
-            PeerMessage::HighWaterAsk { nonce } => write!(f, "HighWaterAsk {}", Nonce(nonce)),
-            PeerMessage::HighWater { nonce: (incarnation, counter), high, commit_index, view } => {
+            PeerMessage::HighWaterAsk { nonce, .. } => write!(f, "HighWaterAsk {}", Nonce(nonce)),
+            PeerMessage::HighWater { nonce: (incarnation, counter), high, commit_index, view, .. } => {
                 write!(f, "HighWater {high} nonce={incarnation}/{counter} commit={commit_index} promised={view}")
             }
-            PeerMessage::ReadIndexAsk { nonce, promised } => write!(f, "ReadIndexAsk {} {promised}", Nonce(nonce)),
+            PeerMessage::ReadIndexAsk { nonce, promised, .. } => write!(f, "ReadIndexAsk {} {promised}", Nonce(nonce)),
             PeerMessage::ReadIndex { nonce, index, .. } => {
                 write!(f, "ReadIndex {}", Nonce(nonce))?;
                 option(f, "index", *index)

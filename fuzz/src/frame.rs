@@ -132,6 +132,7 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
         capacity: None,
         lineage: Default::default(),
         recovered: iosdb_core::RecoveredVotes::NONE,
+        prefix: Default::default(),
         has_syncs: true,
     };
     let unknown = Unknown { view: VIEW, digest: batch().digest(), committed: false };
@@ -166,7 +167,7 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
         ("promise", encode(&[PeerMessage::Promise(Box::new(promise))])),
         ("accept", encode(std::slice::from_ref(&accept))),
         ("entries", encode(&[entries])),
-        ("fetch", encode(&[PeerMessage::Fetch { nonce, from: Index(1), to: Index(9) }])),
+        ("fetch", encode(&[PeerMessage::Fetch { nonce, from: Index(1), to: Index(9), prefix: Default::default() }])),
         ("accept_accepted", encode(&[accept, accepted])),
     ]
 }

@@ -118,8 +118,12 @@ fn claimed_list_lengths_allocate_less_than_two_megabytes() {
 }
 
 fn healthy_link_allocates_per_chunk() {
-    let heartbeat =
-        PeerMessage::Heartbeat { view: View { round: 1, node: NodeId(0) }, round: 1, commit_index: Index(1) };
+    let heartbeat = PeerMessage::Heartbeat {
+        view: View { round: 1, node: NodeId(0) },
+        round: 1,
+        commit_index: Index(1),
+        prefix: Default::default(),
+    };
     let session = SessionId { index: Index(1), position: 0 };
     let payload = Bytes::from(vec![0; 64]);
     let write = ClientRequest::new(

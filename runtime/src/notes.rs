@@ -230,7 +230,7 @@ fn log(note: &Note, is_voter: bool) {
         Note::StateDiffers { from, index } => {
             tracing::error!(
                 %from, %index,
-                "a follower's state differs from this member's; a member will stop if it disagrees with a majority"
+                "the data of a peer differs from this member's. Keep copies of both data directories"
             );
         }
         _ => tracing::info!(?note),

@@ -44,8 +44,9 @@ impl fmt::Display for Fault {
             }
             Fault::Divergence { index } => write!(
                 f,
-                "the log of this member differs from that of others at index {index}, which must not happen. It stops \
-                 before the difference spreads. Keep its data directory, and report this as a fault of Ios"
+                "the log of this member differs from that of others up to index {index}. Probably a member ran on \
+                 an old copy of its disk. This data directory may hold the only copy of acknowledged writes: keep it, \
+                 and leave this member stopped. `ios recover --help` says how to read a copy of it"
             ),
             Fault::State { index } => write!(
                 f,

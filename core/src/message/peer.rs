@@ -44,6 +44,7 @@ pub enum PeerMessage<P = Batch> {
         view: View,
         /// The first index requested. Later chunks are requested with a higher `from`.
         from: Index,
+        prefix: Prefix,
     },
     /// One chunk of the answer to `Prepare`: everything that the sender holds in `from..to`.
     Promise(Box<Promise<P>>),
@@ -81,6 +82,7 @@ pub enum PeerMessage<P = Batch> {
         round: u64,
         /// The leader's commit index; zero until it has committed the entries that it recovered in phase 1.
         commit_index: Index,
+        prefix: Prefix,
     },
     /// Acknowledges a heartbeat: the sender follows `view`.
     HeartbeatAck {
@@ -94,6 +96,7 @@ pub enum PeerMessage<P = Batch> {
         /// The sender's newest checkpoint: an index, and the state hash after it. Boxed, like all large and rare
         /// fields, because every message takes as much memory as the largest one.
         checkpoint: Option<Box<(Index, u64)>>,
+        prefix: Prefix,
     },
     /// Asks for the committed entries in `from..=to`.
     Fetch {
@@ -103,6 +106,7 @@ pub enum PeerMessage<P = Batch> {
         from: Index,
         /// The last missing index.
         to: Index,
+        prefix: Prefix,
     },
     /// The answer to `Fetch`: the entries that the sender knows to be committed, in order, possibly with gaps.
     Entries {
@@ -140,6 +144,7 @@ pub enum PeerMessage<P = Batch> {
     HighWaterAsk {
         /// Identifies the request: the sender's incarnation and a counter.
         nonce: (Incarnation, u64),
+        prefix: Prefix,
     },
     /// The answer to `HighWaterAsk`.
     HighWater {
@@ -151,6 +156,7 @@ pub enum PeerMessage<P = Batch> {
         commit_index: Index,
         /// The highest view that the sender has promised.
         view: View,
+        prefix: Prefix,
     },
     /// The sender has stopped leading, and asks the receiver to start a candidacy now, without a pre-vote.
     Transfer {
@@ -188,6 +194,7 @@ pub enum PeerMessage<P = Batch> {
         nonce: (Incarnation, u64),
         /// The sender's promise, or zero for a learner. The request acknowledges the leader of that view.
         promised: View,
+        prefix: Prefix,
     },
     /// The answer to `ReadIndexAsk`.
     ReadIndex {
@@ -198,6 +205,7 @@ pub enum PeerMessage<P = Batch> {
         index: Option<Index>,
         /// The leader's current log time.
         time: Time,
+        prefix: Prefix,
     },
     /// Reports the sender's start-up settings. Sent once on each link.
     Launched(Box<Launch>),
@@ -241,6 +249,16 @@ pub enum PeerMessage<P = Batch> {
     Challenge(Start),
     /// Echoes a `Challenge`.
     ChallengeAck(Start),
+    /// The sender's log has this hash at an index for which the receiver has reported another.
+    Forked(Prefix),
+}
+
+/// The committed batches up to `index`, by their running hash. In a message, it is the sender's whole committed log.
+/// The default is the empty prefix, which every log has.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Prefix {
+    pub index: Index,
+    pub hash: u64,
 }
 
 /// An operator's request for a change, on its way from a follower to the leader.
@@ -399,6 +417,23 @@ impl<P> PeerMessage<P> {
         )
     }
 
+    /// Leaves the empty prefix in the message.
+    #[inline]
+    pub fn take_prefix(&mut self) -> Option<Prefix> {
+        match self {
+            PeerMessage::Prepare { prefix, .. }
+            | PeerMessage::Heartbeat { prefix, .. }
+            | PeerMessage::HeartbeatAck { prefix, .. }
+            | PeerMessage::Fetch { prefix, .. }
+            | PeerMessage::HighWaterAsk { prefix, .. }
+            | PeerMessage::HighWater { prefix, .. }
+            | PeerMessage::ReadIndexAsk { prefix, .. }
+            | PeerMessage::ReadIndex { prefix, .. }
+            | PeerMessage::Forked(prefix) => Some(core::mem::take(prefix)),
+            _ => None,
+        }
+    }
+
     /// The latest view in the message, not counting the views of log entries; [`View::ZERO`] if there is none.
     pub fn latest_view(&self) -> View {
         match self {
@@ -438,6 +473,7 @@ impl<P> PeerMessage<P> {
             | PeerMessage::Progress(_)
             | PeerMessage::Challenge(_)
             | PeerMessage::ChallengeAck(_)
+            | PeerMessage::Forked(_)
             | PeerMessage::Survey(_)
             | PeerMessage::ReadIndexAsk { .. }
             | PeerMessage::ReadIndex { .. }
@@ -472,6 +508,7 @@ pub struct Hello {
     pub recovered: RecoveredVotes,
     /// Whether this run makes its start and its votes durable.
     pub has_syncs: bool,
+    pub prefix: Prefix,
 }
 
 impl Hello {

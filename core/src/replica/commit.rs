@@ -334,7 +334,7 @@ impl Replica {
         self.commits.fetch = Some(Fetch { counter: self.commits.counter, peer, at: turn.now });
         turn.note(Note::Fetching { from, to });
         let nonce = (self.incarnation, self.commits.counter);
-        turn.send(NodeSet::only(peer), PeerMessage::Fetch { nonce, from, to });
+        turn.send(NodeSet::only(peer), PeerMessage::Fetch { nonce, from, to, prefix: self.log.prefix() });
     }
 
     /// The next member to ask. The reachable members form a ring, walked backwards from this member's predecessor.

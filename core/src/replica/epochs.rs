@@ -290,7 +290,7 @@ impl Replica {
     }
 
     fn observe_later_epoch(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
-        if let PeerMessage::Prepare { view, from: first } = message
+        if let PeerMessage::Prepare { view, from: first, .. } = message
             && self.epochs.deferred_prepare.is_none_or(|(_, deferred_view, _)| deferred_view < *view)
         {
             self.epochs.deferred_prepare = Some((from, *view, *first));

@@ -429,6 +429,7 @@ impl Replica {
         self.reset_witness(turn, peer);
         self.links.unlink(peer, turn.now);
         self.bulk_transfers.remove(&peer);
+        self.forks.remove(&peer);
         if up {
             self.links.connected.insert(peer);
             if sends_hello {
@@ -465,6 +466,7 @@ impl Replica {
             lineage: turn.journal.identity().lineage.clone(),
             recovered: self.copies.recovered,
             has_syncs: self.has_syncs(),
+            prefix: self.log.prefix(),
         };
         turn.send(to, PeerMessage::Hello(Box::new(hello)));
     }
@@ -490,6 +492,9 @@ impl Replica {
         {
             // The cluster was bootstrapped with another disk under this node's id.
             return self.stop_with_fault(Fault::Refused { by: from, why: LinkRefusal::Disk });
+        }
+        if self.detect_fork(turn, from, hello.prefix) {
+            return;
         }
         if let Some(why) = self.judge_self(turn, &hello) {
             return self.accused(turn, &hello, why);

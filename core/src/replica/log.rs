@@ -23,7 +23,7 @@ use crate::{
     ids::{Digest, Index, View},
     journal::{EvictedBatch, Location},
     limits::Limits,
-    message::{PromiseEntry, Unknown},
+    message::{Prefix, PromiseEntry, Unknown},
 };
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
 use core::mem;
@@ -277,6 +277,10 @@ impl Log {
     /// The [log hash](Digest::chain) after `index`. `None` below the base and above the commit index.
     pub fn hash_at(&self, index: Index) -> Option<u64> {
         self.hashes.get(usize::try_from(index.0.checked_sub(self.base().0)?).ok()?).copied()
+    }
+
+    pub fn prefix(&self) -> Prefix {
+        Prefix { index: self.commit_index, hash: self.commit_hash() }
     }
 
     /// The log hash after the commit index.

@@ -24,6 +24,7 @@
 //! | `quorum_read` | `HighWaterAsk`, `HighWater` | quorum reads: linearizable reads without a leader |
 //! | `read_index` | `ReadIndexAsk`, `ReadIndex` | read index: linearizable reads at a follower |
 //! | `divergence` | `Diverged` | compare state hashes between replicas |
+//! | `forks` | `Forked` | compare the hashes of the committed logs |
 //! | `lease` | heartbeat acknowledgements | leader leases for reads |
 //! | `epochs` | the first message of a later epoch | changes of the configuration |
 //! | `changes` | an operator's request | the leader's checks before a change |
@@ -61,6 +62,7 @@ mod delegation;
 mod divergence;
 mod epochs;
 pub mod eviction;
+mod forks;
 mod forwarding;
 mod latency;
 mod leader;
@@ -93,7 +95,7 @@ use crate::{
     interface::{Fault, Ignored, Note, StepDown},
     journal::{Record, Recovered, Ticket},
     lineage::RecoveredVotes,
-    message::{self, Launch, PeerMessage, Refusal, RequestKey},
+    message::{self, Launch, PeerMessage, Prefix, Refusal, RequestKey},
     options::{NodeConfig, Options},
     time::{Expiries, Span, Time},
 };
@@ -155,6 +157,8 @@ pub struct Replica {
     /// Disk reads in progress for peers that have asked for evicted batches.
     evicted_reads: Vec<eviction::PendingRead>,
     checkpoints: Checkpoints,
+    /// The links to peers with another log, each with a prefix of this log that the peer contradicts.
+    forks: BTreeMap<NodeId, Prefix>,
     /// The lease that this member has granted to a leader.
     grants: Grants,
     /// The leader of the promised view, once a message from it has arrived.
@@ -251,6 +255,7 @@ impl Replica {
             snapshots: Snapshots::default(),
             evicted_reads: Vec::new(),
             checkpoints: Checkpoints::default(),
+            forks: BTreeMap::new(),
             grants: Grants::new(now),
             followed_leader: None,
             leader_time: Time::ZERO,
@@ -283,9 +288,12 @@ impl Replica {
 
     /// Handles a message from a peer. Until the peer has sent a valid `Hello`, only the messages of the handshake
     /// are processed.
-    pub fn receive(&mut self, turn: &mut Turn, from: NodeId, message: PeerMessage) {
+    pub fn receive(&mut self, turn: &mut Turn, from: NodeId, mut message: PeerMessage) {
         if !self.is_peer(from) {
             return turn.ignore(Ignored::Stranger);
+        }
+        if let Some(&fork) = self.forks.get(&from) {
+            return self.receive_across_fork(turn, from, &message, fork);
         }
         match message {
             PeerMessage::Hello(hello) => return self.hello_received(turn, from, *hello),
@@ -299,6 +307,9 @@ impl Replica {
         if let Some(why) = self.reason_to_ignore(from, &message) {
             return turn.ignore(why);
         }
+        if message.take_prefix().is_some_and(|prefix| self.detect_fork(turn, from, prefix)) {
+            return;
+        }
         if self.is_from_later_epoch(&message) || !self.may_process(from, &message) {
             return self.handle_non_voting(turn, from, &message);
         }
@@ -306,6 +317,7 @@ impl Replica {
     }
 
     #[inline(always)]
+    #[expect(clippy::too_many_lines, reason = "one short arm for each message")]
     fn dispatch(&mut self, turn: &mut Turn, from: NodeId, message: PeerMessage) {
         match message {
             PeerMessage::Hello(_)
@@ -319,7 +331,7 @@ impl Replica {
             PeerMessage::PreVoteReply { view, missing_leader, promised } => {
                 self.pre_vote_reply_received(turn, from, view, missing_leader, promised);
             }
-            PeerMessage::Prepare { view, from: first } => self.prepare_received(turn, from, view, first),
+            PeerMessage::Prepare { view, from: first, .. } => self.prepare_received(turn, from, view, first),
             PeerMessage::Promise(promise) => self.promise_received(turn, from, *promise),
             PeerMessage::BatchesAsk { view, wanted } => self.batches_requested(turn, from, view, &wanted),
             PeerMessage::Batches { batches } => self.batches_received(turn, from, batches),
@@ -338,14 +350,14 @@ impl Replica {
                 self.accepted_received(turn, from, view, index, digest);
             }
             PeerMessage::Chosen { view, index, digest } => self.chosen_received(turn, from, view, index, digest),
-            PeerMessage::Heartbeat { view, round, commit_index } => {
+            PeerMessage::Heartbeat { view, round, commit_index, .. } => {
                 self.heartbeat_received(turn, from, view, round, commit_index)
             }
-            PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint } => {
+            PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint, .. } => {
                 self.heartbeat_acked(turn, from, view, round, incomplete_until, checkpoint.as_deref().copied());
             }
             PeerMessage::Diverged { index, state_hash } => self.divergence_reported(turn, from, index, state_hash),
-            PeerMessage::Fetch { nonce, from: first, to } => self.fetch_received(turn, from, nonce, first, to),
+            PeerMessage::Fetch { nonce, from: first, to, .. } => self.fetch_received(turn, from, nonce, first, to),
             PeerMessage::Entries { nonce, leading, entries } => {
                 self.entries_received(turn, from, nonce, leading, entries);
             }
@@ -360,13 +372,15 @@ impl Replica {
             PeerMessage::Forwarded { nonce, outcome } => self.forward_outcome_received(turn, from, nonce, outcome),
             PeerMessage::ForwardChange(request) => self.change_forwarded(turn, from, *request),
             PeerMessage::ChangeAnswer { nonce, refusal } => self.change_answered(turn, from, nonce, refusal),
-            PeerMessage::Survey(_) => turn.ignore(Ignored::Unasked),
-            PeerMessage::HighWaterAsk { nonce } => self.high_water_requested(turn, from, nonce),
-            PeerMessage::HighWater { nonce, high, commit_index, view } => {
+            PeerMessage::Survey(_) | PeerMessage::Forked(_) => turn.ignore(Ignored::Unasked),
+            PeerMessage::HighWaterAsk { nonce, .. } => self.high_water_requested(turn, from, nonce),
+            PeerMessage::HighWater { nonce, high, commit_index, view, .. } => {
                 self.high_water_received(turn, from, nonce, quorum_read::HighWaterReply { high, commit_index, view });
             }
-            PeerMessage::ReadIndexAsk { nonce, promised } => self.read_index_requested(turn, from, nonce, promised),
-            PeerMessage::ReadIndex { nonce, index, time } => self.read_index_received(turn, from, nonce, index, time),
+            PeerMessage::ReadIndexAsk { nonce, promised, .. } => self.read_index_requested(turn, from, nonce, promised),
+            PeerMessage::ReadIndex { nonce, index, time, .. } => {
+                self.read_index_received(turn, from, nonce, index, time)
+            }
             PeerMessage::Transfer { view } => self.transfer_received(turn, from, view),
             PeerMessage::Released { view } => self.release_received(turn, from, view),
             PeerMessage::SnapshotAsk { above } => self.snapshot_requested(turn, from, above),

@@ -86,7 +86,10 @@ impl Replica {
     pub(super) fn begin_quorum_reads(&mut self, turn: &mut Turn) {
         let answered = if self.is_incomplete() { NodeSet::EMPTY } else { NodeSet::only(self.me) };
         let number = self.quorum_reads.ask(Answers { answered, high: self.high_index() }, turn.now);
-        turn.send(self.others(), PeerMessage::HighWaterAsk { nonce: (self.incarnation, number) });
+        turn.send(
+            self.others(),
+            PeerMessage::HighWaterAsk { nonce: (self.incarnation, number), prefix: self.log.prefix() },
+        );
         self.conclude_quorum_reads(turn);
     }
 
@@ -100,7 +103,10 @@ impl Replica {
             return turn.ignore(Ignored::Incomplete);
         }
         let (high, commit_index, view) = (self.high_index(), self.commits.known_commit_index(&self.log), self.promised);
-        turn.send(NodeSet::only(from), PeerMessage::HighWater { nonce, high, commit_index, view });
+        turn.send(
+            NodeSet::only(from),
+            PeerMessage::HighWater { nonce, high, commit_index, view, prefix: self.log.prefix() },
+        );
     }
 
     pub(super) fn high_water_received(
@@ -144,7 +150,10 @@ impl Replica {
         self.give_up_quorum_reads(turn, self.reads_late_before(turn.now));
         if let Some(InFlight { number, request, .. }) = self.quorum_reads.in_flight() {
             let silent = self.others().difference(request.answered);
-            turn.send(silent, PeerMessage::HighWaterAsk { nonce: (self.incarnation, *number) });
+            turn.send(
+                silent,
+                PeerMessage::HighWaterAsk { nonce: (self.incarnation, *number), prefix: self.log.prefix() },
+            );
         }
     }
 

@@ -49,7 +49,7 @@ use super::{
 use crate::{
     ids::{ConnectionId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note},
-    message::{PeerMessage, Refusal},
+    message::{PeerMessage, Prefix, Refusal},
     time::Time,
 };
 use alloc::{collections::BTreeMap, vec::Vec};
@@ -108,7 +108,12 @@ impl ReadIndexRequests {
         for (node, request) in core::mem::take(&mut self.follower_requests) {
             turn.send(
                 NodeSet::only(node),
-                PeerMessage::ReadIndex { nonce: request.nonce, index: None, time: Time::ZERO },
+                PeerMessage::ReadIndex {
+                    nonce: request.nonce,
+                    index: None,
+                    time: Time::ZERO,
+                    prefix: Default::default(),
+                },
             );
         }
     }
@@ -132,18 +137,18 @@ impl ReadIndexRequests {
     }
 
     /// Answers the requests whose round a phase 2 quorum has acknowledged.
-    pub(super) fn confirm(&mut self, turn: &mut Turn, time: Time, by_quorum: impl Fn(u64) -> bool) {
+    pub(super) fn confirm(&mut self, turn: &mut Turn, time: Time, prefix: Prefix, by_quorum: impl Fn(u64) -> bool) {
         self.follower_requests.retain(|node, request| {
             let Some((_, index)) = request.confirmation.filter(|(round, _)| by_quorum(*round)) else { return true };
-            answer(turn, *node, request.nonce, index, time);
+            answer(turn, *node, request.nonce, index, time, prefix);
             false
         });
     }
 }
 
-fn answer(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), index: Index, time: Time) {
+fn answer(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), index: Index, time: Time, prefix: Prefix) {
     turn.note(Note::ReadIndexAnswered { to, index });
-    turn.send(NodeSet::only(to), PeerMessage::ReadIndex { nonce, index: Some(index), time });
+    turn.send(NodeSet::only(to), PeerMessage::ReadIndex { nonce, index: Some(index), time, prefix });
 }
 
 impl Replica {
@@ -184,7 +189,7 @@ impl Replica {
     /// A learner acknowledges nothing, because it may have the member id of a voter.
     fn read_index_request(&self, number: u64) -> PeerMessage {
         let promised = if self.links.votes() { self.promised } else { View::ZERO };
-        PeerMessage::ReadIndexAsk { nonce: (self.sender_incarnation(), number), promised }
+        PeerMessage::ReadIndexAsk { nonce: (self.sender_incarnation(), number), promised, prefix: self.log.prefix() }
     }
 
     pub(super) fn read_index_received(
@@ -245,7 +250,10 @@ impl Replica {
         promised: View,
     ) {
         if !matches!(self.role, Role::Leader(_)) {
-            return turn.send(NodeSet::only(from), PeerMessage::ReadIndex { nonce, index: None, time: Time::ZERO });
+            return turn.send(
+                NodeSet::only(from),
+                PeerMessage::ReadIndex { nonce, index: None, time: Time::ZERO, prefix: Default::default() },
+            );
         }
         let is_duplicate =
             self.index_requests.follower_requests.get(&from).is_some_and(|request| request.nonce >= nonce);
@@ -262,7 +270,7 @@ impl Replica {
         match confirmed {
             Some(index) => {
                 self.index_requests.follower_requests.remove(&from);
-                answer(turn, from, nonce, index, leader.clock.read(turn.now));
+                answer(turn, from, nonce, index, leader.clock.read(turn.now), self.log.prefix());
             }
             None => {
                 _ = self.index_requests.follower_requests.insert(from, FollowerRequest { nonce, confirmation: None })

@@ -280,7 +280,10 @@ impl Replica {
         if confirms_reads {
             self.index_requests.begin_round(round, index);
         }
-        turn.send(others.union(self.links.learner_ids()), PeerMessage::Heartbeat { view, round, commit_index });
+        turn.send(
+            others.union(self.links.learner_ids()),
+            PeerMessage::Heartbeat { view, round, commit_index, prefix: self.log.prefix() },
+        );
         self.confirm_rounds(turn);
     }
 
@@ -303,7 +306,7 @@ impl Replica {
             }
             self.reads.confirmed.push_back((index, reads));
         }
-        self.index_requests.confirm(turn, clock.read(turn.now), by_quorum);
+        self.index_requests.confirm(turn, clock.read(turn.now), self.log.prefix(), by_quorum);
     }
 
     pub(super) fn heartbeat_received(
@@ -332,7 +335,8 @@ impl Replica {
         self.learn_commit_index(turn, view, commit_index);
         let incomplete_until = if self.lacks_state() { Some(Index::ZERO) } else { self.incomplete_until() };
         let checkpoint = self.checkpoint().map(Box::new);
-        let message = PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint };
+        let message =
+            PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint, prefix: self.log.prefix() };
         if turn.journal.covers(self.promise_ticket) {
             turn.send(NodeSet::only(from), message);
         } else if !self.is_withheld_queue_full(turn) {

@@ -87,6 +87,7 @@ impl Replica {
         self.timers[Timer::Retry] = turn.now + self.retry_interval();
         self.retry_hello(turn);
         self.retry_challenges(turn);
+        self.report_forks(turn);
         if self.is_running() {
             self.retry_promises(turn);
             self.retry_late(turn);

@@ -353,7 +353,7 @@ impl Replica {
 
     /// Whether this node counts the leader as missing. A leader counts itself as missing when no phase 2 quorum
     /// answers it.
-    fn misses_leader(&self, now: Time) -> bool {
+    pub(super) fn misses_leader(&self, now: Time) -> bool {
         match &self.role {
             Role::Leader(leader) => !self.has_followers(leader, now),
             Role::Candidate(_) | Role::PreCandidate(_) => true,
@@ -424,7 +424,7 @@ impl Replica {
         candidate.is_durable = true;
         let from = candidate.from;
         turn.note(Note::Candidate { view });
-        turn.send(self.others(), PeerMessage::Prepare { view, from });
+        turn.send(self.others(), PeerMessage::Prepare { view, from, prefix: self.log.prefix() });
         self.conclude_promises(turn);
     }
 
@@ -438,7 +438,10 @@ impl Replica {
             let answer = candidate.answers.get(&peer);
             if !answer.is_some_and(|answer| answer.complete) {
                 let from = answer.map_or(candidate.from, |answer| answer.covered);
-                turn.send(NodeSet::only(peer), PeerMessage::Prepare { view: candidate.view, from });
+                turn.send(
+                    NodeSet::only(peer),
+                    PeerMessage::Prepare { view: candidate.view, from, prefix: self.log.prefix() },
+                );
             }
         }
         self.retry_omitted(turn);
@@ -481,7 +484,7 @@ impl Replica {
         if answer.complete {
             self.conclude_promises(turn);
         } else {
-            let prepare = PeerMessage::Prepare { view: promise.view, from: promise.to };
+            let prepare = PeerMessage::Prepare { view: promise.view, from: promise.to, prefix: self.log.prefix() };
             turn.send(NodeSet::only(from), prepare);
             // A long promise may take more round trips than fit into an election timeout. Send an empty request as a
             // keep-alive to the members whose promises are complete, so that they do not start an election.

@@ -269,7 +269,8 @@ mod tests {
 
     #[test]
     fn heartbeat_overtakes_bulk_frames_which_stay_in_order() {
-        let heartbeat = PeerMessage::Heartbeat { view: View::ZERO, round: 1, commit_index: Index(1) };
+        let heartbeat =
+            PeerMessage::Heartbeat { view: View::ZERO, round: 1, commit_index: Index(1), prefix: Default::default() };
         let bulk = [entries(1 << 20), entries(10), entries(100_000)];
         for chunk_len in [1, 7, 1 << 20] {
             let (mut outbox, mut reader) = (Outbox::new(&Options::default()), LinkReader::default());

@@ -106,6 +106,7 @@ fn extract_payload<'m>(bytes: &'m Bytes, payload: &mut dyn FnMut(&'m Bytes)) -> 
 
 impl<P> PeerMessage<P> {
     /// Converts every payload with `convert`, in the order of the fields.
+    #[expect(clippy::too_many_lines, reason = "one short arm for each message")]
     pub fn try_map_payloads<'m, Q, E>(
         &'m self,
         convert: &mut impl FnMut(&'m P) -> Result<Q, E>,
@@ -117,7 +118,7 @@ impl<P> PeerMessage<P> {
             PeerMessage::PreVoteReply { view, missing_leader, promised } => {
                 PeerMessage::PreVoteReply { view, missing_leader, promised }
             }
-            PeerMessage::Prepare { view, from } => PeerMessage::Prepare { view, from },
+            PeerMessage::Prepare { view, from, prefix } => PeerMessage::Prepare { view, from, prefix },
             PeerMessage::Promise(ref promise) => PeerMessage::Promise(Box::new(promise.try_map_payloads(convert)?)),
             PeerMessage::Reject { view, promised } => PeerMessage::Reject { view, promised },
             PeerMessage::Accept { view, index, ref batch, commit_index, coordinator } => {
@@ -127,14 +128,14 @@ impl<P> PeerMessage<P> {
                 PeerMessage::Accepted { view, index, digest, incarnation }
             }
             PeerMessage::Chosen { view, index, digest } => PeerMessage::Chosen { view, index, digest },
-            PeerMessage::Heartbeat { view, round, commit_index } => {
-                PeerMessage::Heartbeat { view, round, commit_index }
+            PeerMessage::Heartbeat { view, round, commit_index, prefix } => {
+                PeerMessage::Heartbeat { view, round, commit_index, prefix }
             }
-            PeerMessage::HeartbeatAck { view, round, incomplete_until, ref checkpoint } => {
-                PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint: checkpoint.clone() }
+            PeerMessage::HeartbeatAck { view, round, incomplete_until, ref checkpoint, prefix } => {
+                PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint: checkpoint.clone(), prefix }
             }
             PeerMessage::Diverged { index, state_hash } => PeerMessage::Diverged { index, state_hash },
-            PeerMessage::Fetch { nonce, from, to } => PeerMessage::Fetch { nonce, from, to },
+            PeerMessage::Fetch { nonce, from, to, prefix } => PeerMessage::Fetch { nonce, from, to, prefix },
             PeerMessage::Entries { nonce, ref leading, ref entries } => {
                 PeerMessage::Entries { nonce, leading: leading.clone(), entries: try_map_batches(entries, convert)? }
             }
@@ -145,9 +146,9 @@ impl<P> PeerMessage<P> {
                 PeerMessage::Forward { nonce, batch: convert(batch)?, forward_options: forward_options.clone() }
             }
             PeerMessage::Forwarded { nonce, outcome } => PeerMessage::Forwarded { nonce, outcome },
-            PeerMessage::HighWaterAsk { nonce } => PeerMessage::HighWaterAsk { nonce },
-            PeerMessage::HighWater { nonce, high, commit_index, view } => {
-                PeerMessage::HighWater { nonce, high, commit_index, view }
+            PeerMessage::HighWaterAsk { nonce, prefix } => PeerMessage::HighWaterAsk { nonce, prefix },
+            PeerMessage::HighWater { nonce, high, commit_index, view, prefix } => {
+                PeerMessage::HighWater { nonce, high, commit_index, view, prefix }
             }
             PeerMessage::Transfer { view } => PeerMessage::Transfer { view },
             PeerMessage::SnapshotAsk { above } => PeerMessage::SnapshotAsk { above },
@@ -157,8 +158,12 @@ impl<P> PeerMessage<P> {
                 PeerMessage::SnapshotChunk { seal: seal.clone(), number, data: data.clone() }
             }
             PeerMessage::Released { view } => PeerMessage::Released { view },
-            PeerMessage::ReadIndexAsk { nonce, promised } => PeerMessage::ReadIndexAsk { nonce, promised },
-            PeerMessage::ReadIndex { nonce, index, time } => PeerMessage::ReadIndex { nonce, index, time },
+            PeerMessage::ReadIndexAsk { nonce, promised, prefix } => {
+                PeerMessage::ReadIndexAsk { nonce, promised, prefix }
+            }
+            PeerMessage::ReadIndex { nonce, index, time, prefix } => {
+                PeerMessage::ReadIndex { nonce, index, time, prefix }
+            }
             PeerMessage::Launched(ref launch) => PeerMessage::Launched(launch.clone()),
             PeerMessage::Standing(ref status) => PeerMessage::Standing(status.clone()),
             PeerMessage::AcceptDigest(ref accept) => PeerMessage::AcceptDigest(accept.clone()),
@@ -168,6 +173,7 @@ impl<P> PeerMessage<P> {
                 PeerMessage::Batches { batches: try_map_batches(batches, convert)? }
             }
             PeerMessage::Progress(ref seen) => PeerMessage::Progress(seen.clone()),
+            PeerMessage::Forked(prefix) => PeerMessage::Forked(prefix),
             PeerMessage::Challenge(start) => PeerMessage::Challenge(start),
             PeerMessage::ChallengeAck(start) => PeerMessage::ChallengeAck(start),
             PeerMessage::Probe(probe) => PeerMessage::Probe(probe),

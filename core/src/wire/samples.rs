@@ -54,6 +54,8 @@ fn promise() -> Promise {
     }
 }
 
+const PREFIX: Prefix = Prefix { index: Index(4), hash: 0x5eed };
+
 fn sighting() -> crate::Sighting {
     let start = crate::Start { incarnation: Incarnation(3), token: 9 };
     crate::Sighting { node: NodeId(2), disk: DiskNonce(1), start, promised: VIEW, accepted: Index(5) }
@@ -87,6 +89,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         lineage: crate::Lineage { tokens: vec![7, u32::MAX], sightings: vec![sighting()] },
         recovered: crate::RecoveredVotes { promised: VIEW, last: Index(6) },
         has_syncs: true,
+        prefix: PREFIX,
     };
     let hello_before_bootstrap = Hello { bootstrapped: None, complete: false, answer: false, ..hello.clone() };
     let (request_id, commit_index) = ((incarnation, 77), Index(4));
@@ -98,7 +101,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         PeerMessage::Refused { nonce, incarnation, why: LinkRefusal::Disk },
         PeerMessage::PreVote { view: VIEW },
         PeerMessage::PreVoteReply { view: VIEW, missing_leader: true, promised: View::ZERO },
-        PeerMessage::Prepare { view: VIEW, from: Index(5) },
+        PeerMessage::Prepare { view: VIEW, from: Index(5), prefix: PREFIX },
         PeerMessage::Promise(Box::new(promise())),
         PeerMessage::Reject { view: View::ZERO, promised: VIEW },
         accept(batch(3)),
@@ -106,14 +109,15 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         accept(batch(100_000)),
         PeerMessage::Accepted { view: VIEW, index: Index(5), digest: Digest(1 << 63), incarnation },
         PeerMessage::Chosen { view: VIEW, index: Index(5), digest: Digest(0) },
-        PeerMessage::Heartbeat { view: VIEW, round: 12, commit_index: Index(4) },
+        PeerMessage::Heartbeat { view: VIEW, round: 12, commit_index: Index(4), prefix: PREFIX },
         PeerMessage::HeartbeatAck {
             view: VIEW,
             round: 12,
             incomplete_until: Some(Index(u64::MAX)),
             checkpoint: Some(Box::new((Index(64), 0x5eed))),
+            prefix: PREFIX,
         },
-        PeerMessage::Fetch { nonce: request_id, from: Index(5), to: Index(6) },
+        PeerMessage::Fetch { nonce: request_id, from: Index(5), to: Index(6), prefix: PREFIX },
         PeerMessage::Entries {
             nonce: request_id,
             leading: Some(Box::new((VIEW, Index(4)))),
@@ -145,8 +149,14 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
             outcome: ForwardOutcome::Overloaded { first: 1, count: 2, retry_after: Span::millis(300) },
         },
         PeerMessage::Forwarded { nonce: request_id, outcome: ForwardOutcome::Received },
-        PeerMessage::HighWaterAsk { nonce: request_id },
-        PeerMessage::HighWater { nonce: request_id, high: Index(6), commit_index: Index(4), view: VIEW },
+        PeerMessage::HighWaterAsk { nonce: request_id, prefix: PREFIX },
+        PeerMessage::HighWater {
+            nonce: request_id,
+            high: Index(6),
+            commit_index: Index(4),
+            view: VIEW,
+            prefix: PREFIX,
+        },
         PeerMessage::Transfer { view: VIEW },
         PeerMessage::SnapshotAsk { above: Index(5) },
         PeerMessage::SnapshotOffer { seal: seal() },
@@ -154,9 +164,9 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::SnapshotChunk { seal: Box::new(seal()), number: 3, data: Bytes::from_static(b"part of a stream") },
         PeerMessage::Diverged { index: Index(64), state_hash: 0x5eed },
         PeerMessage::Released { view: VIEW },
-        PeerMessage::ReadIndexAsk { nonce: request_id, promised: VIEW },
-        PeerMessage::ReadIndex { nonce: request_id, index: Some(Index(6)), time: Time(3) },
-        PeerMessage::ReadIndex { nonce: request_id, index: None, time: Time::ZERO },
+        PeerMessage::ReadIndexAsk { nonce: request_id, promised: VIEW, prefix: PREFIX },
+        PeerMessage::ReadIndex { nonce: request_id, index: Some(Index(6)), time: Time(3), prefix: PREFIX },
+        PeerMessage::ReadIndex { nonce: request_id, index: None, time: Time::ZERO, prefix: PREFIX },
         PeerMessage::Launched(Box::new(launch())),
         PeerMessage::Standing(Box::new(peer_status())),
         PeerMessage::AcceptDigest(Box::new(AcceptDigest { view: VIEW, index, digest, commit_index, attempt: 2 })),
@@ -176,6 +186,7 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::Progress(Box::new(sighting())),
         PeerMessage::Challenge(sighting().start),
         PeerMessage::ChallengeAck(sighting().start),
+        PeerMessage::Forked(PREFIX),
     ]
 }
 

@@ -49,7 +49,7 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
     Ok(match words.0.first().copied().unwrap_or("") {
         "PreVote" => PeerMessage::PreVote { view: view? },
         "PreVoteReply" => PeerMessage::PreVoteReply { view: view?, missing_leader: true, promised: words.promised() },
-        "Prepare" => PeerMessage::Prepare { view: view?, from: words.index("from") },
+        "Prepare" => PeerMessage::Prepare { view: view?, from: words.index("from"), prefix: Default::default() },
         "Promise" => PeerMessage::Promise(Box::new(Promise {
             view: view?,
             from: words.index("from"),
@@ -73,9 +73,12 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
             PeerMessage::SnapshotChunk { seal: Box::new(seal), number: words.number("number"), data }
         }
         "Chosen" => PeerMessage::Chosen { view: view?, index, digest },
-        "Heartbeat" => {
-            PeerMessage::Heartbeat { view: view?, round: words.number("round"), commit_index: words.index("commit") }
-        }
+        "Heartbeat" => PeerMessage::Heartbeat {
+            view: view?,
+            round: words.number("round"),
+            commit_index: words.index("commit"),
+            prefix: Default::default(),
+        },
         "HeartbeatAck" => PeerMessage::HeartbeatAck {
             view: view?,
             round: words.number("round"),
@@ -83,6 +86,7 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
             checkpoint: Some((words.index("at"), words.number("state")))
                 .filter(|(index, _)| *index > Index::ZERO)
                 .map(Box::new),
+            prefix: Default::default(),
         },
         "Diverged" => PeerMessage::Diverged { index, state_hash: words.number("state") },
         "ProbeAck" => PeerMessage::ProbeAck(Probe { incarnation, sent: Time::ZERO, chosen: index }),
@@ -108,16 +112,21 @@ fn message_with_nonce(kind: &str, words: &Words) -> Result<PeerMessage, String> 
     let nonce = (Incarnation(words.number("incarnation")), words.number("counter"));
     let (view, index) = (words.view(), words.index("index"));
     Ok(match kind {
-        "Fetch" => PeerMessage::Fetch { nonce, from: words.index("from"), to: words.index("to") },
-        "Entries" => PeerMessage::Entries { nonce, leading: None, entries: Vec::new() },
-        "HighWaterAsk" => PeerMessage::HighWaterAsk { nonce },
-        "ReadIndexAsk" => PeerMessage::ReadIndexAsk { nonce, promised: view? },
-        "ReadIndex" => {
-            PeerMessage::ReadIndex { nonce, index: Some(index).filter(|index| *index > Index::ZERO), time: Time::ZERO }
+        "Fetch" => {
+            PeerMessage::Fetch { nonce, from: words.index("from"), to: words.index("to"), prefix: Default::default() }
         }
+        "Entries" => PeerMessage::Entries { nonce, leading: None, entries: Vec::new() },
+        "HighWaterAsk" => PeerMessage::HighWaterAsk { nonce, prefix: Default::default() },
+        "ReadIndexAsk" => PeerMessage::ReadIndexAsk { nonce, promised: view?, prefix: Default::default() },
+        "ReadIndex" => PeerMessage::ReadIndex {
+            nonce,
+            index: Some(index).filter(|index| *index > Index::ZERO),
+            time: Time::ZERO,
+            prefix: Default::default(),
+        },
         "HighWater" => {
             let (high, commit_index) = (words.index("high"), words.index("commit"));
-            PeerMessage::HighWater { nonce, high, commit_index, view: words.promised() }
+            PeerMessage::HighWater { nonce, high, commit_index, view: words.promised(), prefix: Default::default() }
         }
         "Forward" => {
             let timeouts = vec![0; words.number("timeouts") as usize];

@@ -138,7 +138,7 @@ oracles! {
     /// A member with a wrong state stops soon after the next comparison of state hashes, and no other member stops.
     Divergence = "divergence",
     /// A copy of a disk stops if its original answers, or if it meets a witness of what it has forgotten. No other
-    /// member stops, and no acknowledged write is lost.
+    /// member stops, and no acknowledged write is lost. If a copy forks the log, reads agree once the sides meet.
     Copies = "copies",
     /// Without faults, every member serves or redirects each request as its options say, without a retry or a timeout.
     Requests = "requests",

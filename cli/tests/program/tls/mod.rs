@@ -98,6 +98,7 @@ fn peer(id: u8) -> Protocol {
         capacity: None,
         lineage: Default::default(),
         recovered: iosdb_core::RecoveredVotes::NONE,
+        prefix: Default::default(),
         has_syncs: true,
     };
     Protocol("ios-peer", frame(&PeerMessage::Hello(Box::new(hello))))

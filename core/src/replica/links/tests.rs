@@ -25,6 +25,7 @@ fn hello(disk: u128, incarnation: u64) -> Hello {
         capacity: None,
         lineage: Default::default(),
         recovered: crate::RecoveredVotes::NONE,
+        prefix: Default::default(),
         has_syncs: true,
     }
 }

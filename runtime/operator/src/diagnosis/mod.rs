@@ -319,7 +319,7 @@ fn state_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     let diverged =
         subject.others().find(|other| other.status.applied == *applied && other.status.state_hash != *state_hash)?;
     let description = format!("its data differs from that of {} at index {applied}", diverged.status.node);
-    problem(description, "this is a bug in Ios: keep copies of both data directories and report it")
+    problem(description, "keep copies of both data directories: each may hold writes that the other lacks")
 }
 
 /// Detects a member that has not learned of the new leader yet: the deposed leader, or one of its followers.

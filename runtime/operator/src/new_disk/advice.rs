@@ -82,8 +82,9 @@ pub fn for_fault(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>, 
             ..
         }
         | Fault::Disk { .. }
-        | Fault::Divergence { .. }
         | Fault::State { .. } => replacement_advice(Leftovers::Files, file, command, tls),
+        // Its directory may hold the only copy of writes.
+        Fault::Divergence { .. } => None,
         Fault::Refused { .. } | Fault::Removed { .. } | Fault::TooSmall | Fault::Memory => None,
     }
 }

@@ -137,6 +137,7 @@ fn hello(node: NodeId) -> PeerMessage {
         capacity: None,
         lineage: Default::default(),
         recovered: iosdb_core::RecoveredVotes::NONE,
+        prefix: Default::default(),
         has_syncs: true,
     }))
 }

@@ -384,6 +384,8 @@ impl Message {
     /// Converts a sent message to the form that the search schedules. Returns `None` for a message that is delivered at
     /// once or dropped.
     pub fn explored(sender: &ExploredMember, (to, mut message): Sent) -> Option<Self> {
+        // The search compares the committed logs itself.
+        message.take_prefix();
         let is_explored = match &mut message {
             PeerMessage::Heartbeat { .. } | PeerMessage::HeartbeatAck { .. } if sender.has_readers => true,
             PeerMessage::Hello(_)

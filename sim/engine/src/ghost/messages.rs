@@ -97,8 +97,8 @@ impl Ghost {
             PeerMessage::Forward { nonce, batch, .. } => {
                 self.check_batch_size(node, batch).and(self.check_request_number(node, *nonce))
             }
-            PeerMessage::HighWaterAsk { nonce } => self.check_request_number(node, *nonce),
-            PeerMessage::ReadIndexAsk { nonce, promised } => {
+            PeerMessage::HighWaterAsk { nonce, .. } => self.check_request_number(node, *nonce),
+            PeerMessage::ReadIndexAsk { nonce, promised, .. } => {
                 if *promised > View::ZERO && *promised >= self.promised(node) {
                     let at = self.event_count;
                     self.member(node).heartbeat_acks.insert(promised.node, (*promised, at));
@@ -107,6 +107,9 @@ impl Ghost {
             }
             PeerMessage::ForwardChange(request) => self.check_request_number(node, request.nonce),
             PeerMessage::ChangeAnswer { nonce, .. } => self.check_change_answer(node, to, *nonce),
+            PeerMessage::Forked(prefix) => {
+                Err((Oracle::Agreement, format!("{node} reports a fork at {}", prefix.index)))
+            }
             PeerMessage::Progress(seen) => self.check_incarnation(node, seen.start.incarnation),
             PeerMessage::Standing(standing) => self.check_commit_index(node, "Standing", standing.commit_index),
             PeerMessage::SnapshotOffer { seal } => self.check_snapshot_offer(node, seal),

@@ -135,7 +135,7 @@ impl Subject {
             PeerMessage::Refused { .. } => (MessageKind::Refused, None, None),
             PeerMessage::PreVote { view } => (MessageKind::PreVote, Some(*view), None),
             PeerMessage::PreVoteReply { view, .. } => (MessageKind::PreVoteReply, Some(*view), None),
-            PeerMessage::Prepare { view, from } => (MessageKind::Prepare, Some(*view), Some(*from)),
+            PeerMessage::Prepare { view, from, .. } => (MessageKind::Prepare, Some(*view), Some(*from)),
             PeerMessage::Promise(promise) => (MessageKind::Promise, Some(promise.view), Some(promise.from)),
             PeerMessage::Reject { view, .. } => (MessageKind::Reject, Some(*view), None),
             PeerMessage::Accept { view, index, .. } => (MessageKind::Accept, Some(*view), Some(*index)),
@@ -168,6 +168,7 @@ impl Subject {
             PeerMessage::SnapshotOffer { seal } => (MessageKind::SnapshotOffer, None, Some(seal.index)),
             PeerMessage::SnapshotAck { seal, .. } => (MessageKind::SnapshotAck, None, Some(seal.index)),
             PeerMessage::SnapshotChunk { seal, .. } => (MessageKind::SnapshotChunk, None, Some(seal.index)),
+            PeerMessage::Forked(prefix) => (MessageKind::Diverged, None, Some(prefix.index)),
             PeerMessage::Diverged { index, .. } => (MessageKind::Diverged, None, Some(*index)),
         };
         Self { kind, view, index }

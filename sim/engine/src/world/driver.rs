@@ -720,7 +720,7 @@ fn distinguishing_number(message: &PeerMessage) -> u64 {
         PeerMessage::Heartbeat { round, .. } | PeerMessage::HeartbeatAck { round, .. } => *round,
         PeerMessage::Fetch { nonce, .. }
         | PeerMessage::Entries { nonce, .. }
-        | PeerMessage::HighWaterAsk { nonce }
+        | PeerMessage::HighWaterAsk { nonce, .. }
         | PeerMessage::HighWater { nonce, .. } => nonce.0.0 << 32 ^ nonce.1,
         PeerMessage::Hello(hello) => hello.incarnation.0,
         PeerMessage::ForwardChange(request) => request.nonce.0.0 << 32 ^ request.nonce.1,

@@ -474,6 +474,7 @@ fn detects_failed_encoding_round_trip() {
             capacity: None,
             lineage: Default::default(),
             recovered: iosdb_core::RecoveredVotes::NONE,
+            prefix: Default::default(),
             has_syncs: true,
         };
         let (to, message) = (NodeSet::only(NodeId(1)), PeerMessage::Hello(Box::new(hello)));

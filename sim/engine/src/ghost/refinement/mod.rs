@@ -198,14 +198,14 @@ impl Mapping {
                 let asker = to.iter().find(|asker| self.member(*asker).incarnation == incarnation);
                 asker.map_or(Ok(()), |asker| self.answer_repair(asker, leading.0, leading.1))
             }
-            PeerMessage::ReadIndexAsk { nonce, promised } if promised > View::ZERO => {
+            PeerMessage::ReadIndexAsk { nonce, promised, .. } if promised > View::ZERO => {
                 self.ask_read_index(node, nonce, promised)
             }
             PeerMessage::ReadIndex { nonce, index: Some(index), .. } => {
                 to.iter().for_each(|follower| self.on_read_index(node, follower, nonce, index));
                 Ok(())
             }
-            PeerMessage::HighWaterAsk { nonce } => self.begin_quorum_read(node, Some(nonce)),
+            PeerMessage::HighWaterAsk { nonce, .. } => self.begin_quorum_read(node, Some(nonce)),
             PeerMessage::HighWater { nonce, high, .. } => {
                 to.iter().try_for_each(|asker| self.report_high_water(node, asker, nonce, high))
             }

@@ -99,7 +99,7 @@ fn detects_commit_index_above_chosen_prefix() {
     let nonce = (Incarnation(1), 1);
     for (commit_index, valid) in [(Index(1), true), (Index(2), false)] {
         let messages = [
-            PeerMessage::Heartbeat { view, round: 1, commit_index },
+            PeerMessage::Heartbeat { view, round: 1, commit_index, prefix: Default::default() },
             PeerMessage::Accept { view, index: Index(3), batch: batch(3), commit_index, coordinator: N0 },
             PeerMessage::Entries { nonce, leading: Some(Box::new((view, commit_index))), entries: Vec::new() },
             PeerMessage::Promise(Box::new(Promise { commit_index, ..promise(view, Vec::new()) })),
@@ -196,7 +196,13 @@ fn detects_unconfirmed_leader_read() {
     let connection = ConnectionId(3);
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
     let answer = |tag| ClientResponse::Read { tag, revision: Revision(0), payload: "".into() };
-    let ack = |view| PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None };
+    let ack = |view| PeerMessage::HeartbeatAck {
+        view,
+        round: 1,
+        incomplete_until: None,
+        checkpoint: None,
+        prefix: Default::default(),
+    };
     // Each case gives the view that n1 acknowledges after the read arrives (if any), whether n0 restarts before it
     // answers, and the tag in the answer.
     for (acked_view, restarts, tag, valid) in [
@@ -230,7 +236,16 @@ fn a_read_confirmed_in_an_earlier_view_may_be_answered_late() {
         test.ghost.on_request(N0, connection, &read);
         if valid {
             let view = view(1, N0);
-            test.sends(N1, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
+            test.sends(
+                N1,
+                PeerMessage::HeartbeatAck {
+                    view,
+                    round: 1,
+                    incomplete_until: None,
+                    checkpoint: None,
+                    prefix: Default::default(),
+                },
+            );
         }
         test.elect(N0, N1, 2, Vec::new());
         test.ghost.on_reply(test.now, N0, connection, &answer);
@@ -243,8 +258,19 @@ fn detects_unconfirmed_read_index() {
     let (view, connection) = (view(1, N0), ConnectionId(3));
     let read = ClientRequest::new(5, Body::Read { mode: ReadMode::Leader, payload: "".into() });
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
-    let ack = || PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None };
-    let read_index = |index| PeerMessage::ReadIndex { nonce: (Incarnation(1), 1), index, time: Time::ZERO };
+    let ack = || PeerMessage::HeartbeatAck {
+        view,
+        round: 1,
+        incomplete_until: None,
+        checkpoint: None,
+        prefix: Default::default(),
+    };
+    let read_index = |index| PeerMessage::ReadIndex {
+        nonce: (Incarnation(1), 1),
+        index,
+        time: Time::ZERO,
+        prefix: Default::default(),
+    };
     // The read arrives at n2. Each case says whether n1 then acknowledges the leader's heartbeat. It also gives the
     // member that sends a read index to n2, and that index.
     for (is_acked, sender, reported, valid) in [
@@ -270,7 +296,15 @@ fn detects_read_index_that_omits_entries_recovered_by_the_leader() {
     let (mut test, view) = (Fixture::with_leader(N0, N1, 1), view(1, N0));
     test.chooses(1, 1);
     test.note(N0, Note::WindowOpened { view, commit_index: Index(1) });
-    test.sends(N0, PeerMessage::ReadIndex { nonce: (Incarnation(1), 1), index: Some(Index::ZERO), time: Time::ZERO });
+    test.sends(
+        N0,
+        PeerMessage::ReadIndex {
+            nonce: (Incarnation(1), 1),
+            index: Some(Index::ZERO),
+            time: Time::ZERO,
+            prefix: Default::default(),
+        },
+    );
     test.assert_violation(Oracle::Read, "1.n0 began at 1");
 }
 
@@ -281,7 +315,7 @@ fn detects_quorum_read_without_quorum_or_with_stale_state() {
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     let high_water = |high| {
         let (nonce, high, commit_index, view) = ((Incarnation(1), 1), Index(high), Index::ZERO, view(1, N0));
-        PeerMessage::HighWater { nonce, high, commit_index, view }
+        PeerMessage::HighWater { nonce, high, commit_index, view, prefix: Default::default() }
     };
     // A report is a `HighWater` message, written here as a pair of its sender and the sender's last index. Each case
     // gives the report that is sent before the read arrives, the report that is sent afterwards, whether n2 has
@@ -324,7 +358,16 @@ fn refused_retry_keeps_the_original_read_pending() {
     for (answer_count, valid) in [(1, true), (2, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.ghost.on_request(N0, connection, &read);
-        test.sends(N1, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
+        test.sends(
+            N1,
+            PeerMessage::HeartbeatAck {
+                view,
+                round: 1,
+                incomplete_until: None,
+                checkpoint: None,
+                prefix: Default::default(),
+            },
+        );
         test.ghost.on_request(N0, connection, &read);
         test.ghost.on_reply(test.now, N0, connection, &refused);
         for _ in 0..answer_count {
@@ -440,7 +483,16 @@ fn detects_lease_read_once_the_lease_may_have_expired() {
     for (micros, valid) in [(90_909, true), (90_910, false)] {
         let mut test = Fixture::with_leader(N0, N1, 1);
         let view = view(1, N0);
-        test.sends(N1, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
+        test.sends(
+            N1,
+            PeerMessage::HeartbeatAck {
+                view,
+                round: 1,
+                incomplete_until: None,
+                checkpoint: None,
+                prefix: Default::default(),
+            },
+        );
         test.now = test.now + Span::micros(micros);
         test.note(N0, Note::LeaseRead { index: Index(0) });
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Read, "only {n0} are certain to honour it") }
@@ -527,7 +579,13 @@ fn detects_oversized_batch_and_message_to_self() {
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Bounds, "batch holds 3") }
     }
     let mut test = Fixture::with_leader(N0, N1, 1);
-    let ack = PeerMessage::HeartbeatAck { view: view(1, N0), round: 1, incomplete_until: None, checkpoint: None };
+    let ack = PeerMessage::HeartbeatAck {
+        view: view(1, N0),
+        round: 1,
+        incomplete_until: None,
+        checkpoint: None,
+        prefix: Default::default(),
+    };
     test.ghost.on_send(test.now, N0, NodeSet::only(N0), &ack);
     assert_eq!(test.ghost.violation().map(|violation| violation.oracle), Some(Oracle::Bounds));
 }

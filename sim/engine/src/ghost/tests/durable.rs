@@ -7,9 +7,15 @@ fn detects_message_sent_before_promise_is_durable() {
     let higher = view(2, N1);
     let messages = [
         PeerMessage::Promise(Box::new(promise(higher, Vec::new()))),
-        PeerMessage::HeartbeatAck { view: higher, round: 1, incomplete_until: None, checkpoint: None },
-        PeerMessage::Prepare { view: higher, from: Index(1) },
-        PeerMessage::Heartbeat { view: higher, round: 1, commit_index: Index::ZERO },
+        PeerMessage::HeartbeatAck {
+            view: higher,
+            round: 1,
+            incomplete_until: None,
+            checkpoint: None,
+            prefix: Default::default(),
+        },
+        PeerMessage::Prepare { view: higher, from: Index(1), prefix: Default::default() },
+        PeerMessage::Heartbeat { view: higher, round: 1, commit_index: Index::ZERO, prefix: Default::default() },
         PeerMessage::Accept {
             view: higher,
             index: Index(1),
@@ -71,6 +77,7 @@ fn detects_message_sent_before_incarnation_is_durable() {
             capacity: None,
             lineage: Default::default(),
             recovered: iosdb_core::RecoveredVotes::NONE,
+            prefix: Default::default(),
             has_syncs: true,
         };
         test.sends(N1, PeerMessage::Hello(Box::new(hello)));
@@ -341,6 +348,7 @@ fn member_with_incomplete_log_must_say_so_in_promises_and_must_not_answer_quorum
         high: Index(9),
         commit_index: Index::ZERO,
         view: view(1, N0),
+        prefix: Default::default(),
     };
     let mut test = with_incomplete_log();
     test.sends(N2, high_water());
@@ -396,7 +404,13 @@ fn detects_read_after_snapshot_loss() {
 #[test]
 fn detects_member_that_offers_to_lead_without_a_vote_or_without_its_state() {
     let view = view(2, N1);
-    let ack = |incomplete_until| PeerMessage::HeartbeatAck { view, round: 1, incomplete_until, checkpoint: None };
+    let ack = |incomplete_until| PeerMessage::HeartbeatAck {
+        view,
+        round: 1,
+        incomplete_until,
+        checkpoint: None,
+        prefix: Default::default(),
+    };
     let mut test = Fixture::new(QuorumSpec::Majority);
     test.note(N1, Note::PreVoteStarted { view });
     test.assert_violation(Oracle::Leadership, "without having a vote");

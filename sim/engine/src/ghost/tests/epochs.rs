@@ -106,6 +106,7 @@ fn with_replaced_disk() -> Fixture {
         capacity: None,
         lineage: Default::default(),
         recovered: iosdb_core::RecoveredVotes::NONE,
+        prefix: Default::default(),
         has_syncs: true,
     };
     test.sends(N2, PeerMessage::Hello(Box::new(hello)));
@@ -118,7 +119,16 @@ fn a_disk_votes_only_in_an_epoch_that_lists_it() {
     let later = View { round: View::first_of(Epoch(1)).round + 1, node: N0 };
     for view in [view(1, N0), later] {
         let mut test = with_replaced_disk();
-        test.sends(N2, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
+        test.sends(
+            N2,
+            PeerMessage::HeartbeatAck {
+                view,
+                round: 1,
+                incomplete_until: None,
+                checkpoint: None,
+                prefix: Default::default(),
+            },
+        );
         test.assert_violation(
             Oracle::Epoch,
             &format!("n2 sends HeartbeatAck of {view}, but its disk has no vote in that epoch"),
@@ -126,7 +136,7 @@ fn a_disk_votes_only_in_an_epoch_that_lists_it() {
 
         let mut test = with_replaced_disk();
         let (nonce, high) = ((Incarnation(1), 1), Index::ZERO);
-        test.sends(N2, PeerMessage::HighWater { nonce, high, commit_index: high, view });
+        test.sends(N2, PeerMessage::HighWater { nonce, high, commit_index: high, view, prefix: Default::default() });
         test.assert_violation(Oracle::Epoch, "n2 answers a quorum read, and has no vote");
     }
 }
@@ -155,7 +165,14 @@ fn a_forwarded_change_is_answered_once() {
 fn replacement_disk_must_not_reuse_request_numbers() {
     let mut test = Fixture::with_leader(N0, N1, 1);
     let asks = |test: &mut Fixture, number| {
-        test.sends(N2, PeerMessage::ReadIndexAsk { nonce: (Incarnation(1), number), promised: View::ZERO })
+        test.sends(
+            N2,
+            PeerMessage::ReadIndexAsk {
+                nonce: (Incarnation(1), number),
+                promised: View::ZERO,
+                prefix: Default::default(),
+            },
+        )
     };
     asks(&mut test, 7);
     test.ghost.on_disk_replaced(N2);
@@ -171,7 +188,14 @@ fn two_learners_must_not_share_the_name_of_their_requests() {
     for alias in [1 << 63, 1 << 62, 1 << 63] {
         test.assert_ok();
         test.ghost.on_disk_replaced(N2);
-        test.sends(N2, PeerMessage::ReadIndexAsk { nonce: (Incarnation(alias), 1), promised: View::ZERO });
+        test.sends(
+            N2,
+            PeerMessage::ReadIndexAsk {
+                nonce: (Incarnation(alias), 1),
+                promised: View::ZERO,
+                prefix: Default::default(),
+            },
+        );
     }
     test.assert_violation(Oracle::Epoch, "under the name of its earlier disk");
 }
@@ -180,7 +204,16 @@ fn two_learners_must_not_share_the_name_of_their_requests() {
 fn a_lease_ends_with_its_epoch() {
     let (mut test, _) = after_change();
     let view = view(1, N0);
-    test.sends(N1, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
+    test.sends(
+        N1,
+        PeerMessage::HeartbeatAck {
+            view,
+            round: 1,
+            incomplete_until: None,
+            checkpoint: None,
+            prefix: Default::default(),
+        },
+    );
     let digest = test.ghost.log.chosen(Index(1)).unwrap();
     test.note(N0, Note::Applied { index: Index(1), digest, log_time: Time::ZERO, state_hash: 1 });
     test.note(N0, Note::LeaseRead { index: Index(1) });
@@ -201,7 +234,16 @@ fn quorum_read_is_invalid_once_reader_holds_last_entry_of_epoch() {
             &ClientRequest::new(1, Body::Read { mode: ReadMode::Participant, payload: "".into() }),
         );
         let (nonce, commit_index) = ((Incarnation(1), 1), Index::ZERO);
-        test.sends(N0, PeerMessage::HighWater { nonce, high: Index(2), commit_index, view: view(1, N0) });
+        test.sends(
+            N0,
+            PeerMessage::HighWater {
+                nonce,
+                high: Index(2),
+                commit_index,
+                view: view(1, N0),
+                prefix: Default::default(),
+            },
+        );
         let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
         test.ghost.on_reply(test.now, reader, ConnectionId(0), &answer);
         if is_confirmed {

@@ -85,7 +85,7 @@ impl Fixture {
         self.note(leader, Note::Promised { view });
         self.stores_identity(leader, view, 1);
         self.note(leader, Note::Candidate { view });
-        self.sends(leader, PeerMessage::Prepare { view, from: Index(1) });
+        self.sends(leader, PeerMessage::Prepare { view, from: Index(1), prefix: Default::default() });
         self.note(follower, Note::Promised { view });
         self.stores_identity(follower, view, 1);
         self.promises(follower, view, reported);
@@ -233,8 +233,17 @@ fn correct_run_passes_and_exercises_every_oracle_of_the_ghost() {
         ConnectionId(0),
         &ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: "".into() }),
     );
-    test.sends(N0, PeerMessage::Heartbeat { view, round: 1, commit_index: Index(1) });
-    test.sends(N1, PeerMessage::HeartbeatAck { view, round: 1, incomplete_until: None, checkpoint: None });
+    test.sends(N0, PeerMessage::Heartbeat { view, round: 1, commit_index: Index(1), prefix: Default::default() });
+    test.sends(
+        N1,
+        PeerMessage::HeartbeatAck {
+            view,
+            round: 1,
+            incomplete_until: None,
+            checkpoint: None,
+            prefix: Default::default(),
+        },
+    );
     let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
     test.ghost.on_reply(test.now, N0, ConnectionId(0), &answer);
     test.sends(N0, PeerMessage::Chosen { view, index: Index(1), digest: digest(number) });

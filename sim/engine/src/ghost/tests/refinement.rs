@@ -114,7 +114,16 @@ fn a_read_needs_a_heartbeat_round_that_began_after_the_read_arrived() {
         if has_new_round {
             test.note(N0, Note::ReadQueued { index: Index::ZERO });
         }
-        test.sends(N1, PeerMessage::HeartbeatAck { view: FIRST, round: 2, incomplete_until: None, checkpoint: None });
+        test.sends(
+            N1,
+            PeerMessage::HeartbeatAck {
+                view: FIRST,
+                round: 2,
+                incomplete_until: None,
+                checkpoint: None,
+                prefix: Default::default(),
+            },
+        );
         let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
         test.ghost.on_reply(test.now, N0, ConnectionId(0), &answer);
         test.assert_broken_guard(guard);

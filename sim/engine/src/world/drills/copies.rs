@@ -8,6 +8,7 @@ use iosdb_core::{
     NodeId, Options, Participant, QuorumSpec, RamDisk, Sequence, Span,
     audit::{self, AuditResult, Inconsistency},
     message::{Body, ClientRequest, ClientResponse, ReadMode},
+    service::Service,
 };
 use iosdb_store::Operation;
 
@@ -18,7 +19,11 @@ const STORE_TIMEOUTS: u64 = 12;
 const WRITE_ATTEMPTS: usize = 20;
 
 pub(super) fn run(mut options: Options, random: &mut Random) -> AuditResult {
-    let (members, story) = (*random.pick(&[3, 3, 5]), random.below(3));
+    let (members, story) = (*random.pick(&[3, 3, 5]), random.below(4));
+    if story == 3 {
+        // Compaction can hide a fork.
+        (options.snapshot_interval, options.length) = (0, Options::default().length);
+    }
     (options.participant, options.participant_read) = (Participant::Refer, true);
     options.explicit_commit = random.below(2) == 0;
     let victim = random.below(members.into()) as usize;
@@ -31,7 +36,8 @@ pub(super) fn run(mut options: Options, random: &mut Random) -> AuditResult {
     match story {
         0 => drill.clone_beside_original(copy),
         1 => drill.clone_of_unreachable_original(copy),
-        _ => drill.rollback(copy),
+        2 => drill.rollback(copy),
+        _ => drill.fork(copy),
     }
 }
 
@@ -94,6 +100,35 @@ impl Copies<'_> {
         audit::require(!self.runs(self.victim), "an old copy runs, although a peer knows what it has forgotten")?;
         self.heal();
         self.check_service(Some(self.victim))
+    }
+
+    /// The copy meets no witness, and forms a quorum with the minority. Once the sides meet, all reads agree, and each
+    /// acknowledged write is still in the state of a member that runs on its own disk.
+    fn fork(&mut self, copy: RamDisk) -> AuditResult {
+        self.write_without_minority()?;
+        self.put_back(copy);
+        self.start(self.victim)?;
+        (0..=self.random.below(12)).try_for_each(|_| self.write(1))?;
+        self.machines.run_for_timeouts(1);
+        self.heal();
+        let mut answers = Vec::new();
+        for _ in 0..2 * self.members {
+            let machine = self.random.below(self.members as u64) as usize;
+            let mode = *self.random.pick(&[ReadMode::Leader, ReadMode::Participant]);
+            answers.extend(self.read(machine, mode));
+            self.machines.tick();
+        }
+        answers.dedup();
+        audit::require(answers.len() <= 1, "members answer linearizable reads differently")?;
+        self.machines.run_for_timeouts(SETTLE_TIMEOUTS);
+        let mut replies = Vec::new();
+        for machine in self.machines.all.iter().filter(|machine| usize::from(machine.id.0) != self.victim) {
+            for node in machine.node.iter().chain(machine.fault.iter().map(|(_, node)| node)) {
+                node.service().query(&self.query(), &mut replies);
+            }
+        }
+        audit::require(self.machines.has_reported_fork, "no member reports the fork")?;
+        audit::compare("the acknowledged writes that survive a fork", self.found(&replies), vec![true; self.keys.len()])
     }
 
     /// Moves a minority to side 1, and writes. Returns the members that stay with the victim.
@@ -204,7 +239,7 @@ impl Copies<'_> {
 
     fn check_members_run(&self, except: Option<usize>) -> AuditResult {
         (0..self.members).filter(|machine| Some(*machine) != except).try_for_each(|machine| {
-            let Some(fault) = &self.machines.all[machine].fault else { return Ok(()) };
+            let Some((fault, _)) = &self.machines.all[machine].fault else { return Ok(()) };
             Err(Inconsistency(format!("n{machine} stops, although it runs on its own disk: {fault}")))
         })
     }

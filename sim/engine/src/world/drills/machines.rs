@@ -3,7 +3,7 @@
 
 use crate::subject::AnyService;
 use iosdb_core::{
-    Configuration, ConnectionId, DiskNonce, Fault, Input, Node, NodeConfig, NodeId, NodeSet, OpenError, Options,
+    Configuration, ConnectionId, DiskNonce, Fault, Input, Node, NodeConfig, NodeId, NodeSet, Note, OpenError, Options,
     Output, RamDisk, Start, Time, journal,
     message::{ClientRequest, ClientResponse, Hello, PeerMessage},
 };
@@ -13,8 +13,8 @@ pub(super) struct Machine {
     pub id: NodeId,
     pub disk: RamDisk,
     pub node: Option<Node<AnyService>>,
-    /// Why the latest process has stopped itself.
-    pub fault: Option<Fault>,
+    /// Why the latest process has stopped itself, and its last state.
+    pub fault: Option<(Fault, Node<AnyService>)>,
     /// Messages pass only between machines on the same side.
     pub side: u8,
     /// The socket that carries the messages of each peer.
@@ -31,6 +31,7 @@ struct Socket {
 pub(super) struct Machines {
     /// The first machines have the addresses of the members. Nobody dials the others.
     pub all: Vec<Machine>,
+    pub has_reported_fork: bool,
     configuration: Configuration,
     options: Options,
     now: Time,
@@ -50,6 +51,7 @@ impl Machines {
             configuration,
             options,
             now: Time::ZERO,
+            has_reported_fork: false,
             starts: 0,
             sockets,
             in_transit,
@@ -214,7 +216,7 @@ impl Machines {
             let Some(input) = inputs.pop_front().or_else(wake) else { return };
             node.step(self.now, input, &mut outputs);
             for output in outputs.drain(..) {
-                let Machine { disk, links, fault, .. } = &mut self.all[machine];
+                let Machine { disk, links, fault, node, .. } = &mut self.all[machine];
                 match output {
                     Output::Send { to, message } => {
                         let sockets = to.iter().filter_map(|peer| links.get(&peer));
@@ -225,8 +227,9 @@ impl Machines {
                         self.response = Some(response);
                     }
                     Output::Newcomer { peer, start, refusal } => self.answer_newcomer((machine, peer), start, refusal),
+                    Output::Note(Note::StateDiffers { .. }) => self.has_reported_fork = true,
                     Output::Fence(why) => {
-                        *fault = Some(why);
+                        *fault = node.take().map(|node| (why, node));
                         self.stop(machine, false);
                     }
                     _ => {}
