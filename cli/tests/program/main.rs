@@ -14,6 +14,7 @@ mod children;
 mod claims;
 mod conditions;
 mod config;
+mod copies;
 mod client_limits;
 mod client_port;
 mod cluster_settings;
