@@ -14,12 +14,14 @@ pub(crate) mod capture;
 pub(crate) mod origin;
 pub(crate) mod session;
 pub(crate) mod snapshot;
+mod sweep;
 #[cfg(test)]
 mod tape;
 
 pub use capture::{Capture, Captured};
 pub use session::{CommandResult, IN_FLIGHT_MAX, Machine, SnapshotPart, StampFilter, classify_snapshot_part};
 pub use snapshot::{Restorer, SNAPSHOT_COUNTER_MAX, SNAPSHOT_PART_MAX, SnapshotError, Snapshotter};
+pub use sweep::{Scrubbed, Sweep};
 
 use crate::{
     audit::AuditResult,
@@ -369,8 +371,14 @@ count_methods! {
         /// appends nothing and ends the snapshot.
         fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured;
 
-        /// Whether [`Service::snapshot_next`] has met data that does not match its checksum. The node then stops, and
-        /// keeps its log and its previous snapshot.
+        /// Checks the next part of the state against its hashes, and subtracts that work from `budget`. This must not
+        /// change the replicated state. The node stops if the result is [`Scrubbed::Corrupt`].
+        fn scrub(&mut self, _budget: &mut Work) -> Scrubbed {
+            Scrubbed::Intact
+        }
+
+        /// Whether a request or a snapshot has met data that does not match its hash. The node then stops without a
+        /// reply, and keeps its log and its previous snapshot.
         fn is_corrupt(&self) -> bool {
             false
         }

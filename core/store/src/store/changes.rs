@@ -70,7 +70,11 @@ impl Store {
             if visited == self.page_visits()
                 || page.writer.check_work().is_err()
                 || watch.keys.contains(change.key.as_slice())
-                    && !self.add(page, self.event(&watch, position, change), change.stamp)
+                    && !self.add(
+                        page,
+                        self.event(&watch, position, change, page.query.value_bytes as usize),
+                        change.stamp,
+                    )
             {
                 return Some(position.0);
             }
@@ -98,7 +102,8 @@ impl Store {
             is_unread && page.query.first == Revision(0) && entry.metadata.modified <= page.query.last
         };
         let entry = oldest.map_or(current, |change| change.before.as_ref()).filter(is_selected)?;
-        let event = Event { revision: entry.metadata.modified, pair: entry.pair(key), deleted: false, previous: None };
+        let pair = self.checked_pair(key, entry, page.query.value_bytes as usize);
+        let event = Event { revision: entry.metadata.modified, pair, deleted: false, previous: None };
         (!self.add(page, event, entry.stamp)).then_some(history.first().0)
     }
 

@@ -138,6 +138,17 @@ impl Entries {
         self.slot_by_key.range((Bound::Included(Key::new(keys.first())), end)).take(limit).count()
     }
 
+    /// The content of a slot, if the ordered map leads to it.
+    pub fn indexed_at(&self, slot: usize) -> Option<&(Key, Entry)> {
+        self.get_slot(slot).filter(|(key, _)| self.search(key) == Some(slot))
+    }
+
+    /// Bypasses the hashes, for [`super::Store::flip_bit`].
+    pub fn pick(&mut self, choice: usize) -> Option<&mut (Key, Entry)> {
+        let slot = choice.checked_rem(self.len())?;
+        Some(&mut self.slots[slot / CHUNK_SIZE][slot % CHUNK_SIZE])
+    }
+
     pub fn last_key(&self) -> Option<&Key> {
         self.slot_by_key.last_key_value().map(|(key, _)| key)
     }

@@ -41,13 +41,20 @@ impl Store {
             self.meter.charge(work::SKIP + work::comparing(change.key.as_slice().len()));
             let is_wanted = if change.is_deletion { !watch.no_deletes } else { !watch.no_puts };
             if is_wanted && watch.keys.contains(change.key.as_slice()) {
-                self.event(watch, position, change).encode(out);
+                self.event(watch, position, change, usize::MAX).encode(out);
             }
         }
         from.revision.max(self.revision.next()).into()
     }
 
-    pub(super) fn event<'s>(&'s self, watch: &Watch<'_>, position: Position, change: &'s Change) -> Event<'s> {
+    /// The caller uses the first `used_bytes` of each value.
+    pub(super) fn event<'s>(
+        &'s self,
+        watch: &Watch<'_>,
+        position: Position,
+        change: &'s Change,
+        used_bytes: usize,
+    ) -> Event<'s> {
         let key = change.key.as_slice();
         self.meter.charge(work::SEARCH + work::copying(key.len()));
         let after = match self.history.state_after(position, change) {
@@ -65,9 +72,11 @@ impl Store {
         }
         Event {
             revision: change.revision,
-            pair: after.map_or(Pair { key, value: b"", metadata: tombstone }, |entry| entry.pair(key)),
+            pair: after.map_or(Pair { key, value: b"", metadata: tombstone }, |entry| {
+                self.checked_pair(key, entry, used_bytes)
+            }),
             deleted: change.is_deletion,
-            previous: before.map(|entry| entry.pair(key)),
+            previous: before.map(|entry| self.checked_pair(key, entry, used_bytes)),
         }
     }
 }

@@ -176,12 +176,13 @@ impl Store {
             (Some(value), _) => value.into(),
             (None, Some(entry)) => {
                 writer.reserve_bytes(entry.value.len())?;
+                self.check_use(key, entry, usize::MAX);
                 entry.value.clone()
             }
             (None, None) => return Err(ExecutionError::KeyNotFound(Box::from(key))),
         };
         self.write(execution, key, new_value, lease)?;
-        writer.written(before.as_ref().filter(|_| previous).map(|entry| entry.pair(key)))
+        writer.written(before.as_ref().filter(|_| previous).map(|entry| self.checked_pair(key, entry, usize::MAX)))
     }
 
     /// Writes the value of a key, and records the change.
@@ -266,7 +267,7 @@ impl Store {
             let entry = self.remove(&key).expect("it was found above");
             let mut push_result = Ok(());
             if previous {
-                push_result = pairs.push(entry.pair(key.as_slice()));
+                push_result = pairs.push(self.checked_pair(key.as_slice(), &entry, usize::MAX));
             } else {
                 pairs.add_to_count(1);
             }
@@ -287,6 +288,7 @@ impl Store {
             None => (0, PutLease::To(LeaseId::NONE)),
             Some(entry) => {
                 execution.meter.charge(2 * work::copying(entry.value.len()));
+                self.check_use(key, entry, usize::MAX);
                 let text = str::from_utf8(&entry.value).ok();
                 let number = text.and_then(|text| text.parse::<i64>().ok());
                 (number.ok_or_else(|| ExecutionError::NotANumber(Box::from(key)))?, PutLease::Keep)

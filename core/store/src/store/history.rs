@@ -9,7 +9,7 @@
 //! serve the reads and watches that were in progress. These changes are not part of the replicated state, and no write
 //! can observe them.
 
-use super::{Entry, deletions::Deletions, key::Key, stamps::PackedStamp};
+use super::{Entry, deletions::Deletions, key::Key, scrub::Summed, stamps::PackedStamp};
 use alloc::{
     collections::{BTreeMap, VecDeque},
     vec::Vec,
@@ -18,7 +18,8 @@ use core::ops::Range;
 use iosdb_core::{
     Revision,
     audit::{self, AuditResult},
-    service::{Captured, hash_words},
+    service::{Captured, Scrubbed, hash_words},
+    work::{self, Work},
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -85,6 +86,10 @@ impl Change {
         CHANGE_BYTES + (self.key.as_slice().len() + before) as u64
     }
 
+    pub fn has_intact_entry(&self) -> bool {
+        self.before.as_ref().is_none_or(|entry| entry.is_intact(self.key.as_slice()))
+    }
+
     fn hash(&self, position: u64) -> u64 {
         // The hash of an entry covers its key.
         let before = self.before.as_ref().map_or_else(|| xxh3_64(self.key.as_slice()), |entry| entry.hash);
@@ -136,6 +141,10 @@ pub(super) struct History {
     fingerprint: u64,
     /// The positions of the changes that a snapshot in progress has yet to write.
     unwritten: Range<u64>,
+    unwritten_sum: u64,
+    /// The positions that a check in progress has yet to visit, and the sum of their hashes. The sum is unknown once a
+    /// compaction has overtaken the check.
+    unchecked: Option<(Range<u64>, Option<u64>)>,
     /// The changes at the start of `unwritten` that were compacted and freed after the snapshot began. They are moved
     /// here from their chunks, so that a slow snapshot does not keep later changes from being freed.
     saved: VecDeque<Change>,
@@ -186,6 +195,8 @@ impl History {
             bytes: 0,
             fingerprint: 0,
             unwritten: 0..0,
+            unwritten_sum: 0,
+            unchecked: None,
             saved: VecDeque::new(),
             freed_until: first,
             oldest_in_memory: compacted,
@@ -464,6 +475,13 @@ impl History {
         audit::compare("hash of the history", self.fingerprint, fingerprint)
     }
 
+    /// Bypasses the hashes, for [`super::Store::flip_bit`].
+    pub fn pick(&mut self, choice: usize) -> Option<&mut Change> {
+        let position = self.first + (choice as u64).checked_rem(self.end - self.first)?;
+        let chunk = &mut self.chunks[(position / CHUNK_SIZE - self.first_chunk) as usize];
+        chunk.changes[(position % CHUNK_SIZE) as usize].as_mut()
+    }
+
     // ---- Compaction.
 
     /// Forgets the changes before this revision.
@@ -533,17 +551,44 @@ impl History {
 
     pub fn snapshot_begin(&mut self) {
         (self.unwritten, self.saved) = (self.first..self.end, VecDeque::new());
+        self.unwritten_sum = self.fingerprint;
     }
 
     /// Passes the next change of the snapshot to `take`.
     pub fn snapshot_next(&mut self, take: impl FnOnce(&Change)) -> Captured {
         let Some(position) = self.unwritten.next() else { return Captured::End };
         let saved = self.saved.pop_front();
-        take(saved.as_ref().or(self.in_memory(Position(position))).expect("a freed change is saved"));
+        let change = saved.as_ref().or(self.in_memory(Position(position))).expect("a freed change is saved");
+        take(change);
+        self.unwritten_sum = self.unwritten_sum.wrapping_sub(change.hash(position));
         Captured::Taken
     }
 
     pub fn snapshot_end(&mut self) {
         (self.unwritten, self.saved) = (0..0, VecDeque::new());
+    }
+}
+
+impl Summed for History {
+    fn scrub(&mut self, budget: &mut Work) -> Scrubbed {
+        let (Range { start, end }, sum) =
+            self.unchecked.take().unwrap_or((self.first..self.end, Some(self.fingerprint)));
+        let mut sum = sum.filter(|_| start >= self.first);
+        for position in start.max(self.first)..end {
+            if *budget == 0 {
+                self.unchecked = Some((position..end, sum));
+                return Scrubbed::Unfinished;
+            }
+            let Some(change) = self.get(Position(position)).filter(|change| change.has_intact_entry()) else {
+                return Scrubbed::Corrupt;
+            };
+            sum = sum.map(|sum| sum.wrapping_sub(change.hash(position)));
+            *budget = budget.saturating_sub(work::VISIT + work::comparing(change.weight() as usize));
+        }
+        if sum.is_none_or(|sum| sum == 0) { Scrubbed::Intact } else { Scrubbed::Corrupt }
+    }
+
+    fn unwritten_sum(&self) -> u64 {
+        self.unwritten_sum
     }
 }

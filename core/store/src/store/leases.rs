@@ -4,14 +4,17 @@
 //! elections do not count against a TTL. However long the leader is paused, log time then advances by only a bounded
 //! step. So the leases do not all expire at once when the leader resumes.
 
-use super::key::{Key, change_work, visit_work};
+use super::{
+    key::{Key, change_work, visit_work},
+    scrub::{SumCheck, Summed},
+};
 use crate::watch::deletion_bytes;
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Bound;
 use iosdb_core::{
     LeaseId, Span, Time,
     audit::{self, AuditResult},
-    service::{Capture, Captured, hash_words},
+    service::{Capture, Captured, Scrubbed, hash_words},
     work::{self, Meter, Work},
 };
 
@@ -58,6 +61,7 @@ pub(super) struct Leases {
     /// log positions.
     pub id_counter: u64,
     capture: Option<Capture<LeaseId, Expiry>>,
+    check: SumCheck<LeaseId>,
 }
 
 impl Expiry {
@@ -152,7 +156,7 @@ impl Leases {
     /// Creates a lease with an id that is not in use.
     pub fn grant(&mut self, lease: LeaseId, expiry: Expiry) {
         self.save_for_snapshot(lease);
-        self.fingerprint = self.fingerprint.wrapping_add(expiry.hash(lease));
+        self.replace_hash(lease, 0, expiry.hash(lease));
         self.by_expiry.insert((expiry.end, lease));
         let before =
             self.leases.insert(lease, Lease { expiry, keys: BTreeSet::new(), deletion_bytes: 0, deletion_work: 0 });
@@ -164,7 +168,7 @@ impl Leases {
         let before = self.expiry(lease, log_time)?;
         self.save_for_snapshot(lease);
         let expiry = Expiry { end: log_time + before.ttl, ..before };
-        self.fingerprint = self.fingerprint.wrapping_sub(before.hash(lease)).wrapping_add(expiry.hash(lease));
+        self.replace_hash(lease, before.hash(lease), expiry.hash(lease));
         self.by_expiry.remove(&(before.end, lease));
         self.by_expiry.insert((expiry.end, lease));
         self.leases.get_mut(&lease).expect("the lease was found above").expiry = expiry;
@@ -175,9 +179,20 @@ impl Leases {
     pub fn remove(&mut self, lease: LeaseId) -> Option<BTreeSet<Key>> {
         self.save_for_snapshot(lease);
         let Lease { expiry, keys, .. } = self.leases.remove(&lease)?;
-        self.fingerprint = self.fingerprint.wrapping_sub(expiry.hash(lease));
+        self.replace_hash(lease, expiry.hash(lease), 0);
         self.by_expiry.remove(&(expiry.end, lease));
         Some(keys)
+    }
+
+    fn replace_hash(&mut self, lease: LeaseId, before: u64, after: u64) {
+        self.fingerprint = self.fingerprint.wrapping_sub(before).wrapping_add(after);
+        self.check.replace(&lease, before, after);
+    }
+
+    /// Bypasses the hashes, for [`super::Store::flip_bit`].
+    pub fn pick(&mut self, choice: usize) -> Option<&mut Expiry> {
+        let position = choice.checked_rem(self.count())?;
+        self.leases.values_mut().nth(position).map(|lease| &mut lease.expiry)
     }
 
     /// Moves a key from one lease to another, after the key was written or deleted. Either lease may be
@@ -231,6 +246,7 @@ impl Leases {
 
     pub fn snapshot_begin(&mut self) {
         self.capture = Some(Capture::begin());
+        self.check.unwritten = self.fingerprint;
     }
 
     /// Passes the next lease of the snapshot to `take`.
@@ -239,7 +255,10 @@ impl Leases {
         let first = |from: Bound<&LeaseId>| {
             self.leases.range((from, Bound::Unbounded)).next().map(|(id, lease)| (id, &lease.expiry))
         };
-        let captured = capture.step(first, |lease, expiry| take(*lease, *expiry));
+        let captured = capture.step(first, |lease, expiry| {
+            self.check.unwritten = self.check.unwritten.wrapping_sub(expiry.hash(*lease));
+            take(*lease, *expiry);
+        });
         if captured == Captured::End {
             self.capture = None;
         }
@@ -253,5 +272,17 @@ impl Leases {
     /// Whether this lease id is valid as the next one in a snapshot: ids must be nonzero and ascending.
     pub fn is_valid_next_id(&self, lease: LeaseId) -> bool {
         lease != LeaseId::NONE && self.leases.last_key_value().is_none_or(|(last, _)| *last < lease)
+    }
+}
+
+impl Summed for Leases {
+    fn scrub(&mut self, budget: &mut Work) -> Scrubbed {
+        self.check.step((&self.leases, self.fingerprint), budget, |id, Lease { expiry, .. }| {
+            self.by_expiry.contains(&(expiry.end, *id)).then(|| (expiry.hash(*id), 0))
+        })
+    }
+
+    fn unwritten_sum(&self) -> u64 {
+        self.check.unwritten
     }
 }

@@ -57,7 +57,7 @@ impl Store {
         // A lease that has expired keeps its keys until a batch in the log removes the lease.
         let expiry = self.leases.expiry(lease, self.log_time);
         let (ttl, left) = expiry.map(|it| (it.ttl, it.end.since(self.log_time + idle))).unwrap_or_default();
-        let pair = key.and_then(|key| Some(self.entries.get(key)?.pair(key)));
+        let pair = key.and_then(|key| Some(self.checked_pair(key, self.entries.get(key)?, SHOWN_VALUE_BYTES_MAX)));
         LeaseRow {
             lease,
             ttl,

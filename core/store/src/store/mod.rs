@@ -17,6 +17,7 @@ mod locks;
 mod quota;
 mod read;
 mod restore;
+mod scrub;
 mod sizes;
 mod snapshot;
 mod stamps;
@@ -27,6 +28,7 @@ mod users;
 
 pub use capacity::{memory_for_quota, service_bytes_for_quota};
 pub use leases::{TTL_MAX, TTL_MIN};
+pub use scrub::MemoryPart;
 pub(crate) use snapshot::{is_change, is_head};
 pub(crate) use stream::point_in;
 
@@ -45,7 +47,7 @@ use iosdb_core::{
     backup::RestoredLeases,
     message::{Alarm, Usage, Utilization},
     rights::{Action, AuthStatus, Denial, UserLimits},
-    service::{Access, ApplyContext, Captured, EventCursor, KeyRange, RequestError, Service, hash_words},
+    service::{Access, ApplyContext, Captured, EventCursor, KeyRange, RequestError, Scrubbed, Service, hash_words},
     work::{self, Meter, Work},
 };
 use key::Key;
@@ -130,8 +132,7 @@ pub struct Store {
     /// The state of the stream of changes that continuous backups read.
     stream: stream::Stream,
     snapshot_progress: Option<snapshot::SnapshotProgress>,
-    /// A snapshot has met an entry that does not match its hash.
-    is_corrupt: bool,
+    checks: scrub::Checks,
 }
 
 /// The value of a key, with its metadata.
@@ -150,14 +151,19 @@ struct Entry {
 
 impl Entry {
     fn new(key_hash: u64, value: Arc<[u8]>, metadata: Metadata, change: Position, stamp: PackedStamp) -> Self {
-        let Metadata { created, modified, version, lease } = metadata;
-        let words = hash_words([key_hash, created.0, modified.0, version, lease.0, change.0]);
-        let hash = xxh3_64_with_seed(&value, words ^ stamp.bits());
+        let hash = Self::hash_of(key_hash, &value, metadata, change, stamp);
         Self { value, metadata, change, stamp, hash }
     }
 
-    fn is_intact(&self, key: &Key) -> bool {
-        self.hash == Self::new(xxh3_64(key.as_slice()), self.value.clone(), self.metadata, self.change, self.stamp).hash
+    #[inline]
+    fn hash_of(key_hash: u64, value: &[u8], metadata: Metadata, change: Position, stamp: PackedStamp) -> u64 {
+        let Metadata { created, modified, version, lease } = metadata;
+        let words = hash_words([key_hash, created.0, modified.0, version, lease.0, change.0]);
+        xxh3_64_with_seed(value, words ^ stamp.bits())
+    }
+
+    fn is_intact(&self, key: &[u8]) -> bool {
+        self.hash == Self::hash_of(xxh3_64(key), &self.value, self.metadata, self.change, self.stamp)
     }
 
     /// Approximate memory use of this entry and its key, in bytes.
@@ -204,7 +210,7 @@ impl Store {
             stamps: Stamps::new(&work_limits),
             stream: stream::Stream::default(),
             snapshot_progress: None,
-            is_corrupt: false,
+            checks: scrub::Checks::default(),
         }
     }
 
@@ -471,8 +477,13 @@ impl Service for Store {
         }
     }
 
+    fn scrub(&mut self, budget: &mut Work) -> Scrubbed {
+        self.scrub_next(budget)
+    }
+
+    #[inline]
     fn is_corrupt(&self) -> bool {
-        self.is_corrupt
+        self.checks.is_corrupt()
     }
 
     fn has_garbage(&self) -> bool {
@@ -522,7 +533,7 @@ impl Service for Store {
         let entries = || self.entries.range(core::ops::Bound::Unbounded);
         let mut hash_sum = 0_u64;
         for (key, entry) in entries() {
-            audit::require(entry.is_intact(key), "an entry does not match its hash")?;
+            audit::require(entry.is_intact(key.as_slice()), "an entry does not match its hash")?;
             hash_sum = hash_sum.wrapping_add(entry.hash);
             audit::compare("entry of a key", self.entries.get(key.as_slice()), Some(entry))?;
         }

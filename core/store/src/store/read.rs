@@ -106,13 +106,14 @@ impl Store {
 
     pub(super) fn holds(&self, compare: &Compare<'_>, writer: &mut Writer<'_>) -> Result<bool, ExecutionError> {
         let (mut is_empty, condition_work) = (true, if let Keys::One(_) = compare.keys { 0 } else { EXAMINE_WORK });
-        for (_, entry) in self.entries_at(compare.keys, ReadView::at(self.revision), writer.meter) {
+        for (key, entry) in self.entries_at(compare.keys, ReadView::at(self.revision), writer.meter) {
             writer.visit()?;
             let Some(entry) = entry else { continue };
             is_empty = false;
             writer.meter.charge(condition_work);
             if let Target::Value(expected) = compare.target {
                 writer.meter.charge(work::comparing(expected.len().min(entry.value.len())));
+                self.check_use(key.as_slice(), entry, expected.len());
             }
             if !meets_condition(compare, &entry.metadata, Some(&entry.value)) {
                 return Ok(false);
@@ -184,7 +185,7 @@ impl Store {
                         found.add_to_count(1);
                         true
                     }
-                    (Some(entry), part) => found.push(pair(key, entry, part)).is_ok(),
+                    (Some(entry), part) => found.push(self.part_of(key, entry, part)).is_ok(),
                 };
             if !is_processed {
                 if !is_at_limit && pagination == Pagination::Forbidden {
@@ -248,6 +249,9 @@ impl Store {
         }
         writer.meter.charge(pass_work * Work::from(entries.len().max(1).ilog2()));
         writer.check_work()?;
+        if range.order.by == SortBy::Value {
+            entries.iter().for_each(|(key, entry)| self.check_use(key.as_slice(), entry, usize::MAX));
+        }
         // The sort is stable, so ties stay in ascending order of their keys, even in a descending sort.
         let Order { by, descending } = range.order;
         entries.sort_by(|one, other| if descending { compare_by(by, other, one) } else { compare_by(by, one, other) });
@@ -256,10 +260,15 @@ impl Store {
             if range.part == Part::Count {
                 found.add_to_count(1);
             } else {
-                found.push(pair(key, entry, range.part))?;
+                found.push(self.part_of(key, entry, range.part))?;
             }
         }
         found.end(entries.len() > range.limit as usize, b"")
+    }
+
+    fn part_of<'a>(&self, key: &'a Key, entry: &'a Entry, part: Part) -> crate::Pair<'a> {
+        let value: &[u8] = if part == Part::Keys { b"" } else { &entry.value };
+        crate::Pair { value, ..self.checked_pair(key.as_slice(), entry, value.len()) }
     }
 
     /// Iterates over `keys` in order, with their entries in `view`. All changes after `view` must still be in memory.
@@ -312,11 +321,6 @@ impl Store {
             Some((key, if is_included { Some(entry) } else { entry_in_view(entry.change).flatten() }))
         })
     }
-}
-
-fn pair<'a>(key: &'a Key, entry: &'a Entry, part: Part) -> super::Pair<'a> {
-    let pair = entry.pair(key.as_slice());
-    if part == Part::Keys { crate::Pair { value: b"", ..pair } } else { pair }
 }
 
 fn passes_filters(range: &Range<'_>, metadata: &Metadata) -> bool {

@@ -58,6 +58,8 @@ pub(super) struct SnapshotProgress {
     /// The first part, until it is written to the snapshot.
     head: Option<Vec<u8>>,
     pub entries: Capture<Key, Entry>,
+    /// The sum of the hashes of the entries that are still to write.
+    unwritten_sum: u64,
     stage: SnapshotStage,
 }
 
@@ -81,7 +83,12 @@ impl Store {
         push_words(&mut head, [self.leases.id_counter]);
         self.alarms.iter().for_each(|alarm| alarm.encode(&mut head));
         let entries = Capture::begin();
-        self.snapshot_progress = Some(SnapshotProgress { head: Some(head), entries, stage: SnapshotStage::Leases });
+        self.snapshot_progress = Some(SnapshotProgress {
+            head: Some(head),
+            entries,
+            unwritten_sum: self.hash_sum,
+            stage: SnapshotStage::Leases,
+        });
     }
 
     pub(super) fn next_part(&mut self, part: &mut Vec<u8>) -> Captured {
@@ -107,7 +114,8 @@ impl Store {
             SnapshotStage::Entries => {
                 let first = |from: Bound<&Key>| self.entries.range(from).next();
                 let take = |key: &Key, entry: &Entry| {
-                    self.is_corrupt |= !entry.is_intact(key);
+                    self.checks.require(entry.is_intact(key.as_slice()));
+                    snapshot_progress.unwritten_sum = snapshot_progress.unwritten_sum.wrapping_sub(entry.hash);
                     part.push(ENTRY);
                     push_bytes(part, key.as_slice());
                     encode_entry(part, entry);
@@ -116,10 +124,13 @@ impl Store {
             }
             SnapshotStage::Changes => {
                 let captured = self.history.snapshot_next(|change| {
-                    self.is_corrupt |= change.before.as_ref().is_some_and(|entry| !entry.is_intact(&change.key));
+                    self.checks.require(change.has_intact_entry());
                     encode_change(part, change);
                 });
                 if captured == Captured::End {
+                    let adds_up =
+                        snapshot_progress.unwritten_sum == 0 && self.summed().all(|it| it.unwritten_sum() == 0);
+                    self.checks.require(adds_up);
                     self.end_snapshot();
                 }
                 return captured;

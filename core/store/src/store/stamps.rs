@@ -6,6 +6,7 @@ use super::{
     Store,
     authors::{self, AUTHOR, AuthorId, Authors, ID_BITS},
     history::Position,
+    scrub::Summed,
     table::Table,
 };
 use crate::{
@@ -146,6 +147,10 @@ impl Stamps {
     pub fn hash_with(&self, state: u64) -> u64 {
         let ([now, time, revision], tables) = (self.clock(), self.authors.names.hash ^ self.grants.hash);
         hash_words([state, now, time, revision, tables])
+    }
+
+    pub fn tables(&mut self) -> [&mut dyn Summed; 2] {
+        [&mut self.authors.names, &mut self.grants]
     }
 
     /// Starts a snapshot if `should_start` is true. Otherwise aborts the snapshot in progress.

@@ -11,6 +11,7 @@ use super::{
     history::{History, Position},
     key::Key,
     leases::{Expiry, TTL_MAX},
+    scrub::Summed,
     table::Table,
 };
 use crate::{
@@ -95,6 +96,10 @@ impl Stream {
         }
         let [time, overdue_at] = last_backup.map_or([0; 2], |it| [it.time.0, it.overdue_at.map_or(0, |time| time.0)]);
         hash_words([hash, first.unwrap_or(u64::MAX), next_row, time, overdue_at, self.rows.hash])
+    }
+
+    pub fn table(&mut self) -> &mut dyn Summed {
+        &mut self.rows
     }
 
     /// Starts a snapshot at `point`. With `None`, aborts the snapshot in progress.
@@ -247,7 +252,8 @@ impl Store {
                 authors.insert(author, number);
                 self.stamps.authors.get_row(author).encode(&mut records.bytes);
             }
-            let crate::Pair { key, value, metadata: Metadata { lease, .. } } = self.event(&watch_all, at, change).pair;
+            let crate::Pair { key, value, metadata: Metadata { lease, .. } } =
+                self.event(&watch_all, at, change, usize::MAX).pair;
             let change =
                 if change.is_deletion { StreamChange::Delete { key } } else { StreamChange::Put { key, value, lease } };
             change.encode(&mut records.bytes);

@@ -1,11 +1,13 @@
 //! An ordered map that is part of the replicated state: it has a hash, and can be written to a snapshot in steps.
 
+use super::scrub::{SumCheck, Summed};
 use crate::auth::{from_bytes, to_bytes};
 use alloc::{collections::BTreeMap, vec::Vec};
 use core::ops::{Bound, Deref};
 use iosdb_core::{
     audit::{self, AuditResult},
-    service::{Capture, Captured},
+    service::{Capture, Captured, Scrubbed},
+    work::Work,
 };
 use serde::{Serialize, de::DeserializeOwned};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -17,11 +19,12 @@ pub(super) struct Table<K, V, const TAG: u8> {
     pub hash: u64,
     pub bytes: usize,
     capture: Option<Capture<K, V>>,
+    check: SumCheck<K>,
 }
 
 impl<K, V, const TAG: u8> Default for Table<K, V, TAG> {
     fn default() -> Self {
-        Self { rows: BTreeMap::new(), hash: 0, bytes: 0, capture: None }
+        Self { rows: BTreeMap::new(), hash: 0, bytes: 0, capture: None, check: SumCheck::default() }
     }
 }
 
@@ -46,10 +49,12 @@ where
         }
         if let Some((hash, bytes)) = before.as_ref().map(|value| Self::measure(&key, value)) {
             (self.hash, self.bytes) = (self.hash.wrapping_sub(hash), self.bytes - bytes);
+            self.check.replace(&key, hash, 0);
         }
         if let Some(value) = value {
             let (hash, bytes) = Self::measure(&key, &value);
             (self.hash, self.bytes) = (self.hash.wrapping_add(hash), self.bytes + bytes);
+            self.check.replace(&key, 0, hash);
             self.rows.insert(key, value);
         }
         before
@@ -65,14 +70,17 @@ where
     /// aborts the capture in progress. An empty table needs no capture.
     pub fn capture(&mut self, should_start: bool) {
         self.capture = (should_start && !self.rows.is_empty()).then(Capture::begin);
+        self.check.unwritten = self.hash;
     }
 
     /// Appends the next row of the snapshot to `part`. Returns `None` if no rows remain.
     pub fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Option<Captured> {
         let first = |from: Bound<&K>| self.rows.range::<K, _>((from, Bound::Unbounded)).next();
         let captured = self.capture.as_mut()?.step(first, |key, value| {
+            let row = to_bytes(&(key, value));
+            self.check.unwritten = self.check.unwritten.wrapping_sub(xxh3_64_with_seed(&row, TAG.into()));
             part.push(TAG);
-            part.extend(to_bytes(&(key, value)));
+            part.extend(row);
         });
         self.capture.take_if(|_| captured == Captured::End).is_none().then_some(captured)
     }
@@ -82,10 +90,30 @@ where
         from_bytes(row).filter(|(key, _)| self.rows.last_key_value().is_none_or(|(last, _)| last < key))
     }
 
+    /// Bypasses the hashes, for [`super::Store::flip_bit`].
+    pub fn pick(&mut self, choice: usize) -> Option<&mut V> {
+        let position = choice.checked_rem(self.rows.len())?;
+        self.rows.values_mut().nth(position)
+    }
+
     pub fn audit(&self, has_snapshot: bool) -> AuditResult {
         audit::require(has_snapshot || self.capture.is_none(), "rows are saved for a snapshot that has ended")?;
         let rows = self.rows.iter().map(|(key, value)| Self::measure(key, value));
         let sums = rows.fold((0_u64, 0), |sums, (hash, bytes)| (sums.0.wrapping_add(hash), sums.1 + bytes));
         audit::compare("hash and bytes of a table", (self.hash, self.bytes), sums)
+    }
+}
+
+impl<K, V, const TAG: u8> Summed for Table<K, V, TAG>
+where
+    K: Ord + Clone + Serialize + DeserializeOwned,
+    V: Clone + Serialize + DeserializeOwned,
+{
+    fn scrub(&mut self, budget: &mut Work) -> Scrubbed {
+        self.check.step((&self.rows, self.hash), budget, |key, value| Some(Self::measure(key, value)))
+    }
+
+    fn unwritten_sum(&self) -> u64 {
+        self.check.unwritten
     }
 }

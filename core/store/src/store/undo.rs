@@ -65,7 +65,9 @@ impl Store {
         }
         let first_change = history.first_after(ReadView::at(Revision(first.0.saturating_sub(1))), latest);
         let before = first_change.filter(|change| change.revision <= scope.last)?.before.as_ref();
-        let [wanted, current] = [before, current].map(|entry| entry.map(|entry| entry.pair(key)));
+        let used_bytes = before.map_or(0, |entry| entry.value.len());
+        let [wanted, current] =
+            [before, current].map(|entry| entry.map(|entry| self.checked_pair(key, entry, used_bytes)));
         Some(Candidate { key, wanted, current, changed, has_newer_change: changed > scope.last })
     }
 

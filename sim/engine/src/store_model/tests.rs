@@ -6,7 +6,7 @@ use crate::{choice::Chooser, subject::Random};
 use iosdb_core::{
     Caller, Configuration, ConfigurationDraft,
     message::Refusal,
-    service::{Access, ApplyContext, Captured, EventCursor},
+    service::{Access, ApplyContext, Captured, EventCursor, Scrubbed},
 };
 use iosdb_store::{Limits, List, Operation, Range, Reply, Watch, encode_list};
 
@@ -78,6 +78,8 @@ impl Comparison {
             assert_eq!(Reply::decode(&reply), Reply::decode(&self.model.write(index, 0, request)), "{operations:?}");
         }
         assert_eq!(self.model.state().difference(&self.store), None, "{operations:?}");
+        // One row at a time, so that the state changes during a pass.
+        assert!(self.store.scrub(&mut 1) != Scrubbed::Corrupt && !self.store.is_corrupt(), "{operations:?}");
         assert_eq!(self.model.stamp_difference(self.model.state(), &self.store), None, "{operations:?}");
         let (first_revision, mut events) = (first_revision.max(self.store.oldest()), Vec::new());
         let watch = Watch { previous: true, ..Watch::new(Keys::ALL) }.to_bytes();

@@ -195,6 +195,10 @@ iosdb_core::count_methods! {
             delegate!(self, service => service.work())
         }
 
+        fn scrub(&mut self, budget: &mut iosdb_core::work::Work) -> iosdb_core::service::Scrubbed {
+            delegate!(self, service => service.scrub(budget))
+        }
+
         fn is_corrupt(&self) -> bool {
             delegate!(self, service => service.is_corrupt())
         }

@@ -14,7 +14,7 @@ mod tokens;
 
 pub(super) use describe::{describe, summarize};
 
-use super::table::Table;
+use super::{scrub::Summed, table::Table};
 use crate::auth::{from_bytes, to_bytes};
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 use core::num::NonZeroU64;
@@ -108,6 +108,16 @@ impl Users {
         previous.into_iter().for_each(|user| self.lease_counts.subtract(Tenant(user.get()), 1));
         owner.into_iter().for_each(|user| self.lease_counts.add(Tenant(user.get()), 1));
         previous
+    }
+
+    pub fn tables(&mut self) -> [&mut dyn Summed; 7] {
+        let Self { users, roles, tokens, token_ttl, owners, limits, quotas, .. } = self;
+        [users, roles, &mut tokens.table, token_ttl, owners, limits, &mut quotas.limits]
+    }
+
+    /// Bypasses the hashes, for [`super::Store::flip_bit`].
+    pub fn pick_version(&mut self, choice: usize) -> Option<&mut u64> {
+        self.users.pick(choice).map(|user| &mut user.version)
     }
 
     /// Starts a snapshot if `should_start`, and otherwise aborts the one in progress.

@@ -1,0 +1,210 @@
+//! Checks of the store's memory against its hashes.
+//!
+//! An entry has its own hash. Changes, leases and the rows of tables have only the sum of their hashes. A damaged row
+//! leaves that sum wrong even after it is removed, because the removal subtracts another hash than was added.
+//!
+//! There are three checks: of an entry whose value is used, of all that goes into a snapshot, and of everything in the
+//! background. None of them changes the replicated state or charges the meter.
+
+use super::{Entry, Store, key::Key};
+use crate::Pair;
+use alloc::{collections::BTreeMap, sync::Arc};
+use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use iosdb_core::{
+    LeaseId,
+    service::{Scrubbed, Sweep},
+    work::{self, Work},
+};
+
+/// A request pays only for the part of a value that it uses. If more than this is unused, the value is not checked.
+const UNUSED_BYTES_MAX: usize = 256;
+
+/// The progress and the result of the checks. They are not part of the state, so all are equal.
+#[derive(Debug, Default)]
+pub(super) struct Checks {
+    /// How many of [`Store::summed`] this pass has finished. The entries follow them.
+    finished: usize,
+    /// The entries in the slots below this one are still to check. A removal only moves an entry down, so none escapes.
+    slots_left: Option<usize>,
+    /// Atomic because reads set it, and the store must stay `Sync`.
+    is_corrupt: AtomicBool,
+}
+
+impl Checks {
+    #[inline]
+    pub fn require(&self, is_intact: bool) {
+        if !is_intact {
+            self.is_corrupt.store(true, Relaxed);
+        }
+    }
+
+    #[inline]
+    pub fn is_corrupt(&self) -> bool {
+        self.is_corrupt.load(Relaxed)
+    }
+}
+
+impl Clone for Checks {
+    fn clone(&self) -> Self {
+        Self { is_corrupt: self.is_corrupt().into(), ..*self }
+    }
+}
+
+impl PartialEq for Checks {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Checks {}
+
+/// A collection that keeps the sum of its rows' hashes.
+pub(super) trait Summed {
+    fn scrub(&mut self, budget: &mut Work) -> Scrubbed;
+
+    /// The sum when the snapshot began, minus the hashes of the rows that it has taken.
+    fn unwritten_sum(&self) -> u64;
+}
+
+/// Compares the rows of a map with the sum of their hashes. Like [`Checks`], all are equal.
+#[derive(Clone, Debug)]
+pub(super) struct SumCheck<K> {
+    sweep: Sweep<K>,
+    /// What the rows ahead of the sweep must add up to.
+    ahead: u64,
+    pub unwritten: u64,
+}
+
+impl<K> Default for SumCheck<K> {
+    fn default() -> Self {
+        Self { sweep: Sweep::default(), ahead: 0, unwritten: 0 }
+    }
+}
+
+impl<K> PartialEq for SumCheck<K> {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl<K> Eq for SumCheck<K> {}
+
+impl<K: Ord + Clone> SumCheck<K> {
+    /// Must be called when the hash of a row changes. An absent row has the hash 0.
+    pub fn replace(&mut self, key: &K, before: u64, after: u64) {
+        if self.sweep.is_ahead(key) {
+            self.ahead = self.ahead.wrapping_sub(before).wrapping_add(after);
+        }
+    }
+
+    /// `measure` returns the hash and the bytes of a row, or `None` if the row is corrupt.
+    pub fn step<V>(
+        &mut self,
+        (rows, sum): (&BTreeMap<K, V>, u64),
+        budget: &mut Work,
+        measure: impl Fn(&K, &V) -> Option<(u64, usize)>,
+    ) -> Scrubbed {
+        if !self.sweep.has_begun() {
+            self.ahead = sum;
+        }
+        let scrubbed = self.sweep.step(rows, budget, |key, value| {
+            let (hash, bytes) = measure(key, value)?;
+            self.ahead = self.ahead.wrapping_sub(hash);
+            Some(work::SEARCH + 2 * work::copying(bytes))
+        });
+        if scrubbed == Scrubbed::Intact && self.ahead != 0 { Scrubbed::Corrupt } else { scrubbed }
+    }
+}
+
+impl Store {
+    /// Checks an entry of whose value a request uses the first `used_bytes`.
+    #[inline]
+    pub(super) fn check_use(&self, key: &[u8], entry: &Entry, used_bytes: usize) {
+        self.checks.require(entry.value.len().saturating_sub(used_bytes) > UNUSED_BYTES_MAX || entry.is_intact(key));
+    }
+
+    #[inline]
+    pub(super) fn checked_pair<'a>(&self, key: &'a [u8], entry: &'a Entry, used_bytes: usize) -> Pair<'a> {
+        self.check_use(key, entry, used_bytes);
+        entry.pair(key)
+    }
+
+    pub(super) fn summed(&mut self) -> impl Iterator<Item = &mut dyn Summed> {
+        let own: [&mut dyn Summed; 3] = [&mut self.leases, self.stream.table(), &mut self.history];
+        self.users.tables().into_iter().chain(self.stamps.tables()).chain(own)
+    }
+
+    pub(super) fn scrub_next(&mut self, budget: &mut Work) -> Scrubbed {
+        loop {
+            let finished = self.checks.finished;
+            let scrubbed = self.summed().nth(finished).map(|rows| rows.scrub(budget));
+            match scrubbed {
+                Some(Scrubbed::Intact) => self.checks.finished += 1,
+                Some(other) => return other,
+                None => return self.scrub_entries(budget),
+            }
+        }
+    }
+
+    fn scrub_entries(&mut self, budget: &mut Work) -> Scrubbed {
+        for slot in (0..self.checks.slots_left.take().unwrap_or(usize::MAX).min(self.len())).rev() {
+            if *budget == 0 {
+                self.checks.slots_left = Some(slot + 1);
+                return Scrubbed::Unfinished;
+            }
+            let Some((key, entry)) = self.entries.indexed_at(slot) else { return Scrubbed::Corrupt };
+            let (lease, bytes) = (entry.metadata.lease, key.as_slice());
+            let is_attached = lease == LeaseId::NONE || self.leases.keys_from(lease, key).next() == Some(key);
+            if !is_attached || !entry.is_intact(bytes) {
+                return Scrubbed::Corrupt;
+            }
+            *budget = budget.saturating_sub(super::key::change_work(bytes) + work::comparing(entry.value.len()));
+        }
+        self.checks.finished = 0;
+        Scrubbed::Intact
+    }
+
+    /// Flips a bit, as faulty memory does. Only for the simulator, which has no other way in safe Rust. `choice`
+    /// selects the row. Returns false if there is none.
+    #[doc(hidden)]
+    pub fn flip_bit(&mut self, part: MemoryPart, choice: usize) -> bool {
+        // Values are short, so that every use notices the damage, and intact, so that no flip undoes another.
+        let flip = |key: &Key, entry: &mut Entry| {
+            let is_fit = (1..=UNUSED_BYTES_MAX).contains(&entry.value.len()) && entry.is_intact(key.as_slice());
+            is_fit.then(|| Arc::make_mut(&mut entry.value)[0] ^= 1)
+        };
+        let flipped = match part {
+            MemoryPart::Value => self.entries.pick(choice).and_then(|(key, entry)| flip(key, entry)),
+            MemoryPart::PastValue => self.history.pick(choice).and_then(|it| flip(&it.key, it.before.as_mut()?)),
+            MemoryPart::Key => self.entries.pick(choice).map(|(key, _)| {
+                *key = Key::new(&key.as_slice().iter().map(|byte| byte ^ 1).collect::<alloc::vec::Vec<_>>());
+            }),
+            MemoryPart::Change => self.history.pick(choice).map(|change| change.stamp.0[2] ^= 1),
+            MemoryPart::Lease => self.leases.pick(choice).map(|expiry| expiry.ttl.0 ^= 1),
+            MemoryPart::User => self.users.pick_version(choice).map(|version| *version ^= 1),
+            MemoryPart::Counter => {
+                self.leases.id_counter ^= 1;
+                Some(())
+            }
+        };
+        flipped.is_some()
+    }
+}
+
+/// What [`Store::flip_bit`] damages.
+#[doc(hidden)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MemoryPart {
+    Value,
+    PastValue,
+    Key,
+    Change,
+    Lease,
+    User,
+    Counter,
+}
+
+impl MemoryPart {
+    pub const ALL: [Self; 7] =
+        [Self::Value, Self::PastValue, Self::Key, Self::Change, Self::Lease, Self::User, Self::Counter];
+}
