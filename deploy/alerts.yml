@@ -162,6 +162,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: less than a tenth of the disk, and less than 10 GiB, is free"
           runbook: docs/operations/runbook.md#disk-nearly-full
+      - alert: IosDiskDamaged
+        expr: ios_condition{name="disk-damaged"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: a file is damaged, and its repair does not succeed"
+          runbook: docs/operations/runbook.md#disk-damaged
       - alert: IosDiskSlow
         expr: ios_condition{name="disk-slow"} == 1
         for: 10m

@@ -221,6 +221,18 @@ impl Batch {
         is_batch(bytes) && digest_of(bytes) == digest
     }
 
+    /// Whether the bytes in memory still match the digest.
+    pub(crate) fn is_intact(&self) -> bool {
+        digest_of(self.bytes()) == self.digest()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn with_flipped_bit(&self) -> Self {
+        let mut bytes = self.bytes().to_vec();
+        *bytes.last_mut().expect("no batch is empty") ^= 1;
+        Self(Arc::new(Content { digest: self.digest(), bytes: bytes.into() }))
+    }
+
     fn from_checked(bytes: Bytes) -> Self {
         Self(Arc::new(Content { digest: digest_of(&bytes), bytes }))
     }

@@ -89,6 +89,9 @@ pub struct Options {
     pub length_bytes: u64,
     /// Bytes of a snapshot that are encoded, written and sent in one step.
     pub snapshot_block: u32,
+    /// The pause between two steps of the scrubber, which checks files and memory. Zero turns it off, and new snapshots
+    /// are then not read back.
+    pub scrub_pause: Span,
     /// The highest cluster level (feature version) that this node supports. Only simulations of upgrades change it.
     pub level: u32,
     /// The layout of the journal's files.
@@ -210,6 +213,7 @@ impl Default for Options {
             length: 4_000_000,
             length_bytes: 1 << 40,
             snapshot_block: 256 << 10,
+            scrub_pause: Span::millis(100),
             level: level::NEWEST_LEVEL,
             journal: JournalOptions::default(),
             limits: Limits::DEFAULT,
@@ -268,6 +272,7 @@ impl Options {
                 (64..=SNAPSHOT_BLOCK_MAX).contains(&self.snapshot_block),
                 "must be from 64 bytes to 512 KiB",
             ),
+            ("scrub_pause", self.scrub_pause <= Span::secs(3600), "must be at most an hour"),
             ("level", (level::FIRST_LEVEL..=level::SYNTHETIC_LEVEL).contains(&self.level), "must be a known level"),
             ("limits", self.limits.are_valid(), "each limit must be from 1 to its default value"),
             ("journal.segment_records", self.journal.segment_records >= 4, "must be at least 4"),

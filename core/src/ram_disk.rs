@@ -48,7 +48,7 @@ impl RamDisk {
             DiskAction::Remove { file } => {
                 self.files.remove(file);
             }
-            DiskAction::Read { file, offset, length } => {
+            DiskAction::Read { file, offset, length, .. } => {
                 return match self.read(*file, *offset, *length as usize) {
                     Ok(bytes) => DiskResult::Read(bytes.into()),
                     Err(error) => DiskResult::Failed(error),

@@ -91,6 +91,7 @@ impl Display for Note {
             Note::SnapshotBegun { index } => write!(f, "SnapshotBegun {index}"),
             Note::SnapshotTaken { index, state_hash } => write!(f, "SnapshotTaken {index} state={state_hash:016x}"),
             Note::BatchUnreadable { index } => write!(f, "BatchUnreadable {index}"),
+            Note::Damaged { file } => write!(f, "Damaged {file}"),
             Note::SnapshotLost { index } => write!(f, "SnapshotLost {index}"),
             Note::Restored { index, state_hash } => write!(f, "Restored {index} state={state_hash:016x}"),
             Note::Receiving { from, index, number } => write!(f, "Receiving {index} from={from} number={number}"),
@@ -456,7 +457,7 @@ impl Display for DiskAction {
                 list(f, extents(*file, writes).into_iter())
             }
             DiskAction::Remove { file } => write!(f, "remove {file}"),
-            DiskAction::Read { file, offset, length } => write!(f, "read {file} offset={offset} bytes={length}"),
+            DiskAction::Read { file, offset, length, .. } => write!(f, "read {file} offset={offset} bytes={length}"),
         }
     }
 }
@@ -491,6 +492,7 @@ impl Display for Input {
             Input::Disk { op, result: DiskResult::Failed(error) } => write!(f, "{op} failed: {error}"),
             Input::Disk { op, result: DiskResult::Read(bytes) } => write!(f, "{op} read bytes={}", bytes.len()),
             Input::Wake => f.write_str("wake"),
+            Input::FileMissing { file } => write!(f, "{file} is missing"),
             Input::Shutdown => f.write_str("shutdown"),
             Input::Newcomer { peer, start } => write!(f, "newcomer {peer} incarnation={}", start.incarnation),
             Input::Transferring { peer } => write!(f, "transferring {peer}"),

@@ -65,7 +65,8 @@ impl StepObserver for SentMessages {
 impl InstantDisk for Directory {
     fn perform(&mut self, action: &DiskAction) -> DiskResult {
         let result = Directory::perform(self, action);
-        assert!(!matches!(result, DiskResult::Failed(_)), "{action:?} refers to a missing file");
+        let is_read = matches!(action, DiskAction::Read { .. });
+        assert!(is_read || !matches!(result, DiskResult::Failed(_)), "{action:?} refers to a missing file");
         result
     }
 }

@@ -123,7 +123,7 @@ impl Directory {
                 }
             }
             DiskAction::Remove { file } => drop(self.files.remove(file)),
-            DiskAction::Read { file, offset, length } => {
+            DiskAction::Read { file, offset, length, .. } => {
                 let read = self.read(*file, *offset, *length as usize);
                 return read.map_or_else(DiskResult::Failed, |bytes| DiskResult::Read(bytes.into()));
             }

@@ -292,6 +292,7 @@ impl<S: Service> EventLoop<S> {
         while let Some((op, result)) = self.disk.next_completion(now) {
             inputs.push_back(Input::Disk { op, result });
         }
+        inputs.extend(self.disk.missing_files().map(|file| Input::FileMissing { file }));
         if self.disk.is_blocked() != *is_disk_blocked {
             *is_disk_blocked = !*is_disk_blocked;
             inputs.push_back(Input::DiskBlocked { blocked: *is_disk_blocked });

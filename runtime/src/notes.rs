@@ -65,6 +65,7 @@ kinds! {
     SnapshotTaken "snapshot_taken",
     SnapshotLost "snapshot_lost",
     BatchUnreadable "batch_unreadable",
+    Damaged "damaged",
     Restored "restored",
     Receiving "receiving",
     Installed "installed",
@@ -221,6 +222,7 @@ fn log(note: &Note, is_voter: bool) {
         Note::BatchUnreadable { index } => {
             tracing::warn!(%index, "a record of the log is damaged; a snapshot will replace it. Check the disk");
         }
+        Note::Damaged { file } => tracing::warn!(%file, "a file is damaged or missing; replacing it. Check the disk"),
         Note::SnapshotLost { index } => {
             tracing::warn!(%index, "the disk lost a snapshot; a new one will be taken");
         }

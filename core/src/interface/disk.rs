@@ -64,6 +64,9 @@ pub enum DiskAction {
         offset: u64,
         /// The number of bytes to read. The result may be shorter only at the end of the file.
         length: u64,
+        /// Whether the bytes must come from the device, not from a cache. Such a read need not keep its order with
+        /// other operations, and should delay none.
+        from_device: bool,
     },
 }
 

@@ -60,6 +60,9 @@ pub enum Input {
         /// Whether the disk refuses writes.
         blocked: bool,
     },
+    /// A snapshot, or a segment that is no longer written, has disappeared. The node replaces it. Without this input,
+    /// the scrubber notices later.
+    FileMissing { file: FileId },
     /// A bulk transfer on the link to a peer is making progress, and has not finished yet. The
     /// [`Outbox`](crate::wire::Outbox) tells the driver when to report this.
     Transferring { peer: NodeId },

@@ -137,7 +137,7 @@ impl Journal {
         let (op, file) = (self.next_op(), FileId::Segment(first.segment));
         out.push(Output::Disk {
             op,
-            action: DiskAction::Read { file, offset: first.offset, length: end - first.offset },
+            action: DiskAction::Read { file, offset: first.offset, length: end - first.offset, from_device: false },
         });
         self.batch_reads.running.push((op, locations));
         Some(op)

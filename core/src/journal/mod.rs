@@ -86,8 +86,7 @@
 //! in an ordinary crash. Or the data is lost with the directory, and then the member never votes again (H12).
 //!
 //! # What the journal deliberately does not do
-//! The journal does not read after opening, except for snapshots and evicted batches (those no longer in memory) that
-//! peers ask for. It does not retry a failed write: the failure stops the node. It knows nothing of quorums.
+//! The journal does not retry a failed write: the failure stops the node. It knows nothing of quorums.
 
 mod block;
 mod compact_draft;
@@ -102,6 +101,7 @@ mod manifest;
 mod options;
 mod record;
 mod recovery;
+mod scrub;
 mod seal;
 mod segment;
 mod snapshot;
@@ -117,6 +117,7 @@ pub use identity::{damaged_slots, identity_of, is_unfinished};
 pub use locations::{EvictedBatch, Location};
 pub use options::{JournalOptions, Persistence, Seal};
 pub use record::Record;
+pub(crate) use scrub::SCRUB_BYTES;
 pub use seal::{UnsealedDisk, seal};
 pub use segment::segment_bytes_min;
 pub use snapshot::{BlockRead, checksum};
@@ -365,6 +366,7 @@ pub struct Journal {
     snapshots: Snapshots,
     locations: Locations,
     batch_reads: BatchReads,
+    scrub: scrub::Scrub,
     /// Headers of durable records whose slots are not written yet, and when the first such record became durable.
     unsealed: Vec<Header>,
     unsealed_bytes: usize,
@@ -459,6 +461,7 @@ impl Journal {
             snapshots,
             locations,
             batch_reads: BatchReads::default(),
+            scrub: scrub::Scrub::default(),
             unsealed: Vec::new(),
             unsealed_bytes: 0,
             unsealed_since: Time(0),
@@ -634,6 +637,9 @@ impl Journal {
     /// the next segment, or the second half of an identity update. Records that have arrived meanwhile wait for
     /// [`Journal::flush`]. Returns whether `op` belongs to the journal. An error is a fault that must stop the node.
     pub fn complete(&mut self, now: Time, op: OpId, result: DiskResult, out: &mut Vec<Output>) -> Result<bool, Fault> {
+        if self.complete_scrub(now, op, &result, out) {
+            return Ok(true);
+        }
         let Some(file) = self.file_of_op(op) else { return Ok(false) };
         if self.snapshots.complete_read(op, &result) || self.batch_reads.complete(op, &result) {
             return Ok(true);

@@ -85,8 +85,8 @@ pub(super) struct Draft {
     seal: SnapshotSeal,
     /// Number of blocks submitted.
     blocks: u64,
-    /// The write in progress.
-    op: Option<OpId>,
+    /// The write in progress, or the read that checks it.
+    pub(super) op: Option<OpId>,
     /// The sequence number of the change that adds the seal to the identity file. `None` until sealing starts.
     seal_change: Option<u64>,
     /// The file of the previous snapshot.
@@ -138,7 +138,7 @@ pub(super) struct Snapshots {
     pub(super) draft: Option<Draft>,
     /// Holds a snapshot that has just become valid, until the caller takes it.
     pub(super) sealed: Option<SnapshotSeal>,
-    /// Set when a draft is abandoned because the disk is full, and cleared when the caller has seen that.
+    /// Set when a draft is abandoned for a full or faulty disk, and cleared when the caller has seen that.
     pub(super) has_abandoned_draft: bool,
     /// Whether file removals are paused, because one failed on a full disk. They resume with the next attempt to create
     /// a file.
@@ -242,10 +242,10 @@ impl Journal {
 
     /// Whether snapshots can be written now.
     pub fn can_write_snapshots(&self) -> bool {
-        !self.is_volatile() && self.ready() && self.may_create()
+        !self.is_volatile() && self.ready() && self.may_create() && self.scrub.next_snapshot_at.is_none()
     }
 
-    /// Whether a snapshot was abandoned because the disk is full. Each abandoned snapshot is reported once.
+    /// Whether a snapshot was abandoned for a full or faulty disk. Each abandoned snapshot is reported once.
     pub fn take_abandoned_draft(&mut self) -> bool {
         core::mem::take(&mut self.snapshots.has_abandoned_draft)
     }
@@ -351,6 +351,7 @@ impl Journal {
             self.snapshots.current = Some(draft.seal);
             self.snapshots.sealed = Some(draft.seal);
             self.snapshots.read_errors.clear();
+            self.scrub.forget_snapshots();
             self.locations.forget_up_to(draft.seal.index);
             self.snapshots.to_remove.extend(draft.replaced_file);
         }
@@ -423,7 +424,10 @@ impl Journal {
         }
         let op = self.next_op();
         let (offset, length) = (offset_of(&seal, number), (FRAME_HEADER_BYTES + seal.bytes_of(number)) as u64);
-        out.push(Output::Disk { op, action: DiskAction::Read { file: file_of(&seal), offset, length } });
+        out.push(Output::Disk {
+            op,
+            action: DiskAction::Read { file: file_of(&seal), offset, length, from_device: false },
+        });
         self.snapshots.reads.push((op, seal, number));
         true
     }
@@ -431,11 +435,6 @@ impl Journal {
     /// Takes the next finished block read: the snapshot, the block's number, and the result.
     pub fn take_read(&mut self) -> Option<(SnapshotSeal, u64, BlockRead)> {
         self.snapshots.finished_reads.pop_front()
-    }
-
-    /// Marks a snapshot as damaged, so that it is no longer offered to peers.
-    pub fn mark_snapshot_damaged(&mut self, seal: &SnapshotSeal) {
-        self.snapshots.current.take_if(|current| current == seal);
     }
 }
 
@@ -445,6 +444,12 @@ pub(super) fn file_of(seal: &SnapshotSeal) -> FileId {
 
 fn offset_of(seal: &SnapshotSeal, number: u64) -> u64 {
     BLOCK_BYTES as u64 + number * (FRAME_HEADER_BYTES as u64 + u64::from(seal.block))
+}
+
+/// Where a block lies in the file, with its header.
+pub(super) fn extent_of(seal: &SnapshotSeal, number: u64) -> core::ops::Range<u64> {
+    let offset = offset_of(seal, number);
+    offset..offset + (FRAME_HEADER_BYTES + seal.bytes_of(number)) as u64
 }
 
 /// Adds the header that identifies a block.
@@ -460,7 +465,7 @@ fn frame(seal: &SnapshotSeal, number: u64, data: &[u8]) -> Bytes {
 }
 
 /// The content of a block, if the block is undamaged and has the expected number and index.
-fn unframe(seal: &SnapshotSeal, number: u64, bytes: &Bytes) -> Option<Bytes> {
+pub(super) fn unframe(seal: &SnapshotSeal, number: u64, bytes: &Bytes) -> Option<Bytes> {
     let is_intact = bytes.len() == FRAME_HEADER_BYTES + seal.bytes_of(number)
         && bytes[..4] == crc32fast::hash(&bytes[4..]).to_le_bytes()
         && bytes[4..8] == (number as u32).to_le_bytes()

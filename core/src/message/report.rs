@@ -118,13 +118,30 @@ pub struct Report {
     pub launches: BTreeMap<NodeId, Launch>,
     /// The quota in bytes that each voter has memory for. The lowest is the quota of the cluster.
     pub quotas: BTreeMap<NodeId, u64>,
+    pub scrub: ScrubStatus,
     /// Filled in by the driver.
     pub host: Host,
 }
 
 tagged!(Report {
     1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 launches, 9 host, 10 quotas,
+    15 scrub,
 });
+
+/// The results of the scrubber since the node started.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ScrubStatus {
+    /// Complete passes over files and memory.
+    pub passes: u64,
+    /// The time since the last complete pass, or since the start. `None` if the scrubber is off.
+    pub age: Option<Span>,
+    /// The number of files that were found damaged or missing.
+    pub found: u64,
+    /// The name of such a file that is not replaced yet.
+    pub unrepaired: Option<String>,
+}
+
+tagged!(ScrubStatus { 1 passes, 2 age, 3 found, 4 unrepaired });
 
 /// The resource usage of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

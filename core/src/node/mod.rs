@@ -17,10 +17,12 @@
 mod announcements;
 mod freshness;
 mod long_batches;
+mod memory;
 mod rate_limits;
 mod ready_reads;
 mod replay;
 mod requests;
+mod scrubber;
 mod snapshots;
 mod watches;
 
@@ -60,11 +62,13 @@ use alloc::{
 use announcements::Announcements;
 use freshness::Freshness;
 use long_batches::LongBatches;
+use memory::MemoryChecks;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use rate_limits::RateLimits;
 use ready_reads::ReadyReads;
 use replay::{StateReplay, execute_batch};
 use requests::reply;
+use scrubber::Scrubber;
 use snapshots::BlockRequest;
 pub use watches::WatchStatus;
 use watches::Watches;
@@ -130,6 +134,8 @@ pub struct Node<S> {
     replica: Replica,
     /// The replicated state machine: the service with its sessions.
     machine: Machine<S>,
+    memory: MemoryChecks,
+    scrubber: Option<Scrubber>,
     /// All entries up to this index have been executed.
     applied: Index,
     long_batches: LongBatches,
@@ -258,7 +264,9 @@ impl<S: Service> Node<S> {
             voting_configuration(&config.configuration, &recovered, journal.level()).ok_or(OpenError::Configuration)?;
         let replica =
             Replica::new(&config, recovered, (history.clone(), epoch_config), journal.ticket(), now, &mut rng);
+        let scrubber = Scrubber::new(now, config.options.scrub_pause).inspect(|_| journal.read_snapshots_back());
         Ok(Self {
+            scrubber,
             watches: Watches::new(config.options.watch_memory),
             config,
             phase: Phase::Opening,
@@ -273,6 +281,7 @@ impl<S: Service> Node<S> {
             batch_work: 0,
             check_debts: (now, Debts::default()),
             peak_history_bytes: machine.service().history_size(),
+            memory: MemoryChecks::new(machine.state_hash()),
             machine,
             history,
             snapshotter: None,
@@ -295,6 +304,17 @@ impl<S: Service> Node<S> {
     /// Processes one input and appends the actions to perform to `out`. Never blocks or fails, and never panics on
     /// input from outside. The driver must read `now` after the input has arrived, because leases rely on it.
     pub fn step(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
+        let (start, has_outputs) =
+            (out.len(), self.phase != Phase::Stopped && !matches!(input, Input::TimeOfDay { .. }));
+        self.process(now, input, out);
+        if has_outputs && self.has_met_corruption(&out[start..]) {
+            out.truncate(start);
+            self.stop(out, Output::Fence(Fault::Memory));
+        }
+    }
+
+    #[inline]
+    fn process(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         if let Input::TimeOfDay { unix_ns } = input {
             return self.unix_ns = unix_ns;
         }
@@ -343,10 +363,11 @@ impl<S: Service> Node<S> {
             Input::FlowControl { .. } => {}
             Input::Disk { op, result } => match self.journal.complete(self.now, op, result, out) {
                 Ok(true) if self.journal.take_abandoned_draft() => self.abandon_snapshot(out),
-                Ok(true) => {}
+                Ok(true) => self.time_scrub_read(op),
                 Ok(false) => out.push(Output::Note(Note::Ignored(Ignored::UnknownOp))),
                 Err(fault) => return self.stop(out, Output::Fence(fault)),
             },
+            Input::FileMissing { file } => self.journal.repair(self.now, file, out),
             Input::DiskBlocked { blocked } => {
                 self.journal.set_blocked(blocked);
                 if self.participates() {
@@ -403,7 +424,7 @@ impl<S: Service> Node<S> {
         let disk_due = disk_wait_start.map(|start| start + self.config.options.election_timeout);
         let first =
             Time::earlier(Time::earlier(replica_due, self.journal.deadline()), Time::earlier(watches_due, disk_due));
-        first.map(|time| (time, Timer::Clock))
+        Time::earlier(first, self.scrub_due()).map(|time| (time, Timer::Clock))
     }
 
     /// Reads the disk of a member that will never vote again. Returns its state, or `None` if that state is lost. Also
@@ -549,6 +570,7 @@ impl<S: Service> Node<S> {
             usage: self.machine.service().usage(),
             launches: self.replica.launches(),
             quotas: self.machine.capacities().0.iter().map(|(id, capacity)| (*id, capacity.quota_bytes)).collect(),
+            scrub: self.scrub_status(),
             host: Host::default(),
         }
     }
@@ -591,6 +613,9 @@ impl<S: Service> Node<S> {
     /// Runs the timers and ends the driver's loop iteration. Returns whether the output is urgent.
     fn wake(&mut self, out: &mut Vec<Output>) -> bool {
         self.journal.wake(self.now, out);
+        if self.scrub_due().is_some_and(|due| due <= self.now) {
+            self.scrub(out);
+        }
         if self.participates() {
             self.with_turn(out, |replica, turn| replica.wake(turn));
             self.after_input(out, false);
@@ -699,7 +724,6 @@ impl<S: Service> Node<S> {
                 return self.retire(out, by, why, ticket);
             }
             Some(fault) => return self.stop(out, Output::Fence(fault)),
-            None if self.machine.service().is_corrupt() => return self.stop(out, Output::Fence(Fault::Memory)),
             None if !self.votes() && self.service_bytes() > self.config.options.learner_bytes_max => {
                 return self.stop(out, Output::Fence(Fault::TooSmall));
             }
@@ -788,11 +812,15 @@ impl<S: Service> Node<S> {
                 return Output::put_limit(out, Limit::WorkPerStep);
             }
             let index = self.applied.next();
+            if !self.check_before_execution(index) {
+                return;
+            }
             let work_before = self.machine.service().work();
             let batch = self.replica.log().committed(index).expect("everything up to the commit index is here");
             let state_hash =
                 execute_batch((&mut self.machine, &mut self.history), index, batch, out, &mut self.answers);
             self.applied = index;
+            self.memory.state_hash = state_hash;
             self.batch_work += self.watches.observe_changes(self.machine.service());
             self.batch_work += self.machine.service().work() - work_before;
             self.replica.record_state_hash(index, state_hash);

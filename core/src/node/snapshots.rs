@@ -13,7 +13,7 @@
 use super::{Node, Phase, requests::RequestOutcome};
 use crate::{
     ids::{ConnectionId, Index},
-    interface::{Note, Output},
+    interface::{FileId, Note, Output},
     journal::{BlockRead, SnapshotSeal},
     limits::Limit,
     message::{ClientResponse, DurableSnapshot, Refusal, RequestKey},
@@ -77,6 +77,7 @@ impl<S: Service> Node<S> {
 
     #[cold]
     fn begin_snapshot(&mut self, out: &mut Vec<Output>, index: Index) {
+        self.check_state_hash();
         self.replica.begin_snapshot();
         let snapshotter = Snapshotter::begin(&mut self.machine, &self.history);
         self.started_snapshot_revision = self.machine.revision();
@@ -99,7 +100,7 @@ impl<S: Service> Node<S> {
         self.machine.snapshot_end();
     }
 
-    /// Abandons the snapshot that was being taken or received, because the disk has no room for it.
+    /// Abandons the snapshot that was being taken or received, because the disk has not stored it.
     pub(super) fn abandon_snapshot(&mut self, out: &mut Vec<Output>) {
         self.cancel_snapshot();
         self.restorer = None;
@@ -116,6 +117,9 @@ impl<S: Service> Node<S> {
         if !self.replica.has_snapshot_transfer() {
             self.restorer = None;
         }
+        if let Some(index) = self.journal.advance_repairs(self.now, self.applied) {
+            self.replica.request_snapshot(index);
+        }
         self.begin_snapshot_if_due(out);
         self.write_next_block(out);
         self.with_turn(out, Replica::compact);
@@ -129,10 +133,7 @@ impl<S: Service> Node<S> {
         }
         let size = self.config.options.snapshot_block as usize;
         let written = snapshotter.block(&mut self.machine, size, |block| self.journal.write_block(block, out));
-        if self.machine.service().is_corrupt() {
-            // Sealing would replace an intact log. The node stops at the end of this step.
-            self.snapshotter = None;
-        } else if written.is_none() && snapshotter.is_finished() {
+        if written.is_none() && snapshotter.is_finished() {
             self.snapshotter = None;
             self.journal.seal_snapshot();
         } else if written.is_none() {
@@ -183,6 +184,7 @@ impl<S: Service> Node<S> {
             self.peak_history_bytes = self.machine.service().history_size();
             self.watches.observe_changes(self.machine.service());
             self.applied = seal.index;
+            self.memory.state_hash = seal.state_hash;
             self.with_turn(out, |replica, turn| replica.install(turn, seal, history));
         } else {
             let (index, state_hash) = (seal.index, seal.state_hash);
@@ -245,7 +247,7 @@ impl<S: Service> Node<S> {
     fn deliver_blocks(&mut self, out: &mut Vec<Output>) {
         while let Some((seal, number, read)) = self.journal.take_read() {
             if read == BlockRead::Damaged {
-                self.journal.mark_snapshot_damaged(&seal);
+                self.journal.repair(self.now, FileId::Snapshot(seal.index.0), out);
                 out.push(Output::Note(Note::SnapshotLost { index: seal.index }));
             }
             let is_requested = |request: &mut BlockRequest| request.seal == seal && request.number == number;

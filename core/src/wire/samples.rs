@@ -358,6 +358,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         usage: Usage { alarms: [Alarm { member: 1, kind: AlarmKind::NoSpace }].into(), ..Usage::default() },
         launches: [(NodeId(2), Launch::default())].into(),
         quotas: [(NodeId(2), 1000)].into(),
+        scrub: Default::default(),
         host: Host { version: "0.1.0".into(), uptime: Span::secs(7), ..Host::default() },
     };
     all.push(ClientResponse::Report { tag, report: Box::new(report) });

@@ -67,6 +67,7 @@ fn default_options() -> Options {
     Options {
         journal: JournalOptions { segment_records: 256, segment_bytes: 1 << 18, ..Default::default() },
         slow_request: Span::ZERO,
+        scrub_pause: Span::ZERO,
         explicit_commit: false,
         participant: iosdb_core::Participant::Redirect,
         elect_at_bootstrap: false,

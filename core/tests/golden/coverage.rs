@@ -27,6 +27,8 @@ names!(NOTES, Note {
 } except {
     // Golden scripts have no users. The integration tests check these events in a member's log.
     Audit, AuditedRead, Denied,
+    // The simulator checks the scrubber.
+    Damaged,
     // The tests in `core/tests/capacities/` count this one.
     Resized
 });

@@ -202,6 +202,9 @@ settings! {
     advanced length_bytes: size() => file.options.length_bytes;
     /// The size of a snapshot block, which is encoded, written and sent in one step.
     advanced snapshot_block: size() => file.options.snapshot_block;
+    /// The pause between two steps of the scrubber, which looks for damage in files and memory. A step reads 256 KiB.
+    /// Zero turns the scrubber off, and new snapshots are then not read back.
+    advanced scrub_pause: duration() => file.options.scrub_pause;
 
     ["tls"]
     /// The certificate that this member presents at its `client`, `http` and `etcd` addresses, followed by those of

@@ -87,6 +87,7 @@ batch_interval = "13ms"
 queue_max = 14
 snapshot_interval = 16
 snapshot_growth = 160_000
+scrub_pause = "70ms"
 length = 17
 length_bytes = 17_000
 snapshot_block = 1_800
@@ -140,6 +141,7 @@ fn every_key_sets_its_option() {
         slow_request: Span::millis(22),
         snapshot_interval: 16,
         snapshot_growth: 160_000,
+        scrub_pause: Span::millis(70),
         length: 17,
         length_bytes: 17_000,
         snapshot_block: 1800,

@@ -89,6 +89,7 @@ conditions! {
     CLIENT_MEMORY = warning("client-memory", client_memory);
     NOT_DURABLE = warning("not-durable", not_durable);
     ROOT_ON_LOOPBACK = warning("root-on-loopback", root_on_loopback);
+    DISK_DAMAGED = warning("disk-damaged", disk_damaged);
     DISK_SLOW = warning("disk-slow", disk_slow);
     DISK_NEARLY_FULL = warning("disk-nearly-full", disk_nearly_full);
     MEMORY_NEARLY_FULL = warning("memory-nearly-full", memory_nearly_full);
@@ -156,6 +157,10 @@ fn not_durable(report: &Report) -> Option<String> {
 
 fn root_on_loopback(report: &Report) -> Option<String> {
     describe_if(report.host.root_on_loopback, "with --root-on-loopback, every program on its machine is root")
+}
+
+fn disk_damaged(report: &Report) -> Option<String> {
+    report.scrub.unrepaired.as_ref().map(|file| format!("its file {file} is damaged, and is not repaired yet"))
 }
 
 fn disk_slow(report: &Report) -> Option<String> {

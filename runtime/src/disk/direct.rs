@@ -131,6 +131,42 @@ pub(super) fn read_first_block(folder: &Folder, id: FileId) -> io::Result<()> {
     open(folder, id)?.read_at(AlignedBuffer::new(BLOCK_BYTES).bytes(), 0).map(drop)
 }
 
+/// Reads past the page cache. The result is shorter than `length` only at the end of the file.
+#[cfg(target_os = "linux")]
+pub(super) fn read(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
+    use rustix::fs::{Advice, OFlags, fadvise, fcntl_setfl};
+    match fcntl_setfl(file, OFlags::DIRECT).map_err(io::Error::from).and_then(|()| read_blocks(file, offset, length)) {
+        // The file system has no direct I/O, or has larger blocks. Dropping the cached pages has the same effect.
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+            fcntl_setfl(file, OFlags::empty())?;
+            fadvise(file, 0, None, Advice::DontNeed)?;
+            read_blocks(file, offset, length)
+        }
+        result => result,
+    }
+}
+
+/// Other systems may answer from their cache.
+#[cfg(not(target_os = "linux"))]
+pub(super) fn read(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
+    read_blocks(file, offset, length)
+}
+
+fn read_blocks(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
+    let skipped = (offset % BLOCK_BYTES as u64) as usize;
+    let (start, end) = (offset - skipped as u64, skipped + length);
+    let (mut buffer, mut filled) = (AlignedBuffer::new(end.next_multiple_of(BLOCK_BYTES)), 0);
+    while filled < end {
+        match file.read_at(&mut buffer.bytes()[filled..], start + filled as u64) {
+            Ok(0) => break,
+            Ok(count) => filled += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Bytes::from(buffer.memory).slice(buffer.padding + skipped..buffer.padding + filled.clamp(skipped, end)))
+}
+
 /// Memory aligned to [`BLOCK_BYTES`].
 #[derive(Debug)]
 struct AlignedBuffer {

@@ -1,7 +1,7 @@
 //! Performs disk operations on the files of a data directory, as specified by [`DiskAction`].
 
 use super::{
-    direct::DirectFile,
+    direct::{self, DirectFile},
     health::DiskHealth,
     persistence::Persistence,
     watch::{inode_of, is_linked, is_not_found},
@@ -115,8 +115,8 @@ impl Files {
     /// cache. All data that the journal relies on was synced before, and a file has only one operation at a time. An
     /// I/O error is different: it may have damaged existing data, so the operation is never retried.
     pub(super) fn attempt(&self, action: &DiskAction) -> Result<DiskResult, Storage> {
-        if let DiskAction::Read { file, offset, length } = action {
-            return Ok(self.read(*file, *offset, *length));
+        if let DiskAction::Read { file, offset, length, from_device } = *action {
+            return self.read(file, offset, length, from_device);
         }
         let block_reason = if self.health.is_blocked() { self.health.state().block_reason.clone() } else { None };
         let result = match block_reason {
@@ -291,7 +291,8 @@ impl Files {
             return Err(io::ErrorKind::NotFound.into());
         }
         let mut state = self.health.state();
-        if let FileId::Segment(_) = id {
+        if let FileId::Segment(number) = id {
+            state.written_segment = number;
             let bytes: usize = writes.iter().map(|(_, bytes)| bytes.len()).sum();
             state.average_commit_bytes =
                 (state.average_commit_bytes * (AVERAGED_COMMITS - 1) + bytes) / AVERAGED_COMMITS;
@@ -313,21 +314,25 @@ impl Files {
         }
     }
 
-    /// Reads data that is to be sent to a peer. An error affects only that peer.
-    fn read(&self, id: FileId, offset: u64, length: u64) -> DiskResult {
+    fn read(&self, id: FileId, offset: u64, length: u64, from_device: bool) -> Result<DiskResult, Storage> {
         let read = || {
             let mut bytes = Vec::new();
             let mut file = self.folder.file(id, OFlags::RDONLY)?;
+            if from_device {
+                return direct::read(&file, offset, length as usize);
+            }
             file.seek(SeekFrom::Start(offset))?;
-            file.take(length).read_to_end(&mut bytes).map(|_| bytes)
+            file.take(length).read_to_end(&mut bytes).map(|_| bytes.into())
         };
         match read() {
-            Ok(bytes) => DiskResult::Read(bytes.into()),
+            Ok(bytes) => Ok(DiskResult::Read(bytes)),
+            // The scrubber would take a failure for damage.
+            Err(error) if from_device && is_shortage(&error) => Err(Storage::Shortage(error.to_string())),
             Err(error) => {
                 if let Some(suppressed) = self.record_failed_read() {
-                    tracing::warn!(file = %id, %error, suppressed, "cannot read part of a snapshot");
+                    tracing::warn!(file = %id, %error, suppressed, "cannot read part of a file");
                 }
-                DiskResult::Failed(disk_error(&error))
+                Ok(DiskResult::Failed(disk_error(&error)))
             }
         }
     }

@@ -31,6 +31,8 @@ pub(super) struct HealthState {
     pub(super) is_direct_io_refused: bool,
     /// The moving average of the bytes written per group commit.
     pub(super) average_commit_bytes: usize,
+    /// The segment that was written last.
+    pub(super) written_segment: u64,
     /// All files that must exist.
     pub(super) expected_files: BTreeSet<FileId>,
     /// The reason for which the watcher thread has blocked all writes. `None` if writes are not blocked.
@@ -64,6 +66,20 @@ impl DiskHealth {
         let state = self.state();
         let inode = |id| state.open_files.iter().find(|(open, _)| *open == id).map(|(_, file)| file.inode);
         state.expected_files.iter().map(|id| (*id, inode(*id))).collect()
+    }
+
+    /// Whether the node can replace this file: it is a snapshot, or a segment that is never written again.
+    pub(super) fn is_replaceable(&self, id: FileId) -> bool {
+        let state = self.state();
+        match id {
+            FileId::Identity => false,
+            FileId::Snapshot(_) => true,
+            // At most one file follows the segment that is being written.
+            FileId::Segment(number) => {
+                number < state.written_segment
+                    || state.expected_files.contains(&FileId::Segment(number.saturating_add(2)))
+            }
+        }
     }
 
     /// Whether this file is among those that must exist.

@@ -1,12 +1,12 @@
 //! Runs disk operations on background threads, so that the event loop never waits for the disk.
 //!
-//! There are two worker threads. Each performs one operation at a time, and wakes the event loop when the operation is
+//! There are three worker threads. Each performs one operation at a time, and wakes the event loop when that is
 //! done. The journal worker performs group commits. The layout worker creates and removes files and writes snapshots.
 //! They are separate because zeroing a segment takes hundreds of times as long as a group commit, and acknowledgements
 //! must not wait for the zeroing.
 //!
 //! While an operation on a file is outstanding, the next operation on that file goes to the same worker, so the
-//! operations stay in order.
+//! operations stay in order. Only the scrubber's reads keep no order: they have the third worker to themselves.
 //!
 //! Some errors are transient, such as a read-only file system or a lack of file descriptors. A worker retries such an
 //! operation until it succeeds. To the node this looks like a slow disk: the node acknowledges nothing meanwhile,
@@ -61,6 +61,7 @@ type Completion = (OpId, DiskResult, Option<Span>);
 pub(crate) struct Disk {
     journal: Worker,
     layout: Worker,
+    scrub: Worker,
     completions: Receiver<Completion>,
     outstanding: Vec<(OpId, FileId, WorkerKind)>,
     health: Arc<DiskHealth>,
@@ -68,13 +69,14 @@ pub(crate) struct Disk {
     sync_duration: Histogram,
     snapshot_write_duration: Histogram,
     pending_operations: Gauge,
-    _watch: Watch,
+    watch: Watch,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum WorkerKind {
     Journal,
     Layout,
+    Scrub,
 }
 
 struct Worker {
@@ -99,6 +101,9 @@ impl Disk {
         let existing_files = files.into_iter().map(|(file, _)| file).collect();
         let files = Files::in_folder(directory.folder().clone(), persistence, existing_files);
         let worker = |name: &str| Worker::start(name, files.clone(), completion_sender.clone(), waker.clone());
+        let mut scrub = worker("disk-scrub")?;
+        // It writes nothing, so a shutdown need not wait for it.
+        scrub.thread = None;
         let help = "Time to write and sync a group commit of log records. Every write waits for it";
         let sync_duration = registry.declare("ios_disk_sync_duration_seconds", help, duration_histogram());
         let help = "The same as `ios_disk_sync_duration_seconds`";
@@ -112,7 +117,8 @@ impl Disk {
             pending_operations: registry.gauge("ios_disk_operations_pending", "Disk operations in progress"),
             journal: worker("disk")?,
             layout: worker("disk-layout")?,
-            _watch: Watch::start(directory, files.health().clone(), waker.clone())?,
+            scrub,
+            watch: Watch::start(directory, files.health().clone(), waker.clone())?,
             completions,
             outstanding: Vec::new(),
             health: files.health().clone(),
@@ -135,11 +141,17 @@ impl Disk {
         }
     }
 
+    /// The files that were found deleted since the last call, and that the node can replace.
+    pub fn missing_files(&self) -> impl Iterator<Item = FileId> {
+        self.watch.missing.try_iter()
+    }
+
     /// Passes an operation to a worker.
     pub fn submit(&mut self, now: Time, op: OpId, action: DiskAction) {
         let file = action.file();
-        let earlier_op = self.outstanding.iter().find(|(_, other_file, _)| *other_file == file);
+        let earlier_op = self.outstanding.iter().find(|(_, other, kind)| *other == file && *kind != WorkerKind::Scrub);
         let kind = match (earlier_op, &action) {
+            (_, DiskAction::Read { from_device: true, .. }) => WorkerKind::Scrub,
             (Some((_, _, worker)), _) => *worker,
             (None, action) if is_group_commit(action) => WorkerKind::Journal,
             (None, _) => WorkerKind::Layout,
@@ -180,6 +192,7 @@ impl Disk {
         match kind {
             WorkerKind::Journal => &mut self.journal,
             WorkerKind::Layout => &mut self.layout,
+            WorkerKind::Scrub => &mut self.scrub,
         }
     }
 

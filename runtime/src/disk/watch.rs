@@ -5,6 +5,8 @@
 //! - a file created by the journal was unlinked, or replaced by another file of the same name; or
 //! - the directory is neither at the path by which it was opened, nor at the path that the system now reports for it.
 //!
+//! If only snapshots or finished segments were deleted, the node is told instead, and replaces them from its memory.
+//!
 //! Each rule compares the *current* device and inode of the path with those of the open handle. Cached inode numbers
 //! are not reliable: on overlayfs, a file is copied before its first write and gets a new number.
 //!
@@ -39,7 +41,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        mpsc::{RecvTimeoutError, Sender, channel},
+        mpsc::{Receiver, RecvTimeoutError, Sender, channel},
     },
     time::Duration,
 };
@@ -53,6 +55,8 @@ const CHECKS_PER_WRITE: u64 = 600;
 pub(super) struct Watch {
     /// Dropping this sender ends the thread.
     _stop: Sender<()>,
+    /// The deleted files that the node has to replace. Each is sent once.
+    pub(super) missing: Receiver<FileId>,
 }
 
 struct Watcher {
@@ -62,15 +66,23 @@ struct Watcher {
     health: Arc<DiskHealth>,
     clock: Clock,
     check_count: u64,
+    missing: Sender<FileId>,
 }
 
 impl Watch {
     /// Starts the thread. It wakes the event loop whenever writes become blocked or unblocked.
     pub(super) fn start(directory: &Directory, health: Arc<DiskHealth>, waker: Arc<Waker>) -> io::Result<Self> {
         let (stop_sender, stop_receiver) = channel();
+        let (missing, missing_receiver) = channel();
         let path = std::path::absolute(directory.path())?;
-        let mut watcher =
-            Watcher { path, folder: directory.folder().clone(), health, clock: Clock::default(), check_count: 0 };
+        let mut watcher = Watcher {
+            path,
+            folder: directory.folder().clone(),
+            health,
+            clock: Clock::default(),
+            check_count: 0,
+            missing,
+        };
         std::thread::Builder::new().name("disk-watch".to_owned()).spawn(move || {
             while {
                 if watcher.check() && waker.wake().is_err() {
@@ -79,21 +91,34 @@ impl Watch {
                 stop_receiver.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
             } {}
         })?;
-        Ok(Self { _stop: stop_sender })
+        Ok(Self { _stop: stop_sender, missing: missing_receiver })
     }
 }
 
 impl Watcher {
-    /// Checks once. Returns whether writes became blocked or unblocked.
+    /// Checks once. Returns whether there is news for the event loop.
     fn check(&mut self) -> bool {
         // An error of the probe is ignored, because the checks below or the real writes will report its cause.
         let _ = self.probe();
+        let has_missing_files = self.report_missing_files();
         let gone = describe_lost_file(&self.folder, &self.health)
             .or_else(|| describe_lost_directory(&self.path, self.folder.handle()));
         let is_read_only =
             || fstatvfs(self.folder.handle()).is_ok_and(|stats| stats.f_flag.contains(StatVfsMountFlags::RDONLY));
         let block_reason = gone.map(Storage::Gone).or_else(|| is_read_only().then_some(Storage::ReadOnly));
-        self.health.record_check(self.clock.now(), block_reason)
+        self.health.record_check(self.clock.now(), block_reason) || has_missing_files
+    }
+
+    /// Leaves the deleted files to the node, if it can replace all of them. Returns whether there were any.
+    fn report_missing_files(&self) -> bool {
+        let is_deleted = |id: &FileId| self.folder.stat(*id).is_err_and(|error| is_not_found(&error));
+        let deleted: Vec<FileId> = self.health.files().into_iter().map(|(id, _)| id).filter(is_deleted).collect();
+        if !deleted.iter().all(|id| self.health.is_replaceable(*id) && self.folder.parent_of(*id).is_ok()) {
+            return false;
+        }
+        // The journal may have removed a file itself in the meantime.
+        let expected = deleted.into_iter().filter(|id| self.health.state().expected_files.remove(id));
+        expected.filter(|id| self.missing.send(*id).is_ok()).count() > 0
     }
 
     /// Blocks while the disk hangs, which is how a hang is noticed.

@@ -65,6 +65,9 @@ const TABLE: &[Row] = &[
     ("ios_disk_free_bytes", |it| it.report.host.disk.limit.saturating_sub(it.report.host.disk.used),
         "Free space of the file system that holds the data directory"),
     ("ios_disk_size_bytes", |it| it.report.host.disk.limit, "Size of the file system that holds the data directory"),
+    ("ios_scrub_passes_total", |it| it.report.scrub.passes, "Complete passes of the scrubber over files and memory"),
+    ("ios_scrub_damaged_files_total", |it| it.report.scrub.found,
+        "Files that the running member has found damaged or missing. It repairs them, but its disk may be failing"),
 
     ("etcd_server_has_leader", |it| it.report.status.leader.is_some().into(), "The same as `ios_has_leader`"),
     ("etcd_server_is_leader", |it| (it.report.status.role == Role::Leader).into(), "1 if this member leads"),
@@ -123,6 +126,9 @@ impl Diagnostics {
         let age = ConstGauge::new(backup.map_or(f64::INFINITY, |it| now.since(it.time).0 as f64 / 1e9));
         let help = "The age of the last backup that `ios backup` has reported; `+Inf` if there is none";
         registry.add("ios_backup_age_seconds", help, age);
+        let age = ConstGauge::new(report.scrub.age.map_or(f64::INFINITY, super::seconds));
+        let help = "The time since the scrubber's last complete pass, or since the start; `+Inf` if it is off";
+        registry.add("ios_scrub_age_seconds", help, age);
         // Alerts divide the used size by the quota. So "no quota" is reported as infinity, because 0 would make those
         // alerts fire.
         let quota = Some(report.usage.state.limit).filter(|limit| *limit > 0).map_or(f64::INFINITY, |it| it as f64);

@@ -140,6 +140,8 @@ oracles! {
     /// A copy of a disk stops if its original answers, or if it meets a witness of what it has forgotten. No other
     /// member stops, and no acknowledged write is lost. If a copy forks the log, reads agree once the sides meet.
     Copies = "copies",
+    /// A running member repairs its damaged files, stops if its memory is damaged, and reports no other damage.
+    Scrub = "scrub",
     /// Without faults, every member serves or redirects each request as its options say, without a retry or a timeout.
     Requests = "requests",
     /// Without faults, each operation takes the message delays and syncs of the table of costs, and waits for no timer.

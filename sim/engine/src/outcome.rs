@@ -163,6 +163,8 @@ counters! {
     Inspections: Fault = "inspections",
     /// Members that reported wrong hashes of their state.
     WrongStateHashes: Fault = "states_miscounted",
+    /// Bits that flipped in the memory of a member.
+    BitsFlipped: Fault = "bits_flipped",
     /// Times that all members were told of a view far higher than their own.
     ViewsOutbid: Fault = "views_outbid",
     /// Loads of large writes, sent in one burst or at a fixed rate.

@@ -226,6 +226,7 @@ impl Setup {
             explicit_commit: false,
             participant: Participant::Redirect,
             elect_at_bootstrap: false,
+            scrub_pause: Span::ZERO,
             ..Options::default()
         };
         (self.mode.set)(&mut options);

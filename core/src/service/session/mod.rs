@@ -49,7 +49,7 @@ mod table;
 pub use counting::StampFilter;
 pub use replies::IN_FLIGHT_MAX;
 
-use super::{Access, ApplyContext, PREFETCH_MAX, Service, capture::Captured, hash_words, word_bytes};
+use super::{Access, ApplyContext, PREFETCH_MAX, Scrubbed, Service, capture::Captured, hash_words, word_bytes};
 use crate::{
     audit::{self, AuditResult},
     batch::{Batch, Command},
@@ -65,7 +65,7 @@ use crate::{
     service::origin::{Origin, RESTORE_GAP, RestoredLeases},
     time::{Expiries, Span, Time},
     unix_time::UnixTime,
-    work::Debts,
+    work::{Debts, Work},
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -146,6 +146,8 @@ pub struct Machine<S> {
     capture: SnapshotStage,
     /// The ids of ended sessions that the current snapshot has yet to return.
     captured_ended: Vec<SessionId>,
+    /// A snapshot has met sessions or capacities that do not match their hashes.
+    is_corrupt: bool,
 }
 
 /// Which part a snapshot in progress returns next.
@@ -213,6 +215,7 @@ impl<S: Service> Machine<S> {
             captured_capacities: None,
             capture: SnapshotStage::Idle,
             captured_ended: Vec::new(),
+            is_corrupt: false,
         }
     }
 
@@ -457,12 +460,27 @@ impl<S: Service> Machine<S> {
         &self.service
     }
 
-    /// Lets a restore replay an archive on the state of a backup. A running node never exposes its state this way.
+    /// Lets a restore replay an archive on the state of a backup.
     pub fn service_mut(&mut self) -> &mut S {
         &mut self.service
     }
 
-    /// See [`Service::free_garbage`].
+    #[inline]
+    pub(crate) fn is_corrupt(&self) -> bool {
+        self.is_corrupt || self.service.is_corrupt()
+    }
+
+    /// Like [`Service::scrub`], for the rest of the state.
+    pub(crate) fn scrub_sessions(&mut self, budget: &mut Work) -> Scrubbed {
+        if self.has_intact_lists() { self.sessions.scrub(budget) } else { Scrubbed::Corrupt }
+    }
+
+    /// Checks the ended sessions and the capacities. Both lists are short.
+    fn has_intact_lists(&self) -> bool {
+        let capacities_hash = self.capacities.lowest().map_or(0, |_| xxh3_64(&self.capacities.encode()));
+        self.sessions.ended.is_intact() && self.capacities_hash == capacities_hash
+    }
+
     pub(crate) fn free_garbage(&mut self) {
         self.service.free_garbage();
     }
@@ -513,6 +531,7 @@ impl<S: Service> Machine<S> {
 
     /// Starts a snapshot of the current state, in constant time.
     pub fn snapshot_begin(&mut self) {
+        self.is_corrupt |= !self.has_intact_lists();
         self.sessions.snapshot_begin();
         self.captured_ended = self.sessions.ended.ids().collect();
         self.captured_capacities = Some(self.capacities.clone()).filter(|capacities| !capacities.0.is_empty());
@@ -550,6 +569,7 @@ impl<S: Service> Machine<S> {
                 let captured = self.sessions.snapshot_next(&mut taken);
                 let next = if captured == Captured::End { SnapshotStage::Service } else { SnapshotStage::Sessions };
                 self.capture = taken.map_or(next, |session| {
+                    self.is_corrupt |= !session.is_intact;
                     let (id, active, mark) = session.head();
                     part.push(PartTag::Session as u8);
                     let owner = session.owner.map_or(0, NonZeroU64::get);

@@ -31,7 +31,6 @@ impl EndedSessions {
     }
 
     pub fn insert(&mut self, id: SessionId) {
-        let hash = |id: SessionId| hash_words([id.index.0, u64::from(id.position)]);
         if self.ids.insert(id) {
             self.hash_sum = self.hash_sum.wrapping_add(hash(id));
         }
@@ -46,7 +45,15 @@ impl EndedSessions {
         self.ids.iter().copied()
     }
 
+    pub fn is_intact(&self) -> bool {
+        self.ids().map(hash).fold(0, u64::wrapping_add) == self.hash_sum
+    }
+
     pub fn fingerprint(&self) -> u64 {
         self.hash_sum
     }
+}
+
+fn hash(id: SessionId) -> u64 {
+    hash_words([id.index.0, u64::from(id.position)])
 }

@@ -9,10 +9,12 @@ use crate::{
     fair::{Shares, Tenant},
     ids::{Revision, Sequence, SessionId},
     service::{
+        Scrubbed, Sweep,
         capture::{Capture, Captured},
         hash_words,
     },
     time::{Span, Time},
+    work::{self, Work},
 };
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::{num::NonZeroU64, ops::Bound};
@@ -35,12 +37,14 @@ pub(super) struct Sessions {
     cached_bytes: usize,
     /// The snapshot in progress.
     capture: Option<Capture<SessionId, Session>>,
+    sweep: Sweep<SessionId>,
 }
 
 /// A session as it was when the snapshot started.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct CapturedSession {
     id: SessionId,
+    pub is_intact: bool,
     pub owner: Option<NonZeroU64>,
     last_active: Time,
     replies: Replies,
@@ -62,6 +66,10 @@ struct Session {
 impl Session {
     fn rehash(&mut self, id: SessionId) {
         self.hash = self.compute_hash(id, self.replies.fingerprint());
+    }
+
+    fn is_intact(&self, id: SessionId) -> bool {
+        self.hash == self.compute_hash(id, self.replies.fingerprint()) && self.replies.audit().is_ok()
     }
 
     fn compute_hash(&self, id: SessionId, replies_hash: u64) -> u64 {
@@ -95,6 +103,7 @@ impl Sessions {
             hash_sum: 0,
             cached_bytes: 0,
             capture: None,
+            sweep: Sweep::default(),
         }
     }
 
@@ -213,6 +222,13 @@ impl Sessions {
         self.hash_sum.wrapping_add(self.ended.fingerprint())
     }
 
+    pub fn scrub(&mut self, budget: &mut Work) -> Scrubbed {
+        self.sweep.step(&self.by_id, budget, |id, session| {
+            let is_intact = session.is_intact(*id) && self.expiry_queue.contains(&(session.check_at, *id));
+            is_intact.then(|| 2 * work::SEARCH + work::comparing(session.replies.shared_bytes()))
+        })
+    }
+
     // ---- Snapshots.
 
     pub fn snapshot_begin(&mut self) {
@@ -230,7 +246,7 @@ impl Sessions {
         let first = |from: Bound<&SessionId>| self.by_id.range((from, Bound::Unbounded)).next();
         let captured = capture.step(first, |id, session| {
             let Session { owner, last_active, replies, .. } = session.clone();
-            *copy = Some(CapturedSession { id: *id, owner, last_active, replies });
+            *copy = Some(CapturedSession { id: *id, is_intact: session.is_intact(*id), owner, last_active, replies });
         });
         if captured == Captured::End {
             self.capture = None;

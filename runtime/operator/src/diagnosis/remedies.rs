@@ -73,6 +73,15 @@ pub(super) fn not_durable(subject: &Subject<'_>) -> Advice {
     restart(subject.member).preceded_by(&first_step)
 }
 
+pub(super) fn disk_damaged(subject: &Subject<'_>) -> Advice {
+    format!(
+        "do not stop it: it repairs the file from its memory. If this lasts, make room on the disk of {}, or replace \
+         that disk",
+        subject.data_directory()
+    )
+    .into()
+}
+
 pub(super) fn disk_slow(_: &Subject<'_>) -> Advice {
     "give the data directory a disk of its own, or a faster one".into()
 }

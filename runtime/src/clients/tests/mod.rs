@@ -161,6 +161,7 @@ impl Fixture {
         let ClientUsage { connections, memory, refusals, .. } = self.clients.usage();
         let report = Report {
             quotas: Default::default(),
+            scrub: Default::default(),
             status: self.status.clone(),
             client_addresses: BTreeMap::new(),
             queued: Utilization { used: 6, limit: 10 },

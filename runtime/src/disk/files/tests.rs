@@ -157,7 +157,12 @@ fn a_write_beyond_the_end_makes_a_file_longer_and_part_of_it_can_be_read() {
     let writes = vec![(6, Bytes::from_static(b"tail"))];
     assert_eq!(files.perform(&DiskAction::Write { file: SEGMENT, writes }), DiskResult::Done);
     assert_eq!(content(&root), b"head\0\0tail");
-    let read = |file, offset, length| files.perform(&DiskAction::Read { file, offset, length });
+    let read = |file, offset, length| {
+        let [cached, direct] =
+            [false, true].map(|from_device| files.perform(&DiskAction::Read { file, offset, length, from_device }));
+        assert_eq!(cached, direct);
+        cached
+    };
     assert_eq!(read(SEGMENT, 2, 5), DiskResult::Read(Bytes::from_static(b"ad\0\0t")));
     assert_eq!(read(SEGMENT, 8, 5), DiskResult::Read(Bytes::from_static(b"il")));
     assert_eq!(read(FileId::Segment(2), 0, 5), DiskResult::Failed(DiskError::Io));

@@ -105,10 +105,22 @@ fn probes_write_only_once_in_ten_minutes() {
     let Fixture { root: _root, path, folder, files } = fixture();
     let (health, long_ago) = (files.health().clone(), std::time::UNIX_EPOCH);
     folder.handle().set_modified(long_ago).unwrap();
-    let mut watcher = Watcher { path, folder, health, clock: Clock::default(), check_count: 0 };
+    let mut watcher = Watcher { path, folder, health, clock: Clock::default(), check_count: 0, missing: channel().0 };
     let first_write = (1..1000).find(|_| {
         watcher.check();
         fs::metadata(&watcher.path).unwrap().modified().unwrap() != long_ago
     });
     assert_eq!(first_write, Some(600));
+}
+
+#[test]
+fn only_the_segment_that_is_written_cannot_be_replaced() {
+    let Fixture { root: _root, path, folder, files } = fixture();
+    let (health, (missing, reported)) = (files.health().clone(), channel());
+    let mut watcher = Watcher { path, folder, health, clock: Clock::default(), check_count: 0, missing };
+    for (file, expected) in [(FIRST, (Some(FIRST), false)), (SECOND, (None, true))] {
+        watcher.folder.remove(file).unwrap();
+        assert!(watcher.check());
+        assert_eq!((reported.try_recv().ok(), watcher.health.is_blocked()), expected);
+    }
 }

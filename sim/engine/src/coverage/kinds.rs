@@ -131,9 +131,8 @@ kinds! {
         NotRunning Unverified Unasked OldView NotProposed Duplicate OtherIncarnation Incomplete Leased OutOfRange
     } never { Stranger Impostor UnknownOp };
     // `Divergence` and `State` are not goals: a leader whose state has diverged stops only if so many members differ
-    // from it that no majority can agree with it. A simulated learner is never `TooSmall`, and
-    // no bit flips in memory.
-    Fault { Disk Refused Removed } never { Divergence State TooSmall Memory };
+    // from it that no majority can agree with it. A simulated learner is never `TooSmall`.
+    Fault { Disk Memory Refused Removed } never { Divergence State TooSmall };
     QuorumSpec { Majority NonStrictMajority AllIn OneIn Fixed Weighted Grid Explicit };
     Delegate { None Rotate Forwarder };
     Participant { Redirect Forward Refer };

@@ -75,6 +75,9 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
     }
     cluster.quick_start = !substream.one_in(3);
     cluster.options.elect_at_bootstrap = substream.coin();
+    if substream.one_in(3) {
+        cluster.options.scrub_pause = Span(substream.log_uniform_nanos(Span::millis(2).0, Span::millis(20).0));
+    }
     cluster
 }
 

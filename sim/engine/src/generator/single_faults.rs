@@ -8,8 +8,8 @@ use super::{
 use crate::scenario::{
     Action, ClientId, Cluster, FaultDuration, Flap, Target,
     faults::{
-        Blocked, CloseClient, Component, Crash, CrashAll, CrashClient, Disconnect, FailDisk, FillDisk, Inspect, Jump,
-        Miscount, Outbid, Pause, PauseClient, Power, Ppm, Round, Shift, Skew, SlowDown, Stop, Transfer,
+        Blocked, CloseClient, Component, Crash, CrashAll, CrashClient, Disconnect, FailDisk, FillDisk, Flip, Inspect,
+        Jump, Miscount, Outbid, Pause, PauseClient, Power, Ppm, Round, Shift, Skew, SlowDown, Stop, Transfer,
     },
 };
 use iosdb_core::{NodeId, Span, Time};
@@ -29,6 +29,7 @@ pub(super) fn single_faults(random: &mut RandomFaults<'_>) {
     inspections(random);
     wrong_hashes(random);
     high_views(random);
+    flipped_bits(random);
 }
 
 fn crashes(random: &mut RandomFaults<'_>) {
@@ -173,4 +174,9 @@ fn high_views(random: &mut RandomFaults<'_>) {
         let round = Round((1 << bits) - random.draw.range(1, 3));
         random.add(at, Outbid { round });
     }
+}
+
+fn flipped_bits(random: &mut RandomFaults<'_>) {
+    let is_enabled = random.kinds.processes && random.draw.one_in(3);
+    random.add_several(is_enabled, 3, |draw, cluster, _| Flip { node: draw.fault_target(cluster.nodes) }.into());
 }

@@ -338,6 +338,7 @@ impl EventKind {
             | Note::Reassigned { .. }
             | Note::SnapshotLost { .. }
             | Note::BatchUnreadable { .. }
+            | Note::Damaged { .. }
             | Note::Restored { .. }
             | Note::TransferAborted { .. }
             | Note::StateDiffers { .. }

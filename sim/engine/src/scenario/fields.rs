@@ -246,6 +246,7 @@ record! { Cluster {
     "length" => options.length;
     "length_bytes" => options.length_bytes;
     "snapshot_block" => options.snapshot_block;
+    "scrub_pause" => options.scrub_pause;
     "segment_bytes" => options.journal.segment_bytes;
     "segment_records" => options.journal.segment_records;
     "seal" => options.journal.seal;

@@ -251,6 +251,7 @@ impl Default for Cluster {
                 max_batch_bytes: 4 << 10,
                 queue_max: 1024,
                 reads_max: 1024,
+                scrub_pause: Span::ZERO,
                 ..Options::default()
             },
             store_limits: WorkLimits::DEFAULT,

@@ -64,6 +64,7 @@ at 20ms jump leader -500us for=7ms
 at 20ms jump n0 1s for=7ms times=5 gap=3ms
 at 20ms inspect n2
 at 20ms miscount leader for=7ms
+at 20ms flip leader
 at 20ms outbid 65534
 at 21ms change leader quorum=fixed:2 window=4 lease=300ms/500ppm
 at 22ms change n1 lease=off
@@ -159,7 +160,7 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
          max_batch_bytes, batch_interval, elect_at_bootstrap, explicit_commit, \
          thrifty, delegate, participant, participant_read, \
          queue_max, reads_max, snapshot_interval, snapshot_growth, length, length_bytes, snapshot_block, \
-         segment_bytes, segment_records, seal, seal_idle, fetch_entries, fetch_bytes, promise_entries, \
+         scrub_pause, segment_bytes, segment_records, seal, seal_idle, fetch_entries, fetch_bytes, promise_entries, \
          promise_bytes, omitted_bytes, resend_proposals, log_gap_entries, withheld_effects, disk_backlog_bytes, \
          compact_entries, lease_rounds, queue_bytes, urgent_bytes, snapshot_reads, snapshot_keys_per_step, \
          ready_read_bytes, slow_client_bytes, work_per_step, watch_response_bytes, \

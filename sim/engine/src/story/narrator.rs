@@ -234,6 +234,7 @@ impl Narrator {
             }
             Note::Installed { index, .. } => format!("{node} installs a snapshot up to index {index}."),
             Note::BatchUnreadable { index } => format!("{node} cannot read its batch at index {index}."),
+            Note::Damaged { file } => format!("{node} finds its {file} damaged, and replaces it."),
             Note::SnapshotLost { index } => format!("{node} finds its snapshot of index {index} damaged."),
             Note::StateDiffers { index, .. } => {
                 format!("{node} finds that its state at index {index} differs from that of its peers.")

@@ -48,7 +48,7 @@ impl World {
     fn audit_without_clients(&mut self, id: NodeId) -> AuditResult {
         let now = self.now();
         let process = &mut self.processes[usize::from(id.0)];
-        let Some(mut node) = process.node.clone() else { return Ok(()) };
+        let Some(mut node) = process.node.clone().filter(|_| !process.has_flipped_bit) else { return Ok(()) };
         let connections = (0..).zip(&self.connections).filter(|(_, it)| it.node == (id, process.incarnation));
         let closed: Vec<ConnectionId> = connections.map(|(number, _)| ConnectionId(number)).chain([OPERATOR]).collect();
         let (now, mut outputs) = (process.clock.read(now), Vec::new());
@@ -65,6 +65,10 @@ impl World {
     }
 
     fn audit(&mut self, id: NodeId) {
+        if self.processes[usize::from(id.0)].has_flipped_bit {
+            return;
+        }
+        self.check_scrubber(id);
         let process = &mut self.processes[usize::from(id.0)];
         let (Some(node), Some(ghost), Some(config)) = (&process.node, &self.ghost, &self.config) else { return };
         self.outcome.checks.count(Oracle::Audit);

@@ -65,7 +65,10 @@ impl World {
                 }
                 self.deliver_to_member(node, item);
             }
-            Scheduled::DiskDone { node, op } => self.disk_done(node, op),
+            Scheduled::DiskDone { node, op } => match self.processes[usize::from(node.0.0)].finish_device_read(op) {
+                Some(result) => self.deliver_to_member(node.0, Scheduled::DiskReported { node, op, result }),
+                None => self.disk_done(node, op),
+            },
             Scheduled::DiskReported { node, .. } | Scheduled::DiskBlocked { node, .. } => {
                 self.deliver_to_member(node.0, item)
             }
@@ -493,6 +496,11 @@ impl World {
         let disk = &self.scenario.disk;
         let rng_key = [node, u64::from(incarnation), op.0];
         let mut latency = self.choose.span(disk.latency, Stream::DiskLatency, &rng_key);
+        if let DiskAction::Read { file, offset, length, from_device: true } = action {
+            self.processes[usize::from(id.0)].device_reads.push((op, file, offset, length));
+            // A read needs no sync.
+            return self.schedule_after(Some(Span(latency.0 / 4)), Scheduled::DiskDone { node: (id, incarnation), op });
+        }
         latency = latency + self.processes[usize::from(id.0)].impairment.slow_disk;
         if !self.is_healed(id) {
             if self.choose.chance(disk.slow, Stream::DiskSlow, &rng_key) {
@@ -571,7 +579,7 @@ impl World {
         let mut may_complete_repair = false;
         let result = match (error, &action) {
             (Some(error), _) => DiskResult::Failed(error),
-            (None, DiskAction::Read { file, offset, length }) => {
+            (None, DiskAction::Read { file, offset, length, .. }) => {
                 let read = self.processes[usize::from(id.0)].disk.read(*file, *offset, *length as usize);
                 read.map_or_else(DiskResult::Failed, |bytes| DiskResult::Read(bytes.into()))
             }
@@ -617,6 +625,9 @@ impl World {
             // The node has joined with a new disk, and its peers have not yet noticed that the old disk is gone.
             (Fault::Refused { why: LinkRefusal::Taken(_), .. }, _) if self.has_joined(id) => {
                 self.stop(id, false, Some(Span::millis(100)));
+            }
+            (Fault::Memory, _) if self.processes[usize::from(id.0)].has_flipped_bit => {
+                self.stop(id, false, Some(Span::millis(10)));
             }
             (Fault::Removed { epoch }, _) => self.stop_removed_member(id, *epoch),
             // Members with the `Miscount` fault report wrong state hashes. The leader stops itself if the members that

@@ -112,6 +112,8 @@ pub struct FaultBudget {
     damage_undetected: NodeSet,
     /// Nodes whose disk was damaged and is clean again.
     repaired: NodeSet,
+    /// Nodes whose identity has rotted. That alone does not make a disk `damaged`.
+    rotted_identities: NodeSet,
     disks: Vec<DiskState>,
     /// Nodes whose disk has lost, or may lose, data without anybody being able to detect it.
     lying_disks: NodeSet,
@@ -330,6 +332,10 @@ impl FaultBudget {
     pub fn relies_on_repairs(&self) -> bool {
         let clean = self.stable_members.difference(self.damaged);
         self.has_phase1_quorum(clean) && !self.has_phase1_quorum(clean.difference(self.repaired))
+    }
+
+    pub(super) fn was_ever_damaged(&self, id: NodeId) -> bool {
+        self.damaged.union(self.repaired).union(self.rotted_identities).contains(id)
     }
 
     /// Records damage to the disk of a node.
@@ -567,7 +573,10 @@ impl FaultBudget {
                 self.mark_damaged(id);
             }
             None if part == RotPart::Snapshot => self.mark_damaged(id),
-            None => disk.damaged_identity_slots.push(offset),
+            None => {
+                disk.damaged_identity_slots.push(offset);
+                self.rotted_identities.insert(id);
+            }
             Some(_) => self.mark_damaged(id),
         }
     }

@@ -90,6 +90,8 @@ impl World {
         (process.node, process.deadline) = (None, None);
         process.paused = false;
         process.deferred.clear();
+        process.device_reads.clear();
+        (process.has_flipped_bit, process.clean_after_passes) = (false, None);
         (process.leading, process.leader_contact) = Default::default();
         process.links.fill(None);
         process.restart_after_disk_error = None;
@@ -191,6 +193,7 @@ impl World {
             (Ok(node), Some(recovered)) => {
                 let process = &mut self.processes[position];
                 process.node = Some(node);
+                process.has_opened_intact = super::scrubbing::is_intact(&recovered);
                 if process.impairment.is_disk_blocked {
                     let node = (id, process.incarnation);
                     self.queue.put(now, Class::Ready, Scheduled::DiskBlocked { node, blocked: true });

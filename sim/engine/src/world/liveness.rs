@@ -79,6 +79,9 @@ impl World {
         self.mark_healing();
         self.phase_start = self.progress();
         self.plan.clear();
+        // A member with a flipped bit may stop at any time, which would be a fault after the healing.
+        let flipped: NodeSet = self.processes.iter().filter(|it| it.has_flipped_bit).map(|it| it.id).collect();
+        flipped.iter().for_each(|id| _ = self.crash(id, false, None));
         // All throttles end. Otherwise a leader that is not stable could limit throughput forever through a throttled
         // link.
         for process in &mut self.processes {

@@ -88,6 +88,7 @@ mod rebuilding;
 mod requested_changes;
 mod resources;
 mod rights;
+mod scrubbing;
 mod silence;
 mod subject;
 mod store_clients;

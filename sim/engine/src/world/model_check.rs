@@ -147,6 +147,10 @@ impl World {
     /// even if a crash drops it later, because the member did compute it, and other members must compute the same.
     #[inline]
     pub(super) fn end_model_step(&mut self, id: NodeId, start: StepStart, outputs: &[Output]) {
+        // The member has discarded what it computed in this step.
+        if let [.., Output::Fence(iosdb_core::Fault::Memory)] = outputs {
+            return;
+        }
         if self.subject.is_none()
             && let Err(text) = self.check_step(id, start, outputs)
         {
@@ -189,7 +193,10 @@ impl World {
                 self.check_response(id, *connection, response, applied_range, start.leader_time)?;
             }
         }
-        if applied_range.0 != applied_range.1 && self.scenario.workload.random_clients > 0 {
+        if applied_range.0 != applied_range.1
+            && self.scenario.workload.random_clients > 0
+            && !self.processes[usize::from(id.0)].has_flipped_bit
+        {
             self.check_state(id, applied_range.1)?;
         }
         Ok(())

@@ -62,6 +62,7 @@ fn counter_of(note: &Note) -> Option<Counter> {
         | Note::Slow { .. }
         | Note::LimitReached(_)
         | Note::BatchUnreadable { .. }
+        | Note::Damaged { .. }
         | Note::Admin { .. }
         | Note::Audit { .. }
         | Note::AuditedRead { .. }

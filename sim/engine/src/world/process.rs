@@ -9,7 +9,7 @@ use super::{
     scheduled::{IncarnationNumber, Scheduled},
 };
 use crate::subject::AnyService;
-use iosdb_core::{Incarnation, Node, NodeId, Span, Time, Timer, View};
+use iosdb_core::{DiskResult, FileId, Incarnation, Node, NodeId, OpId, ReadDisk, Span, Time, Timer, View};
 
 /// At most this many scheduled events are held back for a paused node; further events are lost. The limit models the
 /// finite buffers of the node's peers and clients.
@@ -30,6 +30,14 @@ pub struct Process {
     pub level: u32,
     /// Whether the process is paused.
     pub paused: bool,
+    /// Whether a bit has flipped in the memory of the running node.
+    pub has_flipped_bit: bool,
+    /// Whether the node found nothing missing when it started.
+    pub has_opened_intact: bool,
+    /// The number of passes by which the scrubber must have found the latest rot.
+    pub clean_after_passes: Option<u64>,
+    /// The scrubber's reads. They keep no order with the operations of `disk`.
+    pub device_reads: Vec<(OpId, FileId, u64, u64)>,
     /// Whether a disk operation has ever failed for lack of space.
     pub has_run_out_of_space: bool,
     /// When the running node retries such an operation, on the member's own clock.
@@ -103,6 +111,10 @@ impl Process {
             clock: Clock::new(Time::ZERO, Time::ZERO, 0),
             incarnation: 0,
             paused: false,
+            has_flipped_bit: false,
+            has_opened_intact: false,
+            clean_after_passes: None,
+            device_reads: Vec::new(),
             has_run_out_of_space: false,
             disk_retry_at: None,
             deferred: Vec::new(),
@@ -137,6 +149,13 @@ impl Process {
         peer_incarnations.clear();
         peer_incarnations.resize(peers, Incarnation::default());
         *self = Process { disk, deferred, links, peer_incarnations, ..Process::new(self.id, 0) };
+    }
+
+    /// The result of `op`, if it is one of `device_reads`.
+    pub fn finish_device_read(&mut self, op: OpId) -> Option<DiskResult> {
+        let (_, file, offset, length) = self.device_reads.extract_if(.., |read| read.0 == op).next()?;
+        let read = self.disk.read(file, offset, length as usize);
+        Some(read.map_or_else(DiskResult::Failed, |bytes| DiskResult::Read(bytes.into())))
     }
 
     /// Whether a node runs here, paused or not.

@@ -160,6 +160,8 @@ faults! {
     "inspect" Inspect { node: Target }
     /// The node reports wrong hashes of its state, as if its memory were damaged.
     "miscount" Miscount { node: Target, fault_duration: FaultDuration }
+    /// A bit of a current or past value flips in the memory of the node. If the node stops, it is restarted.
+    "flip" Flip { node: Target }
     /// All nodes learn of a view with this round, so that the next leaders have views above it.
     "outbid" Outbid { round: Round }
     /// An operator requests a configuration change at a node. Only a leader accepts it, and only if no other change is

@@ -18,6 +18,7 @@ mod divergence;
 mod machines;
 mod requests;
 mod restore;
+mod scrub;
 
 pub(super) use restore::{Backup, filter_backup};
 
@@ -47,6 +48,7 @@ const COPIES_PPM: u32 = 50_000;
 const DIVERGENCE_PPM: u32 = 25_000;
 const REQUESTS_PPM: u32 = 50_000;
 const COSTS_PPM: u32 = 50_000;
+const SCRUB_PPM: u32 = 50_000;
 const ARCHIVE_PPM: u32 = 25_000;
 
 /// The maximum number of members in a drill's cluster.
@@ -83,6 +85,9 @@ impl World {
         if let Some(mut random) = draw(REQUESTS_PPM, 3) {
             let options = self.draw_options(&mut random);
             self.record_drill(Oracle::Requests, requests::run(options, &mut random));
+        }
+        if let Some(mut random) = draw(SCRUB_PPM, 33) {
+            self.record_drill(Oracle::Scrub, scrub::run(&mut random));
         }
         if let Some(mut random) = draw(COSTS_PPM, 4) {
             self.record_drill(Oracle::Costs, costs::run(&mut random));

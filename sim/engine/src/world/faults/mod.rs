@@ -50,7 +50,7 @@ pub struct Occurrence {
 }
 
 impl Occurrence {
-    fn node(self) -> NodeId {
+    pub(super) fn node(self) -> NodeId {
         self.target.expect("the fault has a target").0
     }
 
@@ -94,6 +94,7 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
         Action::Jump(fault) => fault,
         Action::Inspect(fault) => fault,
         Action::Miscount(fault) => fault,
+        Action::Flip(fault) => fault,
         Action::Outbid(fault) => fault,
         Action::Change(fault) => fault,
         Action::Replace(fault) => fault,

@@ -109,6 +109,8 @@ pub(super) fn run(random: &mut Random) -> Checked {
 impl Setup {
     fn start(&self, kind: Kind) -> Cluster {
         let mut options = Options { participant_read: kind == Kind::Read(ReadMode::Participant), ..Options::default() };
+        // This driver would count the reads of the scrubber as syncs.
+        options.scrub_pause = Span::ZERO;
         options.heartbeat = options.heartbeat.times(self.heartbeat_factor);
         options.election_timeout = options.election_timeout.times(self.heartbeat_factor);
         let lease = Lease { duration: options.election_timeout, clock_error_ppm: 1000 };

@@ -1,0 +1,386 @@
+//! Looks for damage in the files of a running node, and repairs them. The [node](crate::node) sets the pace.
+//!
+//! A pass reads the identity, the snapshot, and the segments from the newest to the oldest. All reads go to the device.
+//! Each block of a new snapshot is read back too, so the log is never dropped for a snapshot that was not stored.
+//!
+//! # Why it is safe
+//! A running node has in memory all that it has promised, and all that it has accepted and not yet executed. So a
+//! repair needs only steps that the journal may take at any time, and a crash in between is an ordinary one:
+//! - The identity is updated without a change.
+//! - A snapshot is replaced by a new one.
+//! - A segment is closed, and dropped once a snapshot covers it. A node that cannot execute that far first gets the
+//!   missing batches or a snapshot from its peers.
+//!
+//! # Why intact files are left alone
+//! Reads are not ordered with writes. So only bytes that never change are judged, and only if their file is still in
+//! use when the read ends. A part counts as damaged after [`ATTEMPTS`] bad reads in a row.
+
+use super::{
+    Journal, SnapshotSeal,
+    block::{self, BLOCK_BYTES, Block},
+    identity::{self, StoredIdentity},
+    manifest::SegmentEntry,
+    record::{HEADER_BYTES, Header, RECORD_MAGIC, SLOT_BYTES, SLOT_MAGIC},
+    segment::{SegmentHeader, TABLE_OFFSET, blank_slot, slot_offset},
+    snapshot::{self, checksum},
+};
+use crate::{
+    ids::{Index, OpId},
+    interface::{DiskAction, DiskResult, FileId, Note, Output},
+    time::{Span, Time},
+};
+use alloc::{collections::BTreeSet, vec::Vec};
+use bytes::Bytes;
+use core::ops::Range;
+
+/// The most bytes of one read, unless a single record or block is longer.
+pub(crate) const SCRUB_BYTES: u64 = 256 << 10;
+const SLOTS_PER_READ: u32 = 1024;
+/// How many slots after the last sealed one are checked. After a crash, they show where the log ends.
+const NEXT_SLOTS: u32 = 32;
+const ATTEMPTS: u8 = 3;
+/// After a snapshot could not be read back, the next one waits at least this long.
+const SNAPSHOT_RETRY_INTERVAL: Span = Span::secs(1);
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Scrub {
+    /// What the pass reads next; `None` between passes.
+    part: Option<Part>,
+    read: Option<OpId>,
+    bad_reads: u8,
+    reads_snapshots_back: bool,
+    /// The reads of blocks that were just written, each with the number of its attempt.
+    read_backs: Vec<(OpId, u8)>,
+    pub(super) next_snapshot_at: Option<Time>,
+    /// The files that are not repaired yet. At most one is a snapshot.
+    damaged: BTreeSet<FileId>,
+    found: u64,
+}
+
+impl Scrub {
+    pub(super) fn forget_snapshots(&mut self) {
+        self.damaged.retain(|file| !matches!(file, FileId::Snapshot(_)));
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Part {
+    /// With the generation that was durable when the read began.
+    Identity(u64),
+    /// Blocks from `first` on. `sum` is the checksum of the earlier ones.
+    Snapshot {
+        seal: SnapshotSeal,
+        first: u64,
+        sum: u64,
+    },
+    SegmentHeader(SegmentEntry),
+    /// Slots from `first` on. `hash` covers the earlier ones.
+    Slots {
+        entry: SegmentEntry,
+        first: u32,
+        hash: u64,
+    },
+    /// The records of slots that were read. The slots from `next` on follow.
+    Records {
+        entry: SegmentEntry,
+        headers: Vec<Header>,
+        next: u32,
+        hash: u64,
+    },
+}
+
+impl Part {
+    /// The file and the bytes to read.
+    fn extent(&self) -> (FileId, Range<u64>) {
+        match self {
+            Part::Identity(_) => (FileId::Identity, 0..identity::FILE_BYTES),
+            Part::Snapshot { seal, first, .. } => {
+                let last = blocks_from(seal, *first).end - 1;
+                (snapshot::file_of(seal), snapshot::extent_of(seal, *first).start..snapshot::extent_of(seal, last).end)
+            }
+            Part::SegmentHeader(entry) => (entry.file(), 0..TABLE_OFFSET),
+            Part::Slots { entry, first, .. } => {
+                (entry.file(), slot_offset(*first)..slot_offset(slots_end(entry).min(first + SLOTS_PER_READ)))
+            }
+            Part::Records { entry, headers, .. } => {
+                let start = headers[0].offset;
+                let fitting = headers.iter().take_while(|header| header.end() <= start + SCRUB_BYTES);
+                (entry.file(), start..fitting.last().unwrap_or(&headers[0]).end())
+            }
+        }
+    }
+
+    /// What is left of a segment.
+    fn of_segment(entry: SegmentEntry, headers: Vec<Header>, next: u32, hash: u64) -> Option<Part> {
+        if headers.is_empty() {
+            return (next < slots_end(&entry)).then_some(Part::Slots { entry, first: next, hash });
+        }
+        Some(Part::Records { entry, headers, next, hash })
+    }
+}
+
+fn blocks_from(seal: &SnapshotSeal, first: u64) -> Range<u64> {
+    first..seal.blocks().min(first + (SCRUB_BYTES / u64::from(seal.block)).max(1))
+}
+
+fn slots_end(entry: &SegmentEntry) -> u32 {
+    if entry.is_closed { entry.records } else { entry.capacity.min(entry.records + NEXT_SLOTS) }
+}
+
+struct Mismatch;
+
+fn require(matches: bool) -> Result<(), Mismatch> {
+    if matches { Ok(()) } else { Err(Mismatch) }
+}
+
+impl Journal {
+    pub(crate) fn read_snapshots_back(&mut self) {
+        self.scrub.reads_snapshots_back = true;
+    }
+
+    pub(crate) fn begin_scrub(&mut self) {
+        self.scrub.part = (!self.is_volatile()).then_some(Part::Identity(0));
+    }
+
+    pub(crate) fn is_scrubbing(&self) -> bool {
+        self.scrub.part.is_some()
+    }
+
+    /// Starts the next read of the pass, if it can start now. Returns the operation and its bytes.
+    pub(crate) fn scrub(&mut self, out: &mut Vec<Output>) -> Option<(OpId, u64)> {
+        if self.scrub.read.is_some() || self.is_blocked() {
+            return None;
+        }
+        let generation = self.settled_generation();
+        if let Part::Identity(expected) = self.scrub.part.as_mut()? {
+            *expected = generation?;
+        }
+        let (file, extent) = self.scrub.part.as_ref()?.extent();
+        if !self.is_in_use(file) {
+            (self.scrub.part, self.scrub.bad_reads) = (self.file_after(file), 0);
+            return None;
+        }
+        self.scrub.read = Some(self.read_device(file, &extent, out));
+        self.scrub.read.zip(Some(extent.end - extent.start))
+    }
+
+    fn read_device(&mut self, file: FileId, extent: &Range<u64>, out: &mut Vec<Output>) -> OpId {
+        let (op, offset, length) = (self.next_op(), extent.start, extent.end - extent.start);
+        out.push(Output::Disk { op, action: DiskAction::Read { file, offset, length, from_device: true } });
+        op
+    }
+
+    /// The generation that all slots of the identity must have. `None` during an update.
+    fn settled_generation(&self) -> Option<u64> {
+        self.identity.is_durable(self.identity.newest_change()).then_some(self.identity.stored.generation)
+    }
+
+    fn is_in_use(&self, file: FileId) -> bool {
+        match file {
+            FileId::Identity => true,
+            FileId::Snapshot(_) => self.snapshot().map(snapshot::file_of) == Some(file),
+            FileId::Segment(number) => self.entry_of(number).is_some(),
+        }
+    }
+
+    fn entry_of(&self, number: u64) -> Option<&SegmentEntry> {
+        self.manifest.get(self.manifest.binary_search_by_key(&number, |entry| entry.number).ok()?)
+    }
+
+    /// The first part of the next file of a pass.
+    fn file_after(&self, file: FileId) -> Option<Part> {
+        let end = match (file, self.snapshot()) {
+            (FileId::Identity, Some(&seal)) if seal.blocks() > 0 => {
+                return Some(Part::Snapshot { seal, first: 0, sum: 0 });
+            }
+            (FileId::Segment(number), _) => self.manifest.partition_point(|entry| entry.number < number),
+            _ => self.manifest.len(),
+        };
+        self.manifest[..end].last().copied().map(Part::SegmentHeader)
+    }
+
+    /// Handles a completed disk operation. Returns false if the rest of the journal has to.
+    pub(super) fn complete_scrub(&mut self, now: Time, op: OpId, result: &DiskResult, out: &mut Vec<Output>) -> bool {
+        if self.scrub.read.take_if(|read| *read == op).is_none() {
+            return self.scrub.reads_snapshots_back && self.read_back(now, op, result, out);
+        }
+        let part = self.scrub.part.as_ref().expect("a read belongs to a pass");
+        let (file, extent) = part.extent();
+        if !self.is_in_use(file)
+            || matches!(part, Part::Identity(expected) if self.settled_generation() != Some(*expected))
+        {
+            return true;
+        }
+        let checked = match result {
+            DiskResult::Read(bytes) if bytes.len() as u64 == extent.end - extent.start => self.check(part, bytes),
+            _ => Err(Mismatch),
+        };
+        let rest = match checked {
+            Ok(rest) => {
+                self.scrub.damaged.retain(|damaged| file != FileId::Identity || *damaged != file);
+                rest
+            }
+            Err(Mismatch) if self.scrub.bad_reads + 1 < ATTEMPTS => {
+                self.scrub.bad_reads += 1;
+                return true;
+            }
+            Err(Mismatch) => {
+                // The identity is repaired in place, so only another read shows whether that has helped.
+                let is_read_again = file == FileId::Identity && !self.scrub.damaged.contains(&file);
+                self.repair(now, file, out);
+                is_read_again.then_some(Part::Identity(0))
+            }
+        };
+        (self.scrub.part, self.scrub.bad_reads) = (rest.or_else(|| self.file_after(file)), 0);
+        true
+    }
+
+    /// Checks the bytes of a part. Returns the next part of the same file.
+    fn check(&self, part: &Part, bytes: &Bytes) -> Result<Option<Part>, Mismatch> {
+        let (nonce, start) = (self.identity().nonce, part.extent().1.start);
+        let slice = |extent: Range<u64>| bytes.slice((extent.start - start) as usize..(extent.end - start) as usize);
+        let has_equal_blocks = || bytes.chunks(BLOCK_BYTES).all(|copy| bytes.starts_with(copy));
+        match *part {
+            Part::Identity(generation) => {
+                let Block::Good(stored) = block::decode::<StoredIdentity>(identity::MAGIC, &bytes[..BLOCK_BYTES])
+                else {
+                    return Err(Mismatch);
+                };
+                require((stored.generation, stored.identity.nonce) == (generation, nonce) && has_equal_blocks())?;
+                Ok(None)
+            }
+            Part::Snapshot { seal, first, mut sum } => {
+                let blocks = blocks_from(&seal, first);
+                for number in blocks.clone() {
+                    let block = snapshot::unframe(&seal, number, &slice(snapshot::extent_of(&seal, number)));
+                    sum = checksum(sum, &block.ok_or(Mismatch)?);
+                }
+                require(blocks.end < seal.blocks() || sum == seal.checksum)?;
+                Ok((blocks.end < seal.blocks()).then_some(Part::Snapshot { seal, first: blocks.end, sum }))
+            }
+            Part::SegmentHeader(entry) => {
+                let Block::Good(header) = SegmentHeader::decode(&bytes[..BLOCK_BYTES]) else { return Err(Mismatch) };
+                require((header.nonce, header.entry.number, header.entry.id) == (nonce, entry.number, entry.id))?;
+                require(has_equal_blocks() && (entry.records > 0 || entry.hash == header.entry.hash))?;
+                Ok(Part::of_segment(entry, Vec::new(), 0, header.entry.hash))
+            }
+            Part::Slots { entry, first, hash } => self.check_slots(entry, first, hash, bytes),
+            Part::Records { entry, ref headers, next, hash } => {
+                let (read, rest) =
+                    headers.split_at(headers.partition_point(|it| it.end() <= start + bytes.len() as u64));
+                for header in read {
+                    let record = slice(header.offset..header.end());
+                    require(Header::decode(RECORD_MAGIC, &record) == Some(*header))?;
+                    require(header.matches_payload(&record[HEADER_BYTES..][..header.length as usize]))?;
+                }
+                Ok(Part::of_segment(entry, rest.to_vec(), next, hash))
+            }
+        }
+    }
+
+    fn check_slots(
+        &self,
+        entry: SegmentEntry,
+        first: u32,
+        mut hash: u64,
+        bytes: &[u8],
+    ) -> Result<Option<Part>, Mismatch> {
+        let (nonce, mut headers) = (self.identity().nonce, Vec::<Header>::new());
+        for (ordinal, slot) in (first..).zip(bytes.chunks(SLOT_BYTES)) {
+            let is_sealed = ordinal < entry.records;
+            if !is_sealed && slot == blank_slot(nonce, &entry, ordinal) {
+                continue;
+            }
+            let header = Header::decode(SLOT_MAGIC, slot).ok_or(Mismatch)?;
+            require((header.nonce, header.segment, header.ordinal) == (nonce, entry.number, ordinal))?;
+            if is_sealed {
+                require(header.end() <= entry.size && headers.last().is_none_or(|last| last.end() <= header.offset))?;
+                hash = header.chain(hash);
+                headers.push(header);
+            }
+        }
+        let next = first + (bytes.len() / SLOT_BYTES) as u32;
+        require(next < entry.records || hash == entry.hash)?;
+        Ok(Part::of_segment(entry, headers, next, hash))
+    }
+
+    /// Follows the write of a snapshot's block by a read, and judges that read. Returns false if `op` is neither.
+    fn read_back(&mut self, now: Time, op: OpId, result: &DiskResult, out: &mut Vec<Output>) -> bool {
+        let attempts = self.scrub.read_backs.extract_if(.., |(read, _)| *read == op).next().map_or(0, |read| read.1);
+        let draft = self.snapshots.draft.as_ref().filter(|draft| draft.op == Some(op));
+        let block = draft.and_then(|draft| Some((draft.seal(), draft.seal().blocks().checked_sub(1)?)));
+        if attempts == 0 && (block.is_none() || *result != DiskResult::Done) {
+            return false;
+        }
+        self.snapshots.complete_op(op);
+        if let Some((seal, number)) = block
+            && !matches!(result, DiskResult::Read(bytes) if snapshot::unframe(&seal, number, bytes).is_some())
+        {
+            if attempts < ATTEMPTS {
+                let read = self.read_device(snapshot::file_of(&seal), &snapshot::extent_of(&seal, number), out);
+                self.scrub.read_backs.push((read, attempts + 1));
+                self.snapshots.draft.as_mut().expect("checked above").op = Some(read);
+            } else {
+                self.record_damage(snapshot::file_of(&seal), out);
+                self.abandon_snapshot(out);
+                self.snapshots.has_abandoned_draft = true;
+                self.scrub.next_snapshot_at = Some(now + SNAPSHOT_RETRY_INTERVAL);
+            }
+        }
+        self.proceed(now, out);
+        true
+    }
+
+    // ---- Repairs.
+
+    /// Begins to replace a file that is damaged or missing. [`Journal::advance_repairs`] does the rest.
+    pub(crate) fn repair(&mut self, now: Time, file: FileId, out: &mut Vec<Output>) {
+        self.snapshots.reusable.retain(|number| FileId::Segment(*number) != file);
+        self.snapshots.spares.retain(|number| FileId::Segment(*number) != file);
+        if !self.is_in_use(file) {
+            return;
+        }
+        self.record_damage(file, out);
+        match file {
+            FileId::Identity => _ = self.identity.record_change(),
+            FileId::Snapshot(_) => self.snapshots.current = None,
+            FileId::Segment(_) if self.manifest.last().is_some_and(|last| last.file() == file) => {
+                self.close_segment(now, out)
+            }
+            FileId::Segment(_) => {}
+        }
+    }
+
+    fn record_damage(&mut self, file: FileId, out: &mut Vec<Output>) {
+        if let FileId::Snapshot(_) = file {
+            self.scrub.forget_snapshots();
+        }
+        if self.scrub.damaged.insert(file) {
+            self.scrub.found += 1;
+            out.push(Output::Note(Note::Damaged { file }));
+        }
+    }
+
+    /// Returns the index of the snapshot that repairs as much as is possible with the state at `applied`.
+    #[inline]
+    pub(crate) fn advance_repairs(&mut self, now: Time, applied: Index) -> Option<Index> {
+        self.scrub.next_snapshot_at.take_if(|at| *at <= now);
+        self.scrub.damaged.first()?;
+        let (oldest, newest) = (self.manifest.first()?.number, self.manifest.last()?.number);
+        self.scrub.damaged.retain(|file| !matches!(file, FileId::Segment(number) if *number < oldest));
+        let needed_index = |file: &FileId| match *file {
+            FileId::Snapshot(index) => Some(applied.min(Index(index))),
+            FileId::Segment(number) if number < newest => {
+                let lost = self.identity.stored.lost_tail.filter(|lost| lost.segment <= number);
+                Some(self.entry_of(number)?.highest_index.max(lost.map_or(Index(1), |lost| lost.through)))
+            }
+            FileId::Identity | FileId::Segment(_) => None,
+        };
+        self.scrub.damaged.iter().filter_map(needed_index).filter(|index| *index <= applied).max()
+    }
+
+    /// How many damaged files were found since the start, and those that are not repaired yet.
+    pub(crate) fn damage(&self) -> (u64, &BTreeSet<FileId>) {
+        (self.scrub.found, &self.scrub.damaged)
+    }
+}

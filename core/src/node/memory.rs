@@ -1,0 +1,128 @@
+//! Checks of a node's memory against its hashes.
+//!
+//! A node that finds damage drops all outputs of that step, and stops. That is a crash just before the step, which is
+//! always safe. So the damage reaches no client, peer or sealed snapshot, and the next start reads the intact files.
+//!
+//! - A batch is checked before it is executed or sent. A receiver computes the digest anew, and would notice nothing.
+//! - Counters and sums are covered by the hash of the state, which must not change between two batches.
+//! - Sessions and the service check what they put into a snapshot. The service may also check what it reads.
+//! - The [scrubber](super::scrubber) visits all of these in the background.
+
+use super::Node;
+use crate::{
+    ids::Index,
+    interface::Output,
+    message::PeerMessage,
+    service::{Scrubbed, Service},
+    work::{self, Work},
+};
+
+#[derive(Clone, Debug)]
+pub(super) struct MemoryChecks {
+    /// The hash of the state after the last batch.
+    pub state_hash: u64,
+    is_corrupt: bool,
+    stage: Stage,
+}
+
+/// What a pass checks next.
+#[derive(Clone, Copy, Debug)]
+enum Stage {
+    Sessions,
+    Service,
+    /// The batch at this index, and then those below it.
+    Log(Index),
+}
+
+impl MemoryChecks {
+    pub fn new(state_hash: u64) -> Self {
+        Self { state_hash, is_corrupt: false, stage: Stage::Sessions }
+    }
+}
+
+impl<S: Service> Node<S> {
+    /// Whether the step that has produced `outputs` has met damage.
+    #[inline]
+    pub(super) fn has_met_corruption(&self, outputs: &[Output]) -> bool {
+        let is_corrupt = |output: &Output| matches!(output, Output::Send { message, .. } if has_corrupt_batch(message));
+        self.memory.is_corrupt || self.machine.is_corrupt() || outputs.iter().any(is_corrupt)
+    }
+
+    pub(super) fn check_state_hash(&mut self) {
+        self.memory.is_corrupt |= self.machine.state_hash() != self.memory.state_hash;
+    }
+
+    /// Returns whether the batch at `index` may be executed.
+    pub(super) fn check_before_execution(&mut self, index: Index) -> bool {
+        self.check_state_hash();
+        self.memory.is_corrupt |= self.replica.log().committed(index).is_some_and(|batch| !batch.is_intact());
+        !self.memory.is_corrupt
+    }
+
+    /// Continues the pass over memory. Returns whether it has ended.
+    pub(super) fn scrub_memory(&mut self, mut budget: Work) -> bool {
+        self.check_state_hash();
+        let log = self.replica.log();
+        while budget > 0 && !self.memory.is_corrupt {
+            let (scrubbed, next) = match self.memory.stage {
+                Stage::Sessions => (self.machine.scrub_sessions(&mut budget), Stage::Service),
+                Stage::Service => (self.machine.service_mut().scrub(&mut budget), Stage::Log(log.last())),
+                Stage::Log(index) if index <= log.last_evicted() => {
+                    self.memory.stage = Stage::Sessions;
+                    return true;
+                }
+                Stage::Log(index) => {
+                    let batch = log.at(index).accepted.as_ref().map(|(_, batch)| batch);
+                    let bytes = batch.map_or(0, |batch| batch.bytes().len());
+                    budget = budget.saturating_sub(2 * work::VISIT + work::comparing(bytes));
+                    let is_intact = batch.is_none_or(|batch| batch.is_intact());
+                    (if is_intact { Scrubbed::Intact } else { Scrubbed::Corrupt }, Stage::Log(Index(index.0 - 1)))
+                }
+            };
+            match scrubbed {
+                Scrubbed::Unfinished => break,
+                Scrubbed::Intact => self.memory.stage = next,
+                Scrubbed::Corrupt => self.memory.is_corrupt = true,
+            }
+        }
+        false
+    }
+
+    /// Lets the simulator damage the state. The node treats any change as corruption.
+    #[doc(hidden)]
+    pub fn service_to_damage(&mut self) -> &mut S {
+        self.machine.service_mut()
+    }
+}
+
+fn has_corrupt_batch(message: &PeerMessage) -> bool {
+    message.try_map_payloads(&mut |batch| batch.is_intact().then_some(()).ok_or(())).is_err()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Input, NodeId, NodeSet, RamCluster, Span, batch::Batch};
+    use alloc::vec;
+
+    #[test]
+    fn a_damaged_batch_is_neither_executed_nor_kept_nor_sent() {
+        let (follower, damaged) = (NodeId(1), Batch::start(1).with_flipped_bit());
+        for is_committed in [false, true] {
+            let mut cluster = RamCluster::new(3, ());
+            let node = cluster.member(follower).node.as_mut().unwrap();
+            let (index, view) = (node.status().last.next(), node.status().view);
+            let message = PeerMessage::Batches { batches: vec![(index, damaged.clone())] };
+            assert!(node.has_met_corruption(&[Output::Send { to: NodeSet::only(NodeId(2)), message }]));
+            let (from, batch, commit_index) = (NodeId(0), damaged.clone(), Index::ZERO);
+            let accept = PeerMessage::Accept { view, index, batch, commit_index, coordinator: from };
+            let chosen = is_committed.then(|| PeerMessage::Chosen { view, index, digest: damaged.digest() });
+            for message in [accept].into_iter().chain(chosen) {
+                cluster.step(follower, Input::Peer { from, message });
+            }
+            assert_eq!(cluster.node(follower).is_none(), is_committed);
+            cluster.run_for(Span::secs(6));
+            assert!(cluster.node(follower).is_none());
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The scrubber looks for damage in the background, so that it is found while intact copies exist.
+//!
+//! Each step checks a little [memory](super::memory), and starts one read of the journal's files. A pass ends when
+//! both are through. Memory does not wait for the disk, and starts over if it is through first.
+
+use super::{Node, Phase};
+use crate::{
+    ids::OpId,
+    interface::Output,
+    journal::SCRUB_BYTES,
+    message::ScrubStatus,
+    service::Service,
+    time::{Span, Time},
+    work::Work,
+};
+use alloc::{string::ToString, vec::Vec};
+
+const WORK_PER_STEP: Work = 300_000;
+/// The time between two passes, in pauses between steps.
+const PAUSES_BETWEEN_PASSES: u64 = 50;
+/// After this many steps a pass slows down. So a small store is checked soon, and a large one keeps no disk busy.
+const QUICK_STEPS: u64 = 100;
+const PAUSES_PER_SLOW_STEP: u64 = 4;
+/// The scrubber takes one in this many parts of a disk's time.
+const DISK_TIME_PARTS: u64 = 20;
+
+#[derive(Clone, Debug)]
+pub(super) struct Scrubber {
+    next_step_at: Time,
+    /// The steps of this pass so far.
+    steps: u64,
+    is_memory_checked: bool,
+    /// The last read, and when it began.
+    read: Option<(OpId, Time)>,
+    next_read_at: Time,
+    passes: u64,
+    /// When the last pass ended, or the node opened, which reads all files too.
+    checked_at: Time,
+}
+
+impl Scrubber {
+    /// `None` if the scrubber is turned off.
+    pub fn new(now: Time, pause: Span) -> Option<Self> {
+        (pause > Span::ZERO).then(|| Self {
+            next_step_at: now + pause.times(PAUSES_BETWEEN_PASSES),
+            steps: 0,
+            is_memory_checked: false,
+            read: None,
+            next_read_at: now,
+            passes: 0,
+            checked_at: now,
+        })
+    }
+}
+
+impl<S: Service> Node<S> {
+    /// A node that cannot finish opening serves reads, so its memory is checked too.
+    pub(super) fn scrub_due(&self) -> Option<Time> {
+        self.scrubber.as_ref().filter(|_| self.serves_reads()).map(|scrubber| scrubber.next_step_at)
+    }
+
+    pub(super) fn scrub(&mut self, out: &mut Vec<Output>) {
+        let is_memory_checked = self.scrub_memory(WORK_PER_STEP.min(self.config.options.limits.work_per_step as Work));
+        let (now, pause) = (self.now, self.config.options.scrub_pause);
+        let scrubber = self.scrubber.as_mut().expect("a step is due");
+        if scrubber.steps == 0 {
+            self.journal.begin_scrub();
+        }
+        scrubber.steps += 1;
+        scrubber.is_memory_checked |= is_memory_checked;
+        if scrubber.is_memory_checked && !self.journal.is_scrubbing() {
+            let passes = scrubber.passes + 1;
+            return self.scrubber = Scrubber::new(now, pause).map(|next| Scrubber { passes, ..next });
+        }
+        let pause = if scrubber.steps < QUICK_STEPS { pause } else { pause.times(PAUSES_PER_SLOW_STEP) };
+        scrubber.next_step_at = now + pause;
+        if self.phase == Phase::Running
+            && scrubber.next_read_at <= now
+            && let Some((op, bytes)) = self.journal.scrub(out)
+        {
+            (scrubber.read, scrubber.next_read_at) = (Some((op, now)), now + pause.times(bytes / SCRUB_BYTES));
+        }
+    }
+
+    /// Slows the scrubber down if `op` was its read and took long. One hang does not hold up the rest of the pass.
+    pub(super) fn time_scrub_read(&mut self, op: OpId) {
+        if let Some(scrubber) = &mut self.scrubber
+            && let Some((_, since)) = scrubber.read.take_if(|(read, _)| *read == op)
+        {
+            let wait_max = self.config.options.scrub_pause.times(PAUSES_BETWEEN_PASSES);
+            let wait = self.now.since(since).times(DISK_TIME_PARTS).min(wait_max);
+            scrubber.next_read_at = scrubber.next_read_at.max(since + wait);
+        }
+    }
+
+    pub fn scrub_status(&self) -> ScrubStatus {
+        let (found, damaged) = self.journal.damage();
+        ScrubStatus {
+            passes: self.scrubber.as_ref().map_or(0, |scrubber| scrubber.passes),
+            age: self.scrubber.as_ref().map(|scrubber| self.now.since(scrubber.checked_at)),
+            found,
+            unrepaired: damaged.first().map(ToString::to_string),
+        }
+    }
+}
