@@ -210,12 +210,6 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: five unplanned elections in ten minutes. Transfers and orderly stops do not count"
           runbook: docs/operations/runbook.md#many-elections
-      - alert: IosTimeInFuture
-        expr: ios_condition{name="time-in-future"} == 1
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }}: the time of the history is more than a minute ahead of the clock"
-          runbook: docs/operations/runbook.md#time-in-future
       - alert: IosNotDurable
         expr: ios_condition{name="not-durable"} == 1
         for: 5m

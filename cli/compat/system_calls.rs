@@ -133,12 +133,12 @@ fn doctor_finds_a_wrong_clock() {
     }
     let found = findings(&cluster);
     assert!(matches!(&found[..], [(Some(1), what)] if what.contains("its clock is")), "{found:?}");
-    // While n1 leads, it stamps changes with its wrong time of day, and those stamps stay in the history.
+    // The other two clocks outvote that of the leader.
     cluster.ios(&["transfer", "--to", "1"]);
     cluster.ios(&["put", "k", "1"]);
-    let is_reported = |(id, what): &(Option<u64>, String)| *id != Some(1) && what.contains("lies in the future");
-    eventually("the doctor reports a timestamp in the future", || findings(&cluster).iter().any(is_reported));
-    assert_eq!(cluster.command(&["get", "k", "--at", "0s"]).output().unwrap().status.code(), Some(4));
+    eventually("the change is in the past", || {
+        cluster.command(&["get", "k", "--at", "0s"]).output().unwrap().stdout == b"1\n"
+    });
     // Stop the member gracefully: if it is killed, `faketime` leaves shared memory behind.
     cluster.signal(1, Signal::TERM);
     cluster.wait(1);

@@ -55,14 +55,16 @@ pub struct Stamp {
     pub view: View,
     /// The commit index of that leader when it began to stamp batches.
     pub base_index: Index,
-    /// The leader's wall clock, which may be wrong and may jump. It is unknown if the service has no use for it.
+    /// The median of the voters' clocks, which may still be wrong. It is unknown if the service has no use for it.
     pub time_of_day: UnixTime,
+    /// Whether that time may have stepped since the previous batch. Encoded as the highest bit of the time.
+    pub has_stepped: bool,
 }
 
 impl Stamp {
     /// A stamp that belongs to no leader. It always advances log time.
     pub fn without_leader(time: Time) -> Self {
-        Self { time, view: View::ZERO, base_index: Index(u64::MAX), time_of_day: UnixTime::UNKNOWN }
+        Self { time, view: View::ZERO, base_index: Index(u64::MAX), time_of_day: UnixTime::UNKNOWN, has_stepped: false }
     }
 }
 
@@ -112,6 +114,7 @@ const BASE_INDEX_OFFSET: usize = VIEW_OFFSET + 9;
 const TIME_OF_DAY_OFFSET: usize = BASE_INDEX_OFFSET + 8;
 /// Bytes of a client batch before its first command.
 const HEADER_LEN: usize = TIME_OF_DAY_OFFSET + 8;
+const STEPPED: u64 = 1 << 63;
 /// Bytes of an encoded request without its payload.
 pub const REQUEST_OVERHEAD: usize = 1 + 12 + 8 + 8 + 4;
 /// Bytes that a batch adds to an encoded caller: tag and length.
@@ -263,9 +266,16 @@ impl Batch {
         match self.bytes()[0] {
             NOOP | CHANGE | START => None,
             _ => {
-                let time_of_day = UnixTime(word(TIME_OF_DAY_OFFSET));
+                let time_of_day = UnixTime(word(TIME_OF_DAY_OFFSET) & !STEPPED);
+                let has_stepped = word(TIME_OF_DAY_OFFSET) & STEPPED != 0;
                 let view = View { round: word(VIEW_OFFSET), node: NodeId(self.bytes()[BASE_INDEX_OFFSET - 1]) };
-                Some(Stamp { time: Time(word(1)), view, base_index: Index(word(BASE_INDEX_OFFSET)), time_of_day })
+                Some(Stamp {
+                    time: Time(word(1)),
+                    view,
+                    base_index: Index(word(BASE_INDEX_OFFSET)),
+                    time_of_day,
+                    has_stepped,
+                })
             }
         }
     }
@@ -443,7 +453,8 @@ impl BatchBuilder {
         self.bytes[VIEW_OFFSET..BASE_INDEX_OFFSET - 1].copy_from_slice(&stamp.view.round.to_le_bytes());
         self.bytes[BASE_INDEX_OFFSET - 1] = stamp.view.node.0;
         self.bytes[BASE_INDEX_OFFSET..TIME_OF_DAY_OFFSET].copy_from_slice(&stamp.base_index.0.to_le_bytes());
-        self.bytes[TIME_OF_DAY_OFFSET..HEADER_LEN].copy_from_slice(&stamp.time_of_day.0.to_le_bytes());
+        let time_of_day = stamp.time_of_day.0 | if stamp.has_stepped { STEPPED } else { 0 };
+        self.bytes[TIME_OF_DAY_OFFSET..HEADER_LEN].copy_from_slice(&time_of_day.to_le_bytes());
         let batch = Batch::from_checked(Bytes::copy_from_slice(&self.bytes));
         self.bytes.truncate(HEADER_LEN);
         (self.count, self.last_caller_range) = (0, 0..0);
@@ -559,6 +570,7 @@ mod tests {
         view: View { round: 7, node: NodeId(2) },
         base_index: Index(5),
         time_of_day: UnixTime(1 << 40),
+        has_stepped: true,
     };
 
     fn commands() -> Vec<Command> {

@@ -169,6 +169,7 @@ impl<P: Display> Display for PeerMessage<P> {
             PeerMessage::Forked(prefix) => write!(f, "Forked {}", prefix.index),
             PeerMessage::Challenge(start) => write!(f, "Challenge incarnation={}", start.incarnation),
             PeerMessage::ChallengeAck(start) => write!(f, "ChallengeAck incarnation={}", start.incarnation),
+            PeerMessage::Clock(reading) => write!(f, "Clock {}", reading.unix_ns),
             PeerMessage::Survey(_) => f.write_str("Survey"),
             PeerMessage::Forwarded { nonce, outcome } => write!(f, "Forwarded {} {outcome}", Nonce(nonce)),
             PeerMessage::HighWaterAsk { nonce, .. } => write!(f, "HighWaterAsk {}", Nonce(nonce)),

@@ -1,7 +1,11 @@
 //! The time of day. It is shown to users in the history of keys; no rule of the protocol depends on it.
 
 use crate::time::Span;
-use core::{fmt, ops::Sub, str::FromStr};
+use core::{
+    fmt,
+    ops::{Add, Sub},
+    str::FromStr,
+};
 use serde::{Deserialize, Serialize};
 use time::{Date, UtcDateTime};
 
@@ -13,6 +17,8 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 
 impl UnixTime {
     pub const UNKNOWN: UnixTime = UnixTime(0);
+    /// A clock that moves by more than this has *stepped*. Smaller errors go unnoticed.
+    pub const TOLERANCE: Span = Span::secs(1);
 
     pub const fn from_nanos(unix_ns: u64) -> Self {
         Self(unix_ns / NANOS_PER_MILLI)
@@ -23,9 +29,32 @@ impl UnixTime {
         self != Self::UNKNOWN
     }
 
+    /// Adds milliseconds. The result is known exactly if this time is.
+    pub fn shifted(self, millis: i64) -> Self {
+        if self.is_known() { Self(self.0.saturating_add_signed(millis).max(1)) } else { self }
+    }
+
     /// The time from `earlier` to `self`, or zero if that would be negative.
     pub fn since(self, earlier: UnixTime) -> Span {
         Span(NANOS_PER_MILLI).times(self.0.saturating_sub(earlier.0))
+    }
+}
+
+/// The median of the voters' clocks, as one member sees it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClusterTime {
+    pub time: UnixTime,
+    /// Its distance from the member's monotonic clock, in nanoseconds.
+    pub offset: i128,
+    /// Whether half of the clocks disagree.
+    pub is_disputed: bool,
+}
+
+impl Add<Span> for UnixTime {
+    type Output = UnixTime;
+
+    fn add(self, span: Span) -> UnixTime {
+        UnixTime(self.0.saturating_add(Self::from_nanos(span.0).0))
     }
 }
 

@@ -97,6 +97,7 @@ fn member_status(revision: Revision) -> MemberStatus {
         state_hash: 0,
         sessions: 0,
         log_time: Time(1),
+        time_of_day: Default::default(),
         unknown: 0,
         log_incomplete: false,
     };

@@ -203,6 +203,7 @@ pub fn client_samples() -> Vec<(&'static str, Vec<u8>)> {
         state_hash: 1,
         sessions: 2,
         log_time: Time(3),
+        time_of_day: Default::default(),
         unknown: 4,
         log_incomplete: true,
     };

@@ -33,7 +33,7 @@ use crate::{
     usage::Meter,
 };
 use iosdb_core::{
-    DiskAction, Epoch, Fault, Input, Node, Note, OpId, Output, Roster, Span, Time, UnixTime,
+    DiskAction, Epoch, Fault, Input, Node, Note, OpId, Output, Roster, Span, Time,
     message::{ClientResponse, Host, PeerMessage, Refusal, Report},
     service::Service,
     wire::Encoder,
@@ -279,7 +279,6 @@ impl<S: Service> EventLoop<S> {
         let now = self.clock.now();
         self.state.has_skipped_clients = self.state.has_backlog;
         let LoopState { inputs, has_backlog, read_buffer, is_stopping, is_disk_blocked, .. } = &mut self.state;
-        inputs.push_front(Input::TimeOfDay { unix_ns: unix_ns() });
         self.peers.connect_and_receive(now, self.poll.registry(), read_buffer, inputs);
         let workers_need_diagnostics = !*has_backlog && self.workers.receive(inputs);
         self.clients.set_auth_enabled(self.node.service().auth_status().is_enabled);
@@ -333,6 +332,8 @@ impl<S: Service> EventLoop<S> {
     fn step_all(&mut self) {
         // One reading of the clock serves all inputs, because all of them had arrived by this time.
         self.state.step_started_at = self.clock.now();
+        // The node compares the two clocks, so they are read together.
+        self.state.inputs.push_front(Input::TimeOfDay { unix_ns: unix_ns() });
         self.meter.advance(self.state.step_started_at);
         let (mut counted_outputs, mut response_bytes) = (self.state.out.len(), 0);
         let mut is_over_budget = |out: &[Output]| {
@@ -411,9 +412,7 @@ impl<S: Service> EventLoop<S> {
     fn report(&self, now: Time) -> Report {
         let report = self.node.report();
         let ClientUsage { connections, memory, refusals, certificate } = self.usage();
-        let is_future = |time: &UnixTime| time.since(UnixTime::from_nanos(unix_ns())) > Host::CLOCK_TOLERANCE;
         let host = Host {
-            future_time: self.node.service().time_of_day().filter(is_future),
             commit_wait: self.monitor.commit_wait(now, report.status.applied),
             clients: connections,
             client_memory: memory,

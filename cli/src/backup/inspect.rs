@@ -58,7 +58,7 @@ fn inspect_folder(global: &Global, archive: &Archive) -> Result<Exit, CommandErr
             text.extend(gaps.get(number).map(|gap| format!("gap       {gap}\n")));
         }
         has_gaps |= !gaps.is_empty();
-        let point = |point: Point| json!({ "time": point.time.to_string(), "revision": point.revision.0 });
+        let point = |point: Point| json!({ "time": point.time_of_day().to_string(), "revision": point.revision.0 });
         let period = |period: &Period| json!({ "from": point(period.start), "to": point(period.end) });
         let [covered, gaps] = [covered, gaps].map(|periods| periods.iter().map(period).collect::<Vec<_>>());
         archives.push(json!({

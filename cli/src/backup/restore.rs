@@ -81,7 +81,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         // select a later state when the next member is restored. So the notice names an absolute time or a revision.
         let source = match (archive.location.is_folder(), arguments.at) {
             (false, _) => "from this file".to_owned(),
-            (true, Some(Moment::Time(time))) => format!("with --at {time}"),
+            (true, Some(Moment::Time(time) | Moment::Age(time))) => format!("with --at {time}"),
             (true, _) => format!("as of revision {}", head.revision),
         };
         notice(format_args!("the cluster bootstraps when all its members have been restored {source} and started"));

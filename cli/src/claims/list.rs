@@ -2,7 +2,7 @@
 
 use super::printable;
 use crate::{
-    connection::with_store,
+    connection::{moment::clock_error, with_store},
     exit::{CommandError, Exit},
     options::{Format, Global},
     process::output::{columns, data, line},
@@ -32,7 +32,7 @@ pub fn run(global: &Global, prefix: &[u8]) -> Result<Exit, CommandError> {
         }
         Ok(())
     })?;
-    let now = UnixTime::from_nanos(unix_ns());
+    let now = UnixTime::from_nanos(unix_ns()).shifted(clock_error(global)?);
     let rows = || listing.queues(b"").flat_map(|queue| rows(&queue, now)).collect::<Vec<_>>();
     match global.output.unwrap_or(Format::Table) {
         Format::Json => line(json!({ "locks": listing.queues(b"").map(|it| to_json(&it, now)).collect::<Vec<_>>() }))?,

@@ -1,10 +1,15 @@
 //! The argument of `--at`, `--from` and `--to`: a revision, a time or an age.
 
-use crate::exit::{CommandError, Exit};
+use crate::{
+    exit::{CommandError, Exit},
+    options::Global,
+    process::output::notice,
+};
 use iosdb_backup::future;
 use iosdb_client::{Executed, OperationResult, Store, StoreError};
 use iosdb_core::{Revision, UnixTime, units};
 use iosdb_net::clock::unix_ns;
+use iosdb_operator::members;
 use iosdb_store::{ExecutionError, Operation, archive::Until};
 use std::{fmt, str::FromStr};
 
@@ -12,6 +17,8 @@ use std::{fmt, str::FromStr};
 pub enum Moment {
     Revision(Revision),
     Time(UnixTime),
+    /// The time that an age means by this machine's clock. See [`count_ages_by_cluster`].
+    Age(UnixTime),
 }
 
 impl Moment {
@@ -19,7 +26,7 @@ impl Moment {
         if let Ok(revision) = text.parse() {
             Ok(Moment::Revision(Revision(revision)))
         } else if let Ok(age) = units::duration(text) {
-            Ok(Moment::Time(now - age))
+            Ok(Moment::Age(now - age))
         } else {
             let explain = |error| format!("expected a revision such as 17, an age such as 10m, or a time; {error}");
             text.parse().map(Moment::Time).map_err(explain)
@@ -30,7 +37,7 @@ impl Moment {
     pub fn revision(self, store: &Store) -> Result<Revision, CommandError> {
         let time = match self {
             Moment::Revision(revision) => return Ok(revision),
-            Moment::Time(time) => time,
+            Moment::Time(time) | Moment::Age(time) => time,
         };
         let ((revision, current), future) = (search(store, time)?, future());
         // If the next change after `revision` has a timestamp in the future, a clock was wrong. That change may really
@@ -49,7 +56,7 @@ impl Moment {
     pub fn first_change(self, store: &Store) -> Result<Revision, CommandError> {
         match self {
             Moment::Revision(revision) => Ok(revision),
-            Moment::Time(_) => self.revision(store).map(Revision::next),
+            Moment::Time(_) | Moment::Age(_) => self.revision(store).map(Revision::next),
         }
     }
 }
@@ -58,7 +65,7 @@ impl From<Moment> for Until {
     fn from(moment: Moment) -> Self {
         match moment {
             Moment::Revision(revision) => Until::Revision(revision),
-            Moment::Time(time) => Until::Time(time),
+            Moment::Time(time) | Moment::Age(time) => Until::Time(time),
         }
     }
 }
@@ -76,6 +83,27 @@ fn search(store: &Store, time: UnixTime) -> Result<(Revision, Revision), Command
         }
         Err(error) => Err(error.into()),
     }
+}
+
+/// How many milliseconds the cluster's time is ahead of this machine's clock; zero if the two agree.
+pub fn clock_error(global: &Global) -> Result<i64, CommandError> {
+    let Some(theirs) = members::time_of_day(&global.cluster())? else {
+        notice("warning: no member tells its time, so ages rely on this machine's clock");
+        return Ok(0);
+    };
+    let ours = UnixTime::from_nanos(unix_ns());
+    let agree = theirs.since(ours).max(ours.since(theirs)) <= UnixTime::TOLERANCE;
+    Ok(if agree { 0 } else { theirs.0.wrapping_sub(ours.0).cast_signed() })
+}
+
+/// Makes ages independent of this machine's clock.
+pub fn count_ages_by_cluster(global: &Global, moments: [Option<&mut Moment>; 2]) -> Result<(), CommandError> {
+    for moment in moments.into_iter().flatten() {
+        if let Moment::Age(time) = *moment {
+            *moment = Moment::Time(time.shifted(clock_error(global)?));
+        }
+    }
+    Ok(())
 }
 
 /// The revision of an option such as `--at`, if it is given.
@@ -96,7 +124,7 @@ impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Moment::Revision(revision) => revision.fmt(f),
-            Moment::Time(time) => time.fmt(f),
+            Moment::Time(time) | Moment::Age(time) => time.fmt(f),
         }
     }
 }

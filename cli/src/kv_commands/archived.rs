@@ -67,6 +67,8 @@ struct Search<'a> {
     archive: &'a Archive,
     catalog: &'a Catalog,
     /// The lower bound from `--from`: only changes after this point are printed.
+    from: Option<Until>,
+    /// The bounds in the steady time of `catalog`.
     after: Option<Until>,
     until: Until,
     /// `query.limit` is the number of changes that may still be printed.
@@ -82,17 +84,19 @@ fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Ex
     };
     let after = arguments.from.map(|from| match from {
         Moment::Revision(first) => Until::Revision(Revision(first.0.saturating_sub(1))),
-        Moment::Time(time) => Until::Time(time),
+        Moment::Time(time) | Moment::Age(time) => Until::Time(time),
     });
     let (printer, mut range_end) = (Printer::new(global), Vec::new());
     let query = printer.query(arguments, &mut range_end)?;
     let until = arguments.to.map_or(Until::Revision(Revision(u64::MAX)), Until::from);
-    let mut search = Search { archive, catalog, after, until, query, printer };
+    let mut search = Search { archive, catalog, from: after, after, until, query, printer };
     for catalog in timelines.iter().rev() {
         if timelines.len() > 1 {
             notice(format_args!("the timeline of the cluster {}:", catalog.cluster));
         }
         search.catalog = catalog;
+        search.after = after.map(|after| archive.resolve(catalog, after)).transpose()?;
+        search.until = archive.resolve(catalog, until)?;
         search.print_timeline()?;
         if search.query.limit == 0 {
             notice("older changes may follow; raise --limit to see them");
@@ -115,11 +119,11 @@ impl Search<'_> {
             self.print(period)?;
         }
         if let Some(end) = catalog.end().filter(|end| self.until.reaches(*end)) {
-            notice(format_args!("the archive ends at {}, with revision {}", end.time, end.revision));
+            notice(format_args!("the archive ends at {}, with revision {}", end.time_of_day(), end.revision));
         }
         let first = catalog.bases.first().filter(|first| !self.after.is_some_and(|it| it.reaches(**first)));
         if let Some(first) = first.filter(|_| self.query.limit > 0) {
-            notice(format_args!("the archive begins at {}, with revision {}", first.time, first.revision));
+            notice(format_args!("the archive begins at {}, with revision {}", first.time_of_day(), first.revision));
         }
         Ok(())
     }
@@ -151,7 +155,7 @@ impl Search<'_> {
     /// older changes. In that case the replay is repeated, and stops before the oldest change already printed, so that
     /// the older changes can be printed too.
     fn print_from(&mut self, base: Point, mut until: Until) -> Result<u64, CommandError> {
-        let (after, mut bytes, mut needs_older) = (self.after, 0, true);
+        let (mut bytes, mut needs_older) = (0, true);
         while needs_older && self.query.limit > 0 {
             let backup = self.archive.replay(&self.catalog.plan_from(base, until), Some(self.query.keys))?;
             let oldest = backup.state.service().oldest();
@@ -164,9 +168,15 @@ impl Search<'_> {
                 false if self.catalog.bases.first() == Some(&base) => Revision(0),
                 false => base.revision.next(),
             };
+            // The replay may end while a clock is wrong, and then shows wrong times. Steady time decides instead.
+            let after = self.after.map(|after| match after {
+                Until::Time(time) => Until::Revision(backup.state.service().revision_at_steady_time(time)),
+                revision => revision,
+            });
             for page in client_of(backup).changes(ChangeQuery { first, ..self.query }) {
                 let changes = page?.changes;
                 let is_in_range = |it: &PastChange| {
+                    let after = if it.change.revision > base.revision { after } else { self.from };
                     !after.is_some_and(|after| {
                         after.includes(it.unix_time().unwrap_or(UnixTime::UNKNOWN), it.change.revision)
                     })

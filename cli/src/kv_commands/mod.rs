@@ -49,7 +49,21 @@ pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
     }
     // The value is read first, so that a missing file fails before connecting.
     let value = value_to_put(command)?;
-    with_store(global, |store| dispatch(store, global, command, &value))
+    let mut command = command.clone();
+    moment::count_ages_by_cluster(global, moments(&mut command))?;
+    with_store(global, |store| dispatch(store, global, &command, &value))
+}
+
+fn moments(command: &mut KvCommand) -> [Option<&mut Moment>; 2] {
+    match command {
+        KvCommand::Get { selection, .. } | KvCommand::Ls(List { selection, .. }) => [selection.at.as_mut(), None],
+        KvCommand::Export { at, .. } | KvCommand::Count { at, .. } => [at.as_mut(), None],
+        KvCommand::Watch(watch) => [watch.from.as_mut(), None],
+        KvCommand::History(history) => [history.from.as_mut(), history.to.as_mut()],
+        KvCommand::Diff(diff) => [Some(&mut diff.from), diff.to.as_mut()],
+        KvCommand::Revert(revert) => [Some(&mut revert.to), None],
+        _ => [None, None],
+    }
 }
 
 fn dispatch(store: &Store, global: &Global, command: &KvCommand, value: &[u8]) -> Result<Exit, CommandError> {

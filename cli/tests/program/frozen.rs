@@ -211,7 +211,7 @@ fn requests_of_the_store_keep_their_replies_and_fingerprints() {
         let byte = |at| u8::from_str_radix(&request[at..at + 2], 16).unwrap();
         let (request, mut reply): (Vec<u8>, _) = ((0..request.len()).step_by(2).map(byte).collect(), Vec::new());
         let at = ApplyContext { index: Index(index), position: 0, log_time: Time(index), caller: caller.borrowed() };
-        store.set_time_of_day(UnixTime(1_800_000_000_000 + index));
+        store.set_time_of_day(UnixTime(1_800_000_000_000 + index), None);
         store.advance(&at);
         match kind {
             "write" => store.check(Access::Write, &request).map(|()| store.apply(&at, &request, &mut reply)).unwrap(),

@@ -21,8 +21,8 @@ pub use client::{
     SessionOffer,
 };
 pub use peer::{
-    AcceptDigest, ForwardOptions, ForwardOutcome, ForwardedChange, Hello, LinkRefusal, PeerMessage, PeerStatus, Prefix,
-    Probe, Promise, PromiseEntry, Unknown,
+    AcceptDigest, ClockReading, ForwardOptions, ForwardOutcome, ForwardedChange, Hello, LinkRefusal, PeerMessage,
+    PeerStatus, Prefix, Probe, Promise, PromiseEntry, Unknown,
 };
 pub use report::{
     Alarm, AlarmKind, Certificate, Host, LastBackup, Launch, Refusals, Report, Role, ScrubStatus, Status, Storage,

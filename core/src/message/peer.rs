@@ -251,6 +251,20 @@ pub enum PeerMessage<P = Batch> {
     ChallengeAck(Start),
     /// The sender's log has this hash at an index for which the receiver has reported another.
     Forked(Prefix),
+    /// One message of a comparison of two members' clocks.
+    Clock(Box<ClockReading>),
+}
+
+/// The sender's time of day.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ClockReading {
+    pub unix_ns: u64,
+    /// How long the sender has seen its clock run without a step.
+    pub steady_for: Span,
+    /// The sender's monotonic time, if it wants an answer.
+    pub sent: Option<Time>,
+    /// `sent` of the message that this one answers.
+    pub echo: Option<Time>,
 }
 
 /// The committed batches up to `index`, by their running hash. In a message, it is the sender's whole committed log.
@@ -407,6 +421,7 @@ impl<P> PeerMessage<P> {
                 | PeerMessage::SnapshotChunk { .. }
                 | PeerMessage::Launched(_)
                 | PeerMessage::Progress(_)
+                | PeerMessage::Clock(_)
                 | PeerMessage::Standing(_)
                 | PeerMessage::Forward { .. }
                 | PeerMessage::Forwarded { .. }
@@ -474,6 +489,7 @@ impl<P> PeerMessage<P> {
             | PeerMessage::Challenge(_)
             | PeerMessage::ChallengeAck(_)
             | PeerMessage::Forked(_)
+            | PeerMessage::Clock(_)
             | PeerMessage::Survey(_)
             | PeerMessage::ReadIndexAsk { .. }
             | PeerMessage::ReadIndex { .. }

@@ -87,6 +87,8 @@ pub struct Status {
     /// Number of open sessions.
     pub sessions: u64,
     pub log_time: Time,
+    /// The median of the voters' clocks.
+    pub time_of_day: UnixTime,
     /// Number of entries whose payload is lost and awaits repair.
     pub unknown: u64,
     /// Whether the log is incomplete: recovery could not identify every lost record, and repair is not finished.
@@ -95,7 +97,7 @@ pub struct Status {
 
 tagged!(Status {
     1 node, 2 incarnation, 3 cluster, 4 role, 5 view, 6 leader, 7 members, 8 reachable, 9 commit_index, 10 applied,
-    11 last, 12 revision, 13 state_hash, 14 sessions, 15 log_time, 16 unknown, 17 log_incomplete,
+    11 last, 12 revision, 13 state_hash, 14 sessions, 15 log_time, 16 unknown, 17 log_incomplete, 18 time_of_day,
 });
 
 /// A node's status and load, and the state of its process, disk and machine.
@@ -280,8 +282,6 @@ pub struct Host {
     pub refusals: Refusals,
     /// The member's certificates, if it uses TLS.
     pub certificate: Option<Certificate>,
-    /// The time of day in the replicated state, if that time is far ahead of this machine's clock.
-    pub future_time: Option<UnixTime>,
     /// Whether programs on the member's machine are `root` without a login.
     pub root_on_loopback: bool,
 }
@@ -289,7 +289,7 @@ pub struct Host {
 tagged!(Host {
     1 version, 2 uptime, 3 unix_ns, 4 recent_elections, 5 peer_addresses, 6 durable, 7 sync_p99, 8 disk, 9 memory,
     10 clients, 11 files, 12 storage, 13 loopback, 14 commit_wait, 15 client_memory, 16 refusals, 17 certificate,
-    18 future_time, 19 root_on_loopback,
+    19 root_on_loopback,
 });
 
 /// How many times a member has refused clients because it had reached one of its limits.
@@ -360,8 +360,6 @@ impl fmt::Display for Storage {
 }
 
 impl Host {
-    /// A timestamp counts as being in the future if it is ahead of the local clock by more than this.
-    pub const CLOCK_TOLERANCE: Span = Span::secs(60);
     /// The period for [`Host::recent_elections`].
     pub const ELECTIONS_PERIOD: Span = Span::secs(600);
 }

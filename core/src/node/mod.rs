@@ -15,6 +15,7 @@
 //! batch while disks and peers work.
 
 mod announcements;
+mod clocks;
 mod freshness;
 mod long_batches;
 mod memory;
@@ -127,8 +128,7 @@ pub struct Node<S> {
     phase: Phase,
     /// The latest time passed in by the driver. It never goes back, even if the driver's time does.
     now: Time,
-    /// The latest [`Input::TimeOfDay`].
-    unix_ns: u64,
+    clocks: clocks::Clocks,
     rng: ChaCha8Rng,
     journal: Journal,
     replica: Replica,
@@ -271,7 +271,7 @@ impl<S: Service> Node<S> {
             config,
             phase: Phase::Opening,
             now,
-            unix_ns: 0,
+            clocks: clocks::Clocks::default(),
             rng,
             journal,
             applied: machine.applied(),
@@ -316,7 +316,7 @@ impl<S: Service> Node<S> {
     #[inline]
     fn process(&mut self, now: Time, input: Input, out: &mut Vec<Output>) {
         if let Input::TimeOfDay { unix_ns } = input {
-            return self.unix_ns = unix_ns;
+            return self.read_clock(now, unix_ns, out);
         }
         self.measure_execution(now, matches!(input, Input::Wake));
         self.now = self.now.max(now);
@@ -490,6 +490,7 @@ impl<S: Service> Node<S> {
             state_hash: self.machine.state_hash(),
             sessions: self.machine.sessions() as u64,
             log_time: self.machine.log_time(),
+            time_of_day: self.clocks.median(self.id(), self.replica.members()).time,
             unknown: self.replica.log().unknown_count(),
             log_incomplete: self.replica.is_incomplete(),
         }
@@ -605,6 +606,19 @@ impl<S: Service> Node<S> {
 
     // ---- Inputs.
 
+    /// The time of day in the state; `None` unless the service uses the time and the driver gives it.
+    fn recorded_time(&self) -> Option<UnixTime> {
+        self.machine.service().time_of_day().filter(|_| self.clocks.unix_ns > 0)
+    }
+
+    fn read_clock(&mut self, now: Time, unix_ns: u64, out: &mut Vec<Output>) {
+        self.clocks.set(now, unix_ns);
+        if self.participates() && self.recorded_time().is_some() {
+            let peers = self.replica.members().iter().filter(|peer| self.is_linked(*peer)).collect();
+            self.clocks.compare(now, peers, out);
+        }
+    }
+
     fn link(&mut self, out: &mut Vec<Output>, peer: NodeId, up: bool) {
         let participates = self.participates();
         self.with_turn(out, |replica, turn| replica.link(turn, peer, up, participates));
@@ -622,8 +636,9 @@ impl<S: Service> Node<S> {
         }
         let is_urgent = self.has_urgent_output();
         if self.participates() {
-            let time_of_day = self.machine.service().time_of_day().map(|_| UnixTime::from_nanos(self.unix_ns));
-            self.replica.set_time_of_day(time_of_day.unwrap_or(UnixTime::UNKNOWN));
+            if let Some(recorded) = self.recorded_time() {
+                self.replica.set_time_of_day(self.clocks.median(self.id(), self.replica.members()), recorded);
+            }
             let Self { now, rng, journal, replica, machine, .. } = self;
             let has_executed = |session, sequence| machine.has_executed(session, sequence);
             let execution_time = |caller: CallerRef<'_>, payload: &[u8]| {
@@ -659,6 +674,12 @@ impl<S: Service> Node<S> {
         } else if has_batches && self.is_turn_long() && self.has_execution_backlog() {
             // This is a lost message, and so is safe. Each turn shortens the backlog, and the batches are sent again.
             Output::put_limit(out, Limit::LogMemoryBytes);
+        } else if let PeerMessage::Clock(reading) = &message
+            && self.participates()
+            && self.is_linked(from)
+            && self.recorded_time().is_some()
+        {
+            self.clocks.receive(self.now, from, reading, out);
         } else if self.participates() {
             self.with_turn(out, |replica, turn| replica.receive(turn, from, message));
         } else {
@@ -792,7 +813,7 @@ impl<S: Service> Node<S> {
                 break;
             }
             if self.origin().is_waiting() {
-                return self.replica.schedule_start(Batch::start(self.unix_ns));
+                return self.replica.schedule_start(Batch::start(self.clocks.unix_ns));
             }
             let log_time = self.machine.log_time();
             self.replica.adopt_capacities(self.machine.capacities().clone());

@@ -9,7 +9,7 @@ use crate::{
     capacity::Capacities,
     ids::{Digest, Incarnation, Index, NodeId, View},
     time::{Span, Time},
-    unix_time::UnixTime,
+    unix_time::{ClusterTime, UnixTime},
 };
 use alloc::{
     collections::{BTreeMap, VecDeque},
@@ -85,7 +85,9 @@ pub(super) struct Leader {
     /// The commit index when this leader began to issue log time.
     pub(super) stamp_base_index: Index,
     /// The time of day for the next batches.
-    pub(super) time_of_day: UnixTime,
+    pub(super) time_of_day: Option<ClusterTime>,
+    /// Whether the next batch must report a step of that time.
+    pub(super) has_stepped: bool,
     /// Two earlier values of the commit index with their times, sampled at least an election timeout apart.
     samples: [Option<(Index, Time)>; 2],
 }
@@ -133,7 +135,8 @@ impl Leader {
             successor: None,
             clock: LogClock::default(),
             stamp_base_index: Index::ZERO,
-            time_of_day: UnixTime::UNKNOWN,
+            time_of_day: None,
+            has_stepped: false,
             samples: [None; 2],
         }
     }
@@ -210,7 +213,8 @@ impl Leader {
             time: self.clock.stamp(now),
             view: self.view,
             base_index: self.stamp_base_index,
-            time_of_day: self.time_of_day,
+            time_of_day: self.time_of_day.map_or(UnixTime::UNKNOWN, |it| it.time),
+            has_stepped: core::mem::take(&mut self.has_stepped),
         }
     }
 }

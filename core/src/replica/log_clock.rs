@@ -13,7 +13,8 @@
 //! committed after batches of another leader ([`StampFilter`](crate::service::session::StampFilter)).
 //!
 //! # Ticks
-//! A *tick* is an empty batch. It costs a sync on every disk, so an idle leader proposes one only in two cases:
+//! A *tick* is an empty batch. It costs a sync on every disk, so an idle leader proposes one only in these cases:
+//! - The time of day has stepped. The next leader would not know that.
 //! - Something expires.
 //! - A failover would prolong a lease too much, because it loses the time since the last batch. The loss is at most
 //!   [`tick_interval`]. After a leader's first tick, it is also at most half of its time in office. So a lease ends

@@ -372,7 +372,7 @@ impl Replica {
             PeerMessage::Forwarded { nonce, outcome } => self.forward_outcome_received(turn, from, nonce, outcome),
             PeerMessage::ForwardChange(request) => self.change_forwarded(turn, from, *request),
             PeerMessage::ChangeAnswer { nonce, refusal } => self.change_answered(turn, from, nonce, refusal),
-            PeerMessage::Survey(_) | PeerMessage::Forked(_) => turn.ignore(Ignored::Unasked),
+            PeerMessage::Survey(_) | PeerMessage::Forked(_) | PeerMessage::Clock(_) => turn.ignore(Ignored::Unasked),
             PeerMessage::HighWaterAsk { nonce, .. } => self.high_water_requested(turn, from, nonce),
             PeerMessage::HighWater { nonce, high, commit_index, view, .. } => {
                 self.high_water_received(turn, from, nonce, quorum_read::HighWaterReply { high, commit_index, view });

@@ -30,7 +30,7 @@ use crate::{
     interface::Note,
     message::Refusal,
     time::{Expiries, Time},
-    unix_time::UnixTime,
+    unix_time::{ClusterTime, UnixTime},
 };
 use alloc::collections::vec_deque;
 
@@ -91,10 +91,16 @@ impl Replica {
 
     // ---- Proposing.
 
-    /// Sets the time of day that the next proposals carry.
-    pub(crate) fn set_time_of_day(&mut self, time: UnixTime) {
-        if let Role::Leader(leader) = &mut self.role {
-            leader.time_of_day = time;
+    /// Sets the time of day that the next proposals carry. `recorded` is the time in the state. A new leader cannot
+    /// tell a step forward from a pause, so it reports one only if the clocks disagree.
+    pub(crate) fn set_time_of_day(&mut self, now: ClusterTime, recorded: UnixTime) {
+        if let Role::Leader(leader) = &mut self.role
+            && leader.is_window_open
+        {
+            leader.has_stepped |= match leader.time_of_day.replace(now) {
+                Some(before) => before.offset.abs_diff(now.offset) > UnixTime::TOLERANCE.0.into(),
+                None => now.is_disputed || recorded.since(now.time) > UnixTime::TOLERANCE,
+            };
         }
     }
 
@@ -107,7 +113,9 @@ impl Replica {
         let Role::Leader(leader) = &self.role else { return None };
         let next = leader.window.next();
         let must_fill_index = || leader.fill_until >= next || self.epoch_boundary().is_some();
-        let tick_due = || must_fill_index() || leader.clock.tick_at(expiries).is_some_and(|tick| now >= tick);
+        let tick_due = || {
+            must_fill_index() || leader.has_stepped || leader.clock.tick_at(expiries).is_some_and(|tick| now >= tick)
+        };
         if !leader.is_window_open {
             (leader.start_batch.is_some() && self.window_has_room()).then_some(Next::Start)
         } else if !self.window_has_room() {

@@ -191,7 +191,8 @@ count_methods! {
         }
 
         /// Called before [`Service::advance`] if the batch has a time of day. The time may be wrong, and may go back.
-        fn set_time_of_day(&mut self, _time: UnixTime) {}
+        /// If the clocks may have stepped, `stepped_after` is the log time since the previous batch.
+        fn set_time_of_day(&mut self, _time: UnixTime, _stepped_after: Option<Span>) {}
 
         /// Called before each batch of requests, with its log time. A service expires its leases here, for example.
         /// `at.position` is 0, and `at.caller` is anonymous.

@@ -178,6 +178,7 @@ impl<P> PeerMessage<P> {
             PeerMessage::ChallengeAck(start) => PeerMessage::ChallengeAck(start),
             PeerMessage::Probe(probe) => PeerMessage::Probe(probe),
             PeerMessage::ProbeAck(probe) => PeerMessage::ProbeAck(probe),
+            PeerMessage::Clock(ref reading) => PeerMessage::Clock(reading.clone()),
             PeerMessage::Survey(ref message) => PeerMessage::Survey(message.clone()),
             PeerMessage::ForwardChange(ref request) => PeerMessage::ForwardChange(request.clone()),
             PeerMessage::ChangeAnswer { nonce, ref refusal } => {

@@ -187,6 +187,7 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::Challenge(sighting().start),
         PeerMessage::ChallengeAck(sighting().start),
         PeerMessage::Forked(PREFIX),
+        PeerMessage::Clock(ClockReading { unix_ns: 9, steady_for: Span(8), sent: Some(Time(7)), echo: None }.into()),
     ]
 }
 
@@ -339,6 +340,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         state_hash: 1,
         sessions: 2,
         log_time: Time(3),
+        time_of_day: crate::UnixTime(4),
         unknown: 4,
         log_incomplete: true,
     };

@@ -8,7 +8,7 @@ use iosdb_core::{CallerRef, UnixTime};
 /// The time and author of a change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Stamp<'a> {
-    /// The leader's time of day. It never decreases from one change to the next.
+    /// The cluster's time of day. It decreases from one change to the next only if the clocks were set back.
     pub time: UnixTime,
     pub author: Author<'a>,
 }

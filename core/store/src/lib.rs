@@ -44,6 +44,7 @@ pub mod text;
 pub mod undo;
 mod author;
 mod backup;
+mod calendar;
 mod codec;
 mod limits;
 mod paging;
@@ -57,6 +58,7 @@ mod watch;
 
 pub use author::{Author, ProgramName, Stamp};
 pub use backup::BackupFilter;
+pub use calendar::Calendar;
 pub use codec::{Codec, Cursor, List, ListIter, encode_list};
 pub use limits::{REPLY_MAX, WorkLimits};
 pub use paging::{is_truncated, next_page};

@@ -251,6 +251,15 @@ pub enum ExecutionError {
     /// The request would take the state far above the cluster's quota. Contains that quota in bytes.
     #[error("the store is full: it would hold more than {0} bytes; delete keys, or see `ios doctor`")]
     Full(u64),
+    /// The cluster's clocks were set, so the requested time is ambiguous. Contains the lowest and the highest revision
+    /// that it may mean.
+    #[error(fmt = doubtful_time)]
+    DoubtfulTime([Revision; 2]),
+}
+
+pub(crate) fn doubtful_time([low, high]: &[Revision; 2], f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    write!(f, "that time is doubtful, because a clock was wrong; give a revision instead, near {low}")?;
+    if low == high { Ok(()) } else { write!(f, " or {high}") }
 }
 
 fn time_too_old(oldest: &UnixTime, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -290,6 +299,7 @@ impl Codec<'_> for ExecutionError {
             ExecutionError::TooManyLeases(limit) => (11, b"", *limit),
             ExecutionError::TimeTooOld(oldest) => (12, b"", oldest.0),
             ExecutionError::Full(quota) => (13, b"", *quota),
+            ExecutionError::DoubtfulTime([low, high]) => (14, &low.0.to_le_bytes(), high.0),
         };
         out.push(tag);
         push_bytes(out, key);
@@ -313,6 +323,7 @@ impl Codec<'_> for ExecutionError {
             11 => ExecutionError::TooManyLeases(number),
             12 => ExecutionError::TimeTooOld(UnixTime(number)),
             13 => ExecutionError::Full(number),
+            14 => ExecutionError::DoubtfulTime([Cursor::new(&key).u64()?, number].map(Revision)),
             _ => return None,
         })
     }

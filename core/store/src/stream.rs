@@ -4,7 +4,7 @@
 //! ```text
 //! segment  page*  checksum u64                      the checksum also covers the name of the segment
 //! page     first_position u64  end  more u8  records
-//! end      position u64  time u64  revision u64
+//! end      position u64  time u64  revision u64  shift i64
 //! record   revision  time  author_number  [author]  change
 //! change   00 key value lease                        put
 //!          01 key                                    delete
@@ -12,7 +12,9 @@
 //!          03 lease                                  end a lease
 //!          04 auth_request                           change users or roles
 //!          05                                        raise the revision
+//!          06 shift                                  a step of the clocks
 //! ```
+//! All times are [steady times](crate::Calendar).
 //! Numbers and lengths in a record are varints. Revision and time are deltas from the previous record of the page.
 //! Authors are numbered within a page. The first record that uses a number also contains the author itself.
 
@@ -68,15 +70,28 @@ pub struct Point {
     pub time: UnixTime,
     /// The last revision that is complete. A point may lie between two changes of the next revision.
     pub revision: Revision,
+    /// The time of day minus `time`, in milliseconds.
+    pub shift: i64,
+}
+
+impl Point {
+    pub fn time_of_day(self) -> UnixTime {
+        self.time.shifted(self.shift)
+    }
 }
 
 impl Codec<'_> for Point {
     fn encode(&self, out: &mut Vec<u8>) {
-        push_words(out, [self.position, self.time.0, self.revision.0]);
+        push_words(out, [self.position, self.time.0, self.revision.0, self.shift.cast_unsigned()]);
     }
 
     fn decode(from: &mut Cursor<'_>) -> Option<Self> {
-        Some(Self { position: from.u64()?, time: UnixTime(from.u64()?), revision: Revision(from.u64()?) })
+        Some(Self {
+            position: from.u64()?,
+            time: UnixTime(from.u64()?),
+            revision: Revision(from.u64()?),
+            shift: from.u64()?.cast_signed(),
+        })
     }
 }
 
@@ -134,6 +149,9 @@ pub(crate) enum StreamChange<'a> {
     },
     Auth(AuthRequest<'a>),
     RaiseRevision,
+    Step {
+        shift: i64,
+    },
 }
 
 fn push_varint(out: &mut Vec<u8>, mut number: u64) {
@@ -185,6 +203,7 @@ impl<'a> Codec<'a> for StreamChange<'a> {
                 request.encode(out);
             }
             Self::RaiseRevision => out.push(5),
+            Self::Step { shift } => push_numbers(out, 6, [shift.cast_unsigned()]),
         }
     }
 
@@ -199,6 +218,7 @@ impl<'a> Codec<'a> for StreamChange<'a> {
             3 => Self::EndLease { lease: LeaseId(take(from)?) },
             4 => Self::Auth(AuthRequest::decode(from)?),
             5 => Self::RaiseRevision,
+            6 => Self::Step { shift: from.u64()?.cast_signed() },
             _ => return None,
         })
     }

@@ -9,11 +9,11 @@ use crate::{
     series::{Dated, FOLDER_SERIES, date_of},
     timeline::{continues, extent, is_restored, timelines},
 };
-use iosdb_core::{ClusterId, Configuration, ConfigurationDraft, UnixTime, message::Host, service::Service};
+use iosdb_core::{ClusterId, Configuration, ConfigurationDraft, Span, UnixTime, service::Service};
 use iosdb_net::clock::unix_ns;
 use iosdb_store::{
     Keys,
-    archive::{Catalog, Object, Period, Plan, Replay, Until},
+    archive::{Catalog, Object, Plan, Replay, Until},
     files::backup::utc,
 };
 use std::{collections::BTreeSet, io::Read, path::Path};
@@ -23,6 +23,8 @@ const SEGMENT_BYTES_MAX: u64 = 256 << 20;
 /// The maximum size of the history that a replay keeps. Older changes are dropped. Without a limit, one hour of
 /// changes to a busy prefix might not fit into memory.
 const HISTORY_BYTES_MAX: u64 = 128 << 20;
+/// A timestamp is in the future if it is ahead of the local clock by more than this.
+const CLOCK_TOLERANCE: Span = Span::secs(60);
 
 /// A source of past states: a single backup file, or a folder that holds plain backups, an archive, or both.
 pub struct Archive {
@@ -95,7 +97,9 @@ impl Archive {
 
     fn load(&self, at: Option<Until>) -> Result<Backup, BackupError> {
         let timelines = self.timelines()?;
-        let has_begun = |timeline: &&Catalog| at.is_none_or(|at| at.reaches(extent(timeline).start));
+        let has_begun = |timeline: &&Catalog| {
+            at.and_then(|at| self.resolve(timeline, at).ok()).is_none_or(|at| at.reaches(extent(timeline).start))
+        };
         let Some(catalog) = timelines.iter().rfind(has_begun).or(timelines.first()) else {
             let backup = self.newest_backup()?.map_or_else(|| self.read_backup(&self.location), Ok)?;
             let revision = backup.head.revision;
@@ -110,15 +114,14 @@ impl Archive {
             return Ok(backup);
         }
         let uncovered = |why| BackupError::Uncovered { folder: self.location.to_string(), at, why };
-        let plan = catalog.plan(at).map_err(uncovered)?;
-        // A change with a timestamp in the future comes from a wrong clock, and may really be older than the
-        // requested time. So a request for a time is refused if the plan's last segment ends with such a change.
-        if let (Until::Time(time), Some(Period { start, end })) = (plan.until, plan.segments.last())
-            && (time..end.time).contains(&future())
-        {
-            return Err(self.location.defective(Defect::FutureTimestamps(start.revision)));
-        }
-        self.replay(&plan, None)
+        let until = at.map(|at| self.resolve(catalog, at)).transpose()?;
+        self.replay(&catalog.plan(until).map_err(uncovered)?, None)
+    }
+
+    /// Turns a time of day into the steady time of `timeline`. Fails if the time is doubtful.
+    pub fn resolve(&self, timeline: &Catalog, at: Until) -> Result<Until, BackupError> {
+        let uncovered = |why| BackupError::Uncovered { folder: self.location.to_string(), at: Some(at), why };
+        timeline.resolve(at, future()).map_err(uncovered)
     }
 
     /// The last plain backup, if it is the newest state in the folder. A later date in the backup's name does not prove
@@ -127,7 +130,7 @@ impl Archive {
         let date_at = |time: UnixTime| date_of(&utc(time.0.saturating_mul(1_000_000)));
         let timeline = self.timelines()?.last();
         let end = timeline.and_then(Catalog::end);
-        let last = self.backups.last().filter(|file| end.is_none_or(|end| file.date > date_at(end.time)));
+        let last = self.backups.last().filter(|file| end.is_none_or(|end| file.date > date_at(end.time_of_day())));
         let Some(Dated { name, date, cluster: named }) = last else { return Ok(None) };
         let backup = self.read_backup(&self.location.join(name))?;
         let (cluster, revision) = (backup.head.cluster, backup.head.revision);
@@ -182,5 +185,5 @@ pub(crate) fn read_segment(file: &Location, input: impl Read) -> Result<Vec<u8>,
 
 /// The time from which a timestamp counts as being in the future: now, plus the tolerated clock skew.
 pub fn future() -> UnixTime {
-    UnixTime::from_nanos(unix_ns() + Host::CLOCK_TOLERANCE.0)
+    UnixTime::from_nanos(unix_ns()) + CLOCK_TOLERANCE
 }

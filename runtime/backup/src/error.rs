@@ -143,8 +143,6 @@ pub enum Defect {
     OnlyRevision(Revision),
     #[error("mixes the files of the clusters {0} and {1}. Choose one with --timeline ID")]
     TwoClusters(ClusterId, ClusterId),
-    #[error("has timestamps in the future after revision {0}. Give a revision instead")]
-    FutureTimestamps(Revision),
     #[error("has no usable base")]
     NoBase,
 }

@@ -118,7 +118,8 @@ mod tests {
     fn an_object_that_is_pruned_meanwhile_is_neither_an_error_nor_damage() {
         let (root, mut damage) = (tempfile::tempdir().unwrap(), Damage::default());
         let [pruned, damaged] = [1, 2].map(|position| {
-            let name = Object::Base(Point { position, time: UnixTime(1), revision: Revision(1) }).name(ClusterId(7));
+            let name =
+                Object::Base(Point { position, time: UnixTime(1), revision: Revision(1), shift: 0 }).name(ClusterId(7));
             fs::write(root.path().join(&name), b"").unwrap();
             name
         });

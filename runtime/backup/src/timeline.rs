@@ -14,7 +14,7 @@ pub fn timelines(names: &[String]) -> Vec<Catalog> {
         clusters.entry(cluster).or_default().push(object);
     }
     let mut timelines: Vec<_> = clusters.into_iter().map(|(cluster, it)| Catalog::new(cluster, it)).collect();
-    timelines.sort_by_cached_key(|timeline| extent(timeline).start.time);
+    timelines.sort_by_cached_key(|timeline| extent(timeline).start.time_of_day());
     timelines
 }
 
@@ -37,5 +37,5 @@ pub fn may_succeed(revision: Revision, timeline: &Catalog) -> bool {
 /// Whether `later` may have replaced `earlier`. A cluster that ran beside the other one, as in a drill, has not.
 pub fn continues(earlier: &Catalog, later: &Catalog) -> bool {
     let start = extent(later).start;
-    may_succeed(start.revision, earlier) && extent(earlier).end.time <= start.time
+    may_succeed(start.revision, earlier) && extent(earlier).end.time_of_day() <= start.time_of_day()
 }

@@ -15,7 +15,7 @@ use std::{
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PastChange {
     pub change: Change,
-    /// The time of the change, by the leader's clock. `None` if the leader did not know the time of day.
+    /// The time of the change, by the cluster's clocks. `None` if the leader did not know the time of day.
     pub time: Option<SystemTime>,
     pub author: Author,
     /// The full length of the value, even if the query's `value_bytes` has cut it short.

@@ -170,7 +170,9 @@ impl From<ExecutionError> for Error {
             ExecutionError::LeaseNotFound(_) => LEASE_NOT_FOUND,
             ExecutionError::LeaseExists(_) => LEASE_EXISTS,
             ExecutionError::Compacted(_) => COMPACTED,
-            ExecutionError::TimeTooOld(_) => Error::with_text(OutOfRange, error.to_string()),
+            ExecutionError::TimeTooOld(_) | ExecutionError::DoubtfulTime(_) => {
+                Error::with_text(OutOfRange, error.to_string())
+            }
             ExecutionError::FutureRevision(_) => FUTURE_REVISION,
             ExecutionError::TooLarge => REQUEST_TOO_LARGE.at(Limit::RequestKeys),
             ExecutionError::Full(_) => NO_SPACE.at(Limit::MaxStateBytes),

@@ -10,7 +10,7 @@ use iosdb_config::{
     shell_commands::{as_user, is_service, machine},
 };
 use iosdb_core::{
-    ClusterId, Epoch, NodeId, NodeSet, Span, Time,
+    ClusterId, Epoch, NodeId, NodeSet, Span, Time, UnixTime,
     message::{Admin, Body, ClientRequest, ClientResponse, Launch, Report, Role, Status, is_address},
 };
 use iosdb_net::{
@@ -66,6 +66,15 @@ pub struct StartInfo {
     pub is_local: bool,
     /// Whether the member was started on this machine, and its data directory is missing or empty.
     pub is_blank: bool,
+}
+
+/// The cluster's time of day, from the first endpoint that answers.
+pub fn time_of_day(cluster: &Cluster) -> Result<Option<UnixTime>, ConfigError> {
+    let (request, timeout) = (ClientRequest::new(1, Admin::Status), cluster.timeout.min(REPORT_TIMEOUT));
+    Ok(cluster.addresses()?.iter().find_map(|endpoint| match ask(cluster.at(endpoint), &request, timeout) {
+        Ok(ClientResponse::Status { status, .. }) => Some(status.time_of_day).filter(|time| time.is_known()),
+        _ => None,
+    }))
 }
 
 impl StartInfo {

@@ -43,6 +43,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         state_hash: 1,
         sessions: 2,
         log_time: Time(5),
+        time_of_day: Default::default(),
         unknown: 0,
         log_incomplete: false,
     };

@@ -10,7 +10,7 @@ mod monitor;
 pub(crate) use monitor::Monitor;
 
 use iosdb_core::{
-    NodeId, Span, UnixTime,
+    NodeId, Span,
     message::{Certificate, Host, Report, Role, Status, Storage, Utilization},
 };
 
@@ -100,7 +100,6 @@ conditions! {
     SMALLEST_MEMBER = warning("smallest-member", smallest_member);
     BACKUP_OVERDUE = warning("backup-overdue", backup_overdue);
     MANY_ELECTIONS = warning("many-elections", many_elections);
-    TIME_IN_FUTURE = warning("time-in-future", time_in_future);
     LISTENS_ON_LOOPBACK = warning("listens-on-loopback", listens_on_loopback);
     CERTIFICATE_EXPIRING = warning("certificate-expiring", certificate_expiring);
     CERTIFICATE_REJECTED = warning("certificate-rejected", certificate_rejected);
@@ -176,7 +175,7 @@ fn disk_nearly_full(report: &Report) -> Option<String> {
 }
 
 fn backup_overdue(report: &Report) -> Option<String> {
-    let (backup, now) = (report.usage.backup?, UnixTime::from_nanos(report.host.unix_ns));
+    let (backup, now) = (report.usage.backup?, report.status.time_of_day);
     (now > backup.overdue_at?).then(|| match backup.time.is_known() {
         true => format!("a backup is overdue: the last one has the state as of {}", backup.time),
         false => "a backup is overdue: `ios backup` has not stored one of this cluster yet".to_owned(),
@@ -236,13 +235,6 @@ fn many_elections(report: &Report) -> Option<String> {
     let (elections, minutes) = (report.host.recent_elections, Host::ELECTIONS_PERIOD.0 / 60_000_000_000);
     (elections >= MANY_ELECTIONS_MIN)
         .then(|| format!("it took part in {elections} unplanned elections in the last {minutes} minutes"))
-}
-
-fn time_in_future(report: &Report) -> Option<String> {
-    let time = report.host.future_time?;
-    Some(format!(
-        "the history's latest timestamp, {time}, lies in the future: until then, all changes get that timestamp"
-    ))
 }
 
 /// Clients are sent to the address that the cluster has recorded, but the member's configuration file has a different

@@ -121,8 +121,7 @@ impl Diagnostics {
         let expiry = ConstGauge::new(host.certificate.as_ref().map_or(f64::INFINITY, |it| it.not_after as f64));
         let help = "The earliest expiry in the certificate chain in use, as a Unix time; `+Inf` without TLS";
         registry.add("ios_tls_certificate_expiry_timestamp_seconds", help, expiry);
-        let (backup, now) =
-            (report.usage.backup.filter(|it| it.time.is_known()), iosdb_core::UnixTime::from_nanos(host.unix_ns));
+        let (backup, now) = (report.usage.backup.filter(|it| it.time.is_known()), status.time_of_day);
         let age = ConstGauge::new(backup.map_or(f64::INFINITY, |it| now.since(it.time).0 as f64 / 1e9));
         let help = "The age of the last backup that `ios backup` has reported; `+Inf` if there is none";
         registry.add("ios_backup_age_seconds", help, age);

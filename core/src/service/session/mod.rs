@@ -271,20 +271,21 @@ impl<S: Service> Machine<S> {
             let first = crate::service::origin::first_number(highest, unix_ns);
             self.origin = Origin::Started { index, first };
             self.service.start_restored(first);
-            self.service.set_time_of_day(UnixTime::from_nanos(unix_ns));
+            self.service.set_time_of_day(UnixTime::from_nanos(unix_ns), None);
         }
         if let Some(capacities) = batch.as_capacities() {
             Output::put_note(out, Note::Resized { batch: batch.clone() });
             self.set_capacities(capacities);
         }
         let Some(stamp) = batch.stamp() else { return };
+        let previous = self.log_time;
         if self.stamp_filter.counts(index, &stamp) {
             self.log_time = self.log_time.max(stamp.time);
         }
         self.sessions.expire(self.log_time, |session| out.push(Output::Note(Note::Expired { session })));
         if stamp.time_of_day.is_known() {
             Output::put_note(out, Note::Timed { batch: batch.clone() });
-            self.service.set_time_of_day(stamp.time_of_day);
+            self.service.set_time_of_day(stamp.time_of_day, stamp.has_stepped.then(|| self.log_time.since(previous)));
         }
         self.service.advance(&ApplyContext {
             index,

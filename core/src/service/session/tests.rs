@@ -240,6 +240,7 @@ fn stamp(round: u64, base_index: u64, time: u64) -> Stamp {
         view: View { round, node: NodeId(1) },
         base_index: Index(base_index),
         time_of_day: UnixTime::UNKNOWN,
+        has_stepped: false,
     }
 }
 

@@ -3,9 +3,10 @@
 //! or to prune old objects.
 
 use super::Point;
+use crate::{Calendar, reply::doubtful_time};
 use alloc::{collections::BTreeSet, format, string::String, vec::Vec};
 use core::fmt;
-use iosdb_core::{ClusterId, Revision, UnixTime};
+use iosdb_core::{ClusterId, Revision, Span, UnixTime};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// A file of an archive: a full backup (a base), or the changes of a period (a segment).
@@ -25,7 +26,14 @@ pub struct Period {
 impl fmt::Display for Period {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { start, end } = self;
-        write!(f, "{} (revision {}) to {} (revision {})", start.time, start.revision, end.time, end.revision)
+        write!(
+            f,
+            "{} (revision {}) to {} (revision {})",
+            start.time_of_day(),
+            start.revision,
+            end.time_of_day(),
+            end.revision
+        )
     }
 }
 
@@ -38,9 +46,12 @@ impl Object {
     }
 
     /// The object's name. It contains the cluster id, and the time, revision and position of each of the object's
-    /// points.
+    /// points. A point with a shift also has its time of day.
     pub fn name(self, cluster: ClusterId) -> String {
-        let text = |point: Point| format!("{:013}-{}-{}", point.time.0, point.revision.0, point.position);
+        let text = |point: Point| {
+            let text = format!("{:013}-{}-{}", point.time.0, point.revision.0, point.position);
+            if point.shift == 0 { text } else { format!("{text}-{}", point.time.0.wrapping_add_signed(point.shift)) }
+        };
         match self {
             Self::Base(point) => format!("{cluster}_{}.base", text(point)),
             Self::Segment(Period { start, end }) => format!("{cluster}_{}_{}.segment", text(start), text(end)),
@@ -51,13 +62,12 @@ impl Object {
     pub fn parse(name: &str) -> Option<(ClusterId, Self)> {
         let (cluster, points) = name.split_once('.')?.0.split_once('_')?;
         let cluster = ClusterId(u128::from_str_radix(cluster, 16).ok()?);
-        let mut numbers = points.split(['_', '-']).map_while(|number| number.parse().ok());
+        let mut points = points.split('_');
         let mut point = || {
-            Some(Point {
-                time: UnixTime(numbers.next()?),
-                revision: Revision(numbers.next()?),
-                position: numbers.next()?,
-            })
+            let mut numbers = points.next()?.split('-').map_while(|number| number.parse::<u64>().ok());
+            let (time, revision, position) = (numbers.next()?, Revision(numbers.next()?), numbers.next()?);
+            let shift = numbers.next().map_or(0, |time_of_day| time_of_day.wrapping_sub(time).cast_signed());
+            Some(Point { position, time: UnixTime(time), revision, shift })
         };
         let start = point()?;
         let end = point().filter(|end| *end >= start);
@@ -74,6 +84,7 @@ impl Object {
 /// The time or revision at which a replay stops, inclusive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Until {
+    /// A steady time. [`Catalog::resolve`] finds it for a time of day.
     Time(UnixTime),
     /// The replay also applies any archived changes of leases and users between this revision and the next.
     Revision(Revision),
@@ -109,15 +120,20 @@ pub enum Uncovered {
     BeginsAt(Point),
     Gap(Period),
     EndsAt(Point),
+    /// The lowest and the highest revision that the time may mean.
+    Doubtful([Revision; 2]),
 }
 
 impl fmt::Display for Uncovered {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoBase => f.write_str("it has no base"),
-            Self::BeginsAt(Point { time, revision, .. }) => write!(f, "it begins at {time}, with revision {revision}"),
+            Self::BeginsAt(start) => {
+                write!(f, "it begins at {}, with revision {}", start.time_of_day(), start.revision)
+            }
             Self::Gap(gap) => write!(f, "it has a gap from {gap}: a segment is missing, or was never written"),
-            Self::EndsAt(Point { time, revision, .. }) => write!(f, "it ends at revision {revision}, before {time}"),
+            Self::EndsAt(end) => write!(f, "it ends at revision {}, before {}", end.revision, end.time_of_day()),
+            Self::Doubtful(revisions) => doubtful_time(revisions, f),
         }
     }
 }
@@ -153,6 +169,33 @@ impl Catalog {
                 Object::Segment(period) => self.segments.insert(period),
             };
         }
+    }
+
+    /// Turns a time of day into steady time. If the archive reaches beyond `future`, the cluster's clock or the
+    /// caller's is wrong, so every time is doubtful.
+    pub fn resolve(&self, at: Until, future: UnixTime) -> Result<Until, Uncovered> {
+        let Until::Time(time) = at else { return Ok(at) };
+        let points: BTreeSet<_> = self.bases.iter().chain(self.segments.iter().map(|segment| &segment.end)).collect();
+        let (first, last) = points.first().zip(points.last()).ok_or(Uncovered::NoBase)?;
+        let mut calendar = Calendar::default();
+        points.iter().for_each(|point| calendar.advance(point.time, point.shift));
+        let candidates = match calendar.steady_time(time) {
+            Ok(time) if last.time.min(last.time_of_day()) <= future => return Ok(Until::Time(time)),
+            Ok(time) => [time, last.time],
+            Err(candidates) => candidates,
+        };
+        let revision_at = |time| points.iter().rfind(|point| point.time <= time).unwrap_or(first).revision;
+        Err(Uncovered::Doubtful(candidates.map(revision_at)))
+    }
+
+    /// The time of the newest base that is at least `age` old at `now`. The time from one base to the next counts as at
+    /// most `interval`, because a clock may have been set forward while the cluster was down.
+    pub(super) fn time_of_base_aged(&self, mut age: Span, mut now: UnixTime, interval: Span) -> Option<UnixTime> {
+        self.bases.iter().map(|base| base.time).rfind(|time| {
+            age = Span(age.0.saturating_sub(now.since(*time).min(interval).0));
+            now = now.min(*time);
+            age == Span::ZERO
+        })
     }
 
     /// The segments that continue the stream from `base` on, up to the first gap.

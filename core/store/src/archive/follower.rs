@@ -88,7 +88,7 @@ pub enum FollowError {
     #[error(
         "the changes after {time} (revision {revision}) are compacted, so the archive has a gap until its next \
          base",
-        time = .0.time,
+        time = .0.time_of_day(),
         revision = .0.revision
     )]
     Outrun(Point),
@@ -98,7 +98,7 @@ pub enum FollowError {
         "the archive has changes up to {time} (revision {revision}) that the cluster has lost, for example \
          because it was started from an old copy of its data. Keep this archive, and start a new one at \
          another path",
-        time = .0.time,
+        time = .0.time_of_day(),
         revision = .0.revision
     )]
     Diverged(Point),
@@ -127,6 +127,8 @@ pub struct Follower {
     verifier: Verifier,
     /// When this follower started, by the monotonic clock and as a time of day.
     started: (Time, UnixTime),
+    /// The time of the oldest base, before this follower has pruned any.
+    oldest_time: Option<UnixTime>,
     timers: Timers,
     /// The segment that is being filled. `None` until the cluster has said where its stream ends.
     open_segment: Option<Period>,
@@ -161,6 +163,7 @@ impl Follower {
         Self {
             options,
             started: (now, time_of_day),
+            oldest_time: None,
             timers: Timers { read: now, write: now, store: now, base: now, delete: now, verify: now },
             verifier: Verifier::default(),
             open_segment: last.map(|last| Period { start: last, end: last }),
@@ -170,7 +173,8 @@ impl Follower {
             needs_base_from: last.map(|last| last.position).filter(is_after_gap),
             may_have_diverged: last.is_some(),
             unverified_base: base.filter(|base| last.is_some_and(|last| last.position < base.position)),
-            next_periodic_base: base.map_or(now, |base| now + options.base_every - time_of_day.since(base.time)),
+            next_periodic_base: base
+                .map_or(now, |base| now + options.base_every - time_of_day.since(base.time_of_day())),
             base_retry_delay: options.retry_after,
             reads_left: None,
             reported_position: None,
@@ -245,8 +249,13 @@ impl Follower {
     /// An object that has expired by both the cluster's clock and the local clock. Both are checked so that a single
     /// wrong clock cannot cause an early deletion.
     fn expired(&mut self, now: Time) -> Option<Object> {
-        let local_time = UnixTime(self.started.1.0 + UnixTime::from_nanos(now.since(self.started.0).0).0);
-        self.verifier.expired(&self.catalog, local_time.min(self.open_segment?.end.time) - self.options.keep_for?)
+        let (keep_for, end) = (self.options.keep_for?, self.open_segment?.end);
+        // A local clock that is far behind delays the pruning, but does not end it.
+        let floor = *self.oldest_time.get_or_insert(self.catalog.bases.first()?.time);
+        let local_time = self.started.1.shifted(end.shift.saturating_neg()).max(floor) + now.since(self.started.0);
+        let time =
+            self.catalog.time_of_base_aged(keep_for, local_time.min(end.time), self.options.base_every.times(2))?;
+        self.verifier.expired(&self.catalog, time)
     }
 
     fn is_idle(&self) -> bool {

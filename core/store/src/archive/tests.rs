@@ -12,7 +12,7 @@ use iosdb_core::{
 const CLUSTER: ClusterId = ClusterId(7);
 
 fn point(number: u64) -> Point {
-    Point { position: number, time: UnixTime(number * 1000), revision: Revision(number) }
+    Point { position: number, time: UnixTime(number * 1000), revision: Revision(number), shift: 0 }
 }
 
 fn period(start: u64, end: u64) -> Period {
@@ -87,6 +87,25 @@ fn a_base_is_pruned_only_if_it_is_old_by_both_the_cluster_clock_and_the_local_cl
     assert_eq!([prunes(15, 15), prunes(14, 9999), prunes(9999, 14)], [true, false, false]);
 }
 
+#[test]
+fn a_leap_of_all_clocks_does_not_age_the_bases() {
+    let aged = |age| catalog(&[1, 5, 9], &[]).time_of_base_aged(Span::secs(age), point(9999).time, Span::secs(8));
+    assert_eq!([12, 13, 17].map(aged), [Some(point(5).time), Some(point(1).time), None]);
+}
+
+#[test]
+fn names_show_whether_a_time_is_doubtful() {
+    let resolve = |shifts: [i64; 3], future| {
+        let bases = [10, 20, 30].into_iter().zip(shifts).map(|(at, shift)| Object::Base(Point { shift, ..point(at) }));
+        let catalog = Catalog::new(CLUSTER, bases.map(|base| Object::parse(&base.name(CLUSTER)).unwrap().1));
+        catalog.resolve(Until::Time(point(25).time), point(future).time)
+    };
+    assert_eq!(resolve([0, -9000, 0], 30), Ok(Until::Time(point(25).time)));
+    assert_eq!(resolve([-2000; 3], 30), Ok(Until::Time(point(27).time)));
+    assert_eq!(resolve([0, 9000, 9000], 30), Err(Uncovered::Doubtful([10, 20].map(Revision))));
+    assert_eq!(resolve([0; 3], 29), Err(Uncovered::Doubtful([20, 30].map(Revision))));
+}
+
 /// Found by seed 71020365. The follower stored a base, believed that this had failed, and stored a second base. Then it
 /// died before it had stored any segment.
 #[test]
@@ -96,10 +115,10 @@ fn an_archive_without_segments_verifies_its_last_base_and_continues_from_its_fir
     // the result of each of the follower's first two reads.
     let resume = |time| {
         let mut store = Store::default();
-        store.set_time_of_day(UnixTime(1000));
+        store.set_time_of_day(UnixTime(1000), None);
         store.apply(&at, &encode_list(&[Operation::Backup(BackupRequest::Follow)]), &mut Vec::new());
         for change in 1..=8 {
-            store.set_time_of_day(UnixTime(if change < 8 { 1000 } else { time }));
+            store.set_time_of_day(UnixTime(if change < 8 { 1000 } else { time }), None);
             store.apply(&at, &encode_list(&[Operation::put(b"key", b"value")]), &mut Vec::new());
         }
         let mut follower = Follower::new(FollowOptions::default(), catalog(&[3, 8], &[]), Time::ZERO, UnixTime(time));
@@ -121,7 +140,7 @@ fn an_archive_is_not_continued_from_a_cluster_that_has_lost_changes() {
     // `changes` at `time`. It returns the result of the first read, and whether a base is taken.
     let resume = |time, changes: &[Operation<'_>]| {
         let (mut store, mut reply) = (Store::default(), Vec::new());
-        store.set_time_of_day(UnixTime(time));
+        store.set_time_of_day(UnixTime(time), None);
         for operation in [Operation::Backup(BackupRequest::Follow)].iter().chain(changes) {
             store.apply(&at, &encode_list(&[*operation]), &mut Vec::new());
         }
@@ -149,7 +168,7 @@ fn an_archive_is_not_continued_from_a_cluster_that_has_lost_changes() {
 /// has each kind of change.
 fn base_and_page() -> (Store, Period, Vec<u8>) {
     let (mut store, lease) = (Store::default(), LeaseId(5));
-    store.set_time_of_day(UnixTime(1000));
+    store.set_time_of_day(UnixTime(1000), None);
     let base = store.clone();
     let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
     for operation in [
@@ -176,11 +195,11 @@ fn the_format_of_a_page_is_stable() {
     let hex: alloc::string::String = base_and_page().2.iter().map(|byte| alloc::format!("{byte:02x}")).collect();
     let lines: Vec<_> = hex.as_bytes().chunks(80).map(|line| str::from_utf8(line).unwrap()).collect();
     expect_test::expect![[r#"
-        00000000000000000600000000000000e8030000000000000a00000000000000007c00000001e807
-        000000000000000000000000000002058094ebdc0300000100010000000000000000000000000000
-        036b65790576616c7565050000020000000000000000000000000004060000000a04726f6c650700
-        03000000000000000000000000000501000400000000000000000000000000030500000101036b65
-        79"#]]
+        00000000000000000600000000000000e8030000000000000a000000000000000000000000000000
+        007c00000001e807000000000000000000000000000002058094ebdc030000010001000000000000
+        0000000000000000036b65790576616c756505000002000000000000000000000000000406000000
+        0a04726f6c6507000300000000000000000000000000050100040000000000000000000000000003
+        0500000101036b6579"#]]
     .assert_eq(&lines.join("\n"));
 }
 

@@ -63,7 +63,7 @@ pub struct ChangePage<'a> {
     pub cursor: Option<u64>,
     /// The oldest revision that is not compacted.
     pub oldest: Revision,
-    /// The time of day of the last applied batch. No future change will have an earlier time. This is
+    /// The time of day of the last applied batch. This is
     /// [`UnixTime::UNKNOWN`] if no batch has had a time of day yet.
     pub now: UnixTime,
 }

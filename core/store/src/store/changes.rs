@@ -36,7 +36,8 @@ impl Store {
         let bytes = page.bytes;
         writer.meter.charge(work::copying(bytes.len()));
         let (changes, cursor) = (List::new(&bytes), boundary.map(|boundary| boundary + 1));
-        writer.changes(&ChangePage { changes, cursor, oldest: self.history.compacted(), now: self.stamps.now });
+        let now = self.calendar().time_of_day(self.stamps.now());
+        writer.changes(&ChangePage { changes, cursor, oldest: self.history.compacted(), now });
         Ok(())
     }
 
@@ -130,9 +131,13 @@ impl Store {
         true
     }
 
-    /// The revision that the store had reached at `time`. Fails if that revision is compacted, or might be.
+    /// The revision that the store had reached at `time`. Fails if that revision is compacted, or might be, and if
+    /// the time is doubtful.
     pub(super) fn revision_at(&self, time: UnixTime) -> Result<Revision, ExecutionError> {
-        let (history, now, (first_time, first_revision)) = (&self.history, self.stamps.now, self.stamps.since);
+        let (history, calendar, first_revision) = (&self.history, self.calendar(), self.stamps.first_revision);
+        let (now, first_time) = (calendar.now(), calendar.since());
+        let doubt = |times: [_; 2]| ExecutionError::DoubtfulTime(times.map(|time| self.revision_at_steady_time(time)));
+        let time = calendar.steady_time(time).map_err(doubt)?;
         let oldest = if history.compacted() > first_revision {
             history.get(history.first()).map_or(now, |change| change.stamp.time())
         } else if first_revision > Revision(1) {
@@ -142,9 +147,14 @@ impl Store {
             UnixTime::UNKNOWN
         };
         if time < oldest || !now.is_known() && self.revision > Revision(1) {
-            return Err(ExecutionError::TimeTooOld(oldest));
+            return Err(ExecutionError::TimeTooOld(calendar.time_of_day(oldest)));
         }
-        let next = history.get(history.partition_point(|change| change.stamp.time() <= time));
-        Ok(next.map_or(self.revision, |change| Revision(change.revision.0.saturating_sub(1))))
+        Ok(self.revision_at_steady_time(time))
+    }
+
+    /// The revision before the first change in the history that is later than `time`.
+    pub fn revision_at_steady_time(&self, time: UnixTime) -> Revision {
+        let next = self.history.get(self.history.partition_point(|change| change.stamp.time() <= time));
+        next.map_or(self.revision, |change| Revision(change.revision.0.saturating_sub(1)))
     }
 }

@@ -378,7 +378,7 @@ impl Store {
         {
             let start = self.history.end();
             let revision = Revision(self.revision.0 + 1);
-            self.stamps.begin_as(Stamp { time: self.stamps.now, author: Author::LeaseExpiry });
+            self.stamps.begin_as(Stamp { time: self.stamps.now(), author: Author::LeaseExpiry });
             deleted_count += 1 + self.end_lease(lease, revision);
             self.end_changes(start, revision, 0);
         }

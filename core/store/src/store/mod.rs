@@ -323,11 +323,11 @@ impl Service for Store {
     }
 
     fn time_of_day(&self) -> Option<UnixTime> {
-        Some(self.stamps.now)
+        Some(self.calendar().time_of_day(self.stamps.now()))
     }
 
-    fn set_time_of_day(&mut self, time: UnixTime) {
-        self.stamps.set_time(time, self.revision);
+    fn set_time_of_day(&mut self, time: UnixTime, stepped_after: Option<Span>) {
+        self.set_time(time, stepped_after);
     }
 
     #[inline]
@@ -473,7 +473,7 @@ impl Service for Store {
             keys: self.len() as u64,
             leases: self.leases.count() as u64,
             alarms: self.alarms.iter().copied().collect(),
-            backup: self.stream.last_backup(),
+            backup: self.stream.last_backup(self.calendar().shift()),
         }
     }
 

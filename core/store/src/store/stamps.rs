@@ -10,13 +10,15 @@ use super::{
     table::Table,
 };
 use crate::{
-    Author, Stamp, WorkLimits,
-    codec::{Cursor, push_numbers},
+    Author, Calendar, Stamp, WorkLimits,
+    calendar::LAST_TIME,
+    codec::{Cursor, push_numbers, push_words},
+    stream::StreamChange,
 };
 use alloc::vec::Vec;
 use core::ops::Bound;
 use iosdb_core::{
-    CallerRef, LeaseId, Revision, UnixTime,
+    CallerRef, LeaseId, Revision, Span, UnixTime,
     audit::{self, AuditResult},
     service::{Captured, hash_words},
 };
@@ -26,11 +28,10 @@ use serde::{Deserialize, Serialize};
 pub(super) const CLOCK: u8 = 32;
 pub(super) const GRANT: u8 = 34;
 
-/// The latest time that fits into a [`PackedStamp`]. It is in the year 2109.
-const LAST_TIME: UnixTime = UnixTime((1 << (56 - ID_BITS)) - 1);
+const _: () = assert!(LAST_TIME.0 < 1 << (56 - ID_BITS));
 
-/// A time and the id of an author, packed into seven bytes so that they fit into the padding of the struct that stores
-/// a change. In the default value, both the time and the author are unknown.
+/// A steady time and the id of an author, packed into seven bytes so that they fit into the padding of the struct that
+/// stores a change. In the default value, both the time and the author are unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct PackedStamp(pub [u8; 7]);
 
@@ -60,24 +61,22 @@ impl PackedStamp {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Stamps {
-    /// The highest time of day of any batch.
-    pub now: UnixTime,
-    /// When this cluster began to record stamps: the time of day, and the store's revision at that moment.
-    pub since: (UnixTime, Revision),
+    pub calendar: Calendar,
+    /// The store's revision when this cluster began to record stamps.
+    pub first_revision: Revision,
     pub authors: Authors,
     authors_max: usize,
     /// Who has granted each lease, and when.
     grants: Table<u64, PackedStamp, GRANT>,
     /// The stamp of the request that is being executed.
     current: PackedStamp,
-    /// The clock (`now` and `since`) as it was when the current snapshot started. `None` once the clock is written to
-    /// the snapshot.
-    captured_clock: Option<[u64; 3]>,
+    /// The part [`CLOCK`] as it was when the current snapshot started. `None` once it is written to the snapshot.
+    captured_clock: Option<Vec<u8>>,
 }
 
 impl PartialEq for Stamps {
     fn eq(&self, other: &Self) -> bool {
-        (self.clock(), &self.authors, &self.grants) == (other.clock(), &other.authors, &other.grants)
+        (self.clock_part(), &self.authors, &self.grants) == (other.clock_part(), &other.authors, &other.grants)
     }
 }
 
@@ -88,38 +87,34 @@ impl Stamps {
         Self { authors_max: limits.authors, ..Self::default() }
     }
 
-    /// Advances the clock to `time`, unless the clock is ahead. `revision` is the store's current revision.
-    pub fn set_time(&mut self, time: UnixTime, revision: Revision) {
-        let is_first = !self.now.is_known();
-        self.now = self.now.max(time.min(LAST_TIME));
-        if is_first && self.now.is_known() {
-            self.since = (self.now, revision);
-        }
+    /// The steady time of the last batch.
+    #[inline]
+    pub fn now(&self) -> UnixTime {
+        self.calendar.now()
     }
 
-    /// Prepares for a restored cluster, which has no history. The clock is reset, so a restore also corrects a clock
-    /// that has jumped into the future.
+    /// Prepares for a restored cluster, which has no history.
     pub fn forget_history(&mut self) {
-        self.now = UnixTime::UNKNOWN;
+        self.calendar.restart();
         self.authors.collect(Revision(u64::MAX));
     }
 
     /// Makes `caller` the author of the changes that follow.
     #[inline]
     pub fn begin(&mut self, caller: CallerRef<'_>) {
-        if self.now.is_known() {
-            self.current = PackedStamp::new(self.now, self.authors.intern(caller.author_bytes(), self.authors_max));
+        if self.now().is_known() {
+            self.current = PackedStamp::new(self.now(), self.authors.intern(caller.author_bytes(), self.authors_max));
         }
     }
 
-    /// Sets the stamp of the changes that follow. The stamp's time is capped at the time of the last batch.
+    /// Sets the stamp of the changes that follow. Its steady time is capped at that of the last batch.
     pub fn begin_as(&mut self, Stamp { time, author }: Stamp<'_>) {
         let author = match author {
-            _ if !self.now.is_known() => authors::UNKNOWN,
+            _ if !self.now().is_known() => authors::UNKNOWN,
             Author::LeaseExpiry => authors::LEASE_EXPIRY,
             _ => author.with_parts(|parts| self.authors.intern(parts, self.authors_max)),
         };
-        self.current = PackedStamp::new(time.min(self.now), author);
+        self.current = PackedStamp::new(time.min(self.now()), author);
     }
 
     #[inline]
@@ -130,7 +125,7 @@ impl Stamps {
     /// Unpacks a stamp and looks up its author. The stamp must not come from a compacted change, because the id of that
     /// change's author may have been reused.
     pub fn unpack(&self, stamp: PackedStamp) -> Stamp<'_> {
-        Stamp { time: stamp.time(), author: self.authors.get(stamp.author()) }
+        Stamp { time: self.calendar.time_of_day(stamp.time()), author: self.authors.get(stamp.author()) }
     }
 
     /// Sets or removes the stamp of a lease. Returns the previous one.
@@ -141,11 +136,19 @@ impl Stamps {
     }
 
     fn clock(&self) -> [u64; 3] {
-        [self.now.0, self.since.0.0, self.since.1.0]
+        [self.now().0, self.calendar.since().0, self.first_revision.0]
+    }
+
+    fn clock_part(&self) -> Vec<u8> {
+        let mut part = Vec::new();
+        push_numbers(&mut part, CLOCK, self.clock());
+        self.calendar.step_words().for_each(|words| push_words(&mut part, words));
+        part
     }
 
     pub fn hash_with(&self, state: u64) -> u64 {
         let ([now, time, revision], tables) = (self.clock(), self.authors.names.hash ^ self.grants.hash);
+        let state = self.calendar.step_words().fold(state, |hash, step| hash_words([hash, hash_words(step)]));
         hash_words([state, now, time, revision, tables])
     }
 
@@ -155,7 +158,7 @@ impl Stamps {
 
     /// Starts a snapshot if `should_start` is true. Otherwise aborts the snapshot in progress.
     pub fn capture(&mut self, should_start: bool) {
-        self.captured_clock = should_start.then(|| self.clock());
+        self.captured_clock = should_start.then(|| self.clock_part());
         self.authors.names.capture(should_start);
         self.grants.capture(should_start);
     }
@@ -164,7 +167,7 @@ impl Stamps {
     #[inline]
     pub fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Option<Captured> {
         if let Some(clock) = self.captured_clock.take() {
-            push_numbers(part, CLOCK, clock);
+            part.extend(clock);
             return Some(Captured::Taken);
         }
         self.authors.names.snapshot_next(part).or_else(|| self.grants.snapshot_next(part))
@@ -173,10 +176,10 @@ impl Stamps {
     /// Restores one part of a snapshot. Returns `None` if the part is invalid.
     pub fn restore(&mut self, tag: u8, part: &mut Cursor<'_>) -> Option<()> {
         match tag {
-            CLOCK if !self.now.is_known() => {
-                self.now = part.u64().map(UnixTime).filter(|now| *now <= LAST_TIME)?;
-                self.since = (UnixTime(part.u64()?), Revision(part.u64()?));
-                part.is_empty().then_some(())
+            CLOCK if !self.now().is_known() => {
+                let (now, since) = (UnixTime(part.u64()?), UnixTime(part.u64()?));
+                self.first_revision = Revision(part.u64()?);
+                Calendar::decode(now, since, part).map(|calendar| self.calendar = calendar)
             }
             AUTHOR => self.authors.restore(part.rest()),
             GRANT => {
@@ -194,6 +197,24 @@ impl Stamps {
 }
 
 impl Store {
+    pub fn calendar(&self) -> &Calendar {
+        &self.stamps.calendar
+    }
+
+    pub(super) fn set_time(&mut self, time: UnixTime, stepped_after: Option<Span>) {
+        let Stamps { calendar, first_revision, .. } = &mut self.stamps;
+        if time.is_known() && !calendar.since().is_known() {
+            *first_revision = self.revision;
+        }
+        let before = calendar.shift();
+        calendar.set(time, stepped_after);
+        let (time, shift) = (calendar.now(), calendar.shift());
+        if shift != before {
+            self.stamps.current = PackedStamp::new(time, authors::UNKNOWN);
+            self.record(StreamChange::Step { shift }, self.revision);
+        }
+    }
+
     /// The stamp of a key's last write. The stamp is kept even after that write is compacted. `None` if the key does
     /// not exist.
     pub fn key_stamp(&self, key: &[u8]) -> Option<Stamp<'_>> {
@@ -218,9 +239,12 @@ impl Store {
     }
 
     pub(super) fn audit_stamps(&self, has_snapshot: bool) -> AuditResult {
-        let Stamps { authors, grants, now, .. } = &self.stamps;
+        let Stamps { authors, grants, calendar, .. } = &self.stamps;
         let changes = || self.history.range(self.history.first()..self.history.end()).map(|(_, change)| change);
-        audit::require(changes().map(|it| it.stamp.time()).chain([*now]).is_sorted(), "the time of day goes back")?;
+        audit::require(
+            changes().map(|it| it.stamp.time()).chain([calendar.now()]).is_sorted(),
+            "steady time goes back",
+        )?;
         audit::require(grants.keys().all(|lease| self.leases.exists(LeaseId(*lease))), "an ended lease has a stamp")?;
         let current_stamps =
             self.entries.range(Bound::Unbounded).map(|(_, entry)| entry.stamp).chain(grants.values().copied());

@@ -79,8 +79,10 @@ pub(crate) fn point_in(part: &[u8]) -> Option<Point> {
 }
 
 impl Stream {
-    pub fn last_backup(&self) -> Option<LastBackup> {
-        self.state.last_backup
+    /// Both times get the current `shift`, so that a step of the clocks changes no age.
+    pub fn last_backup(&self, shift: i64) -> Option<LastBackup> {
+        let LastBackup { time, overdue_at } = self.state.last_backup?;
+        Some(LastBackup { time: time.shifted(shift), overdue_at: overdue_at.map(|time| time.shifted(shift)) })
     }
 
     /// The stream of a restored cluster. It has no backup yet, and inherits the deadline for the next one.
@@ -138,7 +140,11 @@ impl Stream {
 impl Store {
     pub(super) fn stream_end(&self) -> Point {
         let position = self.history.end().0 + self.stream.state.next_row;
-        Point { position, time: self.stamps.now, revision: self.revision }
+        self.point(position, self.stamps.now(), self.revision)
+    }
+
+    fn point(&self, position: u64, time: UnixTime, revision: Revision) -> Point {
+        Point { position, time, revision, shift: self.calendar().shift_at(time) }
     }
 
     /// Appends a change to the stream. The change must be final, because a row cannot be rolled back. `revision` is the
@@ -147,7 +153,7 @@ impl Store {
         if self.stream.state.first.is_none() {
             return;
         }
-        let (Point { position, time, revision: revision_before }, mut bytes) = (self.stream_end(), Vec::new());
+        let (Point { position, time, revision: revision_before, .. }, mut bytes) = (self.stream_end(), Vec::new());
         self.stamps.unpack(self.stamps.current()).author.encode(&mut bytes);
         change.encode(&mut bytes);
         let bytes_max = ROW_BYTES_MAX.min(self.history_bytes / 4).min(self.table_bytes_max());
@@ -182,7 +188,7 @@ impl Store {
                 if time.is_known() || state.last_backup.is_none() {
                     let time = time.min(end.time);
                     let since = if time.is_known() { time } else { end.time };
-                    let overdue_at = UnixTime(since.0 + UnixTime::from_nanos(warn_after.0).0);
+                    let overdue_at = since + warn_after;
                     state.last_backup =
                         Some(LastBackup { time, overdue_at: (warn_after > Span::ZERO).then_some(overdue_at) });
                 }
@@ -197,7 +203,7 @@ impl Store {
     fn earliest_time_at(&self, position: u64) -> Option<UnixTime> {
         let Stream { state, rows, .. } = &self.stream;
         if state.first.is_none() || position > self.stream_end().position {
-            return Some(self.stamps.now);
+            return Some(self.stamps.now());
         }
         let previous = position.checked_sub(1)?;
         let rows_before = match rows.range(previous..).next() {
@@ -232,7 +238,7 @@ impl Store {
                 count >= self.work_limits.scanned_changes || records.bytes.len() >= self.work_limits.reply_bytes;
             if let Some((_, row)) = rows.next_if(|(at, _)| **at == position) {
                 if is_full {
-                    end = Point { position, time: row.time, revision: row.revision_before };
+                    end = self.point(position, row.time, row.revision_before);
                     break;
                 }
                 records.begin(row.revision, row.time, None);
@@ -242,7 +248,7 @@ impl Store {
             let (at, change) = changes.next().ok_or_else(compacted)?;
             let (revision, time) = (change.revision, change.stamp.time());
             if is_full {
-                end = Point { position, time, revision: Revision(revision.0.saturating_sub(1)) };
+                end = self.point(position, time, Revision(revision.0.saturating_sub(1)));
                 break;
             }
             let author = self.stamps.authors.row_at(change.stamp.author(), revision);
@@ -273,14 +279,16 @@ impl Store {
         self.stream.state.last_backup = last_backup.or(Some(due));
         let changes = base.position.checked_sub(next_row)?;
         self.history = History::new(Position(changes), self.revision);
-        (changes < SNAPSHOT_COUNTER_MAX && (base.time, base.revision) == (self.stamps.now, self.revision)).then_some(())
+        (changes < SNAPSHOT_COUNTER_MAX && base == self.point(base.position, self.stamps.now(), self.revision))
+            .then_some(())
     }
 
     /// Applies an archived change. Returns `None` if the change cannot have happened in this state. Log time stands
     /// still during a replay, so no lease expires: a lease ends only by an `EndLease` record.
     pub(crate) fn replay(&mut self, record: &Record<'_>, keeps_history: bool) -> Option<()> {
         let revision = Some(record.revision).filter(|it| (self.revision.0..SNAPSHOT_COUNTER_MAX).contains(&it.0))?;
-        self.stamps.set_time(record.stamp.time, self.revision);
+        let shift = if let StreamChange::Step { shift } = record.change { shift } else { self.calendar().shift() };
+        self.stamps.calendar.advance(record.stamp.time, shift);
         self.stamps.begin_as(record.stamp);
         let (start, stamp) = (self.history.end(), self.stamps.current());
         match record.change {
@@ -321,7 +329,7 @@ impl Store {
                 self.users.execute(request, &at).ok()?;
                 self.count_new_quotas();
             }
-            StreamChange::RaiseRevision => {}
+            StreamChange::RaiseRevision | StreamChange::Step { .. } => {}
         }
         self.revision = revision;
         let configured_history_bytes = self.history_bytes;

@@ -18,7 +18,7 @@ impl Cluster {
     fn after(lines: &[&str]) -> Self {
         let limits = Limits { value_bytes_max: 10, ..Limits::default() };
         let mut cluster = Self(Store::with_work_limits(limits, WorkLimits { range_keys: 3, ..WorkLimits::DEFAULT }));
-        cluster.0.set_time_of_day(UnixTime(1));
+        cluster.0.set_time_of_day(UnixTime(1), None);
         for lease in [7, 8].map(LeaseId) {
             cluster.ask(Access::Write, &encode_list(&[Operation::Grant { lease, ttl: Span::secs(9) }]));
         }

@@ -230,6 +230,7 @@ impl Store {
 
     /// The revision that the store had at `time`. The request is refused with `TimeTooOld` if the history does not
     /// reach back so far.
+    /// It is refused with `DoubtfulTime` if a wrong clock has made the time ambiguous.
     pub async fn revision_at(&self, time: SystemTime) -> Result<Revision, StoreError> {
         self.call(Operation::RevisionAt { time: unix_time(time) }, |_, outcome| match outcome {
             OperationReply::Number(revision) => Some(Revision(revision.cast_unsigned())),

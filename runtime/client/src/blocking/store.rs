@@ -176,6 +176,7 @@ impl Store {
 
     /// The revision of the state at `time`. The request is refused with `TimeTooOld` if the history does not reach back
     /// so far.
+    /// It is refused with `DoubtfulTime` if a wrong clock has made the time ambiguous.
     pub fn revision_at(&self, time: SystemTime) -> Result<Revision, StoreError> {
         block_on(self.0.revision_at(time))
     }

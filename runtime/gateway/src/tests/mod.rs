@@ -128,6 +128,7 @@ impl World {
             state_hash: 0,
             sessions: 0,
             log_time: self.now,
+            time_of_day: Default::default(),
             unknown: 0,
             log_incomplete: false,
         };

@@ -108,7 +108,6 @@ const INDEPENDENT_CHECKS: &[Check] = &[
     Local(&conditions::SMALLEST_MEMBER, remedies::smallest_member),
     Local(&conditions::MANY_ELECTIONS, remedies::many_elections),
     Local(&conditions::BACKUP_OVERDUE, remedies::backup_overdue),
-    Local(&conditions::TIME_IN_FUTURE, remedies::time_in_future),
     Local(&conditions::CERTIFICATE_EXPIRING, remedies::certificate),
     Local(&conditions::CERTIFICATE_REJECTED, remedies::certificate),
     Local(&conditions::CERTIFICATE_UNSUITABLE, remedies::unsuitable_certificate),

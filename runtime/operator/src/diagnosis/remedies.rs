@@ -160,12 +160,6 @@ pub(super) fn many_elections(_: &Subject<'_>) -> Advice {
         .into()
 }
 
-pub(super) fn time_in_future(_: &Subject<'_>) -> Advice {
-    "correct the clocks of all members; until that time has passed, use revisions instead of times with --at, --from \
-     and --to; only a restore sets the time of the history back"
-        .into()
-}
-
 pub(super) fn address_changed(subject: &Subject<'_>) -> Advice {
     // Indexing cannot fail: this condition is raised only if the report has both the configured and the recorded
     // address.

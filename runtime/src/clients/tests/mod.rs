@@ -55,6 +55,7 @@ fn status() -> Status {
         state_hash: 1,
         sessions: 2,
         log_time: Time(5),
+        time_of_day: Default::default(),
         unknown: 0,
         log_incomplete: false,
     }

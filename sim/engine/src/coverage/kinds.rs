@@ -55,7 +55,7 @@ kinds! {
         Hello Refused PreVote PreVoteReply Prepare Promise Reject Accept Accepted Chosen Heartbeat HeartbeatAck Fetch
         Entries Delegate Forward Forwarded HighWaterAsk HighWater Transfer SnapshotAsk SnapshotOffer SnapshotAck
         SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing AcceptDigest Missing BatchesAsk Batches
-        Probe ProbeAck ForwardChange ChangeAnswer Progress
+        Probe ProbeAck ForwardChange ChangeAnswer Progress Clock
     } never { Survey Challenge ChallengeAck Forked };
     ForwardOutcome { Proposed Refused Overloaded Received };
     // The `never` variants are not expected: simulated members have the same configuration and compatible software, and
@@ -113,7 +113,7 @@ kinds! {
     // one. `Full` needs megabytes above the quota.
     ExecutionError {
         DuplicateKey KeyNotFound NotANumber Overflow LeaseNotFound LeaseExists Compacted FutureRevision TooLarge
-        TimeTooOld
+        TimeTooOld DoubtfulTime
     } never { Malformed OverQuota TooManyLeases Full };
     // A recipe counts as covered once a client has held its claim. The observer recipe holds no claim, so
     // `Report::Leader` covers it instead.

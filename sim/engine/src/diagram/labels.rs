@@ -108,6 +108,7 @@ pub fn family(kind: MessageKind) -> &'static str {
         MessageKind::Hello
         | MessageKind::Refused
         | MessageKind::Launched
+        | MessageKind::Clock
         | MessageKind::Standing
         | MessageKind::Probe
         | MessageKind::Progress

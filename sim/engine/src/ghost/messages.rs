@@ -127,6 +127,7 @@ impl Ghost {
             | PeerMessage::Challenge(_)
             | PeerMessage::ChallengeAck(_)
             | PeerMessage::Survey(_)
+            | PeerMessage::Clock(_)
             | PeerMessage::Launched(_) => Ok(()),
         }
     }

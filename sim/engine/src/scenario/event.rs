@@ -53,10 +53,11 @@ pub enum MessageKind {
     Probe,
     ProbeAck,
     Progress,
+    Clock,
 }
 
 impl MessageKind {
-    pub const NAMES: [(MessageKind, &'static str); 39] = [
+    pub const NAMES: [(MessageKind, &'static str); 40] = [
         (MessageKind::Hello, "Hello"),
         (MessageKind::Refused, "Refused"),
         (MessageKind::PreVote, "PreVote"),
@@ -96,6 +97,7 @@ impl MessageKind {
         (MessageKind::Probe, "Probe"),
         (MessageKind::ProbeAck, "ProbeAck"),
         (MessageKind::Progress, "Progress"),
+        (MessageKind::Clock, "Clock"),
     ];
 }
 
@@ -129,6 +131,7 @@ impl Subject {
     pub fn of(message: &PeerMessage) -> Self {
         let (kind, view, index) = match message {
             PeerMessage::Hello(_) => (MessageKind::Hello, None, None),
+            PeerMessage::Clock(_) => (MessageKind::Clock, None, None),
             PeerMessage::Launched(_) => (MessageKind::Launched, None, None),
             PeerMessage::Survey(_) => unreachable!("a node sends no survey"),
             PeerMessage::Standing(_) => (MessageKind::Standing, None, None),

@@ -73,9 +73,11 @@ pub struct State {
     log_time: Time,
     /// A read counts remaining times from here, unless `log_time` is later.
     leader_time: Time,
-    /// The stamp (time of day and author) for the next change.
+    /// The stamp (steady time and author) for the next change.
     stamp: ModelStamp,
-    /// The first time of day that the store learned, and the store's revision at that moment.
+    /// The store's own type. The drill `clocks` checks it against the true time.
+    calendar: iosdb_store::Calendar,
+    /// The first steady time that the store learned, and the store's revision at that moment.
     first_time: (UnixTime, Revision),
     entries: Entries,
     leases: BTreeMap<LeaseId, Lease>,

@@ -2,7 +2,7 @@
 //! find out which authors are still in use, the model searches its whole state instead of counting references.
 
 use super::{Change, State, StoreModel, execution::Outcome};
-use iosdb_core::{Revision, UnixTime};
+use iosdb_core::{Revision, Time, UnixTime};
 use iosdb_store::{
     Author, ChangePage, ChangeQuery, Codec, Cursor, ExecutionError, Keys, List, Pair, Stamp, StampedEvent, Store,
     encode_list,
@@ -22,7 +22,10 @@ fn shortened(author: Author<'_>) -> Author<'_> {
 }
 
 impl StoreModel {
-    pub fn set_time_of_day(&mut self, time: UnixTime) {
+    /// Comes before [`StoreModel::begin_batch`]. `step_at` is the log time of a batch that reports a step.
+    pub fn set_time_of_day(&mut self, time: UnixTime, step_at: Option<Time>) {
+        self.state.calendar.set(time, step_at.map(|at| at.since(self.state.log_time)));
+        let time = self.state.calendar.now();
         if time.is_known() && !self.state.stamp.time.is_known() {
             self.state.first_time = (time, self.state.revision);
         }
@@ -75,8 +78,8 @@ impl StoreModel {
             .expect("the model stores only authors that it has encoded itself")
     }
 
-    pub(super) fn stamp(&self, ModelStamp { time, author }: ModelStamp) -> Stamp<'_> {
-        Stamp { time, author: self.author(author) }
+    pub(super) fn stamp(&self, state: &State, ModelStamp { time, author }: ModelStamp) -> Stamp<'_> {
+        Stamp { time: state.calendar.time_of_day(time), author: self.author(author) }
     }
 
     /// The changes that have not been compacted.
@@ -88,19 +91,24 @@ impl StoreModel {
     pub fn stamp_difference(&self, state: &State, store: &Store) -> Option<String> {
         let keys = state.entries.0.iter().map(|it| (store.key_stamp(&it.key), self.stamps[&it.metadata.modified]));
         let leases = state.leases.iter().map(|(id, lease)| (Some(store.lease_stamp(*id)), lease.stamp));
-        let (found, expected) = keys.chain(leases).find(|(found, stamp)| *found != Some(self.stamp(*stamp)))?;
-        Some(format!("a key or lease has {found:?}, not {:?}", self.stamp(expected)))
+        let (found, expected) = keys.chain(leases).find(|(found, stamp)| *found != Some(self.stamp(state, *stamp)))?;
+        Some(format!("a key or lease has {found:?}, not {:?}", self.stamp(state, expected)))
     }
 
     pub(super) fn revision_at(&self, state: &State, time: UnixTime) -> Result<Revision, ExecutionError> {
         let time_of = |change: &Change| self.stamps[&change.revision].time;
+        let revision_at = |time| {
+            let later = self.retained(state).iter().find(|change| time_of(change) > time);
+            later.map_or(state.revision, |change| Revision(change.revision.0 - 1))
+        };
+        let time = state.calendar.steady_time(time).map_err(|it| ExecutionError::DoubtfulTime(it.map(revision_at)))?;
         let oldest_time = match state.first_time {
             (_, revision) if revision < state.oldest => self.retained(state).first().map_or(state.stamp.time, time_of),
             (_, Revision(1)) => UnixTime::UNKNOWN,
             (time, _) => time,
         };
         if time < oldest_time || !state.stamp.time.is_known() && state.revision > Revision(1) {
-            return Err(ExecutionError::TimeTooOld(oldest_time));
+            return Err(ExecutionError::TimeTooOld(state.calendar.time_of_day(oldest_time)));
         }
         // The model searches the compacted changes too. So if a compaction makes the store's answer wrong, the two
         // answers differ.
@@ -142,7 +150,8 @@ impl StoreModel {
             count += u32::from(encoded.is_some());
             bytes.extend(encoded.unwrap_or_default());
         }
-        let page = ChangePage { changes: List::new(&bytes), cursor, oldest: state.oldest, now: state.stamp.time };
+        let now = state.calendar.time_of_day(state.stamp.time);
+        let page = ChangePage { changes: List::new(&bytes), cursor, oldest: state.oldest, now };
         Ok([vec![13], encode_list(&[page])].concat())
     }
 
@@ -153,7 +162,7 @@ impl StoreModel {
         let (value_len, previous_len) = (length(event.pair), previous.map_or(0, length));
         let cut = |pair: Pair<'c>| Pair { value: &pair.value[..length(pair).min(query.value_bytes) as usize], ..pair };
         (event.pair, event.previous) = (cut(event.pair), previous.map(cut));
-        let stamp = self.stamp(self.stamps[&change.revision]);
+        let stamp = self.stamp(state, self.stamps[&change.revision]);
         encode_list(&[StampedEvent { event, stamp, value_len, previous_len, is_compacted }])
     }
 }

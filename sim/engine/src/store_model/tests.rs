@@ -67,8 +67,10 @@ impl Comparison {
         let at = ApplyContext { index, position: 0, log_time, caller: caller.borrowed() };
         // The first batches have no time of day, as with a driver that provides none.
         let time = if index.0 < 30 { UnixTime::UNKNOWN } else { UnixTime(index.0 + random.below(5)) };
-        self.store.set_time_of_day(time);
-        self.model.set_time_of_day(time);
+        // For a while, the clock is set five seconds ahead.
+        let (time, has_stepped) = (time.shifted(5000 * (index.0 / 50 % 2).cast_signed()), index.0.is_multiple_of(50));
+        self.store.set_time_of_day(time, has_stepped.then(|| log_time.since(self.model.state().log_time)));
+        self.model.set_time_of_day(time, has_stepped.then_some(log_time));
         self.store.advance(&at);
         self.model.begin_batch(log_time, self.history_bytes);
         if refusal.is_none() {

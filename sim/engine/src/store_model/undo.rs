@@ -71,14 +71,18 @@ impl Execution<'_> {
             let selected = state.entries.attached_to(lease).filter(|entry| is_selected(&entry.key[..]));
             let mut pairs: Vec<_> = selected.map(|entry| Some(entry.pair())).collect();
             pairs.resize(if locks.is_some() { pairs.len().max(1) } else { 1 }, None);
-            candidates.extend(pairs.into_iter().map(|pair| LeaseRow {
-                lease,
-                ttl: self.lease(lease).map_or(Span::ZERO, |it| it.ttl),
-                left: self.lease(lease).map_or(Span::ZERO, |it| state.time_until(it.end)),
-                key_count: state.entries.attached_to(lease).filter(|_| locks.is_none()).count() as u64,
-                granted: model.stamp(details.stamp),
-                pair: pair.map(|it| Pair { value: truncated(it.value, SHOWN_VALUE_BYTES_MAX), ..it }),
-                written: pair.map(|it| model.stamps[&it.metadata.modified]).unwrap_or_default().time,
+            candidates.extend(pairs.into_iter().map(|pair| {
+                LeaseRow {
+                    lease,
+                    ttl: self.lease(lease).map_or(Span::ZERO, |it| it.ttl),
+                    left: self.lease(lease).map_or(Span::ZERO, |it| state.time_until(it.end)),
+                    key_count: state.entries.attached_to(lease).filter(|_| locks.is_none()).count() as u64,
+                    granted: model.stamp(state, details.stamp),
+                    pair: pair.map(|it| Pair { value: truncated(it.value, SHOWN_VALUE_BYTES_MAX), ..it }),
+                    written: state
+                        .calendar
+                        .time_of_day(pair.map(|it| model.stamps[&it.metadata.modified]).unwrap_or_default().time),
+                }
             }));
         }
         let (mut rows, mut next) = (Vec::new(), None);

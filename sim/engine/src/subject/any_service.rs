@@ -1,7 +1,7 @@
 //! Wraps any replicated service in a single type, so that the simulator needs no type parameter.
 
 use iosdb_core::{
-    CallerRef, Configuration, Revision, Time, UnixTime,
+    CallerRef, Configuration, Revision, Span, Time, UnixTime,
     audit::AuditResult,
     backup::RestoredLeases,
     message::Usage,
@@ -93,8 +93,8 @@ iosdb_core::count_methods! {
             delegate!(self, service => service.time_of_day())
         }
 
-        fn set_time_of_day(&mut self, time: UnixTime) {
-            delegate!(self, service => service.set_time_of_day(time));
+        fn set_time_of_day(&mut self, time: UnixTime, stepped_after: Option<Span>) {
+            delegate!(self, service => service.set_time_of_day(time, stepped_after));
         }
 
         fn advance(&mut self, at: &ApplyContext) {
@@ -183,7 +183,7 @@ iosdb_core::count_methods! {
             &self,
             log_time: Time,
             requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>,
-        ) -> iosdb_core::Span {
+        ) -> Span {
             delegate!(self, service => service.execution_time(log_time, requests))
         }
 

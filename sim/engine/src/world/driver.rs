@@ -28,6 +28,7 @@ use crate::{
 use iosdb_core::{
     CloseReason, ConnectionId, DiskAction, DiskError, DiskResult, Fault, Input, LARGE_PAYLOAD_BYTES, NodeId, Note,
     OpId, Output, ReadDisk, Span, Time, Timer,
+    backup::Origin,
     journal::DISK_FULL_RETRY_INTERVAL,
     message::{ClientRequest, ClientResponse, LinkRefusal, PeerMessage, RequestKey},
 };
@@ -232,9 +233,15 @@ impl World {
         if matches!(input, Input::Disk { result: DiskResult::Failed(DiskError::Full), .. }) {
             process.disk_retry_at = Some(local_time + DISK_FULL_RETRY_INTERVAL);
         }
-        let unix_ns = wall_clock.filter(|_| !node.origin().is_waiting()).or(time_of_day);
+        // Without `wall_clocks`, the time of a restored cluster stands still, and its members compare no clocks.
+        let unix_ns = match node.origin() {
+            Origin::Empty => wall_clock.or(time_of_day),
+            Origin::Waiting { .. } => time_of_day,
+            Origin::Started { first, .. } => wall_clock.or(Some(first * 1000)),
+        };
         if let Some(unix_ns) = unix_ns {
             node.step(local_time, Input::TimeOfDay { unix_ns }, &mut outputs);
+            outputs.retain(|_| wall_clock.is_some());
         }
         let options = &self.scenario.cluster.options;
         process.leader_contact.on_input(local_time, options, node, &input);
@@ -245,7 +252,7 @@ impl World {
         }
         self.fold_digest(outputs.len() as u64);
         self.observe_start(origin);
-        unix_ns.into_iter().for_each(|unix_ns| self.record_proposal_times(id, unix_ns, &outputs));
+        unix_ns.into_iter().for_each(|unix_ns| self.record_proposal_times(id, (local_time, unix_ns), &outputs));
         self.end_model_step(id, step_start, &outputs);
         let mut is_alive = input_event.is_none_or(|event| self.trigger(&event, false));
         let mut outputs_left = outputs.len();
@@ -734,6 +741,7 @@ fn distinguishing_number(message: &PeerMessage) -> u64 {
         | PeerMessage::HighWaterAsk { nonce, .. }
         | PeerMessage::HighWater { nonce, .. } => nonce.0.0 << 32 ^ nonce.1,
         PeerMessage::Hello(hello) => hello.incarnation.0,
+        PeerMessage::Clock(reading) => u64::from(reading.sent.is_some()) << 1 | u64::from(reading.echo.is_some()),
         PeerMessage::ForwardChange(request) => request.nonce.0.0 << 32 ^ request.nonce.1,
         PeerMessage::Forward { nonce, .. } | PeerMessage::ChangeAnswer { nonce, .. } => nonce.0.0 << 32 ^ nonce.1,
         PeerMessage::Forwarded { nonce, outcome } => nonce.0.0 << 32 ^ nonce.1 ^ (outcome.range().0 as u64) << 48,

@@ -40,8 +40,7 @@ pub struct ModelCheck {
     pub undo_scopes: BTreeMap<Bytes, Scope>,
     /// The payloads of read requests, by member, connection and tag.
     reads: BTreeMap<(NodeId, ConnectionId, u64), Bytes>,
-    /// For each batch, the leader's time of day when the batch was first proposed.
-    pub proposal_times: BTreeMap<Digest, UnixTime>,
+    pub clocks: super::wall_clocks::ClockCheck,
     /// Every capacity with which a member has started.
     pub announced: Vec<(NodeId, Capacity)>,
     /// The members that have joined with a new disk.
@@ -84,7 +83,7 @@ impl ModelCheck {
             writes: BTreeMap::new(),
             undo_scopes: BTreeMap::new(),
             reads: BTreeMap::new(),
-            proposal_times: BTreeMap::new(),
+            clocks: Default::default(),
             announced: Vec::new(),
             new_disks: NodeSet::EMPTY,
         }
@@ -260,11 +259,12 @@ impl World {
         {
             model.start_restored(first);
             // The first revision is the time of day in microseconds.
-            model.set_time_of_day(UnixTime(first / 1000));
+            model.set_time_of_day(UnixTime(first / 1000), None);
             self.change_log.begin(Revision(first));
         }
         if let Some(time) = time_of_day {
-            model.set_time_of_day(time);
+            let has_stepped = timed_batch.and_then(Batch::stamp).is_some_and(|stamp| stamp.has_stepped);
+            model.set_time_of_day(time, has_stepped.then_some(log_time));
             model.begin_batch(log_time, history_bytes);
         }
         for (position, key @ (session, sequence)) in requests {

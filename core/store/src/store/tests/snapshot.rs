@@ -18,6 +18,7 @@ fn stamp(millis: u64) -> Stamp {
         view: View { round: 1, node: NodeId(1) },
         base_index: Index::ZERO,
         time_of_day: iosdb_core::UnixTime::UNKNOWN,
+        has_stepped: false,
     }
 }
 

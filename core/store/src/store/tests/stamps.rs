@@ -14,7 +14,7 @@ fn client(host: u8, program: &str) -> Caller {
 fn run(store: &mut Store, millis: u64, caller: &Caller, operation: Operation<'_>) -> String {
     let log_time = Time::ZERO + Span::millis(millis);
     let (at, mut reply) = (ApplyContext { index: Index(1), position: 0, log_time, caller: caller.borrowed() }, vec![]);
-    store.set_time_of_day(UnixTime(millis));
+    store.set_time_of_day(UnixTime(millis), None);
     store.advance(&at);
     store.apply(&at, &encode_list(&[operation]), &mut reply);
     assert_eq!(store.audit(), Ok(()));

@@ -81,7 +81,7 @@ struct Run<'a> {
     orphaned_tasks: Vec<Task>,
     /// The content of each object, and for a base its log index.
     objects: BTreeMap<Object, (Bytes, Index)>,
-    /// For each time of day, the last state that the store had at that time.
+    /// For each steady time, the last state that the store had at that time.
     truth: BTreeMap<UnixTime, Truth>,
     first_base: Option<Point>,
     /// Whether compaction has removed changes before the follower read them.
@@ -95,13 +95,13 @@ pub(super) fn run(random: &mut Random, marks: &mut Coverage) -> AuditResult {
     for _ in 0..FAULTY_STEPS {
         run.step(true)?;
     }
-    let last_fault = run.store()?.time_of_day();
+    let last_fault = Some(run.store()?.calendar().now());
     let mut steps = 0..CALM_STEPS_MAX;
-    while run.store()?.usage().backup.map(|backup| backup.time) <= last_fault || !run.has_caught_up() {
+    while run.reported()? <= last_fault || !run.has_caught_up() {
         audit::require(steps.next().is_some(), "an archive does not catch up after the faults")?;
         run.step(false)?;
     }
-    let reported = run.store()?.usage().backup.map(|backup| backup.time);
+    let reported = run.reported()?;
     audit::require(reported <= run.catalog().end().map(|end| end.time), "a follower reports more than it has stored")?;
     run.check_moments(!run.was_outrun)?;
     run.check_lost_object()?;
@@ -111,7 +111,7 @@ pub(super) fn run(random: &mut Random, marks: &mut Coverage) -> AuditResult {
 
 /// Formats the disks with a state that already has a user.
 fn restore_with_user(drill: &mut Drill, mut store: Store) {
-    store.set_time_of_day(UnixTime::from_nanos(drill.unix_ns));
+    store.set_time_of_day(UnixTime::from_nanos(drill.unix_ns), None);
     let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
     store.apply(&at, &SETUP[0].to_bytes(), &mut Vec::new());
     let configuration = drill.cluster.configuration.clone();
@@ -172,6 +172,12 @@ impl<'a> Run<'a> {
         Ok(self.drill.leader()?.service().store().expect("the members of this drill run the store"))
     }
 
+    /// The steady time of the last backup that the cluster knows.
+    fn reported(&mut self) -> Result<Option<UnixTime>, Inconsistency> {
+        let store = self.store()?;
+        Ok(store.usage().backup.map(|backup| backup.time.shifted(-store.calendar().shift())))
+    }
+
     fn catalog(&self) -> Catalog {
         Catalog::new(CLUSTER, self.objects.keys().copied())
     }
@@ -186,14 +192,16 @@ impl<'a> Run<'a> {
         self.random.below(count) == 0
     }
 
-    /// Runs one step, and records the final state in `truth` under the store's time of day. The clock is set only at
-    /// the start of a step. If several steps end with the same time of day, the last state is kept.
+    /// Runs one step, and records the final state in `truth` under the store's steady time. The clock is set only at
+    /// the start of a step. If several steps end with the same steady time, the last state is kept.
     fn step(&mut self, has_faults: bool) -> AuditResult {
         let clock_steps = if has_faults { *self.random.pick(&[-1, 0, 1, 1, 2, 3]) } else { 1 };
+        let clock_steps = if has_faults && self.one_in(30) { *self.random.pick(&[-3000, 3000]) } else { clock_steps };
         self.drill.unix_ns = self.drill.unix_ns.saturating_add_signed(clock_steps * STEP.0.cast_signed());
         for id in self.drill.cluster.ids().iter() {
             self.drill.cluster.step(id, Input::TimeOfDay { unix_ns: self.drill.unix_ns });
         }
+        self.drill.cluster.settle();
         if has_faults {
             self.write()?;
             self.crash()?;
@@ -213,7 +221,7 @@ impl<'a> Run<'a> {
             }
         }
         let store = self.store()?;
-        let (time, truth) = (store.time_of_day().unwrap_or_default(), Truth::of(store));
+        let (time, truth) = (store.calendar().now(), Truth::of(store));
         self.truth.insert(time, truth);
         Ok(())
     }
@@ -333,7 +341,7 @@ impl<'a> Run<'a> {
     /// Restores a random sample of the moments in `truth`, and compares the states. With `must_be_complete`, the
     /// archive may not refuse a moment that it should still cover.
     fn check_moments(&mut self, must_be_complete: bool) -> AuditResult {
-        let (catalog, now) = (self.catalog(), self.store()?.time_of_day().unwrap_or_default());
+        let (catalog, now) = (self.catalog(), self.store()?.calendar().now());
         let kept_from = self.first_base.map(|base| base.time).max(self.options.keep_for.map(|span| now - span));
         let restorable_times = kept_from..catalog.end().map(|end| end.time);
         for (time, truth) in self.truth.iter().filter(|_| self.random.below(3) == 0).collect::<Vec<_>>() {
@@ -382,7 +390,7 @@ impl<'a> Run<'a> {
     }
 
     fn check_repair(&mut self) -> AuditResult {
-        let (lost_at, mut steps) = (self.store()?.time_of_day(), 0..CALM_STEPS_MAX);
+        let (lost_at, mut steps) = (Some(self.store()?.calendar().now()), 0..CALM_STEPS_MAX);
         while self.catalog().end().map(|end| end.time) <= lost_at {
             audit::require(steps.next().is_some(), "a follower does not notice that its archive has lost an object")?;
             self.step(false)?;

@@ -1,0 +1,119 @@
+//! The cluster's time of day: the median of the voters' clocks, so that a minority of wrong clocks moves nothing.
+//!
+//! A clock is kept as its *offset* from this member's monotonic clock. The offset is constant until somebody sets the
+//! clock. So two members compare their clocks only when they meet, when one of the clocks moves, and rarely otherwise.
+//! Every member does so, because a new leader needs the median for its first batch. Nothing waits for a comparison, and
+//! no timer wakes a member for one.
+//!
+//! A comparison has three messages, which give each side a round trip. A reading counts only if its round trip was
+//! short. So a message that is delayed, repeated or reordered is ignored or nearly right, and a lost one is repeated.
+//! Nothing is durable, and no view or vote depends on a reading.
+
+use crate::{
+    ids::{NodeId, NodeSet},
+    interface::Output,
+    message::{ClockReading, PeerMessage},
+    time::{Span, Time},
+    unix_time::{ClusterTime, UnixTime},
+};
+use alloc::{collections::BTreeMap, vec::Vec};
+
+/// The error of a reading, which is half of the longest round trip that counts.
+const ACCURACY: Span = Span::millis(250);
+/// A member compares its clock again once the clock has moved by this much.
+const MOVEMENT: Span = Span::millis(100);
+const RETRY_INTERVAL: Span = Span::secs(1);
+/// Monotonic clocks drift apart, so readings are renewed.
+const INTERVAL: Span = Span::secs(30);
+
+/// In nanoseconds of this member's monotonic clock.
+#[derive(Clone, Copy, Debug, Default)]
+struct Clock {
+    offset: i128,
+    /// When the clock last stepped, or its member started.
+    steady_since: i128,
+}
+
+fn differ(one: i128, other: i128, by: Span) -> bool {
+    one.abs_diff(other) > by.0.into()
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Clocks {
+    /// The latest reading of this member's clock; zero if the driver gives none.
+    pub unix_ns: u64,
+    own: Clock,
+    /// The own offset when it last counted as moved.
+    announced: i128,
+    /// A reading outlasts its link: a member that is down still breaks a tie.
+    peers: BTreeMap<NodeId, Clock>,
+    next_comparison: BTreeMap<NodeId, Time>,
+}
+
+impl Clocks {
+    pub fn set(&mut self, now: Time, unix_ns: u64) {
+        let offset = i128::from(unix_ns) - i128::from(now.0);
+        if differ(offset, self.own.offset, UnixTime::TOLERANCE) {
+            self.own.steady_since = now.0.into();
+        }
+        if differ(offset, self.announced, MOVEMENT) {
+            self.announced = offset;
+            self.next_comparison.clear();
+        }
+        (self.unix_ns, self.own.offset) = (unix_ns, offset);
+    }
+
+    /// Begins the comparisons that are due.
+    pub fn compare(&mut self, now: Time, peers: NodeSet, out: &mut Vec<Output>) {
+        for peer in peers.iter() {
+            if self.next_comparison.get(&peer).is_none_or(|due| *due <= now) {
+                self.send(now, peer, None, out);
+                self.next_comparison.insert(peer, now + RETRY_INTERVAL);
+            }
+        }
+    }
+
+    pub fn receive(&mut self, now: Time, from: NodeId, reading: &ClockReading, out: &mut Vec<Output>) {
+        let round_trip = reading.echo.and_then(|sent| now.0.checked_sub(sent.0));
+        let pause = match round_trip.filter(|round_trip| *round_trip <= 2 * ACCURACY.0) {
+            Some(round_trip) => {
+                let read_at = i128::from(now.0 - round_trip / 2);
+                let steady_since = read_at - i128::from(reading.steady_for.0);
+                self.peers.insert(from, Clock { offset: i128::from(reading.unix_ns) - read_at, steady_since });
+                INTERVAL
+            }
+            None => RETRY_INTERVAL,
+        };
+        self.next_comparison.insert(from, now + pause);
+        if reading.sent.is_some() {
+            self.send(now, from, Some(reading), out);
+        }
+    }
+
+    fn send(&self, now: Time, to: NodeId, question: Option<&ClockReading>, out: &mut Vec<Output>) {
+        let reading = ClockReading {
+            unix_ns: (i128::from(now.0) + self.own.offset) as u64,
+            steady_for: now.since(Time(self.own.steady_since as u64)),
+            sent: question.is_none_or(|question| question.echo.is_none()).then_some(now),
+            echo: question.and_then(|question| question.sent),
+        };
+        out.push(Output::Send { to: NodeSet::only(to), message: PeerMessage::Clock(reading.into()) });
+    }
+
+    /// Of two clocks in the middle, the one that has run longer without a step counts.
+    pub fn median(&self, me: NodeId, voters: NodeSet) -> ClusterTime {
+        let clocks = || voters.iter().filter_map(|id| if id == me { Some(&self.own) } else { self.peers.get(&id) });
+        let is_other = |clock: &Clock| differ(clock.offset, self.own.offset, ACCURACY);
+        let (mut offset, mut is_disputed) = (self.own.offset, false);
+        if clocks().any(is_other) {
+            let mut clocks: Vec<_> = clocks().collect();
+            clocks.sort_by_key(|clock| clock.offset);
+            let (low, high) = (clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]);
+            let median = if low.steady_since <= high.steady_since { low } else { high };
+            is_disputed = differ(low.offset, high.offset, UnixTime::TOLERANCE);
+            offset = if is_other(median) { median.offset } else { offset };
+        }
+        let unix_ns = (i128::from(self.unix_ns) + offset - self.own.offset).clamp(0, u64::MAX.into());
+        ClusterTime { time: UnixTime::from_nanos(unix_ns as u64), offset, is_disputed }
+    }
+}
