@@ -13,6 +13,7 @@
 mod archive;
 mod change;
 mod copies;
+mod clocks;
 mod costs;
 mod divergence;
 mod machines;
@@ -50,6 +51,7 @@ const REQUESTS_PPM: u32 = 50_000;
 const COSTS_PPM: u32 = 50_000;
 const SCRUB_PPM: u32 = 50_000;
 const ARCHIVE_PPM: u32 = 25_000;
+const CLOCKS_PPM: u32 = 50_000;
 
 /// The maximum number of members in a drill's cluster.
 const MEMBERS_MAX: u8 = 5;
@@ -91,6 +93,9 @@ impl World {
         }
         if let Some(mut random) = draw(COSTS_PPM, 4) {
             self.record_drill(Oracle::Costs, costs::run(&mut random));
+        }
+        if let Some(mut random) = draw(CLOCKS_PPM, 29) {
+            self.record_drill(Oracle::Model, clocks::run(&mut random));
         }
         if let Some(mut random) = draw(ARCHIVE_PPM, 28) {
             let result = archive::run(&mut random, &mut self.outcome.marks);
