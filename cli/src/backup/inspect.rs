@@ -76,6 +76,9 @@ fn inspect_folder(global: &Global, archive: &Archive) -> Result<Exit, CommandErr
         _ if matches!(damage[..], [BackupError::Defective { defect: Defect::TwoClusters(..), .. }]) => {
             ("no file is damaged, but a restore needs --timeline", Exit::NotDone)
         }
+        _ if matches!(damage[..], [BackupError::Defective { defect: Defect::AheadOfLast, .. }]) => {
+            ("no file is damaged, but a restore needs the path of one", Exit::NotDone)
+        }
         (false, _) => ("damaged. Move the damaged files away, so that a restore uses the others", Exit::NotDone),
     };
     report["damage"] = damage.iter().map(ToString::to_string).collect();

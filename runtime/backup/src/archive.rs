@@ -130,8 +130,14 @@ impl Archive {
         let date_at = |time: UnixTime| date_of(&utc(time.0.saturating_mul(1_000_000)));
         let timeline = self.timelines()?.last();
         let end = timeline.and_then(Catalog::end);
-        let last = self.backups.last().filter(|file| end.is_none_or(|end| file.date > date_at(end.time_of_day())));
-        let Some(Dated { name, date, cluster: named }) = last else { return Ok(None) };
+        let is_newer = |file: &&Dated| {
+            let is_archived = file.cluster == timeline.map(|timeline| timeline.cluster);
+            end.is_none_or(|end| {
+                file.date > date_at(end.time_of_day()) || is_archived && file.revision > Some(end.revision)
+            })
+        };
+        let last = self.backups.iter().rfind(is_newer);
+        let Some(Dated { name, date, cluster: named, .. }) = last else { return Ok(None) };
         let backup = self.read_backup(&self.location.join(name))?;
         let (cluster, revision) = (backup.head.cluster, backup.head.revision);
         if named.is_some_and(|named| named != cluster) {
@@ -148,6 +154,10 @@ impl Archive {
             return Err(self.location.defective(Defect::TwoClusters(*other, cluster)));
         } else if *date > date_of(&backup.head.time).min(date_at(future())) {
             return Err(backup.file.defective(Defect::Misdated));
+        }
+        if let Some(ahead) = self.backups.iter().rfind(|it| it.cluster == Some(cluster) && it.revision > Some(revision))
+        {
+            return Err(self.location.join(&ahead.name).defective(Defect::AheadOfLast));
         }
         Ok(Some(backup))
     }

@@ -137,6 +137,8 @@ pub enum Defect {
     Misnamed,
     #[error("has a wrong date, so it may not be the newest backup. Check the clock, or give the path of a file")]
     Misdated,
+    #[error("has a higher revision than the backup with the last date. Give the path of the file that you want")]
+    AheadOfLast,
     #[error("is not encrypted, although a key was given. If you know who wrote it, add --allow-unencrypted")]
     NotEncrypted,
     #[error("holds only revision {0}. Give that number, or an archive from `ios backup --follow`")]

@@ -20,7 +20,7 @@ use iosdb_core::{
     message::{Role, Status},
     service::SnapshotError,
 };
-use iosdb_net::clock::{Clock, unix_ns};
+use iosdb_net::clock::Clock;
 use iosdb_operator::{
     Cluster,
     members::{self, PolledMember},
@@ -29,7 +29,7 @@ use iosdb_store::{
     Operation, Transaction,
     archive::{BackupRequest, Object, Point},
     encode_list,
-    files::backup::{Encoder, Head, utc},
+    files::backup::{Encoder, Head},
 };
 use std::{
     cmp::Reverse,
@@ -95,9 +95,13 @@ impl Job {
         // A wrong name is reported even if the cluster is down.
         let single_file = series.is_none().then(|| Target::of(path));
         let (single_file, cluster) = (single_file.transpose()?, self.cluster_id()?);
-        let path = series.as_ref().map_or(path.to_owned(), |series| dated_path(series, &utc(unix_ns()), cluster));
-        let target = single_file.map_or_else(|| Target::of(&path), Ok)?;
-        let Copied { head, bytes, .. } = copy_from_any_source(self, cluster, Destination::Plain(&target))?;
+        let destination = match &single_file {
+            Some(target) => Destination::Plain(target),
+            None => Destination::Series(series.as_deref().unwrap_or(path)),
+        };
+        let Copied { head, bytes, .. } = copy_from_any_source(self, cluster, destination)?;
+        let path = series.as_ref().map_or(path.to_owned(), |it| dated_path(it, &head.time, cluster, head.revision));
+        let target = single_file.map_or_else(|| Location::of(&path).map(Target::new_file), Ok)?;
         if let Some(file) = target.location() {
             self.read_back(&file)?;
         }
@@ -174,6 +178,8 @@ fn series_of(job: &Job, path: &Path) -> Result<Option<PathBuf>, BackupError> {
 #[derive(Clone, Copy)]
 pub(crate) enum Destination<'a> {
     Plain(&'a Target),
+    /// A new file of the series with this path. The name comes from the backup's head.
+    Series(&'a Path),
     /// A new base (a full backup) in the archive in this folder. The name of a base contains its [`Point`], so the name
     /// is known only after the copy has begun.
     Base(&'a Location),
@@ -229,7 +235,7 @@ pub(crate) fn copy_from_any_source(
     // Opening a pipe blocks until it has a reader, so the target is opened before the timeout starts.
     let mut writer = match destination {
         Destination::Plain(target) => Some(Writer::open(target, &job.recipients)?),
-        Destination::Base(_) => None,
+        Destination::Series(_) | Destination::Base(_) => None,
     };
     let mut clock = Clock::default();
     let deadline = clock.now() + job.cluster.timeout;
@@ -293,10 +299,13 @@ fn copy_from(
     let mut copy =
         SnapshotCopy::begin(cluster, job.cluster.at(&source.endpoint), source.status.applied, job.cluster.timeout)?;
     let snapshot = copy.snapshot();
-    let head = Head::new(cluster, copy.node, unix_ns(), snapshot.revision, snapshot.seal.index);
+    // The date orders a series, so it must not depend on this machine's clock.
+    let unix_ns = source.status.time_of_day.0.saturating_mul(1_000_000);
+    let head = Head::new(cluster, copy.node, unix_ns, snapshot.revision, snapshot.seal.index);
     let (mut encoder, mut first_bytes) = Encoder::begin(&head);
     let target = match destination {
         Destination::Plain(target) => target,
+        Destination::Series(path) => &Target::of(&dated_path(path, &head.time, cluster, head.revision))?,
         Destination::Base(folder) => &loop {
             if let Some(point) = encoder.point() {
                 break Target::new_file(folder.join(&Object::Base(point).name(cluster)));

@@ -21,6 +21,7 @@ pub enum Notice<'a> {
     NotRecorded { error: BackupError },
     ForeignFilesKept { folder: &'a Location, cluster: ClusterId },
     LaterBackupKept { name: &'a str },
+    NewerBackupKept { name: &'a str },
     BackupNotUsed { name: &'a str, revision: Revision },
 }
 
@@ -55,6 +56,11 @@ impl fmt::Display for Notice<'_> {
             Self::LaterBackupKept { name } => {
                 write!(f, "warning: {name} has a later date than the new backup, so it is kept. Check the clock")
             }
+            Self::NewerBackupKept { name } => write!(
+                f,
+                "warning: {name} has a higher revision than the next backup, so both are kept. The cluster may have \
+                 lost changes. Delete that file once you no longer need it"
+            ),
             Self::BackupNotUsed { name, revision } => {
                 write!(f, "{name} is not used: the archive goes beyond this backup's revision {revision}")
             }

@@ -1,20 +1,28 @@
 //! Names and prunes a series of backups.
 
-use crate::{durable::directory_of, error::BackupError, location::Location, notice::Notice};
-use iosdb_core::ClusterId;
+use crate::{
+    durable::directory_of,
+    error::{BackupError, io_error},
+    location::Location,
+    notice::Notice,
+};
+use iosdb_core::{ClusterId, Revision};
 use iosdb_store::archive::Verdict;
-use std::path::{Path, PathBuf};
+use std::{
+    io::ErrorKind,
+    path::{Path, PathBuf},
+};
 
 /// The base name of the backups that are written to a folder. [`dated_path`] adds the date of each backup to this name.
 pub const FOLDER_SERIES: &str = "ios.backup";
 /// The length of the date in a file name, such as `20261222T134006Z`.
 const DATE_LENGTH: usize = 16;
 
-/// The name of a backup in a series: `path` with the date and the cluster before its extension. The name has the
-/// cluster, because the writer cannot look into an encrypted file.
-pub fn dated_path(path: &Path, time: &str, cluster: ClusterId) -> PathBuf {
+/// The name of a backup in a series: `path` with the date, the cluster and the revision before its extension. The
+/// name has them, because the writer cannot look into an encrypted file.
+pub fn dated_path(path: &Path, time: &str, cluster: ClusterId, revision: Revision) -> PathBuf {
     let (stem, suffix) = name_parts(path);
-    path.with_file_name(format!("{stem}-{}-{cluster}{suffix}", date_of(time)))
+    path.with_file_name(format!("{stem}-{}-{cluster}-{revision}{suffix}", date_of(time)))
 }
 
 /// `time` is formatted like `2026-12-22T13:40:06Z`, as in the head of a backup.
@@ -40,6 +48,7 @@ pub struct Dated {
     pub date: String,
     /// `None` if a person has chosen the name, and has left out the cluster.
     pub cluster: Option<ClusterId>,
+    pub revision: Option<Revision>,
     pub name: String,
 }
 
@@ -49,13 +58,27 @@ impl Dated {
         let (stem, suffix) = name_parts(path);
         let (date, rest) =
             name.strip_prefix(&format!("{stem}-"))?.strip_suffix(&suffix)?.split_at_checked(DATE_LENGTH)?;
-        let cluster = if rest.is_empty() { None } else { Some(parse_cluster(rest.strip_prefix('-')?)?) };
+        let (cluster, revision) = match rest.split('-').collect::<Vec<_>>()[..] {
+            [""] => (None, None),
+            ["", cluster] => (Some(parse_cluster(cluster)?), None),
+            ["", cluster, revision] => (Some(parse_cluster(cluster)?), Some(Revision(revision.parse().ok()?))),
+            _ => return None,
+        };
         let fits_format = |(position, letter): (usize, char)| match position {
             8 => letter == 'T',
             15 => letter == 'Z',
             _ => letter.is_ascii_digit(),
         };
-        date.chars().enumerate().all(fits_format).then(|| Self { date: date.into(), cluster, name: name.into() })
+        date.chars().enumerate().all(fits_format).then(|| Self {
+            date: date.into(),
+            cluster,
+            revision,
+            name: name.into(),
+        })
+    }
+
+    fn is_ahead_of(&self, other: &Self) -> bool {
+        other.revision.is_some() && self.revision > other.revision
     }
 
     /// The files of the series among `names`, oldest first.
@@ -69,6 +92,9 @@ impl Dated {
 /// Deletes the oldest backups of `cluster` in a series, so that `keep` remain that pass `verify`. The caller has
 /// verified `new_backup`. Files with a later date are neither counted nor deleted: a wrong clock must not make the new
 /// backup look like the oldest.
+///
+/// The same holds where the revision falls from one backup to the next, as after a rollback of the volumes. The first
+/// has changes that no later backup has, and the second shows that to later runs.
 pub fn delete_oldest(
     path: &Path,
     (new_backup, cluster): (&Path, ClusterId),
@@ -82,10 +108,15 @@ pub fn delete_oldest(
     if !foreign.is_empty() {
         notify(Notice::ForeignFilesKept { folder: &folder, cluster });
     }
-    if let Some(later) = files.last().filter(|file| Some(file.name.as_ref()) > new_backup.file_name()) {
+    let new = files.iter().position(|file| Some(file.name.as_ref()) == new_backup.file_name());
+    let new = new.ok_or_else(|| io_error("list", new_backup)(ErrorKind::NotFound.into()))?;
+    if let Some(later) = files.drain(new + 1..).next_back() {
         notify(Notice::LaterBackupKept { name: &later.name });
     }
-    files.retain(|file| Some(file.name.as_ref()) < new_backup.file_name());
+    let falls: Vec<_> = files.windows(2).filter(|pair| pair[0].is_ahead_of(&pair[1])).collect();
+    falls.iter().for_each(|pair| notify(Notice::NewerBackupKept { name: &pair[0].name }));
+    let is_protected = |file: &Dated| file.is_ahead_of(&files[new]) || falls.iter().any(|pair| pair.contains(file));
+    let mut files: Vec<_> = files[..new].iter().filter(|file| !is_protected(file)).collect();
     let mut kept = 1;
     while kept < keep
         && let Some(file) = files.pop()
@@ -105,19 +136,35 @@ mod tests {
     use std::fs;
 
     #[test]
+    fn the_last_backup_before_a_rollback_is_never_deleted() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("all.ios");
+        let series = [(1, 8), (2, 10), (3, 9), (4, 11), (5, 12)].map(|(day, revision)| {
+            let file = dated_path(&path, &format!("2027-01-0{day}T00:00:00Z"), ClusterId(7), Revision(revision));
+            fs::write(&file, b"").unwrap();
+            delete_oldest(&path, (&file, ClusterId(7)), 1, &|_| Ok(Verdict::Intact), &|_| ()).unwrap();
+            file
+        });
+        assert_eq!(series.map(|file| file.exists()), [false, true, true, false, true]);
+    }
+
+    #[test]
     fn only_the_oldest_backups_of_a_series_are_deleted() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("all.ios");
         let times = ["2026-12-22T13:40:06Z", "2026-12-22T13:40:05Z", "2027-01-01T00:00:00Z", "2026-02-22T13:40:06Z"];
-        let series = times.map(|time| dated_path(&path, time, ClusterId(7)));
-        assert_eq!(series[0].file_name().unwrap(), "all-20261222T134006Z-00000000000000000000000000000007.ios");
+        let series = times.map(|time| dated_path(&path, time, ClusterId(7), Revision(5)));
+        assert_eq!(series[0].file_name().unwrap(), "all-20261222T134006Z-00000000000000000000000000000007-5.ios");
         let others = ["all.ios", "all-20251222T134006Z.io", "all-20251222T13400Z.ios", "x-20251222T134006Z.ios"];
         let mut others = others.map(|name| root.path().join(name)).to_vec();
-        others.extend([dated_path(&path, times[3], ClusterId(8)), root.path().join("all-20251222T134006Z.ios")]);
+        others.extend([
+            dated_path(&path, times[3], ClusterId(8), Revision(5)),
+            root.path().join("all-20251222T134006Z.ios"),
+        ]);
         let prune = |keep, verdict| delete_oldest(&path, (&series[2], ClusterId(7)), keep, &|_| Ok(verdict), &|_| ());
         series.iter().chain(&others).for_each(|file| fs::write(file, b"").unwrap());
         prune(2, Verdict::Lost).unwrap();
-        let unreadable = |file: &Location| Err(file.unreadable()(std::io::ErrorKind::PermissionDenied.into()));
+        let unreadable = |file: &Location| Err(file.unreadable()(ErrorKind::PermissionDenied.into()));
         delete_oldest(&path, (&series[2], ClusterId(7)), 2, &unreadable, &|_| ()).unwrap();
         prune(5, Verdict::Intact).unwrap();
         assert!(series.iter().all(|file| file.exists()));
