@@ -5,7 +5,8 @@ use crate::{
     scene::{HASH, LEASE, PREFIX, RANGE, Scene, key},
 };
 use iosdb_core::{
-    Change, ConfigurationDraft, Credentials, Epoch, Index, LeaseId, NodeId, Sequence, SessionId, Span, UnixTime,
+    Change, ClusterId, ConfigurationDraft, Credentials, Epoch, Index, LeaseId, NodeId, Sequence, SessionId, Span,
+    UnixTime,
     message::{Admin, Alarm, AlarmKind, Body, ReadMode, RequestKey, SnapshotSeal, Topic},
     rights::{Right, UserLimits},
 };
@@ -119,6 +120,7 @@ fn operations<T>(scene: &Scene, borrower: impl FnOnce(Rows<Operation<'_>>) -> T)
         ("", Operation::AllowLarge),
         ("", Operation::Alarm { alarm: Alarm { member: 0, kind: AlarmKind::NoSpace }, is_active: false }),
         ("", Operation::Backup(BackupRequest::Follow)),
+        ("", Operation::Backup(BackupRequest::IsAncestor(ClusterId(1)))),
         ("", Operation::Backup(BackupRequest::Read { position: 0, time })),
         ("", Operation::Backup(BackupRequest::Report { time, warn_after: Span::ZERO })),
         ("none", quota(None)),

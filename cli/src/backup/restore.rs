@@ -33,7 +33,8 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     let data = data(&arguments.member, id);
     let mut archive = arguments.identity.open(&arguments.file)?;
     archive.configuration = config.configuration.clone();
-    let Backup { file, head, state, configuration, .. } = archive.state_at(arguments.at.map(Into::into))?;
+    let Backup { file, head, mut state, configuration, .. } = archive.state_at(arguments.at.map(Into::into))?;
+    state.service_mut().add_ancestor(head.cluster);
     let (theirs, ours) = (&configuration.application, &config.configuration.draft().application);
     if theirs != ours {
         let message = format!("the backup comes from a cluster that runs the service {theirs}; ios runs only {ours}");

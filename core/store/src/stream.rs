@@ -25,7 +25,7 @@ use crate::{
 };
 use alloc::vec::Vec;
 use core::num::NonZeroU64;
-use iosdb_core::{LeaseId, Revision, Span, UnixTime};
+use iosdb_core::{ClusterId, LeaseId, Revision, Span, UnixTime};
 
 /// A request of a program that takes backups.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -40,6 +40,8 @@ pub enum BackupRequest {
     /// Reports that a backup holds the state as of `time`. A time in the future means now. Members warn when this
     /// backup becomes older than `warn_after`. A `warn_after` of zero disables the warning.
     Report { time: UnixTime, warn_after: Span },
+    /// The reply is the number 1 if this cluster is among the store's [ancestors](crate::Store::ancestors), or else 0.
+    IsAncestor(ClusterId),
 }
 
 impl Codec<'_> for BackupRequest {
@@ -48,6 +50,7 @@ impl Codec<'_> for BackupRequest {
             Self::Follow => out.push(0),
             Self::Read { position, time } => push_numbers(out, 1, [position, time.0]),
             Self::Report { time, warn_after } => push_numbers(out, 2, [time.0, warn_after.0]),
+            Self::IsAncestor(ClusterId(id)) => push_numbers(out, 3, [id as u64, (id >> 64) as u64]),
         }
     }
 
@@ -56,6 +59,7 @@ impl Codec<'_> for BackupRequest {
             0 => Some(Self::Follow),
             1 => Some(Self::Read { position: from.u64()?, time: UnixTime(from.u64()?) }),
             2 => Some(Self::Report { time: UnixTime(from.u64()?), warn_after: Span(from.u64()?) }),
+            3 => Some(Self::IsAncestor(ClusterId(u128::from(from.u64()?) | u128::from(from.u64()?) << 64))),
             _ => None,
         }
     }

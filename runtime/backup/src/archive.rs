@@ -7,7 +7,7 @@ use crate::{
     location::Location,
     notice::{Notice, Notify},
     series::{Dated, FOLDER_SERIES, date_of},
-    timeline::{continues, extent, is_restored, timelines},
+    timeline::{continues, extent, timelines},
 };
 use iosdb_core::{ClusterId, Configuration, ConfigurationDraft, Span, UnixTime, service::Service};
 use iosdb_net::clock::unix_ns;
@@ -115,7 +115,16 @@ impl Archive {
         }
         let uncovered = |why| BackupError::Uncovered { folder: self.location.to_string(), at, why };
         let until = at.map(|at| self.resolve(catalog, at)).transpose()?;
-        self.replay(&catalog.plan(until).map_err(uncovered)?, None)
+        let backup = self.replay(&catalog.plan(until).map_err(uncovered)?, None)?;
+        if catalog.cluster != timelines[0].cluster && !self.has_ancestor_of(&backup) {
+            return Err(self.location.defective(Defect::TwoClusters(timelines[0].cluster, catalog.cluster)));
+        }
+        Ok(backup)
+    }
+
+    fn has_ancestor_of(&self, backup: &Backup) -> bool {
+        let others = self.other_clusters(backup.head.cluster);
+        backup.state.service().ancestors().any(|ancestor| others.contains(&ancestor))
     }
 
     /// Turns a time of day into the steady time of `timeline`. Fails if the time is doubtful.
@@ -149,7 +158,7 @@ impl Archive {
                 return Ok(None);
             }
         } else if let Some(other) = self.other_clusters(cluster).first()
-            && (timeline.is_some() || !is_restored(revision))
+            && (timeline.is_some() || !self.has_ancestor_of(&backup))
         {
             return Err(self.location.defective(Defect::TwoClusters(*other, cluster)));
         } else if *date > date_of(&backup.head.time).min(date_at(future())) {

@@ -3,21 +3,21 @@
 //! a slow task does not delay tasks of other kinds.
 
 use crate::{
-    error::{BackupError, Mistake},
+    error::{BackupError, Mistake, RequestError},
     input::is_encrypted,
     job::{Destination, Job, ask, copy_from_any_source},
     keys,
     location::Location,
     notice::Notice,
     target::{Target, Writer, remove_unlocked_parts},
-    timeline::{may_succeed, timelines},
+    timeline::timelines,
 };
 use bytes::Bytes;
 use iosdb_client::Store;
 use iosdb_core::{ClusterId, Span, UnixTime};
 use iosdb_net::clock::{Clock, unix_ns};
 use iosdb_store::{
-    Operation,
+    Operation, OperationReply,
     archive::{BackupRequest, Catalog, Done, FollowError, FollowOptions, Follower, Object, Task},
 };
 use std::{
@@ -154,12 +154,15 @@ fn prepare(job: &Job, folder: &Location) -> Result<Catalog, BackupError> {
     if folder.is_standard_stream() || matches!(folder, Location::S3(_)) && !folder.is_folder() {
         return Err(Mistake::ArchiveInFile.into());
     }
-    let revision = job.ask_once(Operation::Backup(BackupRequest::Follow))?.revision;
+    job.ask_once(Operation::Backup(BackupRequest::Follow))?;
     let cluster = job.cluster_id()?;
     folder.make_folder()?;
     let timelines = timelines(&folder.list()?);
     let own = timelines.iter().find(|timeline| timeline.cluster == cluster);
-    if let Some(last) = timelines.last().filter(|last| own.is_none() && !may_succeed(revision, last)) {
+    if let Some(last) = timelines.last()
+        && own.is_none()
+        && !has_ancestor(job, &timelines)?
+    {
         let (folder, archived) = (folder.to_string(), last.cluster);
         return Err(Mistake::ForeignArchive { folder, archived, actual: cluster }.into());
     }
@@ -175,6 +178,17 @@ fn prepare(job: &Job, folder: &Location) -> Result<Catalog, BackupError> {
         (job.notify)(Notice::ForeignFilesKept { folder, cluster });
     }
     Ok(own.cloned().unwrap_or(Catalog::new(cluster, [])))
+}
+
+fn has_ancestor(job: &Job, timelines: &[Catalog]) -> Result<bool, BackupError> {
+    for timeline in timelines.iter().rev() {
+        let answer = job.ask_once(Operation::Backup(BackupRequest::IsAncestor(timeline.cluster)))?;
+        let outcomes = answer.outcomes().map_err(|error| RequestError { error, connections: Default::default() })?;
+        if outcomes == [OperationReply::Number(1)] {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 impl Worker {

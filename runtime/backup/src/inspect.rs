@@ -45,7 +45,11 @@ impl Archive {
         }
         // A restore also refuses intact files that do not belong together.
         if damage.0.is_empty() {
-            damage.check(self.newest_backup())?;
+            let is_readable = self.timelines.last().is_some_and(|last| last.plan(None).is_ok());
+            damage.check(match self.timelines.len() > 1 && is_readable {
+                true => self.state_at(None).map(drop),
+                false => self.newest_backup().map(drop),
+            })?;
         }
         Ok(Inspection { backups, timelines, damage: damage.0 })
     }

@@ -1,9 +1,8 @@
 //! A restored cluster has a new id, and goes on in the same folder. The files of each cluster form a *timeline*.
 //!
-//! A cluster does not know from which other cluster it was restored. Its revisions only show that it was restored, and
-//! that this happened later. That rules out a cluster that started empty. A restore warns about the rest.
+//! A restore records the old cluster among the *ancestors* of the state. A cluster belongs into a folder only if one of
+//! its ancestors is there.
 
-use iosdb_core::{Revision, backup::RESTORE_GAP};
 use iosdb_store::archive::{Catalog, Object, Period};
 use std::collections::BTreeMap;
 
@@ -25,17 +24,8 @@ pub fn extent(timeline: &Catalog) -> Period {
     Period { start, end }
 }
 
-pub fn is_restored(revision: Revision) -> bool {
-    revision.0 >= RESTORE_GAP
-}
-
-/// Whether a cluster at `revision` may have been restored from `timeline`.
-pub fn may_succeed(revision: Revision, timeline: &Catalog) -> bool {
-    is_restored(revision) && revision > extent(timeline).end.revision
-}
-
 /// Whether `later` may have replaced `earlier`. A cluster that ran beside the other one, as in a drill, has not.
 pub fn continues(earlier: &Catalog, later: &Catalog) -> bool {
-    let start = extent(later).start;
-    may_succeed(start.revision, earlier) && extent(earlier).end.time_of_day() <= start.time_of_day()
+    let (end, start) = (extent(earlier).end, extent(later).start);
+    end.revision < start.revision && end.time_of_day() <= start.time_of_day()
 }

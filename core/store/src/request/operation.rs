@@ -182,7 +182,7 @@ impl<'a> Operation<'a> {
             Operation::Sizes(_) => false,
             Operation::DescribeLeases(_) | Operation::PlanUndo(_) => false,
             Operation::Auth(request) => request.writes(),
-            Operation::Backup(BackupRequest::Read { .. }) => false,
+            Operation::Backup(BackupRequest::Read { .. } | BackupRequest::IsAncestor(_)) => false,
             _ => true,
         }
     }

@@ -80,6 +80,10 @@ impl Store {
                 Ok(())
             }
             Operation::Backup(BackupRequest::Read { position, time }) => self.read_stream(position, time, writer),
+            Operation::Backup(BackupRequest::IsAncestor(cluster)) => {
+                writer.number(self.ancestors().any(|ancestor| ancestor == cluster).into());
+                Ok(())
+            }
             Operation::Auth(request) => {
                 writer.auth(self.users.query(request, self.log_time));
                 Ok(())

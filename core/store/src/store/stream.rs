@@ -4,7 +4,7 @@
 //! Changes of keys are already recorded in the store's [`History`]. All other changes, such as those of leases and
 //! users, are recorded as rows of a table here. Recording starts with the first [`BackupRequest::Follow`]. The
 //! *position* of a change in the stream is the number of earlier changes, in the history and in the rows together.
-//! Until the first [`BackupRequest`], this module adds nothing to snapshots or to the state hash.
+//! Until the first [`BackupRequest`] or restore, this module adds nothing to snapshots or to the state hash.
 
 use super::{
     Entry, Store,
@@ -22,7 +22,7 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 use iosdb_core::{
-    CallerRef, Index, LeaseId, Revision, Span, UnixTime,
+    CallerRef, ClusterId, Index, LeaseId, Revision, Span, UnixTime,
     audit::{self, AuditResult},
     message::LastBackup,
     service::{ApplyContext, Captured, SNAPSHOT_COUNTER_MAX, hash_words},
@@ -57,6 +57,7 @@ struct State {
     first: Option<u64>,
     next_row: u64,
     last_backup: Option<LastBackup>,
+    ancestors: [Option<ClusterId>; 8],
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -88,15 +89,17 @@ impl Stream {
     /// The stream of a restored cluster. It has no backup yet, and inherits the deadline for the next one.
     pub fn restored(&self) -> Self {
         let last_backup = self.state.last_backup.map(|it| LastBackup { time: UnixTime::UNKNOWN, ..it });
-        Self { state: State { last_backup, ..State::default() }, ..Self::default() }
+        Self { state: State { last_backup, ancestors: self.state.ancestors, ..State::default() }, ..Self::default() }
     }
 
     pub fn hash_with(&self, hash: u64) -> u64 {
-        let State { first, next_row, last_backup } = self.state;
+        let State { first, next_row, last_backup, ancestors } = self.state;
         if self.state == State::default() {
             return hash;
         }
         let [time, overdue_at] = last_backup.map_or([0; 2], |it| [it.time.0, it.overdue_at.map_or(0, |time| time.0)]);
+        let hash =
+            ancestors.iter().flatten().fold(hash, |hash, id| hash_words([hash, id.0 as u64, (id.0 >> 64) as u64]));
         hash_words([hash, first.unwrap_or(u64::MAX), next_row, time, overdue_at, self.rows.hash])
     }
 
@@ -138,6 +141,18 @@ impl Stream {
 }
 
 impl Store {
+    /// The last eight clusters from which this state was restored, one after the other; newest first.
+    pub fn ancestors(&self) -> impl Iterator<Item = ClusterId> {
+        self.stream.state.ancestors.into_iter().flatten()
+    }
+
+    /// Records, before a restore, that this state is from a backup of `cluster`.
+    pub fn add_ancestor(&mut self, cluster: ClusterId) {
+        let ancestors = &mut self.stream.state.ancestors;
+        ancestors.rotate_right(1);
+        ancestors[0] = Some(cluster);
+    }
+
     pub(super) fn stream_end(&self) -> Point {
         let position = self.history.end().0 + self.stream.state.next_row;
         self.point(position, self.stamps.now(), self.revision)
@@ -177,7 +192,7 @@ impl Store {
         match request {
             // `Read` must not be executed as a write: its result depends on which compacted changes are still in
             // memory, and that differs between members.
-            BackupRequest::Read { .. } => return Err(ExecutionError::Malformed),
+            BackupRequest::Read { .. } | BackupRequest::IsAncestor(_) => return Err(ExecutionError::Malformed),
             BackupRequest::Follow => {
                 state.first.get_or_insert(end.position);
                 writer.stream(&Page { first: end.position, end, more: false, records: b"" });
@@ -273,7 +288,8 @@ impl Store {
     /// Prepares a store that was restored from a backup for a replay of later changes. Returns `None` if the backup was
     /// not taken at `base`.
     pub(crate) fn begin_replay(&mut self, base: Point) -> Option<()> {
-        let State { next_row, last_backup, .. } = core::mem::take(&mut self.stream).state;
+        let State { next_row, last_backup, ancestors, .. } = core::mem::take(&mut self.stream).state;
+        self.stream.state.ancestors = ancestors;
         // The first base may precede the first report. A cluster that is restored from it must expect backups too.
         let due = LastBackup { time: UnixTime::UNKNOWN, overdue_at: Some(base.time) };
         self.stream.state.last_backup = last_backup.or(Some(due));

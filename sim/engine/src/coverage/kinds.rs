@@ -89,7 +89,8 @@ kinds! {
         Enable Disable Status AddUser DeleteUser SetPassword GrantRole RevokeRole ShowUser Users AddRole DeleteRole
         GrantPermission RevokePermission ShowRole Roles Check PasswordOf IssueToken ShowToken
     } never { RenewToken SetLimits ShowLimits SetQuota Quotas SetTokenTtl TokenTtl };
-    BackupRequest { Follow Read Report };
+    // `IsAncestor` is not a goal: only the real driver of a follower sends it.
+    BackupRequest { Follow Read Report } never { IsAncestor };
     Keys<'_> { One Between From };
     Part { Entries Keys Count };
     SortBy { Key Version Created Modified Value };
