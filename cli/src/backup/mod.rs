@@ -104,7 +104,9 @@ impl From<BackupError> for CommandError {
         let message = error.to_string();
         match error {
             Mistake(_) => Self::new(Exit::Usage, message),
-            Defective { .. } | Uncovered { .. } | Denied(_) => Self::new(Exit::NotDone, message),
+            Defective { .. } | Uncovered { .. } | BetweenTimelines { .. } | Denied(_) => {
+                Self::new(Exit::NotDone, message)
+            }
             Segment { error, .. } => Self { message, ..Self::from(*error) },
             Io { .. } => Self::new(Exit::Error, message),
             Request(RequestError { error: error @ StoreError::Misconfigured(_), .. }) => error.into(),

@@ -75,6 +75,7 @@ fn the_archive_goes_on_after_a_restore() {
     cluster.ios(&["put", "conf/a", "mistake"]);
     archive.catch_up(&cluster);
     cluster.kill(0);
+    let between = moment();
     fs::remove_dir_all(cluster.data(0)).unwrap();
     let restore = format!("restore TARGET --at 2 --data {}", cluster.data(0).display());
     let printed = archive.expect(&cluster, &restore, 0, &format!("source: the cluster {old}"));
@@ -87,6 +88,9 @@ fn the_archive_goes_on_after_a_restore() {
     archive.expect(&cluster, "backup inspect TARGET", 0, &old.to_string());
     for (options, value) in [("", "new"), ("--at 2", "first"), (&format!("--timeline {old}"), "mistake")] {
         archive.expect(&cluster, &format!("get conf/a --archive TARGET {options}"), 0, value);
+    }
+    for at in [&between, "1000"] {
+        archive.expect(&cluster, &format!("get conf/a --archive TARGET --at {at}"), 4, "between two timelines");
     }
     let history = history(&cluster, &archive, "conf/a");
     assert!(history.starts_with("new") && history.ends_with("mistake first"), "{history}");

@@ -13,7 +13,7 @@ use iosdb_core::{ClusterId, Configuration, ConfigurationDraft, Span, UnixTime, s
 use iosdb_net::clock::unix_ns;
 use iosdb_store::{
     Keys,
-    archive::{Catalog, Object, Plan, Replay, Until},
+    archive::{Catalog, Object, Period, Plan, Replay, Uncovered, Until},
     files::backup::utc,
 };
 use std::{collections::BTreeSet, io::Read, path::Path};
@@ -98,7 +98,8 @@ impl Archive {
     fn load(&self, at: Option<Until>) -> Result<Backup, BackupError> {
         let timelines = self.timelines()?;
         let has_begun = |timeline: &&Catalog| {
-            at.and_then(|at| self.resolve(timeline, at).ok()).is_none_or(|at| at.reaches(extent(timeline).start))
+            let start = timeline.bases.first().copied().unwrap_or_else(|| extent(timeline).start);
+            at.and_then(|at| self.resolve(timeline, at).ok()).is_none_or(|at| at.reaches(start))
         };
         let Some(catalog) = timelines.iter().rfind(has_begun).or(timelines.first()) else {
             let backup = self.newest_backup()?.map_or_else(|| self.read_backup(&self.location), Ok)?;
@@ -113,7 +114,14 @@ impl Archive {
         {
             return Ok(backup);
         }
-        let uncovered = |why| BackupError::Uncovered { folder: self.location.to_string(), at, why };
+        let next = timelines.iter().skip_while(|timeline| timeline.cluster != catalog.cluster).nth(1);
+        let folder = self.location.to_string();
+        let uncovered = |why| match (why, next.and_then(|next| next.bases.first())) {
+            (Uncovered::EndsAt(start), Some(&end)) => {
+                BackupError::BetweenTimelines { folder, at, gap: Period { start, end } }
+            }
+            _ => BackupError::Uncovered { folder, at, why },
+        };
         let until = at.map(|at| self.resolve(catalog, at)).transpose()?;
         let backup = self.replay(&catalog.plan(until).map_err(uncovered)?, None)?;
         if catalog.cluster != timelines[0].cluster && !self.has_ancestor_of(&backup) {

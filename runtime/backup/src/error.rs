@@ -24,6 +24,12 @@ pub enum BackupError {
     Defective { name: String, defect: Defect },
     #[error("{folder} lacks {}: {why}. {}", state(*at), coverage_advice(folder, why))]
     Uncovered { folder: String, at: Option<Until>, why: Uncovered },
+    #[error(
+        "{folder} lacks {}, which lies between two timelines: no cluster was archived from {gap}. Give one of these \
+         two revisions",
+        state(*at)
+    )]
+    BetweenTimelines { folder: String, at: Option<Until>, gap: Period },
     #[error("{error}. This file has the changes from {period}")]
     Segment { error: Box<BackupError>, period: Period },
     #[error("cannot {action} {name}: {error}")]
