@@ -21,7 +21,11 @@ use iosdb_store::{
     archive::{BackupRequest, Catalog, Done, FollowError, FollowOptions, Follower, Object, Task},
 };
 use std::{
-    sync::mpsc::{self, Receiver, Sender},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+        mpsc::{self, Receiver, Sender},
+    },
     thread,
 };
 
@@ -62,6 +66,8 @@ struct Worker {
     schedule: Schedule,
     folder: Location,
     cluster: ClusterId,
+    /// Whether another cluster has answered. Requests to the old one then fail as expected, and need no warning.
+    is_replaced: Arc<AtomicBool>,
 }
 
 /// Keeps the archive in `folder` up to date until a value arrives in `signals`, and returns that value. A task that has
@@ -91,7 +97,7 @@ fn follow_cluster<S: Copy>(
         Some(last) => Notice::ArchiveContinues { folder: &folder, revision: last.end.revision },
         None => Notice::ArchiveBegins { folder: &folder },
     });
-    let worker = Worker { job: job.clone(), schedule, folder, cluster: catalog.cluster };
+    let worker = Worker { job: job.clone(), schedule, folder, cluster: catalog.cluster, is_replaced: Arc::default() };
     let (results, finished) = mpsc::channel();
     let threads = THREADS.map(|name| worker.clone().start(name, results.clone()));
     let (options, mut clock) = (options(job, schedule), Clock::default());
@@ -205,7 +211,13 @@ impl Worker {
             let (mut connection, mut clock, mut next_reminder) = (None, Clock::default(), None);
             for task in tasks {
                 let result = self.perform(&task, &mut connection);
+                if matches!(result, Err(BackupError::OtherCluster)) {
+                    self.is_replaced.store(true, Ordering::Relaxed);
+                }
                 match &result {
+                    Err(_)
+                        if self.is_replaced.load(Ordering::Relaxed)
+                            && matches!(task, Task::Read(_) | Task::Write(_) | Task::TakeBase) => {}
                     Ok(_) if next_reminder.take().is_some() => (self.job.notify)(Notice::TaskWorksAgain { name }),
                     Err(error) if next_reminder <= Some(clock.now()) => {
                         (self.job.notify)(Notice::TaskFails { name, error });
