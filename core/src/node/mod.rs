@@ -19,6 +19,7 @@ mod clocks;
 mod freshness;
 mod long_batches;
 mod memory;
+mod memory_snapshot;
 mod rate_limits;
 mod ready_reads;
 mod replay;
@@ -64,6 +65,7 @@ use announcements::Announcements;
 use freshness::Freshness;
 use long_batches::LongBatches;
 use memory::MemoryChecks;
+use memory_snapshot::MemorySnapshot;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use rate_limits::RateLimits;
 use ready_reads::ReadyReads;
@@ -150,6 +152,7 @@ pub struct Node<S> {
     history: ConfigurationHistory,
     /// Encodes the snapshot that is being taken, if there is one.
     snapshotter: Option<Snapshotter>,
+    memory_snapshot: Option<MemorySnapshot>,
     /// The state that is being restored from a peer's snapshot.
     restorer: Option<Restorer<S>>,
     /// The restored state once it is complete, while its snapshot is being sealed (made durable).
@@ -285,6 +288,7 @@ impl<S: Service> Node<S> {
             machine,
             history,
             snapshotter: None,
+            memory_snapshot: None,
             restorer: None,
             restored: None,
             durable_snapshot_revision: revision,
@@ -380,6 +384,7 @@ impl<S: Service> Node<S> {
                 self.answer_reads(out);
                 self.serve_watches(out);
                 self.machine.free_garbage();
+                self.advance_memory_snapshot();
                 let is_urgent = self.wake(out);
                 return self.after_input(out, is_urgent);
             }
@@ -596,7 +601,7 @@ impl<S: Service> Node<S> {
         self.watches.audit()?;
         self.replica.audit()?;
         self.journal.audit(files)?;
-        self.machine.audit(self.snapshotter.is_some())
+        self.machine.audit(self.snapshotter.is_some() || self.is_encoding_in_memory())
     }
 
     /// The latencies of client requests since this node opened.

@@ -318,11 +318,15 @@ impl<S: Service> Node<S> {
             let client = Some((connection, tag));
             out.push(Output::Note(Note::Admin { caller: caller.clone(), request: Box::new(request.clone()), client }));
         }
+        // A node that cannot finish opening may hold the last copy of the data.
+        let is_rescue = matches!(request, Admin::Snapshot { .. } | Admin::SnapshotBlock { .. })
+            && self.phase == Phase::Opening
+            && self.journal.lacks_storage();
         match request {
             Admin::Status => Ok(Some(ClientResponse::Status { tag, status: Box::new(self.status_for(&caller)) })),
             Admin::Report => Ok(Some(ClientResponse::Report { tag, report: Box::new(self.report()) })),
             Admin::Roster => Ok(Some(ClientResponse::Roster { tag, roster: Box::new(self.roster()) })),
-            _ if self.phase != Phase::Running => Err(Refusal::NotReady),
+            _ if self.phase != Phase::Running && !is_rescue => Err(Refusal::NotReady),
             Admin::Survey(_) => Ok(Some(ClientResponse::Survey { tag, payload: Bytes::new() })),
             Admin::Transfer { to } => {
                 self.with_turn(out, |replica, turn| replica.transfer_requested(turn, (connection, tag), to));
@@ -337,7 +341,9 @@ impl<S: Service> Node<S> {
             Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } if !self.knows_rights_of(caller.borrowed()) => {
                 Err(Refusal::NotReady)
             }
-            Admin::Snapshot { above } => self.snapshot_covering(above).map(|it| Some(self.snapshot_response(tag, it))),
+            Admin::Snapshot { above } => {
+                self.snapshot_covering(out, above).map(|it| Some(self.snapshot_response(tag, it)))
+            }
             Admin::SnapshotBlock { seal, number } => {
                 self.request_block(out, BlockRequest { connection, tag, seal, number })
             }

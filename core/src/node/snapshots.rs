@@ -8,9 +8,10 @@
 //! and shows that it is complete.
 //!
 //! For a backup, a client copies the newest snapshot block by block. The snapshot is already on disk, so the event
-//! loop does little more than send it.
+//! loop does little more than send it. A member that cannot write keeps the snapshot
+//! [in memory](super::memory_snapshot).
 
-use super::{Node, Phase, requests::RequestOutcome};
+use super::{Node, Phase, memory_snapshot::MemorySnapshot, requests::RequestOutcome};
 use crate::{
     ids::{ConnectionId, Index},
     interface::{FileId, Note, Output},
@@ -29,7 +30,6 @@ use alloc::{boxed::Box, string::ToString, vec::Vec};
 /// for peers.
 const BLOCK_REQUESTS_MAX: usize = 4;
 const NO_STATE: &str = "there is nothing to back up, because nothing was ever written";
-const NO_SNAPSHOTS: &str = "this member can take no snapshot, because its disk is full or it keeps no journal";
 
 /// A client's pending request for a block of a snapshot.
 #[derive(Clone, Debug)]
@@ -46,6 +46,7 @@ impl<S: Service> Node<S> {
     pub(super) fn has_snapshot_work(&self) -> bool {
         self.phase == Phase::Running
             && (self.replica.wants_compaction() || self.snapshotter.is_some() && self.journal.wants_block())
+            || self.memory_snapshot.as_ref().is_some_and(|snapshot| snapshot.offer().is_none())
     }
 
     /// Requests a snapshot after the service has compacted much of its history. Without a new snapshot, a restart would
@@ -69,6 +70,7 @@ impl<S: Service> Node<S> {
     pub(super) fn begin_snapshot_if_due(&mut self, out: &mut Vec<Output>) {
         let (index, state_bytes) = (self.applied, self.machine.service().size());
         if self.phase == Phase::Running
+            && !self.is_encoding_in_memory()
             && self.with_turn(out, |replica, turn| replica.snapshot_is_due(turn, index, state_bytes))
         {
             self.begin_snapshot(out, index);
@@ -97,6 +99,7 @@ impl<S: Service> Node<S> {
 
     pub(super) fn cancel_snapshot(&mut self) {
         self.snapshotter = None;
+        self.memory_snapshot.iter_mut().filter(|snapshot| snapshot.is_encoding()).for_each(MemorySnapshot::free);
         self.machine.snapshot_end();
     }
 
@@ -148,6 +151,7 @@ impl<S: Service> Node<S> {
             match event {
                 SnapshotEvent::Begin => {
                     self.cancel_snapshot();
+                    self.memory_snapshot.iter_mut().for_each(MemorySnapshot::free);
                     self.restored = None;
                     self.restorer = Some(Restorer::begin(&self.machine, &self.config.configuration));
                 }
@@ -205,7 +209,14 @@ impl<S: Service> Node<S> {
 
     /// Handles a request for a block. The reply is sent once the block has been read from disk.
     pub(super) fn request_block(&mut self, out: &mut Vec<Output>, block: BlockRequest) -> RequestOutcome {
-        if self.journal.snapshot() != Some(&block.seal) || block.number >= block.seal.blocks() {
+        if let Some(payload) =
+            self.memory_snapshot.as_mut().and_then(|it| it.block(self.now, &block.seal, block.number))
+        {
+            return Ok(Some(ClientResponse::SnapshotBlock { tag: block.tag, payload }));
+        }
+        if self.durable_snapshot().is_none_or(|snapshot| snapshot.seal != block.seal)
+            || block.number >= block.seal.blocks()
+        {
             return Ok(Some(self.snapshot_response(block.tag, self.durable_snapshot())));
         }
         let reads_max = self.config.options.limits.snapshot_reads;
@@ -219,8 +230,13 @@ impl<S: Service> Node<S> {
 
     /// Returns the newest snapshot if it covers everything up to `index_min`. Otherwise returns `None`, and requests
     /// such a snapshot if `index_min` is already applied.
-    pub(super) fn snapshot_covering(&mut self, index_min: Index) -> Result<Option<DurableSnapshot>, Refusal> {
+    pub(super) fn snapshot_covering(
+        &mut self,
+        out: &mut Vec<Output>,
+        index_min: Index,
+    ) -> Result<Option<DurableSnapshot>, Refusal> {
         let newest = self.durable_snapshot().filter(|snapshot| snapshot.seal.index >= index_min);
+        let newest = newest.or_else(|| self.memory_snapshot_covering(index_min));
         if newest.is_some() {
             return Ok(newest);
         }
@@ -228,11 +244,10 @@ impl<S: Service> Node<S> {
         if self.applied <= Index(u64::from(self.machine.capacities().lowest().is_some())) {
             return Err(Refusal::Invalid(NO_STATE.to_string()));
         }
-        if !self.journal.can_write_snapshots() {
-            return Err(Refusal::Invalid(NO_SNAPSHOTS.to_string()));
-        }
         // Request the snapshot only once `index_min` is applied. An earlier snapshot would not cover that index.
-        if index_min <= self.applied {
+        if index_min <= self.applied && self.journal.lacks_storage() {
+            self.request_memory_snapshot(out);
+        } else if index_min <= self.applied {
             self.replica.request_snapshot(index_min);
         }
         Ok(None)
@@ -240,7 +255,8 @@ impl<S: Service> Node<S> {
 
     pub(super) fn snapshot_response(&self, tag: u64, newest: Option<DurableSnapshot>) -> ClientResponse {
         let snapshot = newest.map(Box::new);
-        ClientResponse::Snapshot { tag, snapshot, written: self.journal.draft().map_or(0, |seal| seal.length) }
+        let in_memory = self.memory_snapshot.as_ref().map_or(0, MemorySnapshot::encoded_bytes);
+        ClientResponse::Snapshot { tag, snapshot, written: self.journal.draft().map_or(in_memory, |seal| seal.length) }
     }
 
     /// Passes each block that was read from disk to the client or peer that waits for it.

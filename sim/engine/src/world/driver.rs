@@ -567,7 +567,6 @@ impl World {
             let (action, next) = process.disk.fail_out_of_space(op, |unsynced, steps| {
                 choose.between(0, steps as u64, Stream::Tear, &Self::unsynced_key(id, unsynced)) as usize
             });
-            process.has_run_out_of_space = true;
             (action, next, Some(DiskError::Full))
         } else {
             let (action, next) = process.disk.complete(op);

@@ -38,9 +38,7 @@ pub struct Process {
     pub clean_after_passes: Option<u64>,
     /// The scrubber's reads. They keep no order with the operations of `disk`.
     pub device_reads: Vec<(OpId, FileId, u64, u64)>,
-    /// Whether a disk operation has ever failed for lack of space.
-    pub has_run_out_of_space: bool,
-    /// When the running node retries such an operation, on the member's own clock.
+    /// When the running node retries an operation that found no space, on the member's own clock.
     pub disk_retry_at: Option<Time>,
     /// Scheduled events that are held back until the pause ends.
     pub deferred: Vec<Scheduled>,
@@ -115,7 +113,6 @@ impl Process {
             has_opened_intact: false,
             clean_after_passes: None,
             device_reads: Vec::new(),
-            has_run_out_of_space: false,
             disk_retry_at: None,
             deferred: Vec::new(),
             leading: None,

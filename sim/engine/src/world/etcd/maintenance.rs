@@ -179,11 +179,6 @@ impl World {
     fn call_snapshot(&mut self, client: u8) {
         let remaining = Cell::new(u64::MAX);
         self.call(client, Method::stream("/etcdserverpb.Maintenance/Snapshot"), &[()], move |world, context, reply| {
-            // Accept `NO_SNAPSHOTS` if the disk was ever full: the member notices free space only at its next retry.
-            let may_be_full = world.processes[usize::from(context.node.0)].has_run_out_of_space;
-            if may_be_full && reply.as_ref().is_err_and(|failure| failure.is(Reason::NoSnapshots)) {
-                return Ok(());
-            }
             let SnapshotResponse { header, remaining_bytes, .. } = or_check_failure!(reply);
             ensure!(remaining.replace(remaining_bytes) >= remaining_bytes, "a snapshot's `remaining_bytes` has grown");
             if world.had_leader(context) { context.check_fresh(revision_of(header)?) } else { Ok(()) }

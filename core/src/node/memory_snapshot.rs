@@ -1,0 +1,126 @@
+//! The snapshot for a backup from a member that cannot write one, because its disk is full or blocked, or it has none.
+//!
+//! The node encodes one block in each turn and keeps the blocks in memory, in the place that its budget has for a
+//! second copy of the state. Clients copy them like those on disk.
+//!
+//! # Why it is safe
+//! The state comes from applied entries, which are chosen. No peer sees this snapshot and it replaces no log, so it may
+//! be dropped at any time. The client then starts again.
+
+use super::Node;
+use crate::{
+    ids::Index,
+    interface::Output,
+    journal::{SnapshotSeal, checksum},
+    message::DurableSnapshot,
+    service::{Service, snapshot::Snapshotter},
+    time::{Span, Time},
+};
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+/// A snapshot that no client has read for this long is freed.
+const IDLE_TIMEOUT: Span = Span::secs(30);
+
+#[derive(Clone, Debug)]
+pub(super) struct MemorySnapshot {
+    /// Describes the blocks that are encoded so far.
+    offer: DurableSnapshot,
+    blocks: Vec<Bytes>,
+    stage: Stage,
+}
+
+#[derive(Clone, Debug)]
+enum Stage {
+    Encoding(Snapshotter),
+    Ready { used_at: Time, is_copied: bool },
+    Freeing,
+}
+
+impl MemorySnapshot {
+    pub(super) fn is_encoding(&self) -> bool {
+        matches!(self.stage, Stage::Encoding(_))
+    }
+
+    /// `None` while the snapshot needs further turns.
+    pub(super) fn offer(&self) -> Option<DurableSnapshot> {
+        matches!(self.stage, Stage::Ready { .. }).then_some(self.offer)
+    }
+
+    pub(super) fn encoded_bytes(&self) -> u64 {
+        self.offer.seal.length
+    }
+
+    pub(super) fn block(&mut self, now: Time, seal: &SnapshotSeal, number: u64) -> Option<Bytes> {
+        self.offer().filter(|offer| offer.seal == *seal && number < seal.blocks())?;
+        self.stage = Stage::Ready { used_at: now, is_copied: number + 1 == seal.blocks() };
+        Some(self.blocks[number as usize].clone())
+    }
+
+    pub(super) fn free(&mut self) {
+        self.stage = Stage::Freeing;
+    }
+}
+
+impl<S: Service> Node<S> {
+    /// The state supports one snapshot at a time, so none is written meanwhile.
+    pub(super) fn is_encoding_in_memory(&self) -> bool {
+        self.memory_snapshot.as_ref().is_some_and(MemorySnapshot::is_encoding)
+    }
+
+    pub(super) fn memory_snapshot_covering(&self, index_min: Index) -> Option<DurableSnapshot> {
+        self.memory_snapshot.as_ref()?.offer().filter(|offer| offer.seal.index >= index_min)
+    }
+
+    /// Begins a snapshot of the current state, or makes way for one. The client repeats its request.
+    pub(super) fn request_memory_snapshot(&mut self, out: &mut Vec<Output>) {
+        if let Some(older) = &mut self.memory_snapshot {
+            if let Stage::Ready { used_at, is_copied } = older.stage
+                && (is_copied || self.now.since(used_at) >= self.config.options.election_timeout.times(2))
+            {
+                older.free();
+            }
+            return;
+        }
+        // On a full disk, a snapshot in progress soon ends by itself.
+        if self.journal.is_blocked() && !self.journal.is_sealing() {
+            self.abandon_snapshot(out);
+            self.journal.abandon_snapshot(out);
+        }
+        if self.snapshotter.is_some() || self.restorer.is_some() || self.restored.is_some() {
+            return;
+        }
+        self.check_state_hash();
+        let snapshotter = Snapshotter::begin(&mut self.machine, &self.history);
+        let (index, state_hash) = (snapshotter.index(), snapshotter.state_hash());
+        let log_hash = self.replica.log().hash_at(index).expect("the state is in the log's range");
+        let block = self.config.options.snapshot_block;
+        let seal = SnapshotSeal { index, state_hash, log_hash, block, length: 0, checksum: 0 };
+        let offer = DurableSnapshot { seal, revision: self.machine.revision() };
+        self.memory_snapshot = Some(MemorySnapshot { offer, blocks: Vec::new(), stage: Stage::Encoding(snapshotter) });
+    }
+
+    /// Encodes or frees one block.
+    pub(super) fn advance_memory_snapshot(&mut self) {
+        let Some(MemorySnapshot { offer: DurableSnapshot { seal, .. }, blocks, stage }) = &mut self.memory_snapshot
+        else {
+            return;
+        };
+        match stage {
+            Stage::Encoding(snapshotter) => {
+                if let Some(block) = snapshotter.block(&mut self.machine, seal.block as usize, Bytes::copy_from_slice) {
+                    seal.length += block.len() as u64;
+                    seal.checksum = checksum(seal.checksum, &block);
+                    blocks.push(block);
+                }
+                if snapshotter.is_finished() {
+                    *stage = Stage::Ready { used_at: self.now, is_copied: false };
+                }
+            }
+            Stage::Ready { used_at, .. } if self.now.since(*used_at) >= IDLE_TIMEOUT => *stage = Stage::Freeing,
+            Stage::Ready { .. } => {}
+            Stage::Freeing if blocks.is_empty() => self.memory_snapshot = None,
+            Stage::Freeing => drop(blocks.pop()),
+        }
+    }
+}
