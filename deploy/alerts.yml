@@ -153,7 +153,7 @@ groups:
         expr: ios_condition{name="smallest-member"} == 1
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }}: the memory of this member limits the quota of the cluster"
+          summary: "{{ $labels.instance }}: the memory or disk of this member limits the quota of the cluster"
           runbook: docs/operations/runbook.md#smallest-member
       - alert: IosDiskNearlyFull
         expr: ios_condition{name="disk-nearly-full"} == 1

@@ -2,7 +2,7 @@
 
 use crate::{
     fixture::{
-        Cluster, IOS, Process, advice::AdvisedCluster, assert_success, clean, doctor::doctor, eventually,
+        Cluster, IOS, Process, TIMEOUT, advice::AdvisedCluster, assert_success, clean, doctor::doctor, eventually,
         unique_loopback_address,
     },
     tools::{require_root, tool},
@@ -76,6 +76,8 @@ fn following_the_doctors_advice_fixes_a_full_disk() {
     let folder = tempfile::tempdir().unwrap();
     let disk = SmallDisk::mount(&folder.path().join("disk"), 9 << 20);
     let mut advised = AdvisedCluster::new();
+    // Otherwise the doctor reports that this disk limits the quota.
+    advised.cluster.edit_config(|text| format!("node.disk = \"1024GiB\"\n{text}"));
     advised.cluster.kill(0);
     disk.move_data_here(&advised.cluster, 0);
     advised.cluster.start_member(0);
@@ -123,6 +125,41 @@ fn member_starts_on_a_full_or_read_only_disk_and_recovers() {
     disk.remount("rw");
     cluster.ios(&["put", "a", "3"]);
     drop(cluster);
+}
+
+#[test]
+fn members_that_have_filled_their_volumes_take_a_backup_and_recover() {
+    let folder = tempfile::tempdir().unwrap();
+    let disks = [0, 1, 2].map(|id| SmallDisk::mount(&folder.path().join(id.to_string()), 64 << 20));
+    let mut cluster = Cluster::prepare(3, "");
+    for (id, disk) in (0..).zip(&disks) {
+        disk.move_data_here(&cluster, id);
+        cluster.start_member(id);
+    }
+    let store = iosdb_client::Store::new(cluster.client_addresses(), TIMEOUT).unwrap();
+    let value = vec![b'v'; 1_000_000];
+    let fill = |prefix: &str| (0..64).take_while(|key| store.put(format!("{prefix}/{key}"), &value).is_ok()).count();
+    assert_eq!(fill("old"), 13);
+    (0..70).for_each(|_| _ = store.put("old/0", &value).unwrap());
+    assert!((0..3).all(|id| !cluster.log(id).contains("disk is full")));
+
+    // Another program takes the rest, which must neither prevent a backup nor lower the quota.
+    store.put("old/0", &value).unwrap();
+    (0..3).for_each(|id| cluster.kill(id));
+    let fillers = disks.each_ref().map(SmallDisk::fill);
+    (0..3).for_each(|id| cluster.start_member(id));
+    eventually("the members answer", || (0..3).all(|id| cluster.status(id).is_some()));
+    let backup = |name: &str, options: &[&str]| {
+        let file = folder.path().join(name).display().to_string();
+        cluster.ios(&[&["backup", &file], options].concat());
+        assert_eq!(cluster.ios(&["get", "old/12", "--archive", &file]).len(), value.len() + 1);
+    };
+    backup("without-space", &["--stale"]);
+    fillers.iter().for_each(|filler| fs::remove_file(filler).unwrap());
+
+    backup("at-the-quota", &[]);
+    (0..13).for_each(|key| _ = store.delete(format!("old/{key}")).unwrap());
+    assert_eq!(fill("new"), 13);
 }
 
 /// Starts the only member with its data in the subdirectory `n0` of `parent`.

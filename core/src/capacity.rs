@@ -1,4 +1,4 @@
-//! How much replicated state a member has memory for.
+//! How much replicated state a member has memory and disk space for.
 //!
 //! Every member holds the whole state, so the smallest voter limits the cluster. These limits decide the results of
 //! writes, so all members and every replay must agree on them. They therefore travel through the log:
@@ -13,7 +13,7 @@ use crate::ids::NodeId;
 use alloc::{collections::BTreeMap, vec::Vec};
 use serde::{Deserialize, Serialize};
 
-/// The limits of the replicated state that fit into one member's memory.
+/// The limits of the replicated state that fit into one member's memory and [disk](crate::Options::fit_disk).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Capacity {
     /// Above this [size](crate::service::Service::size), the service refuses to grow.

@@ -37,6 +37,7 @@ mod caller;
 mod capacity;
 pub mod client;
 mod configuration;
+mod disk_budget;
 pub mod fair;
 mod histogram;
 mod history;

@@ -98,7 +98,7 @@ pub struct Options {
     pub journal: JournalOptions,
     /// Bounds that no deployment needs to change.
     pub limits: Limits,
-    /// How much replicated state this member has memory for. `None` puts no limit on the cluster.
+    /// How much replicated state this member has room for. `None` puts no limit on the cluster.
     pub capacity: Option<Capacity>,
     /// The cluster does not adapt to a learner. So a learner stops once its copies of the state and the history take
     /// more than this many bytes.

@@ -5,6 +5,7 @@
 //! identity                  which node, disk and cluster this is, in several copies
 //! identity.new              the identity's temporary name while the directory is being formatted
 //! genesis                   the configuration that the cluster was bootstrapped with; its hash is in the identity
+//! space                     the most disk space that the member has found at a start
 //! FORGETFUL                 marker: the node ran without a journal, so the directory must not be used again
 //! JOINING                   marker: this directory has joined a running cluster, and has not voted yet
 //! log/00000001.seg          segments of the journal
@@ -22,6 +23,7 @@
 mod folder;
 mod formatting;
 mod owner;
+mod space;
 #[cfg(test)]
 mod tests;
 
@@ -50,6 +52,7 @@ use std::{
 const LOCK: &str = "LOCK";
 const IDENTITY: &str = "identity";
 const GENESIS: &str = "genesis";
+const SPACE: &str = "space";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snap";
 const FORGETFUL: &str = "FORGETFUL";
@@ -479,7 +482,7 @@ fn contents(path: &Path) -> Result<Contents, DirectoryError> {
     let was_interrupted = names.iter().any(|name| name == formatting::TEMPORARY_IDENTITY);
     data_file.take_if(|file| was_interrupted && file.starts_with(SNAPSHOTS));
     // The root of a file system contains `lost+found`.
-    let known_names = [LOCK, GENESIS, LOG, SNAPSHOTS, JOINING, formatting::TEMPORARY_IDENTITY, "lost+found"];
+    let known_names = [LOCK, GENESIS, SPACE, LOG, SNAPSHOTS, JOINING, formatting::TEMPORARY_IDENTITY, "lost+found"];
     let foreign = names.into_iter().find(|name| !known_names.contains(&name.as_str()));
     // Data files without an identity come from a damaged node. They count as foreign, so nothing formats them.
     Ok(foreign.or(data_file).map_or(Contents::Blank, Contents::Foreign))

@@ -26,7 +26,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         // with a drill (a scripted test on a separate cluster).
         Oracle::Restore | Oracle::Requests | Oracle::Costs | Oracle::Copies => 3.0,
         Oracle::Change => 30.0,
-        Oracle::Divergence => 1.2,
+        Oracle::Divergence | Oracle::Space => 1.2,
         _ => 70.0,
     }
 }

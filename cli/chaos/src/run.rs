@@ -31,9 +31,11 @@ use std::{
 
 /// The file with the history of the clients: one event per line, in the format of `sim check`.
 const HISTORY_FILE: &str = "history.jsonl";
-/// Small segments and frequent snapshots, so that even a short run creates many segments and snapshots.
+/// Small segments and frequent snapshots, so that even a short run creates many segments and snapshots. With
+/// `disk`, a member that moves to a small disk does not lower the quota.
 const SETTINGS: &str = "\
 [node]
+disk = \"1GiB\"
 participant_read = true
 snapshot_interval = 3000
 

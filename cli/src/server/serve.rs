@@ -8,7 +8,7 @@ use crate::{
     process::{allocator, nonblocking_output, output::notice, signals, systemd},
 };
 use iosdb_config::{
-    ClusterFile, Listen, Replace, Reservations,
+    ClusterFile, DISK_MIN, Listen, Replace, Reservations,
     shell_commands::{absolute_text, as_user, find_listener, own_command, program, quoted},
 };
 use iosdb_core::{Fault, NodeId};
@@ -109,6 +109,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     }
     warn_if_readable_by_all(&data);
     file.options.launch = command.describe(file.options.addresses[&id].client.as_ref()).map(Box::new);
+    measure_disk(&mut file, &data).map_err(|error| start_error(ServerError::Directory(error), &file, &command))?;
     let reserved = reservations(&file)?;
     let mut config = config_of(&file, &reserved, id, data.clone());
     if serve.root_on_loopback {
@@ -317,6 +318,26 @@ fn check_memory(file: &ClusterFile) -> Result<(), CommandError> {
         );
     }
     reservations(file).map(drop)
+}
+
+/// Sets the default of `disk`, and says what the budget means for the quota.
+fn measure_disk(file: &mut ClusterFile, data: &Path) -> Result<(), DirectoryError> {
+    if file.options.journal.persistence == iosdb_core::Persistence::None {
+        return Ok(());
+    }
+    let Some(space) = Directory::open(data)?.measure_space()? else { return Ok(()) };
+    let quota_with = |disk| Some(ClusterFile { disk, ..file.clone() }.reservations().ok()?.store.quota_bytes);
+    let disk = file.disk.unwrap_or(space);
+    let quota = quota_with(Some(disk));
+    if space < disk.max(DISK_MIN) {
+        tracing::warn!(space, "the data directory has less space than `disk` or 64 MiB, so this member may fill it");
+    } else if quota < file.max_state_bytes {
+        tracing::warn!(disk, quota, "the quota is below `max_state_bytes`, which needs five times its size on disk");
+    } else if quota < quota_with(None) {
+        tracing::info!(disk, quota, "the disk space limits the quota");
+    }
+    file.disk = Some(disk);
+    Ok(())
 }
 
 fn reservations(file: &ClusterFile) -> Result<Reservations, CommandError> {

@@ -105,6 +105,7 @@ mod scrub;
 mod seal;
 mod segment;
 mod snapshot;
+mod space;
 #[cfg(test)]
 mod tests;
 mod writer;

@@ -13,6 +13,8 @@ pub struct JournalOptions {
     pub segment_bytes: u64,
     /// Maximum number of records in one segment. Each needs a slot in the id table.
     pub segment_records: u32,
+    /// The disk space for all segments. A snapshot is due at half of it. At the limit, records wait for that snapshot.
+    pub log_bytes: Option<u64>,
     /// When a record counts as durable, so that the acceptance in it may be acknowledged.
     pub seal: Seal,
     /// How long the journal must be idle before it writes pending id slots in a separate write. While group commits
@@ -57,6 +59,7 @@ impl Default for JournalOptions {
         Self {
             segment_bytes: 64 << 20,
             segment_records: 32 * 1024,
+            log_bytes: None,
             seal: Seal::Lazy,
             seal_idle: Span::millis(5),
             persistence: Persistence::Durable,

@@ -143,6 +143,8 @@ pub(super) struct Snapshots {
     /// Whether file removals are paused, because one failed on a full disk. They resume with the next attempt to create
     /// a file.
     pub(super) are_removals_paused: bool,
+    /// Whether the next segment waits until [space](super::space) is freed.
+    pub(super) is_log_held: bool,
     /// Operations in progress on files that are no longer needed.
     pub(super) obsolete_ops: Vec<(OpId, FileId)>,
     /// Files to remove, in this order.
@@ -373,7 +375,7 @@ impl Journal {
     /// How many obsolete files to keep for reuse: enough for a log of twice this snapshot's size. Unlike a new
     /// file, a reused one need not be filled with zeros.
     fn spares_max(&self, seal: &SnapshotSeal) -> usize {
-        SPARES_MIN + (2 * seal.length / self.options.segment_bytes) as usize
+        self.room_for_spares().min(SPARES_MIN + (2 * seal.length / self.options.segment_bytes) as usize)
     }
 
     /// Notes that the disk is not full any more. Called when a segment was created or a snapshot was sealed.

@@ -207,7 +207,7 @@ impl Journal {
 
     /// Creates the next segment, with room for a record of `bytes` bytes, unless that has to wait.
     fn create_next_segment(&mut self, now: Time, bytes: u64, out: &mut Vec<Output>) {
-        if self.creation.is_some() || !self.may_create() {
+        if self.creation.is_some() || !self.may_create() || self.snapshots.is_log_held {
             return;
         }
         let mut earlier = manifest::listed(&self.manifest).to_vec();

@@ -118,7 +118,7 @@ pub struct Report {
     pub usage: Usage,
     /// How members were started: this member, and every peer to which this member has connected during its current run.
     pub launches: BTreeMap<NodeId, Launch>,
-    /// The quota in bytes that each voter has memory for. The lowest is the quota of the cluster.
+    /// The quota in bytes that each voter has room for. The lowest is the quota of the cluster.
     pub quotas: BTreeMap<NodeId, u64>,
     pub scrub: ScrubStatus,
     /// Filled in by the driver.

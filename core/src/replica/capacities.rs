@@ -42,15 +42,15 @@ impl Replica {
         }
     }
 
-    /// Checks that a learner has memory for the state. One that is as large as the smallest voter always passes, so
+    /// Checks that a learner has room for the state. One that is as large as the smallest voter always passes, so
     /// that a cluster above its quota can still replace its members.
     pub(super) fn check_capacity(&self, leader: &Leader, id: NodeId, disk: DiskNonce) -> Result<(), String> {
         let size = leader.state_bytes;
         let needed = leader.capacities.lowest().map_or(size, |cluster| cluster.quota_bytes.min(size));
         match self.links.capacity(id, disk).map(|capacity| capacity.quota_bytes) {
             Some(quota) if quota < needed => Err(format!(
-                "{id} is too small: it has memory for {quota} bytes of data, and the cluster holds {size}; raise its \
-                 `memory` or `max_state_bytes` and restart it, or delete keys"
+                "{id} is too small: it has room for {quota} bytes of data, and the cluster holds {size}; raise its \
+                 `memory`, `disk` or `max_state_bytes` and restart it, or delete keys"
             )),
             _ => Ok(()),
         }

@@ -72,7 +72,7 @@ impl Replica {
         if leader.is_disk_stalled {
             return refuse(turn, waiter, Refusal::NoStorage);
         }
-        if self.is_log_full() {
+        if self.is_log_full() || turn.journal.awaits_snapshot() {
             return refuse(turn, waiter, Refusal::OVERLOADED);
         }
         self.requests.enqueue(turn, &self.options, request);

@@ -401,7 +401,32 @@ impl Replica {
             && !self.snapshots.has_lost_state
             && journal.draft_index().is_none()
             && applied > newest
-            && self.wants_snapshot(turn.now, newest, length, applied, state_bytes)
+            && (self.wants_snapshot(turn.now, newest, length, applied, state_bytes)
+                || self.needs_disk_space(turn, applied))
+    }
+
+    /// Whether the log has used half of its disk space, or all of it while the current snapshot is being copied.
+    fn needs_disk_space(&self, turn: &Turn, applied: Index) -> bool {
+        let Some(limit) = self.options.journal.log_bytes else { return false };
+        let is_copied = self.is_recent(self.snapshots.peer_served_at, turn.now) || self.is_client_copying(turn.now);
+        turn.journal.log_bytes() >= if is_copied { limit } else { limit / 2 } && turn.journal.can_shorten_log(applied)
+    }
+
+    /// Whether the chosen batches between the end of the log and a proposal at `index` may not fit on the disk. They
+    /// must then be fetched first: no snapshot could drop the proposal's segment, or a later one, until all are here.
+    #[inline]
+    pub(super) fn is_gap_too_large(&self, index: Index, commit_index: Index) -> bool {
+        let chosen = commit_index.min(index).max(index.minus(self.configuration.window()));
+        let bytes = chosen.0.saturating_sub(self.log.last().0).saturating_mul(self.options.max_batch_bytes as u64);
+        self.options.journal.log_bytes.is_some_and(|limit| bytes > limit / 2)
+    }
+
+    pub(crate) fn has_stalled_transfer(&self) -> bool {
+        self.has_snapshot_transfer() && !self.is_snapshot_arriving()
+    }
+
+    fn is_client_copying(&self, now: Time) -> bool {
+        self.snapshots.client_copies > 0 && self.is_recent(self.snapshots.client_served_at, now)
     }
 
     /// Records that a snapshot starts now. Later growth of the log is not covered by it.
@@ -433,8 +458,7 @@ impl Replica {
         let is_peer_copying = self.is_recent(self.snapshots.peer_served_at, now);
         // If the log is too long, a new snapshot is taken even while a client copies the old one for a backup: a slow
         // client must not cause the log to fill up.
-        let is_client_copying =
-            self.snapshots.client_copies > 0 && self.is_recent(self.snapshots.client_served_at, now);
+        let is_client_copying = self.is_client_copying(now);
         let by_log_length = self.is_log_filled(if is_peer_copying { 1 } else { 2 }) && !self.wants_compaction();
         let by_request = snapshot_index < self.snapshots.requested_index && self.snapshots.requested_index <= applied;
         by_log_length

@@ -51,6 +51,8 @@ pub struct ClusterFile {
     pub limits: ClientLimits,
     /// The memory budget in bytes. `None` means 7/8 of the container's or machine's memory.
     pub memory: Option<u64>,
+    /// The disk budget in bytes. `None` sets no limit; `ios serve` then fills in the space of the data directory.
+    pub disk: Option<u64>,
     /// `clients_max` and `clients_memory` override the corresponding values in `limits`. If one of these two fields is
     /// `None`, its value is derived from the memory budget.
     pub clients_max: Option<usize>,
@@ -65,6 +67,9 @@ pub struct ClusterFile {
     /// With [`Replace::Auto`], how long the old disk must be silent before a new disk replaces it as a voter.
     pub replace_after: Span,
 }
+
+/// With less disk space, a few of the largest requests can exceed the reserve.
+pub const DISK_MIN: u64 = 64 << 20;
 
 /// Whether a member that has lost its disk rejoins with an empty data directory automatically, or only on an operator's
 /// command.
@@ -85,6 +90,7 @@ impl Default for ClusterFile {
             persistence: Persistence::default(),
             limits: ClientLimits::default(),
             memory: None,
+            disk: None,
             clients_max: None,
             clients_memory: None,
             history_time: iosdb_server::Retention::default().time,

@@ -5,7 +5,7 @@
 //! cargo test -p iosdb-config reference` rewrites the reference.
 
 use super::{
-    ClusterFile, MemberConfig, Replace,
+    ClusterFile, DISK_MIN, MemberConfig, Replace,
     memory::MEMORY_MIN,
     values::{self, ValueType, boolean, choice, duration, number, parsed, path, size, switch},
 };
@@ -124,6 +124,9 @@ settings! {
     /// All memory that this member may use, also under attack or while it receives a snapshot. The quota and the other
     /// limits are reserved from it. The default is 7/8 of the memory of the container or the machine.
     promised memory: size().within(MEMORY_MIN.., "a size of at least \"128MiB\"").optional() => file.memory;
+    /// All disk space that this member may use. The quota is at most a fifth of it. The default is the size of the
+    /// member's files plus the free space, at the start at which that sum was largest.
+    promised disk: size().within(DISK_MIN.., "a size of at least \"64MiB\"").optional() => file.disk;
     /// Automatic compaction: old revisions can be read and watched for this long, as far as `memory` allows. A small
     /// history is kept longer. With zero, only `memory` causes compactions.
     promised history_time: duration() => file.history_time;

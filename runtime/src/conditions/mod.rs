@@ -300,7 +300,7 @@ pub fn smallest_voters(report: &Report) -> Vec<String> {
 
 fn quota_origin(report: &Report) -> String {
     let smallest = smallest_voters(report).join(" and ");
-    if smallest.is_empty() { smallest } else { format!("; the quota follows the memory of {smallest}") }
+    if smallest.is_empty() { smallest } else { format!("; the quota follows the size of {smallest}") }
 }
 
 /// Machines of one type differ a little in their memory, so only a clear difference is reported.
@@ -308,9 +308,7 @@ fn smallest_member(report: &Report) -> Option<String> {
     let (id, quotas) = (report.status.node, &report.quotas);
     let (own, lowest, highest) = (*quotas.get(&id)?, *quotas.values().min()?, *quotas.values().max()?);
     (own == lowest && own < highest / 100 * WARN_PERCENT).then(|| {
-        format!(
-            "the memory of {id} limits the quota of the cluster to {own} bytes; another member could hold {highest}"
-        )
+        format!("the size of {id} limits the quota of the cluster to {own} bytes; another member could hold {highest}")
     })
 }
 

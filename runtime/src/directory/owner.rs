@@ -5,7 +5,9 @@
 //! commands there, such as a restore, because some owners cannot run commands (a systemd dynamic user, for example).
 //! Afterwards, the files that such a command has written are handed over to the owner of the directory.
 
-use super::{DirectoryError, GENESIS, IDENTITY, JOINING, LOCK, LOG, SNAPSHOTS, formatting, parse_file_name, unusable};
+use super::{
+    DirectoryError, GENESIS, IDENTITY, JOINING, LOCK, LOG, SNAPSHOTS, SPACE, formatting, parse_file_name, unusable,
+};
 use rustix::{
     fs::{AtFlags, CWD, Dir, Gid, Mode, OFlags, Uid, chownat, fchown, openat},
     io::Errno,
@@ -74,7 +76,7 @@ impl Owner {
             // Without a lock file there is nothing to change: the command refused the directory and wrote nothing.
             return Ok(());
         }
-        let member_entries = [LOCK, IDENTITY, GENESIS, JOINING, formatting::TEMPORARY_IDENTITY, LOG, SNAPSHOTS];
+        let member_entries = [LOCK, IDENTITY, GENESIS, SPACE, JOINING, formatting::TEMPORARY_IDENTITY, LOG, SNAPSHOTS];
         for name in names.iter().filter(|name| member_entries.contains(&name.as_str())) {
             if [LOG, SNAPSHOTS].contains(&name.as_str()) {
                 let (subdirectory, files) = list(&top, Path::new(name), OFlags::NOFOLLOW)?;

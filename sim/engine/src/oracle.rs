@@ -146,6 +146,8 @@ oracles! {
     Requests = "requests",
     /// Without faults, each operation takes the message delays and syncs of the table of costs, and waits for no timer.
     Costs = "costs",
+    /// A cluster's own data fills no volume. At the quota it restarts, takes backups, and recovers by deletions.
+    Space = "space",
     /// No node stops itself, refuses to open or fails an assertion unless a fault justifies it.
     Health = "health",
     /// A message is unchanged after encoding and decoding, and a write keeps the identity of its caller.

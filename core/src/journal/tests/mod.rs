@@ -111,6 +111,7 @@ fn options(records: u32, bytes: u64) -> JournalOptions {
     JournalOptions {
         segment_bytes: data_offset + bytes,
         segment_records: records,
+        log_bytes: None,
         seal: Seal::Lazy,
         seal_idle: Span::millis(5),
         persistence: Persistence::Durable,

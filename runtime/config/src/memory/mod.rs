@@ -125,7 +125,7 @@ impl ClusterFile {
             sessions: granted.sessions as u32,
             reply_bytes: granted.reply_bytes as u32,
         };
-        let options = Options {
+        let mut options = Options {
             queue_max: granted.commands,
             reads_max: granted.reads,
             watch_memory: granted.watch_bytes,
@@ -142,6 +142,10 @@ impl ClusterFile {
             learner_bytes_max: 2 * memory_for_quota(largest_quota),
             ..self.options.clone()
         };
+        if let Some(bytes) = self.disk {
+            options.fit_disk(bytes);
+        }
+        let capacity = options.capacity.expect("set above");
         let connection_bytes = granted.connections * ClientLimits::CONNECTION_BYTES;
         let with_borrowed_bytes = (granted.client_bytes + connection_bytes / 3 * 2).min(self.limits.memory);
         let gateways = self.members.len().max(1) * granted.threads.max(1);

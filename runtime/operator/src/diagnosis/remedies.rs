@@ -185,14 +185,20 @@ pub(super) fn long_log(subject: &Subject<'_>) -> Advice {
 pub(super) fn quota(subject: &Subject<'_>) -> Advice {
     let smallest = smallest_voters(subject.report).join(" and ");
     let members = if smallest.is_empty() { "each member in turn" } else { &smallest };
-    format!("delete keys (`ios delete --prefix PREFIX`), or restart {members} with more `memory` or `max_state_bytes`")
-        .into()
+    format!(
+        "delete keys (`ios delete --prefix PREFIX`), or restart {members} with more `memory`, disk space or \
+         `max_state_bytes`"
+    )
+    .into()
 }
 
 pub(super) fn smallest_member(subject: &Subject<'_>) -> Advice {
     let file = subject.config_file();
-    format!("give it as much memory as the others, check `memory` and `max_state_bytes` in {file}, and restart it")
-        .into()
+    format!(
+        "give it as much memory and disk space as the others, check `memory`, `disk` and `max_state_bytes` in \
+         {file}, and restart it"
+    )
+    .into()
 }
 
 pub(super) fn alarm(_: &Subject<'_>) -> Advice {

@@ -20,6 +20,7 @@ mod machines;
 mod requests;
 mod restore;
 mod scrub;
+mod space;
 
 pub(super) use restore::{Backup, filter_backup};
 
@@ -33,9 +34,9 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, Configuration, ConfigurationDraft, ConnectionId, Fault, Index, Input, Node, NodeConfig, NodeId, NodeSet,
-    NodeStep, Options, Output, Persistence, QuorumSpec, RamCluster, ReadDisk, Revision, Seal, Sequence, SessionId,
-    Span, StepObserver,
+    Caller, Configuration, ConfigurationDraft, ConnectionId, Fault, Index, Input, InstantDisk, Node, NodeConfig,
+    NodeId, NodeSet, NodeStep, Options, Output, Persistence, QuorumSpec, RamCluster, RamDisk, Revision, Seal, Sequence,
+    SessionId, Span, StepObserver,
     audit::{self, AuditResult, Inconsistency},
     message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, PeerMessage, Role},
 };
@@ -48,6 +49,7 @@ const CHANGE_PPM: u32 = 50_000;
 const COPIES_PPM: u32 = 50_000;
 const DIVERGENCE_PPM: u32 = 25_000;
 const REQUESTS_PPM: u32 = 50_000;
+const SPACE_PPM: u32 = 25_000;
 const COSTS_PPM: u32 = 50_000;
 const SCRUB_PPM: u32 = 50_000;
 const ARCHIVE_PPM: u32 = 25_000;
@@ -90,6 +92,9 @@ impl World {
         }
         if let Some(mut random) = draw(SCRUB_PPM, 33) {
             self.record_drill(Oracle::Scrub, scrub::run(&mut random));
+        }
+        if let Some(mut random) = draw(SPACE_PPM, 17) {
+            self.record_drill(Oracle::Space, space::run(&mut random));
         }
         if let Some(mut random) = draw(COSTS_PPM, 4) {
             self.record_drill(Oracle::Costs, costs::run(&mut random));
@@ -171,8 +176,8 @@ impl StepObserver for Observer {
 }
 
 /// A cluster and its only client.
-struct Drill {
-    cluster: RamCluster<AnyService, Observer>,
+struct Drill<D = RamDisk> {
+    cluster: RamCluster<AnyService, Observer, D>,
     caller: Caller,
     /// The client's session, and its last sequence number.
     session: Option<(SessionId, Sequence)>,
@@ -186,7 +191,9 @@ impl Drill {
         let cluster = RamCluster::formatted(configuration, options, AnyService::default(), Observer::default());
         Self { cluster, caller: users::certified(0), session: None, unix_ns: 0 }
     }
+}
 
+impl<D: InstantDisk> Drill<D> {
     fn is_durable(&self) -> bool {
         self.cluster.options.journal.persistence == Persistence::Durable
     }

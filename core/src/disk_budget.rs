@@ -1,0 +1,48 @@
+//! Divides a member's disk space, so that its own data never fills the disk.
+//!
+//! Only a new snapshot frees space, and it is written beside the old one. So its place is always kept free:
+//!
+//! | use | 32nds | enforced by |
+//! | --- | --- | --- |
+//! | the snapshot | 9 | the [capacity](crate::capacity): 8 for the state and its history, 1 for sessions and tables |
+//! | the next snapshot | 9 | the same |
+//! | the log | 8 | [`JournalOptions::log_bytes`](crate::JournalOptions::log_bytes) |
+//! | a log that no snapshot can shorten yet, users, the file system | 6 | |
+
+use crate::{capacity::Capacity, options::Options};
+
+impl Options {
+    /// Lowers the capacity and the journal's sizes to what fits into `bytes` of disk space.
+    pub fn fit_disk(&mut self, bytes: u64) {
+        // A smaller budget would leave a segment no room for records.
+        let share = (bytes / 32).max(32 << 10) / 4096 * 4096;
+        let lower = |limit: u32, to: u64| u64::from(limit).min(to) as u32;
+        let capacity = self.capacity.get_or_insert(Capacity::UNLIMITED);
+        capacity.service_bytes = capacity.service_bytes.min(8 * share);
+        // The rest is for writes that pass the quota together, for leases, and for some history.
+        capacity.quota_bytes = capacity.quota_bytes.min(8 * share / 5 * 4);
+        capacity.sessions = lower(capacity.sessions, (share >> 12).max(256));
+        capacity.reply_bytes = lower(capacity.reply_bytes, (share / 4).max(1 << 20));
+        let journal = &mut self.journal;
+        journal.log_bytes = Some(8 * share);
+        if journal.segment_bytes > share {
+            journal.segment_bytes = share;
+            journal.segment_records = lower(journal.segment_records, share >> 10);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_budget_gives_valid_options_and_a_large_one_keeps_the_segments() {
+        for bytes in (0..64).map(|shift| u64::MAX >> shift) {
+            let mut options = Options::default();
+            options.fit_disk(bytes);
+            options.check().unwrap();
+            assert_eq!(options.journal.segment_bytes == 64 << 20, bytes >= 2 << 30);
+        }
+    }
+}

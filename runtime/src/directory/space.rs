@@ -1,0 +1,37 @@
+//! How much disk space a member may plan with.
+//!
+//! That is the size of its files plus the free space, at the start at which this sum was largest. The quota and the
+//! history of the whole cluster follow it, so they must not shrink because another program fills one disk for a while.
+
+use super::{Directory, DirectoryError, SPACE, Step, perform, unusable};
+use iosdb_core::ReadDisk;
+use std::{fs, io};
+
+impl Directory {
+    /// The space in bytes, which is recorded for later starts. `None` if the file system reports no size.
+    pub fn measure_space(&mut self) -> Result<Option<u64>, DirectoryError> {
+        let system = rustix::fs::fstatvfs(self.folder.handle()).map_err(io::Error::from);
+        let system = system.map_err(unusable(&self.path, "measure"))?;
+        if system.f_blocks == 0 {
+            return Ok(None);
+        }
+        let files = self.files().map_err(io::Error::other).map_err(unusable(&self.path, "list"))?;
+        let [free, total] = [system.f_bavail, system.f_blocks].map(|blocks| blocks.saturating_mul(system.f_frsize));
+        let current = files.iter().fold(free, |sum, (_, bytes)| sum.saturating_add(*bytes));
+        let path = self.path.join(SPACE);
+        let recorded = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
+        let space = round_down(current.max(recorded.unwrap_or(0)).min(total));
+        if recorded != Some(space)
+            && let Err(error) = perform([Step::Write(path, format!("{space}\n").into()), Step::Sync(self.path.clone())])
+        {
+            tracing::warn!("the next start measures the disk space anew: {error}");
+        }
+        Ok(Some(space))
+    }
+}
+
+/// Keeps five significant bits, so that a few blocks more or less change no limit.
+fn round_down(bytes: u64) -> u64 {
+    let shift = bytes.max(1).ilog2().saturating_sub(4);
+    bytes >> shift << shift
+}
