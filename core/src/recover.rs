@@ -38,6 +38,7 @@ use crate::{
     quorum::QuorumSystem,
     replica::choice::{Answer, RequiredReports, decide, rules_out_later_entries},
     service::{Machine, Service},
+    unix_time::UnixTime,
 };
 use alloc::{collections::BTreeMap, vec, vec::Vec};
 
@@ -51,8 +52,6 @@ pub struct SurvivingDisk<S> {
     pub identity: Identity,
     /// Whether the disk was sealed when it was read.
     pub is_sealed: bool,
-    /// When the disk was last written, in nanoseconds since 1970. `None` unless the disk's seal records it.
-    pub written: Option<u64>,
     /// The member's complete phase 1 answer.
     answer: Answer,
     /// `None` if the snapshot is damaged.
@@ -71,12 +70,19 @@ impl<S: Service> SurvivingDisk<S> {
         let identity = identity_in(&mut disk).map_err(OpenError::Journal)?;
         let config = NodeConfig { node: identity.node, configuration: genesis.clone(), options: options.clone() };
         let (state, answer) = Node::read_surviving_state(config, service, &mut disk)?;
-        Ok(Self { identity, is_sealed: disk.is_sealed(), written: disk.last_write_unix_ns(), answer, state })
+        Ok(Self { identity, is_sealed: disk.is_sealed(), answer, state })
     }
 
     /// The index up to which all entries are committed, according to this disk.
     pub fn commit_index(&self) -> Index {
         self.answer.commit_index
+    }
+
+    /// The time of day of the newest batch that has one.
+    pub fn written(&self) -> Option<UnixTime> {
+        let stamps = self.answer.entries.values().rev().filter_map(|entry| entry.accepted.as_ref()?.1.stamp());
+        let of_state = self.state.as_ref().and_then(|(machine, _)| machine.service().time_of_day());
+        stamps.map(|stamp| stamp.time_of_day).chain(of_state).find(|time| *time != UnixTime::UNKNOWN)
     }
 
     /// The last index on the disk.

@@ -349,16 +349,6 @@ impl Directory {
         fs::metadata(path).is_ok_and(|directory| directory.mode() & 0o007 != 0)
     }
 
-    /// When the member last wrote to its files, in nanoseconds since 1970.
-    pub fn last_written(&mut self) -> Option<u64> {
-        let files = self.files().ok()?;
-        let write_times = files.iter().filter_map(|(file, _)| {
-            let stat = fs::metadata(self.path.join(file.to_string())).ok()?;
-            u64::try_from(stat.mtime()).ok()?.checked_mul(1_000_000_000)?.checked_add_signed(stat.mtime_nsec())
-        });
-        write_times.max()
-    }
-
     pub fn path(&self) -> &Path {
         &self.path
     }

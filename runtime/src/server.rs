@@ -526,8 +526,7 @@ pub fn clock_warning(origin: Origin) -> Option<String> {
 /// Seals the data directory of a stopped member: marks the directory so that no member ever starts from it again.
 pub fn seal(data: &Path) -> Result<(), ServerError> {
     let mut directory = Directory::open(data).map_err(ServerError::Directory)?;
-    let written = directory.last_written();
-    let action = journal::seal(&mut directory, written)
+    let action = journal::seal(&mut directory)
         .map_err(|error| ServerError::Open { data: data.to_owned(), error: OpenError::Journal(error) })?;
     perform(&directory, None, action)
 }

@@ -3,16 +3,12 @@
 //!
 //! A cluster that has lost its quorum permanently is rebuilt from the surviving disks ([`crate::recover`]). If the
 //! members on those disks could vote afterwards, the old cluster might keep running beside the new one. So the identity
-//! file is replaced by a sealed one, which every version of Ios refuses to open. The sealed file has two parts:
-//!
-//! ```text
-//! the six slots (copies) of the identity, each with the seal's magic number | a block with the time of the last write
-//! ```
-//! One operation replaces the file, so sealing is atomic. A seal is permanent.
+//! file is replaced by a sealed one, which every version of Ios refuses to open. Its slots have another magic
+//! number. One operation replaces the file, so sealing is atomic. A seal is permanent.
 
 use super::{
     JournalError,
-    block::{self, BLOCK_BYTES, Block},
+    block::BLOCK_BYTES,
     identity::{self, FILE_BYTES, choose},
 };
 use crate::{
@@ -24,8 +20,7 @@ use alloc::vec::Vec;
 const MAGIC: [u8; 4] = *b"ioSl";
 
 /// Returns the operation that seals a disk, or `None` if it is sealed already. The disk's member must be down.
-/// `last_write_unix_ns` is when the disk was last written, in nanoseconds since 1970, if that is known.
-pub fn seal(disk: &mut dyn ReadDisk, last_write_unix_ns: Option<u64>) -> Result<Option<DiskAction>, JournalError> {
+pub fn seal(disk: &mut dyn ReadDisk) -> Result<Option<DiskAction>, JournalError> {
     let mut image = identity::read(disk).map_err(JournalError::IdentityReadFailed)?;
     if is_sealed(&image) {
         return Ok(None);
@@ -37,7 +32,6 @@ pub fn seal(disk: &mut dyn ReadDisk, last_write_unix_ns: Option<u64>) -> Result<
     }
     replace_magic(&mut image, identity::MAGIC, MAGIC);
     image.resize(FILE_BYTES as usize, 0);
-    image.extend_from_slice(&block::encode(MAGIC, &last_write_unix_ns));
     Ok(Some(DiskAction::Create { file: FileId::Identity, size: image.len() as u64, head: image.into() }))
 }
 
@@ -57,29 +51,19 @@ pub struct UnsealedDisk<'d> {
     disk: &'d mut dyn ReadDisk,
     /// The identity file with the seal removed; `None` if the disk is not sealed.
     identity: Option<Vec<u8>>,
-    last_write_unix_ns: Option<u64>,
 }
 
 impl<'d> UnsealedDisk<'d> {
     pub fn new(disk: &'d mut dyn ReadDisk) -> Self {
-        let (mut identity, mut last_write_unix_ns) = (identity::read(disk).ok().filter(|image| is_sealed(image)), None);
+        let mut identity = identity::read(disk).ok().filter(|image| is_sealed(image));
         if let Some(image) = &mut identity {
             replace_magic(image, MAGIC, identity::MAGIC);
-            let time_block = disk.read(FileId::Identity, FILE_BYTES, BLOCK_BYTES).unwrap_or_default();
-            if let Block::Good(time) = block::decode(MAGIC, &time_block) {
-                last_write_unix_ns = time;
-            }
         }
-        Self { disk, identity, last_write_unix_ns }
+        Self { disk, identity }
     }
 
     pub fn is_sealed(&self) -> bool {
         self.identity.is_some()
-    }
-
-    /// When the disk was last written, in nanoseconds since 1970, if its seal records that.
-    pub fn last_write_unix_ns(&self) -> Option<u64> {
-        self.last_write_unix_ns
     }
 }
 

@@ -12,7 +12,7 @@ pub fn seal(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
         return Err(format!("{id} is up"));
     }
     let disk = &mut cluster.member(id)?.disk;
-    let sealed = journal::seal(&mut disk.readable_content(), None);
+    let sealed = journal::seal(&mut disk.readable_content());
     let line = match sealed {
         Ok(Some(action)) => {
             disk.perform(&action);

@@ -25,16 +25,13 @@ use arguments::{Build, Recover};
 use iosdb_backup::{Target, file};
 use iosdb_config::shell_commands::{absolute_text, program, quoted};
 use iosdb_core::{
-    ClusterId, NodeId, NodeSet,
+    ClusterId, NodeId, NodeSet, UnixTime,
     journal::{Identity, JournalError},
     recover::{Recovery, RecoveryError, SurvivingDisk, identity_in},
 };
 use iosdb_operator::members::{self, PolledMember, leader_of, member_names};
 use iosdb_server::{Directory, ServerError};
-use iosdb_store::{
-    Store,
-    files::backup::{Head, utc},
-};
+use iosdb_store::{Store, files::backup::Head};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -133,8 +130,8 @@ struct Disks {
     missing: NodeSet,
     /// Whether the disks are certain to hold every acknowledged write.
     is_complete: bool,
-    /// The time of the most recent write to any of the disks, in Unix nanoseconds.
-    last_written: Option<u64>,
+    /// The time of the most recent write to any of the disks.
+    last_written: Option<UnixTime>,
 }
 
 impl Disks {
@@ -154,7 +151,7 @@ impl Disks {
                 error
             })?;
             ensure_members_listed(global, &disk.identity)?;
-            let written_at = disk.written.or_else(|| directory.last_written().filter(|_| !disk.is_sealed));
+            let written_at = disk.written();
             rows.push(row(path, &disk, written_at));
             objects.push(json!({
                 "id": disk.identity.node.0, "sealed": disk.is_sealed, "committed": disk.commit_index().0,
@@ -202,7 +199,11 @@ impl Disks {
     }
 }
 
-fn row(path: &Path, disk: &SurvivingDisk<Store>, written_at: Option<u64>) -> Vec<String> {
+fn utc(time: UnixTime) -> String {
+    format!("{time:.0}")
+}
+
+fn row(path: &Path, disk: &SurvivingDisk<Store>, written_at: Option<UnixTime>) -> Vec<String> {
     vec![
         disk.identity.node.to_string(),
         if disk.is_sealed { "yes" } else { "no" }.to_owned(),

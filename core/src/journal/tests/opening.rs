@@ -269,12 +269,12 @@ fn a_sealed_disk_opens_only_for_recovery() {
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.append_in_rounds([accepted(1, 1)]);
     let (mut disk, files) = (harness.disk.clone(), harness.disk.files());
-    let action = seal(&mut disk, Some(77)).unwrap().unwrap();
+    let action = seal(&mut disk).unwrap().unwrap();
     disk.perform(&action);
     assert_eq!(open(&mut disk, &options).err(), Some(JournalError::Sealed));
-    assert_eq!(seal(&mut disk, Some(78)), Ok(None));
+    assert_eq!(seal(&mut disk), Ok(None));
     let mut unsealed = UnsealedDisk::new(&mut disk);
-    assert_eq!((unsealed.is_sealed(), unsealed.last_write_unix_ns(), unsealed.files()), (true, Some(77), files));
+    assert_eq!((unsealed.is_sealed(), unsealed.files()), (true, files));
     let recovered = Journal::open(NODE, configuration().genesis_hash(), options.clone(), &mut unsealed);
     assert_eq!(recovered, open(&mut harness.disk, &options));
 
@@ -282,11 +282,11 @@ fn a_sealed_disk_opens_only_for_recovery() {
     harness.disk.write(FileId::Identity, (SLOTS * BLOCK_BYTES) as u64, b"more");
     let files = harness.disk.files();
     let mut unsealed = UnsealedDisk::new(&mut harness.disk);
-    assert_eq!((unsealed.is_sealed(), unsealed.last_write_unix_ns(), unsealed.files()), (false, None, files));
+    assert_eq!((unsealed.is_sealed(), unsealed.files()), (false, files));
 
     harness.journal.retire();
     harness.settle();
-    assert_eq!(seal(&mut harness.disk, None), Err(JournalError::Retired));
+    assert_eq!(seal(&mut harness.disk), Err(JournalError::Retired));
 }
 
 #[test]

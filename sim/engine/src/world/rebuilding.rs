@@ -131,7 +131,7 @@ impl World {
         } else {
             disk.crash_process(|_, steps| steps);
         }
-        if let Ok(Some(action)) = seal(&mut disk, None) {
+        if let Ok(Some(action)) = seal(&mut disk) {
             disk.apply_now(action);
             let config = NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };
             let opened = Node::open(config, self.empty_service(), 0, Time::ZERO, &mut disk);
