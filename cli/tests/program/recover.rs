@@ -7,6 +7,7 @@ use crate::fixture::{
     clean, eventually,
     pages::{commands, lines},
 };
+use rustix::process::Signal;
 use std::{fs, process::Command};
 
 const PAGE: &str = include_str!("../../../docs/operations/recovery.md");
@@ -126,7 +127,8 @@ fn a_disk_with_an_old_identity_file_serves_only_a_recovery_with_loss() {
 
 #[test]
 fn a_disk_without_a_usable_state_points_only_to_a_backup() {
-    let mut cluster = Cluster::start(1, "[node]\nsnapshot_interval = 5");
+    let mut cluster =
+        Cluster::start(1, "[node]\nsnapshot_interval = 5\n[journal]\nsegment_records = 16\nsegment_bytes = 65536");
     let snapshots = cluster.data(0).join("snap");
     (0..50).for_each(|_| drop(cluster.ios(&["put", "a", "1"])));
     cluster.kill(0);
@@ -166,4 +168,25 @@ fn recover_builds_a_state_only_from_sealed_disks_and_only_while_no_other_member_
     let (printed, exit_code) = recover(&cluster, "build n0 n1 --to new.ios");
     assert!(exit_code == 0 && printed.contains("nothing acknowledged is missing"), "{printed}");
     assert_eq!(restored(1, &cluster.root.path().join("new.ios"), &[]).ios(&["get", "a"]), "1\n");
+}
+
+/// A stopped single member that has the key `a` in its snapshot, and `b` after it.
+fn stopped_after_a_snapshot(settings: &str) -> Cluster {
+    let mut cluster = Cluster::start(1, settings);
+    (0..4).for_each(|_| drop(cluster.ios(&["put", "a", "1"])));
+    run_ok(&cluster, &format!("{IOS} backup old.ios --config ios.toml"));
+    cluster.ios(&["put", "b", "2"]);
+    cluster.signal(0, Signal::TERM);
+    cluster.wait(0);
+    cluster
+}
+
+#[test]
+fn a_member_rebuilds_a_lost_snapshot_from_its_complete_log() {
+    let mut cluster = stopped_after_a_snapshot("journal.segment_bytes = 65536\njournal.segment_records = 128\n");
+    run_ok(&cluster, "rm n0/snap/*");
+    assert!(recover(&cluster, "show n0").0.contains("nothing acknowledged is missing"));
+    cluster.start_member(0);
+    assert_eq!(cluster.ios(&["get", "a"]) + &cluster.ios(&["get", "b"]), "1\n2\n");
+    eventually("it writes a new snapshot", || run(&cluster, "ls n0/snap/*").1 == 0);
 }

@@ -101,6 +101,7 @@ mod manifest;
 mod options;
 mod record;
 mod recovery;
+pub mod salvage;
 mod scrub;
 mod seal;
 mod segment;
@@ -251,6 +252,9 @@ pub trait Replay {
     fn seal(&mut self, _seal: &SnapshotSeal) -> bool {
         true
     }
+
+    /// Called instead if the snapshot is damaged, before any batch is offered.
+    fn snapshot_lost(&mut self, _disk: &mut dyn ReadDisk) {}
 
     /// Offers the next committed batch for execution. `held_bytes` is the memory that recovered batches currently use.
     /// Returns whether the state no longer needs the batch, so that it can be evicted.
@@ -414,6 +418,9 @@ impl Journal {
         let (mut identity, restoration) = identity::open(node, genesis, &files, disk)?;
         let (stored_seal, oldest) = (identity.stored.snapshot, identity.stored.oldest_segment);
         let snapshot = stored_seal.filter(|seal| snapshot::read_snapshot(disk, seal, replay));
+        if snapshot != stored_seal {
+            replay.snapshot_lost(disk);
+        }
         let base = stored_seal.map_or((Index::ZERO, 0), |seal| (seal.index, seal.log_hash));
         let mut fold = Fold::new(base, identity.stored.identity.promised, replay);
         let (manifest, tail) = recovery::read_log(disk, &files, &mut identity.stored, &mut fold)?;

@@ -62,6 +62,11 @@ impl<'d> UnsealedDisk<'d> {
         Self { disk, identity }
     }
 
+    /// Reads `disk` with another identity file.
+    pub(super) fn with_identity(disk: &'d mut dyn ReadDisk, image: Vec<u8>) -> Self {
+        Self { disk, identity: Some(image) }
+    }
+
     pub fn is_sealed(&self) -> bool {
         self.identity.is_some()
     }

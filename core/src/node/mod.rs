@@ -236,7 +236,7 @@ impl<S: Service> Node<S> {
         observer: Option<&mut dyn FnMut(&Recovered)>,
     ) -> Result<Self, OpenError> {
         let genesis = config.configuration.genesis_hash();
-        let (mut journal, recovered) =
+        let (mut journal, mut recovered) =
             Journal::open_with(config.node, genesis, config.options.journal.clone(), disk, &mut replay)
                 .map_err(OpenError::Journal)?;
         if recovered.identity.bootstrapped.is_none() && !config.configuration.members().contains(&config.node) {
@@ -261,8 +261,11 @@ impl<S: Service> Node<S> {
         }
         journal.lineage_mut().record_start(hash_words([seed, recovered.identity.incarnation.0]) as u32);
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let StateReplay { machine, history, snapshot_revision: revision, trace, .. } = replay;
-        let opening_notes = [recovery_notes(&recovered), trace.unwrap_or_default()].concat();
+        let StateReplay { machine, history, snapshot_revision: revision, rebuilt, trace, .. } = replay;
+        // The node then goes on as if it had found the damage while it ran, and writes a new snapshot.
+        recovered.snapshot = recovered.snapshot.or(rebuilt);
+        let damage = Vec::from_iter(rebuilt.map(|seal| Output::Note(Note::SnapshotLost { index: seal.index })));
+        let opening_notes = [recovery_notes(&recovered), damage, trace.unwrap_or_default()].concat();
         let epoch_config =
             voting_configuration(&config.configuration, &recovered, journal.level()).ok_or(OpenError::Configuration)?;
         let replica =

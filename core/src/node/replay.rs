@@ -5,8 +5,8 @@ use crate::{
     batch::Batch,
     history::ConfigurationHistory,
     ids::{Index, Revision},
-    interface::{Note, Output},
-    journal::{Replay, SnapshotSeal},
+    interface::{Note, Output, ReadDisk},
+    journal::{Replay, SnapshotSeal, salvage},
     service::{CommandResult, Machine, Service, snapshot::Restorer},
 };
 use alloc::vec::Vec;
@@ -18,6 +18,8 @@ pub(super) struct StateReplay<S> {
     pub history: ConfigurationHistory,
     /// The revision of the snapshot.
     pub snapshot_revision: Revision,
+    /// The damaged snapshot, if its state was rebuilt from the log.
+    pub rebuilt: Option<SnapshotSeal>,
     /// The trace events of the executed batches; `None` if they are discarded to save memory.
     pub trace: Option<Vec<Output>>,
     /// Whether peers can repair a damaged snapshot and resend the log after it. This is false in disaster recovery,
@@ -37,8 +39,17 @@ impl<S: Service> StateReplay<S> {
             machine: blank,
             history: ConfigurationHistory::new(genesis.clone()),
             trace: keeps_trace.then(Vec::new),
+            rebuilt: None,
             has_peers: true,
         })
+    }
+
+    /// Another state before index 1. Nothing must have been restored yet.
+    fn blank(&self) -> Machine<S> {
+        let (genesis, mut service) =
+            (&self.history.epoch_after(Index::ZERO).configuration, self.machine.service().blank());
+        service.configure(genesis);
+        Machine::new(service, genesis.session_ttl()).with_limits(*self.machine.limits())
     }
 }
 
@@ -52,6 +63,18 @@ impl<S: Service> Replay for StateReplay<S> {
         let Some((machine, history)) = restored else { return false };
         (self.snapshot_revision, self.machine, self.history) = (machine.revision(), machine, history);
         true
+    }
+
+    fn snapshot_lost(&mut self, disk: &mut dyn ReadDisk) {
+        self.restorer = None;
+        let (mut machine, mut history) = (self.blank(), self.history.clone());
+        let seal = salvage::replay_from_start(disk, |index, batch| {
+            execute_batch((&mut machine, &mut history), index, batch, &mut Vec::new(), &mut Vec::new());
+        });
+        self.rebuilt = seal.filter(|seal| seal.state_hash == machine.state_hash());
+        if self.rebuilt.is_some() {
+            (self.machine, self.history) = (machine, history);
+        }
     }
 
     fn may_vote(&self) -> bool {

@@ -198,6 +198,11 @@ impl<S: Service> Node<S> {
         }
     }
 
+    /// Whether the snapshot on disk is damaged, and not replaced yet.
+    pub fn lacks_snapshot(&self) -> bool {
+        self.journal.snapshot().is_none() && self.replica.log().base() > Index::ZERO
+    }
+
     // ---- Snapshot downloads by clients.
 
     /// The snapshot that this node offers for a backup. A node that is stopping offers none: such a node no longer

@@ -162,7 +162,7 @@ impl World {
             || process.disk.has_unsynced_writes()
             || process.disk.in_flight().next().is_some()
             || matches!(process.deadline, Some((_, Timer::Turn)));
-        let Some(node) = process.node.as_ref().filter(|_| !has_work_left) else { return };
+        let Some(node) = process.node.as_ref().filter(|node| !has_work_left && !node.lacks_snapshot()) else { return };
         let status = node.status();
         if status.unknown == 0 && !status.log_incomplete && status.applied == status.commit_index {
             self.budget.record_repair(id);

@@ -1,0 +1,71 @@
+//! Uses what is intact on a disk whose snapshot or identity is lost. Each function shows the ordinary reader of the
+//! journal a substitute for the damaged file, and writes nothing.
+//!
+//! # Why it is safe
+//! The identity holds the snapshot's checksum and its [log hash](crate::Digest::chain). Blocks with that checksum, or
+//! batches with that hash, are the right ones wherever they come from.
+
+use super::{
+    Journal, JournalOptions, Recovered, Replay, SnapshotSeal, UnsealedDisk,
+    block::{self, BLOCK_BYTES},
+    identity::{self, FILE_BYTES, StoredIdentity},
+};
+use crate::{batch::Batch, ids::Index, interface::ReadDisk};
+use alloc::vec::Vec;
+
+/// Passes the committed prefix of the log to a function, which says whether a batch may be dropped.
+struct Prefix<F>(F);
+
+impl<F: FnMut(Index, &Batch) -> bool> Replay for Prefix<F> {
+    fn block(&mut self, _block: &[u8]) -> bool {
+        false
+    }
+
+    fn spill(&mut self, index: Index, batch: &Batch, _held_bytes: usize) -> bool {
+        self.0(index, batch)
+    }
+
+    fn may_vote(&self) -> bool {
+        false
+    }
+}
+
+fn stored_identity(disk: &mut dyn ReadDisk) -> Option<StoredIdentity> {
+    Some(identity::choose(&identity::read(disk).ok()?).ok()?.stored)
+}
+
+/// Reads the log as if there were no snapshot.
+fn read_whole_log(disk: &mut dyn ReadDisk, spill: impl FnMut(Index, &Batch) -> bool) -> Option<Recovered> {
+    let mut stored = stored_identity(disk)?;
+    stored.snapshot = None;
+    let image = block::encode(identity::MAGIC, &stored).repeat(FILE_BYTES as usize / BLOCK_BYTES);
+    let (disk, identity) = (&mut UnsealedDisk::with_identity(disk, image), stored.identity);
+    Some(
+        Journal::open_with(identity.node, identity.genesis, JournalOptions::default(), disk, &mut Prefix(spill))
+            .ok()?
+            .1,
+    )
+}
+
+/// Passes the batches from index 1 to the snapshot's index to `execute`. Returns the snapshot's seal if the log has all
+/// of them.
+pub fn replay_from_start(disk: &mut dyn ReadDisk, mut execute: impl FnMut(Index, &Batch)) -> Option<SnapshotSeal> {
+    let seal = stored_identity(disk).filter(|stored| stored.oldest_segment == 1)?.snapshot?;
+    let mut hash = 0;
+    let log = read_whole_log(disk, |index, batch| {
+        if index <= seal.index {
+            hash = batch.digest().chain(hash);
+            execute(index, batch);
+        }
+        true
+    })?;
+    // The last of these batches may lack a commit record.
+    let rest = log.entries.iter().take_while(|entry| entry.index <= seal.index);
+    let rest: Vec<_> = rest.filter_map(|entry| Some((entry.index, &entry.accepted.as_ref()?.1))).collect();
+    let hash = rest.iter().fold(hash, |hash, (_, batch)| batch.digest().chain(hash));
+    if hash != seal.log_hash || ((log.evicted.len() + rest.len()) as u64) < seal.index.0 {
+        return None;
+    }
+    rest.into_iter().for_each(|(index, batch)| execute(index, batch));
+    Some(seal)
+}
