@@ -28,11 +28,12 @@
 
 use crate::{
     Node, NodeConfig, OpenError,
+    batch::Batch,
     configuration::Configuration,
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{ClusterId, Digest, DiskNonce, Epoch, Index, NodeId, NodeSet, View},
     interface::{DiskError, FileId, ReadDisk},
-    journal::{Identity, JournalError, UnsealedDisk, identity_of},
+    journal::{Identity, JournalError, UnsealedDisk, identity_of, salvage},
     message::PromiseEntry,
     options::Options,
     quorum::QuorumSystem,
@@ -54,8 +55,10 @@ pub struct SurvivingDisk<S> {
     pub is_sealed: bool,
     /// The member's complete phase 1 answer.
     answer: Answer,
-    /// `None` if the snapshot is damaged.
-    state: Option<(Machine<S>, ConfigurationHistory)>,
+    /// The state before index 1 if the snapshot is lost.
+    state: (Machine<S>, ConfigurationHistory),
+    /// The committed batches that a lost snapshot covered, as far as the log still has them.
+    covered: BTreeMap<Index, Batch>,
 }
 
 impl<S: Service> SurvivingDisk<S> {
@@ -70,7 +73,13 @@ impl<S: Service> SurvivingDisk<S> {
         let identity = identity_in(&mut disk).map_err(OpenError::Journal)?;
         let config = NodeConfig { node: identity.node, configuration: genesis.clone(), options: options.clone() };
         let (state, answer) = Node::read_surviving_state(config, service, &mut disk)?;
-        Ok(Self { identity, is_sealed: disk.is_sealed(), answer, state })
+        let mut covered = BTreeMap::new();
+        if state.0.applied() < answer.compacted_through {
+            covered.extend(
+                salvage::committed_batches(&mut disk).take_while(|(index, _)| *index <= answer.compacted_through),
+            );
+        }
+        Ok(Self { covered, identity, is_sealed: disk.is_sealed(), answer, state })
     }
 
     /// The index up to which all entries are committed, according to this disk.
@@ -81,7 +90,7 @@ impl<S: Service> SurvivingDisk<S> {
     /// The time of day of the newest batch that has one.
     pub fn written(&self) -> Option<UnixTime> {
         let stamps = self.answer.entries.values().rev().filter_map(|entry| entry.accepted.as_ref()?.1.stamp());
-        let of_state = self.state.as_ref().and_then(|(machine, _)| machine.service().time_of_day());
+        let of_state = self.state.0.service().time_of_day();
         stamps.map(|stamp| stamp.time_of_day).chain(of_state).find(|time| *time != UnixTime::UNKNOWN)
     }
 
@@ -127,6 +136,7 @@ pub struct Recovery<S> {
     bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
     /// The phase 1 answer of every added disk, whether or not it votes.
     disks: BTreeMap<DiskNonce, Answer>,
+    covered: BTreeMap<Index, Batch>,
     /// The answers of the disks that vote in `epoch`, and an empty answer for each disk that is declared lost.
     voters: BTreeMap<NodeId, Answer>,
     /// The epoch for which `voters` were selected; `None` if they must be selected before the next index.
@@ -147,6 +157,7 @@ impl<S: Service> Default for Recovery<S> {
         Self {
             bootstrapped: None,
             disks: BTreeMap::new(),
+            covered: BTreeMap::new(),
             voters: BTreeMap::new(),
             epoch: None,
             declared_lost: None,
@@ -174,11 +185,13 @@ impl<S: Service> Recovery<S> {
         }
         self.end = self.end.max(disk.answer.end);
         self.known_commit_index = self.known_commit_index.max(disk.answer.commit_index);
-        self.disks.insert(nonce, disk.answer);
-        let applied = |state: &Option<(Machine<S>, _)>| state.as_ref().map(|(machine, _)| machine.applied());
-        if applied(&disk.state) > applied(&self.state) {
-            self.state = disk.state;
+        let applied = disk.state.0.applied();
+        let is_usable = applied >= disk.answer.compacted_through || disk.covered.contains_key(&Index(1));
+        if is_usable && Some(applied) > self.state().map(Machine::applied) {
+            self.state = Some(disk.state);
         }
+        self.covered.extend(disk.covered);
+        self.disks.insert(nonce, disk.answer);
         Ok(())
     }
 
@@ -194,8 +207,8 @@ impl<S: Service> Recovery<S> {
         // A disk knows which of its batches are committed, even if it has no vote.
         let mut entries = self.disks.values().filter_map(|answer| answer.entries.get(&index));
         let committed = entries.find(|entry| entry.committed).and_then(|entry| entry.accepted.as_ref());
-        let batch = match committed {
-            Some((_, batch)) => batch.clone(),
+        let batch = match committed.map(|(_, batch)| batch).or(self.covered.get(&index)) {
+            Some(batch) => batch.clone(),
             None => {
                 let quorums = history.epoch_after(machine.applied()).configuration.quorums();
                 let batch = decide(index, quorums, REQUIRED_REPORTS, self.known_commit_index, &self.voters, None)
@@ -307,7 +320,7 @@ fn is_uncontested(disks: &BTreeMap<DiskNonce, Answer>, index: Index, digest: Dig
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{batch::Batch, message::Unknown};
+    use crate::message::Unknown;
 
     fn view(round: u64) -> View {
         View { round, node: NodeId(0) }

@@ -190,3 +190,32 @@ fn a_member_rebuilds_a_lost_snapshot_from_its_complete_log() {
     assert_eq!(cluster.ios(&["get", "a"]) + &cluster.ios(&["get", "b"]), "1\n2\n");
     eventually("it writes a new snapshot", || run(&cluster, "ls n0/snap/*").1 == 0);
 }
+
+#[test]
+fn intact_blocks_and_records_of_several_disks_are_combined() {
+    for (lost, damaged) in [("log", "snap"), ("snap", "log")] {
+        let settings = "[node]\nsnapshot_interval = 20\nsnapshot_block = 64\n\
+                        [journal]\nsegment_bytes = 65536\nsegment_records = 128\n";
+        let mut cluster = Cluster::start(2, settings);
+        let values = ["x".repeat(40), "y".repeat(40)];
+        cluster.ios(&["put", "a", &values[0]]);
+        cluster.ios(&["put", "b", &values[1]]);
+        while cluster.status(0).unwrap().applied.0 < 22 {
+            cluster.ios(&["put", "c", "1"]);
+        }
+        eventually("both have a snapshot", || (0..2).all(|id| cluster.log(id).contains("took a snapshot")));
+        (0..2).for_each(|id| cluster.kill(id));
+        for (id, value) in (0..).zip(&values) {
+            run_ok(&cluster, &format!("rm n{id}/{lost}/*"));
+            let (file, offset) = crate::inspect::find(&cluster.data(id).join(damaged), &value.as_bytes()[..20]);
+            let mut bytes = fs::read(&file).unwrap();
+            bytes[offset] ^= 1;
+            fs::write(file, bytes).unwrap();
+            assert_eq!(recover(&cluster, &format!("seal n{id}")).1, 0);
+        }
+        let (printed, exit_code) = recover(&cluster, "build n0 n1 --to new.ios --accept-loss");
+        assert_eq!(exit_code, 0, "{printed}");
+        let keys = run_ok(&cluster, &format!("{IOS} export --archive new.ios"));
+        assert!(values.iter().all(|value| keys.contains(value)), "{printed}{keys}");
+    }
+}

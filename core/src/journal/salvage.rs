@@ -9,8 +9,13 @@ use super::{
     Journal, JournalOptions, Recovered, Replay, SnapshotSeal, UnsealedDisk,
     block::{self, BLOCK_BYTES},
     identity::{self, FILE_BYTES, StoredIdentity},
+    snapshot,
 };
-use crate::{batch::Batch, ids::Index, interface::ReadDisk};
+use crate::{
+    batch::Batch,
+    ids::Index,
+    interface::{DiskError, FileId, ReadDisk},
+};
 use alloc::vec::Vec;
 
 /// Passes the committed prefix of the log to a function, which says whether a batch may be dropped.
@@ -68,4 +73,33 @@ pub fn replay_from_start(disk: &mut dyn ReadDisk, mut execute: impl FnMut(Index,
     }
     rest.into_iter().for_each(|(index, batch)| execute(index, batch));
     Some(seal)
+}
+
+/// The committed batches that the log has, including those that the snapshot covers.
+pub(crate) fn committed_batches(disk: &mut dyn ReadDisk) -> impl Iterator<Item = (Index, Batch)> {
+    let entries = read_whole_log(disk, |_, _| false).into_iter().flat_map(|log| log.entries);
+    entries.filter(|entry| entry.committed).filter_map(|entry| Some((entry.index, entry.accepted?.1)))
+}
+
+/// Reads `disks[own]`, and replaces a damaged block of a snapshot by that of another disk. Snapshots of one index are
+/// equal on all members.
+pub struct PooledSnapshots<'d, D> {
+    pub disks: &'d mut [D],
+    pub own: usize,
+}
+
+impl<D: ReadDisk> ReadDisk for PooledSnapshots<'_, D> {
+    fn files(&mut self) -> Result<Vec<(FileId, u64)>, DiskError> {
+        self.disks[self.own].files()
+    }
+
+    fn read(&mut self, file: FileId, offset: u64, length: usize) -> Result<Vec<u8>, DiskError> {
+        let own = self.disks[self.own].read(file, offset, length);
+        let is_intact =
+            |read: &Result<Vec<u8>, _>| read.as_ref().is_ok_and(|it| it.len() == length && snapshot::is_frame(it));
+        if !matches!(file, FileId::Snapshot(_)) || offset == 0 || is_intact(&own) {
+            return own;
+        }
+        self.disks.iter_mut().map(|disk| disk.read(file, offset, length)).find(is_intact).unwrap_or(own)
+    }
 }

@@ -471,10 +471,15 @@ fn frame(seal: &SnapshotSeal, number: u64, data: &[u8]) -> Bytes {
     Bytes::from(bytes)
 }
 
+/// Whether `bytes` are a block with the right checksum.
+pub(super) fn is_frame(bytes: &[u8]) -> bool {
+    bytes.len() > FRAME_HEADER_BYTES && bytes[..4] == crc32fast::hash(&bytes[4..]).to_le_bytes()
+}
+
 /// The content of a block, if the block is undamaged and has the expected number and index.
 pub(super) fn unframe(seal: &SnapshotSeal, number: u64, bytes: &Bytes) -> Option<Bytes> {
     let is_intact = bytes.len() == FRAME_HEADER_BYTES + seal.bytes_of(number)
-        && bytes[..4] == crc32fast::hash(&bytes[4..]).to_le_bytes()
+        && is_frame(bytes)
         && bytes[4..8] == (number as u32).to_le_bytes()
         && bytes[8..16] == seal.index.0.to_le_bytes();
     is_intact.then(|| bytes.slice(FRAME_HEADER_BYTES..))

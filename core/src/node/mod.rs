@@ -435,20 +435,20 @@ impl<S: Service> Node<S> {
         Time::earlier(first, self.scrub_due()).map(|time| (time, Timer::Clock))
     }
 
-    /// Reads the disk of a member that will never vote again. Returns its state, or `None` if that state is lost. Also
+    /// Reads the disk of a member that will never vote again. Returns its state, which is blank if it is lost. Also
     /// returns the member's phase 1 response for all log entries that the state does not include yet.
     pub(crate) fn read_surviving_state(
         config: NodeConfig,
         service: S,
         disk: &mut dyn ReadDisk,
-    ) -> Result<(Option<SurvivingState<S>>, choice::Answer), OpenError> {
+    ) -> Result<(SurvivingState<S>, choice::Answer), OpenError> {
         let mut replay = StateReplay::new(&config, service, false)?;
         replay.has_peers = false;
         let Self { mut replica, applied, machine, history, .. } =
             Self::open_into(config, replay, 0, Time::ZERO, disk, None)?;
         replica.discard_up_to(applied);
         let answer = replica.answer_from(replica.log().base().next());
-        Ok(((!replica.has_lost_state()).then_some((machine, history)), answer))
+        Ok(((machine, history), answer))
     }
 
     pub fn id(&self) -> NodeId {

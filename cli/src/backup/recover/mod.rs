@@ -26,7 +26,7 @@ use iosdb_backup::{Target, file};
 use iosdb_config::shell_commands::{absolute_text, program, quoted};
 use iosdb_core::{
     ClusterId, NodeId, NodeSet, UnixTime,
-    journal::{Identity, JournalError},
+    journal::{Identity, JournalError, salvage::PooledSnapshots},
     recover::{Recovery, RecoveryError, SurvivingDisk, identity_in},
 };
 use iosdb_operator::members::{self, PolledMember, leader_of, member_names};
@@ -139,9 +139,10 @@ impl Disks {
         let config = connection::file(global)?;
         let mut recovery = Recovery::default();
         let (mut rows, mut objects, mut nodes, mut last_written) = (Vec::new(), Vec::new(), Vec::new(), None);
-        for path in paths {
-            let mut directory = open(path)?;
-            let genesis = directory.genesis(&config.configuration);
+        let mut directories = paths.iter().map(|path| open(path)).collect::<Result<Vec<_>, _>>()?;
+        for (own, path) in paths.iter().enumerate() {
+            let genesis = directories[own].genesis(&config.configuration);
+            let mut directory = PooledSnapshots { disks: &mut directories, own };
             let disk = SurvivingDisk::read(&genesis, &config.options, Store::default(), &mut directory);
             let disk = disk.map_err(|error| {
                 let mut error = CommandError::server(ServerError::Open { data: path.clone(), error });

@@ -24,7 +24,7 @@ use crate::{choice::Stream, coverage::Mark, ghost::Outcome, oracle::Oracle, scen
 use iosdb_core::{
     Index, Node, NodeConfig, NodeId, NodeSet, Time,
     audit::{self, AuditResult, Inconsistency},
-    journal::seal,
+    journal::{salvage::PooledSnapshots, seal},
     recover::{Recovery, SurvivingDisk},
 };
 
@@ -145,7 +145,9 @@ impl World {
     fn read_disks(&self, disks: Vec<(NodeId, SimDisk)>) -> Result<(Recovery<AnyService>, NodeSet), Inconsistency> {
         let config = self.config.as_ref().expect("set before any node starts");
         let (mut recovery, mut readable) = (Recovery::default(), NodeSet::EMPTY);
-        for (id, mut disk) in disks {
+        let (ids, mut disks): (Vec<_>, Vec<_>) = disks.into_iter().unzip();
+        for (own, id) in ids.into_iter().enumerate() {
+            let mut disk = PooledSnapshots { disks: &mut disks, own };
             if let Ok(survivor) =
                 SurvivingDisk::read(&config.configuration, &config.options, self.empty_service(), &mut disk)
                 && survivor.identity.bootstrapped.is_some()
