@@ -27,14 +27,15 @@
 //! that the cluster has been in, or was about to reach, but the latest acknowledged writes might be missing.
 
 use crate::{
-    Node, NodeConfig, OpenError,
+    NodeConfig, OpenError,
     batch::Batch,
     configuration::Configuration,
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{ClusterId, Digest, DiskNonce, Epoch, Index, NodeId, NodeSet, View},
     interface::{DiskError, FileId, ReadDisk},
-    journal::{Identity, JournalError, UnsealedDisk, identity_of, salvage},
+    journal::{Identity, Journal, JournalError, Recovered, RecoveredEntry, UnsealedDisk, identity_of, salvage},
     message::PromiseEntry,
+    node::replay::StateReplay,
     options::Options,
     quorum::QuorumSystem,
     replica::choice::{Answer, RequiredReports, decide, rules_out_later_entries},
@@ -53,6 +54,8 @@ pub struct SurvivingDisk<S> {
     pub identity: Identity,
     /// Whether the disk was sealed when it was read.
     pub is_sealed: bool,
+    /// Whether the identity file is lost. Then `identity` is a guess, and its cluster is made up.
+    pub is_identity_lost: bool,
     /// The member's complete phase 1 answer.
     answer: Answer,
     /// The state before index 1 if the snapshot is lost.
@@ -70,16 +73,43 @@ impl<S: Service> SurvivingDisk<S> {
         disk: &mut dyn ReadDisk,
     ) -> Result<Self, OpenError> {
         let mut disk = UnsealedDisk::new(disk);
-        let identity = identity_in(&mut disk).map_err(OpenError::Journal)?;
+        let (is_sealed, found) = (disk.is_sealed(), identity_in(&mut disk));
+        let is_identity_lost = found.as_ref().is_err_and(JournalError::is_identity_lost);
+        let (mut identity, mut disk) = match found {
+            Ok(identity) => (identity, disk),
+            Err(error) if is_identity_lost => {
+                salvage::guess_identity(&mut disk, genesis.genesis_hash()).ok_or(OpenError::Journal(error))?
+            }
+            Err(error) => return Err(OpenError::Journal(error)),
+        };
         let config = NodeConfig { node: identity.node, configuration: genesis.clone(), options: options.clone() };
-        let (state, answer) = Node::read_surviving_state(config, service, &mut disk)?;
+        let mut replay = StateReplay::new(&config, service, false)?;
+        replay.has_peers = false;
+        let (journal, recovered) =
+            Journal::open_with(config.node, genesis.genesis_hash(), config.options.journal, &mut disk, &mut replay)
+                .map_err(OpenError::Journal)?;
+        if journal.level() > options.level {
+            return Err(OpenError::Level(journal.level()));
+        }
+        if let Some(index) = recovered.divergence {
+            return Err(OpenError::Diverged(index));
+        }
+        let (state, mut answer) = ((replay.machine, replay.history), answer_of(recovered));
+        answer.has_lost_state = state.0.applied() < answer.compacted_through;
+        if is_identity_lost {
+            let disks =
+                genesis.members().iter().map(|id| if *id == identity.node { identity.nonce } else { DiskNonce(0) });
+            identity.bootstrapped = Some((ClusterId(identity.nonce.0), disks.collect()));
+            answer.lost_through = Index::MAX;
+            answer.entries.values_mut().for_each(|entry| entry.certain = false);
+        }
         let mut covered = BTreeMap::new();
-        if state.0.applied() < answer.compacted_through {
+        if answer.has_lost_state {
             covered.extend(
                 salvage::committed_batches(&mut disk).take_while(|(index, _)| *index <= answer.compacted_through),
             );
         }
-        Ok(Self { covered, identity, is_sealed: disk.is_sealed(), answer, state })
+        Ok(Self { identity, is_sealed, is_identity_lost, answer, state, covered })
     }
 
     /// The index up to which all entries are committed, according to this disk.
@@ -97,6 +127,29 @@ impl<S: Service> SurvivingDisk<S> {
     /// The last index on the disk.
     pub fn last(&self) -> Index {
         self.answer.end.minus(1)
+    }
+}
+
+/// The phase 1 answer about all entries that were not executed while the disk was read.
+fn answer_of(Recovered { identity, base, evicted, entries, commit_index, lost_through, .. }: Recovered) -> Answer {
+    let compacted_through = base.plus(evicted.len() as u64);
+    let last = entries.last().map_or(compacted_through, |entry| entry.index);
+    let end = if lost_through < Index::MAX { last.max(lost_through) } else { last }.next();
+    let report = |RecoveredEntry { index, accepted, committed, unknown, certain }| {
+        (index, PromiseEntry { index, accepted, omitted: None, committed, unknown, certain })
+    };
+    let entries = entries.into_iter().map(report).collect();
+    let before_epoch = identity.entered.map_or(Index::ZERO, |epoch| epoch.first.minus(1));
+    let commit_index = commit_index.max(compacted_through).max(before_epoch);
+    Answer {
+        covered: end,
+        end,
+        compacted_through,
+        commit_index,
+        lost_through,
+        has_lost_state: false,
+        entries,
+        complete: true,
     }
 }
 
@@ -118,6 +171,8 @@ pub enum RecoveryError {
     /// This disk belongs to a different cluster than the first disk.
     #[error("the disk of {0} belongs to a different cluster than the first disk")]
     OtherCluster(NodeId),
+    #[error("the disk of {0} has lost its identity, and no other disk knows it: pass it alone, or leave it out")]
+    Unidentified(NodeId),
     /// One disk of this member was added twice, or together with a copy of it.
     #[error("two directories are copies of one disk of {0}: pass only the most recently used one")]
     DuplicateDisk(NodeId),
@@ -134,6 +189,8 @@ pub enum RecoveryError {
 pub struct Recovery<S> {
     /// The cluster's id, and the disks that voted in its first epoch, ordered by member.
     bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
+    /// The disks that the added identities name as voters.
+    known_disks: Vec<DiskNonce>,
     /// The phase 1 answer of every added disk, whether or not it votes.
     disks: BTreeMap<DiskNonce, Answer>,
     covered: BTreeMap<Index, Batch>,
@@ -156,6 +213,7 @@ impl<S: Service> Default for Recovery<S> {
     fn default() -> Self {
         Self {
             bootstrapped: None,
+            known_disks: Vec::new(),
             disks: BTreeMap::new(),
             covered: BTreeMap::new(),
             voters: BTreeMap::new(),
@@ -170,23 +228,29 @@ impl<S: Service> Default for Recovery<S> {
 }
 
 impl<S: Service> Recovery<S> {
-    /// Adds a disk. All disks must be added before anything is executed.
+    /// Adds a disk. All disks must be added before anything is executed, and those without an identity last.
     pub fn add(&mut self, disk: SurvivingDisk<S>) -> Result<(), RecoveryError> {
         let (node, nonce) = (disk.identity.node, disk.identity.nonce);
         let bootstrapped = disk.identity.bootstrapped.ok_or(RecoveryError::NotBootstrapped(node))?;
-        if self.bootstrapped.get_or_insert_with(|| bootstrapped.clone()).0 != bootstrapped.0 {
+        if disk.is_identity_lost && self.bootstrapped.is_some() {
+            if !self.known_disks.contains(&nonce) {
+                return Err(RecoveryError::Unidentified(node));
+            }
+        } else if self.bootstrapped.get_or_insert_with(|| bootstrapped.clone()).0 != bootstrapped.0 {
             return Err(RecoveryError::OtherCluster(node));
         }
         if self.disks.contains_key(&nonce) {
             return Err(RecoveryError::DuplicateDisk(node));
         }
+        self.known_disks
+            .extend(bootstrapped.1.into_iter().chain(disk.identity.entered.into_iter().flat_map(|it| it.disks)));
         if !disk.is_sealed {
             self.unsealed.insert(node);
         }
         self.end = self.end.max(disk.answer.end);
         self.known_commit_index = self.known_commit_index.max(disk.answer.commit_index);
         let applied = disk.state.0.applied();
-        let is_usable = applied >= disk.answer.compacted_through || disk.covered.contains_key(&Index(1));
+        let is_usable = !disk.answer.has_lost_state || disk.covered.contains_key(&Index(1));
         if is_usable && Some(applied) > self.state().map(Machine::applied) {
             self.state = Some(disk.state);
         }

@@ -225,9 +225,12 @@ impl Directory {
     /// list the current members and settings instead of the initial ones. Only the field `application` must be the
     /// same in both. If that field differs, `configured` is returned.
     pub fn genesis(&mut self, configured: &Configuration) -> Configuration {
-        let identity = identity_in(self).ok().filter(|identity| identity.bootstrapped.is_some());
+        let identity = identity_in(self);
         let is_usable = |recorded: &Configuration| {
-            let hash_matches = identity.is_some_and(|identity| identity.has_genesis(recorded.genesis_hash()));
+            let hash_matches = match identity {
+                Ok(identity) => identity.bootstrapped.is_some() && identity.has_genesis(recorded.genesis_hash()),
+                Err(error) => error.is_identity_lost(),
+            };
             hash_matches && recorded.draft().application == configured.draft().application
         };
         self.recorded_genesis().filter(is_usable).unwrap_or_else(|| configured.clone())
@@ -471,10 +474,17 @@ fn contents(path: &Path) -> Result<Contents, DirectoryError> {
     // An interrupted attempt to restore a backup leaves a snapshot, and nothing in the log.
     let was_interrupted = names.iter().any(|name| name == formatting::TEMPORARY_IDENTITY);
     data_file.take_if(|file| was_interrupted && file.starts_with(SNAPSHOTS));
+    if data_file
+        .as_ref()
+        .and_then(|file| file.split_once('/'))
+        .is_some_and(|(folder, name)| parse_file_name(folder, name).is_some())
+    {
+        // A member has lost its identity file.
+        return Ok(Contents::Used);
+    }
     // The root of a file system contains `lost+found`.
     let known_names = [LOCK, GENESIS, SPACE, LOG, SNAPSHOTS, JOINING, formatting::TEMPORARY_IDENTITY, "lost+found"];
     let foreign = names.into_iter().find(|name| !known_names.contains(&name.as_str()));
-    // Data files without an identity come from a damaged node. They count as foreign, so nothing formats them.
     Ok(foreign.or(data_file).map_or(Contents::Blank, Contents::Foreign))
 }
 

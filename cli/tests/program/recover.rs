@@ -219,3 +219,20 @@ fn intact_blocks_and_records_of_several_disks_are_combined() {
         assert!(values.iter().all(|value| keys.contains(value)), "{printed}{keys}");
     }
 }
+
+#[test]
+fn a_disk_without_its_identity_gives_back_all_keys() {
+    for (damage, records) in [("rm n0/identity", 4), ("echo noise > n0/identity", 128)] {
+        let cluster =
+            stopped_after_a_snapshot(&format!("journal.segment_bytes = 65536\njournal.segment_records = {records}\n"));
+        run_ok(&cluster, &format!("{damage}; touch -d 2001-01-01 n0/* n0/*/*"));
+        let (printed, exit_code) = run(&cluster, &format!("{IOS} fsck n0"));
+        assert!(exit_code == 10 && printed.contains("identity file"), "{printed}");
+        assert_eq!(recover(&cluster, "seal n0").1, 0);
+        let (printed, exit_code) = recover(&cluster, "build n0 --to new.ios");
+        assert!(exit_code == 4 && printed.contains("those after 20") && !printed.contains("2001-"), "{printed}");
+        run_ok(&cluster, next_commands(&printed)[0]);
+        let keys = run_ok(&cluster, &format!("{IOS} export --archive new.ios"));
+        assert!(keys.contains(r#"{"keys":2}"#), "{printed}{keys}");
+    }
+}

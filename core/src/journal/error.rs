@@ -104,3 +104,9 @@ pub enum JournalError {
     )]
     IdentityReadFailed(DiskError),
 }
+
+impl JournalError {
+    pub fn is_identity_lost(&self) -> bool {
+        matches!(self, Self::IdentityMissing | Self::IdentityUnreadable { .. })
+    }
+}

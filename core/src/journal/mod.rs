@@ -432,7 +432,7 @@ impl Journal {
         let views = recovered.entries.iter().filter_map(|entry| entry.accepted.as_ref().map(|(view, _)| *view));
         let views = views.chain(recovered.entries.iter().filter_map(|entry| entry.unknown.map(|unknown| unknown.view)));
         let views = views.chain(recovered.evicted.iter().map(|evicted| evicted.view));
-        if views.max().is_some_and(|view| view.epoch() > opened.promised.epoch()) {
+        if replay.may_vote() && views.max().is_some_and(|view| view.epoch() > opened.promised.epoch()) {
             return Err(JournalError::IdentityOutdated);
         }
         let is_in_use = |file: &FileId| match file {

@@ -3,18 +3,21 @@
 //!
 //! # Why it is safe
 //! The identity holds the snapshot's checksum and its [log hash](crate::Digest::chain). Blocks with that checksum, or
-//! batches with that hash, are the right ones wherever they come from.
+//! batches with that hash, are the right ones wherever they come from. A guessed identity may miss the newest files,
+//! and knows no promise. So it serves only a [recovery](crate::recover) that accepts a loss.
 
 use super::{
-    Journal, JournalOptions, Recovered, Replay, SnapshotSeal, UnsealedDisk,
-    block::{self, BLOCK_BYTES},
+    Identity, Journal, JournalOptions, Recovered, Replay, SnapshotSeal, UnsealedDisk,
+    block::{self, BLOCK_BYTES, Block},
     identity::{self, FILE_BYTES, StoredIdentity},
+    segment::{HEADER_COPIES, SegmentHeader},
     snapshot,
 };
 use crate::{
     batch::Batch,
-    ids::Index,
-    interface::{DiskError, FileId, ReadDisk},
+    ids::{Incarnation, Index, View},
+    interface::{DiskAction, DiskError, FileId, ReadDisk},
+    lineage::Lineage,
 };
 use alloc::vec::Vec;
 
@@ -102,4 +105,45 @@ impl<D: ReadDisk> ReadDisk for PooledSnapshots<'_, D> {
         }
         self.disks.iter_mut().map(|disk| disk.read(file, offset, length)).find(is_intact).unwrap_or(own)
     }
+}
+
+/// Reads a disk with an identity that is guessed from the headers of its other files. `None` if none has a header.
+pub fn guess_identity(disk: &mut dyn ReadDisk, genesis: u64) -> Option<(Identity, UnsealedDisk<'_>)> {
+    let (mut owner, mut newest) = (None, None);
+    for (file, bytes) in disk.files().ok()? {
+        match file {
+            FileId::Identity => {}
+            FileId::Segment(_) => {
+                for copy in 0..HEADER_COPIES {
+                    let read = disk.read(file, (copy * BLOCK_BYTES) as u64, BLOCK_BYTES);
+                    if let Ok(Block::Good(header)) = read.map(|bytes| SegmentHeader::decode(&bytes)) {
+                        owner = Some((header.node, header.nonce));
+                    }
+                }
+            }
+            FileId::Snapshot(_) => {
+                let Some((writer, seal)) = snapshot::describe(disk, file, bytes) else { continue };
+                // Only the last block of a snapshot is short, so an unfinished one has no such block.
+                let is_finished = !seal.length.is_multiple_of(seal.block.into());
+                if *owner.get_or_insert(writer) == writer && (is_finished || newest.is_none()) {
+                    newest = Some(seal);
+                }
+            }
+        }
+    }
+    let ((node, nonce), incarnation, promised) = (owner?, Incarnation(0), View::ZERO);
+    let identity = Identity {
+        node,
+        nonce,
+        incarnation,
+        promised,
+        genesis,
+        bootstrapped: None,
+        entered: None,
+        lineage: Lineage::default(),
+    };
+    let DiskAction::Create { head, .. } = identity::create(identity.clone(), newest) else {
+        unreachable!("it creates a file")
+    };
+    Some((identity, UnsealedDisk::with_identity(disk, head.into())))
 }

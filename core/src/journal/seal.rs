@@ -21,17 +21,20 @@ const MAGIC: [u8; 4] = *b"ioSl";
 
 /// Returns the operation that seals a disk, or `None` if it is sealed already. The disk's member must be down.
 pub fn seal(disk: &mut dyn ReadDisk) -> Result<Option<DiskAction>, JournalError> {
-    let mut image = identity::read(disk).map_err(JournalError::IdentityReadFailed)?;
+    let exists = disk.files().map_err(JournalError::ListFailed)?.iter().any(|(file, _)| *file == FileId::Identity);
+    let mut image = if exists { identity::read(disk).map_err(JournalError::IdentityReadFailed)? } else { Vec::new() };
     if is_sealed(&image) {
         return Ok(None);
     }
-    // A retired disk is an outdated copy that the cluster has refused. It lacks later votes, so recovery must not use
-    // it.
-    if choose(&image)?.stored.identity.incarnation == Incarnation::RETIRED {
-        return Err(JournalError::Retired);
-    }
-    replace_magic(&mut image, identity::MAGIC, MAGIC);
     image.resize(FILE_BYTES as usize, 0);
+    match choose(&image) {
+        // A retired disk is an outdated copy that the cluster has refused. It lacks later votes, so recovery must not
+        // use it.
+        Ok(file) if file.stored.identity.incarnation == Incarnation::RETIRED => return Err(JournalError::Retired),
+        Ok(_) => replace_magic(&mut image, identity::MAGIC, MAGIC),
+        Err(error) if error.is_identity_lost() => image[..MAGIC.len()].copy_from_slice(&MAGIC),
+        Err(error) => return Err(error),
+    }
     Ok(Some(DiskAction::Create { file: FileId::Identity, size: image.len() as u64, head: image.into() }))
 }
 
@@ -75,8 +78,9 @@ impl<'d> UnsealedDisk<'d> {
 impl ReadDisk for UnsealedDisk<'_> {
     fn files(&mut self) -> Result<Vec<(FileId, u64)>, DiskError> {
         let mut files = self.disk.files()?;
-        for (_, length) in files.iter_mut().filter(|(file, _)| self.identity.is_some() && *file == FileId::Identity) {
-            *length = FILE_BYTES;
+        if self.identity.is_some() {
+            files.retain(|(file, _)| *file != FileId::Identity);
+            files.insert(0, (FileId::Identity, FILE_BYTES));
         }
         Ok(files)
     }

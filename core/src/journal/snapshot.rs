@@ -27,13 +27,16 @@
 //! the member has no snapshot until the new one is complete. Because of this risk, a single read error, which may be
 //! transient, does not count as damage.
 
-use super::{Identity, Journal, Replay, block::BLOCK_BYTES};
+use super::{
+    Identity, Journal, Replay,
+    block::{BLOCK_BYTES, Block},
+};
 use crate::{
     audit::{self, AuditResult},
     ids::{DiskNonce, Index, NodeId, OpId},
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
     limits::Limit,
-    message::SnapshotSeal,
+    message::{SNAPSHOT_BLOCK_MAX, SnapshotSeal},
 };
 use alloc::{
     collections::{BTreeMap, VecDeque},
@@ -74,6 +77,8 @@ struct Header {
     node: NodeId,
     nonce: DiskNonce,
     index: Index,
+    /// Those of the state and of the log, in case the identity is lost.
+    hashes: (u64, u64),
     /// How many bytes of the stream each block holds.
     block: u32,
 }
@@ -104,7 +109,8 @@ impl Draft {
         op: Option<OpId>,
     ) -> (Self, DiskAction) {
         let seal = SnapshotSeal { index, state_hash, log_hash, block, length: 0, checksum: 0 };
-        let header = Header { node: identity.node, nonce: identity.nonce, index, block };
+        let header =
+            Header { node: identity.node, nonce: identity.nonce, index, hashes: (state_hash, log_hash), block };
         let head = Bytes::from(super::block::encode(MAGIC, &header));
         let create = DiskAction::Create { file: file_of(&seal), size: BLOCK_BYTES as u64, head };
         (Self { seal, blocks: 0, op, seal_change: None, replaced_file: None }, create)
@@ -499,6 +505,26 @@ pub(super) fn read_snapshot(disk: &mut dyn ReadDisk, seal: &SnapshotSeal, replay
         }
     }
     sum == seal.checksum && replay.seal(seal)
+}
+
+/// The owner of a snapshot file, and the seal of its blocks up to the first damaged one. If any are missing, the state
+/// will not have the seal's hash.
+pub(super) fn describe(
+    disk: &mut dyn ReadDisk,
+    file: FileId,
+    bytes: u64,
+) -> Option<((NodeId, DiskNonce), SnapshotSeal)> {
+    let header = super::block::decode(MAGIC, &disk.read(file, 0, BLOCK_BYTES).ok()?);
+    let Block::Good(Header { node, nonce, index, hashes: (state_hash, log_hash), block }) = header else { return None };
+    let mut seal = SnapshotSeal { index, state_hash, log_hash, block, length: 0, checksum: 0 };
+    let frame_bytes = FRAME_HEADER_BYTES + block.min(SNAPSHOT_BLOCK_MAX) as usize;
+    for offset in (BLOCK_BYTES as u64..bytes).step_by(frame_bytes) {
+        let read = disk.read(file, offset, frame_bytes.min((bytes - offset) as usize));
+        let Some(frame) = read.ok().filter(|frame| is_frame(frame)) else { break };
+        seal.length += (frame.len() - FRAME_HEADER_BYTES) as u64;
+        seal.checksum = checksum(seal.checksum, &frame[FRAME_HEADER_BYTES..]);
+    }
+    Some(((node, nonce), seal))
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ mod memory;
 mod memory_snapshot;
 mod rate_limits;
 mod ready_reads;
-mod replay;
+pub(crate) mod replay;
 mod requests;
 mod scrubber;
 mod snapshots;
@@ -44,7 +44,7 @@ use crate::{
     message::{Body, Host, InForce, LinkRefusal, PeerMessage, Report, Role, Status, Utilization},
     options::{NodeConfig, OptionError},
     replica::{
-        Replica, choice,
+        Replica,
         log::{LogGap, check_gaps},
         turn::Turn,
     },
@@ -197,9 +197,6 @@ enum Phase {
     Stopped,
 }
 
-/// The state that [`Node::read_surviving_state`] finds on a disk.
-type SurvivingState<S> = (Machine<S>, ConfigurationHistory);
-
 impl<S: Service> Node<S> {
     /// Opens a node from the content of its disk. Nothing is written before the first [`Node::step`]. `seed`
     /// must be random, because peers tell the starts of a disk and of its copies apart by it.
@@ -223,18 +220,7 @@ impl<S: Service> Node<S> {
         disk: &mut dyn ReadDisk,
         observer: Option<&mut dyn FnMut(&Recovered)>,
     ) -> Result<Self, OpenError> {
-        let replay = StateReplay::new(&config, service, observer.is_some())?;
-        Self::open_into(config, replay, seed, now, disk, observer)
-    }
-
-    fn open_into(
-        config: NodeConfig,
-        mut replay: StateReplay<S>,
-        seed: u64,
-        now: Time,
-        disk: &mut dyn ReadDisk,
-        observer: Option<&mut dyn FnMut(&Recovered)>,
-    ) -> Result<Self, OpenError> {
+        let mut replay = StateReplay::new(&config, service, observer.is_some())?;
         let genesis = config.configuration.genesis_hash();
         let (mut journal, mut recovered) =
             Journal::open_with(config.node, genesis, config.options.journal.clone(), disk, &mut replay)
@@ -433,22 +419,6 @@ impl<S: Service> Node<S> {
         let first =
             Time::earlier(Time::earlier(replica_due, self.journal.deadline()), Time::earlier(watches_due, disk_due));
         Time::earlier(first, self.scrub_due()).map(|time| (time, Timer::Clock))
-    }
-
-    /// Reads the disk of a member that will never vote again. Returns its state, which is blank if it is lost. Also
-    /// returns the member's phase 1 response for all log entries that the state does not include yet.
-    pub(crate) fn read_surviving_state(
-        config: NodeConfig,
-        service: S,
-        disk: &mut dyn ReadDisk,
-    ) -> Result<(SurvivingState<S>, choice::Answer), OpenError> {
-        let mut replay = StateReplay::new(&config, service, false)?;
-        replay.has_peers = false;
-        let Self { mut replica, applied, machine, history, .. } =
-            Self::open_into(config, replay, 0, Time::ZERO, disk, None)?;
-        replica.discard_up_to(applied);
-        let answer = replica.answer_from(replica.log().base().next());
-        Ok(((machine, history), answer))
     }
 
     pub fn id(&self) -> NodeId {

@@ -12,7 +12,7 @@ use crate::{
 use alloc::vec::Vec;
 
 /// The replicated state of a node that is opening. The journal feeds it the snapshot and the committed batches.
-pub(super) struct StateReplay<S> {
+pub(crate) struct StateReplay<S> {
     restorer: Option<Restorer<S>>,
     pub machine: Machine<S>,
     pub history: ConfigurationHistory,

@@ -81,7 +81,7 @@ fn foreign_directories_are_left_alone() {
     let orphan = tempfile::tempdir().unwrap();
     fs::create_dir(orphan.path().join(LOG)).unwrap();
     fs::write(orphan.path().join("log/00000001.seg"), b"").unwrap();
-    assert!(refusal(create_directory(orphan.path())).contains("log/00000001.seg"));
+    assert!(refusal(create_directory(orphan.path())).contains("holds a member's data"));
 
     let file = parent.path().join("thesis.tex");
     assert!(refusal(Directory::open(&file)).contains("cannot read data directory"));

@@ -26,7 +26,10 @@ use iosdb_backup::{Target, file};
 use iosdb_config::shell_commands::{absolute_text, program, quoted};
 use iosdb_core::{
     ClusterId, NodeId, NodeSet, UnixTime,
-    journal::{Identity, JournalError, salvage::PooledSnapshots},
+    journal::{
+        Identity, JournalError,
+        salvage::{PooledSnapshots, guess_identity},
+    },
     recover::{Recovery, RecoveryError, SurvivingDisk, identity_in},
 };
 use iosdb_operator::members::{self, PolledMember, leader_of, member_names};
@@ -51,18 +54,15 @@ fn is_json(global: &Global) -> bool {
 // ---- Sealing.
 
 fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
-    let identity = identity_in(&mut open(path)?).map_err(|error| unreadable(path, error))?;
-    let node = identity.node;
-    let Some((cluster, _)) = identity.bootstrapped else {
-        let message = format!("{node} has never been part of a running cluster, so its disk holds no new write");
-        return Err(CommandError::new(Exit::Usage, message));
-    };
+    let identity = identity_to_seal(path)?;
+    let (node, cluster) = (identity.node, identity.bootstrapped.as_ref().map(|(cluster, _)| *cluster));
     ensure_members_listed(global, &identity)?;
     let members = members::ask_all(&global.cluster())?;
     if let Some(why) = members.iter().find_map(PolledMember::access_error) {
         return Err(CommandError::new(Exit::NotDone, format!("nothing was sealed: a quorum may still run; {why}")));
     }
-    if let Some(leader) = leader_of(&members, cluster) {
+    let cluster = cluster.or_else(|| members::statuses(&members).find_map(|status| status.cluster));
+    if let Some(leader) = cluster.and_then(|cluster| leader_of(&members, cluster)) {
         let message = format!(
             "nothing was sealed: {} leads this cluster, so a quorum runs. Start {node} again; `ios doctor` tells how",
             leader.name()
@@ -77,6 +77,21 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     notice("once all surviving disks are sealed, pass them all to one command:");
     notice(format_args!("  {}", build_command(global, &[path.to_owned()], Path::new("recovered.ios"))));
     Ok(Exit::Ok)
+}
+
+/// The identity names no cluster if it had to be guessed.
+fn identity_to_seal(path: &Path) -> Result<Identity, CommandError> {
+    let mut directory = open(path)?;
+    match identity_in(&mut directory) {
+        Ok(Identity { node, bootstrapped: None, .. }) => {
+            let message = format!("{node} has never been part of a running cluster, so its disk holds no new write");
+            Err(CommandError::new(Exit::Usage, message))
+        }
+        Err(error) if error.is_identity_lost() => {
+            guess_identity(&mut directory, 0).map(|(identity, _)| identity).ok_or_else(|| unreadable(path, error))
+        }
+        found => found.map_err(|error| unreadable(path, error)),
+    }
 }
 
 /// Checks that the configuration file lists every member recorded on the disk. An unlisted member could still be
@@ -124,6 +139,8 @@ struct Disks {
     objects: Vec<Value>,
     recovery: Recovery<Store>,
     cluster: ClusterId,
+    /// False if every disk has lost its identity.
+    is_cluster_known: bool,
     /// The member whose disk is given first on the command line.
     first_member: NodeId,
     /// Members whose disks are missing.
@@ -140,7 +157,10 @@ impl Disks {
         let mut recovery = Recovery::default();
         let (mut rows, mut objects, mut nodes, mut last_written) = (Vec::new(), Vec::new(), Vec::new(), None);
         let mut directories = paths.iter().map(|path| open(path)).collect::<Result<Vec<_>, _>>()?;
-        for (own, path) in paths.iter().enumerate() {
+        let lacks_identity: Vec<bool> = directories.iter_mut().map(|disk| identity_in(disk).is_err()).collect();
+        let mut order = Vec::from_iter(paths.iter().enumerate());
+        order.sort_by_key(|(own, _)| lacks_identity[*own]);
+        for (own, path) in order {
             let genesis = directories[own].genesis(&config.configuration);
             let mut directory = PooledSnapshots { disks: &mut directories, own };
             let disk = SurvivingDisk::read(&genesis, &config.options, Store::default(), &mut directory);
@@ -165,7 +185,17 @@ impl Disks {
         while recovery.execute_next().is_some() {}
         let (missing, is_complete) = (recovery.missing(), recovery.is_complete());
         let cluster = recovery.cluster().expect("at least one disk was added");
-        Ok(Self { rows, objects, recovery, cluster, first_member: nodes[0], missing, is_complete, last_written })
+        Ok(Self {
+            rows,
+            objects,
+            recovery,
+            cluster,
+            is_cluster_known: lacks_identity.contains(&false),
+            first_member: nodes[0],
+            missing,
+            is_complete,
+            last_written,
+        })
     }
 
     fn text(&self) -> String {
@@ -235,7 +265,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         if !accept_loss || !disks.missing.difference(dead).is_empty() {
             return Err(data_loss_error(global, arguments, disks.missing));
         }
-        ensure_cluster_is_down(global, disks.cluster)?;
+        ensure_cluster_is_down(global, disks.is_cluster_known.then_some(disks.cluster))?;
         disks.recovery.declare_lost(dead);
         while disks.recovery.execute_next().is_some() {}
         // Replaying more of the log can reach a later epoch with other voters. Their disks may be missing too.
@@ -281,9 +311,9 @@ fn data_loss_error(global: &Global, Build { data, to, dead, .. }: &Build, missin
 }
 
 /// Fails if a member of the old cluster might still be running.
-fn ensure_cluster_is_down(global: &Global, cluster: ClusterId) -> Result<(), CommandError> {
+fn ensure_cluster_is_down(global: &Global, cluster: Option<ClusterId>) -> Result<(), CommandError> {
     for member in members::ask_all(&global.cluster())? {
-        let is_of_cluster = member.status().is_some_and(|status| status.cluster == Some(cluster));
+        let is_of_cluster = member.status().is_some_and(|status| cluster.is_none() || status.cluster == cluster);
         // A hung member accepts connections without answering, so that counts as running too.
         if is_of_cluster || member.answer.is_err() && member.is_connected {
             let message = format!(

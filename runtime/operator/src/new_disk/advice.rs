@@ -34,7 +34,6 @@ pub fn for_start_error(
 ) -> Option<String> {
     let leftovers = match error {
         ServerError::Directory(DirectoryError::Missing(_) | DirectoryError::Blank(_)) => Leftovers::Nothing,
-        ServerError::Directory(DirectoryError::Foreign { found, .. }) if is_member_file(found) => Leftovers::Files,
         ServerError::Open { error, .. } if is_beyond_repair(error) => Leftovers::Files,
         _ => return None,
     };
@@ -66,12 +65,6 @@ fn is_beyond_repair(error: &OpenError) -> bool {
         OpenError::Diverged(_) | OpenError::LogGap(_) | OpenError::Promise(_) | OpenError::Configuration => true,
         _ => false,
     }
-}
-
-/// Whether `name` is the path of a member's log file or snapshot. The caller has found that file in a directory without
-/// an identity file.
-fn is_member_file(name: &str) -> bool {
-    name.starts_with("log/") || name.starts_with("snap/")
 }
 
 /// Like [`for_start_error`], for a member that stopped itself because of a fault.

@@ -151,6 +151,7 @@ impl World {
             if let Ok(survivor) =
                 SurvivingDisk::read(&config.configuration, &config.options, self.empty_service(), &mut disk)
                 && survivor.identity.bootstrapped.is_some()
+                && !survivor.is_identity_lost
             {
                 let inconsistent =
                     |why| Inconsistency(format!("the disk of {id} is inconsistent with the others: {why}"));
