@@ -201,7 +201,7 @@ fn log(note: &Note, is_voter: bool) {
         Note::Opened { incarnation, promised, unknown, loss } => {
             tracing::info!(%incarnation, %promised, unknown, loss, "opened");
             if *loss || *unknown > 0 {
-                tracing::warn!(unknown, loss, "the disk lost records; they are being repaired from the other members");
+                tracing::warn!(unknown, loss, "the disk lost records; only other members can repair them");
             }
         }
         Note::Bootstrapped { cluster } if !is_voter => {
@@ -224,7 +224,7 @@ fn log(note: &Note, is_voter: bool) {
         }
         Note::Damaged { file } => tracing::warn!(%file, "a file is damaged or missing; replacing it. Check the disk"),
         Note::SnapshotLost { index } => {
-            tracing::warn!(%index, "the disk lost a snapshot; a new one will be taken");
+            tracing::warn!(%index, "the disk lost a snapshot; it is replaced from memory or by another member");
         }
         Note::Restored { index, .. } => tracing::info!(%index, "opened with the state of a snapshot"),
         Note::Receiving { from, index, number } => tracing::info!(%from, %index, number, "receiving a snapshot"),

@@ -13,6 +13,7 @@ use iosdb_core::{
     Digest, FileId, Index, JournalOptions, ReadDisk,
     journal::{
         Extent, Fact, Identity, Journal, JournalError, Recovered, UnsealedDisk, contents, damaged_slots, identity_of,
+        salvage::replay_from_start,
     },
 };
 use iosdb_server::{Directory, ServerError};
@@ -58,6 +59,8 @@ struct DataDirectory {
     is_sealed: bool,
     /// Whether the genesis file, which holds the cluster's first configuration, is damaged.
     has_damaged_genesis: bool,
+    /// Whether the snapshot is damaged, and the log has all of its batches.
+    can_rebuild_snapshot: bool,
     identity: Identity,
     recovered: Recovered,
     files: Vec<FileSummary>,
@@ -101,14 +104,34 @@ impl DataDirectory {
         let options = JournalOptions::default();
         let (_, recovered) =
             Journal::open(identity.node, identity.genesis, options, &mut unsealed).map_err(disk_error)?;
+        let can_rebuild_snapshot =
+            recovered.snapshot.is_none() && replay_from_start(&mut unsealed, |_, _| {}).is_some();
         let is_sealed = unsealed.is_sealed();
         let has_damaged_genesis = directory.has_damaged_genesis(&identity);
-        Ok(Self { damaged_slots: identity_damage, is_sealed, has_damaged_genesis, identity, recovered, files })
+        Ok(Self {
+            damaged_slots: identity_damage,
+            is_sealed,
+            has_damaged_genesis,
+            can_rebuild_snapshot,
+            identity,
+            recovered,
+            files,
+        })
+    }
+
+    fn remedy(&self) -> &'static str {
+        let initial_members = self.identity.bootstrapped.as_ref().map(|(_, disks)| disks.len());
+        let members = self.identity.entered.as_ref().map(|epoch| epoch.draft.members.len()).or(initial_members);
+        if self.is_sealed || members == Some(1) {
+            "no peer can repair that: save what is intact with `ios recover`, or restore a backup"
+        } else {
+            "the member repairs that from its peers"
+        }
     }
 
     fn problems(&self) -> Vec<String> {
         let Recovered { base, snapshot, entries, divergence, .. } = &self.recovered;
-        let mut problems = Vec::new();
+        let (mut problems, remedy) = (Vec::new(), self.remedy());
         if !self.damaged_slots.is_empty() {
             problems.push(format!("identity: copies {:?} are damaged; the others agree", self.damaged_slots));
         }
@@ -120,23 +143,20 @@ impl DataDirectory {
             );
         }
         if *base > Index::ZERO && snapshot.is_none() {
-            problems.push(format!(
-                "snapshot {base}: damaged; the member fetches another one from a peer before it applies further entries"
-            ));
+            let remedy =
+                if self.can_rebuild_snapshot { "nothing is lost, because the log has all of its data" } else { remedy };
+            problems.push(format!("snapshot {base}: damaged; {remedy}"));
         }
         let unknown: Vec<Index> =
             entries.iter().filter(|entry| entry.unknown.is_some()).map(|entry| entry.index).collect();
         if let (Some(first), Some(last)) = (unknown.first(), unknown.last()) {
             problems.push(format!(
-                "log: {} corrupt, indexes {first} to {last}; the member repairs them from peers",
+                "log: {} corrupt, indexes {first} to {last}; {remedy}",
                 count_with_verb(unknown.len(), "record")
             ));
         }
         if self.recovered.has_loss() {
-            problems.push(
-                "log: incomplete, but the lost records cannot be identified; the member repairs them from peers"
-                    .to_owned(),
-            );
+            problems.push(format!("log: incomplete, but the lost records cannot be identified; {remedy}"));
         }
         if let Some(index) = divergence {
             problems.push(format!(

@@ -135,6 +135,7 @@ fn a_disk_without_a_usable_state_points_only_to_a_backup() {
     fs::read_dir(snapshots).unwrap().for_each(|file| fs::remove_file(file.unwrap().path()).unwrap());
     let (printed, exit_code) = recover(&cluster, "build n0 --to new.ios");
     assert!(exit_code == 4 && printed.ends_with("Restore the newest backup instead\n"), "{printed}");
+    assert!(run(&cluster, &format!("{IOS} fsck n0")).0.contains("no peer can repair that"));
 }
 
 #[test]
@@ -185,6 +186,7 @@ fn stopped_after_a_snapshot(settings: &str) -> Cluster {
 fn a_member_rebuilds_a_lost_snapshot_from_its_complete_log() {
     let mut cluster = stopped_after_a_snapshot("journal.segment_bytes = 65536\njournal.segment_records = 128\n");
     run_ok(&cluster, "rm n0/snap/*");
+    assert!(run(&cluster, &format!("{IOS} fsck n0")).0.contains("nothing is lost"));
     assert!(recover(&cluster, "show n0").0.contains("nothing acknowledged is missing"));
     cluster.start_member(0);
     assert_eq!(cluster.ios(&["get", "a"]) + &cluster.ios(&["get", "b"]), "1\n2\n");

@@ -36,7 +36,7 @@ impl fmt::Display for Fault {
         match self {
             Fault::Disk { file, error } => write!(
                 f,
-                "writing {file} failed: {error}. It is uncertain what reached the disk, so this member stops; the \
+                "writing {file} failed: {error}. It is uncertain what reached the disk, so this member stops; any \
                  others go on without it. Check the disk, then start this member again"
             ),
             Fault::Refused { by, why } => {

@@ -18,14 +18,14 @@ pub enum JournalError {
     /// There are segments, but no identity file.
     #[error(
         "the data directory holds a log but no identity file, so this member has lost its votes and cannot \
-         rejoin. If the file was moved, put it back. Otherwise the other members go on without this member"
+         rejoin. If the file was moved, put it back. Otherwise only `ios recover` can read its data"
     )]
     IdentityMissing,
     /// No two slots of the identity file agree. Each slot holds one copy of the identity.
     #[error(
         "the identity file is damaged: {readable} of its slots are readable and no two of them agree. The \
-         votes of this member are lost, and starting without them could lose data. Check the disk; the others \
-         go on without this member"
+         votes of this member are lost, and starting without them could lose data. Check the disk; only \
+         `ios recover` can read its data"
     )]
     IdentityUnreadable {
         /// Number of readable slots.
@@ -35,8 +35,8 @@ pub enum JournalError {
     /// identity file has lost a write.
     #[error(
         "the identity file is older than the log, so votes of this member are lost, and starting without them \
-         could lose data. If the file was replaced, put the newer one back. Otherwise check the disk; the \
-         other members go on without this member"
+         could lose data. If the file was replaced, put the newer one back. Otherwise check the disk; only \
+         `ios recover` can read its data"
     )]
     IdentityOutdated,
     /// The directory belongs to another node.
@@ -100,7 +100,7 @@ pub enum JournalError {
     /// The identity file cannot be read.
     #[error(
         "the identity file cannot be read: {0}. Check the disk; the member can start again once the file \
-         is readable"
+         is readable. Otherwise `ios recover` can read a copy of the directory without that file"
     )]
     IdentityReadFailed(DiskError),
 }

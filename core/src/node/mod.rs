@@ -115,7 +115,7 @@ pub enum OpenError {
 
 /// Advice to the operator when a data directory has content that no correct node writes.
 const KEEP_ADVICE: &str =
-    "Keep this data directory, and report this as a fault of Ios. The others go on without this member";
+    "Keep this data directory, and report this as a fault of Ios. Any other members go on without this one";
 
 /// Up to this many commands are executed immediately, even if urgent output is waiting, because that takes less time
 /// than another iteration of the driver's loop. A batch without commands counts as one command.

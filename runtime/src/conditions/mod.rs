@@ -210,7 +210,7 @@ fn no_leader(Report { status, .. }: &Report) -> Option<String> {
 fn repairing(Report { status, .. }: &Report) -> Option<String> {
     describe_if(
         status.log_incomplete || status.unknown > 0,
-        "its disk lost records, which are being repaired from other members",
+        "its disk lost records, which only other members can repair",
     )
 }
 

@@ -375,8 +375,8 @@ fn open_errors_state_cause_and_remedy() {
         |disk| drop(disk.files.remove(&FileId::Identity)),
         expect![[r#"
             the data directory holds a log but no identity file, so this member has lost
-            its votes and cannot rejoin. If the file was moved, put it back. Otherwise the
-            other members go on without this member"#]],
+            its votes and cannot rejoin. If the file was moved, put it back. Otherwise only
+            `ios recover` can read its data"#]],
     );
     check_open_error(
         |disk| {
@@ -385,13 +385,14 @@ fn open_errors_state_cause_and_remedy() {
         expect![[r#"
             the identity file is damaged: 1 of its slots are readable and no two of them
             agree. The votes of this member are lost, and starting without them could lose
-            data. Check the disk; the others go on without this member"#]],
+            data. Check the disk; only `ios recover` can read its data"#]],
     );
     check_open_error(
         |disk| disk.unreadable_ranges.push((FileId::Identity, 0, super::super::identity::FILE_BYTES)),
         expect![[r#"
             the identity file cannot be read: input/output error. Check the disk; the
-            member can start again once the file is readable"#]],
+            member can start again once the file is readable. Otherwise `ios recover` can
+            read a copy of the directory without that file"#]],
     );
     check_open_error(
         |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Identity).unwrap())[..BLOCK_BYTES]),

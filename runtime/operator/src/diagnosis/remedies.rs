@@ -129,6 +129,9 @@ pub(super) fn no_leader(subject: &Subject<'_>) -> Advice {
         "start the stopped members, because a leader needs a quorum; if they run, check the network between them"
     } else if reports().any(has_failing_disk) {
         "solve the problems of the disks first, because a leader needs a quorum of working disks"
+    } else if subject.report.lag.is_none() && subject.status.members.len() == 1 {
+        "no other member can repair the lost data: stop this one and keep its directory, then make a new cluster from \
+         what is intact or from a backup, see `ios recover --help`"
     } else if subject.report.lag.is_none() || subject.status.members.iter().copied().any(has_new_disk) {
         "keep every directory: only a leader can repair lost data. If none is elected within a minute, too many disks \
          have lost data; then rebuild the cluster from the disks or from a backup, see `ios recover --help`"
