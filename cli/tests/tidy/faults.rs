@@ -51,12 +51,12 @@ fn parse_row(line: &str) -> Option<Row<'_>> {
     Some(Row { number, tests: backticked(tests).collect(), reintroduction })
 }
 
-fn backticked(text: &str) -> impl Iterator<Item = &str> {
+pub fn backticked(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
 /// Whether a test exists. `test` is either the path of a file, or `path::name` for a test in that file.
-fn exists(tree: &Tree, test: &str) -> bool {
+pub fn exists(tree: &Tree, test: &str) -> bool {
     match test.split_once("::") {
         Some((path, name)) => tree.files.get(path).is_some_and(|text| text.contains(&format!("#[test]\nfn {name}()"))),
         None => tree.files.contains_key(test),

@@ -6,6 +6,7 @@
 mod blocks;
 mod cycles;
 mod faults;
+mod guarantees;
 mod pages;
 mod rules;
 mod rule_tests;

@@ -1,6 +1,6 @@
 //! Each rule fires on a synthetic tree that violates it, and not on a tidy tree.
 
-use crate::{blocks, cycles, faults, pages, rules, tree::Tree};
+use crate::{blocks, cycles, faults, guarantees, pages, rules, tree::Tree};
 
 const CORE_MANIFEST: &str = "[package]\nname = \"iosdb-core\"\ndescription = \"A\"\nrust-version.workspace = true\n\
                              [dependencies]\nbytes.workspace = true\n[lints]\nworkspace = true\n";
@@ -83,9 +83,8 @@ fn every_rule_fires() {
     let unlisted = "//! Of a fault.\n#[test]\nfn f07_nobody_knows() {}\n";
     let not_a_test = "//! Of a fault.\nfn f02_it_stays_away() {}\n";
     let terse = "/// Its id.\n\n".repeat(rules::TERSE_COMMENTS_MAX + 1);
-    let oversized = "word ".repeat(2000);
     let recipe = "## Recipes\n| an item | `core/src/lib.rs`: `extern crate`, `mod gone` |\n";
-    let cases: [(rules::Rule, &str, &str, &str); 46] = [
+    let cases: [(rules::Rule, &str, &str, &str); 47] = [
         (rules::headers, "sim/src/a.rs", "use b;\n//! Late.\n", "does not begin with"),
         (rules::headers, "sim/src/a.rs", "// A comment.\n", "does not begin with"),
         (rules::terse_comments, "sim/src/a.rs", &terse, "a.rs: \"Its id.\""),
@@ -121,7 +120,7 @@ fn every_rule_fires() {
         (blocks::mentioned_commands, "a.md", "Run `ios gone`.\n", "a.md: mentions `ios gone`"),
         (pages::recipes, "ARCHITECTURE.md", &format!("\n{recipe}"), "`mod gone` in core/src/lib.rs"),
         (pages::recipes, "ARCHITECTURE.md", "\n## Prose\n", "lacks the section"),
-        (pages::short_pages, "README.md", &oversized, "README.md: 10000 bytes, more than 8192"),
+        (pages::short_pages, "README.md", &"word ".repeat(2000), "README.md: 10000 bytes, more than 8192"),
         (cycles::import_cycles, "core/src/wire.rs", "use crate::replica::Replica;\n", "replica -> wire -> replica"),
         (rules::scenarios, "scenarios/a.ios", "# It fails.\nexpect violation agreement\n", "`expect ok`"),
         (faults::prototype_faults, faults::PAGE, &renumbered, "does not have one row for each"),
@@ -131,6 +130,7 @@ fn every_rule_fires() {
         (faults::prototype_faults, "sim/src/f.rs", not_a_test, "fault 2 lists sim/src/f.rs::f02_it_stays_away, which"),
         (faults::prototype_faults, "sim/src/g.rs", unlisted, "g.rs::f07_nobody_knows is named after fault 7, whose"),
         (faults::prototype_faults, "core/tests/golden/f03_a.txt", "So.\n", "golden/f03_a.txt is named after fault 3"),
+        (guarantees::checked_guarantees, "README.md", "\n## Guarantees\n- **A**: b\n", "one row for each"),
         (rules::ci_runs_readme_commands, ".ci/run", "cargo test -p iosdb\n", ".ci/run: does not run"),
     ];
     for (rule, path, text, expected) in cases {
@@ -169,4 +169,14 @@ fn a_mentioned_command_needs_its_subcommand_and_its_options() {
     for (command, word) in [("ios a c", "c"), ("ios a b --to", "--to"), ("ios a b --d", "--d")] {
         assert!(problems(command).ends_with(&format!("lacks {word}")), "{command}");
     }
+}
+
+#[test]
+fn a_guarantee_needs_checks_that_exist() {
+    let problems = |cell| {
+        check(guarantees::checked_guarantees, guarantees::PAGE, &format!("\n## Guarantees\n| **A** | {cell} |\n"))
+    };
+    assert!(problems("trust").contains("nothing checks"));
+    assert!(problems("`gone`").contains("`gone` is neither"));
+    assert!(!problems("`sim/src/f.rs::f02_it_stays_away`").contains("is neither"));
 }

@@ -4,6 +4,7 @@ use crate::{
     blocks::{claimed_blocks, mentioned_commands},
     cycles::import_cycles,
     faults::prototype_faults,
+    guarantees::checked_guarantees,
     pages::{anchors, listed_pages, recipes, referenced_files, short_pages},
     tree::Tree,
 };
@@ -12,7 +13,7 @@ use std::collections::BTreeSet;
 /// A rule returns a sentence for each violation.
 pub type Rule = fn(&Tree) -> Vec<String>;
 
-pub const ALL: [Rule; 22] = [
+pub const ALL: [Rule; 23] = [
     headers,
     terse_comments,
     leftovers,
@@ -34,6 +35,7 @@ pub const ALL: [Rule; 22] = [
     short_pages,
     scenarios,
     prototype_faults,
+    checked_guarantees,
     ci_runs_readme_commands,
 ];
 
