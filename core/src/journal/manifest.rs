@@ -2,23 +2,29 @@
 //!
 //! The identity has room for the newest [`LISTED_SEGMENTS`] entries. An entry is final once a later segment is in use,
 //! and the headers of the following segments repeat it. So a log may have any number of segments, and an entry is lost
-//! only together with 15 files in a row.
+//! only together with 11 files in a row.
 
 use super::{record::Header, segment::SegmentHeader};
-use crate::{ids::Index, interface::FileId};
+use crate::{
+    ids::{DiskNonce, Index},
+    interface::FileId,
+};
 use alloc::{
     collections::{BTreeMap, BTreeSet},
     vec::Vec,
 };
 use serde::{Deserialize, Serialize};
 
-const LISTED_SEGMENTS: usize = 16;
+const LISTED_SEGMENTS: usize = 12;
 
 /// What the manifest says about one segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct SegmentEntry {
     pub(super) number: u64,
-    /// The generation in which the file was created. It tells the file from an earlier one of the same name.
+    /// The generation in which the file was created.
+    pub(super) created: u64,
+    /// A random number that never leaves the disk. It tells the file from others of the same name, and records from
+    /// payloads that imitate them.
     pub(super) id: u64,
     /// The number of slots in the id table.
     pub(super) capacity: u32,
@@ -40,6 +46,11 @@ pub(super) struct SegmentEntry {
 impl SegmentEntry {
     pub(super) fn file(&self) -> FileId {
         FileId::Segment(self.number)
+    }
+
+    /// What marks a record as one of this file on this disk.
+    pub(super) fn tag(&self, nonce: DiskNonce) -> u128 {
+        nonce.0 ^ u128::from(self.id)
     }
 
     /// Adds the next record, whose slot must be durable before this entry is.

@@ -345,6 +345,8 @@ pub struct Journal {
     identity: IdentityFile,
     stage: WriterStage,
     is_ready: bool,
+    /// Randomness for the ids of new segments.
+    pub(crate) seed: u64,
     /// Number of the last disk operation in this incarnation.
     last_op: u64,
 
@@ -451,6 +453,7 @@ impl Journal {
             identity,
             stage: WriterStage::Unstarted,
             is_ready: false,
+            seed: 0,
             last_op: 0,
             cursor: manifest
                 .last()

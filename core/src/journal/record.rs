@@ -8,7 +8,7 @@
 //!
 //! ```text
 //!  0 magic       4 crc of what follows   8 payload length   12 ordinal in the segment
-//! 16 disk nonce                         32 segment          40 offset in the segment
+//! 16 tag of the file                    32 segment          40 offset in the segment
 //! 48 generation                         56 first ordinal of its group commit
 //! 60 kind  61 view's node  62 promised view's node  63 zero
 //! 64 view's round   72 index   80 batch digest or log hash   88 promised view's round
@@ -18,7 +18,7 @@
 
 use crate::{
     batch::Batch,
-    ids::{Digest, DiskNonce, Index, NodeId, View},
+    ids::{Digest, Index, NodeId, View},
     service::hash_words,
 };
 use alloc::vec::Vec;
@@ -96,7 +96,7 @@ impl Kind {
 /// The header of a record. Fields that its kind does not use are zero.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Header {
-    pub(super) nonce: DiskNonce,
+    pub(super) tag: u128,
     pub(super) segment: u64,
     pub(super) offset: u64,
     /// The number of records before this one in its segment.
@@ -140,7 +140,7 @@ impl Header {
         bytes[..4].copy_from_slice(&magic);
         bytes[8..12].copy_from_slice(&self.length.to_le_bytes());
         bytes[12..16].copy_from_slice(&self.ordinal.to_le_bytes());
-        bytes[16..32].copy_from_slice(&self.nonce.0.to_le_bytes());
+        bytes[16..32].copy_from_slice(&self.tag.to_le_bytes());
         bytes[32..40].copy_from_slice(&self.segment.to_le_bytes());
         bytes[40..48].copy_from_slice(&self.offset.to_le_bytes());
         bytes[48..56].copy_from_slice(&self.generation.to_le_bytes());
@@ -165,7 +165,7 @@ impl Header {
         let header = Header {
             length: u32_at(bytes, 8),
             ordinal: u32_at(bytes, 12),
-            nonce: DiskNonce(u128::from_le_bytes(bytes[16..32].try_into().expect("sixteen bytes"))),
+            tag: u128::from_le_bytes(bytes[16..32].try_into().expect("sixteen bytes")),
             segment: u64_at(bytes, 32),
             offset: u64_at(bytes, 40),
             generation: u64_at(bytes, 48),

@@ -48,7 +48,7 @@ pub(super) fn read_log(
     let mut manifest = manifest::assemble(stored.oldest_segment, &stored.segments, &headers);
     let mut is_outdated = false;
     for SegmentHeader { entry, .. } in headers.range(stored.newest_segment() + 1..).filter_map(|(_, it)| it.as_ref()) {
-        if entry.id > stored.generation || SegmentReader::new(disk, nonce, *entry, length_of(entry)).was_used() {
+        if entry.created > stored.generation || SegmentReader::new(disk, nonce, *entry, length_of(entry)).was_used() {
             is_outdated = true;
             manifest.push(*entry);
         }
@@ -191,7 +191,7 @@ impl<'a> SegmentReader<'a> {
     /// The header in `bytes`, unless it is from another file or is a leftover.
     fn decode(&self, magic: [u8; 4], bytes: &[u8]) -> Option<Header> {
         let (header, entry) = (Header::decode(magic, bytes)?, &self.entry);
-        let is_own = header.nonce == self.nonce && header.segment == entry.number;
+        let is_own = header.tag == entry.tag(self.nonce) && header.segment == entry.number;
         let fits = header.ordinal < entry.capacity
             && header.offset >= data_offset(entry.capacity)
             && header.end() <= entry.size;

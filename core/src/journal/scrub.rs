@@ -292,7 +292,7 @@ impl Journal {
                 continue;
             }
             let header = Header::decode(SLOT_MAGIC, slot).ok_or(Mismatch)?;
-            require((header.nonce, header.segment, header.ordinal) == (nonce, entry.number, ordinal))?;
+            require((header.tag, header.segment, header.ordinal) == (entry.tag(nonce), entry.number, ordinal))?;
             if is_sealed {
                 require(header.end() <= entry.size && headers.last().is_none_or(|last| last.end() <= header.offset))?;
                 hash = header.chain(hash);

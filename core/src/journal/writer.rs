@@ -15,6 +15,7 @@ use crate::{
     ids::{Digest, Index, OpId, View},
     interface::{DiskAction, FileId, Output},
     journal::Seal,
+    service::hash_words,
     time::Time,
 };
 use alloc::vec::Vec;
@@ -213,7 +214,8 @@ impl Journal {
         let mut earlier = manifest::listed(&self.manifest).to_vec();
         let segment = SegmentEntry {
             number: earlier.pop().map_or(1, |current| current.number + 1),
-            id: self.identity.durable.generation,
+            created: self.identity.durable.generation,
+            id: hash_words([self.seed, self.identity.durable.generation, self.last_op]),
             capacity: self.options.segment_records,
             size: size_for(&self.options, bytes),
             ..SegmentEntry::default()
@@ -322,7 +324,7 @@ impl Journal {
         let identity = &self.identity.stored.identity;
         let Cursor { ordinal, offset } = self.cursor();
         let mut next = Header {
-            nonce: identity.nonce,
+            tag: self.segment().tag(identity.nonce),
             segment: self.segment().number,
             offset,
             ordinal,

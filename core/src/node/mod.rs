@@ -245,6 +245,7 @@ impl<S: Service> Node<S> {
         if recovered.identity.promised.round_in_epoch() > 2 * View::ROUND_MAX {
             return Err(OpenError::Promise(recovered.identity.promised));
         }
+        journal.seed = seed;
         journal.lineage_mut().record_start(hash_words([seed, recovered.identity.incarnation.0]) as u32);
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let StateReplay { machine, history, snapshot_revision: revision, rebuilt, trace, .. } = replay;

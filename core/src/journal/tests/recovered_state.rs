@@ -78,7 +78,7 @@ fn check(items: impl IntoIterator<Item = StoredRecord>, expected: Expect) {
     let replay = &mut |_: &[u8]| true;
     let (mut fold, mut written) = (Fold::new((Index::ZERO, 0), View::ZERO, replay), Vec::new());
     let blank = Header {
-        nonce: NONCE,
+        tag: 0,
         segment: 1,
         offset: 0,
         ordinal: 0,
