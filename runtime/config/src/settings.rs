@@ -155,8 +155,8 @@ settings! {
     promised max_txn_ops: number().within(1..=10_000, "a whole number from 1 to 10000")
         => file.limits.transaction_operations;
     /// The storage quota. While keys and values take more bytes than this, the member refuses requests that add data.
-    /// Deletions, leases and reads still work. The default follows from `memory`. The lowest quota of all voters
-    /// applies to the cluster.
+    /// Deletions, leases and reads still work. The default follows from `memory` and the size of the disk. The lowest
+    /// quota of all voters applies to the cluster.
     promised max_state_bytes: size().optional() => file.max_state_bytes;
     /// Whether the leader announces each committed batch at once, instead of with its next message.
     advanced explicit_commit: boolean() => file.options.explicit_commit;
