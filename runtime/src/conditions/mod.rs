@@ -159,7 +159,13 @@ fn root_on_loopback(report: &Report) -> Option<String> {
 }
 
 fn disk_damaged(report: &Report) -> Option<String> {
-    report.scrub.unrepaired.as_ref().map(|file| format!("its file {file} is damaged, and is not repaired yet"))
+    // Lost records are not in memory, so the advice for this condition would be wrong.
+    report
+        .scrub
+        .unrepaired
+        .as_ref()
+        .filter(|_| repairing(report).is_none())
+        .map(|file| format!("its file {file} is damaged, and is not repaired yet"))
 }
 
 fn disk_slow(report: &Report) -> Option<String> {
