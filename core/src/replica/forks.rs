@@ -7,7 +7,12 @@
 //! across a fork, and neither side fetches entries or a snapshot over its own writes. A prefix that ends in the
 //! compacted part of the log cannot be compared.
 //!
-//! A member stops if the only leader that it hears is on the other side. A side that has a leader goes on.
+//! A member stops if the only leader that it hears is on the other side. A side that has a leader goes on. The member
+//! retires its disk, because after a restart the other side may have compacted the evidence.
+//!
+//! The old copy may lead the other side. A witness refuses its `Hello`, but checks its `Forked`. A refused peer may be
+//! a stray clone, so it stops a member only if an admitted voter is on the other side too, and the remaining voters
+//! cannot elect a leader.
 //!
 //! A committed prefix never changes. So without a fork no comparison fails, however late a message is.
 
@@ -16,6 +21,7 @@ use crate::{
     ids::{NodeId, NodeSet},
     interface::{Fault, Ignored, Note},
     message::{PeerMessage, Prefix},
+    quorum::QuorumSystem,
 };
 
 impl Replica {
@@ -38,10 +44,57 @@ impl Replica {
 
     #[cold]
     pub(super) fn receive_across_fork(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage, fork: Prefix) {
-        let leads = matches!(message, PeerMessage::Heartbeat { view, .. } if *view >= self.promised);
-        if leads && (self.followed_leader == Some(from) || self.misses_leader(turn.now)) {
+        if let PeerMessage::Heartbeat { view, .. } = message
+            && (self.is_outvoted(turn)
+                || *view >= self.promised && (self.followed_leader == Some(from) || self.misses_leader(turn.now)))
+        {
             self.stop_with_fault(Fault::Divergence { index: fork.index });
         }
         turn.ignore(Ignored::Unverified);
+    }
+
+    /// Looks for the leader of a fork's other side on a link that is not admitted.
+    #[cold]
+    pub(super) fn observe_unverified(&mut self, turn: &Turn, from: NodeId, message: &PeerMessage) {
+        match message {
+            PeerMessage::Forked(Prefix { index, hash }) if self.log.hash_at(*index).is_some_and(|own| own != *hash) => {
+                self.unverified_forks.insert(from, *index);
+            }
+            PeerMessage::Heartbeat { .. } => {
+                if let Some(&index) = self.unverified_forks.get(&from).filter(|_| self.is_outvoted(turn)) {
+                    self.stop_with_fault(Fault::Divergence { index });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn is_outvoted(&self, turn: &Turn) -> bool {
+        let (admitted, unverified) = (self.forks.keys().copied(), self.unverified_forks.keys().copied());
+        self.misses_leader(turn.now)
+            && prevents_election(self.configuration.quorums(), admitted.collect(), unverified.collect())
+    }
+}
+
+/// Whether these peers across a fork prove that this side cannot elect a leader.
+fn prevents_election(quorums: &QuorumSystem, admitted: NodeSet, unverified: NodeSet) -> bool {
+    let voters = quorums.members();
+    !voters.intersection(admitted).is_empty()
+        && !quorums.has_phase1_quorum(voters.difference(admitted.union(unverified)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quorum::QuorumSpec;
+
+    #[test]
+    fn neither_stray_clones_nor_a_minority_outvote_a_member() {
+        let set = |ids: &[u8]| ids.iter().copied().map(NodeId).collect::<NodeSet>();
+        let quorums = QuorumSystem::new(&QuorumSpec::Majority, set(&[0, 1, 2, 3, 4])).unwrap();
+        let prevents = |admitted, unverified| prevents_election(&quorums, set(admitted), set(unverified));
+        assert!(prevents(&[1, 2], &[3]));
+        assert!(!prevents(&[], &[1, 2, 3, 4]) && !prevents(&[1], &[2]));
+        assert!(!prevents(&[5], &[1, 2, 3]), "a learner proves nothing");
     }
 }

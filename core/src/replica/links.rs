@@ -430,6 +430,7 @@ impl Replica {
         self.links.unlink(peer, turn.now);
         self.bulk_transfers.remove(&peer);
         self.forks.remove(&peer);
+        self.unverified_forks.remove(&peer);
         if up {
             self.links.connected.insert(peer);
             if sends_hello {

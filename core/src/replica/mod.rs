@@ -159,6 +159,8 @@ pub struct Replica {
     checkpoints: Checkpoints,
     /// The links to peers with another log, each with a prefix of this log that the peer contradicts.
     forks: BTreeMap<NodeId, Prefix>,
+    /// The same for peers that are not admitted, with the index at which the logs differ.
+    unverified_forks: BTreeMap<NodeId, Index>,
     /// The lease that this member has granted to a leader.
     grants: Grants,
     /// The leader of the promised view, once a message from it has arrived.
@@ -256,6 +258,7 @@ impl Replica {
             evicted_reads: Vec::new(),
             checkpoints: Checkpoints::default(),
             forks: BTreeMap::new(),
+            unverified_forks: BTreeMap::new(),
             grants: Grants::new(now),
             followed_leader: None,
             leader_time: Time::ZERO,
@@ -305,6 +308,9 @@ impl Replica {
             _ => {}
         }
         if let Some(why) = self.reason_to_ignore(from, &message) {
+            if why == Ignored::Unverified {
+                self.observe_unverified(turn, from, &message);
+            }
             return turn.ignore(why);
         }
         if message.take_prefix().is_some_and(|prefix| self.detect_fork(turn, from, prefix)) {
