@@ -4,6 +4,7 @@ use iosdb_client::{BriefReply, ExecutionError, MemberError, MemberErrors, StoreE
 use iosdb_core::{
     Fault, OpenError,
     client::{WhyNotDone, WhyUnknown},
+    journal::JournalError,
     message::{LinkRefusal, Refusal},
 };
 use iosdb_harness::LaunchError;
@@ -128,6 +129,7 @@ impl CommandError {
     pub fn server(error: ServerError) -> Self {
         let exit = match &error {
             ServerError::Directory(_) | ServerError::NoAddress(_) | ServerError::Tls(_) => Exit::Usage,
+            ServerError::Open { error: OpenError::Journal(JournalError::Forked), .. } => Exit::Divergence,
             ServerError::Open { error: OpenError::Journal(_), .. } => Exit::Disk,
             ServerError::Open { error: OpenError::Diverged(_), .. } => Exit::Divergence,
             ServerError::Open { .. } | ServerError::Insecure { .. } => Exit::Usage,

@@ -238,6 +238,12 @@ pub struct Incarnation(pub u64);
 impl Incarnation {
     /// Marks a disk that the cluster has refused: no node opens that disk again. No real count of starts is this high.
     pub const RETIRED: Incarnation = Incarnation(u64::MAX / 2 - 1);
+    /// Like [`Self::RETIRED`], for a disk on the side of a fork that has stopped.
+    pub const FORKED: Incarnation = Incarnation(u64::MAX / 2 - 2);
+
+    pub fn is_retired(self) -> bool {
+        matches!(self, Self::RETIRED | Self::FORKED)
+    }
 }
 
 /// A random id of a disk, drawn when the data directory is formatted. It distinguishes disks with the same node id.

@@ -25,13 +25,17 @@
 //! nothing ([`Recovery::declare_lost`]), and a damaged disk counts as if it had never held the records that it cannot
 //! identify. Execution stops at the first index whose batch is missing or might be outdated. So the result is a state
 //! that the cluster has been in, or was about to reach, but the latest acknowledged writes might be missing.
+//!
+//! # Copies and forks
+//! A retired disk never votes again, so it needs no seal. Another copy of it may have voted, so it counts as a log with
+//! a loss. Disks whose committed logs differ are never combined.
 
 use crate::{
     NodeConfig, OpenError,
     batch::Batch,
     configuration::Configuration,
     history::{ConfigurationHistory, EpochConfiguration},
-    ids::{ClusterId, Digest, DiskNonce, Epoch, Index, NodeId, NodeSet, View},
+    ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, NodeSet, View},
     interface::{DiskError, FileId, ReadDisk},
     journal::{Identity, Journal, JournalError, Recovered, RecoveredEntry, UnsealedDisk, identity_of, salvage},
     message::PromiseEntry,
@@ -52,7 +56,7 @@ const REQUIRED_REPORTS: RequiredReports = RequiredReports::OneOfEachPhase2Quorum
 #[derive(Clone, Debug)]
 pub struct SurvivingDisk<S> {
     pub identity: Identity,
-    /// Whether the disk was sealed when it was read.
+    /// Whether the disk was sealed or retired when it was read.
     pub is_sealed: bool,
     /// Whether the identity file is lost. Then `identity` is a guess, and its cluster is made up.
     pub is_identity_lost: bool,
@@ -62,6 +66,41 @@ pub struct SurvivingDisk<S> {
     state: (Machine<S>, ConfigurationHistory),
     /// The committed batches that a lost snapshot covered, as far as the log still has them.
     covered: BTreeMap<Index, Batch>,
+    log: CommittedLog,
+}
+
+/// What identifies the committed log of a disk.
+#[derive(Clone, Debug, Default)]
+struct CommittedLog {
+    base: Index,
+    /// The [log hash](Digest::chain) after each index from `base` to the first gap.
+    hashes: Vec<u64>,
+    /// The committed batches that are in memory, also those after a gap.
+    digests: BTreeMap<Index, Digest>,
+    /// Whether the member has stopped because of a fork.
+    is_forked: bool,
+}
+
+impl CommittedLog {
+    fn new(Recovered { base, base_hash, evicted, entries, .. }: &Recovered, is_forked: bool) -> Self {
+        let committed = entries.iter().filter(|entry| entry.committed);
+        let digests: BTreeMap<_, _> =
+            committed.filter_map(|entry| Some((entry.index, entry.accepted.as_ref()?.1.digest()))).collect();
+        let rest = (evicted.len() as u64 + 1..).map_while(|offset| digests.get(&base.plus(offset)).copied());
+        let mut hashes = vec![*base_hash];
+        for (position, digest) in evicted.iter().map(|batch| batch.location.digest()).chain(rest).enumerate() {
+            hashes.push(digest.chain(hashes[position]));
+        }
+        Self { base: *base, hashes, digests, is_forked }
+    }
+
+    /// Whether the logs differ, or one is known to have forked and they have no index in common.
+    fn conflicts_with(&self, other: &Self) -> bool {
+        let first = self.base.max(other.base);
+        let [ours, theirs] = [self, other].map(|log| log.hashes.iter().skip((first.0 - log.base.0) as usize));
+        ours.zip(theirs).next_back().map_or(self.is_forked || other.is_forked, |(ours, theirs)| ours != theirs)
+            || self.digests.iter().any(|(index, ours)| other.digests.get(index).is_some_and(|theirs| ours != theirs))
+    }
 }
 
 impl<S: Service> SurvivingDisk<S> {
@@ -94,12 +133,16 @@ impl<S: Service> SurvivingDisk<S> {
         if let Some(index) = recovered.divergence {
             return Err(OpenError::Diverged(index));
         }
+        let log = CommittedLog::new(&recovered, identity.incarnation == Incarnation::FORKED);
         let (state, mut answer) = ((replay.machine, replay.history), answer_of(recovered));
         answer.has_lost_state = state.0.applied() < answer.compacted_through;
         if is_identity_lost {
             let disks =
                 genesis.members().iter().map(|id| if *id == identity.node { identity.nonce } else { DiskNonce(0) });
             identity.bootstrapped = Some((ClusterId(identity.nonce.0), disks.collect()));
+        }
+        let is_retired = identity.incarnation.is_retired();
+        if is_identity_lost || is_retired {
             answer.lost_through = Index::MAX;
             answer.entries.values_mut().for_each(|entry| entry.certain = false);
         }
@@ -109,7 +152,7 @@ impl<S: Service> SurvivingDisk<S> {
                 salvage::committed_batches(&mut disk).take_while(|(index, _)| *index <= answer.compacted_through),
             );
         }
-        Ok(Self { identity, is_sealed, is_identity_lost, answer, state, covered })
+        Ok(Self { identity, is_sealed: is_sealed || is_retired, is_identity_lost, answer, state, covered, log })
     }
 
     /// The index up to which all entries are committed, according to this disk.
@@ -176,6 +219,11 @@ pub enum RecoveryError {
     /// One disk of this member was added twice, or together with a copy of it.
     #[error("two directories are copies of one disk of {0}: pass only the most recently used one")]
     DuplicateDisk(NodeId),
+    #[error(
+        "the log has forked, and the disks of {0} and {1} may each hold acknowledged writes that the other lacks. \
+         Recover each side separately: see `ios recover --help`"
+    )]
+    Forked(NodeId, NodeId),
     /// This disk was not sealed when it was read.
     #[error("the disk of {0} is not sealed: its member could resume, and its later writes would be lost")]
     NotSealed(NodeId),
@@ -194,6 +242,7 @@ pub struct Recovery<S> {
     /// The phase 1 answer of every added disk, whether or not it votes.
     disks: BTreeMap<DiskNonce, Answer>,
     covered: BTreeMap<Index, Batch>,
+    logs: Vec<(NodeId, CommittedLog)>,
     /// The answers of the disks that vote in `epoch`, and an empty answer for each disk that is declared lost.
     voters: BTreeMap<NodeId, Answer>,
     /// The epoch for which `voters` were selected; `None` if they must be selected before the next index.
@@ -216,6 +265,7 @@ impl<S: Service> Default for Recovery<S> {
             known_disks: Vec::new(),
             disks: BTreeMap::new(),
             covered: BTreeMap::new(),
+            logs: Vec::new(),
             voters: BTreeMap::new(),
             epoch: None,
             declared_lost: None,
@@ -242,6 +292,10 @@ impl<S: Service> Recovery<S> {
         if self.disks.contains_key(&nonce) {
             return Err(RecoveryError::DuplicateDisk(node));
         }
+        if let Some((other, _)) = self.logs.iter().find(|(_, log)| log.conflicts_with(&disk.log)) {
+            return Err(RecoveryError::Forked(*other, node));
+        }
+        self.logs.push((node, disk.log));
         self.known_disks
             .extend(bootstrapped.1.into_iter().chain(disk.identity.entered.into_iter().flat_map(|it| it.disks)));
         if !disk.is_sealed {
@@ -403,6 +457,20 @@ mod tests {
         };
         let disks = [(DiskNonce(1), answer(&[entry(1, view(1), false)])), (DiskNonce(2), answer(others))];
         !is_uncontested(&disks.into(), Index(1), Batch::noop().digest())
+    }
+
+    #[test]
+    fn logs_conflict_if_they_differ_or_a_forked_one_cannot_be_compared() {
+        let log =
+            |base, hashes: &[u64]| CommittedLog { base: Index(base), hashes: hashes.into(), ..Default::default() };
+        for is_forked in [false, true] {
+            let own = CommittedLog { is_forked, ..log(0, &[0, 1, 2]) };
+            assert!(own.conflicts_with(&log(1, &[1, 7, 8])) && log(2, &[7]).conflicts_with(&own));
+            assert!(!own.conflicts_with(&log(1, &[1, 2, 3])));
+            assert_eq!(own.conflicts_with(&log(5, &[5])), is_forked);
+        }
+        let after_gap = |digest| CommittedLog { digests: [(Index(9), Digest(digest))].into(), ..log(0, &[0]) };
+        assert!(after_gap(1).conflicts_with(&after_gap(2)) && !after_gap(1).conflicts_with(&after_gap(1)));
     }
 
     #[test]

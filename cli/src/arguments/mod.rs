@@ -239,6 +239,11 @@ pub enum Command {
                              ios restore s3://bucket/ios --at 2026-12-28T11:40Z --id 0")]
     Restore(Restore),
     /// Make a new cluster from the disks that are left when a quorum is lost for good
+    ///
+    /// It also reads the directory of a refused copy, or of a member that a forked log has stopped. That needs no seal,
+    /// and the other members may keep running. Run `build` with `--accept-loss` on the disks of one side. Compare
+    /// `ios export --archive recovered.ios` with `ios export`, and write what is missing. Then move the forked
+    /// directory aside, and start its member with `--join HOST:PORT --replace`.
     #[command(subcommand)]
     #[command(
         before_help = "Run these steps in order. Run the first step on every machine that still has its disk:\n  \

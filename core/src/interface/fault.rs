@@ -2,7 +2,7 @@
 
 use super::{DiskError, FileId};
 use crate::{
-    ids::{Epoch, Index, NodeId},
+    ids::{Epoch, Incarnation, Index, NodeId},
     message::LinkRefusal,
 };
 use core::fmt;
@@ -31,6 +31,17 @@ pub enum Fault {
     Memory,
 }
 
+impl Fault {
+    /// The mark that the disk gets, if no member may start from it again.
+    pub(crate) fn disk_mark(&self) -> Option<Incarnation> {
+        match self {
+            Fault::Refused { why, .. } if why.retires_disk() => Some(Incarnation::RETIRED),
+            Fault::Divergence { .. } => Some(Incarnation::FORKED),
+            _ => None,
+        }
+    }
+}
+
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -46,7 +57,7 @@ impl fmt::Display for Fault {
                 f,
                 "the log of this member differs from that of others up to index {index}. Probably a member ran on \
                  an old copy of its disk. This data directory may hold the only copy of acknowledged writes: keep it, \
-                 and leave this member stopped. `ios recover --help` says how to read a copy of it"
+                 and leave this member stopped. `ios recover --help` says how to save those writes"
             ),
             Fault::State { index } => write!(
                 f,

@@ -66,11 +66,18 @@ pub enum JournalError {
     },
     /// This disk has proved to be an old copy, or a clone of a running member.
     #[error(
-        "this data directory is an old copy: the cluster has seen a newer copy, and has refused the old copy \
-         permanently. Start the member with the directory that it used last. If that directory is lost, the \
-         other members go on without this member"
+        "this data directory is an old copy or a clone, and the cluster has refused it permanently. If the original \
+         runs, leave this copy stopped. Otherwise start the member with the directory that it used last. If that \
+         directory is lost, the other members go on without this member. `ios recover` can still read this one"
     )]
     Retired,
+    /// The member has stopped because its log contradicts that of others.
+    #[error(
+        "the log in this data directory has forked from that of other members, so no member starts from it again. \
+         It may hold the only copy of acknowledged writes: keep it. `ios recover --help` says how to save them, and \
+         how to bring the member back"
+    )]
+    Forked,
     /// `ios recover seal` has sealed the disk, so its member never votes again.
     #[error(
         "the data directory is sealed: `ios recover seal` has promised that this member never votes again, so \

@@ -417,7 +417,7 @@ impl Journal {
         replay: &mut dyn Replay,
     ) -> Result<(Journal, Recovered), JournalError> {
         let files = disk.files().map_err(JournalError::ListFailed)?;
-        let (mut identity, restoration) = identity::open(node, genesis, &files, disk)?;
+        let (mut identity, restoration) = identity::open(node, genesis, &files, disk, replay.may_vote())?;
         let (stored_seal, oldest) = (identity.stored.snapshot, identity.stored.oldest_segment);
         let snapshot = stored_seal.filter(|seal| snapshot::read_snapshot(disk, seal, replay));
         if snapshot != stored_seal {
@@ -534,10 +534,10 @@ impl Journal {
         self.level_change.is_some_and(|change| !self.identity.is_durable(change))
     }
 
-    /// Marks this disk as retired, so that it can never be opened again. Called when the node turns out to run on an
-    /// old copy of its disk.
-    pub fn retire(&mut self) -> Ticket {
-        self.identity.stored.identity.incarnation = Incarnation::RETIRED;
+    /// Retires this disk: only a recovery can open it again. `mark` says why.
+    pub fn retire(&mut self, mark: Incarnation) -> Ticket {
+        debug_assert!(mark.is_retired());
+        self.identity.stored.identity.incarnation = mark;
         Ticket { records: 0, identity: self.identity.record_change() }
     }
 

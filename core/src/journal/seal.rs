@@ -11,10 +11,7 @@ use super::{
     block::BLOCK_BYTES,
     identity::{self, FILE_BYTES, choose},
 };
-use crate::{
-    ids::Incarnation,
-    interface::{DiskAction, DiskError, FileId, ReadDisk},
-};
+use crate::interface::{DiskAction, DiskError, FileId, ReadDisk};
 use alloc::vec::Vec;
 
 const MAGIC: [u8; 4] = *b"ioSl";
@@ -28,9 +25,6 @@ pub fn seal(disk: &mut dyn ReadDisk) -> Result<Option<DiskAction>, JournalError>
     }
     image.resize(FILE_BYTES as usize, 0);
     match choose(&image) {
-        // A retired disk is an outdated copy that the cluster has refused. It lacks later votes, so recovery must not
-        // use it.
-        Ok(file) if file.stored.identity.incarnation == Incarnation::RETIRED => return Err(JournalError::Retired),
         Ok(_) => replace_magic(&mut image, identity::MAGIC, MAGIC),
         Err(error) if error.is_identity_lost() => image[..MAGIC.len()].copy_from_slice(&MAGIC),
         Err(error) => return Err(error),

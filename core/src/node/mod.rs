@@ -41,7 +41,7 @@ use crate::{
     journal::{EnteredEpoch, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
     limits::Limit,
     membership::{Addresses, Roster},
-    message::{Body, Host, InForce, LinkRefusal, PeerMessage, Report, Role, Status, Utilization},
+    message::{Body, Host, InForce, PeerMessage, Report, Role, Status, Utilization},
     options::{NodeConfig, OptionError},
     replica::{
         Replica,
@@ -178,7 +178,7 @@ pub struct Node<S> {
     latencies: Latencies,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 enum Phase {
     /// The journal is making this incarnation durable. No message is sent before that.
     Opening,
@@ -187,11 +187,10 @@ enum Phase {
     TransferringLeadership,
     /// Shutting down: waits for the disk.
     Stopping,
-    /// A peer has refused this node, because its disk is a copy. Before the node stops, it waits for the journal to
-    /// record the refusal. That record prevents a restart.
+    /// The disk is a copy, or its log has forked. Before the node stops, it waits for the journal to record that. The
+    /// record prevents a restart.
     Retiring {
-        by: NodeId,
-        why: LinkRefusal,
+        fault: Fault,
         ticket: Ticket,
     },
     Stopped,
@@ -693,7 +692,7 @@ impl<S: Service> Node<S> {
     fn after_input(&mut self, out: &mut Vec<Output>, is_urgent: bool) {
         match self.phase {
             Phase::Stopped => return,
-            Phase::Retiring { by, why, ticket } => return self.retire(out, by, why, ticket),
+            Phase::Retiring { ref fault, ticket } => return self.retire(out, fault.clone(), ticket),
             _ => {}
         }
         if self.phase == Phase::Opening && self.journal.ready() {
@@ -719,12 +718,12 @@ impl<S: Service> Node<S> {
         self.collect_reads(out);
         self.announce_members(out);
         match self.replica.take_fault() {
-            Some(Fault::Refused { by, why }) if why.retires_disk() => {
+            Some(fault) => {
+                let Some(mark) = fault.disk_mark() else { return self.stop(out, Output::Fence(fault)) };
                 self.cancel_snapshot();
-                let ticket = self.journal.retire();
-                return self.retire(out, by, why, ticket);
+                let ticket = self.journal.retire(mark);
+                return self.retire(out, fault, ticket);
             }
-            Some(fault) => return self.stop(out, Output::Fence(fault)),
             None if !self.votes() && self.service_bytes() > self.config.options.learner_bytes_max => {
                 return self.stop(out, Output::Fence(Fault::TooSmall));
             }
@@ -855,12 +854,13 @@ impl<S: Service> Node<S> {
             || self.with_turn(out, |replica, turn| replica.is_disk_stalled(turn))
     }
 
-    /// Stops a node that runs on an old copy of its disk, once the journal has recorded that the copy is old. Without
-    /// the record, a supervisor would restart the copy until it met no witness (H12).
-    fn retire(&mut self, out: &mut Vec<Output>, by: NodeId, why: LinkRefusal, ticket: Ticket) {
-        self.phase = Phase::Retiring { by, why, ticket };
+    /// Stops the node once its disk is durably retired. Otherwise a supervisor would restart an old copy until it met
+    /// no witness (H12), and a forked member until a snapshot of the other side replaced its writes.
+    fn retire(&mut self, out: &mut Vec<Output>, fault: Fault, ticket: Ticket) {
         if self.journal.covers(ticket) {
-            self.stop(out, Output::Fence(Fault::Refused { by, why }));
+            self.stop(out, Output::Fence(fault));
+        } else {
+            self.phase = Phase::Retiring { fault, ticket };
         }
     }
 

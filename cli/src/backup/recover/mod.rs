@@ -55,8 +55,24 @@ fn is_json(global: &Global) -> bool {
 
 fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     let identity = identity_to_seal(path)?;
+    let node = identity.node;
+    // A retired disk has no vote that a running cluster could miss.
+    if !identity.incarnation.is_retired() {
+        ensure_no_quorum_runs(global, &identity)?;
+    }
+    write_for_owner(path, || iosdb_server::seal(path)).map_err(CommandError::server)?;
+    match is_json(global) {
+        true => line(json!({ "id": node.0, "sealed": true }))?,
+        false => line(format_args!("{node} is sealed: it never votes again"))?,
+    }
+    notice("once all surviving disks are sealed, pass them all to one command:");
+    notice(format_args!("  {}", build_command(global, &[path.to_owned()], Path::new("recovered.ios"))));
+    Ok(Exit::Ok)
+}
+
+fn ensure_no_quorum_runs(global: &Global, identity: &Identity) -> Result<(), CommandError> {
     let (node, cluster) = (identity.node, identity.bootstrapped.as_ref().map(|(cluster, _)| *cluster));
-    ensure_members_listed(global, &identity)?;
+    ensure_members_listed(global, identity)?;
     let members = members::ask_all(&global.cluster())?;
     if let Some(why) = members.iter().find_map(PolledMember::access_error) {
         return Err(CommandError::new(Exit::NotDone, format!("nothing was sealed: a quorum may still run; {why}")));
@@ -69,14 +85,7 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
         );
         return Err(CommandError::new(Exit::NotDone, message));
     }
-    write_for_owner(path, || iosdb_server::seal(path)).map_err(CommandError::server)?;
-    match is_json(global) {
-        true => line(json!({ "id": node.0, "sealed": true }))?,
-        false => line(format_args!("{node} is sealed: it never votes again"))?,
-    }
-    notice("once all surviving disks are sealed, pass them all to one command:");
-    notice(format_args!("  {}", build_command(global, &[path.to_owned()], Path::new("recovered.ios"))));
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 /// The identity names no cluster if it had to be guessed.
@@ -147,6 +156,8 @@ struct Disks {
     missing: NodeSet,
     /// Whether the disks are certain to hold every acknowledged write.
     is_complete: bool,
+    /// Whether every disk is retired. Then their cluster may go on without them.
+    are_retired: bool,
     /// The time of the most recent write to any of the disks.
     last_written: Option<UnixTime>,
 }
@@ -160,6 +171,7 @@ impl Disks {
         let lacks_identity: Vec<bool> = directories.iter_mut().map(|disk| identity_in(disk).is_err()).collect();
         let mut order = Vec::from_iter(paths.iter().enumerate());
         order.sort_by_key(|(own, _)| lacks_identity[*own]);
+        let mut are_retired = true;
         for (own, path) in order {
             let genesis = directories[own].genesis(&config.configuration);
             let mut directory = PooledSnapshots { disks: &mut directories, own };
@@ -171,7 +183,10 @@ impl Disks {
                 }
                 error
             })?;
-            ensure_members_listed(global, &disk.identity)?;
+            if !disk.identity.incarnation.is_retired() {
+                are_retired = false;
+                ensure_members_listed(global, &disk.identity)?;
+            }
             let written_at = disk.written();
             rows.push(row(path, &disk, written_at));
             objects.push(json!({
@@ -194,6 +209,7 @@ impl Disks {
             first_member: nodes[0],
             missing,
             is_complete,
+            are_retired,
             last_written,
         })
     }
@@ -214,9 +230,14 @@ impl Disks {
                     disks"
                 .to_owned();
         }
+        if self.are_retired {
+            return "acknowledged writes may be missing, because the cluster went on without these disks: each is a \
+                    refused copy, or on one side of a fork"
+                .to_owned();
+        }
         let certain_index = self.recovery.state().map_or(0, |state| state.applied().0);
         let why = match member_names(self.missing).as_str() {
-            "" => "these disks are damaged".to_owned(),
+            "" => "these disks are damaged or retired".to_owned(),
             missing => format!("the original disks of {missing} were not given"),
         };
         let lost_writes = self
@@ -260,7 +281,9 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     if disks.recovery.state().is_none() {
         return Err(CommandError::new(Exit::NotDone, format!("nothing was written: {}", RecoveryError::NoState)));
     }
-    if !disks.is_complete {
+    if disks.are_retired {
+        read_retired(global, arguments, &mut disks.recovery)?;
+    } else if !disks.is_complete {
         let dead: NodeSet = dead.iter().copied().collect();
         if !accept_loss || !disks.missing.difference(dead).is_empty() {
             return Err(data_loss_error(global, arguments, disks.missing));
@@ -284,6 +307,9 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         true => print_beside(&target, &report.to_string())?,
         false => print_beside(&target, &format!("{}: revision {revision}, index {index}", to.display()))?,
     }
+    if disks.are_retired {
+        notice("if the cluster still runs, compare `ios export --archive FILE` with `ios export`. Only if it is lost,");
+    }
     notice("bootstrap the new cluster with this file. Run on the machine of each member, with an empty directory:");
     let text = |path: &Path| quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()));
     for member in connection::file(global)?.members {
@@ -293,6 +319,22 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         notice(format_args!("  {program} restore {file} --id {} --config {config} --data DIRECTORY", member.id.0));
     }
     Ok(Exit::Ok)
+}
+
+/// Executes all that retired disks hold. The other members need not be dead.
+fn read_retired(global: &Global, arguments: &Build, recovery: &mut Recovery<Store>) -> Result<(), CommandError> {
+    if !arguments.accept_loss {
+        let command = build_command(global, &arguments.data, &arguments.to);
+        let message = format!("nothing was written. To save what these disks hold:\n  {command} --accept-loss");
+        return Err(CommandError::new(Exit::NotDone, message));
+    }
+    loop {
+        recovery.declare_lost(recovery.missing());
+        while recovery.execute_next().is_some() {}
+        if recovery.missing().is_empty() {
+            return Ok(());
+        }
+    }
 }
 
 /// The error for possible data loss. `build` goes on only if `--accept-loss` is given and `--dead` lists every

@@ -284,9 +284,12 @@ fn a_sealed_disk_opens_only_for_recovery() {
     let mut unsealed = UnsealedDisk::new(&mut harness.disk);
     assert_eq!((unsealed.is_sealed(), unsealed.files()), (false, files));
 
-    harness.journal.retire();
-    harness.settle();
-    assert_eq!(seal(&mut harness.disk), Err(JournalError::Retired));
+    for (mark, error) in [(Incarnation::RETIRED, JournalError::Retired), (Incarnation::FORKED, JournalError::Forked)] {
+        harness.journal.retire(mark);
+        harness.settle();
+        assert_eq!(open(&mut harness.disk, &options), Err(error));
+        assert!(matches!(seal(&mut harness.disk), Ok(Some(_))));
+    }
 }
 
 #[test]

@@ -140,8 +140,8 @@ impl World {
         Ok(disk)
     }
 
-    /// Reads disks for a recovery, and returns the recovery and the members whose disks it uses. A disk that was wiped,
-    /// or that the cluster has refused, cannot be read and is left out.
+    /// Reads disks for a recovery, and returns the recovery and the members whose disks it uses. A disk that was wiped
+    /// cannot be read and is left out.
     fn read_disks(&self, disks: Vec<(NodeId, SimDisk)>) -> Result<(Recovery<AnyService>, NodeSet), Inconsistency> {
         let config = self.config.as_ref().expect("set before any node starts");
         let (mut recovery, mut readable) = (Recovery::default(), NodeSet::EMPTY);

@@ -5,7 +5,7 @@ use super::{configuration_of, encode, machines::Machines};
 use crate::{subject::Random, world::users};
 use bytes::Bytes;
 use iosdb_core::{
-    NodeId, Options, Participant, QuorumSpec, RamDisk, Sequence, Span,
+    Fault, NodeId, Options, Participant, QuorumSpec, RamDisk, Sequence, Span,
     audit::{self, AuditResult, Inconsistency},
     message::{Body, ClientRequest, ClientResponse, ReadMode},
     service::Service,
@@ -125,6 +125,11 @@ impl Copies<'_> {
         for machine in self.machines.all.iter().filter(|machine| usize::from(machine.id.0) != self.victim) {
             for node in machine.node.iter().chain(machine.fault.iter().map(|(_, node)| node)) {
                 node.service().query(&self.query(), &mut replies);
+            }
+        }
+        for machine in 0..self.members {
+            if matches!(self.machines.all[machine].fault, Some((Fault::Divergence { .. }, _))) {
+                audit::require(self.start(machine).is_err(), "a member that a fork has stopped starts again")?;
             }
         }
         audit::require(self.machines.has_reported_fork, "no member reports the fork")?;
