@@ -10,7 +10,8 @@ use iosdb_config::{
     shell_commands::{as_user, is_service, machine},
 };
 use iosdb_core::{
-    ClusterId, Epoch, NodeId, NodeSet, Span, Time, UnixTime,
+    ClusterId, Epoch, FileId, Incarnation, NodeId, NodeSet, Span, Time, UnixTime,
+    journal::identity_of,
     message::{Admin, Body, ClientRequest, ClientResponse, Launch, Report, Role, Status, is_address},
 };
 use iosdb_net::{
@@ -86,6 +87,12 @@ impl StartInfo {
         let is_local = launch.machine == machine() && has_local_address();
         let is_blank = is_local && Directory::is_blank(Path::new(&launch.data)).unwrap_or(false);
         Self { launch: launch.clone(), is_local, is_blank }
+    }
+
+    /// The mark of the member's disk, if that is retired and can be read from here.
+    pub fn retirement(&self) -> Option<Incarnation> {
+        let path = self.is_local.then(|| Path::new(&self.launch.data).join(FileId::Identity.to_string()))?;
+        Some(identity_of(&std::fs::read(path).ok()?).ok()?.incarnation).filter(|mark| mark.is_retired())
     }
 
     /// The command that starts the member from this shell. If the current user is root, the command runs as the owner

@@ -11,13 +11,13 @@ mod text;
 
 pub use text::format_span;
 
-use crate::members::{NoReport, PolledMember, leader_of, statuses};
+use crate::members::{NoReport, PolledMember, StartInfo, leader_of, statuses};
 use Check::{CrossMember, Local};
 use advice::{Advice, replace, replace_inline, restart, start};
 use iosdb_client::MemberError;
 use iosdb_config::shell_commands::{find_listener, is_service, quoted};
 use iosdb_core::{
-    NodeId, Span,
+    Incarnation, NodeId, Span,
     message::{Refusal, Report, Role, Status, Storage},
 };
 use iosdb_server::conditions::{self, Condition, LAG_MAX, names, unreachable_peers};
@@ -248,6 +248,9 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
         advice.text = format!("{first_step}; {}", advice.text);
         return (description, advice);
     }
+    if let Some(mark) = member.start.as_ref().and_then(StartInfo::retirement) {
+        return retired(member, mark, all);
+    }
     let port = member.endpoint.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     if let Some(port) = port.filter(|_| member.is_connected) {
         let description = format!("a process listens at its address, but does not answer as a member ({error})");
@@ -263,8 +266,11 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
         advice.text +=
             " (if it is running, its own machine may also resolve its host name to a loopback address: see its log)";
     } else if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_local) {
-        // The member's data directory cannot be inspected from here, so the advice also covers a lost disk.
-        advice.text += &format!(" ({})", replace_inline(member, all));
+        // The member's data directory cannot be inspected from here, so the advice also covers a lost or retired disk.
+        advice.text += &format!(
+            " (if its log speaks of a copy or a fork, do what it says instead; {})",
+            replace_inline(member, all)
+        );
     } else if let Some(start_info) = member.start.as_ref().filter(|start| is_service(&start.launch.start)) {
         // A service that runs with `--init` formats an empty directory. If the member has served before, the other
         // members refuse it when it comes back with the newly formatted directory.
@@ -273,6 +279,18 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
             &format!(" (if its log says that its data is refused: run `{stop}`, delete {data}, and repeat this check)");
     }
     (format!("it does not answer ({error})"), advice)
+}
+
+fn retired(member: &PolledMember, mark: Incarnation, all: &[PolledMember]) -> Diagnosis {
+    if mark == Incarnation::FORKED {
+        let advice = "keep its data directory, which may hold the only copy of writes, and follow `ios recover --help`";
+        return ("it has stopped for good, because its log has forked".to_owned(), advice.into());
+    }
+    let advice = format!(
+        "move that directory aside, and start the member with the one that it used last; {}",
+        replace_inline(member, all)
+    );
+    ("it cannot start, because its data directory is a refused copy".to_owned(), advice.into())
 }
 
 fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {

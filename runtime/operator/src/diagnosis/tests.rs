@@ -56,6 +56,9 @@ fn every_current_problem_comes_with_advice() {
         (report.status.leader, report.status.reachable) = (None, vec![NodeId(1)]);
     });
     check(true, "`ios member replace 1 --endpoints 127.0.0.1:8080`", |report| report.status.role = Role::Learner);
+    check(true, "lost records", |report| {
+        (report.status.log_incomplete, report.scrub.unrepaired) = (true, Some("log".into()));
+    });
     check(true, "lost records", |report| report.status.log_incomplete = true);
     check(true, "--data /d/n1 --join 127.0.0.1:8080 --replace`", |report| report.status.unknown = 1);
     check(true, "it has no link to n0", |report| report.status.reachable = vec![NodeId(1)]);
@@ -194,7 +197,7 @@ fn advice_for_a_stopped_member_has_its_original_start_command() {
     let command = "ios serve --id 1 --config /c/ios.toml --data /d/n1";
     assert_eq!(advice_after(|_| ()), format!("it does not answer (refused): start it again: {command}"));
     let elsewhere = advice_after(|member| member.start.as_mut().unwrap().is_local = false);
-    assert!(elsewhere.contains("start it again on its machine, here (if its data is lost, "), "{elsewhere}");
+    assert!(elsewhere.contains("start it again on its machine, here (if its log speaks of a copy"), "{elsewhere}");
     assert!(elsewhere.ends_with(&format!("`{command} --join 127.0.0.1:8080 --replace`): {command}")), "{elsewhere}");
     let unknown = advice_after(|member| member.start = None);
     assert!(unknown.contains("`ios serve --id 1 --config FILE --data DIRECTORY`"), "{unknown}");
