@@ -172,7 +172,8 @@ impl Journal {
 
     /// The generation that all slots of the identity must have. `None` during an update.
     fn settled_generation(&self) -> Option<u64> {
-        self.identity.is_durable(self.identity.newest_change()).then_some(self.identity.stored.generation)
+        (self.identity.waiting_since().is_none() && !self.identity.wants_update())
+            .then_some(self.identity.stored.generation)
     }
 
     fn is_in_use(&self, file: FileId) -> bool {
