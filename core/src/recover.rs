@@ -114,7 +114,12 @@ impl<S: Service> SurvivingDisk<S> {
         let mut disk = UnsealedDisk::new(disk);
         let (is_sealed, found) = (disk.is_sealed(), identity_in(&mut disk));
         let is_identity_lost = found.as_ref().is_err_and(JournalError::is_identity_lost);
+        let is_outdated = salvage::is_snapshot_superseded(&mut disk);
         let (mut identity, mut disk) = match found {
+            Ok(identity) if is_outdated => {
+                let guess = salvage::guess_identity(&mut disk, identity.genesis);
+                (identity, guess.ok_or(OpenError::Journal(JournalError::IdentityOutdated))?.1)
+            }
             Ok(identity) => (identity, disk),
             Err(error) if is_identity_lost => {
                 salvage::guess_identity(&mut disk, genesis.genesis_hash()).ok_or(OpenError::Journal(error))?
@@ -142,7 +147,7 @@ impl<S: Service> SurvivingDisk<S> {
             identity.bootstrapped = Some((ClusterId(identity.nonce.0), disks.collect()));
         }
         let is_retired = identity.incarnation.is_retired();
-        if is_identity_lost || is_retired {
+        if is_identity_lost || is_outdated || is_retired {
             answer.lost_through = Index::MAX;
             answer.entries.values_mut().for_each(|entry| entry.certain = false);
         }

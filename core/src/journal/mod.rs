@@ -418,7 +418,7 @@ impl Journal {
     ) -> Result<(Journal, Recovered), JournalError> {
         let files = disk.files().map_err(JournalError::ListFailed)?;
         let (mut identity, restoration) = identity::open(node, genesis, &files, disk, replay.may_vote())?;
-        let (stored_seal, oldest) = (identity.stored.snapshot, identity.stored.oldest_segment);
+        let stored_seal = identity.stored.snapshot;
         let snapshot = stored_seal.filter(|seal| snapshot::read_snapshot(disk, seal, replay));
         if snapshot != stored_seal {
             replay.snapshot_lost(disk);
@@ -437,16 +437,7 @@ impl Journal {
         if replay.may_vote() && views.max().is_some_and(|view| view.epoch() > opened.promised.epoch()) {
             return Err(JournalError::IdentityOutdated);
         }
-        let is_in_use = |file: &FileId| match file {
-            FileId::Identity => true,
-            FileId::Segment(segment) => *segment >= oldest,
-            FileId::Snapshot(index) => stored_seal.is_some_and(|seal| seal.index.0 == *index),
-        };
-        let snapshots = Snapshots {
-            current: recovered.snapshot,
-            to_remove: files.iter().map(|(file, _)| *file).filter(|file| !is_in_use(file)).collect(),
-            ..Snapshots::default()
-        };
+        let snapshots = Snapshots::open(&files, &identity.stored, snapshot);
         let is_first_start = manifest.is_empty() && !files.iter().any(|(file, _)| matches!(file, FileId::Segment(_)));
         let journal = Journal {
             options,

@@ -44,7 +44,7 @@ pub(super) fn read_log(
 ) -> Result<(Vec<SegmentEntry>, Tail), JournalError> {
     let (nonce, lengths) = (stored.identity.nonce, BTreeMap::from_iter(files.iter().copied()));
     let length_of = |entry: &SegmentEntry| lengths.get(&entry.file()).copied().unwrap_or(0);
-    let headers = read_segment_headers(disk, files, stored)?;
+    let headers = read_segment_headers(disk, files, stored, fold.may_vote())?;
     let mut manifest = manifest::assemble(stored.oldest_segment, &stored.segments, &headers);
     let mut is_outdated = false;
     for SegmentHeader { entry, .. } in headers.range(stored.newest_segment() + 1..).filter_map(|(_, it)| it.as_ref()) {
@@ -93,6 +93,7 @@ fn read_segment_headers(
     disk: &mut dyn ReadDisk,
     files: &[(FileId, u64)],
     stored: &StoredIdentity,
+    may_vote: bool,
 ) -> Result<BTreeMap<u64, Option<SegmentHeader>>, JournalError> {
     let mut headers: BTreeMap<u64, Option<SegmentHeader>> = BTreeMap::new();
     for &(file, _) in files.iter().filter(|(file, _)| *file >= FileId::Segment(stored.oldest_segment)) {
@@ -104,7 +105,7 @@ fn read_segment_headers(
                 Block::Good(header) if header.nonce == stored.identity.nonce => {
                     *found = found.take().or(Some(header).filter(|header| header.entry.number == number));
                 }
-                Block::Good(_) if is_listed => return Err(JournalError::ForeignSegment { file }),
+                Block::Good(_) if is_listed && may_vote => return Err(JournalError::ForeignSegment { file }),
                 Block::OtherVersion(version) if is_listed => return Err(JournalError::OtherVersion { file, version }),
                 _ => {}
             }

@@ -42,6 +42,22 @@ fn stored_identity(disk: &mut dyn ReadDisk) -> Option<StoredIdentity> {
     Some(identity::choose(&identity::read(disk).ok()?).ok()?.stored)
 }
 
+/// Whether a later snapshot has taken the place of the one that the identity names. The identity is then outdated.
+pub(crate) fn is_snapshot_superseded(disk: &mut dyn ReadDisk) -> bool {
+    let (Some(stored), Ok(files)) = (stored_identity(disk), disk.files()) else { return false };
+    let base = stored.snapshot.as_ref().map_or(FileId::Segment(1), snapshot::file_of);
+    let is_later_snapshot = |&(file, bytes): &(FileId, u64)| {
+        file > base.max(FileId::Snapshot(0))
+            && snapshot::describe(disk, file, bytes).is_some_and(|it| is_finished(&it.1))
+    };
+    files.iter().all(|(file, _)| *file != base) && files.iter().any(is_later_snapshot)
+}
+
+/// Only the last block of a snapshot is short, so an unfinished one has no such block.
+fn is_finished(seal: &SnapshotSeal) -> bool {
+    !seal.length.is_multiple_of(seal.block.into())
+}
+
 /// Reads the log as if there were no snapshot.
 fn read_whole_log(disk: &mut dyn ReadDisk, spill: impl FnMut(Index, &Batch) -> bool) -> Option<Recovered> {
     let mut stored = stored_identity(disk)?;
@@ -123,9 +139,7 @@ pub fn guess_identity(disk: &mut dyn ReadDisk, genesis: u64) -> Option<(Identity
             }
             FileId::Snapshot(_) => {
                 let Some((writer, seal)) = snapshot::describe(disk, file, bytes) else { continue };
-                // Only the last block of a snapshot is short, so an unfinished one has no such block.
-                let is_finished = !seal.length.is_multiple_of(seal.block.into());
-                if *owner.get_or_insert(writer) == writer && (is_finished || newest.is_none()) {
+                if *owner.get_or_insert(writer) == writer && (is_finished(&seal) || newest.is_none()) {
                     newest = Some(seal);
                 }
             }

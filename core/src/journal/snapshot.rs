@@ -30,6 +30,7 @@
 use super::{
     Identity, Journal, Replay,
     block::{BLOCK_BYTES, Block},
+    identity::StoredIdentity,
 };
 use crate::{
     audit::{self, AuditResult},
@@ -155,6 +156,9 @@ pub(super) struct Snapshots {
     pub(super) obsolete_ops: Vec<(OpId, FileId)>,
     /// Files to remove, in this order.
     pub(super) to_remove: VecDeque<FileId>,
+    /// Leftovers that are newer than a damaged or absent snapshot. If the identity is outdated, one has the only copy of the
+    /// state. They stay until there is a state for a new snapshot.
+    pub(super) kept: Vec<FileId>,
     /// Block reads in progress: the operation, the snapshot, and the block's number.
     pub(super) reads: Vec<(OpId, SnapshotSeal, u64)>,
     /// Finished block reads that the caller has not taken yet.
@@ -169,6 +173,20 @@ pub(super) struct Snapshots {
 }
 
 impl Snapshots {
+    /// Sorts the files that a start has found. `current` is the identity's snapshot, unless that is damaged.
+    pub(super) fn open(files: &[(FileId, u64)], stored: &StoredIdentity, current: Option<SnapshotSeal>) -> Self {
+        let (mut snapshots, named) = (Self { current, ..Self::default() }, stored.snapshot.as_ref().map(file_of));
+        for &(file, _) in files.iter().filter(|(file, _)| Some(*file) != named) {
+            match file {
+                FileId::Identity => {}
+                FileId::Segment(number) if number >= stored.oldest_segment => {}
+                FileId::Snapshot(_) if current.is_none() && Some(file) > named => snapshots.kept.push(file),
+                _ => snapshots.to_remove.push_back(file),
+            }
+        }
+        snapshots
+    }
+
     /// The file of operation `op`, if it belongs to a snapshot or an obsolete file.
     pub(super) fn file_of_op(&self, op: OpId) -> Option<FileId> {
         let draft = self.draft.as_ref().filter(|draft| draft.op == Some(op));
@@ -284,10 +302,12 @@ impl Journal {
         self.abandon_snapshot(out);
         let op = self.next_op();
         let (draft, create) = Draft::begin(self.identity(), index, hashes, block, Some(op));
+        self.snapshots.to_remove.extend(self.snapshots.kept.drain(..));
         // The new file replaces a leftover of the same name.
         self.snapshots.to_remove.retain(|to_remove| *to_remove != create.file());
         out.push(Output::Disk { op, action: create });
         self.snapshots.draft = Some(draft);
+        self.remove_obsolete(out);
     }
 
     /// Whether the snapshot being written is ready for its next block, or for its seal.
@@ -410,7 +430,7 @@ impl Journal {
             .map(FileId::Segment)
             .chain(stored.snapshot.iter().chain(self.draft()).map(file_of))
             .chain(snapshots.draft.as_ref().and_then(|draft| draft.replaced_file))
-            .chain(snapshots.to_remove.iter().copied())
+            .chain(snapshots.to_remove.iter().chain(&snapshots.kept).copied())
             .chain(snapshots.obsolete_ops.iter().map(|(_, file)| *file))
             .collect();
         let is_leaked = |file: &&FileId| match file {

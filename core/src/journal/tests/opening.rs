@@ -3,7 +3,8 @@
 
 use super::{
     super::{
-        UnsealedDisk, block::BLOCK_BYTES, damaged_slots, identity::StoredIdentity, identity_of, is_unfinished, seal,
+        UnsealedDisk, block::BLOCK_BYTES, damaged_slots, identity::StoredIdentity, identity_of, is_unfinished,
+        salvage::is_snapshot_superseded, seal,
     },
     *,
 };
@@ -439,4 +440,26 @@ fn another_node_or_configuration_is_refused() {
         member's data directory into this directory. Remove the directory and format it
         again only if this member has never been in a running cluster"#]]
     .assert_eq(&refusal(NODE, 1));
+}
+
+#[test]
+fn a_start_with_an_outdated_identity_keeps_the_only_snapshot() {
+    let options = options(32, 4096);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.snapshot(1);
+    let (old, mut out) = (harness.disk.files[&FileId::Identity].clone(), Vec::new());
+    harness.draft_snapshot(2);
+    harness.settle();
+    harness.journal.write_block(b"state", &mut out);
+    harness.pending.extend(out);
+    harness.settle();
+    assert!(!is_snapshot_superseded(&mut harness.disk));
+    harness.journal.seal_snapshot();
+    harness.settle();
+    harness.disk.files.insert(FileId::Identity, old);
+    assert!(is_snapshot_superseded(&mut harness.disk));
+    harness = harness.reopen(&options);
+    assert!(harness.disk.files.contains_key(&FileId::Snapshot(2)));
+    harness.snapshot(3);
+    assert!(!harness.disk.files.contains_key(&FileId::Snapshot(2)));
 }
