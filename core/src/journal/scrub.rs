@@ -8,6 +8,7 @@
 //! repair needs only steps that the journal may take at any time, and a crash in between is an ordinary one:
 //! - The identity is updated without a change.
 //! - A snapshot is replaced by a new one.
+//! - The next segment, which is still empty, is created again.
 //! - A segment is closed, and dropped once a snapshot covers it. A node that cannot execute that far first gets the
 //!   missing batches or a snapshot from its peers.
 //!
@@ -155,8 +156,9 @@ impl Journal {
         if let Part::Identity(expected) = self.scrub.part.as_mut()? {
             *expected = generation?;
         }
-        let (file, extent) = self.scrub.part.as_ref()?.extent();
-        if !self.is_in_use(file) {
+        let part = self.scrub.part.as_ref()?;
+        let (file, extent) = part.extent();
+        if !self.is_current(part) {
             (self.scrub.part, self.scrub.bad_reads) = (self.file_after(file), 0);
             return None;
         }
@@ -174,6 +176,16 @@ impl Journal {
     fn settled_generation(&self) -> Option<u64> {
         (self.identity.waiting_since().is_none() && !self.identity.wants_update())
             .then_some(self.identity.stored.generation)
+    }
+
+    /// Whether the file of `part` is still in use, or still prepared as the next segment.
+    fn is_current(&self, part: &Part) -> bool {
+        match part {
+            Part::SegmentHeader(entry) | Part::Slots { entry, .. } | Part::Records { entry, .. } => {
+                self.entry_of(entry.number).or(self.next_segment.as_ref()).is_some_and(|now| now.id == entry.id)
+            }
+            Part::Identity(_) | Part::Snapshot { .. } => self.is_in_use(part.extent().0),
+        }
     }
 
     fn is_in_use(&self, file: FileId) -> bool {
@@ -195,6 +207,7 @@ impl Journal {
                 return Some(Part::Snapshot { seal, first: 0, sum: 0 });
             }
             (FileId::Segment(number), _) => self.manifest.partition_point(|entry| entry.number < number),
+            _ if self.next_segment.is_some() => return self.next_segment.map(Part::SegmentHeader),
             _ => self.manifest.len(),
         };
         self.manifest[..end].last().copied().map(Part::SegmentHeader)
@@ -207,7 +220,7 @@ impl Journal {
         }
         let part = self.scrub.part.as_ref().expect("a read belongs to a pass");
         let (file, extent) = part.extent();
-        if !self.is_in_use(file)
+        if !self.is_current(part)
             || matches!(part, Part::Identity(expected) if self.settled_generation() != Some(*expected))
         {
             return true;
@@ -338,6 +351,11 @@ impl Journal {
     pub(crate) fn repair(&mut self, now: Time, file: FileId, out: &mut Vec<Output>) {
         self.snapshots.reusable.retain(|number| FileId::Segment(*number) != file);
         self.snapshots.spares.retain(|number| FileId::Segment(*number) != file);
+        if self.next_segment.take_if(|next| next.file() == file).is_some() {
+            self.scrub.found += 1;
+            out.push(Output::Note(Note::Damaged { file }));
+            self.proceed(now, out);
+        }
         if !self.is_in_use(file) {
             return;
         }

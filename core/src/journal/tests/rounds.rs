@@ -198,3 +198,23 @@ fn a_start_syncs_records_before_their_slots_and_the_identity_last() {
         assert_eq!(reparsed, [extent]);
     }
 }
+
+#[test]
+fn the_scrubber_replaces_a_damaged_next_segment() {
+    let options = options(4, 4096);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds((1..=3).map(|index| accepted(1, index)));
+    harness.disk.write(FileId::Segment(2), 0, &[0; 3 * 4096]);
+    harness.journal.begin_scrub();
+    let mut out = Vec::new();
+    while harness.journal.scrub(&mut out).is_some() {
+        let Some(Output::Disk { op, action: DiskAction::Read { file, offset, length, .. } }) = out.pop() else {
+            panic!()
+        };
+        let read = DiskResult::Read(harness.disk.read(file, offset, length as usize).unwrap().into());
+        harness.journal.complete(harness.now, op, read, &mut out).unwrap();
+    }
+    harness.pending.extend(out.into_iter().filter(|output| matches!(output, Output::Disk { .. })));
+    harness.append_in_rounds((4..=5).map(|index| accepted(1, index)));
+    assert!(!harness.reopen(&options).recovered.has_loss());
+}
