@@ -345,6 +345,8 @@ pub struct Journal {
     identity: IdentityFile,
     stage: WriterStage,
     is_ready: bool,
+    /// Whether recovery has dropped a record as torn.
+    pub(crate) was_torn: bool,
     /// Randomness for the ids of new segments.
     pub(crate) seed: u64,
     /// Number of the last disk operation in this incarnation.
@@ -444,6 +446,7 @@ impl Journal {
             identity,
             stage: WriterStage::Unstarted,
             is_ready: false,
+            was_torn: tail.is_torn,
             seed: 0,
             last_op: 0,
             cursor: manifest

@@ -31,6 +31,8 @@ pub(super) struct Tail {
     pub(super) unsynced: Vec<(Header, Record)>,
     /// The records whose slots might not be durable.
     pub(super) unsealed: Vec<Header>,
+    /// Whether the log ends before a record that was begun.
+    pub(super) is_torn: bool,
     /// Where the next record goes. `None` if the newest file is not fit for more records.
     pub(super) next_offset: Option<u64>,
 }
@@ -132,12 +134,14 @@ struct SegmentReader<'a> {
     headers: BTreeMap<u32, Header>,
     /// Every record below this ordinal is proven to have been durable.
     durable: u32,
+    /// Whether a header with a wrong checksum directly follows a record.
+    has_broken_header: bool,
 }
 
 impl<'a> SegmentReader<'a> {
     fn new(disk: &'a mut dyn ReadDisk, nonce: DiskNonce, entry: SegmentEntry, length: u64) -> Self {
         let image = Image::new(disk, entry.file(), length);
-        Self { image, nonce, entry, slots: Vec::new(), headers: BTreeMap::new(), durable: 0 }
+        Self { image, nonce, entry, slots: Vec::new(), headers: BTreeMap::new(), durable: 0, has_broken_header: false }
     }
 
     /// Whether a record was written here. That happens only after the identity lists the segment.
@@ -156,6 +160,7 @@ impl<'a> SegmentReader<'a> {
         let last_in_a_row = (0..).map_while(|ordinal| self.headers.get(&ordinal)).last();
         let mut from = last_in_a_row.map_or(data_offset(self.entry.capacity), Header::end);
         while let Some(offset) = self.image.find(RECORD_MAGIC, from) {
+            self.has_broken_header |= offset == from && Header::decode(RECORD_MAGIC, &self.bytes_at(offset)).is_none();
             from = offset + 1;
             if let Some(header) = self.header_at(offset) {
                 // A round starts only once the previous one is durable.
@@ -183,9 +188,14 @@ impl<'a> SegmentReader<'a> {
         }
     }
 
-    fn header_at(&mut self, offset: u64) -> Option<Header> {
+    fn bytes_at(&mut self, offset: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.image.read(offset, HEADER_BYTES as u64, &mut bytes);
+        bytes
+    }
+
+    fn header_at(&mut self, offset: u64) -> Option<Header> {
+        let bytes = self.bytes_at(offset);
         self.decode(RECORD_MAGIC, &bytes).filter(|header| header.offset == offset)
     }
 
@@ -227,6 +237,7 @@ impl<'a> SegmentReader<'a> {
             let header = self.headers.get(&ordinal).copied();
             let record = header.and_then(|header| read_record(&mut self.image, &header));
             if record.is_none() && slot == Slot::Blank && ordinal >= self.durable {
+                tail.is_torn = self.has_broken_header || self.headers.range(ordinal..).next().is_some();
                 break;
             }
             let Some(header) = header else {

@@ -6,7 +6,7 @@
 
 use super::{
     Journal,
-    manifest::{self, SegmentEntry},
+    manifest::{self, LostTail, SegmentEntry},
     record::{ALIGN, HEADER_BYTES, Header, Kind, RECORD_MAGIC, Record, SLOT_BYTES, SLOT_MAGIC, footprint},
     recovery::Tail,
     segment::{SegmentHeader, data_offset, size_for, slot_offset},
@@ -193,6 +193,19 @@ impl Journal {
     pub fn close_segment(&mut self, now: Time, out: &mut Vec<Output>) {
         self.wants_roll = true;
         self.proceed(now, out);
+    }
+
+    /// Records that the torn record had been acknowledged. As after any lost tail, later records go to a new segment.
+    /// Returns false if the journal is too busy to begin with that.
+    pub(crate) fn lose_tail(&mut self, now: Time, out: &mut Vec<Output>) -> bool {
+        if self.stage != WriterStage::Running {
+            return false;
+        }
+        self.identity.stored.lost_tail = Some(LostTail { segment: self.segment().number, through: Index::MAX });
+        self.identity.record_change();
+        self.stage = WriterStage::Rolling { since: now };
+        self.proceed(now, out);
+        true
     }
 
     /// Records the end of the log, if the journal is idle and all records are sealed. No record is written afterwards.

@@ -198,7 +198,7 @@ impl Replica {
             .is_some_and(|until| commit_index >= until)
         {
             self.incomplete_log = None;
-            self.log.make_certain();
+            self.log.set_certain(true);
             self.record_commit_index(turn);
             turn.journal.bound_loss(commit_index);
             turn.note(Note::Whole);

@@ -10,7 +10,8 @@
 //! An honest disk is never accused, whatever the order or age of messages. Its starts form one chain. A sighting names
 //! one of them, and votes that were durable by then. Neither a promise nor the last index of a log shrinks without a
 //! reported loss, and the repair of a loss ends above every lost acceptance. A run without syncs is never sighted.
-//! A disk that has lost an acknowledged record without a trace counts as an old copy.
+//! A disk that has lost an acknowledged record without a trace counts as an old copy. If it has dropped a torn
+//! record, and lacks only acceptances, that record may have rotted before its seal. It then reports a loss instead.
 //!
 //! Nothing waits until a sighting is durable. After a crash the witness has an older one, which is still true.
 //!
@@ -21,7 +22,7 @@
 //! echo it gets the link, and is judged like any start. If it is admitted, the earlier process is superseded, so this
 //! witness never counts the votes of both.
 
-use super::{Replica, turn::Turn};
+use super::{Replica, commit::IncompleteLog, turn::Turn};
 use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, Output},
@@ -95,7 +96,18 @@ impl Replica {
         if may_be_clone || self.links.voter(hello.node) != Some(hello.nonce) {
             return turn.note(Note::RefusedLink { peer: hello.node, why });
         }
-        self.stop_with_fault(Fault::Refused { by: hello.node, why });
+        let (with_loss, lineage) =
+            (RecoveredVotes { last: Index::MAX, ..self.copies.recovered }, &turn.journal.identity().lineage);
+        let seen = hello.lineage.sighting(self.me, self.links.nonce());
+        let lacks_more = seen.is_none_or(|seen| lineage.conflict(self.incarnation, with_loss, seen).is_some());
+        if lacks_more || !turn.journal.was_torn || self.is_leader_or_candidate() {
+            self.stop_with_fault(Fault::Refused { by: hello.node, why });
+        } else if turn.journal.lose_tail(turn.now, turn.out) {
+            // The next `Hello` reports the loss.
+            self.copies.recovered = with_loss;
+            self.incomplete_log = IncompleteLog::new(Index::MAX, &mut self.log);
+            self.log.set_certain(false);
+        }
     }
 
     // ---- Witnessing.

@@ -466,10 +466,10 @@ impl Log {
         Some(PromiseEntry { index, accepted, omitted, committed, unknown: unknown.map(|unknown| *unknown), certain })
     }
 
-    /// Marks every entry as `certain`, because the repair of the log is finished.
-    pub fn make_certain(&mut self) {
+    /// Marks every entry as `certain` or not, when a repair of the log ends or begins.
+    pub fn set_certain(&mut self, certain: bool) {
         for entry in &mut self.entries {
-            entry.certain = true;
+            entry.certain = certain;
         }
     }
 
