@@ -36,7 +36,8 @@ fn every_committed_scenario_passes_and_every_line_has_an_effect() {
         let name = file.file_name().expect("the path has a file name").to_string_lossy().into_owned();
         let text = fs::read_to_string(&file).expect("readable file");
         let scenario: Scenario = text.parse().unwrap_or_else(|error| panic!("{name}: {error}"));
-        assert_eq!(scenario.expect, Expect::Ok, "{name}: a committed scenario must expect no violation");
+        let is_open = file.parent().is_some_and(|folder| folder.ends_with("open"));
+        assert_eq!(scenario.expect != Expect::Ok, is_open, "{name}: exactly the scenarios in open/ expect a violation");
         assert!(text.lines().filter(|line| line.starts_with('#')).count() >= 3, "{name} lacks a description");
         let outcome = world::run(&scenario);
         let mismatch = expectation_mismatch(&scenario, &outcome);
