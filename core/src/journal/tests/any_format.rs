@@ -80,7 +80,8 @@ impl History {
         match has(&self.acknowledged) {
             false if may_be_shorter && has(&self.acknowledged_at_identity) => Ok(false),
             false => Err("a record is lost in silence"),
-            true => Ok(true),
+            // The loss of another file may cover the missing records, until that file comes back.
+            true => Ok(!(may_be_shorter && recovered.has_loss())),
         }
     }
 
