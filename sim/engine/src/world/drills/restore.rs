@@ -147,9 +147,10 @@ fn lease_times(store: &Store, lease: LeaseId) -> Option<(Span, Span)> {
 /// One pair of flags per lease, in order. The flags say which of the two users in `TENANTS` may use that lease.
 pub(super) fn lease_users(store: &Store) -> Vec<[bool; 2]> {
     // Only the verdict on an empty lease shows its owner.
-    let (mut store, delete) = (store.clone(), Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false });
+    // Low limits may refuse a deletion of all keys at once.
+    let (keys, mut store) = (Vec::from_iter(store.iter().map(|pair| pair.key.to_vec())), store.clone());
     let at = ApplyContext { index: Index::ZERO, position: 0, log_time: Time::ZERO, caller: Default::default() };
-    store.apply(&at, &encode(&[delete]), &mut Vec::new());
+    keys.iter().for_each(|key| store.apply(&at, &encode(&[Operation::delete(key)]), &mut Vec::new()));
     let may_use = |lease, client| {
         let request = encode(&[Operation::Revoke { lease }]);
         store.authorize(certified(client).borrowed(), Action::Request(&request)).is_ok()
