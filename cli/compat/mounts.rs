@@ -86,6 +86,7 @@ fn following_the_doctors_advice_fixes_a_full_disk() {
     advised.cluster.kill(0);
     let finding = advised.finding(0, "it does not answer (connection refused)");
     advised.follow(&finding);
+    fill_half_a_segment(&advised.cluster);
     let finding = advised.finding(0, "its disk is full");
     assert!(finding.contains("delete other files on the disk"), "{finding}");
     fs::remove_file(filler).unwrap();
@@ -104,6 +105,7 @@ fn member_starts_on_a_full_or_read_only_disk_and_recovers() {
 
     let filler = disk.fill();
     cluster.start_member(0);
+    fill_half_a_segment(&cluster);
     eventually("the member logs the problem", || cluster.log(0).contains("its disk is full"));
     assert_eq!(cluster.ios(&["get", "a", "--read", "stale"]), "1\n");
     let found = doctor(&cluster);
@@ -223,4 +225,11 @@ fn member_starts_as_soon_as_its_host_name_resolves() {
     fs::write(&hosts, format!("127.0.0.1 localhost\n{} late.invalid\n", unique_loopback_address())).unwrap();
     eventually("the member leads", || cluster.status(0).is_some_and(|status| status.leader.is_some()));
     assert_eq!(member.stop(Signal::TERM).0, Some(0));
+}
+
+/// A start needs no space. The next segment does, which is created when half of 2 MiB is used.
+fn fill_half_a_segment(cluster: &Cluster) {
+    for _ in 0..12 {
+        cluster.ios(&["put", "padding", &"x".repeat(100_000)]);
+    }
 }
