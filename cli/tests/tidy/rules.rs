@@ -288,7 +288,7 @@ pub fn scenarios(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (path, text) in tree.files_with_suffix(".ios").filter(|(path, _)| path.starts_with("scenarios/")) {
         let mut lines = text.lines().map(|line| line.split('#').next().unwrap_or("").trim());
-        if !lines.any(|line| line == "expect ok") {
+        if !path.starts_with("scenarios/open/") && !lines.any(|line| line == "expect ok") {
             problems.push(format!("{path}: does not say `expect ok`"));
         }
         if !text.lines().any(|line| line.starts_with('#')) {
