@@ -156,7 +156,7 @@ pub(super) struct Snapshots {
     pub(super) obsolete_ops: Vec<(OpId, FileId)>,
     /// Files to remove, in this order.
     pub(super) to_remove: VecDeque<FileId>,
-    /// Leftovers that are newer than a damaged or absent snapshot. If the identity is outdated, one has the only copy of the
+    /// Leftovers that are newer than any intact snapshot. If the identity is outdated, one has the only copy of the
     /// state. They stay until there is a state for a new snapshot.
     pub(super) kept: Vec<FileId>,
     /// Block reads in progress: the operation, the snapshot, and the block's number.
