@@ -229,7 +229,12 @@ fn member_starts_as_soon_as_its_host_name_resolves() {
 
 /// A start needs no space. The next segment does, which is created when half of 2 MiB is used.
 fn fill_half_a_segment(cluster: &Cluster) {
-    for _ in 0..12 {
-        cluster.ios(&["put", "padding", &"x".repeat(100_000)]);
+    let value = "x".repeat(100_000);
+    cluster.ios(&["put", "padding", &value]);
+    for _ in 0..11 {
+        // A single member takes no more writes once it has found its disk full.
+        if !cluster.command(&["put", "padding", &value, "--timeout", "5s"]).output().unwrap().status.success() {
+            break;
+        }
     }
 }
