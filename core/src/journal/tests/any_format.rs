@@ -69,7 +69,10 @@ impl History {
         let has = |records: &BTreeMap<u64, u64>| records.iter().all(|(at, round)| accounts_for(recovered, *at, *round));
         let is_changed = |file: &FileId| damaged.files.get(file) != self.disk.files.get(file);
         // The identity goes back, and nothing that was written after it is left.
-        if gone_back.contains(&FileId::Identity) && self.written_last.iter().all(is_changed) {
+        // An earlier fault may have put its old content into another file, so any fault can bring that back.
+        let identity = |disk: &Disk| crate::journal::identity_of(&disk.files[&FileId::Identity]);
+        let is_older = gone_back.contains(&FileId::Identity) || identity(damaged) != identity(&self.disk);
+        if is_older && self.written_last.iter().all(is_changed) {
             return Ok(false);
         }
         if recovered.identity.promised < self.promised {
