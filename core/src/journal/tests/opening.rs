@@ -446,16 +446,19 @@ fn another_node_or_configuration_is_refused() {
 fn a_start_with_an_outdated_identity_keeps_the_only_snapshot() {
     let options = options(32, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
-    harness.snapshot(1);
-    let (old, mut out) = (harness.disk.files[&FileId::Identity].clone(), Vec::new());
-    harness.draft_snapshot(2);
-    harness.settle();
-    harness.journal.write_block(b"state", &mut out);
-    harness.pending.extend(out);
-    harness.settle();
-    assert!(!is_snapshot_superseded(&mut harness.disk));
-    harness.journal.seal_snapshot();
-    harness.settle();
+    let mut old = Rc::default();
+    for index in 1..=2 {
+        old = harness.disk.files[&FileId::Identity].clone();
+        harness.draft_snapshot(index);
+        harness.settle();
+        let mut out = Vec::new();
+        harness.journal.write_block(b"state", &mut out);
+        harness.pending.extend(out);
+        harness.settle();
+        assert!(!is_snapshot_superseded(&mut harness.disk));
+        harness.journal.seal_snapshot();
+        harness.settle();
+    }
     harness.disk.files.insert(FileId::Identity, old);
     assert!(is_snapshot_superseded(&mut harness.disk));
     harness = harness.reopen(&options);
