@@ -15,6 +15,7 @@ mod failing;
 mod failover_command;
 mod floors;
 mod overview;
+mod pairs;
 mod planted;
 mod planted_command;
 mod report;
@@ -82,8 +83,9 @@ enum Command {
         #[arg(required = true)]
         files: Vec<PathBuf>,
     },
-    /// Show the coverage of JSON reports: the share of seeds in which each oracle checks something, and the situations
-    /// and counters that no run reached; succeeds if every oracle has its minimum share and everything was reached
+    /// Show the coverage of JSON reports: the share of seeds in which each oracle checks something, and the situations,
+    /// counters and pairs of features that no run reached; succeeds if every oracle has its minimum share and
+    /// everything was reached
     Covers {
         /// The JSON reports to read
         #[arg(required = true)]
@@ -297,7 +299,8 @@ fn merge(files: &[PathBuf]) -> Result<u8, String> {
 fn covers(files: &[PathBuf]) -> Result<u8, String> {
     let reports = read_reports(files)?;
     let (shares, reaches_floors) = floors::table(&reports);
-    print(&shares);
+    let (pairs, have_pairs_met) = pairs::table(&reports);
+    print(&(shares + &pairs));
     let missed = report::uncovered(&reports);
     for (name, about) in &missed {
         print(&format!("never reached: {name:<24}{}\n", about.trim()));
@@ -305,7 +308,7 @@ fn covers(files: &[PathBuf]) -> Result<u8, String> {
     if missed.is_empty() {
         print("every situation and every counter was reached\n");
     }
-    Ok(if missed.is_empty() && reaches_floors { EXIT_OK } else { EXIT_VIOLATION })
+    Ok(if missed.is_empty() && reaches_floors && have_pairs_met { EXIT_OK } else { EXIT_VIOLATION })
 }
 
 fn list() -> String {

@@ -136,6 +136,7 @@ pub struct Summary {
     /// the runs, events or reads that the model does not cover for that reason.
     pub counters: BTreeMap<String, u64>,
     /// The number of runs that reached each situation, by the name of its [`iosdb_sim::internals::coverage::Mark`].
+    /// Also the number of runs in which two features met, as `ONE+OTHER`.
     #[serde(default)]
     pub marks: BTreeMap<String, u64>,
     /// Histograms of the times of failovers, in hundredths of an election timeout.
@@ -193,7 +194,7 @@ impl Summary {
             operations: campaign.operations,
             violations,
             counters: counters.chain(sent).chain(checks).chain(checked_runs).chain(steps).chain(outside).collect(),
-            marks: campaign.coverage.iter().collect(),
+            marks: campaign.coverage.iter().chain(campaign.pairs.iter()).collect(),
             failovers: campaign.failovers.clone(),
             seeds: format!("{}..{}", seeds.start, seeds.end),
             shard: format!("{}/{}", shard.index, shard.of),

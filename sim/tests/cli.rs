@@ -157,6 +157,10 @@ fn situations_that_no_report_has_reached_are_listed() {
     }
     std::fs::write(folder.join("all.json"), all.to_string()).unwrap();
     check(folder, &["covers", "all.json"], 0, "every situation and every counter was reached");
+    let mut apart = all.clone();
+    apart["marks"]["rot+undo"] = 0.into();
+    std::fs::write(folder.join("apart.json"), apart.to_string()).unwrap();
+    check(folder, &["covers", "apart.json"], 1, "never met: rot+undo");
     all["counters"]["runs_check_availability"] = 27.into();
     std::fs::write(folder.join("rare.json"), all.to_string()).unwrap();
     check(folder, &["covers", "rare.json"], 1, "67.5 %   70.0 %  TOO RARE");

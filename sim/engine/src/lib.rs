@@ -53,7 +53,10 @@ pub mod internals {
         pub use crate::choice::{Chooser, Stream, mix};
     }
     pub mod coverage {
-        pub use crate::coverage::{Mark, all};
+        pub use crate::coverage::{
+            Mark, all,
+            features::{SENSELESS_PAIRS, pair_names},
+        };
     }
     pub mod diagram {
         pub use crate::diagram::{

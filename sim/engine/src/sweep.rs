@@ -5,7 +5,7 @@
 
 use crate::{
     choice::{Chooser, Stream, mix},
-    coverage::CoverageCounts,
+    coverage::{CoverageCounts, features::PairCounts},
     failover::FailoverTimes,
     generator::{Profile, generate},
     ghost::refinement::StepCounts,
@@ -76,6 +76,7 @@ pub struct Campaign {
     pub counters: Counters,
     /// For each situation, the number of runs that reached it.
     pub coverage: CoverageCounts,
+    pub pairs: PairCounts,
     pub sent: MessageCounts,
     pub checks: Checks,
     /// For each oracle, the number of runs in which it checked something.
@@ -97,6 +98,7 @@ impl Campaign {
         self.operations += outcome.operations;
         self.counters.merge(&outcome.counters);
         self.coverage.add(&outcome.marks);
+        self.pairs.add(outcome);
         self.sent.merge(&outcome.sent);
         self.checks.add(&outcome.checks);
         self.checked_runs.count_run(&outcome.checks);
@@ -111,6 +113,7 @@ impl Campaign {
         self.operations += other.operations;
         self.counters.merge(&other.counters);
         self.coverage.merge(&other.coverage);
+        self.pairs.merge(&other.pairs);
         self.sent.merge(&other.sent);
         self.checks.add(&other.checks);
         self.checked_runs.add(&other.checked_runs);

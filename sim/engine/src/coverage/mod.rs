@@ -15,6 +15,7 @@
 //! In the descriptions below, the *stable members* are those whose faults end (they are *healed*), and which must then
 //! make progress. A *claim* is a client's hold on a lock, on a permit of a semaphore, or on leadership in an election.
 
+pub(crate) mod features;
 mod kinds;
 pub(crate) mod limits;
 pub(crate) mod lowered;
@@ -64,6 +65,22 @@ marks! {
     WindowFull = "window_full",
     /// A member defers executing a large batch until its pending messages and writes have been issued.
     ExecutesLater = "executes_later",
+    /// A native client gets the answer to an operation of the workload.
+    NativeAnswered = "native_answered",
+    /// A client with random requests gets an answer.
+    RandomAnswered = "random_answered",
+    /// A bank client gets an answer.
+    BankAnswered = "bank_answered",
+    /// A gateway answers an etcd call.
+    EtcdAnswered = "etcd_answered",
+    /// A write of a load is answered.
+    LoadAnswered = "load_answered",
+    /// A native client gets an answer while authentication is on.
+    Authenticated = "authenticated",
+    /// The cluster of the run starts from a backup.
+    RestoredStart = "restored_start",
+    /// A request that applies an undo is answered.
+    UndoApplied = "undo_applied",
     /// A key changes between the plan of an undo and its write.
     UndoConflict = "undo_conflict",
     /// A request that applies an undo is sent again, for example after an unknown outcome.
@@ -269,6 +286,7 @@ impl Coverage {
 
     /// Records that the gateway has answered a call of the etcd method at `path`.
     pub fn record_method(&mut self, path: &str) {
+        self.insert(Mark::EtcdAnswered);
         self.set(FIRST_METHOD + METHODS.iter().position(|other| *other == path).expect("the method is served"));
     }
 

@@ -1,7 +1,7 @@
 //! Formats the members' disks, empty or with the state of a backup.
 
 use super::{World, users::SETUP};
-use crate::{choice::Stream, outcome::Counter, subject::AnyService};
+use crate::{choice::Stream, coverage::Mark, outcome::Counter, subject::AnyService};
 use iosdb_core::{
     CallerRef, Configuration, DiskAction, DiskNonce, Index, NodeId, Time,
     backup::{Origin, RESTORE_GAP, Restoration, RestoredLeases},
@@ -60,6 +60,7 @@ impl World {
     /// executes the entry that starts a restored cluster.
     pub(super) fn observe_start(&mut self, origin: Origin) {
         if let Origin::Started { index, first } = origin {
+            self.outcome.marks.insert(Mark::RestoredStart);
             self.ghost().record_restored_start(index, first);
         }
     }

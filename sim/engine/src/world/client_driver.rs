@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     choice::Stream,
+    coverage::sometimes,
     oracle::Oracle,
     outcome::Counter,
     scenario::{Cluster, MessageKind, Operation, Reach, event::Subject},
@@ -624,6 +625,7 @@ impl World {
             }
         }
         let (number, origin) = (record.number, record.origin);
+        sometimes!(self.outcome, NativeAnswered, is_done && origin == Origin::Workload);
         let recorded = match &self.subject {
             None => history_outcome(&self.history.operations()[position].request, &outcome),
             Some(_) => Some(subject_history_outcome(&outcome)),
@@ -659,6 +661,7 @@ impl World {
     /// Called when an operation has ended, with any outcome. Schedules the lines of the scenario's plan that are
     /// triggered by the end of this operation. Also schedules the client's next operation.
     pub(super) fn after_operation(&mut self, client_id: u8, number: u32, origin: Origin, is_done: bool) {
+        sometimes!(self.outcome, LoadAnswered, is_done && origin == Origin::Load);
         let now = self.now();
         for line in self.plan.on_operation_end(client_id, number) {
             self.queue.put(now, Class::Ready, Scheduled::Line { line, it: None });

@@ -6,7 +6,7 @@
 //! operation.
 
 use super::{Phase, World, event_queue::Class, scheduled::Scheduled};
-use crate::{choice::Stream, store_model::RandomRequests, subject::Random};
+use crate::{choice::Stream, coverage::sometimes, store_model::RandomRequests, subject::Random};
 use iosdb_core::{
     ConnectionId, LeaseId, Revision, Span,
     client::{ClientInput, ClientOutput, ExecutionMode, OperationId, Outcome},
@@ -160,6 +160,12 @@ impl World {
     pub(super) fn end_store_request(&mut self, client_id: u8, output: &ClientOutput) -> bool {
         let ClientOutput::Complete { operation: OperationId(id @ FIRST_ID..), outcome } = output else { return false };
         self.on_undo_outcome(client_id, id - FIRST_ID, outcome);
+        if let Outcome::Done { .. } = outcome {
+            let is_random = self.sends_random_requests(client_id);
+            sometimes!(self.outcome, RandomAnswered, is_random);
+            sometimes!(self.outcome, BankAnswered, !is_random && client_id < self.scenario.workload.bank_clients);
+            sometimes!(self.outcome, Authenticated, self.model_check.model.state().users.status.is_enabled);
+        }
         if let Outcome::Done { reply, .. } = outcome
             && self.sends_random_requests(client_id)
             && let Ok(Reply::Outcomes(outcomes)) = Reply::decode(reply)

@@ -117,6 +117,7 @@ impl World {
         };
         let is_page_done = undo.applier.request().is_none();
         if is_applying && is_page_done {
+            self.outcome.marks.insert(Mark::UndoApplied);
             undo.applier.steps().for_each(|step| self.check_reported_step(step, undo.planner.scope()));
         }
         if result.is_ok() && (!is_page_done || undo.planner.cursor().is_some()) {
