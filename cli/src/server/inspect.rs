@@ -55,6 +55,7 @@ pub fn problems(data: &Path) -> Result<Vec<String>, CommandError> {
 struct DataDirectory {
     /// The slots of the identity file that hold a damaged copy of the identity.
     damaged_slots: Vec<usize>,
+    segments_with_damaged_copies: Vec<FileId>,
     /// Whether `ios recover seal` has sealed the directory, so that its member never votes again.
     is_sealed: bool,
     /// Whether the genesis file, which holds the cluster's first configuration, is damaged.
@@ -102,14 +103,16 @@ impl DataDirectory {
         }
         let identity = identity.map_err(disk_error)?;
         let options = JournalOptions::default();
-        let (_, recovered) =
+        let (journal, recovered) =
             Journal::open(identity.node, identity.genesis, options, &mut unsealed).map_err(disk_error)?;
         let can_rebuild_snapshot =
             recovered.snapshot.is_none() && replay_from_start(&mut unsealed, |_, _| {}).is_some();
+        let segments_with_damaged_copies = journal.segments_with_damaged_copies(&mut unsealed);
         let is_sealed = unsealed.is_sealed();
         let has_damaged_genesis = directory.has_damaged_genesis(&identity);
         Ok(Self {
             damaged_slots: identity_damage,
+            segments_with_damaged_copies,
             is_sealed,
             has_damaged_genesis,
             can_rebuild_snapshot,
@@ -157,6 +160,10 @@ impl DataDirectory {
         }
         if self.recovered.has_loss() {
             problems.push(format!("log: incomplete, but the lost records cannot be identified; {remedy}"));
+        } else {
+            for file in &self.segments_with_damaged_copies {
+                problems.push(format!("{file}: a copy of a header is damaged; the running member replaces the file"));
+            }
         }
         if let Some(index) = divergence {
             problems.push(format!(

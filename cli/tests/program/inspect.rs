@@ -54,6 +54,14 @@ fn a_corrupt_record_is_reported_until_a_peer_has_repaired_it() {
 
     let (file, offset) = find(&data.join("log"), b"a-value-to-be-found");
     let mut bytes = fs::read(&file).unwrap();
+    // The second copy of the segment's header, and the first slot.
+    for spare in [4096, 8192] {
+        bytes[spare] ^= 1;
+        fs::write(&file, &bytes).unwrap();
+        let (code, text) = ios(&["fsck"], &data);
+        assert!(code == 8 && text.contains("a copy of a header is damaged"), "{code} {text}");
+        bytes[spare] ^= 1;
+    }
     bytes[offset] ^= 1;
     fs::write(&file, bytes).unwrap();
     let (code, text) = ios(&["fsck"], &data);

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     ids::{Index, OpId},
-    interface::{DiskAction, DiskResult, FileId, Note, Output},
+    interface::{DiskAction, DiskResult, FileId, Note, Output, ReadDisk},
     time::{Span, Time},
 };
 use alloc::{collections::BTreeSet, vec::Vec};
@@ -290,6 +290,27 @@ impl Journal {
                 Ok(Part::of_segment(entry, rest.to_vec(), next, hash))
             }
         }
+    }
+
+    /// The segments of a journal that has just been opened in which a header or a sealed slot is damaged. Recovery does
+    /// not report that as long as the other copy is intact.
+    pub fn segments_with_damaged_copies(&self, disk: &mut dyn ReadDisk) -> Vec<FileId> {
+        let mut check = |entry: &SegmentEntry| {
+            // The recovered tail may have no slots yet.
+            let sealed = self.identity.stored.segments.iter().find(|sealed| sealed.number == entry.number);
+            let mut rest = Some(Part::SegmentHeader(SegmentEntry { is_closed: true, ..*sealed.unwrap_or(entry) }));
+            while let Some(part) = rest {
+                let (file, Range { start, end }) = part.extent();
+                let bytes = disk.read(file, start, (end - start) as usize).map_err(|_| Mismatch)?;
+                require(bytes.len() as u64 == end - start)?;
+                rest = match self.check(&part, &bytes.into())? {
+                    Some(Part::Records { entry, next, hash, .. }) => Part::of_segment(entry, Vec::new(), next, hash),
+                    rest => rest,
+                };
+            }
+            Ok::<(), Mismatch>(())
+        };
+        self.manifest.iter().filter(|entry| check(entry).is_err()).map(SegmentEntry::file).collect()
     }
 
     fn check_slots(
