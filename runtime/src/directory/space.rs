@@ -25,6 +25,8 @@ impl Directory {
             && let Err(error) = perform([Step::Write(path, format!("{space}\n").into()), Step::Sync(self.path.clone())])
         {
             tracing::warn!("the next start measures the disk space anew: {error}");
+            // A volume that has no room for this file says nothing about the member's usual space.
+            return Ok(Some(if recorded.is_none() { round_down(total) } else { space }));
         }
         Ok(Some(space))
     }
