@@ -375,8 +375,8 @@ fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
     missing.retain(|node| !subject.members.iter().any(|other| other.node == Some(*node) && has_own_finding(other)));
     missing.retain(|node| !addresses::explains_missing_link(subject, *node));
     (!missing.is_empty()).then(|| {
-        let next_step =
-            "start them if they are stopped; if they run, check the network and firewalls between the peer ports";
+        let next_step = "start them if they are stopped; if they run, check the network and firewalls between the peer \
+            ports (if its log says that the data of a peer differs, follow `ios recover --help` instead)";
         (format!("it has no link to {}", names(&missing)), next_step.into())
     })
 }
