@@ -9,7 +9,7 @@
 use super::{Identity, identity, snapshot::Draft};
 use crate::{
     configuration::Configuration,
-    ids::{DiskNonce, Incarnation, Index, NodeId, View},
+    ids::{DiskNonce, Index, NodeId},
     interface::DiskAction,
     service::hash_words,
 };
@@ -51,16 +51,7 @@ impl RestoreFormatter {
         block_bytes: u32,
     ) -> (Self, DiskAction) {
         let nonce = DiskNonce(u128::from(origin) << 64 | u128::from(random));
-        let identity = Identity {
-            node,
-            nonce,
-            incarnation: Incarnation(0),
-            promised: View::ZERO,
-            genesis: genesis_hash(configuration.genesis_hash(), nonce),
-            bootstrapped: None,
-            entered: None,
-            lineage: Default::default(),
-        };
+        let identity = Identity::blank(node, nonce, genesis_hash(configuration.genesis_hash(), nonce));
         let (draft, create) = Draft::begin(&identity, index, (state_hash, 0), block_bytes, None);
         (Self { identity, draft }, create)
     }

@@ -187,6 +187,11 @@ pub struct Identity {
 }
 
 impl Identity {
+    fn blank(node: NodeId, nonce: DiskNonce, genesis: u64) -> Self {
+        let (incarnation, promised, lineage) = (Incarnation(0), View::ZERO, Lineage::default());
+        Self { node, nonce, incarnation, promised, genesis, bootstrapped: None, entered: None, lineage }
+    }
+
     /// Whether `hash` identifies the initial configuration for which the disk was formatted.
     pub fn has_genesis(&self, hash: u64) -> bool {
         self.genesis == hash || bootstrap::is_restored(self.genesis, hash, self.nonce)
@@ -315,17 +320,7 @@ fn format_actions(
     genesis: u64,
     bootstrapped: Option<(ClusterId, Vec<DiskNonce>)>,
 ) -> Vec<DiskAction> {
-    let (incarnation, promised) = (Incarnation(0), View::ZERO);
-    let identity = Identity {
-        node,
-        nonce,
-        incarnation,
-        promised,
-        genesis,
-        bootstrapped,
-        entered: None,
-        lineage: Lineage::default(),
-    };
+    let identity = Identity { bootstrapped, ..Identity::blank(node, nonce, genesis) };
     Vec::from([identity::create(identity, None)])
 }
 

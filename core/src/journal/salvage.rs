@@ -15,9 +15,8 @@ use super::{
 };
 use crate::{
     batch::Batch,
-    ids::{Incarnation, Index, View},
+    ids::Index,
     interface::{DiskAction, DiskError, FileId, ReadDisk},
-    lineage::Lineage,
 };
 use alloc::vec::Vec;
 
@@ -145,17 +144,8 @@ pub fn guess_identity(disk: &mut dyn ReadDisk, genesis: u64) -> Option<(Identity
             }
         }
     }
-    let ((node, nonce), incarnation, promised) = (owner?, Incarnation(0), View::ZERO);
-    let identity = Identity {
-        node,
-        nonce,
-        incarnation,
-        promised,
-        genesis,
-        bootstrapped: None,
-        entered: None,
-        lineage: Lineage::default(),
-    };
+    let (node, nonce) = owner?;
+    let identity = Identity::blank(node, nonce, genesis);
     let DiskAction::Create { head, .. } = identity::create(identity.clone(), newest) else {
         unreachable!("it creates a file")
     };
