@@ -302,9 +302,14 @@ impl Replica {
     /// Asks `peer` for chosen batches that are missing here, unless a request is in progress. In thrifty mode, where
     /// the leader sends each proposal to only one quorum, another member may be asked: see [`Replica::next_in_ring`].
     pub(super) fn fetch_if_missing(&mut self, turn: &mut Turn, peer: NodeId) {
+        self.fetch_up_to(turn, peer, self.commits.highest_chosen);
+    }
+
+    /// `last` need not be chosen, because a peer sends only committed batches.
+    pub(super) fn fetch_up_to(&mut self, turn: &mut Turn, peer: NodeId, last: Index) {
         let needs_repair_target =
             self.incomplete_log.as_ref().is_some_and(|incomplete| incomplete.repair_target.is_none());
-        let needs_fetch = self.lacks_batches() || needs_repair_target;
+        let needs_fetch = last > self.log.commit_index() || needs_repair_target;
         // Fetched batches are journalled, so a replica postpones the fetch while its disk has a backlog.
         if self.commits.fetch.is_some() || !needs_fetch || self.is_snapshot_arriving() || self.is_backlogged(turn) {
             return;
@@ -313,7 +318,7 @@ impl Replica {
             return;
         }
         let from = self.log.commit_index().next();
-        let to = self.last_fetchable(turn, self.commits.highest_chosen.max(from));
+        let to = self.last_fetchable(turn, last.max(from));
         if to < from {
             return;
         }

@@ -72,10 +72,10 @@ impl Replica {
     /// check allows a distance of two windows from the commit index to `index`, because with `implicit_commit` even an
     /// up-to-date follower can be that far behind. The disk sets a limit too.
     #[inline]
-    pub(super) fn is_too_far_behind(&self, index: Index, commit_index: Index) -> bool {
+    pub(super) fn is_too_far_behind(&self, index: Index) -> bool {
         self.log.memory_bytes() > 2 * self.options.limits.log_memory_bytes as u64
             && (self.is_snapshot_arriving() || index > self.log.commit_index().plus(2 * self.configuration.window()))
-            || self.is_gap_too_large(index, commit_index)
+            || self.is_gap_too_large(index)
     }
 
     /// Starts to read evicted batches from `first` to at most `last`, to answer a request of `peer`.

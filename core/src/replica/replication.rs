@@ -361,7 +361,7 @@ impl Replica {
         // of the node's own views.
         let is_view_acceptable = view == self.promised || view > self.promised && view.node != self.me;
         let is_within_gap = self.log.is_within_gap(index, self.options.limits.log_gap_entries);
-        let is_in_range = is_within_gap && index > self.log.base() && !self.is_too_far_behind(index, commit_index);
+        let is_in_range = is_within_gap && index > self.log.base() && !self.is_too_far_behind(index);
         if !is_view_acceptable || !is_in_range || self.is_disk_behind(turn, view, index, commit_index) {
             self.decline_proposal(turn, from, view, index, commit_index);
             return false;
@@ -408,7 +408,7 @@ impl Replica {
             return turn.ignore(Ignored::Impostor);
         }
         let gap = self.options.limits.log_gap_entries;
-        let is_too_far_behind = index > self.log.base() && self.is_too_far_behind(index, commit_index);
+        let is_too_far_behind = index > self.log.base() && self.is_too_far_behind(index);
         if turn.at_limit(Limit::LogGapEntries, !self.log.is_within_gap(index, gap)) || is_too_far_behind {
             self.observe_view(turn, from, view);
             self.learn_commit_index(turn, view, commit_index);
@@ -416,7 +416,8 @@ impl Replica {
             // is wider than `gap`, so every index up to `index - gap` is chosen.
             let window = if is_too_far_behind { self.configuration.window() } else { gap as u64 };
             self.commits.note_chosen(index.minus(window));
-            self.fetch_if_missing(turn, view.node);
+            let needed = if self.is_gap_too_large(index) { index.minus(1) } else { Index::ZERO };
+            self.fetch_up_to(turn, view.node, needed.max(self.commits.highest_chosen()));
             return turn.ignore(Ignored::OutOfRange);
         }
         if index <= self.log.base() {

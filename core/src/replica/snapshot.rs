@@ -412,12 +412,15 @@ impl Replica {
         turn.journal.log_bytes() >= if is_copied { limit } else { limit / 2 } && turn.journal.can_shorten_log(applied)
     }
 
-    /// Whether the chosen batches between the end of the log and a proposal at `index` may not fit on the disk. They
-    /// must then be fetched first: no snapshot could drop the proposal's segment, or a later one, until all are here.
+    /// Whether the batches from the first missing one to a proposal at `index` may not fit on the disk. The gap
+    /// must then be closed first: until then, no snapshot could drop the proposal's segment or a later one.
+    ///
+    /// That is live: the leader repeats its lowest unchosen proposal, and all batches below it can be fetched.
     #[inline]
-    pub(super) fn is_gap_too_large(&self, index: Index, commit_index: Index) -> bool {
-        let chosen = commit_index.min(index).max(index.minus(self.configuration.window()));
-        let bytes = chosen.0.saturating_sub(self.log.last().0).saturating_mul(self.options.max_batch_bytes as u64);
+    pub(super) fn is_gap_too_large(&self, index: Index) -> bool {
+        let has_gap = self.commits.known_commit_index(&self.log) > self.log.commit_index();
+        let present = if has_gap { self.log.commit_index() } else { self.log.last() };
+        let bytes = index.0.saturating_sub(present.next().0).saturating_mul(self.options.max_batch_bytes as u64);
         self.options.journal.log_bytes.is_some_and(|limit| bytes > limit / 2)
     }
 
