@@ -315,6 +315,10 @@ impl Coverage {
         limits::covered(scenario).for_each(|number| self.set(FIRST_LIMIT + number));
     }
 
+    pub fn merge(&mut self, other: &Coverage) {
+        self.0.iter_mut().zip(other.0).for_each(|(word, other_word)| *word |= other_word);
+    }
+
     pub fn contains(&self, mark: Mark) -> bool {
         self.has(mark as usize)
     }

@@ -5,8 +5,8 @@
 //! view resets many counters, so members are audited during the run too, and not only at its end. The other checks
 //! compare a member with the ghost at that member's own index and epoch, so they do not depend on the member's lag.
 
-use super::{World, client_driver::OPERATOR, model_check::ModelCheck};
-use crate::{choice::Stream, ghost::Ghost, oracle::Oracle, subject::AnyService};
+use super::{World, client_driver::OPERATOR};
+use crate::{choice::Stream, ghost::Ghost, oracle::Oracle, oracles::model_check::ModelCheck, subject::AnyService};
 use iosdb_core::{
     ConnectionId, Input, Node, NodeId, Options, Output, ReadDisk,
     audit::{self, AuditResult},
@@ -74,8 +74,8 @@ impl World {
         self.outcome.checks.count(Oracle::Audit);
         let files = process.disk.files().expect("a simulated disk can be listed");
         let files: Vec<_> = files.into_iter().map(|(file, _)| file).collect();
-        let result = node.audit(&files).and_then(|()| audit_report(node, ghost, &self.model_check, &config.options));
-        match result.and_then(|()| audit_offered_snapshot(node, &self.model_check)) {
+        let result = node.audit(&files).and_then(|()| audit_report(node, ghost, &self.oracles.model, &config.options));
+        match result.and_then(|()| audit_offered_snapshot(node, &self.oracles.model)) {
             Ok(()) => self.check_requested_changes(id),
             Err(problem) => self.report_violation(Oracle::Audit, format!("{id}: {problem}")),
         }

@@ -1,7 +1,7 @@
 //! Formats the members' disks, empty or with the state of a backup.
 
 use super::{World, users::SETUP};
-use crate::{choice::Stream, coverage::Mark, outcome::Counter, subject::AnyService};
+use crate::{choice::Stream, coverage::Mark, oracles::Kind, outcome::Counter, subject::AnyService};
 use iosdb_core::{
     CallerRef, Configuration, DiskAction, DiskNonce, Index, NodeId, Time,
     backup::{Origin, RESTORE_GAP, Restoration, RestoredLeases},
@@ -41,7 +41,7 @@ impl World {
         let state = self.state_of(service, configuration);
         let restored = state.clone().prepare_restore(RestoredLeases::Keep);
         if self.scenario.workload.users {
-            self.model_check.begin_with(restored.applied(), &setup);
+            self.emit(Kind::Restored { index: restored.applied(), requests: &setup });
         }
         self.ghost().begin_from_backup(restored.applied(), restored.log_time(), restored.state_hash());
         state

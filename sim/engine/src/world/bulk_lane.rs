@@ -6,6 +6,7 @@
 //! connection has a new outbox, and everything in the old one is lost.
 
 use super::{World, event_queue::Class, network::MessageKey, resources::message_bytes, scheduled::Scheduled};
+use crate::oracles::Kind;
 use iosdb_core::{
     Input, NodeId, Options, Time,
     message::PeerMessage,
@@ -77,9 +78,9 @@ impl World {
             return self.release_pieces((from, to));
         }
         if is_connected {
-            self.observe_overflow((from.0, to.0), queued, buffer_bytes);
+            self.overflow((from.0, to.0), queued, buffer_bytes);
         }
-        self.availability.disturb_link(from, to, self.queue.now());
+        self.emit(Kind::LinkDisturbed { from, to, until: self.queue.now() });
     }
 
     /// Sends all pieces that the lane's outbox allows to be sent now.
@@ -118,7 +119,7 @@ impl World {
         let is_cut = self.network.is_blocked(peer.0, id.0) || self.network.is_clogged(peer.0, id.0);
         if is_cut || process.paused || !process.is_running() {
             let retry_at = now + self.scenario.cluster.options.heartbeat;
-            self.availability.disturb_link(signal.lane.0, signal.lane.1, retry_at);
+            self.emit(Kind::LinkDisturbed { from: signal.lane.0, to: signal.lane.1, until: retry_at });
             self.queue.put(retry_at, Class::Ready, Scheduled::LaneSignal(signal));
             return;
         }
@@ -140,7 +141,7 @@ impl World {
             }
         };
         if is_transferring {
-            self.availability.on_bulk_transfer(id, now);
+            self.emit(Kind::BulkMoved(id));
             self.step_node(id, Input::Transferring { peer }, None);
         }
     }

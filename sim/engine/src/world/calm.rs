@@ -122,7 +122,7 @@ impl World {
     /// knows one of those voters, and only stable members are running.
     fn expendable_leader(&self, voters: NodeSet) -> Option<NodeId> {
         let leader = self.resolve(Target::Leader, None)?;
-        let (others, quorums) = (voters.without(leader), self.latest_configuration().quorums());
+        let (others, quorums) = (voters.without(leader), self.oracles.availability.latest_configuration().quorums());
         let can_be_replaced = quorums.has_phase1_quorum(others)
             && quorums.has_phase2_quorum(others)
             && !self.clients.is_empty()
@@ -180,9 +180,10 @@ impl World {
     }
 
     fn is_quiet_time_over(&self, now: Time, elapsed: Span) -> bool {
-        let (bound, longest) = (self.election_bound(), self.timeouts(QUIET_TIMEOUTS_MAX));
+        let (bound, longest) =
+            (self.oracles.availability.election_bound(&self.scenario), self.timeouts(QUIET_TIMEOUTS_MAX));
         elapsed >= self.timeouts(QUIET_TIMEOUTS_MIN)
-            && (bound > longest || elapsed >= longest || !self.healthy_set(now - bound).is_empty())
+            && (bound > longest || elapsed >= longest || !self.oracles.availability.healthy_set(now - bound).is_empty())
     }
 
     /// Makes the next client begin an operation. Clients take turns, and a client with a pending operation skips its

@@ -2,11 +2,9 @@
 
 use super::{
     claims::Recipes,
-    client_check::ClientCheck,
     event_queue::Handle,
     scheduled::{IncarnationNumber, Scheduled},
     store_clients::StoreClient,
-    watches::SimWatch,
 };
 use crate::scenario::{Operation, Verb};
 use bytes::Bytes;
@@ -15,10 +13,12 @@ use iosdb_checker::history::{
     store::{self, encode_request},
 };
 use iosdb_core::{
-    ConnectionId, NodeId, Sequence, SessionId, Time,
-    client::{Client, ClientInput, EndpointId, ExecutionMode, Outcome, WatchId},
+    ConnectionId, NodeId, Revision, Time,
+    client::{Client, ClientInput, EndpointId, Outcome, WatchId},
 };
 use std::collections::BTreeMap;
+
+pub use crate::oracles::view::{OperationRecord, Origin};
 
 /// A simulated client. This value outlives restarts of the client's process.
 #[derive(Debug)]
@@ -26,7 +26,6 @@ pub struct SimClient {
     pub id: u8,
     /// The state machine of the current process.
     pub machine: Client,
-    pub check: ClientCheck,
     /// The number of the current process, from 1.
     pub incarnation: IncarnationNumber,
     /// Whether the process is paused.
@@ -49,8 +48,8 @@ pub struct SimClient {
     pub pending: Vec<usize>,
     /// The number of operations that the client must still complete in the liveness phase.
     pub final_operations_left: u8,
-    /// The watches of the current process.
-    pub watches: BTreeMap<WatchId, SimWatch>,
+    /// The watches of the current process, each with the revision from which it continues.
+    pub watches: BTreeMap<WatchId, Revision>,
     /// The number of watches begun, over all incarnations.
     pub watches_begun: u64,
     /// The state of the client's locks, elections and semaphores.
@@ -104,36 +103,6 @@ pub struct SimConnection {
     pub is_broken: bool,
     /// Whether the member has closed the connection, so that nothing more is received on it.
     pub is_closed: bool,
-}
-
-/// The details of an operation that the checker's history does not contain. The simulator keeps a list of these
-/// records, in the same order as the operations of the history.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct OperationRecord {
-    pub client: u8,
-    /// The operation's number within the client, from 1.
-    pub number: u32,
-    pub execution_mode: ExecutionMode,
-    /// The encoded request.
-    pub request: Bytes,
-    /// Session and sequence number of the latest attempt; they change if the operation moves to a new session.
-    pub key: Option<(SessionId, Sequence)>,
-    pub origin: Origin,
-}
-
-/// The source of an operation.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Origin {
-    /// A line of the plan.
-    Plan,
-    /// The generated workload.
-    Workload,
-    /// The liveness phase.
-    Liveness,
-    /// A burst, or a load that sends writes at a fixed rate without waiting for replies.
-    Load,
-    /// A probe that checks whether service is normal after a load.
-    Probe,
 }
 
 /// Encodes an operation for the store.

@@ -11,7 +11,6 @@ use super::{
     client::{
         EndpointState, OperationRecord, Origin, SimClient, SimConnection, encode, history_outcome, to_history_verbs,
     },
-    client_check::ClientCheck,
     driver::request_key,
     event_queue::Class,
     limits::returns_credit,
@@ -26,7 +25,7 @@ use super::{
 use crate::{
     choice::Stream,
     coverage::sometimes,
-    oracle::Oracle,
+    oracles::Kind,
     outcome::Counter,
     scenario::{Cluster, MessageKind, Operation, Reach, event::Subject},
 };
@@ -48,8 +47,7 @@ const LOGGED_READS_PPM: u32 = 100_000;
 /// The retry interval for an unanswered connection attempt.
 const CONNECT_RETRY_INTERVAL: Span = Span::secs(1);
 
-/// The connection that carries an operator's commands; it belongs to no client.
-pub(super) const OPERATOR: ConnectionId = ConnectionId(u64::MAX);
+pub(super) use crate::oracles::view::OPERATOR;
 
 /// The member that a client's latest connection attempt leads to; `None` if its packets are dropped.
 fn destination(
@@ -73,11 +71,10 @@ impl World {
     /// Creates all clients and schedules their first operations.
     pub(super) fn create_clients(&mut self) {
         for client_id in 0..self.scenario.cluster.clients {
-            let (machine, check, members) = self.new_client(client_id, 1);
+            let (machine, members) = self.new_client(client_id, 1);
             self.clients.push(SimClient {
                 id: client_id,
                 machine,
-                check,
                 incarnation: 1,
                 paused: false,
                 close_deadline: None,
@@ -105,9 +102,9 @@ impl World {
         }
     }
 
-    /// Creates a client. Returns it with its [`ClientCheck`] and the list of members that it initially knows. The list
+    /// Creates a client. Returns it with the list of members that it initially knows. The list
     /// is rotated by the client's id, so that clients start at different members.
-    fn new_client(&self, client_id: u8, incarnation: IncarnationNumber) -> (Client, ClientCheck, Vec<NodeId>) {
+    fn new_client(&self, client_id: u8, incarnation: IncarnationNumber) -> (Client, Vec<NodeId>) {
         let options = self.scenario.cluster.client_options();
         let seed = self.choose.u64(Stream::Endpoint, &[u64::from(client_id), u64::from(incarnation)]);
         let Cluster { nodes, known_members, .. } = self.scenario.cluster;
@@ -122,7 +119,7 @@ impl World {
             members.truncate(1);
             vec!["proxy".to_owned()]
         };
-        (Client::new(addresses, options.clone(), seed, self.now()), ClientCheck::new(options), members)
+        (Client::new(addresses, options, seed, self.now()), members)
     }
 
     /// Schedules a client's next generated operation, if any are left.
@@ -387,17 +384,13 @@ impl World {
     pub(super) fn step_client(&mut self, client_id: u8, input: ClientInput) {
         let now = self.now();
         let mut outputs = mem::take(&mut self.client_outputs);
-        self.waiters.on_client_input(client_id, &input, now);
+        self.emit(Kind::ClientStepBegins { client: client_id, input: &input });
         self.outcome.marks.record_variant(&input);
-        let SimClient { machine, check, .. } = &mut self.clients[usize::from(client_id)];
-        if let Err(violation) = check.step(machine, now, input, &mut outputs) {
-            self.report_violation(Oracle::Client, format!("c{client_id} {violation}"));
-        }
-        self.outcome.checks.count(Oracle::Client);
+        self.clients[usize::from(client_id)].machine.step(now, input, &mut outputs);
+        self.emit(Kind::ClientStepped { client: client_id, outputs: &outputs });
         self.fold_digest(outputs.len() as u64);
         let is_closed = outputs.contains(&ClientOutput::Closed);
         for output in outputs.drain(..) {
-            self.waiters.on_client_output(client_id, &output, now);
             self.perform_for_client(client_id, output);
         }
         self.client_outputs = outputs;
@@ -453,16 +446,13 @@ impl World {
                 self.outcome.counters.count(Counter::AddressesLearned);
             }
             ClientOutput::Complete { operation, outcome } => self.complete(client_id, operation, outcome),
-            ClientOutput::Events { watch, next, payload } => self.check_events(client_id, watch, next, &payload),
+            ClientOutput::Events { watch, next, payload } => self.on_events(client_id, watch, next, &payload),
             ClientOutput::WatchEnded { watch, why } => self.watch_ended(client_id, watch, &why),
             ClientOutput::Note(note) => {
                 if self.listener.is_some() {
                     self.trace(TraceEvent::ClientNote { client: client_id, note });
                 }
                 self.count_client_note(&note);
-                if let ClientNote::GaveUpSession { .. } = note {
-                    self.check_stability(|| format!("the session of c{client_id}"));
-                }
             }
             ClientOutput::Closed => {}
         }
@@ -505,7 +495,7 @@ impl World {
         let message_id = self.next_message_id();
         let mut item = make_item(message_id);
         let bytes = if let Scheduled::Request { request, .. } = &item { request_bytes(request) } else { 0 };
-        self.check_request(NodeId(link.1), bytes);
+        self.emit(Kind::RequestSent { to: NodeId(link.1), bytes });
         let departs_at = self.departure_time(link, || bytes);
         let mut arrivals = self.send_on_link(departs_at, link, key);
         match (&item, arrivals.damage) {
@@ -634,19 +624,13 @@ impl World {
         if self.listener.is_some() {
             self.trace_outcome(client_id, number, &outcome, recorded.clone());
         }
-        match recorded {
-            Some(outcome) => {
-                if let history::Outcome::Done { answers, .. } = &outcome {
-                    answers.iter().for_each(|answer| self.outcome.marks.record_variant(answer));
-                }
-                self.history.end(now.0, position, outcome);
+        self.emit(Kind::OperationEnded { position, outcome: &outcome, is_readable: recorded.is_some() });
+        if let Some(outcome) = recorded {
+            if let history::Outcome::Done { answers, .. } = &outcome {
+                answers.iter().for_each(|answer| self.outcome.marks.record_variant(answer));
             }
-            None => {
-                let text = format!("c{client_id} got a reply that the store cannot have produced: {outcome:?}");
-                self.report_violation(Oracle::Linearizability, text);
-            }
+            self.history.end(now.0, position, outcome);
         }
-        self.observe_completion(position, is_done);
         self.fold_digest(u64::from(number) << 8 | u64::from(client_id));
         // A denial is a valid final outcome for a client whose rights the administrator changes (`is_tenant`). The
         // oracle `rights` has already checked it.
@@ -676,15 +660,14 @@ impl World {
     /// Kills a client's process and starts a new one.
     pub(super) fn crash_client(&mut self, client_id: u8) {
         let incarnation = self.clients[usize::from(client_id)].incarnation + 1;
-        let (machine, check, members) = self.new_client(client_id, incarnation);
+        let (machine, members) = self.new_client(client_id, incarnation);
         let client = &mut self.clients[usize::from(client_id)];
         client.endpoints.resize(client.endpoints.len().max(members.len()), EndpointState::default());
         (client.incarnation, client.machine, client.members, client.paused) = (incarnation, machine, members, false);
-        client.check = check;
         client.watches.clear();
         client.close_deadline = None;
         self.end_claims(client_id);
-        self.waiters.disturb(client_id, self.queue.now());
+        self.emit(Kind::ClientRestarted(client_id));
         let client = &mut self.clients[usize::from(client_id)];
         client.deferred.retain(|item| matches!(item, Scheduled::BeginOperation { .. }));
         let deferred_begins = mem::take(&mut client.deferred);

@@ -1,7 +1,7 @@
 //! Holds back messages on clogged links. A clogged link delays its messages until the clog ends, and loses none.
 
 use super::{World, event_queue::Class, scheduled::Scheduled};
-use crate::outcome::Counter;
+use crate::{oracles::Kind, outcome::Counter};
 
 impl World {
     /// Whether an item has to wait because its link is clogged.
@@ -41,9 +41,9 @@ impl World {
     /// Marks the item's link as disturbed until now, so that the oracles do not blame the cluster for the delay.
     fn disturb_receiver(&mut self, item: &Scheduled) {
         if let Scheduled::Deliver { from, to, .. } = item {
-            self.availability.disturb_link(*from, *to, self.queue.now());
+            self.emit(Kind::LinkDisturbed { from: *from, to: *to, until: self.queue.now() });
         } else if let Some((client_id, _)) = self.link_of(item).and_then(|link| self.client_link(link)) {
-            self.waiters.disturb(client_id, self.queue.now());
+            self.emit(Kind::ClientDisturbed { client: client_id, until: self.queue.now() });
         }
     }
 

@@ -1,7 +1,10 @@
 //! Detects the situations listed in [`crate::coverage`]. To *mark* a situation is to record that the run reached it.
 
 use super::{World, driver::FIRST_SEGMENT_OP, process::Process};
-use crate::coverage::{Mark, sometimes};
+use crate::{
+    coverage::{Mark, sometimes},
+    oracles::availability::has_lost_state,
+};
 use iosdb_core::{
     Batch, DiskAction, FileId, Index, Lease, NodeId, NodeSet, Note, View,
     journal::Fact,
@@ -169,9 +172,4 @@ impl World {
             sometimes!(self.outcome, RefusedNoLeader, matches!(refusal, Refusal::NotLeader { leader: None }));
         }
     }
-}
-
-/// Whether a member is waiting for a snapshot to replace the state that it has lost.
-pub(super) fn has_lost_state(status: &Status) -> bool {
-    status.applied == Index::ZERO && status.commit_index > Index::ZERO
 }

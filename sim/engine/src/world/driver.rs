@@ -22,14 +22,14 @@ use super::{
 use crate::{
     choice::Stream,
     oracle::Oracle,
+    oracles::Kind,
     outcome::Counter,
     scenario::{EventKind, MessageKind, Override, SyncEffect, event::Subject},
 };
 use iosdb_core::{
-    CloseReason, ConnectionId, DiskAction, DiskError, DiskResult, Fault, Input, LARGE_PAYLOAD_BYTES, NodeId, Note,
-    OpId, Output, ReadDisk, Span, Time, Timer,
+    CloseReason, ConnectionId, DiskAction, DiskError, DiskResult, Fault, Input, NodeId, Note, OpId, Output, ReadDisk,
+    Span, Time, Timer,
     backup::Origin,
-    journal::DISK_FULL_RETRY_INTERVAL,
     message::{ClientRequest, ClientResponse, LinkRefusal, PeerMessage, RequestKey},
 };
 use std::mem;
@@ -156,25 +156,18 @@ impl World {
         }
         let received = match &item {
             Scheduled::Deliver { from, message, .. } => {
-                self.availability.observe_catch_up(to, message);
-                self.observe_level(to, message);
-                if message_bytes(message) >= LARGE_PAYLOAD_BYTES as u64 {
-                    self.availability.observe_bulk(message);
-                    if self.resources.has_limits {
-                        self.availability.on_bulk_transfer(to, self.queue.now());
-                    }
-                }
+                self.emit(Kind::Received { to, message, bytes: message_bytes(message) });
                 Some((Subject::of(message), Some(*from)))
             }
             Scheduled::Request { connection, request, .. } => {
                 let connection = *connection;
                 self.outcome.marks.record_request(request);
                 self.check(|ghost| ghost.on_request(to, connection, request));
-                self.availability.on_request(to, connection, request, self.queue.now());
+                self.emit(Kind::Requested { id: to, connection, request });
                 Some((request_key(request).subject, None))
             }
             Scheduled::ClientClosed { connection, .. } | Scheduled::Unreadable { connection, .. } => {
-                self.availability.on_close(to, *connection);
+                self.emit(Kind::ConnectionClosed { id: to, connection: *connection });
                 None
             }
             _ => None,
@@ -223,16 +216,16 @@ impl World {
         self.set_caller(&mut input);
         let now = self.now();
         let mut outputs = mem::take(&mut self.outputs);
-        let step_start = self.begin_model_step(id, &input);
         let time_of_day = self.scenario.cluster.restored.then(|| self.time_of_day(id));
         let wall_clock = self.scenario.cluster.wall_clocks.then(|| self.wall_clock(id));
         let process = &mut self.processes[usize::from(id.0)];
-        let Some(node) = &mut process.node else { return self.outputs = outputs };
+        if !process.is_running() {
+            return self.outputs = outputs;
+        }
         let incarnation = process.incarnation;
         let local_time = process.clock.read(now);
-        if matches!(input, Input::Disk { result: DiskResult::Failed(DiskError::Full), .. }) {
-            process.disk_retry_at = Some(local_time + DISK_FULL_RETRY_INTERVAL);
-        }
+        self.emit(Kind::StepBegins { id, local_time, input: &input });
+        let node = self.processes[usize::from(id.0)].node.as_mut().expect("the member is running");
         // Without `wall_clocks`, the time of a restored cluster stands still, and its members compare no clocks.
         let unix_ns = match node.origin() {
             Origin::Empty => wall_clock.or(time_of_day),
@@ -243,17 +236,12 @@ impl World {
             node.step(local_time, Input::TimeOfDay { unix_ns }, &mut outputs);
             outputs.retain(|_| wall_clock.is_some());
         }
-        let options = &self.scenario.cluster.options;
-        process.leader_contact.on_input(local_time, options, node, &input);
         node.step(local_time, input, &mut outputs);
         let origin = node.origin();
-        if let Err(problem) = process.leader_contact.check(local_time, options, &outputs) {
-            self.report_violation(Oracle::Stability, format!("{id} {problem}"));
-        }
         self.fold_digest(outputs.len() as u64);
         self.observe_start(origin);
-        unix_ns.into_iter().for_each(|unix_ns| self.record_proposal_times(id, (local_time, unix_ns), &outputs));
-        self.end_model_step(id, step_start, &outputs);
+        self.emit(Kind::Stepped { id, local_time, unix_ns, outputs: &outputs });
+        self.record_changes();
         let mut is_alive = input_event.is_none_or(|event| self.trigger(&event, false));
         let mut outputs_left = outputs.len();
         for output in outputs.drain(..) {
@@ -324,7 +312,7 @@ impl World {
             Output::Send { to, message } => {
                 let now = self.now();
                 self.check(|ghost| ghost.on_send(now, id, to, &message));
-                self.check_callers(id, &message);
+                self.emit(Kind::Broadcast { from: id, message: &message });
                 match message {
                     PeerMessage::Delegate { .. } => self.outcome.counters.count(Counter::Delegated),
                     PeerMessage::Transfer { .. } => self.mark_transfer(id, to),
@@ -389,7 +377,7 @@ impl World {
     }
 
     fn transmit(&mut self, from: NodeId, to: NodeId, key: MessageKey, message: PeerMessage) {
-        self.check_traffic(from, to, &message);
+        self.emit(Kind::Sent { from, to, message: &message, bytes: message_bytes(&message) });
         if self.resources.has_limits && message.is_bulk(from) {
             return self.send_bulk(from, to, key, message);
         }
@@ -407,7 +395,8 @@ impl World {
         message: PeerMessage,
     ) {
         let arrivals = self.send_on_link(leaves_at, (from.0, to.0), key);
-        self.observe_delay(from, to, &message, arrivals);
+        let (arrives_at, is_link_full) = (arrivals.iter().next(), arrivals.full);
+        self.emit(Kind::Routed { from, to, message: &message, arrives_at, is_link_full });
         let subject = key.subject;
         let message_id = self.next_message_id();
         if self.listener.is_some() {
@@ -434,8 +423,16 @@ impl World {
     pub(super) fn send_on_link(&mut self, leaves_at: Option<Time>, link: (u8, u8), key: MessageKey) -> Arrivals {
         let (counters, used) = (&mut self.outcome.counters, &mut self.outcome.overrides_used);
         let arrivals = leaves_at.map_or(Arrivals::FULL, |at| self.network.send(at, link, key, counters, used));
-        self.observe_client_delay(link, arrivals);
+        if let Some((client, member)) = self.client_link(link) {
+            let (arrives_at, connections) = (arrivals.iter().next(), self.connections.len() as u64);
+            self.emit(Kind::ClientFrameRouted { client, member, arrives_at, connections });
+        }
         arrivals
+    }
+
+    /// The client and the member at the ends of a link; `None` for a link between members.
+    pub(super) fn client_link(&self, (from, to): (u8, u8)) -> Option<(u8, NodeId)> {
+        Some((from.max(to).checked_sub(self.scenario.cluster.nodes)?, NodeId(from.min(to))))
     }
 
     fn reply(
@@ -455,7 +452,7 @@ impl World {
         self.check(|ghost| ghost.on_reply(now, id, connection, &response));
         self.mark_answer(&response);
         self.mark_event_limits(id, &response);
-        self.check_answer(id, connection, &response);
+        self.emit(Kind::Replied { id, connection, response: &response });
         if connection == OPERATOR {
             self.on_operator_response(id, &response);
         }
@@ -519,7 +516,7 @@ impl World {
                 latency = fixed_latency;
             }
         }
-        self.observe_disk_latency(id, latency);
+        self.emit(Kind::DiskSubmitted { id, latency });
         if self.listener.is_some() {
             self.trace_disk_submitted(id, incarnation, op, &action);
         }
@@ -687,11 +684,9 @@ impl World {
         }
         self.count_note(note);
         self.mark_note(id, note);
-        self.check_overload_note(id, note);
+        self.emit(Kind::Note { id, note });
         self.observe_failover_note(note);
         self.observe_full_log(id, note);
-        self.availability.on_note(id, note);
-        self.waiters.on_note(id, note);
         self.check(|ghost| ghost.on_note(now, id, note));
         if let Note::Proposed { index, recovered: true, .. } = note {
             self.check_recovery_window(id, *index);
@@ -702,12 +697,9 @@ impl World {
             Note::Verified { peer, incarnation } => process.peer_incarnations[usize::from(peer.0)] = *incarnation,
             Note::SteppedDown { view, .. } if process.leading == Some(*view) => process.leading = None,
             Note::Accepted { view, index, .. } => self.budget.record_acknowledgement(id, *view, *index),
-            Note::Admin { request, .. } => self.availability.on_admin_request(request),
-            Note::Applied { index, digest, state_hash, .. } => {
-                self.availability.on_execute(id, *digest, now);
-                self.fold_digest(index.0 ^ *state_hash);
-            }
-            Note::SnapshotTaken { index, state_hash } | Note::Installed { index, state_hash } => {
+            Note::Applied { index, state_hash, .. }
+            | Note::SnapshotTaken { index, state_hash }
+            | Note::Installed { index, state_hash } => {
                 self.fold_digest(index.0 ^ *state_hash);
             }
             _ => {}

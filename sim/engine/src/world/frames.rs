@@ -5,7 +5,7 @@
 //! where the next frame begins, so the receiver closes the connection, and both ends start over.
 
 use super::{World, event_queue::Class, scheduled::Scheduled};
-use crate::{oracle::Oracle, outcome::Counter};
+use crate::{oracle::Oracle, oracles::Kind, outcome::Counter};
 use iosdb_core::{
     NodeId, Span, Time,
     wire::{self, Framed},
@@ -63,8 +63,8 @@ impl World {
         let (from, to) = (incarnation(from), incarnation(to));
         let delay = self.network.notification_delay(to.0.0, from.0.0, bits);
         let up_at = at + delay + delay + Span::millis(1);
-        self.availability.disturb_link(from.0, to.0, up_at);
-        self.availability.disturb_link(to.0, from.0, up_at);
+        self.emit(Kind::LinkDisturbed { from: from.0, to: to.0, until: up_at });
+        self.emit(Kind::LinkDisturbed { from: to.0, to: from.0, until: up_at });
         for (time, node, peer, up) in
             [(at, to, from, false), (at + delay, from, to, false), (up_at, from, to, true), (up_at, to, from, true)]
         {

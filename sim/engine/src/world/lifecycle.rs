@@ -11,6 +11,7 @@ use super::{
 use crate::{
     choice::Stream,
     oracle::Oracle,
+    oracles::Kind,
     outcome::Counter,
     scenario::{Endpoint, SyncEffect, Target},
     subject::AnyService,
@@ -80,11 +81,8 @@ impl World {
     pub(super) fn stop(&mut self, id: NodeId, is_power_loss: bool, restart_after: Option<Span>) {
         self.mark_death(id);
         self.drop_gateway(id, is_power_loss);
-        let now = self.now();
-        self.observe_halt(id);
-        self.availability.on_stop(id, now);
+        self.emit(Kind::Stops(id));
         self.free_resources(id);
-        self.observe_disturbance();
         let process = &mut self.processes[usize::from(id.0)];
         let incarnation = process.incarnation;
         (process.node, process.deadline) = (None, None);
@@ -92,7 +90,7 @@ impl World {
         process.deferred.clear();
         process.device_reads.clear();
         (process.has_flipped_bit, process.clean_after_passes) = (false, None);
-        (process.leading, process.leader_contact) = Default::default();
+        process.leading = None;
         process.links.fill(None);
         process.restart_after_disk_error = None;
         process.restart_after_stop = None;
@@ -165,7 +163,7 @@ impl World {
             return false;
         }
         self.power_off_old_copies(id);
-        self.availability.disturb(id, now);
+        self.emit(Kind::Starts(id));
         let previous = (id, self.processes[position].incarnation);
         if previous.1 > 0 {
             self.outcome.counters.count(Counter::Restarts);
@@ -175,7 +173,6 @@ impl World {
         }
         let process = &mut self.processes[position];
         process.incarnation += 1;
-        process.disk_retry_at = None;
         process.peer_incarnations.fill(Incarnation::default());
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
         if mem::replace(&mut process.is_powered_off, false) {
@@ -278,7 +275,7 @@ impl World {
         }
         self.mark_resume(id);
         self.wake_gateway(id);
-        self.availability.disturb(id, now);
+        self.emit(Kind::Disturbed(id));
         if self.listener.is_some() {
             self.trace(TraceEvent::Resumed { endpoint: Endpoint::Node(id) });
         }
@@ -305,7 +302,7 @@ impl World {
         }
         if was_paused {
             self.on_backpressure_change(client_id);
-            self.waiters.disturb(client_id, now);
+            self.emit(Kind::ClientDisturbed { client: client_id, until: now });
         }
         self.schedule_client_timer(client_id);
         self.wake_etcd_client(client_id);

@@ -8,6 +8,7 @@ use crate::{
         lowered::{self, Cost, LOWERED},
         sometimes,
     },
+    oracles::Kind,
     subject::AnyService,
 };
 use iosdb_core::{
@@ -34,11 +35,11 @@ impl World {
         let quarters = self.choose.between(0, 4, Stream::Capacity, &[id.0.into(), process.incarnation.into()]);
         let raise = |bytes: u64, quarters| bytes.saturating_add(bytes / 4 * quarters);
         let capacity = Capacity {
-            quota_bytes: raise(cluster.quota_bytes, if self.model_check.new_disks.contains(id) { 4 } else { quarters }),
+            quota_bytes: raise(cluster.quota_bytes, if self.new_disks.contains(id) { 4 } else { quarters }),
             service_bytes: raise(cluster.history_bytes, quarters),
             ..Capacity::UNLIMITED
         };
-        self.model_check.announced.push((id, capacity));
+        self.emit(Kind::CapacityAnnounced { id, capacity: &capacity });
         capacity
     }
 
@@ -50,8 +51,7 @@ impl World {
         self.outcome.marks.record_limit(limit.name());
         let is_lowered = self.scenario.cluster.options.limits.get(limit) < Limits::DEFAULT.get(limit);
         if is_lowered && LOWERED[lowered::position(limit.name())].cost != Cost::Nothing {
-            let now = self.now();
-            self.processes.iter().for_each(|process| self.availability.disturb(process.id, now));
+            (0..self.scenario.cluster.nodes).for_each(|id| self.emit(Kind::Disturbed(NodeId(id))));
             self.calm.stop_measuring();
         }
     }

@@ -27,11 +27,12 @@
 //! An optional last part of the run may follow, in which faults come one at a time (`calm.rs`).
 
 use super::{
-    Phase, World, availability::is_log_full, client::Origin, event_queue::Class, process::Impairment,
-    scheduled::Scheduled, trace_event::TraceEvent,
+    Phase, World, client::Origin, event_queue::Class, process::Impairment, scheduled::Scheduled,
+    trace_event::TraceEvent,
 };
 use crate::{
     oracle::Oracle,
+    oracles::availability::is_log_full,
     scenario::{Liveness, Operation, Target, Verb},
     subject::AnyService,
 };

@@ -16,14 +16,15 @@
 //! | --- | --- |
 //! | [`event_queue`], [`scheduled`] | the event queue |
 //! | [`network`], [`disk`], [`clock`] | the three things a node relies on, each as faulty as its contract permits |
-//! | `resources`, `overload` | finite bandwidth, throughput and CPU time, and the overload oracles |
+//! | `events` | what the [oracles](crate::oracles) get to see |
+//! | `resources` | finite bandwidth, throughput and CPU time |
 //! | `bulk_lane` | batches in transit on a link of finite bandwidth, behind control messages |
 //! | `extents` | the contents of a file on a simulated disk |
 //! | [`process`], `driver` | members, and the loop around one step of a node |
-//! | [`client`], `client_driver`, `client_check` | clients, the loop around their steps, and the oracle `client` |
+//! | [`client`], `client_driver` | clients, and the loop around their steps |
 //! | `watches`, `claims` | clients that watch keys, and clients with locks, elections and semaphores |
-//! | `store_clients`, `model_check` | clients that send all kinds of store requests; the comparison with a model |
-//! | `users`, `rights` | user accounts, the client that administers them, and the oracle `rights` |
+//! | `store_clients` | clients that send all kinds of store requests |
+//! | `users` | user accounts, and the client that administers them |
 //! | `etcd` | the gateways of members, and clients that speak etcd's protocol |
 //! | `subject` | clients of a service other than the store |
 //! | `frames` | messages encoded as bytes, intact and damaged |
@@ -32,11 +33,9 @@
 //! | [`plan`], `faults` | triggers, and the effects of faults |
 //! | `lifecycle`, `clogged_links` | starts and stops of members; messages that wait on clogged links |
 //! | `bit_rot`, `lying_disk`, [`fault_budget`] | damage to disks, and the limits on that damage |
-//! | `availability`, `waiters` | the oracles `availability` and `wakeup` |
-//! | `leader_contact` | the check that no member starts or supports an election while it hears its leader |
 //! | `calm` | an optional last part of a run: timed failovers, then a long period without faults |
 //! | `abstraction` | the cluster's state in an abstract form, without names, numbers and times |
-//! | `silence`, `liveness`, `message_budget`, `history_check` | the liveness phase, and the checks at the end |
+//! | `silence`, `liveness`, `message_budget` | the liveness phase |
 //! | `rebuilding` | a new cluster from the disks of some members |
 //! | `audit`, `requested_changes` | checks of members' reports and of answers about configuration changes |
 //! | `backups`, `drills` | backups, and scripted tests on a separate cluster after the run |
@@ -46,15 +45,12 @@
 
 mod abstraction;
 mod audit;
-mod availability;
 mod backups;
 mod bit_rot;
 mod bulk_lane;
-mod callers;
 mod calm;
 mod claims;
 pub mod client;
-mod client_check;
 mod client_driver;
 mod clogged_links;
 pub mod clock;
@@ -64,30 +60,26 @@ mod drills;
 mod driver;
 mod etcd;
 pub mod event_queue;
+mod events;
 mod extents;
 pub mod fault_budget;
 mod faults;
 mod bootstrap;
 mod frames;
-mod history_check;
 pub mod scheduled;
-mod leader_contact;
 mod lifecycle;
 mod limits;
 mod liveness;
 mod lying_disk;
 mod message_budget;
 pub mod meter;
-mod model_check;
 pub mod network;
 mod notes;
-mod overload;
 pub mod plan;
 pub mod process;
 mod rebuilding;
 mod requested_changes;
 mod resources;
-mod rights;
 mod scrubbing;
 mod silence;
 mod subject;
@@ -95,8 +87,7 @@ mod store_clients;
 mod trace;
 pub mod trace_event;
 mod undo;
-mod users;
-mod waiters;
+pub mod users;
 mod wall_clocks;
 mod watches;
 
@@ -105,29 +96,25 @@ use crate::{
     ghost::Ghost,
     guard::run_catching_panics,
     oracle::{Oracle, Violation},
+    oracles::{Kind, Oracles, Tally},
     outcome::{Counter, Outcome},
     scenario::{Action, Condition, Order, Refinement, Scenario},
-    store_model::StoreModel,
     subject::{AnyService, ServiceUnderTest},
 };
-use availability::Availability;
 use backups::BackupCopy;
 use calm::Calm;
-use claims::ClaimLog;
 use client::{OperationRecord, SimClient, SimConnection};
 use drills::Backup;
 use event_queue::{Class, EventQueue};
 use fault_budget::FaultBudget;
 use iosdb_checker::history::History;
 use iosdb_core::{
-    Addresses, Index, NodeConfig, NodeId, NodeSet, Output, Span, Time, client::ClientOutput, recover::Recovery,
-    wire::Encoder,
+    Addresses, Caller, ConnectionId, Index, NodeConfig, NodeId, NodeSet, Output, Span, Time, client::ClientOutput,
+    recover::Recovery, wire::Encoder,
 };
 use message_budget::Progress;
 use meter::Meter;
-use model_check::ModelCheck;
 use network::Network;
-use overload::Overload;
 use plan::{Plan, ProtocolEvent, Recording};
 use process::Process;
 use requested_changes::RequestedChanges;
@@ -135,12 +122,12 @@ use resources::Resources;
 use scheduled::Scheduled;
 use std::{
     cell::RefCell,
+    collections::BTreeMap,
     panic::{AssertUnwindSafe, catch_unwind},
     rc::Rc,
     sync::Arc,
 };
 use trace_event::{Listener, MessageId, TraceEvent};
-use waiters::Waiters;
 use watches::ChangeLog;
 
 pub fn run(scenario: &Scenario) -> Outcome {
@@ -179,18 +166,18 @@ pub struct World {
     clients: Vec<SimClient>,
     connections: Vec<SimConnection>,
     budget: FaultBudget,
-    availability: Availability,
-    waiters: Waiters,
     calm: Calm,
     resources: Resources,
-    overload: Overload,
+    oracles: Oracles,
+    tally: RefCell<Tally>,
     ghost: Option<Ghost>,
     history: History,
     records: Vec<OperationRecord>,
     change_log: ChangeLog,
-    claim_log: ClaimLog,
-    model_check: ModelCheck,
-    rights: rights::Rights,
+    /// The caller of each native connection.
+    logins: BTreeMap<ConnectionId, Caller>,
+    /// The members that have joined with a new disk.
+    new_disks: NodeSet,
     etcd: etcd::Etcd,
     /// The backup that an operator is currently taking.
     backup: BackupCopy,
@@ -271,7 +258,7 @@ impl World {
             self.begin();
             self.run_to_end();
             if self.outcome.violation.is_none() && !self.is_recording_only() {
-                self.measure_check(World::check_history);
+                self.measure_check(|world| world.emit(Kind::Ended));
                 self.measure_check(World::rebuild);
                 self.measure_check(World::audit_at_end);
                 self.measure_check(World::run_drills);
@@ -330,15 +317,11 @@ impl World {
         self.clients.clear();
         self.connections.clear();
         self.history = History::new();
-        self.availability.reset(scenario.cluster.nodes);
-        (self.waiters, self.calm) = (Waiters::new(scenario), Calm::default());
-        (self.resources, self.overload) = (Resources::new(scenario), Overload::new(scenario));
+        (self.oracles, self.tally) = (Oracles::new(&self.scenario, self.subject.clone()), RefCell::default());
+        (self.resources, self.calm) = (Resources::new(scenario), Calm::default());
         self.records.clear();
         self.change_log = ChangeLog::default();
-        self.claim_log = ClaimLog::default();
-        self.model_check =
-            ModelCheck::new(StoreModel::new(scenario.cluster.store_limits, scenario.cluster.quota_bytes));
-        (self.rights, self.etcd) = Default::default();
+        (self.logins, self.new_disks, self.etcd) = Default::default();
         self.backup = BackupCopy::default();
         (self.latest_backup, self.requested_changes, self.next_audit_event) = Default::default();
         self.unsealed_recovery = None;
@@ -406,8 +389,7 @@ impl World {
             match self.queue.take(until) {
                 Some(item) => {
                     self.process_item(item);
-                    self.check_availability();
-                    self.check_overload();
+                    self.sample_if_due();
                     self.audit_if_due();
                 }
                 None => {
@@ -478,6 +460,10 @@ impl World {
         outcome.end_time = self.now();
         outcome.operations = self.records.len() as u64;
         outcome.counters.add(Counter::ChangesCommitted, self.last_epoch().0.into());
+        let Tally { checks, counters, marks } = self.tally.take();
+        outcome.checks.add(&checks);
+        outcome.counters.merge(&counters);
+        outcome.marks.merge(&marks);
         if let Some(ghost) = &self.ghost {
             outcome.checks.add(ghost.checks());
             outcome.model_steps = ghost.model_steps();
@@ -502,3 +488,5 @@ fn max_clock_skew(scenario: &Scenario) -> u32 {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod wakeup_tests;

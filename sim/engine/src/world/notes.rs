@@ -25,9 +25,6 @@ impl World {
         if let Note::Opened { unknown, loss, .. } = note {
             self.outcome.counters.add(Counter::CorruptEntriesFound, *unknown);
             self.outcome.counters.add(Counter::IncompleteLogsFound, u64::from(*loss));
-            if *loss {
-                self.availability.on_incomplete_log();
-            }
             return;
         }
         match note {

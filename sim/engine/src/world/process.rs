@@ -4,7 +4,6 @@ use super::{
     clock::Clock,
     disk::SimDisk,
     event_queue::Handle,
-    leader_contact::LeaderContact,
     lying_disk::DiskVersion,
     scheduled::{IncarnationNumber, Scheduled},
 };
@@ -38,13 +37,10 @@ pub struct Process {
     pub clean_after_passes: Option<u64>,
     /// The scrubber's reads. They keep no order with the operations of `disk`.
     pub device_reads: Vec<(OpId, FileId, u64, u64)>,
-    /// When the running node retries an operation that found no space, on the member's own clock.
-    pub disk_retry_at: Option<Time>,
     /// Scheduled events that are held back until the pause ends.
     pub deferred: Vec<Scheduled>,
     /// The view that the member leads, according to its own trace events.
     pub leading: Option<View>,
-    pub leader_contact: LeaderContact,
     /// For each peer: the peer's incarnation if the link to it is up.
     pub links: Vec<Option<IncarnationNumber>>,
     /// When the member last handed over its leadership.
@@ -113,10 +109,8 @@ impl Process {
             has_opened_intact: false,
             clean_after_passes: None,
             device_reads: Vec::new(),
-            disk_retry_at: None,
             deferred: Vec::new(),
             leading: None,
-            leader_contact: LeaderContact::default(),
             handed_over_at: None,
             links: vec![None; peers],
             deadline: None,

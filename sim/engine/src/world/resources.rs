@@ -7,31 +7,20 @@
 //! A rate is in bytes per second, and zero means no limit. A scenario without limits never enters this code.
 
 use super::{World, bulk_lane::Lane, event_queue::Class, scheduled::Scheduled};
-use crate::scenario::{Action, Scenario};
+use crate::{
+    oracles::Kind,
+    outcome::Counter,
+    rate::{bytes_in, limits_resources, lowest_rate, time_for},
+    scenario::Scenario,
+};
 use iosdb_core::{
     DiskAction, FileId, NodeId, OpId, Span, Time,
     message::{Body, ClientRequest, ClientResponse, PeerMessage},
 };
 use std::collections::BTreeMap;
 
-const SECOND: u128 = 1_000_000_000;
 /// The size in bytes of a frame without its payloads.
 const FRAME_OVERHEAD: u64 = 40;
-
-/// The time needed to transfer `bytes` at `rate`.
-pub(super) fn time_for(bytes: u64, rate: u64) -> Span {
-    Span((u128::from(bytes) * SECOND).checked_div(rate.into()).unwrap_or(0) as u64)
-}
-
-/// The number of bytes transferred in `time` at `rate`.
-pub(super) fn bytes_in(time: Span, rate: u64) -> u64 {
-    (u128::from(time.0) * u128::from(rate) / SECOND) as u64
-}
-
-/// The lowest nonzero rate; zero if there is none.
-pub(super) fn lowest_rate(rates: impl IntoIterator<Item = u64>) -> u64 {
-    rates.into_iter().filter(|rate| *rate > 0).min().unwrap_or(0)
-}
 
 /// The current usage of all links, disks and processors.
 #[derive(Debug, Default)]
@@ -65,11 +54,8 @@ struct Inbox {
 
 impl Resources {
     pub(super) fn new(scenario: &Scenario) -> Self {
-        let Scenario { cluster, network, client_network, disk, processor, plan, .. } = scenario;
-        let is_limited = lowest_rate([network.bandwidth, client_network.bandwidth, disk.throughput]) > 0
-            || processor.has_limited_speed()
-            || plan.iter().any(|line| matches!(line.action, Action::Throttle(_)));
-        if !is_limited {
+        let cluster = &scenario.cluster;
+        if !limits_resources(scenario) {
             return Self::default();
         }
         let (nodes, endpoints) = (usize::from(cluster.nodes), usize::from(cluster.nodes + cluster.clients));
@@ -108,10 +94,16 @@ impl World {
         let drained_at = self.resources.links[usize::from(link.0) * self.resources.endpoints + usize::from(link.1)];
         let (buffered_bytes, capacity) = (bytes_in(drained_at.since(now), rate), settings.buffer);
         if buffered_bytes > capacity {
-            self.observe_overflow(link, buffered_bytes, capacity);
+            self.overflow(link, buffered_bytes, capacity);
             return None;
         }
         Some(self.reserve_link_time(link, bytes))
+    }
+
+    /// Counts a frame that does not fit into the send buffer of a link.
+    pub(super) fn overflow(&mut self, link: (u8, u8), queued_bytes: u64, budget: u64) {
+        self.outcome.counters.count(Counter::MessagesOverflowed);
+        self.emit(Kind::Overflowed { link, queued_bytes, budget });
     }
 
     /// Like [`World::buffer_frame`], but without the limit of the send buffer. Used for bulk lanes, which limit
@@ -122,7 +114,7 @@ impl World {
             &mut self.resources.links[usize::from(link.0) * self.resources.endpoints + usize::from(link.1)];
         *drained_at = now.max(*drained_at) + transfer_time;
         let drained_at = *drained_at;
-        self.observe_send_buffer(link, drained_at);
+        self.emit(Kind::Buffered { link, drained_at });
         drained_at
     }
 
@@ -145,7 +137,7 @@ impl World {
                 self.resources.disks[position] = transferred_at;
             }
             if is_snapshot {
-                self.overload.observe_snapshot_bytes(id, bytes);
+                self.emit(Kind::SnapshotOnDisk { id, bytes });
             }
         }
         let node = (id, self.processes[position].incarnation);

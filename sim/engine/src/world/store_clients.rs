@@ -84,7 +84,7 @@ impl World {
             // A read without a read mode goes through the log.
             let mode =
                 *random.pick(&[Some(ReadMode::Leader), Some(ReadMode::Participant), Some(ReadMode::Stale), None]);
-            let (state, granted_lease) = (self.model_check.model.state(), lease.unwrap_or(LeaseId::NONE));
+            let (state, granted_lease) = (self.oracles.model.model.state(), lease.unwrap_or(LeaseId::NONE));
             let raises_alarms = self.scenario.workload.alarms;
             // A run reaches a lowered `expired_keys` limit only if several leases expire together.
             let aligns_leases = self.scenario.cluster.store_limits.expired_keys < WorkLimits::DEFAULT.expired_keys;
@@ -164,7 +164,7 @@ impl World {
             let is_random = self.sends_random_requests(client_id);
             sometimes!(self.outcome, RandomAnswered, is_random);
             sometimes!(self.outcome, BankAnswered, !is_random && client_id < self.scenario.workload.bank_clients);
-            sometimes!(self.outcome, Authenticated, self.model_check.model.state().users.status.is_enabled);
+            sometimes!(self.outcome, Authenticated, self.oracles.model.model.state().users.status.is_enabled);
         }
         if let Outcome::Done { reply, .. } = outcome
             && self.sends_random_requests(client_id)

@@ -2,10 +2,7 @@
 //! that only the service understands.
 
 use super::{World, client::Origin};
-use crate::{
-    oracle::Oracle,
-    subject::{ClientOperation, Random, Request, ServiceUnderTest},
-};
+use crate::subject::{Random, Request, ServiceUnderTest};
 use bytes::Bytes;
 use iosdb_checker::history::{self, Answer, Data, Verb};
 use iosdb_core::{
@@ -26,28 +23,6 @@ impl World {
         let verbs = vec![Verb::Get { key: request.clone() }];
         self.send_operation(client_id, (execution_mode, request.0.clone()), verbs, origin, &request);
     }
-
-    /// Compares all answers with the model of the service, if the service has a model.
-    pub(super) fn check_subject(&mut self, subject: &ServiceUnderTest) {
-        let executed = self.execution_order();
-        let operations = self.history.operations().iter().zip(&self.records);
-        let calls = operations.map(|(operation, record)| ClientOperation {
-            client: record.client,
-            number: record.number,
-            is_read: record.execution_mode != ExecutionMode::Write,
-            request: &record.request,
-            began: operation.began.event,
-            ended: operation.deadline(),
-            reply: match &operation.outcome {
-                history::Outcome::Done { answers, .. } => answers.first().map(reply_of),
-                history::Outcome::NotDone | history::Outcome::Unknown => None,
-            },
-            is_refused: operation.outcome == history::Outcome::NotDone,
-        });
-        if let Err(text) = subject.check(&calls.collect::<Vec<_>>(), &executed) {
-            self.report_violation(Oracle::Linearizability, text);
-        }
-    }
 }
 
 /// Converts the outcome of a request to the form used in the history. The history stores the reply as an
@@ -60,12 +35,5 @@ pub(super) fn subject_history_outcome(outcome: &Outcome) -> history::Outcome {
         }
         Outcome::NotDone { .. } => history::Outcome::NotDone,
         Outcome::Unknown { .. } => history::Outcome::Unknown,
-    }
-}
-
-fn reply_of(answer: &Answer) -> &[u8] {
-    match answer {
-        Answer::Value { value, .. } => &value.0,
-        other => unreachable!("{other:?} is not a reply of this service"),
     }
 }

@@ -9,7 +9,6 @@ use crate::{
     generator::{Profile, generate},
     scenario::{Liveness, Workload},
 };
-use iosdb_checker::history::{Answer, Data, Metadata, Outcome as HistoryOutcome, Verb};
 use iosdb_core::{
     ClusterId, ConnectionId, DiskError, DiskNonce, Fault, FileId, Incarnation, Index, QuorumSpec, Revision, Span,
     journal::SnapshotSeal,
@@ -542,24 +541,6 @@ fn members_reconnect_after_damaged_frames() {
 }
 
 #[test]
-fn history_check_detects_unwritten_value() {
-    for (value, expected) in [("a", None), ("b", Some(Oracle::Linearizability))] {
-        let (mut world, _) = started_world();
-        let data = |text: &str| Data(text.to_string().into());
-        let put = world.history.invoke(1, 0, vec![Verb::Put { key: data("k"), value: data("a") }]);
-        let answers = vec![Answer::Written { modified: Some(1) }];
-        world.history.end(2, put, HistoryOutcome::Done { revision: Some(1), answers });
-        let get = world.history.invoke(3, 0, vec![Verb::Get { key: data("k") }]);
-        let metadata = Some(Metadata { created: 1, modified: 1, version: 1 });
-        let answers = vec![Answer::Value { value: data(value), metadata }];
-        world.history.end(4, get, HistoryOutcome::Done { revision: Some(1), answers });
-        world.check_history();
-        assert_eq!(violated_oracle(&world), expected);
-        assert_eq!(world.outcome.checks.get(Oracle::Linearizability), 1);
-    }
-}
-
-#[test]
 #[ignore = "nightly"]
 fn swarm_seeds_inject_every_kind_of_fault() {
     let mut counters = crate::outcome::Counters::default();
@@ -665,4 +646,13 @@ fn runs_refine_the_proved_model_and_the_refinement_check_does_not_change_them() 
             "seed {seed}"
         );
     }
+}
+
+#[test]
+fn a_send_buffer_drains_at_the_bandwidth_and_reports_an_overflow() {
+    let mut world = World::default();
+    world.reset(&"ios-scenario 1\nnetwork bandwidth=100000 buffer=50000\nat 3s load\nrun 4s\n".parse().unwrap());
+    world.begin();
+    assert_eq!((world.buffer_frame((0, 1), 60_000), violated_oracle(&world)), (Some(Time(600_000_000)), None));
+    assert_eq!((world.buffer_frame((0, 1), 1), violated_oracle(&world)), (None, Some(Oracle::Memory)));
 }

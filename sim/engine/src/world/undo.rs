@@ -1,14 +1,10 @@
-//! Clients that run [undo](iosdb_store::undo) between their random requests, and the oracle `undo`.
-//!
-//! The oracle looks at the model's list of changes, not at the undo's plan. Each write of an undo must restore the
-//! state that the key had before the undone revisions, and must not overwrite a change made after those revisions. Both
-//! rules also hold if a delayed copy of the undo's request is executed.
+//! Clients that run [undo](iosdb_store::undo) between their random requests.
 
 use super::World;
 use crate::{
     coverage::Mark,
-    oracle::Oracle,
-    store_model::{Change, StoreModel, random_key},
+    oracles::Kind,
+    store_model::{StoreModel, random_key},
     subject::Random,
 };
 use bytes::Bytes;
@@ -19,7 +15,7 @@ use iosdb_core::{
 use iosdb_store::{
     Keys, Operation, encode_list,
     locks::{LeaseCursor, LeaseQuery},
-    undo::{Action, Applier, Planner, Scope, Step},
+    undo::{Applier, Planner, Scope},
 };
 
 /// A client sends at most this many requests as part of undos, in addition to its ordinary random requests.
@@ -77,7 +73,7 @@ impl World {
         }
         let keys = Keys::From(random_key(random.below(3)));
         if client.undo.is_none() && random.below(5) == 0 {
-            client.undo = Undo::draw(&mut random, &self.model_check.model, keys);
+            client.undo = Undo::draw(&mut random, &self.oracles.model.model, keys);
         }
         let Some(undo) = &mut client.undo else {
             let locks = *random.pick(&[None, Some(Keys::ALL), Some(Keys::ALL), Some(keys)]);
@@ -97,9 +93,8 @@ impl World {
         if random.below(6) > 0 {
             undo.awaited_request = number;
         }
-        if self.model_check.undo_scopes.insert(request.clone(), undo.planner.scope()).is_some() {
-            self.outcome.marks.insert(Mark::UndoRepeated);
-        }
+        let scope = undo.planner.scope();
+        self.emit(Kind::UndoSent { request: &request, scope });
         Some(request)
     }
 
@@ -118,85 +113,12 @@ impl World {
         let is_page_done = undo.applier.request().is_none();
         if is_applying && is_page_done {
             self.outcome.marks.insert(Mark::UndoApplied);
-            undo.applier.steps().for_each(|step| self.check_reported_step(step, undo.planner.scope()));
+            undo.applier
+                .steps()
+                .for_each(|step| self.emit(Kind::UndoReported { step: &step, scope: undo.planner.scope() }));
         }
         if result.is_ok() && (!is_page_done || undo.planner.cursor().is_some()) {
             self.clients[usize::from(client_id)].undo_client.undo = Some(undo);
         }
-    }
-
-    /// Checks that the action which an undo reports for one key agrees with the model's later changes of that key.
-    fn check_reported_step(&mut self, step: Step<'_>, scope: Scope) {
-        let newer = self.model_check.model.changes_in(scope.last.next(), Revision(u64::MAX));
-        let mut newer = newer.iter().filter(|change| change.after.key == step.key);
-        let is_report_correct = match step.action {
-            Action::Restore | Action::Delete => {
-                newer.any(|change| content_after(change) == step.wanted.map(|it| (it.value, it.lease)))
-            }
-            Action::Conflict => {
-                if step.changed <= scope.last {
-                    self.outcome.marks.insert(Mark::UndoConflict);
-                }
-                newer.next().is_some()
-            }
-            _ => return,
-        };
-        self.outcome.checks.count(Oracle::Undo);
-        if !is_report_correct {
-            let (action, key) = (step.action.name(), step.key.escape_ascii());
-            self.report_violation(Oracle::Undo, format!("an undo reports {action} for \"{key}\", which is not true"));
-        }
-    }
-}
-
-fn content_after(change: &Change) -> Option<(&[u8], LeaseId)> {
-    (!change.deleted).then_some((&change.after.value[..], change.after.metadata.lease))
-}
-
-/// Checks the writes of an undo request that the model has just executed. Before that request, the model was at
-/// `revision`, and the store's history began at `oldest`.
-pub fn check_writes(model: &StoreModel, scope: Scope, (oldest, revision): (Revision, Revision)) -> Result<(), String> {
-    for write in model.changes_in(revision.next(), Revision(u64::MAX)) {
-        let earlier = model.changes_in(Revision(0), write.revision).iter();
-        let earlier: Vec<&Change> = earlier.filter(|change| change.after.key == write.after.key).collect();
-        let last_change_until = |end: Revision| earlier.iter().copied().rfind(|change| change.revision <= end);
-        let fail = |what: &str| Err(format!("an undo {what}: \"{}\", {scope:?}", write.after.key.escape_ascii()));
-        // The store cannot know of a key that was deleted before the oldest revision in the history.
-        if earlier.last().is_some_and(|it| it.revision > scope.last && !(it.deleted && it.revision < oldest)) {
-            return fail("overwrites a newer change");
-        }
-        let Some(undone) = last_change_until(scope.last).filter(|change| change.revision >= scope.first) else {
-            return fail("writes a key that the undone revisions have not changed");
-        };
-        let first = if scope.deletions_only { undone.revision } else { scope.first };
-        if content_after(write) != last_change_until(Revision(first.0 - 1)).and_then(content_after) {
-            return fail("does not restore the key's earlier state");
-        }
-        if !scope.with_leases && [write, undone].iter().any(|change| change.after.metadata.lease != LeaseId::NONE) {
-            return fail("writes a key that has or had a lease");
-        }
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use iosdb_core::Index;
-
-    #[test]
-    fn wrong_writes_of_an_undo_are_reported() {
-        let check = |lines: &[&str]| {
-            let mut model = StoreModel::default();
-            for line in ["put a 1", "delete a"].iter().chain(lines) {
-                model.write(Index(1), 0, &iosdb_store::text::parse_line(line).unwrap().1);
-            }
-            let scope = Scope { last: Revision(3), ..Scope::after(Revision(2), false) };
-            check_writes(&model, scope, (Revision(0), Revision(model.state().revision.0 - 1)))
-        };
-        assert_eq!(check(&["put a 1"]), Ok(()));
-        assert!(check(&["put a 2"]).unwrap_err().contains("earlier state"));
-        assert!(check(&["put b 1"]).unwrap_err().contains("have not changed"));
-        assert!(check(&["put a 2", "delete a", "put a 1"]).unwrap_err().contains("newer change"));
     }
 }

@@ -1,4 +1,4 @@
-//! The user accounts of simulated clients, and the administrator who manages those accounts. [`rights`](super::rights)
+//! The user accounts of simulated clients, and the administrator who manages those accounts. The oracle `rights`
 //! checks the responses.
 //!
 //! The first client and the simulated operator act as the user `root`. The first client is the administrator: it sets
@@ -10,10 +10,15 @@
 //! so. Passwords are not hashed.
 
 use super::World;
-use crate::{choice::Stream, store_model::Users, subject::Random};
+use crate::{
+    choice::Stream,
+    oracles::{callers::caller_of, view::OPERATOR},
+    store_model::Users,
+    subject::Random,
+};
 use bytes::Bytes;
 use iosdb_core::{
-    Caller, ConnectionId, Index, Sequence, Span,
+    Caller, ConnectionId, Index, Input, Sequence, Span,
     message::{Admin, Body, ClientRequest},
     rights::{Action, Right},
 };
@@ -38,7 +43,7 @@ const INTERVALS: [(&[u8], &[u8]); 10] = [
     (b"~b", b"\0"),
 ];
 /// The administrator's setup requests. Each is repeated whenever its effect has been undone.
-pub(super) const SETUP: [AuthRequest<'_>; 11] = [
+pub const SETUP: [AuthRequest<'_>; 11] = [
     AuthRequest::AddUser { name: ROOT, password: None },
     AuthRequest::GrantRole { user: ROOT, role: ROOT },
     AuthRequest::AddUser { name: "ada", password: Some("first") },
@@ -65,7 +70,7 @@ pub(super) fn stranger(client_id: u8) -> Caller {
 }
 
 /// The caller of a client that presents a certificate for its user.
-pub(super) fn certified(client_id: u8) -> Caller {
+pub fn certified(client_id: u8) -> Caller {
     stranger(client_id).with_user(user_of(client_id)).expect("the name is valid")
 }
 
@@ -113,12 +118,24 @@ impl World {
         self.scenario.workload.users && client_id > 0
     }
 
+    /// Sets the caller of a request that arrives at a member.
+    #[inline]
+    pub(super) fn set_caller(&mut self, input: &mut Input) {
+        let Input::Client { connection, request } = input else { return };
+        request.caller = match (self.scenario.workload.users, &request.body) {
+            (false, Body::Write { session, sequence, .. }) => caller_of(*session, *sequence).clone(),
+            (true, _) if *connection == OPERATOR => certified(0),
+            (true, _) if !connection.is_local() => self.log_in(*connection),
+            _ => return,
+        };
+    }
+
     /// Returns the caller of a native connection. The first call for a connection performs its login. A tenant always
     /// knows its current password.
     pub(super) fn log_in(&mut self, connection: ConnectionId) -> Caller {
         let client_id = self.connections[connection.0 as usize].client.0;
         let (name, stranger) = (user_of(client_id), stranger(client_id));
-        let user = self.model_check.model.state().users.users.get(name);
+        let user = self.oracles.model.model.state().users.users.get(name);
         let log_in = || match (self.choose.between(0, 15, Stream::Request, &[connection.0]), user) {
             _ if client_id == 0 => certified(client_id),
             (0..5, _) => certified(client_id),
@@ -126,22 +143,22 @@ impl World {
             (6, _) | (_, None) => stranger.rejected(),
             (_, Some(user)) => stranger.logged_in(name, user.version).expect("the name is valid"),
         };
-        self.rights.logins.entry(connection).or_insert_with(log_in).clone()
+        self.logins.entry(connection).or_insert_with(log_in).clone()
     }
 
     /// Takes a client's next step as the administrator or as a tenant. Returns the auth request to send, if any.
     pub(super) fn act_as_user(&mut self, client_id: u8, number: u64) -> Option<Bytes> {
         let random = &mut Random::new(self.choose, client_id, 1 << 30 | number as u32);
-        let users = self.model_check.model.state().users.clone();
+        let users = self.oracles.model.model.state().users.clone();
         if client_id == 0 {
             return match SETUP.iter().find(|request| lacks_effect_of(&users, request)) {
                 Some(request) if !users.status.is_enabled || random.below(2) == 0 => Some(request.to_bytes()),
                 _ => (random.below(2) == 0).then(|| random_request(&users, random)),
             };
         }
-        let state = self.model_check.model.state();
+        let state = self.oracles.model.model.state();
         let connections = self.clients[usize::from(client_id)].endpoints.iter().filter_map(|it| it.connection);
-        let mut logins = connections.clone().filter_map(|connection| self.rights.logins.get(&connection));
+        let mut logins = connections.clone().filter_map(|connection| self.logins.get(&connection));
         let is_logged_out = logins.any(|caller| state.verdict(caller.borrowed(), Action::Use(Right::User)).is_err());
         match (random.below(8), connections.max()) {
             (0..2, _) if is_logged_out => self.disconnect_client(client_id, true),
@@ -162,8 +179,8 @@ impl World {
     /// Builds a request that tries to hijack another user's session: either a copy of the session's latest write, or a
     /// keep-alive.
     fn hijack_request(&self, client_id: u8, random: &mut Random) -> Option<Body> {
-        let key @ (session, sequence) = self.rights.latest_owned_write?;
-        let write = &self.model_check.writes[&key];
+        let key @ (session, sequence) = self.oracles.rights.latest_owned_write?;
+        let write = &self.oracles.model.writes[&key];
         // If authentication is turned off, the copy may be executed. That would contradict a history that records the
         // write as "not done". So a write is copied only if it was already executed, or if it is not in the history.
         let is_harmless = write.result.is_some() || self.records.iter().all(|it| it.request != write.request);

@@ -3,24 +3,21 @@
 //! They run the real recipes ([`iosdb_store::recipes`]) on the real client. A *claim* is one attempt to acquire, hold
 //! and release the lock, leadership or a permit. Clients that make claims are called *lockers*. The holder of a lock
 //! writes with its fencing token, and the leader of an election also proclaims (publishes) increasing numbers.
-//! [`checks`] has the rules that they must obey. Once the cluster has healed, holders release at once. A waiter must
+//! The oracle `lock` checks what they report. Once the cluster has healed, holders release at once. A waiter must
 //! then get its turn unless its requests keep failing, so a waiter that is never woken up counts as a liveness
 //! violation.
 
-mod checks;
 mod contender;
-#[cfg(test)]
-mod tests;
 mod waits;
-
-pub use checks::ClaimLog;
-pub(super) use waits::RecipeWait;
 
 use super::{Phase, World, clock::Clock, event_queue::Class, scheduled::Scheduled, trace_event::TraceEvent};
 use crate::{
     choice::Stream,
     coverage::{Mark, sometimes},
-    oracle::Oracle,
+    oracles::{
+        Kind,
+        claims::{GUARDED_KEY, QUEUE_PREFIX, claim_noun, describe_leader},
+    },
     scenario::ClaimKind,
 };
 use bytes::Bytes;
@@ -41,10 +38,6 @@ use waits::RequestLog;
 
 /// The name of the lock, election or semaphore.
 const CLAIM_NAME: &str = "lock";
-/// The key prefix of the queue of claims.
-const QUEUE_PREFIX: &[u8] = b"lock/";
-/// The key that holders write.
-const GUARDED_KEY: &[u8] = b"guarded";
 /// Each recipe has a range of this many ids for its operations and watches. The first id of the range also identifies
 /// the recipe.
 const ID_RANGE_SIZE: u64 = 1 << 20;
@@ -159,7 +152,7 @@ impl World {
         }
         if observes {
             self.recipes(client_id).observer = Some(RunningRecipe::new(Observer::new(CLAIM_NAME.as_bytes()), 0));
-            self.claim_log.begin_observing(client_id);
+            self.emit(Kind::ObserverBegan(client_id));
             self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(OBSERVER_ID, RecipeInput::Wake));
         }
     }
@@ -366,17 +359,12 @@ impl World {
             Report::Held(holding) | Report::Unconfirmed(holding) => {
                 self.on_held(client_id, id, Holding { until: clock.when(now, holding.until), ..holding });
             }
-            Report::Ended(End::Failed(why)) => {
-                self.report_violation(Oracle::Lock, format!("a recipe of c{client_id} fails: {why}"));
-            }
             Report::Ended(end) => {
+                if !self.passes(Kind::RecipeEnded { client: client_id, end: &end }) {
+                    return;
+                }
                 sometimes!(self.outcome, ClaimLost, end == End::Lost);
                 sometimes!(self.outcome, ClaimGivenUp, end == End::TimedOut);
-                // Losing a lease can be a violation only if the scenario sets the TTL. Otherwise the TTL is random,
-                // and might be shorter than any round trip.
-                if end == End::Lost && self.scenario.workload.lease > Span::ZERO {
-                    self.check_stability(|| format!("the lease of c{client_id}"));
-                }
                 self.recipes(client_id)
                     .claim
                     .as_mut()
@@ -398,7 +386,12 @@ impl World {
                 self.trace_claim(client_id, "proclaims", || format!("has proclaimed a value at revision {revision}"));
             }
             Report::NotProclaimed { .. } => self.outcome.marks.insert(Mark::ProclamationRefused),
-            Report::Leader(leader) => self.check_observed(client_id, leader),
+            Report::Leader(leader) => {
+                let leader = leader.as_ref();
+                if self.passes(Kind::LeaderObserved { client: client_id, leader }) {
+                    self.trace_claim(client_id, "observes", || format!("observes {}", describe_leader(leader)));
+                }
+            }
             Report::Waiting { .. } => {}
         }
     }
@@ -409,7 +402,7 @@ impl World {
         let (kind, should_compact) = (workload.claim, workload.claim_faults);
         let exclusive_fence = holding.fence.clone().filter(|_| kind.permits() == 1);
         let (fence, salt) = (holding.fence.clone(), holding.fence.as_ref().map_or(id, |fence| fence.token.0));
-        if self.check_holder(client_id, holding) {
+        if self.start_holding(client_id, &holding) {
             self.outcome.marks.record_variant(&kind);
             let is_ending = self.are_claims_ending();
             let claim = self.recipes(client_id).claim.as_mut().expect("only a claim reports that it is held");
@@ -443,6 +436,28 @@ impl World {
         }
     }
 
+    /// Returns whether the claim is newly held.
+    fn start_holding(&mut self, client_id: u8, holding: &Holding) -> bool {
+        let is_new = self.oracles.claims.holding(client_id).is_none_or(|before| before.fence != holding.fence);
+        if self.passes(Kind::ClaimHeld { client: client_id, holding })
+            && is_new
+            && let Some(Fence { token, .. }) = holding.fence
+        {
+            let claim_noun = claim_noun(self.scenario.workload.claim);
+            self.trace_claim(client_id, "holds", || format!("gets {claim_noun}, with the token {token}"));
+        }
+        is_new
+    }
+
+    fn stop_holding(&mut self, client_id: u8) {
+        if let Some(&Holding { fence: Some(Fence { token, .. }), .. }) = self.oracles.claims.holding(client_id) {
+            let claim_noun = claim_noun(self.scenario.workload.claim);
+            let text = || format!("knows that it does not hold {claim_noun} with the token {token} any more");
+            self.trace_claim(client_id, "stops holding", text);
+        }
+        self.emit(Kind::ClaimDropped(client_id));
+    }
+
     /// Cleans up a finished claim. `is_store_reply` says whether the recipe's last input was a reply from the store.
     fn finish_claim(&mut self, client_id: u8, id: u64, is_store_reply: bool) {
         let now = self.now();
@@ -452,7 +467,7 @@ impl World {
         let is_revoked =
             is_store_reply && claim.ended_at.is_some_and(|ended_at| claim.running.clock.at(now) < ended_at + claim.ttl);
         if let Some(fence) = claim.fence.filter(|_| is_revoked) {
-            self.check_released(client_id, &fence);
+            self.emit(Kind::ClaimReleased { client: client_id, fence: &fence });
         }
         if self.are_claims_contested() {
             self.schedule_claim(client_id);
@@ -494,7 +509,7 @@ impl World {
     pub(super) fn release_claims(&mut self) {
         let do_waiters_give_up = self.scenario.workload.lease > Span::ZERO || self.do_refreshes_exceed_capacity();
         for client_id in 0..self.scenario.cluster.clients {
-            let should_release = do_waiters_give_up || self.claim_log.is_holder(client_id);
+            let should_release = do_waiters_give_up || self.oracles.claims.holding(client_id).is_some();
             if let Some(id) = self.recipes(client_id).claim.as_ref().map(|claim| claim.id).filter(|_| should_release) {
                 self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));
             }
@@ -508,7 +523,7 @@ impl World {
         let mean_round_trip = shortest + longest;
         let claims = self.clients.iter().filter_map(|client| client.recipes.claim.as_ref());
         let load_percent: u64 = claims.map(|claim| 100 * mean_round_trip.times(3).0 / claim.ttl.0).sum();
-        self.commits_one_by_one() && load_percent >= 100
+        self.oracles.availability.commits_one_by_one(&self.scenario) && load_percent >= 100
     }
 
     /// Describes the unfinished work of recipes at the end of a run.
@@ -526,7 +541,7 @@ impl World {
             None
         } else if self.clients.iter().any(|client| client.recipes.claim.is_some()) {
             Some("a claim has not ended")
-        } else if self.claim_log.has_stale_observer() {
+        } else if self.oracles.claims.has_stale_observer() {
             Some("an observer has not reported the last change of the leader")
         } else {
             // If the leader is not a stable member, the stable members might never learn that a key is gone.

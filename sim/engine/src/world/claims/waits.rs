@@ -3,23 +3,16 @@
 //! A recipe is a client's state machine: a claim on a lock, a semaphore or leadership, or an observer of an election.
 
 use super::{Recipes, SimClaim};
-use crate::world::{World, client::SimClient};
+use crate::oracles::{
+    claims::ClaimLog,
+    waiters::{RecipeWait, RecipeWaits},
+};
 use bytes::Bytes;
 use iosdb_core::client::OperationId;
 use iosdb_store::{
     Keys, List, Operation,
     recipes::{RecipeOutput, Report},
 };
-
-/// A recipe that has a reason to act, but no pending request other than a lease refresh. `attempts_ended` is copied
-/// from the recipe's [`RequestLog`], so that the oracle sees a new wait after each attempt of the recipe.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::world) enum RecipeWait {
-    /// The claim with this id has reached the front of the queue.
-    Claim { id: u64, attempts_ended: u64 },
-    /// The observer has not reported the current state of the election.
-    Observer { attempts_ended: u64 },
-}
 
 /// The requests of a recipe, as its driver sees them.
 #[derive(Debug, Default)]
@@ -74,25 +67,24 @@ impl Recipes {
         self.claim.as_ref().filter(|claim| claim.fence.is_none() && claim.ended_at.is_none())
     }
 
-    pub(in crate::world) fn has_waiter(&self) -> bool {
+    fn has_waiter(&self) -> bool {
         self.observer.is_some() || self.waiting_claim().is_some_and(|claim| claim.running.requests.queue_key.is_some())
     }
 
-    pub(in crate::world) fn is_refreshing(&self) -> bool {
+    fn is_refreshing(&self) -> bool {
         self.claim.as_ref().is_some_and(|claim| !claim.running.requests.pending_refreshes.is_empty())
     }
-}
 
-impl World {
-    pub(in crate::world) fn recipe_waits(&self, client: &SimClient) -> impl Iterator<Item = RecipeWait> + use<> {
-        let permits = self.scenario.workload.claim.permits();
-        let claim = client.recipes.waiting_claim().and_then(|SimClaim { running, id, .. }| {
-            let is_its_turn = self.claim_log.is_among_oldest(running.requests.queue_key.as_ref()?, permits);
+    pub(in crate::world) fn waits(&self, client_id: u8, claims: &ClaimLog, permits: u8) -> RecipeWaits {
+        let claim = self.waiting_claim().and_then(|SimClaim { running, id, .. }| {
+            let is_its_turn = claims.is_among_oldest(running.requests.queue_key.as_ref()?, permits);
             is_its_turn
                 .then_some(RecipeWait::Claim { id: *id, attempts_ended: running.requests.attempts_ended_if_idle()? })
         });
-        let observer = client.recipes.observer.as_ref().filter(|_| self.claim_log.is_stale_observer(client.id));
+        let observer = self.observer.as_ref().filter(|_| claims.is_stale_observer(client_id));
         let attempts_ended = observer.and_then(|running| running.requests.attempts_ended_if_idle());
-        claim.into_iter().chain(attempts_ended.map(|attempts_ended| RecipeWait::Observer { attempts_ended }))
+        let waits =
+            claim.into_iter().chain(attempts_ended.map(|attempts_ended| RecipeWait::Observer { attempts_ended }));
+        RecipeWaits { has_waiter: self.has_waiter(), is_refreshing: self.is_refreshing(), waits: waits.collect() }
     }
 }

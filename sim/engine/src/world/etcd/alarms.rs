@@ -30,12 +30,12 @@ fn message_of(Alarm { member, kind }: Alarm) -> AlarmMember {
 impl World {
     /// The alarms in the latest state that any member has executed.
     fn active_alarms(&self) -> &BTreeSet<Alarm> {
-        &self.model_check.model.state().alarms
+        &self.oracles.model.model.state().alarms
     }
 
     /// A call is refused only for an alarm that was active during the call, even if its member lags.
     pub(super) fn check_corrupt_alarm_was_active(&mut self, context: &Context) {
-        let states = self.model_check.states_during((context.executed_index, self.model_check.last_index()));
+        let states = self.oracles.model.states_during((context.executed_index, self.oracles.model.last_index()));
         if !states.flat_map(|state| &state.alarms).any(|alarm| alarm.kind == AlarmKind::Corrupt) {
             let Context { client, path, node, .. } = context;
             let text = format!("c{client} calls {path} at {node}: refused for an alarm that was cleared before");

@@ -258,7 +258,7 @@ impl World {
             path: method.path,
             began_at: now,
             executed: self.executed_revision(),
-            executed_index: self.model_check.last_index(),
+            executed_index: self.oracles.model.last_index(),
             compacted: self.etcd.compacted,
             applied: self.applied_index_at_member(connection),
             token: token.map(|(_, index)| index),

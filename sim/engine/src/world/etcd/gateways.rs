@@ -9,7 +9,8 @@ use super::{EtcdStep, Timer, operations::position_of_agent};
 use crate::{
     choice::Stream,
     coverage::lowered::GATEWAY_PREFIX,
-    world::{Phase, World, client_driver::OPERATOR},
+    oracles::Kind,
+    world::{Phase, World},
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -19,10 +20,7 @@ use iosdb_core::{
 };
 use iosdb_gateway::{Gateway, Limits, MemberStatus};
 
-/// Whether a connection of a node belongs to its gateway.
-pub fn is_gateway(connection: ConnectionId) -> bool {
-    connection.is_local() && connection != OPERATOR
-}
+pub use crate::oracles::view::is_gateway;
 
 pub fn member_status<S: Service>(node: &Node<S>, storage: Storage, now: Time) -> MemberStatus {
     let (status, store) = (node.status(), node.service());
@@ -79,7 +77,7 @@ impl World {
 
     pub(in crate::world) fn close_for_gateway(&mut self, id: NodeId, connection: ConnectionId) {
         let now = self.local_time(id);
-        self.availability.on_close(id, connection);
+        self.emit(Kind::ConnectionClosed { id, connection });
         self.gateway(id).node_closed(now, connection);
         self.wake_gateway(id);
     }
@@ -146,13 +144,13 @@ impl World {
                     self.requested_changes.record_request(change);
                 }
                 if matches!(request.body, Body::Admin(Admin::Transfer { .. } | Admin::ChangeMembers { .. })) {
-                    self.waiters.on_operator_request();
+                    self.emit(Kind::OperatorRequested);
                 }
                 self.outcome.marks.record_request(request);
                 self.check(|ghost| ghost.on_request(id, *connection, request));
-                self.availability.on_request(id, *connection, request, self.queue.now());
+                self.emit(Kind::Requested { id, connection: *connection, request });
             }
-            Input::ClientClosed { connection } => self.availability.on_close(id, *connection),
+            Input::ClientClosed { connection } => self.emit(Kind::ConnectionClosed { id, connection: *connection }),
             Input::FlowControl { .. } => {}
             other => unreachable!("a gateway does not produce {other:?}"),
         }

@@ -229,7 +229,7 @@ impl World {
 
     /// The highest revision that any member has executed. An empty store is at revision 1.
     fn executed_revision(&self) -> i64 {
-        self.model_check.model.state().revision.0.cast_signed()
+        self.oracles.model.model.state().revision.0.cast_signed()
     }
 
     /// Whether the scenario lowers the gateways' limit on reply length. No simulated reply reaches the default limit.

@@ -57,7 +57,7 @@ impl World {
 
     /// Checks the success or the failure of a tenant's call. The tenant then logs in if it needs a new token.
     pub(super) fn check_etcd_rights(&mut self, context: &Context, failure: Option<&Failure>) -> Verdict {
-        let (client, model) = (context.client, &self.model_check);
+        let (client, model) = (context.client, &self.oracles.model);
         match failure {
             None => {
                 let Some(right) = right_of(context.path) else { return Ok(()) };
@@ -82,7 +82,7 @@ impl World {
     /// Logs in with the newest password, or sometimes with a wrong one.
     fn authenticate(&mut self, client: u8) {
         let (name, is_wrong) = (users::user_of(client), self.etcd_client(client).unique_number(0).is_multiple_of(7));
-        let user = self.model_check.model.state().users.users.get(name).filter(|_| !is_wrong);
+        let user = self.oracles.model.model.state().users.users.get(name).filter(|_| !is_wrong);
         let password = user.and_then(|user| user.password.clone()).unwrap_or_else(|| "wrong".into());
         let method = Method { oracle: Oracle::Rights, ..Method::unary(AUTHENTICATE) };
         self.call(client, method, &[AuthenticateRequest { name: name.into(), password }], move |world, _, reply| {

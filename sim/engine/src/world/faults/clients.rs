@@ -3,6 +3,7 @@
 use super::{Fault, Occurrence};
 use crate::{
     oracle::Oracle,
+    oracles::Kind,
     outcome::Counter,
     scenario::{
         ClientId, Endpoint,
@@ -65,7 +66,7 @@ impl Fault for CloseClient {
         client.close_deadline = Some(deadline);
         world.outcome.counters.count(Counter::ClientCloses);
         world.end_claims(client_id);
-        world.waiters.disturb(client_id, deadline);
+        world.emit(Kind::ClientDisturbed { client: client_id, until: deadline });
         world.step_client(client_id, ClientInput::Close { deadline });
         true
     }

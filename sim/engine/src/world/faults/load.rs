@@ -2,6 +2,7 @@
 
 use super::{Fault, Occurrence};
 use crate::{
+    oracles::Kind,
     outcome::Counter,
     scenario::{
         Operation, Verb,
@@ -24,7 +25,7 @@ impl Fault for Load {
         let (Writes { writes, value: value_bytes, over }, Occurrence { line, nth, .. }) = (self.writes, occurrence);
         if nth == 0 {
             world.outcome.counters.count(Counter::Loads);
-            world.observe_load(self.writes);
+            world.emit(Kind::LoadBegan(self.writes));
         }
         if nth + 1 < writes {
             let next = Scheduled::Fault { occurrence: Occurrence { nth: nth + 1, ..occurrence }, begins: true };
@@ -63,7 +64,7 @@ impl World {
             Component::Links => (&mut impairment.bandwidth, "network"),
         };
         *limit = rate;
-        self.observe_capacity_change();
+        self.emit(Kind::RateChanged);
         self.describe(node, || {
             let (label, text) = match rate {
                 0 => ("wide again", format!("{part} has its usual capacity again")),

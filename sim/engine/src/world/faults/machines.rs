@@ -2,6 +2,7 @@
 
 use super::{Fault, Occurrence, operators::TRANSFER_TAG};
 use crate::{
+    oracles::Kind,
     outcome::Counter,
     scenario::{
         Endpoint,
@@ -70,7 +71,7 @@ impl Fault for Pause {
             return false;
         }
         process.paused = true;
-        world.observe_halt(occurrence.node());
+        world.emit(Kind::Pauses(occurrence.node()));
         world.outcome.counters.count(Counter::Pauses);
         if world.listener.is_some() {
             world.trace(TraceEvent::Paused { endpoint: Endpoint::Node(occurrence.node()) });

@@ -20,7 +20,7 @@ use super::{
     scheduled::{IncarnationNumber, Scheduled},
     trace_event::{FaultText, TraceEvent},
 };
-use crate::scenario::Action;
+use crate::{oracles::Kind, scenario::Action};
 use iosdb_core::NodeId;
 use std::fmt;
 
@@ -181,7 +181,7 @@ impl World {
     /// Tells the oracle `availability` that the fault's target, if any, is disturbed now.
     fn disturb_target(&mut self, occurrence: Occurrence) {
         if let Some((node, _)) = occurrence.target {
-            self.availability.disturb(node, self.queue.now());
+            self.emit(Kind::Disturbed(node));
         }
     }
 

@@ -4,6 +4,7 @@ use super::{Fault, Occurrence};
 use crate::{
     coverage::Mark,
     oracle::Oracle,
+    oracles::Kind,
     outcome::Counter,
     scenario::faults::Inspect,
     world::{World, client::OperationRecord, client_driver::OPERATOR},
@@ -67,8 +68,8 @@ impl World {
         let Some(request) = self.round_trip(request) else { return };
         self.outcome.marks.record_request(&request);
         self.check(|ghost| ghost.on_request(node, OPERATOR, &request));
-        self.availability.on_request(node, OPERATOR, &request, self.queue.now());
-        self.waiters.on_operator_request();
+        self.emit(Kind::Requested { id: node, connection: OPERATOR, request: &request });
+        self.emit(Kind::OperatorRequested);
         self.step_node(node, Input::Client { connection: OPERATOR, request }, None);
     }
 

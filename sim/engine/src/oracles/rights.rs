@@ -12,29 +12,27 @@
 //! owner is not checked.
 
 use super::{
-    World,
+    Event, Kind, Verdict,
     model_check::{ModelCheck, WriteKey},
 };
 use crate::{
     coverage::{Mark, sometimes},
-    oracle::Oracle,
+    oracle::{Oracle, Violation},
     store_model::State,
 };
 use iosdb_core::{
-    Caller, ConnectionId, Index, NodeId, Output, SessionId,
+    Caller, ConnectionId, Fault, Index, Input, NodeId, Output, SessionId,
     message::{Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
     rights::{Action, Denial, Right},
 };
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
-pub(super) struct Rights {
-    /// The caller of each native connection.
-    pub logins: BTreeMap<ConnectionId, Caller>,
+pub struct Rights {
     /// The requests that need a right, each with the member's applied index at the request's arrival.
     requests: BTreeMap<(NodeId, ConnectionId, RequestKey), (ClientRequest, Index)>,
-    /// The owner of each session, and the index from which that ownership is known.
-    owners: BTreeMap<SessionId, (u64, Index)>,
+    /// The member's applied index before its current step.
+    applied_before: Index,
     /// The latest write in a session whose owner is known.
     pub latest_owned_write: Option<WriteKey>,
 }
@@ -57,24 +55,11 @@ fn action_of(body: &Body) -> Option<Action<'_>> {
     })
 }
 
-impl Rights {
-    /// Records a request that arrives at a member.
-    pub fn on_request(&mut self, id: NodeId, connection: ConnectionId, request: &ClientRequest, applied: Index) {
-        // A local connection comes from the member's own gateway. If such a request needs only a general right
-        // (`Action::Use`) and is not an admin request, the member substitutes its own identity for the caller.
-        let is_sent_as_member = connection.is_local() && !matches!(request.body, Body::Admin(_));
-        match action_of(&request.body) {
-            None => return,
-            Some(Action::Use(_)) if is_sent_as_member => self.requests.remove(&(id, connection, request.key())),
-            Some(_) => self.requests.insert((id, connection, request.key()), (request.clone(), applied)),
-        };
-        if let RequestKey::Write(session, sequence) = request.key()
-            && self.owners.contains_key(&session)
-        {
-            self.latest_owned_write = Some((session, sequence));
-        }
-    }
+/// The owner of each session, and the index from which that ownership is known.
+#[derive(Debug, Default)]
+pub struct SessionOwners(BTreeMap<SessionId, (u64, Index)>);
 
+impl SessionOwners {
     /// Among the callers that sent a write, finds one that is authorized to execute it at `index` in `state`. If the
     /// session has no known owner yet, records that caller's user as the owner.
     pub fn authorized_caller<'c>(
@@ -89,15 +74,61 @@ impl Rights {
                 && self.may_use(session, caller, (state, index))
         })?;
         if let (Some(session), Some(user)) = (session, state.user_id(caller.borrowed())) {
-            self.owners.entry(session).or_insert((user, index));
+            self.0.entry(session).or_insert((user, index));
         }
         Some(caller)
     }
 
     /// Whether `caller` may use `session`. False only if another user is known to own the session at `applied`.
     fn may_use(&self, session: Option<SessionId>, caller: &Caller, (state, applied): (&State, Index)) -> bool {
-        let owner = session.and_then(|session| self.owners.get(&session)).filter(|(_, since)| *since <= applied);
+        let owner = session.and_then(|session| self.0.get(&session)).filter(|(_, since)| *since <= applied);
         owner.zip(state.user_id(caller.borrowed())).is_none_or(|((owner, _), user)| *owner == user)
+    }
+}
+
+impl Rights {
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        match event.kind {
+            _ if !event.scenario.workload.users => {}
+            Kind::StepBegins { id, input, .. } => {
+                self.applied_before = event.applied(id);
+                if let Input::Client { connection, request } = input {
+                    self.on_request(event, id, *connection, request, self.applied_before);
+                }
+            }
+            // The member has discarded what it computed in this step.
+            Kind::Stepped { outputs: [.., Output::Fence(Fault::Memory)], .. } => {}
+            Kind::Stepped { id, outputs, .. } => {
+                self.check_rights(event, id, (self.applied_before, event.applied(id)), outputs)?
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Records a request that arrives at a member.
+    fn on_request(
+        &mut self,
+        event: &Event<'_>,
+        id: NodeId,
+        connection: ConnectionId,
+        request: &ClientRequest,
+        applied: Index,
+    ) {
+        // A local connection comes from the member's own gateway. If such a request needs only a general right
+        // (`Action::Use`) and is not an admin request, the member substitutes its own identity for the caller.
+        let is_sent_as_member = connection.is_local() && !matches!(request.body, Body::Admin(_));
+        match action_of(&request.body) {
+            None => return,
+            Some(Action::Use(_)) if is_sent_as_member => self.requests.remove(&(id, connection, request.key())),
+            Some(_) => self.requests.insert((id, connection, request.key()), (request.clone(), applied)),
+        };
+        if let RequestKey::Write(session, sequence) = request.key()
+            && event.model().owners.0.contains_key(&session)
+        {
+            self.latest_owned_write = Some((session, sequence));
+        }
     }
 
     /// Whether a member with an applied index in `range` may send this response. `None` if the response implies no
@@ -123,49 +154,48 @@ impl Rights {
             (Body::Watch { .. }, ClientResponse::Done { .. }) => return None,
             // The reply may be cached from a time when the owner was still authorized.
             (Body::Write { session, .. }, ClientResponse::Written { .. }) | (Body::KeepAlive { session }, _) => {
-                let is_owner = |state| self.may_use(Some(*session), caller, (state, range.0.min(range.1)));
+                let is_owner = |state| model.owners.may_use(Some(*session), caller, (state, range.0.min(range.1)));
                 states.any(|state| verdict(state, Action::Use(Right::User)).is_ok() && is_owner(state))
             }
             _ => states.any(|state| verdict(state, action).is_ok()),
         })
     }
-}
 
-impl World {
     /// Checks the responses of a step, in which the member's applied index has moved through `range`.
-    pub(super) fn check_rights(&mut self, id: NodeId, range: (Index, Index), outputs: &[Output]) {
+    fn check_rights(&self, event: &Event<'_>, id: NodeId, range: (Index, Index), outputs: &[Output]) -> Verdict {
         for output in outputs {
             let Output::Reply { connection, response } = output else { continue };
-            let Some(sent) = self.rights.requests.get(&(id, *connection, response.key())) else { continue };
+            let Some(sent) = self.requests.get(&(id, *connection, response.key())) else { continue };
             let (ClientRequest { caller, body, .. }, _) = sent;
-            if self.rights.is_justified(&self.model_check, sent, response, range) == Some(false) {
+            if self.is_justified(event.model(), sent, response, range) == Some(false) {
                 let text = format!(
                     "{id} sends {caller} a response that contradicts the rights at index {}: {response} (request: {})",
                     range.1, sent.0
                 );
-                return self.report_violation(Oracle::Rights, text);
+                return event.violation(Oracle::Rights, text);
             }
-            self.outcome.checks.count(Oracle::Rights);
+            event.count(Oracle::Rights);
             let ClientResponse::Refused { refusal, .. } = response else { continue };
             if let Refusal::Denied(denial) = refusal {
-                self.outcome.marks.record_variant(denial);
+                event.tally().marks.record_variant(denial);
             }
             match (body, refusal) {
                 (Body::Watch { .. }, Refusal::Denied(_)) => {
-                    sometimes!(self.outcome, WatchLostRight, sent.1 < range.1);
+                    sometimes!(event.tally(), WatchLostRight, sent.1 < range.1);
                 }
                 (_, Refusal::Denied(Denial::Credentials)) => {
-                    sometimes!(self.outcome, LoginOutdated, caller.borrowed().user().is_some());
+                    sometimes!(event.tally(), LoginOutdated, caller.borrowed().user().is_some());
                 }
                 (Body::Write { session, .. }, Refusal::Expired) => {
-                    let state = (self.model_check.model.state(), range.1);
-                    if !self.rights.may_use(Some(*session), caller, state) {
-                        self.outcome.marks.insert(Mark::ForeignSessionRefused);
+                    let state = (event.model().model.state(), range.1);
+                    if !event.model().owners.may_use(Some(*session), caller, state) {
+                        event.tally().marks.insert(Mark::ForeignSessionRefused);
                     }
                 }
                 _ => {}
             }
         }
+        Ok(())
     }
 }
 
@@ -173,7 +203,7 @@ impl World {
 mod tests {
     use super::*;
     use crate::{
-        scenario::Scenario,
+        oracles::fixture::Fixture,
         world::users::{SETUP, certified},
     };
     use bytes::Bytes;
@@ -184,26 +214,32 @@ mod tests {
     /// The last index of the backup from which the test's model starts.
     const RESTORED: Index = Index(2);
 
-    /// A world with the users of `SETUP`. Only `ada`, the user of client 1, has a right to `k0`, and owns `SESSION`.
-    fn world() -> World {
-        let mut world = World::default();
-        world.reset(&Scenario::default());
-        world.model_check.begin_with(RESTORED, &SETUP.map(|request| request.to_bytes()));
-        let (state, put) = (world.model_check.model.state(), encode(&[Operation::put(b"k0", b"")]).unwrap());
+    /// A model with the users of `SETUP`. Only `ada`, the user of client 1, has a right to `k0`, and owns `SESSION`.
+    fn with_users() -> Fixture {
+        let mut fixture = Fixture::new("");
+        fixture.restore(RESTORED, &SETUP.map(|request| request.to_bytes()));
+        let ModelCheck { model, owners, .. } = &mut fixture.model;
+        let (state, put) = (model.state(), encode(&[Operation::put(b"k0", b"")]).unwrap());
         let callers = [certified(2), certified(1)];
-        assert_eq!(world.rights.authorized_caller((state, RESTORED), Some(SESSION), &callers, &put), Some(&callers[1]));
-        assert_eq!(world.rights.authorized_caller((state, RESTORED), Some(SESSION), &[certified(0)], &put), None);
-        assert_eq!(world.rights.authorized_caller((state, RESTORED), None, &callers[..1], &put), None);
-        world
+        assert_eq!(owners.authorized_caller((state, RESTORED), Some(SESSION), &callers, &put), Some(&callers[1]));
+        assert_eq!(owners.authorized_caller((state, RESTORED), Some(SESSION), &[certified(0)], &put), None);
+        assert_eq!(owners.authorized_caller((state, RESTORED), None, &callers[..1], &put), None);
+        fixture
     }
 
     /// Whether the oracle reports a violation if the client sends `body` and gets `response`.
     fn fires(client_id: u8, body: &Body, response: &ClientResponse) -> bool {
-        let (mut world, id, connection) = (world(), NodeId(0), ConnectionId(0));
+        let (fixture, mut rights, id, connection) = (with_users(), Rights::default(), NodeId(0), ConnectionId(0));
         let request = ClientRequest::new(1, body.clone()).by(certified(client_id));
-        world.rights.on_request(id, connection, &request, RESTORED);
-        world.check_rights(id, (RESTORED, RESTORED), &[Output::Reply { connection, response: response.clone() }]);
-        world.outcome.violation.is_some_and(|violation| violation.oracle == Oracle::Rights)
+        let event = &fixture.event(Kind::Ended);
+        rights.on_request(event, id, connection, &request, RESTORED);
+        let verdict = rights.check_rights(
+            event,
+            id,
+            (RESTORED, RESTORED),
+            &[Output::Reply { connection, response: response.clone() }],
+        );
+        verdict.is_err_and(|violation| violation.oracle == Oracle::Rights)
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Tests that the oracle reports a violation if and only if a rule for locks, elections or semaphores is broken.
 
 use super::*;
-use crate::scenario::{Scenario, Workload};
-use iosdb_core::{LeaseId, Revision};
-use iosdb_store::{Event, Metadata, Pair, recipes::Leader};
+use crate::oracles::fixture::{Fixture, violated};
+use iosdb_core::{LeaseId, Time};
+use iosdb_store::{Metadata, Pair};
 
 const LOCK_VIOLATION: Option<Oracle> = Some(Oracle::Lock);
 
@@ -16,28 +16,39 @@ fn holding(token: u64, until: Time) -> Holding {
 }
 
 /// Reports a write of a key that was created at the revision `token`, or its deletion if `value` is `None`.
-fn change(world: &mut World, key: &[u8], token: u64, value: Option<&str>) {
+fn change(run: &mut Run, key: &[u8], token: u64, value: Option<&str>) {
     let revision = Revision(token);
     let metadata = Metadata { created: revision, modified: revision, version: 1, lease: LeaseId(token) };
     let pair = Pair { key, value: value.unwrap_or_default().as_bytes(), metadata };
-    world.check_claim_change(&Event { revision, pair, deleted: value.is_none(), previous: None });
+    run.emit(Kind::Changed(&Change { revision, pair, deleted: value.is_none(), previous: None }));
 }
 
-/// Runs these events in a new world. Returns the oracle that reports a violation, if one does.
-fn violated_oracle(claim: ClaimKind, events: impl FnOnce(&mut World)) -> Option<Oracle> {
-    let mut world = World::default();
-    world.reset(&Scenario { workload: Workload { claim, ..Workload::default() }, ..Scenario::default() });
-    world.begin();
-    events(&mut world);
-    world.outcome.violation.map(|violation| violation.oracle)
+struct Run {
+    fixture: Fixture,
+    claims: ClaimLog,
+    violated: Option<Oracle>,
+}
+
+impl Run {
+    fn emit(&mut self, kind: Kind<'_>) {
+        self.violated = self.violated.or(violated(self.claims.observe(&self.fixture.event(kind))));
+    }
+}
+
+/// Returns the oracle that reports a violation in these events, if one does.
+fn violated_oracle(claim: ClaimKind, events: impl FnOnce(&mut Run)) -> Option<Oracle> {
+    let mut run = Run { fixture: Fixture::new(""), claims: ClaimLog::default(), violated: None };
+    run.fixture.scenario.workload.claim = claim;
+    events(&mut run);
+    run.violated
 }
 
 #[test]
 fn lock_has_one_holder_and_growing_tokens() {
     let two_claims = |until, token| {
-        violated_oracle(ClaimKind::Lock, |world| {
-            world.check_holder(0, holding(5, until));
-            world.check_holder(1, holding(token, Time::NEVER));
+        violated_oracle(ClaimKind::Lock, |run| {
+            run.emit(Kind::ClaimHeld { client: 0, holding: &holding(5, until) });
+            run.emit(Kind::ClaimHeld { client: 1, holding: &holding(token, Time::NEVER) });
         })
     };
     assert_eq!(two_claims(Time::ZERO, 6), None);
@@ -48,9 +59,12 @@ fn lock_has_one_holder_and_growing_tokens() {
 #[test]
 fn semaphore_has_no_more_holders_than_permits() {
     let held_by = |clients: u8| {
-        violated_oracle(ClaimKind::Semaphore(2), |world| {
+        violated_oracle(ClaimKind::Semaphore(2), |run| {
             (0..clients).for_each(|client_id| {
-                _ = world.check_holder(client_id, holding(9 - u64::from(client_id), Time::NEVER))
+                run.emit(Kind::ClaimHeld {
+                    client: client_id,
+                    holding: &holding(9 - u64::from(client_id), Time::NEVER),
+                })
             });
         })
     };
@@ -60,9 +74,9 @@ fn semaphore_has_no_more_holders_than_permits() {
 #[test]
 fn key_exists_until_the_holders_deadline() {
     let deleted = |until| {
-        violated_oracle(ClaimKind::Lock, |world| {
-            world.check_holder(0, holding(5, until));
-            change(world, b"lock/5", 5, None);
+        violated_oracle(ClaimKind::Lock, |run| {
+            run.emit(Kind::ClaimHeld { client: 0, holding: &holding(5, until) });
+            change(run, b"lock/5", 5, None);
         })
     };
     assert_eq!((deleted(Time::ZERO), deleted(Time::NEVER)), (None, LOCK_VIOLATION));
@@ -71,9 +85,9 @@ fn key_exists_until_the_holders_deadline() {
 #[test]
 fn key_is_gone_after_an_acknowledged_release() {
     let released = |last_value| {
-        violated_oracle(ClaimKind::Lock, |world| {
-            [Some(""), last_value].into_iter().for_each(|value| change(world, b"lock/5", 5, value));
-            world.check_released(0, &fence(5));
+        violated_oracle(ClaimKind::Lock, |run| {
+            [Some(""), last_value].into_iter().for_each(|value| change(run, b"lock/5", 5, value));
+            run.emit(Kind::ClaimReleased { client: 0, fence: &fence(5) });
         })
     };
     assert_eq!((released(None), released(Some(""))), (None, LOCK_VIOLATION));
@@ -83,8 +97,8 @@ fn key_is_gone_after_an_acknowledged_release() {
 fn guarded_writes_and_proclaimed_values_never_decrease() {
     for key in [GUARDED_KEY, b"lock/5"] {
         let written = |values: [&str; 2]| {
-            violated_oracle(ClaimKind::Election, |world| {
-                values.into_iter().for_each(|value| change(world, key, 5, Some(value)))
+            violated_oracle(ClaimKind::Election, |run| {
+                values.into_iter().for_each(|value| change(run, key, 5, Some(value)))
             })
         };
         assert_eq!((written(["5", "6"]), written(["6", "5"])), (None, LOCK_VIOLATION));
@@ -94,15 +108,18 @@ fn guarded_writes_and_proclaimed_values_never_decrease() {
 #[test]
 fn observer_reports_real_leaders_in_order() {
     let observed = |tokens: &[u64], is_stale: bool| {
-        violated_oracle(ClaimKind::Election, |world| {
-            world.claim_log.begin_observing(0);
+        violated_oracle(ClaimKind::Election, |run| {
+            run.emit(Kind::ObserverBegan(0));
             for (token, value) in [(5, Some("0")), (6, Some("0")), (7, Some("0")), (5, None)] {
-                change(world, &fence(token).key, token, value);
+                change(run, &fence(token).key, token, value);
             }
             for token in tokens {
-                world.check_observed(0, Some(Leader { fence: fence(*token), value: "0".into() }));
+                run.emit(Kind::LeaderObserved {
+                    client: 0,
+                    leader: Some(&Leader { fence: fence(*token), value: "0".into() }),
+                });
             }
-            assert_eq!(world.claim_log.has_stale_observer(), is_stale);
+            assert_eq!(run.claims.has_stale_observer(), is_stale);
         })
     };
     assert_eq!((observed(&[5], true), observed(&[5, 6], false)), (None, None));

@@ -17,19 +17,20 @@
 //! of the election timeout, so the same limits hold if a scenario scales its sizes and rates.
 
 use super::{
-    Phase, World,
-    client::{OperationRecord, Origin},
-    resources::{bytes_in, lowest_rate, message_bytes, time_for},
+    Event, Kind, Verdict,
+    view::{OperationRecord, Origin},
 };
 use crate::{
-    oracle::Oracle,
-    outcome::Counter,
-    scenario::{Action, Links, Operation, Order, Scenario, Target, Verb, faults::Writes},
+    oracle::{Oracle, Violation},
+    rate::{bytes_in, lowest_rate, time_for},
+    scenario::{Action, Links, Order, Scenario, faults::Writes},
 };
 use iosdb_core::{
     Batch, Command, Digest, NodeId, NodeSet, Note, Sequence, SessionId, Span, StepDown, Time, View,
+    client::{ClientNote, ClientOutput, Outcome},
     message::PeerMessage,
 };
+use iosdb_store::recipes::End;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster is sampled this many times in each election timeout.
@@ -54,7 +55,7 @@ const COPIES_MAX: u64 = 3;
 
 /// The state of the overload oracles.
 #[derive(Debug, Default)]
-pub(super) struct Overload {
+pub struct Overload {
     /// Whether the oracles apply to this scenario.
     applies: bool,
     next_sample: Time,
@@ -82,6 +83,7 @@ pub(super) struct Overload {
     backlog: Backlog,
     /// The start time of the pending probe, if there is one. A probe is a write that tests whether service has resumed.
     probe_started_at: Option<Time>,
+    needs_probe: bool,
     /// The requests that members have sent to each other, and their total size in bytes.
     requests: BTreeSet<(SessionId, Sequence)>,
     distinct_bytes: u64,
@@ -147,7 +149,7 @@ enum Backlog {
 }
 
 impl Overload {
-    pub(super) fn new(scenario: &Scenario) -> Self {
+    pub fn new(scenario: &Scenario) -> Self {
         let is_reliable = |links: &Links| {
             let reliable =
                 Links { delay: links.delay, bandwidth: links.bandwidth, buffer: links.buffer, ..Links::default() };
@@ -171,7 +173,7 @@ impl Overload {
     }
 
     /// Records that a disk reads or writes bytes of a snapshot.
-    pub(super) fn observe_snapshot_bytes(&mut self, id: NodeId, bytes: u64) {
+    fn observe_snapshot_bytes(&mut self, id: NodeId, bytes: u64) {
         if let Some(measurement) = &mut self.measurement {
             *measurement.snapshots.entry(id).or_default() += bytes;
         }
@@ -214,226 +216,262 @@ fn has_generous_limits(Scenario { cluster, .. }: &Scenario) -> bool {
         && cluster.client_deadline.min(cluster.session_ttl) >= options.election_timeout.times(MEASURED_TIMEOUTS)
 }
 
-impl World {
-    fn checks_overload(&self) -> bool {
-        self.overload.applies && self.phase == Phase::Safety
+impl Overload {
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        match event.kind {
+            Kind::LoadBegan(writes) => self.observe_load(event, writes),
+            Kind::RateChanged => self.observe_capacity_change(event),
+            Kind::Stops(_) => self.observe_disturbance(event),
+            Kind::SnapshotOnDisk { id, bytes } => self.observe_snapshot_bytes(id, bytes),
+            Kind::Buffered { link, drained_at } => self.observe_send_buffer(event, link, drained_at),
+            Kind::ProbeBegan => (self.probe_started_at, self.needs_probe) = (Some(event.now), false),
+            Kind::OperationEnded { position, outcome, .. } => {
+                self.observe_completion(event, position, matches!(outcome, Outcome::Done { .. }))
+            }
+            _ if !self.applies => {}
+            Kind::Note { id, note } => self.check_overload_note(event, id, note)?,
+            Kind::Sent { from, to, message, bytes } => self.check_traffic(event, from, to, message, bytes)?,
+            Kind::RequestSent { to, bytes } => self.check_request(event, to, bytes)?,
+            Kind::Overflowed { link, queued_bytes, budget } => {
+                self.observe_overflow(event, link, queued_bytes, budget)?
+            }
+            Kind::LoadSample => self.check_overload(event)?,
+            Kind::ClientStepped { client, outputs } if outputs.iter().any(gives_up_session) => {
+                self.check_stability(event, || format!("the session of c{client}"))?
+            }
+            // Losing a lease can be a violation only if the scenario sets the TTL. Otherwise the TTL is random,
+            // and might be shorter than any round trip.
+            Kind::RecipeEnded { client, end: End::Lost } if event.scenario.workload.lease > Span::ZERO => {
+                self.check_stability(event, || format!("the lease of c{client}"))?
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn checks_overload(&self, event: &Event<'_>) -> bool {
+        self.applies && event.is_safety_phase
     }
 
     // ---- Observations.
 
     /// Records the start of a load.
-    pub(super) fn observe_load(&mut self, Writes { writes, value, over }: Writes) {
+    fn observe_load(&mut self, event: &Event<'_>, Writes { writes, value, over }: Writes) {
         let rate = (u128::from(writes) * u128::from(value) * 1_000_000_000).checked_div(over.0.into());
-        let end = self.overload.load.end.max(self.now() + over);
-        self.overload.load = LatestLoad { end, rate: rate.unwrap_or(0) as u64, value_bytes: value.into() };
-        self.overload.offered_bytes += u64::from(writes) * u64::from(value);
-        (self.overload.has_load_begun, self.overload.backlog) = (true, Backlog::Growing);
+        let end = self.load.end.max(event.now + over);
+        self.load = LatestLoad { end, rate: rate.unwrap_or(0) as u64, value_bytes: value.into() };
+        self.offered_bytes += u64::from(writes) * u64::from(value);
+        (self.has_load_begun, self.backlog) = (true, Backlog::Growing);
     }
 
     /// Records that the capacity of a resource has changed.
-    pub(super) fn observe_capacity_change(&mut self) {
-        (self.overload.measurement, self.overload.backlog) = (None, Backlog::Growing);
-        self.overload.capacity_changed_at = Some(self.now());
+    fn observe_capacity_change(&mut self, event: &Event<'_>) {
+        (self.measurement, self.backlog) = (None, Backlog::Growing);
+        self.capacity_changed_at = Some(event.now);
     }
 
     /// Records that a member has stopped, or that a throttled disk or link has caused an election.
-    pub(super) fn observe_disturbance(&mut self) {
-        self.overload.has_other_disturbance = true;
-        self.observe_capacity_change();
+    fn observe_disturbance(&mut self, event: &Event<'_>) {
+        self.has_other_disturbance = true;
+        self.observe_capacity_change(event);
     }
 
     /// Records when the send buffer of a link will be empty. Just after a link is throttled, the sender's flow control
     /// still assumes the earlier bandwidth. So the sender may fill the buffer, and heartbeats must wait behind those
     /// bytes. An election that results from such a delay is not a violation.
-    pub(super) fn observe_send_buffer(&mut self, (from, to): (u8, u8), drained_at: Time) {
-        let is_throttled = |end: u8| self.processes[usize::from(end)].impairment.bandwidth > 0;
-        if drained_at.since(self.now()) > Span(self.timeouts(1).0 / 2)
-            && from.max(to) < self.scenario.cluster.nodes
+    fn observe_send_buffer(&mut self, event: &Event<'_>, (from, to): (u8, u8), drained_at: Time) {
+        let is_throttled = |end: u8| event.member(NodeId(end)).link_throttle > 0;
+        if drained_at.since(event.now) > Span(event.timeouts(1).0 / 2)
+            && from.max(to) < event.scenario.cluster.nodes
             && (is_throttled(from) || is_throttled(to))
         {
-            self.overload.heartbeats_late_until =
-                self.overload.heartbeats_late_until.max(drained_at + self.timeouts(1));
+            self.heartbeats_late_until = self.heartbeats_late_until.max(drained_at + event.timeouts(1));
         }
     }
 
     /// Records the end of a probe, or of an operation from a `load` line.
-    pub(super) fn observe_completion(&mut self, position: usize, succeeded: bool) {
-        let OperationRecord { origin, request, .. } = &self.records[position];
+    fn observe_completion(&mut self, event: &Event<'_>, position: usize, succeeded: bool) {
+        let OperationRecord { origin, request, .. } = &event.cluster.records()[position];
         if *origin == Origin::Load {
-            self.overload.ended_bytes += request.len() as u64;
+            self.ended_bytes += request.len() as u64;
         } else if *origin == Origin::Probe
-            && let Some(began) = self.overload.probe_started_at.take()
-            && let Backlog::Draining { since, .. } = self.overload.backlog
+            && let Some(began) = self.probe_started_at.take()
+            && let Backlog::Draining { since, .. } = self.backlog
             && succeeded
             && began >= since
-            && self.now().since(began) <= self.timeouts(1)
-            && self.overload.ended_bytes >= self.overload.offered_bytes
+            && event.now.since(began) <= event.timeouts(1)
+            && self.ended_bytes >= self.offered_bytes
         {
-            self.outcome.checks.count(Oracle::Resumption);
-            self.overload.backlog = Backlog::None;
+            event.count(Oracle::Resumption);
+            self.backlog = Backlog::None;
         }
     }
 
     // ---- Stability.
 
     /// Whether load is the only possible disturbance: a load has begun, a leader was elected, and no member stopped.
-    fn is_load_the_only_disturbance(&self) -> bool {
-        let Overload { has_load_begun, has_other_disturbance, leader_view, .. } = &self.overload;
-        self.checks_overload() && *has_load_begun && !has_other_disturbance && leader_view.is_some()
+    fn is_load_the_only_disturbance(&self, event: &Event<'_>) -> bool {
+        let Overload { has_load_begun, has_other_disturbance, leader_view, .. } = self;
+        self.checks_overload(event) && *has_load_begun && !has_other_disturbance && leader_view.is_some()
     }
 
-    #[inline]
-    pub(super) fn check_overload_note(&mut self, id: NodeId, note: &Note) {
-        if !self.overload.applies {
-            return;
-        }
-        let view = match note {
-            Note::Executed { session, sequence, .. } if self.processes[usize::from(id.0)].leading.is_some() => {
-                let mut pending_operations =
-                    self.clients.iter().flat_map(|client| &client.pending).map(|at| &self.records[*at]);
-                let write = pending_operations
-                    .find(|item| item.origin == Origin::Load && item.key == Some((*session, *sequence)));
-                return self.overload.goodput_bytes += write.map_or(0, |write| write.request.len() as u64);
+    fn check_overload_note(&mut self, event: &Event<'_>, id: NodeId, note: &Note) -> Verdict {
+        match note {
+            Note::Executed { session, sequence, .. } if event.member(id).leading.is_some() => {
+                let write = event.cluster.pending_load_write((*session, *sequence));
+                self.goodput_bytes += write.map_or(0, |write| write.request.len() as u64);
             }
             // A new leader has to estimate the rate again, so the measurement restarts.
             Note::WindowOpened { view, .. } => {
-                return (self.overload.leader_view, self.overload.measurement) = (Some((*view, self.now())), None);
+                (self.leader_view, self.measurement) = (Some((*view, event.now)), None);
             }
             Note::SnapshotBegun { .. } => {
-                self.overload.snapshots.insert(id, self.now());
-                return;
+                self.snapshots.insert(id, event.now);
             }
-            Note::SnapshotTaken { .. } => return self.overload.snapshots.retain(|member, _| *member != id),
+            Note::SnapshotTaken { .. } => self.snapshots.retain(|member, _| *member != id),
             // Not a violation: a leader with a throttled disk steps down in favour of a member with a faster disk.
-            Note::SteppedDown { why: StepDown::DiskStalled, .. } if self.is_disk_behind(id) => {
-                return self.observe_disturbance();
+            Note::SteppedDown { why: StepDown::DiskStalled, .. } if self.is_disk_behind(event, id) => {
+                self.observe_disturbance(event);
             }
             Note::Candidate { .. } | Note::SteppedDown { why: StepDown::NoQuorum, .. }
-                if self.now() < self.overload.heartbeats_late_until =>
+                if event.now < self.heartbeats_late_until =>
             {
-                return self.observe_disturbance();
+                self.observe_disturbance(event);
             }
             Note::Candidate { view } | Note::SteppedDown { view, why: StepDown::NoQuorum | StepDown::DiskStalled } => {
-                view
+                self.check_election(event, id, note, *view)?;
             }
-            _ => return,
-        };
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn check_election(&self, event: &Event<'_>, id: NodeId, note: &Note, view: View) -> Verdict {
         // Two kinds of election are not violations: the first election of a new epoch, and an election that a
         // competing candidate starts within one election timeout after a leader began to accept requests.
         let is_settled =
-            |(leader_view, at): (View, Time)| leader_view.epoch() == view.epoch() && at + self.timeouts(1) < self.now();
-        if self.overload.leader_view.is_some_and(is_settled) {
-            self.check_stability(|| format!("its leader ({id} reports \"{note}\")"));
+            |(leader_view, at): (View, Time)| leader_view.epoch() == view.epoch() && at + event.timeouts(1) < event.now;
+        if self.leader_view.is_some_and(is_settled) {
+            self.check_stability(event, || format!("its leader ({id} reports \"{note}\")"))?;
         }
+        Ok(())
     }
 
     /// Whether a member's disk is throttled, or still has work left from an earlier throttle: queued operations, or an
     /// unfinished snapshot.
-    fn is_disk_behind(&self, id: NodeId) -> bool {
-        let Overload { capacity_changed_at, snapshots, .. } = &self.overload;
+    fn is_disk_behind(&self, event: &Event<'_>, id: NodeId) -> bool {
+        let Overload { capacity_changed_at, snapshots, .. } = self;
         let has_leftover_work =
-            |at| self.now() < at + self.timeouts(RAMP_TIMEOUTS) || snapshots.get(&id).is_some_and(|began| *began < at);
-        self.processes[usize::from(id.0)].impairment.throughput > 0
-            || capacity_changed_at.is_some_and(has_leftover_work)
+            |at| event.now < at + event.timeouts(RAMP_TIMEOUTS) || snapshots.get(&id).is_some_and(|began| *began < at);
+        event.member(id).disk_throttle > 0 || capacity_changed_at.is_some_and(has_leftover_work)
     }
 
     /// Reports the loss of a leader, session or lease as a violation, if load is the only disturbance.
-    pub(super) fn check_stability(&mut self, what: impl FnOnce() -> String) {
-        if self.is_load_the_only_disturbance() {
-            self.report_violation(Oracle::Stability, format!("under load alone, the cluster loses {}", what()));
+    fn check_stability(&self, event: &Event<'_>, what: impl FnOnce() -> String) -> Verdict {
+        if self.is_load_the_only_disturbance(event) {
+            return event.violation(Oracle::Stability, format!("under load alone, the cluster loses {}", what()));
         }
+        Ok(())
     }
 
     // ---- Amplification.
 
     /// Checks the amplification rules when a member sends a message to another member.
-    #[inline]
-    pub(super) fn check_traffic(&mut self, from: NodeId, to: NodeId, message: &PeerMessage) {
-        if !self.checks_overload() {
-            return;
+    fn check_traffic(
+        &mut self,
+        event: &Event<'_>,
+        from: NodeId,
+        to: NodeId,
+        message: &PeerMessage,
+        bytes: u64,
+    ) -> Verdict {
+        if !self.checks_overload(event) {
+            return Ok(());
         }
         match message {
             PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. } => {
-                if let Some((session, sequence)) = self.overload.observe_proposal(batch) {
+                if let Some((session, sequence)) = self.observe_proposal(batch) {
                     let text = format!("one leader puts request {sequence} of session {session} into the log twice");
-                    self.report_violation(Oracle::Amplification, text);
+                    return event.violation(Oracle::Amplification, text);
                 }
             }
             // These forwards do not count, because clients repeat their requests until the follower notices that its
             // leader is gone. `check_request` makes the same exception.
-            PeerMessage::Forward { .. } if self.has_just_stepped_down(to) => return,
-            PeerMessage::Forward { batch, .. } => self.overload.observe_requests(batch),
+            PeerMessage::Forward { .. } if self.has_just_stepped_down(event, to) => return Ok(()),
+            PeerMessage::Forward { batch, .. } => self.observe_requests(batch),
             // A thrifty leader sends a batch only to a phase 2 quorum. If the leader is such a quorum by itself, it
             // sends no `Accept`, and the requests first appear in `Entries`.
             PeerMessage::Entries { entries, .. } => {
-                entries.iter().for_each(|(_, batch)| self.overload.observe_requests(batch));
+                entries.iter().for_each(|(_, batch)| self.observe_requests(batch));
             }
             _ => {}
         }
-        let bytes = message_bytes(message);
         if bytes < LARGE_BYTES {
-            return;
+            return Ok(());
         }
-        self.outcome.checks.count(Oracle::Amplification);
-        let link_bytes = self.overload.link_bytes.entry((from, to)).or_default();
+        event.count(Oracle::Amplification);
+        let link_bytes = self.link_bytes.entry((from, to)).or_default();
         *link_bytes += bytes;
         // If a leader is a quorum by itself, an executed request might cross the link only inside a snapshot.
         // `distinct_bytes` does not count such requests, so the goodput is used if it is larger.
-        let (link_bytes, distinct_bytes) = (*link_bytes, self.overload.distinct_bytes.max(self.overload.goodput_bytes));
+        let (link_bytes, distinct_bytes) = (*link_bytes, self.distinct_bytes.max(self.goodput_bytes));
         if link_bytes > COPIES_MAX * (distinct_bytes + 4 * LARGE_BYTES) {
             let text =
                 format!("{from} has sent {to} {link_bytes} bytes for {distinct_bytes} bytes of distinct requests");
-            self.report_violation(Oracle::Amplification, text);
+            return event.violation(Oracle::Amplification, text);
         }
+        Ok(())
     }
 
     /// If a client's request is large, adds its size to `client_bytes`, and checks that total against a limit. The
     /// limit allows a client to try each member, and to try each again after a refusal. A request to a member that
     /// knows no leader does not count: clients repeat such a request as long as the election takes, and the `client`
     /// oracle checks their backoff.
-    pub(super) fn check_request(&mut self, to: NodeId, bytes: u64) {
-        if self.checks_overload() && bytes >= LARGE_BYTES && self.has_leader(to) {
-            self.overload.client_bytes += bytes;
-            let Overload { client_bytes, offered_bytes, has_other_disturbance, .. } = self.overload;
+    fn check_request(&mut self, event: &Event<'_>, to: NodeId, bytes: u64) -> Verdict {
+        if self.checks_overload(event) && bytes >= LARGE_BYTES && self.has_leader(event, to) {
+            self.client_bytes += bytes;
+            let Overload { client_bytes, offered_bytes, has_other_disturbance, .. } = *self;
             if !has_other_disturbance
-                && u64::from(self.scenario.workload.value) < LARGE_BYTES / 8
+                && u64::from(event.scenario.workload.value) < LARGE_BYTES / 8
                 && client_bytes > 2 * COPIES_MAX * offered_bytes
             {
                 let text =
                     format!("clients have sent {client_bytes} bytes for {offered_bytes} bytes of distinct requests");
-                self.report_violation(Oracle::Amplification, text);
+                return event.violation(Oracle::Amplification, text);
             }
         }
+        Ok(())
     }
 
     /// Whether a member has stopped leading so recently that its followers may still forward to it.
-    fn has_just_stepped_down(&self, id: NodeId) -> bool {
-        let is_recent = self.now().since(self.availability.last_led_at(id)) <= self.timeouts(3);
-        is_recent && self.processes[usize::from(id.0)].leading.is_none()
+    fn has_just_stepped_down(&self, event: &Event<'_>, id: NodeId) -> bool {
+        let is_recent = event.now.since(event.availability().last_led_at(id)) <= event.timeouts(3);
+        is_recent && event.member(id).leading.is_none()
     }
 
     /// Whether a member knows of a leader, and that leader has not stepped down.
-    fn has_leader(&self, id: NodeId) -> bool {
-        let leader = self.processes[usize::from(id.0)].node.as_ref().and_then(|node| node.status().leader);
-        leader.is_some_and(|leader| self.processes[usize::from(leader.0)].leading.is_some())
+    fn has_leader(&self, event: &Event<'_>, id: NodeId) -> bool {
+        let leader = event.member(id).node.and_then(|node| node.status().leader);
+        leader.is_some_and(|leader| event.member(leader).leading.is_some())
     }
 
     // ---- Memory.
 
-    /// Counts a frame that does not fit into the send buffer of a link. On a link between members, such an
+    /// Checks a frame that does not fit into the send buffer of a link. On a link between members, such an
     /// overflow violates the `memory` oracle.
-    pub(super) fn observe_overflow(&mut self, (from, to): (u8, u8), queued_bytes: u64, budget: u64) {
-        self.outcome.counters.count(Counter::MessagesOverflowed);
-        if self.checks_overload() && from.max(to) < self.scenario.cluster.nodes {
+    fn observe_overflow(&mut self, event: &Event<'_>, (from, to): (u8, u8), queued_bytes: u64, budget: u64) -> Verdict {
+        if self.checks_overload(event) && from.max(to) < event.scenario.cluster.nodes {
             let text = format!("n{from} buffers {queued_bytes} bytes for n{to}; the limit is {budget}");
-            self.report_violation(Oracle::Memory, text);
+            return event.violation(Oracle::Memory, text);
         }
+        Ok(())
     }
 
     /// Records a sample of the leader's queue. The load offers at most `offered_bytes` between two samples.
-    fn observe_queue(&mut self, queued_bytes: u64, offered_bytes: u64) {
-        let (now, timeout) = (self.now(), self.timeouts(1));
-        let Overload { bursts, measurement, .. } = &mut self.overload;
+    fn observe_queue(&mut self, event: &Event<'_>, queued_bytes: u64, offered_bytes: u64) {
+        let (now, timeout) = (event.now, event.timeouts(1));
+        let Overload { bursts, measurement, .. } = self;
         // If no measurement is in progress, the previous sample may come from another leader.
         let previous_bytes = if measurement.is_some() { bursts.queued_bytes } else { 0 };
         bursts.queued_bytes = queued_bytes;
@@ -446,40 +484,45 @@ impl World {
         }
     }
 
-    fn check_queue(&mut self, leader: NodeId, queued_bytes: u64, rate: u64) {
-        self.outcome.checks.count(Oracle::Memory);
-        let budget = bytes_in(self.timeouts(QUEUED_TIMEOUTS), rate)
-            + self.overload.load.value_bytes
-            + self.overload.bursts.bytes;
+    fn check_queue(&mut self, event: &Event<'_>, leader: NodeId, queued_bytes: u64, rate: u64) -> Verdict {
+        event.count(Oracle::Memory);
+        let budget = bytes_in(event.timeouts(QUEUED_TIMEOUTS), rate) + self.load.value_bytes + self.bursts.bytes;
         if queued_bytes > budget {
             let text = format!("{leader} queues {queued_bytes} bytes under steady overload; its budget is {budget}");
-            self.report_violation(Oracle::Memory, text);
+            return event.violation(Oracle::Memory, text);
         }
+        Ok(())
     }
 
     // ---- Goodput and resumption.
 
-    /// Samples the cluster if a sample is due.
     #[inline]
-    pub(super) fn check_overload(&mut self) {
-        if self.overload.has_load_begun && self.now() >= self.overload.next_sample && self.checks_overload() {
-            let interval = Span(self.timeouts(1).0 / SAMPLES_PER_TIMEOUT);
-            self.overload.next_sample = self.overload.next_sample.max(self.now() - interval) + interval;
-            self.outcome.checks.count(Oracle::Stability);
-            self.check_goodput(interval);
-            self.check_resumption();
-        }
+    pub fn is_sample_due(&self, now: Time) -> bool {
+        self.applies && self.has_load_begun && now >= self.next_sample
+    }
+
+    /// Whether a client should now begin a write that shows whether service has resumed.
+    pub fn needs_probe(&self) -> bool {
+        self.needs_probe
+    }
+
+    fn check_overload(&mut self, event: &Event<'_>) -> Verdict {
+        let interval = Span(event.timeouts(1).0 / SAMPLES_PER_TIMEOUT);
+        self.next_sample = self.next_sample.max(event.now - interval) + interval;
+        event.count(Oracle::Stability);
+        self.check_goodput(event, interval)?;
+        self.check_resumption(event)
     }
 
     /// The rate in bytes per second at which the fastest phase 2 quorum accepts a leader's writes; zero if nothing
     /// limits it.
-    fn bottleneck(&self, leader: NodeId) -> u64 {
-        let processor_rate = self.scenario.processor.throughput;
+    fn bottleneck(&self, event: &Event<'_>, leader: NodeId) -> u64 {
+        let processor_rate = event.scenario.processor.throughput;
         let rate_of = |id: NodeId| {
-            let link_rate = if id == leader { 0 } else { self.bandwidth((leader.0, id.0)) };
-            lowest_rate([link_rate, self.throughput(id), self.throughput(leader), processor_rate, u64::MAX])
+            let link_rate = if id == leader { 0 } else { bandwidth(event, leader, id) };
+            lowest_rate([link_rate, throughput(event, id), throughput(event, leader), processor_rate, u64::MAX])
         };
-        let Some(node) = &self.processes[usize::from(leader.0)].node else { return 0 };
+        let Some(node) = event.member(leader).node else { return 0 };
         let members = || node.configuration().members().iter().copied();
         let has_quorum = |rate: &u64| {
             let fast: NodeSet = members().filter(|id| rate_of(*id) >= *rate).collect();
@@ -488,20 +531,21 @@ impl World {
         members().map(rate_of).filter(has_quorum).max().filter(|rate| *rate < u64::MAX).unwrap_or(0)
     }
 
-    fn check_goodput(&mut self, interval: Span) {
+    fn check_goodput(&mut self, event: &Event<'_>, interval: Span) -> Verdict {
         let (now, LatestLoad { end, rate: load_rate, value_bytes }, goodput_bytes) =
-            (self.now(), self.overload.load, self.overload.goodput_bytes);
-        let leader = self.resolve(Target::Leader, None).filter(|_| self.is_load_the_only_disturbance() && now < end);
-        let leader_and_rate = leader.map(|leader| (leader, self.bottleneck(leader)));
+            (event.now, self.load, self.goodput_bytes);
+        let leader = event.leader().filter(|_| self.is_load_the_only_disturbance(event) && now < end);
+        let leader_and_rate = leader.map(|leader| (leader, self.bottleneck(event, leader)));
         let Some((leader, rate)) = leader_and_rate.filter(|(_, rate)| (1..=load_rate).contains(rate)) else {
-            return self.overload.measurement = None;
+            self.measurement = None;
+            return Ok(());
         };
-        let node = self.processes[usize::from(leader.0)].node.as_ref();
+        let node = event.member(leader).node;
         let queued_bytes = node.map_or(0, |node| node.queued_bytes() as u64);
         let has_learner = node.is_some_and(|node| !node.roster().learners.is_empty());
-        self.observe_queue(queued_bytes, bytes_in(interval, load_rate) + value_bytes);
+        self.observe_queue(event, queued_bytes, bytes_in(interval, load_rate) + value_bytes);
         let (ramp_time, measured_time, disk_rate) =
-            (self.timeouts(RAMP_TIMEOUTS), self.timeouts(MEASURED_TIMEOUTS), self.throughput(leader));
+            (event.timeouts(RAMP_TIMEOUTS), event.timeouts(MEASURED_TIMEOUTS), throughput(event, leader));
         let starting_at = |from| Measurement {
             from,
             goodput_bytes,
@@ -509,16 +553,17 @@ impl World {
             snapshots: BTreeMap::new(),
             min_queued_bytes: u64::MAX,
         };
-        let measurement = self.overload.measurement.get_or_insert_with(|| starting_at(now + ramp_time));
+        let measurement = self.measurement.get_or_insert_with(|| starting_at(now + ramp_time));
         if now <= measurement.from {
-            return *measurement = starting_at(measurement.from);
+            *measurement = starting_at(measurement.from);
+            return Ok(());
         }
         measurement.capacity += bytes_in(interval, rate) / if has_learner { CATCH_UP_RATE_DIVISOR } else { 1 };
         if now >= measurement.from + Span(measured_time.0 / 2) {
             measurement.min_queued_bytes = measurement.min_queued_bytes.min(queued_bytes);
         }
         if now < measurement.from + measured_time {
-            return;
+            return Ok(());
         }
         // Snapshots use part of a disk's throughput.
         let snapshot_bytes = measurement.snapshots.values().max().copied().unwrap_or(0);
@@ -530,64 +575,73 @@ impl World {
             measurement.min_queued_bytes,
         );
         *measurement = starting_at(now);
-        self.outcome.checks.count(Oracle::Goodput);
+        event.count(Oracle::Goodput);
         if 2 * (executed_bytes + value_bytes) < capacity {
             let text = format!(
                 "goodput was {executed_bytes} bytes in {measured_time} of overload; the capacity was {capacity}"
             );
-            return self.report_violation(Oracle::Goodput, text);
+            return event.violation(Oracle::Goodput, text);
         }
         // With delegates, a leader uses several links, so its measured rate may exceed the bottleneck.
-        self.check_queue(leader, min_queued_bytes, rate.max(executed_bytes * 1_000_000_000 / measured_time.0));
+        self.check_queue(event, leader, min_queued_bytes, rate.max(executed_bytes * 1_000_000_000 / measured_time.0))
     }
 
-    fn check_resumption(&mut self) {
-        let now = self.now();
-        let is_throttled = self.processes.iter().any(|item| item.impairment.bandwidth + item.impairment.throughput > 0);
-        let running: NodeSet = self.processes.iter().filter(|item| item.is_running()).map(|item| item.id).collect();
-        let quorums = self.latest_configuration().quorums();
+    fn check_resumption(&mut self, event: &Event<'_>) -> Verdict {
+        let now = event.now;
+        let is_throttled = event.members().any(|item| item.link_throttle + item.disk_throttle > 0);
+        let running: NodeSet = event.members().filter(|item| item.node.is_some()).map(|item| item.id).collect();
+        let quorums = event.availability().latest_configuration().quorums();
         let can_serve = quorums.has_phase1_quorum(running) && quorums.has_phase2_quorum(running);
-        match self.overload.backlog {
-            Backlog::Growing if now >= self.overload.load.end && !is_throttled && can_serve => {
-                let (bytes, drain_time) = self.backlog();
-                let until = now + self.timeouts(RESUME_TIMEOUTS) + drain_time.times(2);
-                self.overload.backlog = Backlog::Draining { since: now, until, bytes };
+        match self.backlog {
+            Backlog::Growing if now >= self.load.end && !is_throttled && can_serve => {
+                let (bytes, drain_time) = self.backlog(event);
+                let until = now + event.timeouts(RESUME_TIMEOUTS) + drain_time.times(2);
+                self.backlog = Backlog::Draining { since: now, until, bytes };
             }
             Backlog::Draining { since, until, bytes } if now > until => {
                 let waited = now.since(since);
                 let text = format!("service has not resumed {waited} after a backlog of {bytes} bytes stopped growing");
-                self.report_violation(Oracle::Resumption, text);
+                return event.violation(Oracle::Resumption, text);
             }
-            Backlog::Draining { .. } if self.overload.probe_started_at.is_none() => {
-                self.overload.probe_started_at = Some(now);
-                let put = Verb::Put(b"probe".to_vec(), now.to_string().into_bytes());
-                self.submit_operation(0, Operation::by_leader(vec![put]), Origin::Probe);
-            }
-            Backlog::None | Backlog::Growing | Backlog::Draining { .. } => {}
+            Backlog::Draining { .. } => self.needs_probe = self.probe_started_at.is_none(),
+            Backlog::None | Backlog::Growing => {}
         }
+        Ok(())
     }
 
     /// The size of the backlog in bytes, and the time in which the bottleneck drains it. Writes that have timed out do
     /// not count. After a crash, the executed writes count too: the quorum may need a lagging member, which must first
     /// receive all these writes as entries or as a snapshot.
-    fn backlog(&self) -> (u64, Span) {
-        let (rate, deadline) = (self.rate_without_faults(), self.scenario.cluster.client_deadline);
-        let Overload { offered_bytes, ended_bytes, goodput_bytes, has_other_disturbance, .. } = self.overload;
+    fn backlog(&self, event: &Event<'_>) -> (u64, Span) {
+        let (rate, deadline) = (rate_without_faults(event.scenario), event.scenario.cluster.client_deadline);
+        let Overload { offered_bytes, ended_bytes, goodput_bytes, has_other_disturbance, .. } = *self;
         let (waiting_bytes, catch_up_bytes) =
             (offered_bytes.saturating_sub(ended_bytes), if has_other_disturbance { goodput_bytes } else { 0 });
         (waiting_bytes + catch_up_bytes, time_for(waiting_bytes, rate).min(deadline) + time_for(catch_up_bytes, rate))
     }
 
     /// Whether bytes might be queued somewhere. If so, the bounds of the availability oracle do not apply.
-    pub(super) fn has_backlog(&self) -> bool {
-        self.rate_without_faults() > 0 && self.overload.has_load_begun && self.overload.backlog != Backlog::None
+    pub fn has_backlog(&self, scenario: &Scenario) -> bool {
+        rate_without_faults(scenario) > 0 && self.has_load_begun && self.backlog != Backlog::None
     }
+}
 
-    /// The lowest rate limit that the scenario sets for members, ignoring faults; in bytes per second.
-    fn rate_without_faults(&self) -> u64 {
-        let Scenario { network, disk, processor, .. } = &self.scenario;
-        lowest_rate([network.bandwidth, disk.throughput, processor.throughput])
-    }
+/// The lowest rate limit that the scenario sets for members, ignoring faults; in bytes per second.
+fn rate_without_faults(scenario: &Scenario) -> u64 {
+    let Scenario { network, disk, processor, .. } = scenario;
+    lowest_rate([network.bandwidth, disk.throughput, processor.throughput])
+}
+
+fn bandwidth(event: &Event<'_>, from: NodeId, to: NodeId) -> u64 {
+    lowest_rate([event.scenario.network.bandwidth, event.member(from).link_throttle, event.member(to).link_throttle])
+}
+
+fn throughput(event: &Event<'_>, id: NodeId) -> u64 {
+    lowest_rate([event.scenario.disk.throughput, event.member(id).disk_throttle])
+}
+
+fn gives_up_session(output: &ClientOutput) -> bool {
+    matches!(output, ClientOutput::Note(ClientNote::GaveUpSession { .. }))
 }
 
 #[cfg(test)]

@@ -8,14 +8,14 @@
 //!
 //! | rule | within |
 //! | --- | --- |
-//! | a member leads, and a phase 2 quorum follows it | [`World::election_bound`] |
+//! | a member leads, and a phase 2 quorum follows it | [`Availability::election_bound`] |
 //! | if the leader is in the set, the whole set follows it | the same bound |
 //! | if the leader is in the set, no member of the set keeps refusing requests as unavailable | the same bound |
-//! | a member of the set answers every request | [`World::answer_bound`] |
+//! | a member of the set answers every request | [`Availability::answer_bound`] |
 //! | a leader outside the set answers every request, or is replaced and refuses it | the sum of both bounds |
 //!
 //! *Unavailable* means that there is no leader, no capacity or no usable disk. One more rule holds even without a
-//! healthy set: every member except a leader answers or refuses each request within [`World::answer_bound`]. Only a
+//! healthy set: every member except a leader answers or refuses each request within the answer bound. Only a
 //! leader may wait for other members. A command may also wait behind a bulk transfer, for a bounded time.
 //!
 //! There are four exceptions. First, a member executes nothing while it receives a snapshot, so it may refuse requests.
@@ -25,11 +25,18 @@
 //! at a time, client retries can overload it indefinitely. In such a cluster, the rules about answers cover only
 //! requests that need no leader.
 
-use super::{Phase, World, coverage::has_lost_state, network::Arrivals, process::Impairment};
-use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario, subject::AnyService};
+use super::{Event, Kind, Verdict};
+use crate::{
+    coverage::sometimes,
+    oracle::{Oracle, Violation},
+    rate::limits_resources,
+    scenario::Scenario,
+    subject::AnyService,
+};
 use iosdb_core::{
-    Batch, Configuration, ConnectionId, Delegate, Digest, Epoch, Node, NodeId, NodeSet, Note, Options, SYNTHETIC_LEVEL,
-    Span, Time, View,
+    Batch, Configuration, ConnectionId, Delegate, Digest, DiskError, DiskResult, Epoch, Index, Input,
+    LARGE_PAYLOAD_BYTES, Node, NodeId, NodeSet, Note, Options, SYNTHETIC_LEVEL, Span, Time, View,
+    journal::DISK_FULL_RETRY_INTERVAL,
     message::{
         Admin, Body, ClientRequest, ClientResponse, LinkRefusal, PeerMessage, ReadMode, Refusal, RequestKey, Role,
         Status,
@@ -49,14 +56,15 @@ const BULK_WAIT_TIMEOUTS: u64 = 32;
 const CHECKS_PER_TIMEOUT: u64 = 4;
 
 /// The disturbances of a run, and the requests that wait for an answer.
-#[derive(Debug, Default)]
-pub(super) struct Availability {
+#[derive(Debug)]
+pub struct Availability {
     /// When the cluster is checked next.
     next_check_at: Time,
+    has_limited_resources: bool,
     /// The digests of the large batches that members have received.
     large_batches: BTreeSet<Digest>,
-    /// The latest epoch that a member has entered, and its configuration. Not set in the first epoch.
-    latest_epoch: Option<(Epoch, Configuration)>,
+    /// The latest epoch that a member has entered, and its configuration.
+    latest_epoch: (Epoch, Configuration),
     /// Whether a leader may propose a whole window of no-ops at once. A leader does so to end an epoch, or to let a
     /// member repair an incomplete log.
     may_fill_window: bool,
@@ -84,6 +92,8 @@ struct MemberActivity {
     last_transfer_at: Time,
     /// Whether the member is writing a snapshot of its own state.
     is_taking_snapshot: bool,
+    /// When the running node retries an operation that found no space, on the member's own clock.
+    disk_retry_at: Option<Time>,
     /// Requests without an answer.
     waiting: Vec<PendingRequest>,
     /// Whether the member has served a request since the cluster was last checked.
@@ -131,49 +141,101 @@ impl RequestKind {
 }
 
 impl Availability {
-    pub(super) fn reset(&mut self, nodes: u8) {
-        self.nodes = usize::from(nodes);
-        (self.next_check_at, self.last_leader, self.latest_epoch) = (Time::ZERO, (None, Time::ZERO), None);
-        (self.may_fill_window, self.command_served_at) = (false, Time::ZERO);
-        self.large_batches.clear();
-        self.disturbed_until.clear();
-        self.disturbed_until.resize(self.nodes * self.nodes, Time::ZERO);
-        self.members.clear();
-        self.members.resize_with(self.nodes, MemberActivity::default);
+    pub fn new(scenario: &Scenario) -> Self {
+        let nodes = usize::from(scenario.cluster.nodes);
+        Self {
+            next_check_at: Time::ZERO,
+            has_limited_resources: limits_resources(scenario),
+            large_batches: BTreeSet::new(),
+            latest_epoch: (Epoch::ZERO, scenario.cluster.configuration().expect("the scenario has been checked")),
+            may_fill_window: false,
+            command_served_at: Time::ZERO,
+            nodes,
+            disturbed_until: vec![Time::ZERO; nodes * nodes],
+            last_leader: (None, Time::ZERO),
+            members: vec![MemberActivity::default(); nodes],
+        }
+    }
+
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        match event.kind {
+            Kind::Sample { has_backlog } => self.check_cluster(event, has_backlog)?,
+            Kind::Starts(id) => {
+                self.members[usize::from(id.0)].disk_retry_at = None;
+                self.disturb(id, event.now);
+            }
+            Kind::Pauses(id) => self.observe_halt(event, id),
+            Kind::Stops(id) => {
+                self.observe_halt(event, id);
+                self.on_stop(id, event.now);
+            }
+            Kind::Disturbed(id) => self.disturb(id, event.now),
+            Kind::LinkDisturbed { from, to, until } => self.disturb_link(from, to, until),
+            Kind::StepBegins {
+                id,
+                local_time,
+                input: Input::Disk { result: DiskResult::Failed(DiskError::Full), .. },
+            } => self.members[usize::from(id.0)].disk_retry_at = Some(local_time + DISK_FULL_RETRY_INTERVAL),
+            Kind::Note { id, note } => self.on_note(id, note, event.now),
+            Kind::DiskSubmitted { id, latency } => self.observe_disk_latency(event, id, latency),
+            Kind::Routed { from, to, message, arrives_at, is_link_full } => {
+                self.observe_delay(event, (from, to), message, arrives_at, is_link_full)
+            }
+            Kind::Received { to, message, bytes } => {
+                self.observe_catch_up(to, message);
+                self.observe_level(event, to, message);
+                if bytes >= LARGE_PAYLOAD_BYTES as u64 {
+                    self.observe_bulk(message);
+                    if self.has_limited_resources {
+                        self.on_bulk_transfer(to, event.now);
+                    }
+                }
+            }
+            Kind::BulkMoved(id) => self.on_bulk_transfer(id, event.now),
+            Kind::Requested { id, connection, request } => self.on_request(id, connection, request, event.now),
+            Kind::Replied { id, connection, response } => self.check_answer(event, id, connection, response)?,
+            Kind::ConnectionClosed { id, connection } => self.on_close(id, connection),
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Marks the link as disturbed until the given time.
     #[inline]
-    pub(super) fn disturb_link(&mut self, from: NodeId, to: NodeId, until: Time) {
+    fn disturb_link(&mut self, from: NodeId, to: NodeId, until: Time) {
         let position = usize::from(from.0) * self.nodes + usize::from(to.0);
         self.disturbed_until[position] = self.disturbed_until[position].max(until);
     }
 
     /// Marks the member as disturbed until the given time.
     #[inline]
-    pub(super) fn disturb(&mut self, id: NodeId, until: Time) {
+    fn disturb(&mut self, id: NodeId, until: Time) {
         self.disturb_link(id, id, until);
     }
 
     /// Called when a member's process has ended. The member's connections are then closed.
-    pub(super) fn on_stop(&mut self, id: NodeId, now: Time) {
+    fn on_stop(&mut self, id: NodeId, now: Time) {
         self.members[usize::from(id.0)].waiting.clear();
         self.members[usize::from(id.0)].is_taking_snapshot = false;
         self.disturb(id, now);
     }
 
     #[inline]
-    pub(super) fn on_note(&mut self, id: NodeId, note: &Note) {
+    fn on_note(&mut self, id: NodeId, note: &Note, now: Time) {
         let is_taking_snapshot = &mut self.members[usize::from(id.0)].is_taking_snapshot;
         match note {
             Note::SnapshotBegun { .. } => *is_taking_snapshot = true,
             Note::SnapshotTaken { .. } | Note::Receiving { .. } => *is_taking_snapshot = false,
+            Note::Opened { loss, .. } => self.may_fill_window |= loss,
+            Note::Admin { request, .. } => self.may_fill_window |= matches!(**request, Admin::ChangeMembers { .. }),
+            Note::Applied { digest, .. } => self.on_execute(id, *digest, now),
             _ => {}
         }
     }
 
     /// Records a request that the member receives.
-    pub(super) fn on_request(&mut self, id: NodeId, connection: ConnectionId, request: &ClientRequest, now: Time) {
+    fn on_request(&mut self, id: NodeId, connection: ConnectionId, request: &ClientRequest, now: Time) {
         // These requests are not tracked. A watch is answered only when its keys change. An inquiry (`Inquire`) only
         // asks about the progress of another request, and shares the key of that request.
         if !matches!(request.body, Body::Watch { .. } | Body::WatchCredit { .. } | Body::Inquire { .. }) {
@@ -183,16 +245,8 @@ impl Availability {
         }
     }
 
-    pub(super) fn on_admin_request(&mut self, request: &Admin) {
-        self.may_fill_window |= matches!(request, Admin::ChangeMembers { .. });
-    }
-
-    pub(super) fn on_incomplete_log(&mut self) {
-        self.may_fill_window = true;
-    }
-
     /// Records that the member sends or receives bulk data.
-    pub(super) fn on_bulk_transfer(&mut self, id: NodeId, now: Time) {
+    fn on_bulk_transfer(&mut self, id: NodeId, now: Time) {
         self.members[usize::from(id.0)].last_transfer_at = now;
     }
 
@@ -200,14 +254,14 @@ impl Availability {
     /// each block, and starts again if the sender's log fills up meanwhile. The liveness oracle checks that the
     /// transfer ends.
     #[inline]
-    pub(super) fn observe_catch_up(&mut self, id: NodeId, message: &PeerMessage) {
+    fn observe_catch_up(&mut self, id: NodeId, message: &PeerMessage) {
         if matches!(message, PeerMessage::SnapshotChunk { .. }) {
             self.members[usize::from(id.0)].refusals = [None; 2];
         }
     }
 
     /// Records the large batches in a message that arrives.
-    pub(super) fn observe_bulk(&mut self, message: &PeerMessage) {
+    fn observe_bulk(&mut self, message: &PeerMessage) {
         let mut record_if_large = |batch: &Batch| self.large_batches.extend(batch.is_large().then(|| batch.digest()));
         match message {
             PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. } => record_if_large(batch),
@@ -219,14 +273,14 @@ impl Availability {
     }
 
     /// Records that the member executes a batch. A large batch counts as bulk data, because the disks had to write it.
-    pub(super) fn on_execute(&mut self, id: NodeId, digest: Digest, now: Time) {
+    fn on_execute(&mut self, id: NodeId, digest: Digest, now: Time) {
         if self.large_batches.contains(&digest) {
             self.on_bulk_transfer(id, now);
         }
     }
 
     /// Forgets a connection's waiting requests when the member learns that the connection is closed.
-    pub(super) fn on_close(&mut self, id: NodeId, connection: ConnectionId) {
+    fn on_close(&mut self, id: NodeId, connection: ConnectionId) {
         self.members[usize::from(id.0)].waiting.retain(|waiting| waiting.connection != connection);
     }
 
@@ -236,28 +290,20 @@ impl Availability {
     }
 
     /// When a periodic check last saw the member lead.
-    pub(super) fn last_led_at(&self, id: NodeId) -> Time {
+    pub fn last_led_at(&self, id: NodeId) -> Time {
         self.members[usize::from(id.0)].last_led_at
     }
 
     /// When the latest disturbance of the member itself has ended, or will end.
-    pub(super) fn undisturbed_since(&self, id: NodeId) -> Time {
+    pub fn undisturbed_since(&self, id: NodeId) -> Time {
         self.disturbed_until[usize::from(id.0) * (self.nodes + 1)]
     }
 
     fn is_undisturbed(&self, from: NodeId, to: NodeId, since: Time) -> bool {
         self.disturbed_until[usize::from(from.0) * self.nodes + usize::from(to.0)] <= since
     }
-}
 
-impl World {
     // ---- Disturbances.
-
-    /// Whether a message that is sent now and arrives at `arrives_at` is timely.
-    #[inline]
-    pub(super) fn is_timely(&self, arrives_at: Time) -> bool {
-        arrives_at <= self.now() + Span(self.scenario.cluster.options.election_timeout.0 / TIMELY_DIVISOR)
-    }
 
     /// Marks a link as disturbed if a message is late or lost.
     ///
@@ -267,17 +313,24 @@ impl World {
     /// seen the proposal, or a delegate has reported the proposal as chosen. So if a full queue drops a proposal or its
     /// acknowledgement, the follower counts as disturbed too.
     #[inline]
-    pub(super) fn observe_delay(&mut self, from: NodeId, to: NodeId, message: &PeerMessage, arrivals: Arrivals) {
-        let now = self.queue.now();
+    fn observe_delay(
+        &mut self,
+        event: &Event<'_>,
+        (from, to): (NodeId, NodeId),
+        message: &PeerMessage,
+        arrives_at: Option<Time>,
+        is_link_full: bool,
+    ) {
+        let now = event.now;
         match message {
-            _ if !arrivals.full => {}
-            PeerMessage::Accept { .. } | PeerMessage::AcceptDigest(_) => self.availability.disturb(to, now),
-            PeerMessage::Accepted { .. } => self.availability.disturb(from, now),
+            _ if !is_link_full => {}
+            PeerMessage::Accept { .. } | PeerMessage::AcceptDigest(_) => self.disturb(to, now),
+            PeerMessage::Accepted { .. } => self.disturb(from, now),
             _ => {}
         }
-        match arrivals.iter().next() {
-            Some(at) if self.is_timely(at) => {}
-            late => self.availability.disturb_link(from, to, late.unwrap_or(now)),
+        match arrives_at {
+            Some(at) if is_timely(event, at) => {}
+            late => self.disturb_link(from, to, late.unwrap_or(now)),
         }
     }
 
@@ -285,47 +338,49 @@ impl World {
     /// link because of the program's version. That happens if a member is downgraded just as the cluster's level, which
     /// decides what features are in use, is raised.
     #[inline]
-    pub(super) fn observe_level(&mut self, id: NodeId, message: &PeerMessage) {
-        let level = self.processes[usize::from(id.0)].level;
+    fn observe_level(&mut self, event: &Event<'_>, id: NodeId, message: &PeerMessage) {
+        let level = event.member(id).level;
         let is_refused = matches!(message, PeerMessage::Refused { why: LinkRefusal::Version, .. });
         if level < SYNTHETIC_LEVEL && (is_refused || message.level() > level) {
-            self.availability.disturb(id, self.queue.now());
+            self.disturb(id, event.now);
         }
     }
 
     /// Marks a member as disturbed if a disk operation is slow.
     #[inline]
-    pub(super) fn observe_disk_latency(&mut self, id: NodeId, latency: Span) {
-        if latency.0 > self.scenario.cluster.options.election_timeout.0 / TIMELY_DIVISOR {
-            let until = self.queue.now() + latency;
-            self.availability.disturb(id, until);
+    fn observe_disk_latency(&mut self, event: &Event<'_>, id: NodeId, latency: Span) {
+        if latency.0 > event.scenario.cluster.options.election_timeout.0 / TIMELY_DIVISOR {
+            let until = event.now + latency;
+            self.disturb(id, until);
         }
     }
 
     /// Marks the members as disturbed that have waited for a retry on a full disk since the last check. They wait even
     /// if the disk has space sooner, and a slow or frozen clock extends the wait.
-    fn observe_disk_retries(&mut self, now: Time) {
-        for process in self.processes.iter_mut().filter(|process| process.disk_retry_at.is_some()) {
-            self.availability.disturb(process.id, now);
-            process.disk_retry_at.take_if(|at| *at <= process.clock.at(now));
+    fn observe_disk_retries(&mut self, event: &Event<'_>, now: Time) {
+        for id in event.members().map(|member| member.id) {
+            let retry_at = &mut self.members[usize::from(id.0)].disk_retry_at;
+            if retry_at.is_some() {
+                retry_at.take_if(|at| *at <= event.cluster.local_time(id));
+                self.disturb(id, now);
+            }
         }
     }
 
     /// Called before a member is stopped or paused. If it has won an election, the bound starts again: the periodic
     /// check misses a leader that is hit within milliseconds, and a large cluster keeps a healthy set through many such
     /// leaders (`scenarios/elections/five-leaders-fail-in-a-row.ios`).
-    pub(super) fn observe_halt(&mut self, id: NodeId) {
-        if self.processes[usize::from(id.0)].leading.is_some() {
-            self.availability.last_leader.1 = self.queue.now();
+    fn observe_halt(&mut self, event: &Event<'_>, id: NodeId) {
+        if event.member(id).leading.is_some() {
+            self.last_leader.1 = event.now;
         }
     }
 
     /// A set of members that contains a quorum of each phase and has been undisturbed since `since`. Empty if no such
     /// set is found.
-    pub(super) fn healthy_set(&self, since: Time) -> NodeSet {
-        let is_undisturbed = |from: NodeId, to: NodeId| self.availability.is_undisturbed(from, to, since);
-        let mut healthy: NodeSet =
-            self.processes.iter().map(|process| process.id).filter(|id| is_undisturbed(*id, *id)).collect();
+    pub fn healthy_set(&self, since: Time) -> NodeSet {
+        let is_undisturbed = |from: NodeId, to: NodeId| self.is_undisturbed(from, to, since);
+        let mut healthy: NodeSet = (0..self.nodes as u8).map(NodeId).filter(|id| is_undisturbed(*id, *id)).collect();
         loop {
             let disturbances = |id: &NodeId| {
                 healthy.iter().filter(|other| !is_undisturbed(*id, *other) || !is_undisturbed(*other, *id)).count()
@@ -338,16 +393,15 @@ impl World {
     }
 
     /// The configuration of the latest epoch that a member has entered.
-    pub(super) fn latest_configuration(&self) -> &Configuration {
-        let genesis = || &self.config.as_ref().expect("set before any node starts").configuration;
-        self.availability.latest_epoch.as_ref().map_or_else(genesis, |(_, configuration)| configuration)
+    pub fn latest_configuration(&self) -> &Configuration {
+        &self.latest_epoch.1
     }
 
     /// Finds the latest epoch. If it is new, marks every member as disturbed. Otherwise marks only the members that are
     /// still in an earlier epoch or have no vote.
-    fn observe_epochs(&mut self, now: Time) {
-        let previous_epoch = self.availability.latest_epoch.as_ref().map_or(Epoch::ZERO, |(epoch, _)| *epoch);
-        let running = || self.processes.iter().filter_map(|process| Some((process.id, process.node.as_ref()?)));
+    fn observe_epochs(&mut self, event: &Event<'_>, now: Time) {
+        let previous_epoch = self.latest_epoch.0;
+        let running = || event.members().filter_map(|process| Some((process.id, process.node?)));
         let latest = running().max_by_key(|(_, node)| node.epoch()).filter(|(_, node)| node.epoch() > previous_epoch);
         let latest = latest.map(|(_, node)| (node.epoch(), node.configuration().clone()));
         let epoch = latest.as_ref().map_or(previous_epoch, |(epoch, _)| *epoch);
@@ -355,10 +409,10 @@ impl World {
         let is_behind = |node: &Node<AnyService>| node.epoch() < epoch || !node.votes();
         let behind = running().filter(|(_, node)| latest.is_some() || is_behind(node));
         for id in behind.map(|(id, _)| id).collect::<NodeSet>().iter() {
-            self.availability.disturb(id, now);
+            self.disturb(id, now);
         }
-        if latest.is_some() {
-            self.availability.latest_epoch = latest;
+        if let Some(latest) = latest {
+            self.latest_epoch = latest;
         }
     }
 
@@ -379,25 +433,25 @@ impl World {
     /// - If a new leader's first proposals are lost, the leader resends them a few at a time. For a window of 512, that
     ///   takes longer than four attempts.
     /// - Late duplicates of a dead leader's heartbeats make that leader seem alive.
-    pub(super) fn election_bound(&self) -> Span {
+    pub fn election_bound(&self, scenario: &Scenario) -> Span {
         let configuration = self.latest_configuration();
         let lease = configuration.lease().map_or(Span::ZERO, |lease| lease.duration);
-        let options = &self.scenario.cluster.options;
+        let options = &scenario.cluster.options;
         let majority = configuration.members().len() / 2 + 1;
         let extra_attempts = configuration.quorums().smallest_phase2_quorum().saturating_sub(majority);
-        let network = &self.scenario.network;
+        let network = &scenario.network;
         let duplicate_delay = if network.late > 0 { network.late_by.1 } else { Span::ZERO };
         options.election_timeout.times((4 + extra_attempts as u64) * 2)
             + lease
-            + self.resend_time(configuration.window())
+            + self.resend_time(scenario, configuration.window())
             + duplicate_delay
     }
 
     /// How long a leader takes to resend this many proposals. If a link's queue drops some, the retries back off up to
     /// an election timeout.
-    fn resend_time(&self, proposals: u64) -> Span {
-        let per_retry = RESEND_MAX.min(u64::from(self.scenario.network.queue));
-        let Options { heartbeat, election_timeout, .. } = self.scenario.cluster.options;
+    fn resend_time(&self, scenario: &Scenario, proposals: u64) -> Span {
+        let per_retry = RESEND_MAX.min(u64::from(scenario.network.queue));
+        let Options { heartbeat, election_timeout, .. } = scenario.cluster.options;
         let interval = if per_retry < RESEND_MAX { election_timeout } else { heartbeat.times(2) };
         interval.times(proposals / per_retry)
     }
@@ -414,57 +468,51 @@ impl World {
     ///
     /// Finally, the no-ops that end an epoch or repair an incomplete log are all sent together. If they are lost,
     /// requests wait until the last no-op is resent.
-    fn answer_bound(&self) -> Span {
-        let Options { election_timeout, heartbeat, delegate, .. } = &self.scenario.cluster.options;
-        let requests = self.availability.members.iter().flat_map(|activity| &activity.waiting);
-        let waiting = requests.map(|pending| pending.requests_ahead).fold(self.availability.queue_length(), usize::max);
+    fn answer_bound(&self, event: &Event<'_>) -> Span {
+        let Options { election_timeout, heartbeat, delegate, .. } = &event.scenario.cluster.options;
+        let requests = self.members.iter().flat_map(|activity| &activity.waiting);
+        let waiting = requests.map(|pending| pending.requests_ahead).fold(self.queue_length(), usize::max);
         let window = self.latest_configuration().window();
-        let queue = Span(election_timeout.0 / 2).times(waiting as u64 / window.min(self.scenario.cluster.window));
+        let queue = Span(election_timeout.0 / 2).times(waiting as u64 / window.min(event.scenario.cluster.window));
         let retry = heartbeat.times(2);
         let delegates = if let Delegate::Rotate(count) = delegate { u64::from(*count) } else { 1 };
-        let resend_time = if self.availability.may_fill_window { self.resend_time(window) } else { Span::ZERO };
+        let resend_time = if self.may_fill_window { self.resend_time(event.scenario, window) } else { Span::ZERO };
         (*election_timeout + retry).times(4).max(*election_timeout + retry.times(delegates + 1)) + resend_time + queue
     }
 
     // ---- Rules.
 
-    /// Checks the cluster if a check is due.
     #[inline]
-    pub(super) fn check_availability(&mut self) {
-        if self.now() >= self.availability.next_check_at {
-            self.check_cluster();
-        }
+    pub fn is_sample_due(&self, now: Time) -> bool {
+        now >= self.next_check_at
     }
 
-    fn check_cluster(&mut self) {
-        let now = self.now();
-        self.availability.next_check_at =
-            now + Span(self.scenario.cluster.options.election_timeout.0 / CHECKS_PER_TIMEOUT);
-        let mut running = Vec::with_capacity(self.processes.len());
-        for process in &self.processes {
-            let status = process.node.as_ref().filter(|_| !process.paused).map(|node| node.status());
+    fn check_cluster(&mut self, event: &Event<'_>, has_backlog: bool) -> Verdict {
+        let now = event.now;
+        self.next_check_at = now + Span(event.scenario.cluster.options.election_timeout.0 / CHECKS_PER_TIMEOUT);
+        let mut running = Vec::with_capacity(self.nodes);
+        for process in event.members() {
+            let status = process.node.filter(|_| !process.paused).map(|node| node.status());
             // Nobody is elected before the cluster is bootstrapped.
             let is_bootstrapped = |status: &Status| status.view > View::ZERO && status.role != Role::Bootstrapping;
             let is_complete =
                 |status: &Status| !status.log_incomplete && status.unknown == 0 && !has_lost_state(status);
             let is_healthy = status.as_ref().is_some_and(|status| is_bootstrapped(status) && is_complete(status))
-                && process.impairment == Impairment::default()
-                && !process.clock.is_frozen(now)
-                && !self.has_backlog();
+                && !process.is_impaired
+                && !event.cluster.is_clock_frozen(process.id)
+                && !has_backlog;
             if !is_healthy {
-                self.availability.disturb(process.id, now);
+                self.disturb(process.id, now);
             }
             running.extend(status);
         }
-        self.observe_disk_retries(now);
-        self.observe_epochs(now);
-        self.check_leadership(now, &running);
-        self.check_unanswered_requests(now);
-        self.check_waiters(now);
-        self.advance_calm(now);
+        self.observe_disk_retries(event, now);
+        self.observe_epochs(event, now);
+        self.check_leadership(event, now, &running)?;
+        self.check_unanswered_requests(event, now)
     }
 
-    fn check_leadership(&mut self, now: Time, running: &[Status]) {
+    fn check_leadership(&mut self, event: &Event<'_>, now: Time, running: &[Status]) -> Verdict {
         let quorums = self.latest_configuration().quorums();
         let followers = |leader: &Status| -> NodeSet {
             let follows = |status: &&Status| (status.view, status.leader) == (leader.view, Some(leader.node));
@@ -472,28 +520,28 @@ impl World {
         };
         let has_quorum = |status: &&Status| status.role == Role::Leader && quorums.has_phase2_quorum(followers(status));
         if let Some(leader) = running.iter().find(has_quorum) {
-            self.availability.last_leader = (Some(leader.node), now);
+            self.last_leader = (Some(leader.node), now);
             for id in followers(leader).iter() {
-                self.availability.members[usize::from(id.0)].last_followed_at = now;
+                self.members[usize::from(id.0)].last_followed_at = now;
             }
         }
-        let bound = self.election_bound();
+        let bound = self.election_bound(event.scenario);
         let healthy = self.healthy_set(now - bound);
         if healthy.is_empty() {
-            return;
+            return Ok(());
         }
-        self.outcome.checks.count(Oracle::Availability);
-        let (leader, last_seen_at) = self.availability.last_leader;
+        event.count(Oracle::Availability);
+        let (leader, last_seen_at) = self.last_leader;
         if now.since(last_seen_at) > bound {
             let state: Vec<(NodeId, &str, View)> =
                 running.iter().map(|status| (status.node, status.role.name(), status.view)).collect();
             let text = format!("{healthy} was healthy, but nobody has led for {bound}: {state:?}");
-            return self.report_violation(Oracle::Availability, text);
+            return event.violation(Oracle::Availability, text);
         }
         // Healthy members need not follow an unhealthy leader, so their time counts only from the last moment at which
         // a member outside the healthy set was leader.
-        let activity = |id: NodeId| &self.availability.members[usize::from(id.0)];
-        let outsiders = self.processes.iter().map(|process| process.id).filter(|id| !healthy.contains(*id));
+        let activity = |id: NodeId| &self.members[usize::from(id.0)];
+        let outsiders = event.members().map(|process| process.id).filter(|id| !healthy.contains(*id));
         let outsider_led_at = outsiders.map(|id| activity(id).last_led_at).max().unwrap_or(Time::ZERO);
         let last_followed_at = |id: NodeId| activity(id).last_followed_at.max(outsider_led_at);
         if let Some(leader) = leader.filter(|leader| healthy.contains(*leader))
@@ -501,25 +549,26 @@ impl World {
         {
             let text =
                 format!("{healthy} was healthy, but {straggler} has not followed its leader {leader} for {bound}");
-            self.report_violation(Oracle::Availability, text);
+            return event.violation(Oracle::Availability, text);
         }
+        Ok(())
     }
 
     /// Checks that no request has waited too long for its answer.
-    fn check_unanswered_requests(&mut self, now: Time) {
-        let timeout = self.answer_bound();
-        let failover = timeout + self.election_bound();
+    fn check_unanswered_requests(&mut self, event: &Event<'_>, now: Time) -> Verdict {
+        let timeout = self.answer_bound(event);
+        let failover = timeout + self.election_bound(event.scenario);
         let healthy = self.healthy_set(now - timeout);
-        self.mark_served_during_faults(healthy, now - timeout);
-        let cluster = &self.scenario.cluster;
+        self.mark_served_during_faults(event, healthy, now - timeout);
+        let cluster = &event.scenario.cluster;
         let bulk_wait_max = cluster.client_deadline + cluster.options.election_timeout.times(BULK_WAIT_TIMEOUTS);
-        let may_stay_overloaded = self.commits_one_by_one();
+        let may_stay_overloaded = self.commits_one_by_one(event.scenario);
         let has_healthy_set = !self.healthy_set(now - failover).is_empty();
-        for position in 0..self.processes.len() {
-            self.restart_suspended_waits(position, now);
-            let id = self.processes[position].id;
-            let activity = &mut self.availability.members[position];
-            if self.processes[position].leading.is_some() {
+        for position in 0..self.nodes {
+            self.restart_suspended_waits(event, position, now);
+            let id = NodeId(position as u8);
+            let activity = &mut self.members[position];
+            if event.member(id).leading.is_some() {
                 activity.last_led_at = now;
             }
             let checked = activity.waiting.iter().filter(|pending| !may_stay_overloaded || pending.kind.is_none());
@@ -543,34 +592,33 @@ impl World {
             } else {
                 continue;
             };
-            self.report_violation(Oracle::Availability, text);
+            return event.violation(Oracle::Availability, text);
         }
+        Ok(())
     }
 
     /// Updates the waiting requests of the member at `position`. Resets a request's waiting time if its client is
     /// paused, if the member is paused, or if the member's clock is frozen. Also drops requests whose connection the
     /// client has closed.
-    fn restart_suspended_waits(&mut self, position: usize, now: Time) {
-        let process = &self.processes[position];
-        let is_suspended = process.paused || process.clock.is_frozen(now);
-        let mut waiting = std::mem::take(&mut self.availability.members[position].waiting);
-        waiting.retain(|pending| pending.connection.is_local() || self.endpoint_of(pending.connection).is_some());
-        for pending in &mut waiting {
-            if is_suspended || !pending.connection.is_local() && self.clients[self.client_of(pending.connection)].paused
-            {
+    fn restart_suspended_waits(&mut self, event: &Event<'_>, position: usize, now: Time) {
+        let id = NodeId(position as u8);
+        let is_suspended = event.member(id).paused || event.cluster.is_clock_frozen(id);
+        self.members[position].waiting.retain_mut(|pending| {
+            let is_paused = if pending.connection.is_local() {
+                Some(false)
+            } else {
+                event.cluster.is_client_paused(pending.connection)
+            };
+            if is_suspended || is_paused == Some(true) {
                 pending.since = now;
             }
-        }
-        self.availability.members[position].waiting = waiting;
-    }
-
-    fn client_of(&self, connection: ConnectionId) -> usize {
-        usize::from(self.connections[connection.0 as usize].client.0)
+            is_paused.is_some()
+        });
     }
 
     /// Whether the cluster can commit only one request at a time.
-    pub(super) fn commits_one_by_one(&self) -> bool {
-        let Scenario { cluster, workload, .. } = &self.scenario;
+    pub fn commits_one_by_one(&self, scenario: &Scenario) -> bool {
+        let Scenario { cluster, workload, .. } = scenario;
         let window = self.latest_configuration().window();
         let Options { max_batch, max_batch_bytes, .. } = cluster.options;
         // Besides its value, a request takes about 100 bytes.
@@ -579,26 +627,32 @@ impl World {
 
     /// Sets a coverage mark if a healthy member has served a request, although some member or link has been disturbed
     /// after `since`.
-    fn mark_served_during_faults(&mut self, healthy: NodeSet, since: Time) {
-        let served = self.availability.members.iter_mut().map(|activity| std::mem::take(&mut activity.has_served));
+    fn mark_served_during_faults(&mut self, event: &Event<'_>, healthy: NodeSet, since: Time) {
+        let served = self.members.iter_mut().map(|activity| std::mem::take(&mut activity.has_served));
         let has_served = served
             .enumerate()
             .fold(false, |any, (position, has_served)| any | (has_served && healthy.contains(NodeId(position as u8))));
-        let is_disturbed = self.availability.disturbed_until.iter().any(|at| *at > since);
-        sometimes!(self.outcome, ServedDuringFaults, has_served && is_disturbed && self.phase == Phase::Safety);
+        let is_disturbed = self.disturbed_until.iter().any(|at| *at > since);
+        sometimes!(event.tally(), ServedDuringFaults, has_served && is_disturbed && event.is_safety_phase);
     }
 
     /// Checks a member's answer to a request, and tracks its refusals.
-    pub(super) fn check_answer(&mut self, id: NodeId, connection: ConnectionId, response: &ClientResponse) {
-        let now = self.now();
-        let (leader, _) = self.availability.last_leader;
+    fn check_answer(
+        &mut self,
+        event: &Event<'_>,
+        id: NodeId,
+        connection: ConnectionId,
+        response: &ClientResponse,
+    ) -> Verdict {
+        let now = event.now;
+        let (leader, _) = self.last_leader;
         let is_leader_taking_snapshot =
-            leader.is_some_and(|leader| self.availability.members[usize::from(leader.0)].is_taking_snapshot);
-        let activity = &mut self.availability.members[usize::from(id.0)];
+            leader.is_some_and(|leader| self.members[usize::from(leader.0)].is_taking_snapshot);
+        let activity = &mut self.members[usize::from(id.0)];
         let is_answered = |pending: &PendingRequest| (pending.connection, pending.key) == (connection, response.key());
         let is_final = !matches!(response, ClientResponse::Progress { .. });
-        let Some(position) = activity.waiting.iter().position(is_answered).filter(|_| is_final) else { return };
-        let Some(kind) = activity.waiting.remove(position).kind else { return };
+        let Some(position) = activity.waiting.iter().position(is_answered).filter(|_| is_final) else { return Ok(()) };
+        let Some(kind) = activity.waiting.remove(position).kind else { return Ok(()) };
         if let RequestKey::Write(..) = response.key() {
             // One answer serves all attempts of a write on a connection.
             activity.waiting.retain(|pending| !is_answered(pending));
@@ -613,9 +667,9 @@ impl World {
             ClientResponse::Refused { refusal, .. } if is_outage(refusal) => {
                 let streak = refusals.get_or_insert(RefusalStreak { first: now, last: now });
                 // Neither a long pause without requests nor a busy leader is an outage, so the streak starts again.
-                let has_paused = now.since(streak.last) > self.scenario.cluster.options.election_timeout;
-                let leader_node = leader.and_then(|leader| self.processes[usize::from(leader.0)].node.as_ref());
-                let has_served = self.availability.command_served_at > streak.first;
+                let has_paused = now.since(streak.last) > event.scenario.cluster.options.election_timeout;
+                let leader_node = leader.and_then(|leader| event.member(leader).node);
+                let has_served = self.command_served_at > streak.first;
                 let is_leader_busy = kind == RequestKind::Command
                     && matches!(refusal, Refusal::Overloaded { .. })
                     && leader_node.is_some_and(|node| {
@@ -626,34 +680,53 @@ impl World {
                 }
                 streak.last = now;
                 let first = streak.first;
-                self.check_refusals(id, kind, refusal, first);
+                self.check_refusals(event, id, kind, refusal, first)?;
             }
             ClientResponse::Refused { .. } => {}
             _ => {
                 (*refusals, activity.has_served) = (None, true);
                 if kind == RequestKind::Command {
-                    self.availability.command_served_at = now;
+                    self.command_served_at = now;
                 }
             }
         }
+        Ok(())
     }
 
     /// Checks that a disturbance explains why the member has refused every request of this kind since the time `first`.
-    fn check_refusals(&mut self, id: NodeId, kind: RequestKind, refusal: &Refusal, first: Time) {
-        let (now, bound) = (self.now(), self.election_bound());
+    fn check_refusals(
+        &mut self,
+        event: &Event<'_>,
+        id: NodeId,
+        kind: RequestKind,
+        refusal: &Refusal,
+        first: Time,
+    ) -> Verdict {
+        let (now, bound) = (event.now, self.election_bound(event.scenario));
         if now.since(first) <= bound {
-            return;
+            return Ok(());
         }
         let healthy = self.healthy_set(now - bound);
-        if healthy.contains(id) && self.availability.last_leader.0.is_some_and(|leader| healthy.contains(leader)) {
+        if healthy.contains(id) && self.last_leader.0.is_some_and(|leader| healthy.contains(leader)) {
             let text = format!("{healthy} was healthy, but {id} has refused every {kind:?} for {bound}: {refusal}");
-            self.report_violation(Oracle::Availability, text);
+            return event.violation(Oracle::Availability, text);
         }
+        Ok(())
     }
 }
 
+/// Whether a message that is sent now and arrives at `arrives_at` is timely.
+pub fn is_timely(event: &Event<'_>, arrives_at: Time) -> bool {
+    arrives_at <= event.now + Span(event.timeouts(1).0 / TIMELY_DIVISOR)
+}
+
+/// Whether a member is waiting for a snapshot to replace the state that it has lost.
+pub fn has_lost_state(status: &Status) -> bool {
+    status.applied == Index::ZERO && status.commit_index > Index::ZERO
+}
+
 /// Whether the log has reached its maximum length, in entries or in bytes.
-pub(super) fn is_log_full(node: &Node<AnyService>) -> bool {
+pub fn is_log_full(node: &Node<AnyService>) -> bool {
     let report = node.report();
     [report.kept, report.kept_bytes].iter().any(|log| log.used >= log.limit)
 }

@@ -4,12 +4,9 @@
 //! In a run without users, the caller is a function of session and sequence number. So one session has several callers,
 //! like a session that the gateway shares among its clients.
 
-use super::{World, client_driver::OPERATOR, model_check::WriteKey, users};
-use crate::oracle::Oracle;
-use iosdb_core::{
-    Batch, Caller, CallerRef, Command, Input, NodeId, Sequence, SessionId,
-    message::{Body, PeerMessage},
-};
+use super::{Event, Kind, Verdict, model_check::WriteKey};
+use crate::oracle::{Oracle, Violation};
+use iosdb_core::{Batch, Caller, CallerRef, Command, NodeId, Sequence, SessionId, message::PeerMessage};
 use std::sync::LazyLock;
 
 static CALLERS: LazyLock<[Caller; 4]> = LazyLock::new(|| {
@@ -19,7 +16,7 @@ static CALLERS: LazyLock<[Caller; 4]> = LazyLock::new(|| {
 });
 
 /// A session keeps each caller for two consecutive writes, so that some adjacent commands in a batch share a caller.
-fn caller_of(session: SessionId, sequence: Sequence) -> &'static Caller {
+pub fn caller_of(session: SessionId, sequence: Sequence) -> &'static Caller {
     let number = (session.index.0 ^ u64::from(session.position)).wrapping_add(sequence.0 / 2);
     &CALLERS[(number % CALLERS.len() as u64) as usize]
 }
@@ -39,24 +36,20 @@ fn wrong_caller<'c>(batch: &Batch, callers_of: impl Fn(WriteKey) -> &'c [Caller]
     })
 }
 
-impl World {
-    /// Sets the caller of a request that arrives at a member.
+pub struct Callers;
+
+impl Callers {
     #[inline]
-    pub(super) fn set_caller(&mut self, input: &mut Input) {
-        let Input::Client { connection, request } = input else { return };
-        request.caller = match (self.scenario.workload.users, &request.body) {
-            (false, Body::Write { session, sequence, .. }) => caller_of(*session, *sequence).clone(),
-            (true, _) if *connection == OPERATOR => users::certified(0),
-            (true, _) if !connection.is_local() => self.log_in(*connection),
-            _ => return,
-        };
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        let Kind::Broadcast { from, message } = event.kind else { return Ok(()) };
+        self.check_callers(event, from, message)
     }
 
     /// Checks the callers in the batches of a message. Executed batches need no separate check, because the ghost
     /// checks by digest that members execute the same bytes.
-    pub(super) fn check_callers(&mut self, from: NodeId, message: &PeerMessage) {
-        let callers_of = |key @ (session, sequence): WriteKey| match self.scenario.workload.users {
-            true => self.model_check.writes.get(&key).map_or(&[][..], |write| &write.callers),
+    fn check_callers(&self, event: &Event<'_>, from: NodeId, message: &PeerMessage) -> Verdict {
+        let callers_of = |key @ (session, sequence): WriteKey| match event.scenario.workload.users {
+            true => event.model().writes.get(&key).map_or(&[][..], |write| &write.callers),
             false => std::slice::from_ref(caller_of(session, sequence)),
         };
         let wrong_caller = |batch| wrong_caller(batch, callers_of);
@@ -68,8 +61,9 @@ impl World {
             _ => None,
         };
         if let Some(mismatch) = mismatch {
-            self.report_violation(Oracle::Encoding, format!("{from} sends {mismatch}"));
+            return event.violation(Oracle::Encoding, format!("{from} sends {mismatch}"));
         }
+        Ok(())
     }
 }
 

@@ -32,10 +32,14 @@
 //! its disk is idle. Then the leader needs no other member for its next step. Only a transfer of leadership holds that
 //! step back, for at most one election timeout after an operator's request.
 
-use super::{World, claims::RecipeWait, client::SimClient, network::Arrivals, watches::CONSUME_DELAY_MAX};
-use crate::{oracle::Oracle, scenario::Scenario};
+use super::{Event, Kind, Verdict, availability::is_timely, watches::CONSUME_DELAY_MAX};
+use crate::{
+    oracle::{Oracle, Violation},
+    rate::limits_resources,
+    scenario::Scenario,
+};
 use iosdb_core::{
-    ConnectionId, Index, NodeId, Note, Revision, Span, Time, View,
+    Index, NodeId, Note, Revision, Span, Time, View,
     client::{ClientInput, ClientOptions, ClientOutput, WatchId},
     message::{ClientResponse, Role, Status},
     service::Service,
@@ -46,7 +50,8 @@ const IDLE_LEADER_TIMEOUTS: u64 = 2;
 
 /// The state of the oracle.
 #[derive(Debug, Default)]
-pub(super) struct Waiters {
+pub struct Waiters {
+    has_limited_resources: bool,
     paths: Vec<Path>,
     /// The leader that most recently opened its window.
     leader: Option<Leader>,
@@ -78,6 +83,26 @@ enum Waiter {
     Recipe(RecipeWait),
 }
 
+/// A recipe that has a reason to act, but no pending request other than a lease refresh. `attempts_ended` counts the
+/// recipe's requests and retries, so that the oracle sees a new wait after each attempt of the recipe.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RecipeWait {
+    /// The claim with this id has reached the front of the queue.
+    Claim { id: u64, attempts_ended: u64 },
+    /// The observer has not reported the current state of the election.
+    Observer { attempts_ended: u64 },
+}
+
+/// The state of a client's recipes.
+#[derive(Default)]
+pub struct RecipeWaits {
+    /// Whether the client observes an election, or has a claim in the queue.
+    pub has_waiter: bool,
+    /// Whether a refresh of a claim's lease is unanswered.
+    pub is_refreshing: bool,
+    pub waits: Vec<RecipeWait>,
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Leader {
     id: NodeId,
@@ -88,20 +113,47 @@ struct Leader {
 }
 
 impl Waiters {
-    pub(super) fn new(Scenario { cluster, .. }: &Scenario) -> Self {
+    pub fn new(scenario @ Scenario { cluster, .. }: &Scenario) -> Self {
         let path = Path { first_intact_connection: vec![0; usize::from(cluster.nodes)], ..Path::default() };
-        Self { paths: vec![path; usize::from(cluster.clients)], leader: None }
+        Self {
+            paths: vec![path; usize::from(cluster.clients)],
+            leader: None,
+            has_limited_resources: limits_resources(scenario),
+        }
+    }
+
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        match event.kind {
+            Kind::Sample { .. } => self.check_waiters(event, event.now)?,
+            Kind::Note { id, note } => self.on_note(id, note),
+            Kind::OperatorRequested => self.on_operator_request(),
+            Kind::ClientRestarted(client) => self.disturb(client, event.now),
+            Kind::ClientDisturbed { client, until } => self.disturb(client, until),
+            Kind::ClientStepBegins { client, input } => self.on_client_input(client, input, event.now),
+            Kind::ClientStepped { client, outputs } => {
+                outputs.iter().for_each(|output| self.on_client_output(client, output, event.now))
+            }
+            Kind::ClientFrameRouted { client, arrives_at: Some(at), .. } if !is_timely(event, at) => {
+                self.disturb(client, at)
+            }
+            Kind::ClientFrameRouted { client, member, arrives_at: None, connections } => {
+                self.paths[usize::from(client)].first_intact_connection[usize::from(member.0)] = connections
+            }
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Marks the path of a client as disturbed until the given time.
-    pub(super) fn disturb(&mut self, client_id: u8, until: Time) {
+    fn disturb(&mut self, client_id: u8, until: Time) {
         let path = &mut self.paths[usize::from(client_id)];
         path.disturbed_until = path.disturbed_until.max(until);
     }
 
     /// Marks the path of a client as disturbed if this input may delay the client's watches.
     #[inline]
-    pub(super) fn on_client_input(&mut self, client_id: u8, input: &ClientInput, now: Time) {
+    fn on_client_input(&mut self, client_id: u8, input: &ClientInput, now: Time) {
         match input {
             ClientInput::Disconnected { .. }
             | ClientInput::Received { response: ClientResponse::Refused { .. }, .. } => {
@@ -120,7 +172,7 @@ impl Waiters {
     }
 
     #[inline]
-    pub(super) fn on_client_output(&mut self, client_id: u8, output: &ClientOutput, now: Time) {
+    fn on_client_output(&mut self, client_id: u8, output: &ClientOutput, now: Time) {
         if let ClientOutput::Disconnect { .. } = output {
             self.allow_backoff(client_id, now);
         }
@@ -131,7 +183,7 @@ impl Waiters {
     }
 
     #[inline]
-    pub(super) fn on_note(&mut self, id: NodeId, note: &Note) {
+    fn on_note(&mut self, id: NodeId, note: &Note) {
         match (note, &mut self.leader) {
             (Note::WindowOpened { view, commit_index }, leader) => {
                 *leader = Some(Leader { id, view: *view, last_proposed: *commit_index, idle_since: None });
@@ -145,69 +197,53 @@ impl Waiters {
 
     /// Resets the leader's idle time. An operator's request may begin a transfer of leadership, during which the
     /// leader proposes nothing.
-    pub(super) fn on_operator_request(&mut self) {
+    fn on_operator_request(&mut self) {
         if let Some(leader) = &mut self.leader {
             leader.idle_since = None;
         }
     }
-}
 
-impl World {
-    /// The client and the member at the ends of a link; `None` for a link between members.
-    pub(super) fn client_link(&self, (from, to): (u8, u8)) -> Option<(u8, NodeId)> {
-        Some((from.max(to).checked_sub(self.scenario.cluster.nodes)?, NodeId(from.min(to))))
-    }
-
-    /// Marks the path of a client as disturbed if a message on it is late or lost.
-    #[inline]
-    pub(super) fn observe_client_delay(&mut self, link: (u8, u8), arrivals: Arrivals) {
-        let Some((client_id, member)) = self.client_link(link) else { return };
-        match arrivals.iter().next() {
-            Some(at) if self.is_timely(at) => {}
-            Some(at) => self.waiters.disturb(client_id, at),
-            None => {
-                let path = &mut self.waiters.paths[usize::from(client_id)];
-                path.first_intact_connection[usize::from(member.0)] = self.connections.len() as u64;
-            }
-        }
-    }
-
-    pub(super) fn check_waiters(&mut self, now: Time) {
-        self.check_idle_leader(now);
+    fn check_waiters(&mut self, event: &Event<'_>, now: Time) -> Verdict {
+        self.check_idle_leader(event, now)?;
         // Clients are not checked if resources are limited: an event may then queue behind any amount of other work.
-        if !self.resources.has_limits {
-            (0..self.scenario.cluster.clients).for_each(|client_id| self.check_client_waits(client_id, now));
+        if !self.has_limited_resources {
+            (0..event.scenario.cluster.clients)
+                .try_for_each(|client_id| self.check_client_waits(event, client_id, now))?;
         }
+        Ok(())
     }
 
-    fn check_client_waits(&mut self, client_id: u8, now: Time) {
-        let (client, path) = (&self.clients[usize::from(client_id)], &self.waiters.paths[usize::from(client_id)]);
-        let has_waiter = !client.watches.is_empty() || client.recipes.has_waiter();
-        let health = has_waiter.then(|| self.path_health(client, path)).flatten();
+    fn check_client_waits(&mut self, event: &Event<'_>, client_id: u8, now: Time) -> Verdict {
+        let (recipes, path) =
+            (event.cluster.recipe_waits(client_id, event.claims()), &self.paths[usize::from(client_id)]);
+        let has_waiter = event.watches().has_watch(client_id) || recipes.has_waiter;
+        let health = has_waiter.then(|| self.path_health(event, client_id, path)).flatten();
         let Some((healthy_since, executed_revision)) = health.filter(|(since, _)| *since <= now) else {
-            return self.waiters.paths[usize::from(client_id)].waits.clear();
+            self.paths[usize::from(client_id)].waits.clear();
+            return Ok(());
         };
-        let watches = self.lagging_watches(client).map(|(watch, next)| Waiter::Watch { watch, next });
+        let watches =
+            event.watches().lagging(client_id, event.model()).map(|(watch, next)| Waiter::Watch { watch, next });
         let wait_of = |waiter: Waiter| {
             let known = path.waits.iter().find(|wait| wait.waiter == waiter).copied();
-            let wait = known.unwrap_or(Wait { waiter, revision: self.change_log.latest(), executed_at: None });
+            let wait = known.unwrap_or(Wait { waiter, revision: event.model().latest_change(), executed_at: None });
             let is_executed = executed_revision.is_none_or(|revision| revision >= wait.revision);
             Wait { executed_at: is_executed.then_some(wait.executed_at.unwrap_or(now)), ..wait }
         };
-        let waits: Vec<Wait> = watches.chain(self.recipe_waits(client).map(Waiter::Recipe)).map(wait_of).collect();
-        let bound = self.scenario.cluster.options.election_timeout + CONSUME_DELAY_MAX;
+        let waits: Vec<Wait> = watches.chain(recipes.waits.into_iter().map(Waiter::Recipe)).map(wait_of).collect();
+        let bound = event.scenario.cluster.options.election_timeout + CONSUME_DELAY_MAX;
         let is_overdue = |wait: &&Wait| {
             // A client cannot obtain a claim while a refresh of the claim's lease is unanswered.
-            let is_refreshing = matches!(wait.waiter, Waiter::Recipe(_)) && client.recipes.is_refreshing();
+            let is_refreshing = matches!(wait.waiter, Waiter::Recipe(_)) && recipes.is_refreshing;
             !is_refreshing && wait.executed_at.is_some_and(|at| now.since(at) > bound)
         };
         let overdue = waits.iter().find(is_overdue).copied();
-        self.waiters.paths[usize::from(client_id)].waits = waits;
+        self.paths[usize::from(client_id)].waits = waits;
         if now.since(healthy_since) <= bound {
-            return;
+            return Ok(());
         }
-        self.outcome.checks.count(Oracle::Wakeup);
-        let Some(Wait { waiter, revision, .. }) = overdue else { return };
+        event.count(Oracle::Wakeup);
+        let Some(Wait { waiter, revision, .. }) = overdue else { return Ok(()) };
         let what = match waiter {
             Waiter::Watch { next, .. } => format!("its watch from revision {next} has an event"),
             Waiter::Recipe(RecipeWait::Claim { .. }) => "it is the turn of its claim".to_string(),
@@ -217,69 +253,48 @@ impl World {
             "c{client_id} has not learned that {what}, although its path was healthy for {bound} after revision \
              {revision}"
         );
-        self.report_violation(Oracle::Wakeup, text);
+        event.violation(Oracle::Wakeup, text)
     }
 
     /// The time since which a client's path has been healthy, and the revision that all members on the path have
     /// executed. The revision is `None` if the client has no connection. The result is `None` if the path is unhealthy.
-    fn path_health(&self, client: &SimClient, path: &Path) -> Option<(Time, Option<Revision>)> {
-        if client.paused || client.endpoints.iter().any(|endpoint| endpoint.is_connecting) {
-            return None;
-        }
+    fn path_health(&self, event: &Event<'_>, client_id: u8, path: &Path) -> Option<(Time, Option<Revision>)> {
         let (mut healthy_since, mut executed) = (path.disturbed_until, None);
-        for connection in client.endpoints.iter().filter_map(|endpoint| endpoint.connection) {
-            let (id, revision) = self.member_behind(connection, path)?;
-            healthy_since = healthy_since.max(self.availability.undisturbed_since(id));
+        for (connection, id) in event.cluster.working_connections(client_id)? {
+            let member = event.member(id);
+            let works = connection.0 >= path.first_intact_connection[usize::from(id.0)] && !member.is_stopping;
+            let revision = member.node.filter(|_| works)?.service().revision();
+            healthy_since = healthy_since.max(event.availability().undisturbed_since(id));
             executed = Some(revision.min(executed.unwrap_or(revision)));
         }
         Some((healthy_since, executed))
     }
 
-    /// The member at the end of a connection, and the revision of its store. `None` if the connection does not work.
-    fn member_behind(&self, connection: ConnectionId, path: &Path) -> Option<(NodeId, Revision)> {
-        let state = &self.connections[connection.0 as usize];
-        let (id, incarnation) = state.node;
-        let process = &self.processes[usize::from(id.0)];
-        let (client_end, member_end) = self.link_ends(connection);
-        let is_cut = |from, to| self.network.is_blocked(from, to) || self.network.is_clogged(from, to);
-        let works = connection.0 >= path.first_intact_connection[usize::from(id.0)]
-            && !(state.is_broken
-                || state.is_closed
-                || is_cut(client_end, member_end)
-                || is_cut(member_end, client_end))
-            && process.incarnation == incarnation
-            && process.restart_after_stop.is_none();
-        Some((id, process.node.as_ref().filter(|_| works)?.service().revision()))
-    }
-
-    fn check_idle_leader(&mut self, now: Time) {
-        let Some(leader) = self.waiters.leader else { return };
+    fn check_idle_leader(&mut self, event: &Event<'_>, now: Time) -> Verdict {
+        let Some(leader) = self.leader else { return Ok(()) };
         let Leader { id, view, last_proposed, idle_since } = leader;
-        let process = &self.processes[usize::from(id.0)];
-        let timeout = self.scenario.cluster.options.election_timeout;
-        let is_idle = process.restart_after_stop.is_none()
-            && self.availability.undisturbed_since(id) + timeout < now
-            && process.disk.in_flight().next().is_none();
+        let process = event.member(id);
+        let timeout = event.scenario.cluster.options.election_timeout;
+        let is_idle = !process.is_stopping
+            && event.availability().undisturbed_since(id) + timeout < now
+            && event.cluster.is_disk_idle(id);
         let leads = |status: Status| (status.role, status.view) == (Role::Leader, view);
-        let node =
-            process.node.as_ref().filter(|node| is_idle && node.applied() >= last_proposed && leads(node.status()));
-        let local_now = process.clock.at(now);
+        let node = process.node.filter(|node| is_idle && node.applied() >= last_proposed && leads(node.status()));
+        let local_now = event.cluster.local_time(id);
         let idle_since = node.map(|_| idle_since.unwrap_or(local_now));
-        self.waiters.leader = Some(Leader { idle_since, ..leader });
-        let Some((node, idle_since)) = node.zip(idle_since) else { return };
-        let has_executed_all = self.ghost.as_ref().is_some_and(|ghost| node.applied() >= ghost.chosen_prefix());
+        self.leader = Some(Leader { idle_since, ..leader });
+        let Some((node, idle_since)) = node.zip(idle_since) else { return Ok(()) };
+        let has_executed_all = node.applied() >= event.ghost.chosen_prefix();
         let (due_after, what) = match node.service().next_expiry() {
-            _ if has_executed_all && node.epoch() < self.last_epoch() => (Span::ZERO, "its epoch had to end"),
+            _ if has_executed_all && node.epoch() < event.ghost.last_epoch() => (Span::ZERO, "its epoch had to end"),
             Some(expiry) => (expiry.since(node.status().log_time), "a lease had to expire"),
-            None => return,
+            None => return Ok(()),
         };
-        self.outcome.checks.count(Oracle::Wakeup);
+        event.count(Oracle::Wakeup);
         let bound = timeout.times(IDLE_LEADER_TIMEOUTS);
         if local_now.since(idle_since) > due_after + bound {
-            self.report_violation(Oracle::Wakeup, format!("the leader {id} was idle for {bound} although {what}"));
+            return event.violation(Oracle::Wakeup, format!("the leader {id} was idle for {bound} although {what}"));
         }
+        Ok(())
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -2,7 +2,7 @@
 //! *path* is healthy: the client, its connections, and the members at their ends.
 
 use super::*;
-use crate::world::scheduled::Scheduled;
+use iosdb_core::message::ClientResponse;
 
 /// Runs a healthy cluster. After the first two seconds, discards the scheduled items that `is_lost` selects. The oracle
 /// does not learn of these losses, so they look like lost wake-ups. Returns the text of the violation.
@@ -17,9 +17,9 @@ fn violation_text(lines: &str, is_lost: fn(&World, &Scheduled) -> bool) -> Optio
         if world.now() < Time(Span::secs(2).0) || !is_lost(&world, &item) {
             world.process_item(item);
         }
-        world.check_availability();
+        world.sample_if_due();
     }
-    assert!(world.outcome.checks.get(Oracle::Wakeup) > 0);
+    assert!(world.tally.get_mut().checks.get(Oracle::Wakeup) > 0);
     world.outcome.violation.inspect(|found| assert_eq!(found.oracle, Oracle::Wakeup, "{found}")).map(|found| found.text)
 }
 

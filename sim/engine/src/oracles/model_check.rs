@@ -12,20 +12,21 @@
 //!   state is recent enough.
 //! - A write takes effect only if some member has admitted it.
 
-use super::{World, etcd::is_gateway, undo};
+use super::{Event, Kind, Verdict, rights::SessionOwners, view::is_gateway, wall_clocks::ClockCheck};
 use crate::{
-    oracle::Oracle,
+    oracle::{Oracle, Violation},
+    scenario::Scenario,
     store_model::{State, StoreModel},
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Batch, Caller, Capacity, ConnectionId, Digest, Index, Input, NodeId, NodeSet, Note, Output, Revision, Sequence,
-    SessionId, Time, UnixTime,
+    Batch, Caller, Capacity, ConnectionId, Digest, Index, Input, NodeId, Note, Output, Revision, Sequence, SessionId,
+    Time, UnixTime,
     backup::Origin,
     message::{Body, ClientResponse, Refusal, RequestKey},
     rights::Action,
 };
-use iosdb_store::{Author, BriefReply, List, Operation, OperationReply, Reply, undo::Scope};
+use iosdb_store::{Author, BriefReply, List, Operation, OperationReply, Reply};
 use std::collections::BTreeMap;
 
 pub type WriteKey = (SessionId, Sequence);
@@ -36,15 +37,38 @@ pub struct ModelCheck {
     /// The state after each batch, in the order of the log. In runs with users, also the state before each request.
     states: Vec<(Index, State)>,
     pub writes: BTreeMap<WriteKey, Write>,
-    /// For the payload of each request that belongs to an undo: the scope of that undo.
-    pub undo_scopes: BTreeMap<Bytes, Scope>,
+    /// The writes that the model has executed in the latest step of a member.
+    pub executions: Vec<Execution>,
     /// The payloads of read requests, by member, connection and tag.
     reads: BTreeMap<(NodeId, ConnectionId, u64), Bytes>,
-    pub clocks: super::wall_clocks::ClockCheck,
+    clocks: ClockCheck,
     /// Every capacity with which a member has started.
-    pub announced: Vec<(NodeId, Capacity)>,
-    /// The members that have joined with a new disk.
-    pub new_disks: NodeSet,
+    announced: Vec<(NodeId, Capacity)>,
+    pub owners: SessionOwners,
+    /// The first revision of a restored cluster, once it has started.
+    pub restored_revision: Option<Revision>,
+    /// False if the members run another service.
+    runs_store: bool,
+    step_start: StepStart,
+}
+
+#[derive(Debug)]
+pub struct Execution {
+    pub request: Bytes,
+    /// Where the store's history began before the request.
+    pub oldest: Revision,
+    /// The store's revision before the request.
+    pub before: Revision,
+    pub after: Revision,
+}
+
+/// What a member has done wrong. The text continues a sentence that begins with the member's name.
+struct Mismatch(Oracle, String);
+
+impl From<String> for Mismatch {
+    fn from(text: String) -> Self {
+        Self(Oracle::Model, text)
+    }
 }
 
 #[derive(Debug)]
@@ -61,36 +85,34 @@ pub struct Write {
 }
 
 /// A member's applied index before a step, and the write request that the step processes, if any.
-#[derive(Clone, Copy)]
-pub struct StepStart {
+#[derive(Clone, Copy, Debug, Default)]
+struct StepStart {
     applied: Index,
     leader_time: Time,
     write: Option<WriteKey>,
 }
 
-impl Default for ModelCheck {
-    fn default() -> Self {
-        Self::new(StoreModel::default())
-    }
-}
-
 impl ModelCheck {
-    pub fn new(model: StoreModel) -> Self {
+    pub fn new(scenario: &Scenario, runs_store: bool) -> Self {
+        let model = StoreModel::new(scenario.cluster.store_limits, scenario.cluster.quota_bytes);
         let states = vec![(Index::ZERO, model.state().clone())];
         Self {
             model,
             states,
             writes: BTreeMap::new(),
-            undo_scopes: BTreeMap::new(),
+            executions: Vec::new(),
             reads: BTreeMap::new(),
             clocks: Default::default(),
             announced: Vec::new(),
-            new_disks: NodeSet::EMPTY,
+            owners: SessionOwners::default(),
+            restored_revision: None,
+            runs_store,
+            step_start: StepStart::default(),
         }
     }
 
     /// Starts the model from a backup in which `requests` have taken effect. The restored log continues after `index`.
-    pub fn begin_with(&mut self, index: Index, requests: &[Bytes]) {
+    fn begin_with(&mut self, index: Index, requests: &[Bytes]) {
         requests.iter().for_each(|request| _ = self.model.write(index, 0, request));
         self.states.push((index, self.model.state().clone()));
     }
@@ -109,33 +131,50 @@ impl ModelCheck {
         let position = |applied: Index| self.states.partition_point(|(index, _)| *index <= applied) - 1;
         self.states[position(one.min(other))..=position(one.max(other))].iter().map(|(_, state)| state)
     }
-}
 
-impl World {
+    /// The revision of the last change of a key.
+    pub fn latest_change(&self) -> Revision {
+        self.model.changes_in(Revision(0), Revision(u64::MAX)).last().map_or(Revision(0), |change| change.revision)
+    }
+
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        match event.kind {
+            Kind::Restored { index, requests } => self.begin_with(index, requests),
+            Kind::CapacityAnnounced { id, capacity } => self.announced.push((id, *capacity)),
+            Kind::StepBegins { id, input, .. } => self.step_start = self.begin_model_step(event, id, input),
+            Kind::Stepped { id, local_time, unix_ns, outputs } => {
+                if let Some(unix_ns) = unix_ns {
+                    self.clocks.record_proposal_times(event.now, id, (local_time, unix_ns), outputs);
+                }
+                self.end_model_step(event, id, outputs)?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
     /// Records the request, if any, that a member is about to process.
     #[inline]
-    pub(super) fn begin_model_step(&mut self, id: NodeId, input: &Input) -> StepStart {
-        let applied = self.applied(id);
-        let leader_time = self.processes[usize::from(id.0)].node.as_ref().map_or(Time::ZERO, |node| node.leader_time());
+    fn begin_model_step(&mut self, event: &Event<'_>, id: NodeId, input: &Input) -> StepStart {
+        let applied = event.applied(id);
+        let leader_time = event.member(id).node.map_or(Time::ZERO, |node| node.leader_time());
         let Input::Client { connection, request } = input else {
             return StepStart { applied, leader_time, write: None };
         };
         let mut write = None;
-        if self.scenario.workload.users {
-            self.rights.on_request(id, *connection, request, applied);
-        }
         match &request.body {
             Body::Write { session, sequence, payload, .. } => {
                 let (callers, is_from_gateway) = (Vec::new(), is_gateway(*connection));
                 let new =
                     || Write { request: payload.clone(), callers, is_from_gateway, is_admissible: false, result: None };
-                let entry = self.model_check.writes.entry(*write.insert((*session, *sequence))).or_insert_with(new);
+                let entry = self.writes.entry(*write.insert((*session, *sequence))).or_insert_with(new);
                 if !entry.callers.contains(&request.caller) {
                     entry.callers.push(request.caller.clone());
                 }
             }
             Body::Read { payload, .. } => {
-                self.model_check.reads.insert((id, *connection, request.tag), payload.clone());
+                self.reads.insert((id, *connection, request.tag), payload.clone());
             }
             _ => {}
         }
@@ -145,29 +184,25 @@ impl World {
     /// Advances the model by the outputs of a step, and checks the outputs against the model. An output is checked
     /// even if a crash drops it later, because the member did compute it, and other members must compute the same.
     #[inline]
-    pub(super) fn end_model_step(&mut self, id: NodeId, start: StepStart, outputs: &[Output]) {
+    fn end_model_step(&mut self, event: &Event<'_>, id: NodeId, outputs: &[Output]) -> Verdict {
+        self.executions.clear();
         // The member has discarded what it computed in this step.
         if let [.., Output::Fence(iosdb_core::Fault::Memory)] = outputs {
-            return;
+            return Ok(());
         }
-        if self.subject.is_none()
-            && let Err(text) = self.check_step(id, start, outputs)
-        {
-            self.report_violation(Oracle::Model, format!("{id} {}", with_readable_bytes(&text)));
+        let checked = if self.runs_store { self.check_step(event, id, self.step_start, outputs) } else { Ok(()) };
+        while let Some(limit) = self.model.reached_limits.get_mut().pop_first() {
+            event.tally().marks.record_limit(limit);
         }
-        if self.scenario.workload.users {
-            self.check_rights(id, (start.applied, self.applied(id)), outputs);
-        }
-        while let Some(limit) = self.model_check.model.reached_limits.get_mut().pop_first() {
-            self.outcome.marks.record_limit(limit);
-        }
+        checked
+            .or_else(|Mismatch(oracle, text)| event.violation(oracle, format!("{id} {}", with_readable_bytes(&text))))
     }
 
     /// Records whether a member may admit a write in one of the known states of `applied_range`.
     fn record_admissibility(&mut self, write: Option<WriteKey>, applied_range: (Index, Index)) {
         let Some(key) = write else { return };
-        let Write { request, callers, .. } = &self.model_check.writes[&key];
-        let admits = |state: &State| match self.model_check.model.refusal(state, request) {
+        let Write { request, callers, .. } = &self.writes[&key];
+        let admits = |state: &State| match self.model.refusal(state, request) {
             // An unauthorized caller must not learn whether the write fits into the quota. So a member may admit
             // such a caller's write although the store is full.
             Some(Refusal::Full { .. }) => {
@@ -175,34 +210,40 @@ impl World {
             }
             refusal => refusal.is_none(),
         };
-        let is_admissible = self.model_check.states_during(applied_range).any(admits);
-        self.model_check.writes.entry(key).and_modify(|write| write.is_admissible |= is_admissible);
+        let is_admissible = self.states_during(applied_range).any(admits);
+        self.writes.entry(key).and_modify(|write| write.is_admissible |= is_admissible);
     }
 
-    fn check_step(&mut self, id: NodeId, start: StepStart, outputs: &[Output]) -> Result<(), String> {
-        let applied_range = (start.applied, self.applied(id));
+    fn check_step(
+        &mut self,
+        event: &Event<'_>,
+        id: NodeId,
+        start: StepStart,
+        outputs: &[Output],
+    ) -> Result<(), Mismatch> {
+        let applied_range = (start.applied, event.applied(id));
         self.record_admissibility(start.write, applied_range);
-        if applied_range.1 > self.model_check.last_index() {
-            self.execute_batches(id, outputs)?;
+        if applied_range.1 > self.last_index() {
+            self.execute_batches(event, id, outputs)?;
             // The member may have executed these batches before it saw the write.
             self.record_admissibility(start.write, applied_range);
         }
         for output in outputs {
             if let Output::Reply { connection, response } = output {
-                self.check_response(id, *connection, response, applied_range, start.leader_time)?;
+                self.check_response(event, id, *connection, response, applied_range, start.leader_time)?;
             }
         }
         if applied_range.0 != applied_range.1
-            && self.scenario.workload.random_clients > 0
-            && !self.processes[usize::from(id.0)].has_flipped_bit
+            && event.scenario.workload.random_clients > 0
+            && !event.member(id).has_flipped_bit
         {
-            self.check_state(id, applied_range.1)?;
+            self.check_state(event, id, applied_range.1)?;
         }
         Ok(())
     }
 
     /// Executes in the model the batches that member `id` is the first to execute.
-    fn execute_batches(&mut self, id: NodeId, outputs: &[Output]) -> Result<(), String> {
+    fn execute_batches(&mut self, event: &Event<'_>, id: NodeId, outputs: &[Output]) -> Result<(), Mismatch> {
         let (mut requests, mut timed_batch, mut capacities) = (Vec::new(), None, None);
         for output in outputs {
             match *output {
@@ -212,11 +253,11 @@ impl World {
                 Output::Note(Note::Timed { ref batch }) => timed_batch = Some(batch),
                 Output::Note(Note::Resized { ref batch }) => capacities = batch.as_capacities(),
                 Output::Note(Note::Applied { index, digest, log_time, .. }) => {
-                    if let Some(capacities) = capacities.take().filter(|_| index > self.model_check.last_index()) {
-                        self.execute_capacities(index, capacities.0)?;
+                    if let Some(capacities) = capacities.take().filter(|_| index > self.last_index()) {
+                        self.execute_capacities(event, index, capacities.0)?;
                     }
-                    if index > self.model_check.last_index() {
-                        self.execute_batch(id, index, (digest, log_time, timed_batch), &requests)?;
+                    if index > self.last_index() {
+                        self.execute_batch(event, id, index, (digest, log_time, timed_batch), &requests)?;
                     }
                     requests.clear();
                     timed_batch = None;
@@ -224,43 +265,48 @@ impl World {
                 _ => {}
             }
         }
-        self.record_changes();
         Ok(())
     }
 
-    fn execute_capacities(&mut self, index: Index, capacities: BTreeMap<NodeId, Capacity>) -> Result<(), String> {
-        let voters = self.ghost().epochs().range_at_index(index).draft.members.clone();
+    fn execute_capacities(
+        &mut self,
+        event: &Event<'_>,
+        index: Index,
+        capacities: BTreeMap<NodeId, Capacity>,
+    ) -> Result<(), String> {
+        let voters = event.ghost.epochs().range_at_index(index).draft.members.clone();
         for (id, capacity) in &capacities {
-            if !voters.contains(id) || !self.model_check.announced.contains(&(*id, *capacity)) {
+            if !voters.contains(id) || !self.announced.contains(&(*id, *capacity)) {
                 return Err(format!("executes {capacity:?} for {id} at {index}, which no such voter has announced"));
             }
         }
-        self.model_check.model.set_capacities(capacities);
+        self.model.set_capacities(capacities);
         Ok(())
     }
 
     fn execute_batch(
         &mut self,
+        event: &Event<'_>,
         id: NodeId,
         index: Index,
         (digest, log_time, timed_batch): (Digest, Time, Option<&Batch>),
         requests: &[(u32, WriteKey)],
-    ) -> Result<(), String> {
-        let epochs = self.ghost().epochs();
+    ) -> Result<(), Mismatch> {
+        let epochs = event.ghost.epochs();
         let history_bytes = epochs.range_at_index(index).draft.history_bytes;
         let has_log_time = digest != Batch::noop().digest() && !epochs.is_change(digest);
-        let origin = self.processes[usize::from(id.0)].node.as_ref().map(|node| node.origin());
-        let time_of_day = has_log_time.then(|| self.check_time_of_day(digest, timed_batch)).transpose()?;
+        let origin = event.member(id).node.map(|node| node.origin());
+        let time_of_day = has_log_time.then(|| self.clocks.check_time_of_day(digest, timed_batch)).transpose()?;
         let callers: Vec<_> =
             timed_batch.into_iter().flat_map(Batch::commands_with_callers).map(|(caller, _)| caller).collect();
-        let ModelCheck { model, states, writes, undo_scopes, .. } = &mut self.model_check;
+        let ModelCheck { model, states, writes, executions, owners, .. } = self;
         if let Some(Origin::Started { index: start, first }) = origin
             && start == index
         {
             model.start_restored(first);
             // The first revision is the time of day in microseconds.
             model.set_time_of_day(UnixTime(first / 1000), None);
-            self.change_log.begin(Revision(first));
+            self.restored_revision = Some(Revision(first));
         }
         if let Some(time) = time_of_day {
             let has_stepped = timed_batch.and_then(Batch::stamp).is_some_and(|stamp| stamp.has_stepped);
@@ -269,35 +315,38 @@ impl World {
         }
         for (position, key @ (session, sequence)) in requests {
             let Some(write) = writes.get_mut(key).filter(|write| write.is_admissible) else {
-                return Err(format!("executes request {sequence} of {session}, which no member was allowed to admit"));
+                let text = format!("executes request {sequence} of {session}, which no member was allowed to admit");
+                return Err(text.into());
             };
-            if self.scenario.workload.users {
+            if event.scenario.workload.users {
                 states.push((index, model.state().clone()));
             }
             let client_session = Some(*session).filter(|_| !write.is_from_gateway);
             let Some(caller) =
-                self.rights.authorized_caller((model.state(), index), client_session, &write.callers, &write.request)
+                owners.authorized_caller((model.state(), index), client_session, &write.callers, &write.request)
             else {
                 let (request, callers) = (List::<Operation<'_>>::new(&write.request), &write.callers);
-                let text = format!("{id} executes {request:?} at {index} against the rights of {callers:?}");
-                self.report_violation(Oracle::Rights, with_readable_bytes(&text));
-                return Ok(());
+                let text = format!("executes {request:?} at {index} against the rights of {callers:?}");
+                return Err(Mismatch(Oracle::Rights, text));
             };
             // The attempts of a write may have different authors. The caller in the batch shows which attempt was
             // executed.
             let author = Author::of(callers.get(*position as usize).copied().unwrap_or(caller.borrowed()));
             if write.callers.iter().all(|caller| Author::of(caller.borrowed()) != author) {
-                return Err(format!("executes request {sequence} of {session} for {author}, who never sent it"));
+                let text = format!("executes request {sequence} of {session} for {author}, who never sent it");
+                return Err(text.into());
             }
             model.set_author(author);
-            let history = (model.state().oldest, model.state().revision);
+            let (oldest, before) = (model.state().oldest, model.state().revision);
             let reply = model.write_as(caller.borrowed(), index, *position, &write.request);
-            self.outcome.marks.record_operations(List::new(&write.request));
+            event.tally().marks.record_operations(List::new(&write.request));
             write.result = Some((model.state().revision, reply));
-            if let Some(Err(text)) = undo_scopes.get(&write.request).map(|it| undo::check_writes(model, *it, history)) {
-                self.report_violation(Oracle::Undo, text);
-                return Ok(());
-            }
+            executions.push(Execution {
+                request: write.request.clone(),
+                oldest,
+                before,
+                after: model.state().revision,
+            });
         }
         states.push((index, model.state().clone()));
         Ok(())
@@ -305,71 +354,69 @@ impl World {
 
     fn check_response(
         &mut self,
+        event: &Event<'_>,
         id: NodeId,
         connection: ConnectionId,
         response: &ClientResponse,
         applied_range: (Index, Index),
         leader_time: Time,
     ) -> Result<(), String> {
-        let check = &self.model_check;
         // The ghost checks responses to unknown requests and to writes that never took effect, so they are skipped
         // here.
         match response {
             ClientResponse::Written { session, sequence, revision, payload } => {
-                let Some(Write { request, result: Some(expected), .. }) = check.writes.get(&(*session, *sequence))
+                let Some(Write { request, result: Some(expected), .. }) = self.writes.get(&(*session, *sequence))
                 else {
                     return Ok(());
                 };
                 if *revision != expected.0 || *payload != expected.1 && !is_brief_form(payload, &expected.1) {
                     return Err(describe_mismatch(request, (*revision, payload), (expected.0, &expected.1)));
                 }
-                self.outcome.marks.record_reply(payload);
+                event.tally().marks.record_reply(payload);
             }
             ClientResponse::Read { tag, revision, payload } => {
-                let Some(request) = check.reads.get(&(id, connection, *tag)) else { return Ok(()) };
+                let Some(request) = self.reads.get(&(id, connection, *tag)) else { return Ok(()) };
                 let is_valid_reply = |state: &State| {
-                    check.model.read(state, request) == *payload
-                        || check.model.read_without_compacted_history(state, request).is_some_and(|it| it == *payload)
+                    self.model.read(state, request) == *payload
+                        || self.model.read_without_compacted_history(state, request).is_some_and(|it| it == *payload)
                 };
                 let agrees = |state: &State| state.revision == *revision && is_valid_reply(&state.at(leader_time));
-                if !check.states_during(applied_range).any(agrees) {
-                    let state = check.states_during(applied_range).last().expect("a member has a state");
-                    let expected = check.model.read(state, request);
+                if !self.states_during(applied_range).any(agrees) {
+                    let state = self.states_during(applied_range).last().expect("a member has a state");
+                    let expected = self.model.read(state, request);
                     return Err(describe_mismatch(request, (*revision, payload), (state.revision, &expected)));
                 }
-                self.outcome.marks.record_operations(List::new(request));
-                self.outcome.marks.record_reply(payload);
+                event.tally().marks.record_operations(List::new(request));
+                event.tally().marks.record_reply(payload);
             }
             ClientResponse::Refused { request, refusal: refusal @ (Refusal::Full { .. } | Refusal::Alarm(_)) } => {
                 let request = match *request {
-                    RequestKey::Write(session, sequence) => {
-                        check.writes.get(&(session, sequence)).map(|it| &it.request)
-                    }
-                    RequestKey::Tag(tag) => check.reads.get(&(id, connection, tag)),
+                    RequestKey::Write(session, sequence) => self.writes.get(&(session, sequence)).map(|it| &it.request),
+                    RequestKey::Tag(tag) => self.reads.get(&(id, connection, tag)),
                 };
                 let Some(request) = request else { return Ok(()) };
-                let agrees = |state: &State| check.model.refusal(state, request).as_ref() == Some(refusal);
-                if !check.states_during(applied_range).any(agrees) {
+                let agrees = |state: &State| self.model.refusal(state, request).as_ref() == Some(refusal);
+                if !self.states_during(applied_range).any(agrees) {
                     let request = List::<Operation<'_>>::new(request);
                     return Err(format!("refuses {request:?}, although the model does not: {refusal}"));
                 }
             }
             _ => return Ok(()),
         }
-        self.outcome.checks.count(Oracle::Model);
+        event.count(Oracle::Model);
         Ok(())
     }
 
     /// Compares the whole store of a member with the model. This also finds a difference that no request observes.
-    fn check_state(&self, id: NodeId, applied: Index) -> Result<(), String> {
-        let node = self.processes[usize::from(id.0)].node.as_ref();
+    fn check_state(&self, event: &Event<'_>, id: NodeId, applied: Index) -> Result<(), String> {
+        let node = event.member(id).node;
         // Two cases are skipped. A member at index 0 may have lost its state. A state that was restored from a backup
         // has no revision until the start entry, the batch that starts the restored cluster, is applied.
         let node = node.filter(|node| applied > Index::ZERO && !node.origin().is_waiting());
         let Some(store) = node.and_then(|node| node.service().store()) else { return Ok(()) };
-        let difference = self.model_check.states_during((applied, applied)).find_map(|state| {
-            state.difference(store).or_else(|| self.model_check.model.stamp_difference(state, store))
-        });
+        let difference = self
+            .states_during((applied, applied))
+            .find_map(|state| state.difference(store).or_else(|| self.model.stamp_difference(state, store)));
         difference.map_or(Ok(()), |difference| Err(format!("differs from the model at {applied}: {difference}")))
     }
 }

@@ -17,6 +17,11 @@
 //! - The client abandons a session only if the session may have expired, or if a member has denied the user access.
 //!   The client closes a session only after the last operation.
 
+use super::{Event, Kind};
+use crate::{
+    oracle::{Oracle, Violation},
+    scenario::Scenario,
+};
 use iosdb_core::{
     Span, Time,
     client::{Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, OperationId},
@@ -32,9 +37,39 @@ const RETRY_AFTER_MAX: Span = Span::secs(5);
 
 type Verdict = Result<(), &'static str>;
 
+pub struct ClientChecks(Vec<ClientCheck>);
+
+impl ClientChecks {
+    pub fn new(Scenario { cluster, .. }: &Scenario) -> Self {
+        Self((0..cluster.clients).map(|_| ClientCheck::new(cluster.client_options())).collect())
+    }
+
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        match event.kind {
+            Kind::ClientRestarted(client) => {
+                self.0[usize::from(client)] = ClientCheck::new(event.scenario.cluster.client_options())
+            }
+            Kind::ClientStepBegins { client, input } => {
+                let check = &mut self.0[usize::from(client)];
+                check.step = (check.record_input(event.now, input), event.cluster.client(client).cluster().is_some());
+            }
+            Kind::ClientStepped { client, outputs } => {
+                event.count(Oracle::Client);
+                let checked = self.0[usize::from(client)].check_step(event.cluster.client(client), event.now, outputs);
+                checked.or_else(|problem| event.violation(Oracle::Client, format!("c{client} {problem}")))?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
 #[derive(Debug)]
-pub struct ClientCheck {
+struct ClientCheck {
     options: ClientOptions,
+    /// The input of the current step, and whether the client knew its cluster before.
+    step: (InputSummary, bool),
     /// The deadlines of outstanding operations. If several operations share an id, at most the last one is listed.
     deadlines: BTreeMap<OperationId, Time>,
     identified_endpoints: BTreeSet<EndpointId>,
@@ -64,7 +99,7 @@ pub struct ClientCheck {
 }
 
 /// The parts of an input that the check needs after the client has consumed the input.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 enum InputSummary {
     Disconnected(EndpointId),
     Registered { ttl: Span },
@@ -82,9 +117,10 @@ fn require(holds: bool, violation: &'static str) -> Verdict {
 }
 
 impl ClientCheck {
-    pub fn new(options: ClientOptions) -> Self {
+    fn new(options: ClientOptions) -> Self {
         Self {
             options,
+            step: (InputSummary::Other, false),
             deadlines: BTreeMap::new(),
             identified_endpoints: BTreeSet::new(),
             is_searching: true,
@@ -103,16 +139,8 @@ impl ClientCheck {
         }
     }
 
-    /// Runs one step of `client`, and checks it. `outputs` must be empty.
-    pub fn step(
-        &mut self,
-        client: &mut Client,
-        now: Time,
-        input: ClientInput,
-        outputs: &mut Vec<ClientOutput>,
-    ) -> Verdict {
-        let (summary, had_cluster) = (self.record_input(now, &input), client.cluster().is_some());
-        client.step(now, input, outputs);
+    fn check_step(&mut self, client: &Client, now: Time, outputs: &[ClientOutput]) -> Verdict {
+        let (summary, had_cluster) = self.step;
         if !outputs.iter().any(|output| matches!(output, ClientOutput::Note(ClientNote::Ignored(_)))) {
             self.record_heeded_input(now, summary);
         }

@@ -14,12 +14,43 @@
 //! a member may support another member's election at any time. It may also start an election itself, if the leader
 //! repeats a proposal that has stayed uncommitted for two election timeouts.
 
-use crate::subject::AnyService;
+use super::{Event, Kind};
+use crate::{
+    oracle::{Oracle, Violation},
+    scenario::Scenario,
+    subject::AnyService,
+};
 use iosdb_core::{Index, Input, Node, NodeId, Note, Options, Output, Span, Time, message::PeerMessage};
+
+pub struct LeaderContacts(Vec<LeaderContact>);
+
+impl LeaderContacts {
+    pub fn new(scenario: &Scenario) -> Self {
+        Self(vec![LeaderContact::default(); scenario.cluster.nodes.into()])
+    }
+
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        let options = &event.scenario.cluster.options;
+        match event.kind {
+            Kind::Stops(id) => self.0[usize::from(id.0)] = LeaderContact::default(),
+            Kind::StepBegins { id, local_time, input } => {
+                let node = event.member(id).node.expect("only a running member takes a step");
+                self.0[usize::from(id.0)].on_input(local_time, options, node, input);
+            }
+            Kind::Stepped { id, local_time, outputs, .. } => {
+                let checked = self.0[usize::from(id.0)].check(local_time, options, outputs);
+                checked.or_else(|problem| event.violation(Oracle::Stability, format!("{id} {problem}")))?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
 
 /// What a member has last heard from its leader.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct LeaderContact {
+struct LeaderContact {
     /// The heartbeat that the member processes in its current step.
     arriving: Option<Heartbeat>,
     /// The latest heartbeat that the member has acknowledged without waiting for its disk.
@@ -41,7 +72,7 @@ struct Heartbeat {
 impl LeaderContact {
     /// Called before a step of `node`. `now` is the time on its clock.
     #[inline]
-    pub(super) fn on_input(&mut self, now: Time, options: &Options, node: &Node<AnyService>, input: &Input) {
+    fn on_input(&mut self, now: Time, options: &Options, node: &Node<AnyService>, input: &Input) {
         self.arriving = None;
         match *input {
             Input::Peer { from: leader, message: PeerMessage::Heartbeat { .. } } => {
@@ -79,7 +110,7 @@ impl LeaderContact {
 
     /// Called after the step. The error describes an election that comes too early.
     #[inline]
-    pub(super) fn check(&mut self, now: Time, options: &Options, outputs: &[Output]) -> Result<(), String> {
+    fn check(&mut self, now: Time, options: &Options, outputs: &[Output]) -> Result<(), String> {
         for output in outputs {
             let (last, action) = match output {
                 Output::Send { message: PeerMessage::HeartbeatAck { .. }, .. } => {

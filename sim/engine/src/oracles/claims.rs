@@ -9,15 +9,25 @@
 //! - An observer reports only states that the election really had, in the order in which they occurred. It eventually
 //!   reports the last state.
 
-use super::{GUARDED_KEY, QUEUE_PREFIX};
-use crate::{coverage::sometimes, oracle::Oracle, outcome::Counter, scenario::ClaimKind, world::World};
+use super::{Event, Kind, Verdict};
+use crate::{
+    coverage::sometimes,
+    oracle::{Oracle, Violation},
+    outcome::Counter,
+    scenario::ClaimKind,
+};
 use bytes::Bytes;
 use iosdb_core::Revision;
 use iosdb_store::{
-    Event,
-    recipes::{Fence, Holding, Leader},
+    Event as Change,
+    recipes::{End, Fence, Holding, Leader},
 };
 use std::collections::BTreeMap;
+
+/// The key prefix of the queue of claims.
+pub const QUEUE_PREFIX: &[u8] = b"lock/";
+/// The key that holders write.
+pub const GUARDED_KEY: &[u8] = b"guarded";
 
 /// The claims as clients see them, and as the store has executed them.
 #[derive(Debug)]
@@ -58,34 +68,34 @@ impl Default for ClaimLog {
 }
 
 impl ClaimLog {
-    pub(super) fn is_holder(&self, client_id: u8) -> bool {
-        self.holders.contains_key(&client_id)
+    pub fn holding(&self, client_id: u8) -> Option<&Holding> {
+        self.holders.get(&client_id)
     }
 
     /// Registers a new process of an observing client. That process must not report an earlier state than the client's
     /// previous process did.
-    pub(super) fn begin_observing(&mut self, client_id: u8) {
+    fn begin_observing(&mut self, client_id: u8) {
         self.observers.entry(client_id).or_insert(ObserverProgress { index: 0, has_reported: false }).has_reported =
             false;
     }
 
-    pub(super) fn has_stale_observer(&self) -> bool {
+    pub fn has_stale_observer(&self) -> bool {
         self.observers.keys().any(|client_id| self.is_stale_observer(*client_id))
     }
 
     /// Whether this observer has not reported the current state of the election.
-    pub(super) fn is_stale_observer(&self, client_id: u8) -> bool {
+    pub fn is_stale_observer(&self, client_id: u8) -> bool {
         let progress = self.observers[&client_id];
         !progress.has_reported || self.leaders.get(progress.index) != self.leaders.last()
     }
 
     /// Whether this is one of the `count` oldest keys of the queue.
-    pub(super) fn is_among_oldest(&self, key: &[u8], count: u8) -> bool {
+    pub fn is_among_oldest(&self, key: &[u8], count: u8) -> bool {
         self.queue.iter().take(usize::from(count)).any(|entry| entry.fence.key == key)
     }
 
     /// Applies a change to the queue. Returns the key's previous value, if it had one.
-    fn record(&mut self, Event { pair, deleted, .. }: &Event<'_>) -> Option<Bytes> {
+    fn record(&mut self, Change { pair, deleted, .. }: &Change<'_>) -> Option<Bytes> {
         let value = Bytes::copy_from_slice(pair.value);
         let replaced = match self.queue.iter().position(|entry| entry.fence.key == pair.key) {
             Some(index) if !deleted => Some(std::mem::replace(&mut self.queue[index].value, value)),
@@ -101,101 +111,105 @@ impl ClaimLog {
         }
         replaced
     }
-}
 
-impl World {
-    /// Checks a client's report that it holds its claim. Returns whether the claim is newly held.
-    pub(super) fn check_holder(&mut self, client_id: u8, holding: Holding) -> bool {
-        self.outcome.checks.count(Oracle::Lock);
-        let (now, kind, log) = (self.now(), self.scenario.workload.claim, &mut self.claim_log);
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        match event.kind {
+            Kind::Changed(change) => self.check_claim_change(event, change)?,
+            Kind::ClaimHeld { client, holding } => self.check_holder(event, client, holding)?,
+            Kind::ClaimDropped(client) => _ = self.holders.remove(&client),
+            Kind::ClaimReleased { client, fence } => self.check_released(event, client, fence)?,
+            Kind::RecipeEnded { client, end: End::Failed(why) } => {
+                return event.violation(Oracle::Lock, format!("a recipe of c{client} fails: {why}"));
+            }
+            Kind::ObserverBegan(client) => self.begin_observing(client),
+            Kind::LeaderObserved { client, leader } => self.check_observed(event, client, leader)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Checks a client's report that it holds its claim.
+    fn check_holder(&mut self, event: &Event<'_>, client_id: u8, holding: &Holding) -> Verdict {
+        event.count(Oracle::Lock);
+        let (now, kind) = (event.now, event.scenario.workload.claim);
         let token = holding.fence.as_ref().map(|fence| fence.token);
-        let is_new = log.holders.insert(client_id, holding.clone()).is_none_or(|before| before.fence != holding.fence);
-        let Some(token) = token else { return is_new };
-        let others = log.holders.iter().filter(|(other, holding)| **other != client_id && holding.until > now);
-        let (other_holders, last_token) = (others.clone().count(), log.last_token);
+        let is_new = self.holders.insert(client_id, holding.clone()).is_none_or(|before| before.fence != holding.fence);
+        let Some(token) = token else { return Ok(()) };
+        let others = self.holders.iter().filter(|(other, holding)| **other != client_id && holding.until > now);
+        let (other_holders, last_token) = (others.clone().count(), self.last_token);
         if other_holders >= usize::from(kind.permits()) {
             let others: String =
                 others.map(|(other, holding)| format!(", but so does c{other} until {}", holding.until)).collect();
-            self.report_violation(Oracle::Lock, format!("c{client_id} holds {}{others}", claim_noun(kind)));
+            return event.violation(Oracle::Lock, format!("c{client_id} holds {}{others}", claim_noun(kind)));
         } else if is_new && kind.permits() == 1 && token <= last_token {
-            self.report_violation(Oracle::Lock, format!("c{client_id} gets the token {token} after {last_token}"));
+            return event.violation(Oracle::Lock, format!("c{client_id} gets the token {token} after {last_token}"));
         } else if is_new {
-            self.claim_log.last_token = token;
-            self.outcome.counters.count(Counter::LocksTaken);
-            sometimes!(self.outcome, PermitsShared, other_holders > 0);
-            self.trace_claim(client_id, "holds", || format!("gets {}, with the token {token}", claim_noun(kind)));
+            self.last_token = token;
+            event.tally().counters.count(Counter::LocksTaken);
+            sometimes!(event.tally(), PermitsShared, other_holders > 0);
         }
-        is_new
-    }
-
-    pub(super) fn stop_holding(&mut self, client_id: u8) {
-        if let Some(Fence { token, .. }) = self.claim_log.holders.remove(&client_id).and_then(|holding| holding.fence) {
-            let claim_noun = claim_noun(self.scenario.workload.claim);
-            let text = || format!("knows that it does not hold {claim_noun} with the token {token} any more");
-            self.trace_claim(client_id, "stops holding", text);
-        }
+        Ok(())
     }
 
     /// Checks that a claim's key is gone once the store has answered the revocation of its lease.
-    pub(super) fn check_released(&mut self, client_id: u8, fence: &Fence) {
-        if self.claim_log.queue.iter().any(|entry| entry.fence == *fence) {
+    fn check_released(&mut self, event: &Event<'_>, client_id: u8, fence: &Fence) -> Verdict {
+        if self.queue.iter().any(|entry| entry.fence == *fence) {
             let text =
                 format!("c{client_id} has released its claim, but the key with the token {} remains", fence.token);
-            self.report_violation(Oracle::Lock, text);
+            return event.violation(Oracle::Lock, text);
         }
+        Ok(())
     }
 
-    pub(super) fn check_observed(&mut self, client_id: u8, leader: Option<Leader>) {
-        self.outcome.checks.count(Oracle::Lock);
-        let ClaimLog { observers, leaders, .. } = &mut self.claim_log;
+    fn check_observed(&mut self, event: &Event<'_>, client_id: u8, leader: Option<&Leader>) -> Verdict {
+        event.count(Oracle::Lock);
+        let ClaimLog { observers, leaders, .. } = self;
         let progress = observers.get_mut(&client_id).expect("only observers report leaders");
-        let describe = || match &leader {
-            Some(Leader { fence, value }) => {
-                format!("the leader with the token {} and the value \"{}\"", fence.token, value.escape_ascii())
-            }
-            None => "no leader".to_owned(),
-        };
-        let Some(skipped) = leaders[progress.index..].iter().position(|state| *state == leader) else {
-            let text =
-                format!("c{client_id} observes {}, a state that has not existed since its last report", describe());
-            return self.report_violation(Oracle::Lock, text);
+        let Some(skipped) = leaders[progress.index..].iter().position(|state| state.as_ref() == leader) else {
+            let text = format!(
+                "c{client_id} observes {}, a state that has not existed since its last report",
+                describe_leader(leader)
+            );
+            return event.violation(Oracle::Lock, text);
         };
         *progress = ObserverProgress { index: progress.index + skipped, has_reported: true };
-        sometimes!(self.outcome, LeaderObserved, leader.is_some());
-        self.trace_claim(client_id, "observes", || format!("observes {}", describe()));
+        sometimes!(event.tally(), LeaderObserved, leader.is_some());
+        Ok(())
     }
 
     /// Checks a change of the store. Called once for each change, when a member executes it for the first time.
-    pub(in crate::world) fn check_claim_change(&mut self, event: &Event<'_>) {
+    fn check_claim_change(&mut self, event: &Event<'_>, change: &Change<'_>) -> Verdict {
         let (now, key, written_number) =
-            (self.now(), event.pair.key, parse_number(event.pair.value).filter(|_| !event.deleted));
+            (event.now, change.pair.key, parse_number(change.pair.value).filter(|_| !change.deleted));
         if let Some(token) = written_number.filter(|_| key == GUARDED_KEY) {
-            let last = std::mem::replace(&mut self.claim_log.last_written_token, token);
+            let last = std::mem::replace(&mut self.last_written_token, token);
             if token < last {
                 let text = format!("the write \"guarded = {token}\" takes effect after \"guarded = {last}\"");
-                self.report_violation(Oracle::Lock, text);
+                return event.violation(Oracle::Lock, text);
             }
         }
         if !key.starts_with(QUEUE_PREFIX) {
-            return;
+            return Ok(());
         }
-        let replaced_number = self.claim_log.record(event).and_then(|value| parse_number(&value));
+        let replaced_number = self.record(change).and_then(|value| parse_number(&value));
         if let Some((value, before)) = written_number.zip(replaced_number).filter(|(value, before)| value < before) {
-            self.report_violation(Oracle::Lock, format!("the value of a leader goes back from {before} to {value}"));
+            return event.violation(Oracle::Lock, format!("the value of a leader goes back from {before} to {value}"));
         }
-        let holder = self.claim_log.holders.iter().find(|(_, holding)| {
-            event.deleted && holding.until > now && holding.fence.as_ref().is_some_and(|fence| fence.key == key)
+        let holder = self.holders.iter().find(|(_, holding)| {
+            change.deleted && holding.until > now && holding.fence.as_ref().is_some_and(|fence| fence.key == key)
         });
         if let Some((client_id, Holding { until, .. })) = holder {
-            let claim_noun = claim_noun(self.scenario.workload.claim);
+            let claim_noun = claim_noun(event.scenario.workload.claim);
             let text = format!("the key of c{client_id} is gone, but c{client_id} holds {claim_noun} until {until}");
-            self.report_violation(Oracle::Lock, text);
+            return event.violation(Oracle::Lock, text);
         }
+        Ok(())
     }
 }
 
 /// The name of the claimed object, for messages.
-fn claim_noun(kind: ClaimKind) -> &'static str {
+pub fn claim_noun(kind: ClaimKind) -> &'static str {
     match kind {
         ClaimKind::Lock | ClaimKind::Contender => "the lock",
         ClaimKind::Election => "the leadership",
@@ -207,3 +221,15 @@ fn claim_noun(kind: ClaimKind) -> &'static str {
 fn parse_number(value: &[u8]) -> Option<u64> {
     str::from_utf8(value).ok()?.parse().ok()
 }
+
+pub fn describe_leader(leader: Option<&Leader>) -> String {
+    match leader {
+        Some(Leader { fence, value }) => {
+            format!("the leader with the token {} and the value \"{}\"", fence.token, value.escape_ascii())
+        }
+        None => "no leader".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,78 @@
+//! Tests that each availability rule fires.
+
+use super::*;
+use crate::oracles::{fixture::Fixture, view::OPERATOR};
+use iosdb_core::{Caller, Index, SessionId};
+
+const LEADER: NodeId = NodeId(0);
+
+const REQUEST: ClientRequest = ClientRequest {
+    tag: 9,
+    caller: Caller::ANONYMOUS,
+    body: Body::KeepAlive { session: SessionId { index: Index(1), position: 0 } },
+};
+
+type Provocation = fn(&mut Availability, &Event<'_>) -> Verdict;
+
+/// The text of the violation in a cluster of three that has run for ten seconds. Some members have just been disturbed.
+fn violation_text(disturbed: &[u8], provoke: Provocation) -> Option<String> {
+    let mut fixture = Fixture::new("");
+    fixture.now = Time::ZERO + Span::secs(10);
+    let mut oracle = Availability::new(&fixture.scenario);
+    disturbed.iter().for_each(|id| oracle.observe(&fixture.event(Kind::Disturbed(NodeId(*id)))).unwrap());
+    let found = provoke(&mut oracle, &fixture.event(Kind::Sample { has_backlog: false })).err()?;
+    assert_eq!(found.oracle, Oracle::Availability);
+    Some(found.text)
+}
+
+/// Checks a cluster in which only the first `count` members run, and follow `LEADER`.
+fn follow(oracle: &mut Availability, event: &Event<'_>, count: usize) -> Verdict {
+    let follower = |status: Status| {
+        let role = if status.node == LEADER { Role::Leader } else { Role::Follower };
+        Status { role, leader: Some(LEADER), ..status }
+    };
+    let running: Vec<_> = event.members().take(count).map(|it| follower(it.node.unwrap().status())).collect();
+    oracle.check_leadership(event, event.now, &running)
+}
+
+fn never_answer(oracle: &mut Availability, event: &Event<'_>, id: NodeId) -> Verdict {
+    oracle.on_request(id, OPERATOR, &REQUEST, Time::ZERO);
+    oracle.check_unanswered_requests(event, event.now)
+}
+
+fn keep_refusing(oracle: &mut Availability, event: &Event<'_>) -> Verdict {
+    follow(oracle, event, 3)?;
+    let (id, connection) = (LEADER, OPERATOR);
+    let response = &ClientResponse::Refused { request: RequestKey::Tag(9), refusal: Refusal::NotReady };
+    (0..100).map(|tenths| Time::ZERO + Span::millis(100 * tenths)).try_for_each(|now| {
+        oracle.observe(&Event { now, kind: Kind::Requested { id, connection, request: &REQUEST }, ..*event })?;
+        oracle.observe(&Event { now, kind: Kind::Replied { id, connection, response }, ..*event })
+    })
+}
+
+#[test]
+fn healthy_set_must_elect_a_leader_and_respond() {
+    let rules: [(&str, Provocation); 4] = [
+        ("nobody has led", |oracle, event| follow(oracle, event, 0)),
+        ("has not followed its leader", |oracle, event| follow(oracle, event, 2)),
+        ("but n0 has refused every Command", keep_refusing),
+        ("has not answered a request", |oracle, event| never_answer(oracle, event, LEADER)),
+    ];
+    for (expected, provoke) in rules {
+        let text = violation_text(&[], provoke).expect(expected);
+        assert!(text.contains(expected), "{text}");
+        assert_eq!(violation_text(&[0, 1, 2], provoke), None);
+    }
+}
+
+#[test]
+fn follower_must_respond_even_without_a_healthy_set() {
+    let text = violation_text(&[0, 1, 2], |oracle, event| never_answer(oracle, event, NodeId(1))).unwrap();
+    assert!(text.contains("does not lead, but has not answered"), "{text}");
+}
+
+#[test]
+fn unresponsive_leader_must_be_replaced() {
+    let text = violation_text(&[0], |oracle, event| never_answer(oracle, event, LEADER)).unwrap();
+    assert!(text.contains("cannot serve, but others can"), "{text}");
+}

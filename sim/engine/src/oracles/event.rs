@@ -1,0 +1,206 @@
+//! The events that oracles observe.
+
+use super::{
+    Verdict,
+    availability::Availability,
+    claims::ClaimLog,
+    model_check::ModelCheck,
+    view::{ClusterView, Member},
+    watches::Watches,
+};
+use crate::{
+    choice::Chooser,
+    coverage::Coverage,
+    ghost::Ghost,
+    oracle::{Checks, Oracle, Violation},
+    outcome::Counters,
+    scenario::{Scenario, faults::Writes},
+};
+use bytes::Bytes;
+use iosdb_core::{
+    Capacity, ConnectionId, Index, Input, NodeId, Note, Output, Revision, Span, Time,
+    client::{self, ClientInput, ClientOutput, WatchEnd, WatchId},
+    message::{ClientRequest, ClientResponse, PeerMessage},
+};
+use iosdb_store::{
+    recipes::{End, Fence, Holding, Leader},
+    undo::{Scope, Step},
+};
+use std::cell::{RefCell, RefMut};
+
+/// Something that has happened, and a read-only view of the run at that moment.
+#[derive(Clone, Copy)]
+pub struct Event<'a> {
+    pub kind: Kind<'a>,
+    pub now: Time,
+    /// Whether faults may still be injected.
+    pub is_safety_phase: bool,
+    pub scenario: &'a Scenario,
+    pub cluster: &'a dyn ClusterView,
+    pub ghost: &'a Ghost,
+    pub earlier: Earlier<'a>,
+    pub tally: &'a RefCell<Tally>,
+}
+
+/// The oracles that others build on. Each is present once it has observed the event itself.
+#[derive(Clone, Copy, Default)]
+pub struct Earlier<'a> {
+    pub model: Option<&'a ModelCheck>,
+    pub availability: Option<&'a Availability>,
+    pub watches: Option<&'a Watches>,
+    pub claims: Option<&'a ClaimLog>,
+}
+
+/// What the oracles have checked and seen. It goes into the report, and no verdict depends on it.
+#[derive(Default)]
+pub struct Tally {
+    pub checks: Checks,
+    pub counters: Counters,
+    pub marks: Coverage,
+}
+
+/// A `link` is a pair of the network's endpoints: members first, then clients. `local_time` is on the member's clock.
+#[derive(Clone, Copy)]
+#[rustfmt::skip]
+pub enum Kind<'a> {
+    // ---- The run.
+    /// The cluster starts from a backup in which `requests` have taken effect. Its log continues after `index`.
+    Restored { index: Index, requests: &'a [Bytes] },
+    /// Comes a few times in each election timeout. `has_backlog` says whether bytes of a load might be queued.
+    Sample { has_backlog: bool },
+    /// The run is over, without a violation so far.
+    Ended,
+
+    // ---- Members.
+    Starts(NodeId),
+    Pauses(NodeId),
+    /// The member's process is about to end.
+    Stops(NodeId),
+    /// A fault hits the member, or has just ended.
+    Disturbed(NodeId),
+    CapacityAnnounced { id: NodeId, capacity: &'a Capacity },
+    StepBegins { id: NodeId, local_time: Time, input: &'a Input },
+    /// A crash may yet drop any of the outputs. `unix_ns` is the time of day that the member was told.
+    Stepped { id: NodeId, local_time: Time, unix_ns: Option<u64>, outputs: &'a [Output] },
+    Note { id: NodeId, note: &'a Note },
+    /// The first member has executed this change of the store.
+    Changed(&'a iosdb_store::Event<'a>),
+    DiskSubmitted { id: NodeId, latency: Span },
+    /// A disk of limited throughput reads or writes a part of a snapshot.
+    SnapshotOnDisk { id: NodeId, bytes: u64 },
+
+    // ---- Links.
+    /// Comes once for all receivers, before `Sent`.
+    Broadcast { from: NodeId, message: &'a PeerMessage },
+    Sent { from: NodeId, to: NodeId, message: &'a PeerMessage, bytes: u64 },
+    /// The network has decided when the message arrives, if at all.
+    Routed { from: NodeId, to: NodeId, message: &'a PeerMessage, arrives_at: Option<Time>, is_link_full: bool },
+    Received { to: NodeId, message: &'a PeerMessage, bytes: u64 },
+    LinkDisturbed { from: NodeId, to: NodeId, until: Time },
+    /// The member sends or receives a piece of a large message.
+    BulkMoved(NodeId),
+    Buffered { link: (u8, u8), drained_at: Time },
+    Overflowed { link: (u8, u8), queued_bytes: u64, budget: u64 },
+
+    // ---- Requests.
+    RequestSent { to: NodeId, bytes: u64 },
+    /// Like `Routed`, in either direction. `connections` is the number of connections opened so far.
+    ClientFrameRouted { client: u8, member: NodeId, arrives_at: Option<Time>, connections: u64 },
+    Requested { id: NodeId, connection: ConnectionId, request: &'a ClientRequest },
+    /// An operator's request arrives, directly or through a gateway.
+    OperatorRequested,
+    Replied { id: NodeId, connection: ConnectionId, response: &'a ClientResponse },
+    /// The member learns that the connection is closed.
+    ConnectionClosed { id: NodeId, connection: ConnectionId },
+
+    // ---- Clients.
+    ClientRestarted(u8),
+    ClientDisturbed { client: u8, until: Time },
+    ClientStepBegins { client: u8, input: &'a ClientInput },
+    ClientStepped { client: u8, outputs: &'a [ClientOutput] },
+    /// `position` is in the history. `is_readable` is false for a reply that cannot be decoded.
+    OperationEnded { position: usize, outcome: &'a client::Outcome, is_readable: bool },
+    WatchBegan { client: u8, watch: WatchId, request: &'a Bytes, from: Revision },
+    WatchAnswered { client: u8, watch: WatchId, next: Revision, payload: &'a Bytes },
+    WatchEnded { client: u8, watch: WatchId, why: &'a WatchEnd, may_be_denied: bool },
+    WatchCancelled { client: u8, watch: WatchId },
+    UndoSent { request: &'a Bytes, scope: Scope },
+    UndoReported { step: &'a Step<'a>, scope: Scope },
+
+    // ---- Locks, elections and semaphores.
+    /// `holding.until` is in simulated time.
+    ClaimHeld { client: u8, holding: &'a Holding },
+    RecipeEnded { client: u8, end: &'a End },
+    /// The client knows that it holds nothing, or has died.
+    ClaimDropped(u8),
+    /// The store has answered the revocation of the claim's lease.
+    ClaimReleased { client: u8, fence: &'a Fence },
+    ObserverBegan(u8),
+    LeaderObserved { client: u8, leader: Option<&'a Leader> },
+
+    // ---- Load.
+    LoadBegan(Writes),
+    /// A throttle begins or ends.
+    RateChanged,
+    LoadSample,
+    ProbeBegan,
+}
+
+impl<'a> Event<'a> {
+    #[cold]
+    pub fn violation(&self, oracle: Oracle, text: String) -> Verdict {
+        Err(Violation { oracle, time: self.now, text })
+    }
+
+    pub fn count(&self, oracle: Oracle) {
+        self.tally().checks.count(oracle);
+    }
+
+    pub fn tally(&self) -> RefMut<'a, Tally> {
+        self.tally.borrow_mut()
+    }
+
+    pub fn choose(&self) -> Chooser {
+        Chooser::new(self.scenario.seed)
+    }
+
+    /// The duration of `count` election timeouts.
+    pub fn timeouts(&self, count: u64) -> Span {
+        self.scenario.cluster.options.election_timeout.times(count)
+    }
+
+    pub fn member(&self, id: NodeId) -> Member<'a> {
+        self.cluster.member(id)
+    }
+
+    /// All machines, spares included.
+    pub fn members(&self) -> impl Iterator<Item = Member<'a>> {
+        (0..self.scenario.cluster.nodes).map(|id| self.member(NodeId(id)))
+    }
+
+    /// The member that leads the highest view.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.members().filter_map(|member| Some((member.leading?, member.id))).max().map(|(_, id)| id)
+    }
+
+    /// Zero while the member is down.
+    pub fn applied(&self, id: NodeId) -> Index {
+        self.member(id).node.map_or(Index::ZERO, |node| node.applied())
+    }
+
+    pub fn model(&self) -> &'a ModelCheck {
+        self.earlier.model.expect("an oracle comes after those that it builds on")
+    }
+
+    pub fn availability(&self) -> &'a Availability {
+        self.earlier.availability.expect("an oracle comes after those that it builds on")
+    }
+
+    pub fn watches(&self) -> &'a Watches {
+        self.earlier.watches.expect("an oracle comes after those that it builds on")
+    }
+
+    pub fn claims(&self) -> &'a ClaimLog {
+        self.earlier.claims.expect("an oracle comes after those that it builds on")
+    }
+}

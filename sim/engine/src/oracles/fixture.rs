@@ -1,0 +1,135 @@
+//! A cluster that stands still, for the tests of oracles. A test makes up the events.
+
+use super::{
+    Earlier, Event, Kind, Tally, Verdict,
+    availability::Availability,
+    claims::ClaimLog,
+    model_check::ModelCheck,
+    view::{ClusterView, Member, OperationRecord},
+    waiters::RecipeWaits,
+};
+use crate::{ghost::Ghost, oracle::Oracle, scenario::Scenario, subject::AnyService};
+use bytes::Bytes;
+use iosdb_checker::history::History;
+use iosdb_core::{
+    ConnectionId, DiskNonce, Index, Node, NodeConfig, NodeId, RamDisk, SYNTHETIC_LEVEL, Sequence, SessionId, Time,
+    View, client::Client, journal,
+};
+use std::cell::RefCell;
+
+pub struct Fixture {
+    pub now: Time,
+    pub scenario: Scenario,
+    pub leader: NodeId,
+    pub model: ModelCheck,
+    pub history: History,
+    /// All of these operations count as pending.
+    pub records: Vec<OperationRecord>,
+    pub tally: RefCell<Tally>,
+    /// Opened from empty disks.
+    pub nodes: Vec<Node<AnyService>>,
+    client: Client,
+    ghost: Ghost,
+    availability: Availability,
+}
+
+pub fn violated(verdict: Verdict) -> Option<Oracle> {
+    verdict.err().map(|violation| violation.oracle)
+}
+
+impl Fixture {
+    /// `lines` are those of a scenario.
+    pub fn new(lines: &str) -> Self {
+        let scenario: Scenario = format!("ios-scenario 1\n{lines}\n").parse().unwrap();
+        let (cluster, configuration) = (&scenario.cluster, scenario.cluster.configuration().unwrap());
+        let open = |&node: &NodeId| {
+            let mut disk = RamDisk::default();
+            journal::format(node, DiskNonce(1), &configuration).iter().for_each(|action| _ = disk.perform(action));
+            let config = NodeConfig { node, configuration: configuration.clone(), options: cluster.options.clone() };
+            Node::open(config, AnyService::Store(Default::default()), 0, Time::ZERO, &mut disk).unwrap()
+        };
+        Self {
+            now: Time::ZERO,
+            leader: NodeId(0),
+            model: ModelCheck::new(&scenario, true),
+            history: History::new(),
+            records: Vec::new(),
+            tally: RefCell::default(),
+            nodes: configuration.members().iter().map(open).collect(),
+            client: Client::new(vec!["n0".into()], cluster.client_options(), 0, Time::ZERO),
+            ghost: Ghost::new(&configuration, cluster.nodes, &cluster.options, 0),
+            availability: Availability::new(&scenario),
+            scenario,
+        }
+    }
+
+    /// Starts the model from a backup.
+    pub fn restore(&mut self, index: Index, requests: &[Bytes]) {
+        let mut model = ModelCheck::new(&self.scenario, true);
+        model.observe(&self.event(Kind::Restored { index, requests })).unwrap();
+        self.model = model;
+    }
+
+    pub fn event<'a>(&'a self, kind: Kind<'a>) -> Event<'a> {
+        let Self { now, scenario, ghost, tally, model, availability, .. } = self;
+        let earlier = Earlier { model: Some(model), availability: Some(availability), ..Earlier::default() };
+        Event { kind, now: *now, is_safety_phase: true, scenario, cluster: self, ghost, earlier, tally }
+    }
+}
+
+impl ClusterView for Fixture {
+    fn member(&self, id: NodeId) -> Member<'_> {
+        Member {
+            id,
+            node: self.nodes.get(usize::from(id.0)),
+            leading: (id == self.leader).then_some(View { round: 1, node: id }),
+            level: SYNTHETIC_LEVEL,
+            paused: false,
+            is_stopping: false,
+            has_flipped_bit: false,
+            is_impaired: false,
+            link_throttle: 0,
+            disk_throttle: 0,
+        }
+    }
+
+    fn local_time(&self, _: NodeId) -> Time {
+        self.now
+    }
+
+    fn is_clock_frozen(&self, _: NodeId) -> bool {
+        false
+    }
+
+    fn is_disk_idle(&self, _: NodeId) -> bool {
+        true
+    }
+
+    fn client(&self, _: u8) -> &Client {
+        &self.client
+    }
+
+    fn is_client_paused(&self, _: ConnectionId) -> Option<bool> {
+        Some(false)
+    }
+
+    fn working_connections(&self, _: u8) -> Option<Vec<(ConnectionId, NodeId)>> {
+        Some(Vec::new())
+    }
+
+    fn recipe_waits(&self, _: u8, _: &ClaimLog) -> RecipeWaits {
+        RecipeWaits::default()
+    }
+
+    fn history(&self) -> &History {
+        &self.history
+    }
+
+    fn records(&self) -> &[OperationRecord] {
+        &self.records
+    }
+
+    fn pending_load_write(&self, key: (SessionId, Sequence)) -> Option<&OperationRecord> {
+        self.records.iter().find(|record| record.key == Some(key))
+    }
+}

@@ -1,0 +1,130 @@
+//! The final check of a run: whether the clients' history is linearizable.
+//!
+//! First the checker tries the order in which requests took effect, as the ghost saw it. If this order respects real
+//! time, and replaying it on the model gives the clients' answers, the history is linearizable. This proof is cheap. If
+//! the replay fails, the checker searches for an order, using only the clients' observations. A few percent of the
+//! runs skip the replay and always search.
+
+use super::{Event, Kind, Verdict};
+use crate::{
+    choice::Stream,
+    oracle::{Oracle, Violation},
+    outcome::Counter,
+    subject::{ClientOperation, ServiceUnderTest},
+};
+use iosdb_checker::{
+    Verdict as Checked, check, check_with_witness,
+    history::{self, Answer},
+};
+use iosdb_core::client::ExecutionMode;
+use std::{collections::BTreeMap, sync::Arc};
+
+/// Probability, per million, that a run is checked without knowledge of the execution order.
+const BLACK_BOX_PPM: u32 = 30_000;
+
+pub struct HistoryCheck {
+    /// The service that the members run, if it is not the store.
+    pub subject: Option<Arc<ServiceUnderTest>>,
+}
+
+impl HistoryCheck {
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        match event.kind {
+            Kind::Ended => self.check_history(event),
+            Kind::OperationEnded { position, outcome, is_readable: false } => {
+                let client = event.cluster.records()[position].client;
+                let text = format!("c{client} got a reply that the store cannot have produced: {outcome:?}");
+                event.violation(Oracle::Linearizability, text)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the history of a run that has no other violation.
+    fn check_history(&self, event: &Event<'_>) -> Verdict {
+        event.count(Oracle::Linearizability);
+        if let Some(subject) = &self.subject {
+            return self.check_subject(event, subject);
+        }
+        let verdict = if event.choose().chance(BLACK_BOX_PPM, Stream::Sample, &[2]) {
+            check(event.cluster.history())
+        } else {
+            let executed = self.execution_order(event);
+            check_with_witness(event.cluster.history(), &executed)
+        };
+        match verdict {
+            Checked::Ok { .. } => {}
+            Checked::Illegal(illegal) => {
+                let text = illegal.describe(event.cluster.history());
+                return event.violation(Oracle::Linearizability, text);
+            }
+            Checked::Unknown { .. } => event.tally().counters.count(Counter::Undecided),
+        }
+        Ok(())
+    }
+
+    /// Compares all answers with the model of the service, if the service has a model.
+    fn check_subject(&self, event: &Event<'_>, subject: &ServiceUnderTest) -> Verdict {
+        let executed = self.execution_order(event);
+        let operations = event.cluster.history().operations().iter().zip(event.cluster.records());
+        let calls = operations.map(|(operation, record)| ClientOperation {
+            client: record.client,
+            number: record.number,
+            is_read: record.execution_mode != ExecutionMode::Write,
+            request: &record.request,
+            began: operation.began.event,
+            ended: operation.deadline(),
+            reply: match &operation.outcome {
+                history::Outcome::Done { answers, .. } => answers.first().map(reply_of),
+                history::Outcome::NotDone | history::Outcome::Unknown => None,
+            },
+            is_refused: operation.outcome == history::Outcome::NotDone,
+        });
+        if let Err(text) = subject.check(&calls.collect::<Vec<_>>(), &executed) {
+            return event.violation(Oracle::Linearizability, text);
+        }
+        Ok(())
+    }
+
+    /// The operations that took effect, in log order. Each is given by its position in the history.
+    fn execution_order(&self, event: &Event<'_>) -> Vec<usize> {
+        let keyed =
+            event.cluster.records().iter().enumerate().filter_map(|(position, record)| Some((record.key?, position)));
+        let by_key: BTreeMap<_, usize> = keyed.collect();
+        let order = event.ghost.execution_order();
+        order.iter().filter_map(|request| by_key.get(&(request.session, request.sequence)).copied()).collect()
+    }
+}
+
+fn reply_of(answer: &Answer) -> &[u8] {
+    match answer {
+        Answer::Value { value, .. } => &value.0,
+        other => unreachable!("{other:?} is not a reply of this service"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::oracles::fixture::{Fixture, violated};
+    use history::{Data, Metadata, Outcome, Verb};
+
+    #[test]
+    fn history_check_detects_unwritten_value() {
+        for (value, expected) in [("a", None), ("b", Some(Oracle::Linearizability))] {
+            let mut fixture = Fixture::new("");
+            let data = |text: &str| Data(text.to_string().into());
+            let put = fixture.history.invoke(1, 0, vec![Verb::Put { key: data("k"), value: data("a") }]);
+            let answers = vec![Answer::Written { modified: Some(1) }];
+            fixture.history.end(2, put, Outcome::Done { revision: Some(1), answers });
+            let get = fixture.history.invoke(3, 0, vec![Verb::Get { key: data("k") }]);
+            let metadata = Some(Metadata { created: 1, modified: 1, version: 1 });
+            let answers = vec![Answer::Value { value: data(value), metadata }];
+            fixture.history.end(4, get, Outcome::Done { revision: Some(1), answers });
+            let verdict = HistoryCheck { subject: None }.observe(&fixture.event(Kind::Ended));
+            assert_eq!(violated(verdict), expected);
+            assert_eq!(fixture.tally.borrow().checks.get(Oracle::Linearizability), 1);
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! The oracles. Each is a value with its own state and one entry, `observe`, which takes an [`Event`] and says whether
+//! the event violates a promise. An oracle cannot change the run. It sees members and clients only through
+//! [`view::ClusterView`], so its tests need no simulation (`fixture.rs`).
+//!
+//! Simulated clients and the phases of a run may read what an oracle knows, such as the model's state.
+
+pub mod availability;
+pub mod callers;
+pub mod claims;
+mod client_check;
+mod event;
+#[cfg(test)]
+mod fixture;
+mod history_check;
+mod leader_contact;
+pub mod model_check;
+mod overload;
+mod rights;
+mod undo;
+pub mod view;
+pub mod waiters;
+pub mod wall_clocks;
+pub mod watches;
+
+pub use event::{Earlier, Event, Kind, Tally};
+
+use crate::{oracle::Violation, scenario::Scenario, subject::ServiceUnderTest};
+use std::sync::Arc;
+
+type Verdict = Result<(), Violation>;
+
+/// The oracles of one run.
+pub struct Oracles {
+    leader_contacts: leader_contact::LeaderContacts,
+    pub model: model_check::ModelCheck,
+    pub rights: rights::Rights,
+    undos: undo::Undos,
+    clients: client_check::ClientChecks,
+    pub watches: watches::Watches,
+    pub claims: claims::ClaimLog,
+    history: history_check::HistoryCheck,
+    pub availability: availability::Availability,
+    waiters: waiters::Waiters,
+    pub overload: overload::Overload,
+}
+
+impl Default for Oracles {
+    fn default() -> Self {
+        Self::new(&Scenario::default(), None)
+    }
+}
+
+impl Oracles {
+    /// `subject` is the service that the members run, if it is not the store.
+    pub fn new(scenario: &Scenario, subject: Option<Arc<ServiceUnderTest>>) -> Self {
+        Self {
+            leader_contacts: leader_contact::LeaderContacts::new(scenario),
+            model: model_check::ModelCheck::new(scenario, subject.is_none()),
+            rights: Default::default(),
+            undos: Default::default(),
+            clients: client_check::ClientChecks::new(scenario),
+            watches: watches::Watches::new(scenario),
+            claims: Default::default(),
+            history: history_check::HistoryCheck { subject },
+            availability: availability::Availability::new(scenario),
+            waiters: waiters::Waiters::new(scenario),
+            overload: overload::Overload::new(scenario),
+        }
+    }
+
+    /// Returns the first violation. All oracles see the event even then, because a run with `refinement only` goes on.
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        let (mut event, mut first) = (*event, None);
+        let mut keep = |verdict: Verdict| {
+            if let Err(violation) = verdict {
+                first.get_or_insert(violation);
+            }
+        };
+        keep(self.leader_contacts.observe(&event));
+        keep(self.model.observe(&event));
+        event.earlier.model = Some(&self.model);
+        keep(self.rights.observe(&event));
+        keep(self.undos.observe(&event));
+        keep(callers::Callers.observe(&event));
+        keep(self.clients.observe(&event));
+        keep(self.watches.observe(&event));
+        event.earlier.watches = Some(&self.watches);
+        keep(self.claims.observe(&event));
+        event.earlier.claims = Some(&self.claims);
+        keep(self.history.observe(&event));
+        keep(self.availability.observe(&event));
+        event.earlier.availability = Some(&self.availability);
+        keep(self.waiters.observe(&event));
+        keep(self.overload.observe(&event));
+        first.map_or(Ok(()), Err)
+    }
+}

@@ -1,0 +1,107 @@
+//! Tests that each overload oracle fires.
+
+use super::*;
+use crate::oracles::fixture::{Fixture, violated};
+use bytes::Bytes;
+use iosdb_core::{BatchBuilder, Index, Stamp};
+
+const N0: NodeId = NodeId(0);
+const N1: NodeId = NodeId(1);
+
+struct Run {
+    fixture: Fixture,
+    overload: Overload,
+    violated: Option<Oracle>,
+}
+
+impl Run {
+    fn emit(&mut self, kind: Kind<'_>) {
+        self.violated = self.violated.or(violated(self.overload.observe(&self.fixture.event(kind))));
+    }
+
+    /// Lets `timeouts` election timeouts pass. The leader executes `goodput_bytes` between two samples.
+    fn advance(&mut self, timeouts: u64, goodput_bytes: u64) {
+        let interval = Span(self.fixture.scenario.cluster.options.election_timeout.0 / SAMPLES_PER_TIMEOUT);
+        for _ in 0..timeouts * SAMPLES_PER_TIMEOUT {
+            self.fixture.now = self.fixture.now + interval;
+            self.overload.goodput_bytes += goodput_bytes;
+            self.emit(Kind::LoadSample);
+        }
+    }
+}
+
+/// A cluster with a settled leader, just after a small load.
+fn loaded() -> Run {
+    let fixture = Fixture::new("network bandwidth=100000 buffer=50000\nat 3s load\nrun 4s");
+    let mut run = Run { overload: Overload::new(&fixture.scenario), fixture, violated: None };
+    let note = &Note::WindowOpened { view: View { round: 1, node: N0 }, commit_index: Index::ZERO };
+    run.emit(Kind::Note { id: N0, note });
+    run.fixture.now = Time::ZERO + Span::secs(3);
+    run.emit(Kind::LoadBegan(Writes { writes: 1, value: 1, over: Span::ZERO }));
+    run
+}
+
+/// A proposal of one fixed request. Different values of `stamp_time` give different batches.
+fn accept(stamp_time: u64) -> PeerMessage {
+    let (session, payload) = (SessionId { index: Index(1), position: 0 }, Bytes::from(vec![0; 20_000]));
+    let mut batch = BatchBuilder::default();
+    batch.push(&Command::Request { session, sequence: Sequence(9), acked: Sequence(0), payload });
+    let batch = batch.finish(Stamp::without_leader(Time(stamp_time)));
+    PeerMessage::Accept { view: View::ZERO, index: Index(9), batch, commit_index: Index::ZERO, coordinator: N0 }
+}
+
+#[test]
+fn an_election_is_a_violation_unless_a_member_has_crashed() {
+    for (crashes, verdict) in [(false, Some(Oracle::Stability)), (true, None)] {
+        let mut run = loaded();
+        if crashes {
+            run.emit(Kind::Stops(N1));
+        }
+        run.emit(Kind::Note { id: N0, note: &Note::Candidate { view: View { round: 9, node: N0 } } });
+        assert_eq!(run.violated, verdict);
+    }
+}
+
+#[test]
+fn goodput_under_overload_must_reach_half_of_the_bottleneck_rate() {
+    // The link moves 12,500 bytes between two samples.
+    for (goodput_bytes, verdict) in [(7000, None), (5000, Some(Oracle::Goodput))] {
+        let mut run = loaded();
+        run.emit(Kind::LoadBegan(Writes { writes: 1000, value: 2000, over: Span::secs(10) }));
+        run.advance(RAMP_TIMEOUTS + MEASURED_TIMEOUTS + 1, goodput_bytes);
+        assert_eq!(run.violated, verdict);
+    }
+}
+
+#[test]
+fn service_must_resume_within_a_bound_that_grows_with_the_backlog() {
+    let mut run = loaded();
+    // The bottleneck needs two election timeouts for this load.
+    run.emit(Kind::LoadBegan(Writes { writes: 10, value: 10_000, over: Span::ZERO }));
+    run.advance(RESUME_TIMEOUTS + 3, 0);
+    assert_eq!(run.violated, None);
+    run.advance(2, 0);
+    assert_eq!(run.violated, Some(Oracle::Resumption));
+}
+
+#[test]
+fn a_request_must_not_enter_the_log_twice_or_be_resent_too_often() {
+    let verdict_after = |times: &[u64]| {
+        let mut run = loaded();
+        times.iter().for_each(|time| run.emit(Kind::Sent { from: N0, to: N1, message: &accept(*time), bytes: 20_100 }));
+        run.violated
+    };
+    assert_eq!(verdict_after(&[1, 1]), None);
+    assert_eq!(verdict_after(&[1, 2]), Some(Oracle::Amplification));
+    assert_eq!(verdict_after(&[1; 6]), Some(Oracle::Amplification));
+}
+
+#[test]
+fn a_send_buffer_must_not_overflow() {
+    let mut run = loaded();
+    // The network's endpoint 3 is a client.
+    for (link, verdict) in [((0, 3), None), ((0, 1), Some(Oracle::Memory))] {
+        run.emit(Kind::Overflowed { link, queued_bytes: 60_000, budget: 50_000 });
+        assert_eq!(run.violated, verdict);
+    }
+}

@@ -1,0 +1,126 @@
+//! The oracle `undo`.
+//!
+//! The oracle looks at the model's list of changes, not at the undo's plan. Each write of an undo must restore the
+//! state that the key had before the undone revisions, and must not overwrite a change made after those revisions. Both
+//! rules also hold if a delayed copy of the undo's request is executed.
+
+use super::{Event, Kind, Verdict, model_check::Execution};
+use crate::{
+    coverage::{Mark, sometimes},
+    oracle::{Oracle, Violation},
+    store_model::{Change, StoreModel},
+};
+use bytes::Bytes;
+use iosdb_core::{LeaseId, Revision};
+use iosdb_store::undo::{Action, Scope, Step};
+use std::collections::BTreeMap;
+
+#[derive(Default)]
+pub struct Undos {
+    /// For the payload of each request that belongs to an undo: the scope of that undo.
+    scopes: BTreeMap<Bytes, Scope>,
+}
+
+impl Undos {
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        match event.kind {
+            Kind::UndoSent { request, scope } => {
+                let is_repeated = self.scopes.insert(request.clone(), scope).is_some();
+                sometimes!(event.tally(), UndoRepeated, is_repeated);
+            }
+            Kind::UndoReported { step, scope } => self.check_reported_step(event, step, scope)?,
+            Kind::Stepped { .. } => {
+                for execution in &event.model().executions {
+                    let Some(scope) = self.scopes.get(&execution.request) else { continue };
+                    check_writes(&event.model().model, *scope, execution)
+                        .or_else(|text| event.violation(Oracle::Undo, text))?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Checks that the action which an undo reports for one key agrees with the model's later changes of that key.
+    fn check_reported_step(&self, event: &Event<'_>, step: &Step<'_>, scope: Scope) -> Verdict {
+        let newer = event.model().model.changes_in(scope.last.next(), Revision(u64::MAX));
+        let mut newer = newer.iter().filter(|change| change.after.key == step.key);
+        let is_report_correct = match step.action {
+            Action::Restore | Action::Delete => {
+                newer.any(|change| content_after(change) == step.wanted.map(|it| (it.value, it.lease)))
+            }
+            Action::Conflict => {
+                if step.changed <= scope.last {
+                    event.tally().marks.insert(Mark::UndoConflict);
+                }
+                newer.next().is_some()
+            }
+            _ => return Ok(()),
+        };
+        event.count(Oracle::Undo);
+        if !is_report_correct {
+            let (action, key) = (step.action.name(), step.key.escape_ascii());
+            return event.violation(Oracle::Undo, format!("an undo reports {action} for \"{key}\", which is not true"));
+        }
+        Ok(())
+    }
+}
+
+fn content_after(change: &Change) -> Option<(&[u8], LeaseId)> {
+    (!change.deleted).then_some((&change.after.value[..], change.after.metadata.lease))
+}
+
+/// Checks the writes of an undo request that the model has just executed.
+fn check_writes(
+    model: &StoreModel,
+    scope: Scope,
+    &Execution { oldest, before, after, .. }: &Execution,
+) -> Result<(), String> {
+    for write in model.changes_in(before.next(), after.next()) {
+        let earlier = model.changes_in(Revision(0), write.revision).iter();
+        let earlier: Vec<&Change> = earlier.filter(|change| change.after.key == write.after.key).collect();
+        let last_change_until = |end: Revision| earlier.iter().copied().rfind(|change| change.revision <= end);
+        let fail = |what: &str| Err(format!("an undo {what}: \"{}\", {scope:?}", write.after.key.escape_ascii()));
+        // The store cannot know of a key that was deleted before the oldest revision in the history.
+        if earlier.last().is_some_and(|it| it.revision > scope.last && !(it.deleted && it.revision < oldest)) {
+            return fail("overwrites a newer change");
+        }
+        let Some(undone) = last_change_until(scope.last).filter(|change| change.revision >= scope.first) else {
+            return fail("writes a key that the undone revisions have not changed");
+        };
+        let first = if scope.deletions_only { undone.revision } else { scope.first };
+        if content_after(write) != last_change_until(Revision(first.0 - 1)).and_then(content_after) {
+            return fail("does not restore the key's earlier state");
+        }
+        if !scope.with_leases && [write, undone].iter().any(|change| change.after.metadata.lease != LeaseId::NONE) {
+            return fail("writes a key that has or had a lease");
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use iosdb_core::Index;
+
+    #[test]
+    fn wrong_writes_of_an_undo_are_reported() {
+        let check = |lines: &[&str]| {
+            let mut model = StoreModel::default();
+            for line in ["put a 1", "delete a"].iter().chain(lines) {
+                model.write(Index(1), 0, &iosdb_store::text::parse_line(line).unwrap().1);
+            }
+            let scope = Scope { last: Revision(3), ..Scope::after(Revision(2), false) };
+            let after = model.state().revision;
+            let execution =
+                Execution { request: Bytes::new(), oldest: Revision(0), before: Revision(after.0 - 1), after };
+            check_writes(&model, scope, &execution)
+        };
+        assert_eq!(check(&["put a 1"]), Ok(()));
+        assert!(check(&["put a 2"]).unwrap_err().contains("earlier state"));
+        assert!(check(&["put b 1"]).unwrap_err().contains("have not changed"));
+        assert!(check(&["put a 2", "delete a", "put a 1"]).unwrap_err().contains("newer change"));
+    }
+}

@@ -1,0 +1,89 @@
+//! What an oracle may read of members and clients, besides the events that it has seen.
+
+use super::{claims::ClaimLog, waiters::RecipeWaits};
+use crate::subject::AnyService;
+use bytes::Bytes;
+use iosdb_checker::history::History;
+use iosdb_core::{
+    ConnectionId, Node, NodeId, Sequence, SessionId, Time, View,
+    client::{Client, ExecutionMode},
+};
+
+/// The connection that carries an operator's commands; it belongs to no client.
+pub const OPERATOR: ConnectionId = ConnectionId(u64::MAX);
+
+/// Whether a connection of a node belongs to its gateway.
+pub fn is_gateway(connection: ConnectionId) -> bool {
+    connection.is_local() && connection != OPERATOR
+}
+
+/// The cluster at the moment of an event.
+pub trait ClusterView {
+    fn member(&self, id: NodeId) -> Member<'_>;
+    /// The time on the member's own clock.
+    fn local_time(&self, id: NodeId) -> Time;
+    fn is_clock_frozen(&self, id: NodeId) -> bool;
+    fn is_disk_idle(&self, id: NodeId) -> bool;
+    fn client(&self, client: u8) -> &Client;
+    /// Whether the client of a native connection is paused. `None` if it no longer uses the connection.
+    fn is_client_paused(&self, connection: ConnectionId) -> Option<bool>;
+    /// A client's connections and their members. `None` if the client is paused or connecting, or if a connection does
+    /// not work.
+    fn working_connections(&self, client: u8) -> Option<Vec<(ConnectionId, NodeId)>>;
+    fn recipe_waits(&self, client: u8, claims: &ClaimLog) -> RecipeWaits;
+    fn history(&self) -> &History;
+    fn records(&self) -> &[OperationRecord];
+    /// The write of a load whose latest attempt has this key, while its client waits for it.
+    fn pending_load_write(&self, key: (SessionId, Sequence)) -> Option<&OperationRecord>;
+}
+
+#[derive(Clone, Copy)]
+pub struct Member<'a> {
+    pub id: NodeId,
+    /// `None` while the member is down.
+    pub node: Option<&'a Node<AnyService>>,
+    /// The view that the member leads, according to its own trace events.
+    pub leading: Option<View>,
+    /// The highest feature level that the member's binary supports.
+    pub level: u32,
+    pub paused: bool,
+    /// Whether an orderly shutdown was requested.
+    pub is_stopping: bool,
+    pub has_flipped_bit: bool,
+    /// Whether a fault affects the member's machine.
+    pub is_impaired: bool,
+    /// The rate to which a fault limits the member's links, or 0.
+    pub link_throttle: u64,
+    /// The rate to which a fault limits the member's disk, or 0.
+    pub disk_throttle: u64,
+}
+
+/// The details of an operation that the checker's history does not contain. The simulator keeps a list of these
+/// records, in the same order as the operations of the history.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct OperationRecord {
+    pub client: u8,
+    /// The operation's number within the client, from 1.
+    pub number: u32,
+    pub execution_mode: ExecutionMode,
+    /// The encoded request.
+    pub request: Bytes,
+    /// Session and sequence number of the latest attempt; they change if the operation moves to a new session.
+    pub key: Option<(SessionId, Sequence)>,
+    pub origin: Origin,
+}
+
+/// The source of an operation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Origin {
+    /// A line of the plan.
+    Plan,
+    /// The generated workload.
+    Workload,
+    /// The liveness phase.
+    Liveness,
+    /// A burst, or a load that sends writes at a fixed rate without waiting for replies.
+    Load,
+    /// A probe that checks whether service is normal after a load.
+    Probe,
+}

@@ -1,0 +1,152 @@
+//! Passes events to the oracles, with a read-only view of members and clients.
+
+use super::{
+    Phase, World,
+    client::{SimClient, SimConnection},
+    network::Network,
+    process::{Impairment, Process},
+};
+use crate::{
+    oracles::{
+        Earlier, Event, Kind,
+        claims::ClaimLog,
+        view::{ClusterView, Member, OperationRecord, Origin},
+        waiters::RecipeWaits,
+    },
+    scenario::{Operation, Scenario, Verb},
+};
+use iosdb_checker::history::History;
+use iosdb_core::{ConnectionId, NodeId, Sequence, SessionId, Time, client::Client};
+
+impl World {
+    #[inline]
+    pub(super) fn emit(&mut self, kind: Kind<'_>) {
+        self.passes(kind);
+    }
+
+    /// Emits an event. Returns false if it is a violation.
+    pub(super) fn passes(&mut self, kind: Kind<'_>) -> bool {
+        let (now, is_safety_phase) = (self.now(), self.phase == Phase::Safety);
+        let World { scenario, processes, clients, connections, network, history, records, tally, .. } = self;
+        let cluster = &Parts { now, scenario, processes, clients, connections, network, history, records };
+        let ghost = self.ghost.as_ref().expect("a run has a ghost from its beginning");
+        let event = Event { kind, now, is_safety_phase, scenario, cluster, ghost, earlier: Earlier::default(), tally };
+        let Err(violation) = self.oracles.observe(&event) else { return true };
+        self.report_violation(violation.oracle, violation.text);
+        false
+    }
+
+    /// Lets the oracles of progress look at the cluster.
+    #[inline]
+    pub(super) fn sample_if_due(&mut self) {
+        let now = self.now();
+        if self.oracles.availability.is_sample_due(now) {
+            self.emit(Kind::Sample { has_backlog: self.oracles.overload.has_backlog(&self.scenario) });
+            self.advance_calm(now);
+        }
+        if self.oracles.overload.is_sample_due(now) && self.phase == Phase::Safety {
+            self.emit(Kind::LoadSample);
+            if self.oracles.overload.needs_probe() {
+                self.emit(Kind::ProbeBegan);
+                let put = Verb::Put(b"probe".to_vec(), now.to_string().into_bytes());
+                self.submit_operation(0, Operation::by_leader(vec![put]), Origin::Probe);
+            }
+        }
+    }
+}
+
+/// The parts of the world that oracles may read.
+struct Parts<'a> {
+    now: Time,
+    scenario: &'a Scenario,
+    processes: &'a [Process],
+    clients: &'a [SimClient],
+    connections: &'a [SimConnection],
+    network: &'a Network,
+    history: &'a History,
+    records: &'a [OperationRecord],
+}
+
+impl Parts<'_> {
+    fn process(&self, id: NodeId) -> &Process {
+        &self.processes[usize::from(id.0)]
+    }
+
+    /// Whether a link is blocked or clogged in either direction.
+    fn is_cut(&self, one: u8, other: u8) -> bool {
+        let is_cut = |from, to| self.network.is_blocked(from, to) || self.network.is_clogged(from, to);
+        is_cut(one, other) || is_cut(other, one)
+    }
+}
+
+impl ClusterView for Parts<'_> {
+    fn member(&self, id: NodeId) -> Member<'_> {
+        let process = self.process(id);
+        Member {
+            id,
+            node: process.node.as_ref(),
+            leading: process.leading,
+            level: process.level,
+            paused: process.paused,
+            is_stopping: process.restart_after_stop.is_some(),
+            has_flipped_bit: process.has_flipped_bit,
+            is_impaired: process.impairment != Impairment::default(),
+            link_throttle: process.impairment.bandwidth,
+            disk_throttle: process.impairment.throughput,
+        }
+    }
+
+    fn local_time(&self, id: NodeId) -> Time {
+        self.process(id).clock.at(self.now)
+    }
+
+    fn is_clock_frozen(&self, id: NodeId) -> bool {
+        self.process(id).clock.is_frozen(self.now)
+    }
+
+    fn is_disk_idle(&self, id: NodeId) -> bool {
+        self.process(id).disk.in_flight().next().is_none()
+    }
+
+    fn client(&self, client: u8) -> &Client {
+        &self.clients[usize::from(client)].machine
+    }
+
+    fn is_client_paused(&self, connection: ConnectionId) -> Option<bool> {
+        let SimConnection { client: (client, incarnation), endpoint, .. } = self.connections[connection.0 as usize];
+        let client = &self.clients[usize::from(client)];
+        let is_current = client.incarnation == incarnation && client.endpoints[endpoint].connection == Some(connection);
+        is_current.then_some(client.paused)
+    }
+
+    fn working_connections(&self, client: u8) -> Option<Vec<(ConnectionId, NodeId)>> {
+        let SimClient { paused, endpoints, .. } = &self.clients[usize::from(client)];
+        if *paused || endpoints.iter().any(|endpoint| endpoint.is_connecting) {
+            return None;
+        }
+        let if_working = |connection: ConnectionId| {
+            let SimConnection { node: (id, incarnation), is_broken, is_closed, .. } =
+                self.connections[connection.0 as usize];
+            let is_dead = is_broken || is_closed || self.process(id).incarnation != incarnation;
+            (!is_dead && !self.is_cut(self.scenario.cluster.nodes + client, id.0)).then_some((connection, id))
+        };
+        endpoints.iter().filter_map(|endpoint| endpoint.connection).map(if_working).collect()
+    }
+
+    fn recipe_waits(&self, client: u8, claims: &ClaimLog) -> RecipeWaits {
+        self.clients[usize::from(client)].recipes.waits(client, claims, self.scenario.workload.claim.permits())
+    }
+
+    fn history(&self) -> &History {
+        self.history
+    }
+
+    fn records(&self) -> &[OperationRecord] {
+        self.records
+    }
+
+    fn pending_load_write(&self, key: (SessionId, Sequence)) -> Option<&OperationRecord> {
+        let mut pending = self.clients.iter().flat_map(|client| &client.pending).map(|at| &self.records[*at]);
+        pending.find(|record| record.origin == Origin::Load && record.key == Some(key))
+    }
+}
