@@ -41,7 +41,11 @@ impl Mapping {
 
     fn promise(&mut self, m: Value, view: View) -> Checked {
         let arguments = [m, view_value(view)];
-        if self.model.holds("promised", &arguments) { Ok(()) } else { self.model.step(Action::Promise, &arguments) }
+        if self.model.holds("promised", &arguments) {
+            Ok(())
+        } else {
+            self.step_after_grant(m, Action::Promise, &arguments)
+        }
     }
 
     pub(super) fn accept_up_to(&mut self, node: NodeId, last: View) -> Checked {

@@ -16,7 +16,7 @@ impl Mapping {
             return Ok(());
         }
         self.accept_up_to(node, view)?;
-        self.model.step(Action::Campaign, &[view_value(view), self.model.cluster.highest_commit_index().0])
+        self.step_after_grant(m, Action::Campaign, &[view_value(view), self.model.cluster.highest_commit_index().0])
     }
 
     /// Takes one step of the model for each fact that a `Promise` message reports. The message may be one part of a

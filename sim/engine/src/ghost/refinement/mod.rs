@@ -4,7 +4,7 @@
 //! which action each event stands for:
 //! - A promise or an acceptance happens when it is durable and the member *announces* it, that is, sends a message
 //!   or reports a trace event that relies on it ([`disk`]).
-//! - Phase 1 is in [`election`], and reads are in [`reads`]. This file has phase 2, commits and epochs.
+//! - Phase 1 is in [`election`], reads in [`reads`] and [`leases`]. This file has phase 2, commits and epochs.
 //! - Some actions have no event, such as a candidate's answer to itself. They happen whenever their guards allow it.
 //!
 //! The model assumes that no disk loses data unnoticed. If a simulated disk does, the rest of the run is not checked.
@@ -13,6 +13,7 @@
 
 mod disk;
 mod election;
+mod leases;
 mod model;
 mod reads;
 
@@ -77,7 +78,7 @@ pub struct Mapping {
     rounds: Vec<Round>,
     /// The number of the current event, as the ghost counts events.
     event: u64,
-    /// The number of the event at which the latest read arrived.
+    /// The number of the event at which the latest read arrived, or a read index was requested.
     last_read_at: u64,
     /// Whether checking has stopped, because the run has broken the model's assumptions.
     has_ended: bool,
@@ -192,18 +193,18 @@ impl Mapping {
                 self.on_heartbeat(node, view)
             }
             PeerMessage::HeartbeatAck { view, .. } => {
-                self.announce(node, view).and_then(|()| self.acknowledge(node, view))
+                self.announce(node, view)?;
+                self.grant(node, view)?;
+                self.acknowledge(node, view)
             }
+            PeerMessage::Transfer { view } | PeerMessage::Released { view } => self.release(view, to),
             PeerMessage::Entries { nonce: (incarnation, _), leading: Some(ref leading), .. } => {
                 let asker = to.iter().find(|asker| self.member(*asker).incarnation == incarnation);
                 asker.map_or(Ok(()), |asker| self.answer_repair(asker, leading.0, leading.1))
             }
-            PeerMessage::ReadIndexAsk { nonce, promised, .. } if promised > View::ZERO => {
-                self.ask_read_index(node, nonce, promised)
-            }
+            PeerMessage::ReadIndexAsk { nonce, promised, .. } => self.ask_read_index(node, nonce, promised),
             PeerMessage::ReadIndex { nonce, index: Some(index), .. } => {
-                to.iter().for_each(|follower| self.on_read_index(node, follower, nonce, index));
-                Ok(())
+                to.iter().try_for_each(|follower| self.on_read_index(node, follower, nonce, index))
             }
             PeerMessage::HighWaterAsk { nonce, .. } => self.begin_quorum_read(node, Some(nonce)),
             PeerMessage::HighWater { nonce, high, .. } => {

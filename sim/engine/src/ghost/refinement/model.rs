@@ -60,6 +60,12 @@ actions! {
     RaiseHighWater = "raise_high_water(r, m, _, h)",
     ConfirmQuorumRead = "confirm_quorum_read(r, n, e, h)",
     AnswerRead = "answer_read(r, m, _, c, j)",
+    Grant = "grant(m, v)",
+    ExpireAtLeader = "expire_at_leader(v, m)",
+    ExpireAtMember = "expire_at_member(m, v)",
+    Resign = "resign(v)",
+    Release = "release(m, v)",
+    ConfirmLeaseRead = "confirm_lease_read(r, v, _)",
 }
 
 static PROGRAM: LazyLock<Program> = LazyLock::new(|| {
@@ -245,6 +251,10 @@ impl Cluster {
 
     pub fn owner(&self, view: View) -> Value {
         self.voter(view.epoch().0.into(), view.node)
+    }
+
+    pub fn has_leases(&self, epoch: Epoch) -> bool {
+        self.epochs.range_of(epoch).is_ok_and(|range| range.lease().is_some())
     }
 
     pub fn window(&self, epoch: Value) -> u64 {

@@ -25,8 +25,6 @@ pub struct Round {
 #[derive(Debug, Default)]
 pub struct Reader {
     pub applied: Index,
-    /// When a lease was last relied on, either by this member or by a leader that then sent this member a read index.
-    lease_used_at: u64,
     /// When each leader last sent a read index to this member.
     read_index_at: BTreeMap<NodeId, u64>,
     /// This member's latest request for a read index, and the round that it began.
@@ -64,7 +62,7 @@ impl Mapping {
         self.model.step(Action::BeginRead, &[r]).map(|()| r)
     }
 
-    fn note_read_index(&mut self, node: NodeId, index: Index) -> Result<Value, String> {
+    pub(super) fn note_read_index(&mut self, node: NodeId, index: Index) -> Result<Value, String> {
         let (r, view) = (self.begin_round(node)?, self.member(node).promised);
         self.model.step(Action::NoteReadIndex, &[r, view_value(view), index.0, index.0 + 1]).map(|()| r)
     }
@@ -73,13 +71,6 @@ impl Mapping {
     pub(super) fn on_read_queued(&mut self, node: NodeId, index: Index) -> Checked {
         let (r, view) = (self.note_read_index(node, index)?, self.member(node).promised);
         self.await_acknowledgements(view, r)
-    }
-
-    /// Begins a round for a read under a lease. The model has no leases, so this round is never confirmed. The model's
-    /// guards still check the round's read index.
-    pub(super) fn on_lease_read(&mut self, node: NodeId, index: Index) -> Checked {
-        self.member(node).reader.lease_used_at = self.event;
-        self.note_read_index(node, index).map(drop)
     }
 
     /// Begins a round if a read has arrived since the last round, because any heartbeat may confirm reads of followers.
@@ -117,29 +108,35 @@ impl Mapping {
         Ok(())
     }
 
-    /// A follower's request begins a round, which the follower acknowledges.
+    /// A follower's request begins a round, which the follower acknowledges if it has a vote.
     pub(super) fn ask_read_index(&mut self, node: NodeId, nonce: Nonce, promised: View) -> Checked {
         let r = match self.member(node).reader.index_request {
             Some((last, r)) if last == nonce => r,
             _ => self.begin_round(node)?,
         };
         self.member(node).reader.index_request = Some((nonce, r));
-        let m = self.member(node).id;
-        self.model.step(Action::Acknowledge, &[r, m, view_value(promised)])
+        self.last_read_at = self.event + 1;
+        let arguments = [r, self.member(node).id, view_value(promised)];
+        if promised > View::ZERO { self.model.step(Action::Acknowledge, &arguments) } else { Ok(()) }
     }
 
-    pub(super) fn on_read_index(&mut self, leader: NodeId, follower: NodeId, nonce: Nonce, index: Index) {
-        // If the model does not confirm the follower's own round, the read needs a round of heartbeats, or a lease.
-        if let Some((_, r)) = self.member(follower).reader.index_request.filter(|(last, _)| *last == nonce) {
-            let (m, v) = (self.member(leader).id, view_value(self.member(leader).promised));
-            self.model.attempt(Action::NoteReadIndex, &[r, v, index.0, index.0 + 1]);
-            self.model.attempt(Action::Acknowledge, &[r, m, v]);
-            self.model.attempt(Action::ConfirmLeaderRead, &[r, v]);
-        }
-        let (event, lease_used_at) = (self.event, self.member(leader).reader.lease_used_at);
+    /// Checks a read index. The model must confirm that index or a lower one, in the round of the follower's request
+    /// or in a later round of the leader.
+    pub(super) fn on_read_index(&mut self, leader: NodeId, follower: NodeId, nonce: Nonce, index: Index) -> Checked {
+        let event = self.event;
         let reader = &mut self.member(follower).reader;
+        // No read may rely on the answer to an earlier request.
+        let Some((_, r)) = reader.index_request.filter(|(last, _)| *last == nonce) else { return Ok(()) };
         reader.read_index_at.insert(leader, event);
-        reader.lease_used_at = reader.lease_used_at.max(lease_used_at);
+        let is_confirmed = |round| self.model.rows("confirmed", &[round]).iter().any(|[_, _, h, ..]| *h <= index.0);
+        let mut later = (r..).zip(&self.rounds[r as usize..]);
+        if later.any(|(position, round)| round.node == leader && is_confirmed(position)) {
+            return Ok(());
+        }
+        let (m, v) = (self.member(leader).id, view_value(self.member(leader).promised));
+        self.model.step(Action::NoteReadIndex, &[r, v, index.0, index.0 + 1])?;
+        self.model.step(Action::Acknowledge, &[r, m, v])?;
+        self.model.step(Action::ConfirmLeaderRead, &[r, v])
     }
 
     /// Begins a round for a quorum read, unless the member only repeats its query with the same nonce.
@@ -195,10 +192,6 @@ impl Mapping {
         let first = self.rounds.partition_point(|round| round.began_at < arrived_at);
         let mut usable = (first..self.rounds.len()).filter(|round| is_usable(&self.rounds[*round]));
         if usable.clone().any(|round| self.model.attempt(Action::AnswerRead, &arguments(&self.model, round))) {
-            return Ok(());
-        }
-        if reader.lease_used_at >= arrived_at {
-            self.count_outside("lease_reads");
             return Ok(());
         }
         // No round justifies the answer. This step therefore fails, and its error names the broken guard.

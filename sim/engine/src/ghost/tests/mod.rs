@@ -211,6 +211,19 @@ fn promise(view: View, entries: Vec<PromiseEntry>) -> Promise {
     }
 }
 
+fn heartbeat_ack(view: View, round: u64) -> PeerMessage {
+    PeerMessage::HeartbeatAck { view, round, incomplete_until: None, checkpoint: None, prefix: Default::default() }
+}
+
+fn read_index_ask(promised: View) -> PeerMessage {
+    PeerMessage::ReadIndexAsk { nonce: (Incarnation(1), 1), promised, prefix: Default::default() }
+}
+
+fn read_index(index: u64) -> PeerMessage {
+    let (nonce, index) = ((Incarnation(1), 1), Some(Index(index)));
+    PeerMessage::ReadIndex { nonce, index, time: Time::ZERO, prefix: Default::default() }
+}
+
 fn entry(index: u64, accepted: Option<(View, u64)>) -> PromiseEntry {
     let accepted = accepted.map(|(view, number)| (view, batch(number)));
     PromiseEntry { index: Index(index), accepted, omitted: None, committed: false, unknown: None, certain: true }
@@ -234,16 +247,7 @@ fn correct_run_passes_and_exercises_every_oracle_of_the_ghost() {
         &ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: "".into() }),
     );
     test.sends(N0, PeerMessage::Heartbeat { view, round: 1, commit_index: Index(1), prefix: Default::default() });
-    test.sends(
-        N1,
-        PeerMessage::HeartbeatAck {
-            view,
-            round: 1,
-            incomplete_until: None,
-            checkpoint: None,
-            prefix: Default::default(),
-        },
-    );
+    test.sends(N1, heartbeat_ack(view, 1));
     let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
     test.ghost.on_reply(test.now, N0, ConnectionId(0), &answer);
     test.sends(N0, PeerMessage::Chosen { view, index: Index(1), digest: digest(number) });

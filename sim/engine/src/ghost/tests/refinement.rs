@@ -114,18 +114,54 @@ fn a_read_needs_a_heartbeat_round_that_began_after_the_read_arrived() {
         if has_new_round {
             test.note(N0, Note::ReadQueued { index: Index::ZERO });
         }
-        test.sends(
-            N1,
-            PeerMessage::HeartbeatAck {
-                view: FIRST,
-                round: 2,
-                incomplete_until: None,
-                checkpoint: None,
-                prefix: Default::default(),
-            },
-        );
+        test.sends(N1, heartbeat_ack(FIRST, 2));
         let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
         test.ghost.on_reply(test.now, N0, ConnectionId(0), &answer);
+        test.assert_broken_guard(guard);
+    }
+}
+
+#[test]
+fn a_lease_read_needs_a_grant_that_is_neither_expired_nor_released() {
+    let read_after = |event: fn(&mut Fixture)| {
+        let mut test = Fixture::with_model();
+        test.sends(N1, heartbeat_ack(FIRST, 1));
+        event(&mut test);
+        test.note(N0, Note::LeaseRead { index: Index::ZERO });
+        test
+    };
+    read_after(|_| {}).assert_ok();
+    read_after(|test| test.wins(SECOND, Vec::new())).assert_broken_guard(Some("confirm_lease_read.quorum_granted"));
+    read_after(|test| test.sends(N0, PeerMessage::Transfer { view: FIRST }))
+        .assert_broken_guard(Some("confirm_lease_read.still_leads"));
+}
+
+#[test]
+fn a_lease_read_waits_for_its_index() {
+    for (index, guard) in [(0, None), (1, Some("answer_read.waited"))] {
+        let mut test = Fixture::with_model();
+        test.sends(N1, heartbeat_ack(FIRST, 1));
+        let read = ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: "".into() });
+        test.ghost.on_request(N0, ConnectionId(0), &read);
+        test.note(N0, Note::LeaseRead { index: Index(index) });
+        let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
+        test.ghost.on_reply(test.now, N0, ConnectionId(0), &answer);
+        test.assert_broken_guard(guard);
+    }
+}
+
+#[test]
+fn a_read_index_is_confirmed_and_covers_what_is_chosen() {
+    for (promised, index, guard) in [
+        (FIRST, 1, None),
+        (FIRST, 0, Some("note_read_index.next_not_counted")),
+        (View::ZERO, 1, Some("confirm_leader_read.quorum_acknowledged")),
+    ] {
+        let mut test = Fixture::with_model();
+        test.votes(N1, true);
+        test.note(N0, Note::Chosen { view: FIRST, index: Index(1), digest: digest(1) });
+        test.sends(N1, read_index_ask(promised));
+        test.sends(N0, read_index(index));
         test.assert_broken_guard(guard);
     }
 }
