@@ -49,6 +49,8 @@ oracles! {
     /// Every index up to a node's commit index is chosen.
     Floor = "floor",
     /// A view is led only by its owner, in a single incarnation, and only with the promises of a phase 1 quorum.
+    /// A candidacy follows a pre-vote or a handover, unless a leader renews its view. A leader steps down before it
+    /// hands over.
     Leadership = "leadership",
     /// Batches are applied in order without a gap, and states and snapshots of the same index are equal.
     Application = "application",
@@ -64,7 +66,7 @@ oracles! {
     /// A node that answers a linearizable read has executed everything that any member had executed when the read
     /// arrived. The node must be one of these: a leader that a phase 2 quorum confirmed after the read arrived; a
     /// leader with a lease, while no phase 1 quorum has promised a higher view; or, for a quorum read, a member that
-    /// has learned where the logs of a phase 1 quorum end.
+    /// has learned where the logs of a phase 1 quorum end. A member honours the leases that it has granted.
     Read = "read",
     /// A request of a session takes effect once, and every answer to it carries the result of that execution.
     /// A closed session stays closed.

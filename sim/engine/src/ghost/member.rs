@@ -87,6 +87,8 @@ pub struct Volatile {
     pub reads_confirmed_before: u64,
     /// The latest read index from a leader covers all reads that arrived before this event.
     pub read_index_covers_before: u64,
+    /// The nonce of the latest request for a read index, and the highest index executed anywhere before it.
+    pub index_request: Option<((Incarnation, u64), Index)>,
     /// For each peer: the incarnation whose `Hello` this member has accepted last.
     pub verified_incarnations: BTreeMap<NodeId, Incarnation>,
     /// Unanswered reads, keyed by connection, tag, and event of arrival. A client that has timed out may retry the same

@@ -91,7 +91,7 @@ impl Ghost {
             PeerMessage::HighWater { high, commit_index, view, .. } => {
                 self.check_high_water(node, (to, view.epoch()), *high, *commit_index)
             }
-            PeerMessage::ReadIndex { index: Some(index), .. } => self.check_read_index(node, to, *index),
+            PeerMessage::ReadIndex { nonce, index: Some(index), .. } => self.check_read_index(node, to, *nonce, *index),
             // The promise in these messages need not be durable: it only makes the receiver try a higher view.
             PeerMessage::PreVoteReply { .. } | PeerMessage::Reject { .. } => Ok(()),
             PeerMessage::Forward { nonce, batch, .. } => {
@@ -99,6 +99,8 @@ impl Ghost {
             }
             PeerMessage::HighWaterAsk { nonce, .. } => self.check_request_number(node, *nonce),
             PeerMessage::ReadIndexAsk { nonce, promised, .. } => {
+                let request = &mut self.members[usize::from(node.0)].volatile.index_request;
+                *request = request.filter(|(last, _)| last == nonce).or(Some((*nonce, self.highest_executed)));
                 if *promised > View::ZERO && *promised >= self.promised(node) {
                     let at = self.event_count;
                     self.member(node).heartbeat_acks.insert(promised.node, (*promised, at));
@@ -514,7 +516,13 @@ impl Ghost {
 
     /// Checks and records a leader's answer to read index requests. The answer covers reads that had arrived before a
     /// phase 2 quorum last acknowledged the leader, or before the leader last relied on its lease.
-    fn check_read_index(&mut self, node: NodeId, to: NodeSet, index: Index) -> Result<(), Finding> {
+    fn check_read_index(
+        &mut self,
+        node: NodeId,
+        to: NodeSet,
+        nonce: (Incarnation, u64),
+        index: Index,
+    ) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         let Some(view) = self.member(node).volatile.last_led_view else {
             return Err((Oracle::Read, format!("{node} sends {to} read index {index} without ever having led")));
@@ -532,8 +540,21 @@ impl Ghost {
         for reader in to.iter() {
             let volatile = &mut self.member(reader).volatile;
             volatile.read_index_covers_before = volatile.read_index_covers_before.max(event);
+            if let Some((_, executed)) = volatile.index_request.filter(|(last, _)| *last == nonce) {
+                self.check_index_is_current(node, index, executed)?;
+            }
         }
         Ok(())
+    }
+
+    /// A confirmed read index covers what was `executed` before the read. The last index of the leader's epoch is
+    /// enough, because a read that waits for it is confirmed again.
+    pub(super) fn check_index_is_current(&self, node: NodeId, index: Index, executed: Index) -> Result<(), Finding> {
+        let last = self.log.epochs().range_of(self.promised(node).epoch())?.last;
+        if index >= executed || Some(index) == last {
+            return Ok(());
+        }
+        Err((Oracle::Read, format!("{node} confirms read index {index}; {executed} was executed before the read")))
     }
 
     /// Checks a read that uses a read index: a confirmed leader must have sent the index after the read arrived at the

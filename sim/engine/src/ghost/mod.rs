@@ -4,7 +4,7 @@
 //! ([`notes`]). From durable acceptances alone it computes which batches are *chosen* ([`log`]). From those and from
 //! each member's durable promises ([`member`]) it decides whether a node's action is allowed ([`rules`], [`loss`],
 //! [`time`]). The ghost never looks inside a node, so a node that is wrong about its own state cannot mislead the
-//! ghost.
+//! ghost. It also sees the inputs of each node, and checks that they justify its steps ([`conduct`]).
 //!
 //! Every event costs a few comparisons and at most one look-up; only promises and restarts iterate over entries. Only
 //! the first violation is kept, because later ones follow from it.
@@ -13,6 +13,7 @@
 //! about the past. Likewise, detectable damage to a disk does not change the ghost's model. The node has to report the
 //! damaged entry as unknown, and the ghost checks that it does.
 
+mod conduct;
 mod credit;
 mod epochs;
 mod log;
@@ -27,6 +28,7 @@ mod time;
 #[cfg(test)]
 mod tests;
 
+use conduct::Conduct;
 use credit::Credits;
 use epochs::Epochs;
 use log::Log;
@@ -40,8 +42,8 @@ use time::Stamps;
 
 use crate::oracle::{Checks, Oracle, Violation};
 use iosdb_core::{
-    Batch, Configuration, ConnectionId, Digest, Epoch, Incarnation, Index, NodeId, NodeSet, Note, Options, Revision,
-    Sequence, SessionId, Span, Time, View,
+    Batch, Configuration, ConnectionId, Digest, Epoch, Incarnation, Index, Input, NodeId, NodeSet, Note, Options,
+    Output, Revision, Sequence, SessionId, Span, Time, View,
     journal::{Fact, Recovered, SnapshotSeal},
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage},
 };
@@ -87,6 +89,8 @@ pub struct Ghost {
     total_clock_jump: Span,
     log: Log,
     members: Vec<MemberModel>,
+    /// For each machine, the checks of its latest process.
+    conduct: Vec<Option<Conduct>>,
     /// The saved states to which members' disks might roll back. A disk rolls back if it loses writes that it reported
     /// as synced, or is replaced by an old copy.
     rollback_points: Vec<(MemberModel, Log)>,
@@ -130,6 +134,7 @@ impl Ghost {
             total_clock_jump: Span::ZERO,
             log: Log::new(configuration),
             members: machines.iter().map(MemberModel::new).collect(),
+            conduct: machines.iter().map(|_| None).collect(),
             rollback_points: Vec::new(),
             rejected_members: NodeSet::EMPTY,
             answered_changes: BTreeSet::new(),
@@ -430,6 +435,36 @@ impl Ghost {
         self.record_violation(now, result);
         let result = self.check_commit_index(node, "recovers", recovered.commit_index);
         self.record_violation(now, result);
+    }
+
+    /// Records the start of a process, at `local_time` on its own clock.
+    pub fn on_open(&mut self, local_time: Time, node: NodeId, recovered: &Recovered) {
+        self.conduct[usize::from(node.0)] = Some(Conduct::new(local_time, recovered));
+    }
+
+    /// Records the input of a step that begins at `local_time` on the node's own clock.
+    pub fn on_input(&mut self, now: Time, local_time: Time, node: NodeId, input: &Input) {
+        self.check_conduct(now, node, |conduct, epochs| conduct.on_input(local_time, input, epochs));
+    }
+
+    /// Checks all outputs of that step, including those that a crash will prevent.
+    pub fn on_outputs(&mut self, now: Time, node: NodeId, outputs: &[Output]) {
+        self.check_conduct(now, node, |conduct, epochs| {
+            outputs.iter().try_for_each(|it| conduct.on_output(it, epochs))
+        });
+    }
+
+    fn check_conduct(
+        &mut self,
+        now: Time,
+        node: NodeId,
+        check: impl FnOnce(&mut Conduct, &Epochs) -> Result<(), Finding>,
+    ) {
+        if !self.rejected_members.contains(node) {
+            let conduct = self.conduct[usize::from(node.0)].as_mut().expect("a node opens before its first step");
+            let result = check(conduct, self.log.epochs());
+            self.record_violation(now, result);
+        }
     }
 
     /// Checks a message that a node sends. For a broadcast, this is called once, not once per recipient.

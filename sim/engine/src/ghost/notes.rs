@@ -10,7 +10,10 @@ impl Ghost {
             Note::Opened { incarnation, promised, loss, .. } => self.check_opened(node, promised, incarnation, loss),
             Note::PreVoteStarted { .. } => self.check_eligible(node),
             Note::Verified { peer, incarnation } => self.check_verified(node, peer, incarnation),
-            Note::Candidate { view } => self.check_leader(node, view, "is a candidate for"),
+            Note::Candidate { view } => {
+                self.check_leader(node, view, "is a candidate for")?;
+                self.check_state_present(node, Oracle::Leadership, "is a candidate")
+            }
             Note::Leading { view, .. } => {
                 self.record_confirmed_reads(node)?;
                 self.member(node).volatile.last_led_view = Some(view);
@@ -63,7 +66,7 @@ impl Ghost {
                 self.check_not_closed(node, session)?;
                 self.stamps.record_expiry(node, session)
             }
-            Note::LeaseRead { .. } => self.check_lease_read(node),
+            Note::LeaseRead { index } => self.check_lease_read(node, index),
             Note::SnapshotTaken { index, .. } => self.check_snapshot_durable(node, "reports", index),
             Note::Executed { index, position, session, sequence } => {
                 self.check_executed(node, ExecutedRequest { index, position, session, sequence })

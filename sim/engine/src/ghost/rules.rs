@@ -296,7 +296,7 @@ impl Ghost {
     /// Checks that a leader may rely on its lease for a read that has just arrived. Two conditions must hold. First,
     /// no other leader has been elected yet. Second, a phase 2 quorum is still bound by the lease, even with the worst
     /// permitted clock error.
-    pub(super) fn check_lease_read(&mut self, node: NodeId) -> Result<(), Finding> {
+    pub(super) fn check_lease_read(&mut self, node: NodeId, index: Index) -> Result<(), Finding> {
         self.checks.count(Oracle::Read);
         let no_lease = || (Oracle::Read, format!("{node} relies on a lease that it cannot have"));
         let view = self.members[usize::from(node.0)].volatile.last_led_view.ok_or_else(no_lease)?;
@@ -332,7 +332,7 @@ impl Ghost {
         };
         let bound_members: NodeSet = self.machines.iter().filter(is_bound).collect();
         if quorums.phase2(bound_members) {
-            return Ok(());
+            return self.check_index_is_current(node, index, self.highest_executed);
         }
         Err((
             Oracle::Read,

@@ -224,6 +224,7 @@ impl World {
         }
         let incarnation = process.incarnation;
         let local_time = process.clock.read(now);
+        self.check(|ghost| ghost.on_input(now, local_time, id, &input));
         self.emit(Kind::StepBegins { id, local_time, input: &input });
         let node = self.processes[usize::from(id.0)].node.as_mut().expect("the member is running");
         // Without `wall_clocks`, the time of a restored cluster stands still, and its members compare no clocks.
@@ -241,6 +242,7 @@ impl World {
         self.fold_digest(outputs.len() as u64);
         self.observe_start(origin);
         self.emit(Kind::Stepped { id, local_time, unix_ns, outputs: &outputs });
+        self.check(|ghost| ghost.on_outputs(now, id, &outputs));
         self.record_changes();
         let mut is_alive = input_event.is_none_or(|event| self.trigger(&event, false));
         let mut outputs_left = outputs.len();
@@ -688,9 +690,6 @@ impl World {
         self.observe_failover_note(note);
         self.observe_full_log(id, note);
         self.check(|ghost| ghost.on_note(now, id, note));
-        if let Note::Proposed { index, recovered: true, .. } = note {
-            self.check_recovery_window(id, *index);
-        }
         let process = &mut self.processes[usize::from(id.0)];
         match note {
             Note::Leading { view, .. } => process.leading = Some(*view),

@@ -202,6 +202,7 @@ impl World {
                     let text = format!("{id} finds damage on a disk that is undamaged or fully repaired");
                     self.report_violation(Oracle::Recovery, text);
                 }
+                self.check(|ghost| ghost.on_open(local_time, id, &recovered));
                 self.check(|ghost| ghost.on_restart(now, id, &recovered));
                 self.notify_peers(id, previous.1 + 1, true);
                 self.schedule(id);

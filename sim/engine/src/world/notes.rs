@@ -1,21 +1,10 @@
-//! Counts the trace events of nodes for the report, and checks the events that the ghost cannot check.
+//! Counts the trace events of nodes for the report.
 
 use super::World;
-use crate::{oracle::Oracle, outcome::Counter};
-use iosdb_core::{Batch, Ignored, Index, Learned, NodeId, Note, StepDown};
+use crate::outcome::Counter;
+use iosdb_core::{Batch, Ignored, Learned, Note, StepDown};
 
 impl World {
-    /// Checks that a leader proposes an entry that it recovered in phase 1 only if the index is within the leader's own
-    /// window. Beyond the window, the leader might not know where its epoch ends. The ghost's window check cannot
-    /// detect such a proposal, because the index was in the window of an earlier leader.
-    pub(super) fn check_recovery_window(&mut self, id: NodeId, index: Index) {
-        let Some(node) = &self.processes[usize::from(id.0)].node else { return };
-        let limit = node.status().commit_index.plus(node.configuration().window());
-        if index > limit {
-            self.report_violation(Oracle::Window, format!("{id} proposes {index} again; its window ends at {limit}"));
-        }
-    }
-
     pub(super) fn count_note(&mut self, note: &Note) {
         if let Note::Chosen { index, .. } = note
             && *index > self.ghost().chosen_prefix()

@@ -414,16 +414,6 @@ fn violated_oracle(world: &World) -> Option<Oracle> {
 }
 
 #[test]
-fn detects_recovered_entry_beyond_the_window() {
-    let (mut world, id) = started_world();
-    let window = Index(world.scenario.cluster.window);
-    world.check_recovery_window(id, window);
-    assert_eq!(violated_oracle(&world), None);
-    world.check_recovery_window(id, window.next());
-    assert_eq!(violated_oracle(&world), Some(Oracle::Window));
-}
-
-#[test]
 fn only_a_disk_error_justifies_fencing() {
     let disk = Fault::Disk { file: FileId::Identity, error: DiskError::Io };
     let other = Fault::Divergence { index: Index(1) };

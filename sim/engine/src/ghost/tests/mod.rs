@@ -2,6 +2,7 @@
 //! mistake.
 
 mod choice;
+mod conduct;
 mod durable;
 mod epochs;
 mod refinement;
@@ -195,6 +196,20 @@ fn identity(node: NodeId, promised: View, incarnation: u64) -> Identity {
         bootstrapped: None,
         entered: None,
         lineage: Default::default(),
+    }
+}
+
+fn empty_disk(node: NodeId, promised: View, lost_through: Index) -> Recovered {
+    Recovered {
+        identity: identity(node, promised, 1),
+        base: Index::ZERO,
+        snapshot: None,
+        base_hash: 0,
+        evicted: Vec::new(),
+        entries: Vec::new(),
+        commit_index: Index::ZERO,
+        lost_through,
+        divergence: None,
     }
 }
 

@@ -23,17 +23,7 @@ impl Fixture {
     }
 
     fn starts_empty(&mut self, node: NodeId, promised: View, loss: bool) {
-        let recovered = Recovered {
-            identity: identity(node, promised, 1),
-            base: Index::ZERO,
-            snapshot: None,
-            base_hash: 0,
-            evicted: Vec::new(),
-            entries: Vec::new(),
-            commit_index: Index::ZERO,
-            lost_through: if loss { Index::MAX } else { Index::ZERO },
-            divergence: None,
-        };
+        let recovered = empty_disk(node, promised, if loss { Index::MAX } else { Index::ZERO });
         self.ghost.on_restart(self.now, node, &recovered);
     }
 

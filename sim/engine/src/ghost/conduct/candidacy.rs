@@ -1,0 +1,84 @@
+//! When a member may become a candidate, and a candidate the leader (`view_change.rs` and `epochs.rs` of the replica).
+
+use super::{EpochRange, Finding, Process};
+use crate::oracle::Oracle::{Epoch, Leadership};
+use iosdb_core::{Index, NodeId, NodeSet, Note, Output, StepDown, Time, View, message::PeerMessage};
+use std::collections::BTreeMap;
+
+#[derive(Debug, Default)]
+pub(super) struct Candidacy {
+    /// The latest pre-vote, unless the member has promised a view since.
+    pre_vote: Option<PreVote>,
+    /// The latest step that needs no pre-vote: the leader of the promised view hands over, or moves to a higher view.
+    exempt_at: Option<Time>,
+    /// For each peer: below which index its promise of the current view has arrived without a gap.
+    covered: BTreeMap<NodeId, Index>,
+    complete: NodeSet,
+}
+
+#[derive(Debug)]
+struct PreVote {
+    view: View,
+    replied: NodeSet,
+    missing_leader: NodeSet,
+}
+
+impl Candidacy {
+    pub(super) fn on_message(&mut self, process: &Process, from: NodeId, message: &PeerMessage) {
+        match *message {
+            PeerMessage::PreVoteReply { view, missing_leader, .. } => {
+                if let Some(pre_vote) = self.pre_vote.as_mut().filter(|pre_vote| pre_vote.view == view) {
+                    pre_vote.replied.insert(from);
+                    if missing_leader {
+                        pre_vote.missing_leader.insert(from);
+                    }
+                }
+            }
+            PeerMessage::Transfer { view } if view == process.promised => self.exempt_at = Some(process.now),
+            PeerMessage::Promise(ref promise) if promise.view == process.promised => {
+                let covered = self.covered.entry(from).or_default();
+                if promise.from <= process.commit_index.next().max(*covered) {
+                    *covered = promise.to.max(*covered);
+                    if promise.to >= promise.end {
+                        self.complete.insert(from);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    #[inline]
+    pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), Finding> {
+        let Output::Note(note) = output else { return Ok(()) };
+        let Process { node, now, promised, commit_index, .. } = *process;
+        match *note {
+            Note::PreVoteStarted { view } => {
+                let only_self = NodeSet::only(node);
+                self.pre_vote = Some(PreVote { view, replied: only_self, missing_leader: only_self });
+            }
+            Note::SteppedDown { why: StepDown::Renewed, .. } => self.exempt_at = Some(now),
+            Note::Promised { view } => {
+                let Self { pre_vote, exempt_at, .. } = std::mem::take(self);
+                let is_candidacy = view.node == node && view != View::first_of(view.epoch());
+                let has_won = pre_vote.is_some_and(|PreVote { replied, missing_leader, .. }| {
+                    epoch.quorums.phase1(missing_leader) && epoch.quorums.phase2(replied)
+                });
+                process.require(!is_candidacy || has_won || exempt_at == Some(now), Leadership, || {
+                    format!("campaigns for {view} without a won pre-vote, or a handover of {promised}")
+                })?;
+            }
+            Note::Candidate { view } => process.require(commit_index.next() >= epoch.first, Epoch, || {
+                format!("campaigns for {view} with commit index {commit_index}; its epoch begins at {}", epoch.first)
+            })?,
+            Note::Leading { view, .. } => {
+                let complete = self.complete.with(node);
+                process.require(view == promised && epoch.quorums.phase1(complete), Leadership, || {
+                    format!("leads {view}, but has whole promises of {promised} only from {complete}")
+                })?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,61 @@
+//! A member honours the lease that it has granted, or may have granted before its start (`lease.rs` of the replica).
+
+use super::{EpochRange, Finding, Process};
+use crate::oracle::Oracle::Read;
+use iosdb_core::{Note, Output, Time, View, message::PeerMessage};
+
+#[derive(Debug)]
+pub(super) struct Grants {
+    /// `None` once the process has entered another epoch.
+    started_at: Option<Time>,
+    /// The view and the arrival of the latest heartbeat.
+    heartbeat: Option<(View, Time)>,
+    /// The same for the latest heartbeat that was acknowledged without waiting for the disk.
+    granted: Option<(View, Time)>,
+}
+
+impl Grants {
+    pub(super) fn new(now: Time) -> Self {
+        Self { started_at: Some(now), heartbeat: None, granted: None }
+    }
+
+    pub(super) fn on_message(&mut self, now: Time, message: &PeerMessage) {
+        match *message {
+            PeerMessage::Heartbeat { view, .. } => self.heartbeat = Some((view, now)),
+            PeerMessage::Transfer { view } | PeerMessage::Released { view } => {
+                self.granted.take_if(|(granted, _)| *granted <= view);
+            }
+            _ => {}
+        }
+    }
+
+    #[inline]
+    pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), Finding> {
+        let (action, view) = match *output {
+            Output::Send { message: PeerMessage::HeartbeatAck { view, .. }, .. } => {
+                self.granted = self.heartbeat.filter(|heartbeat| *heartbeat == (view, process.now)).or(self.granted);
+                return Ok(());
+            }
+            Output::Note(Note::Promised { view }) if view.epoch() > process.promised.epoch() => {
+                (self.started_at, self.granted) = (None, None);
+                return Ok(());
+            }
+            Output::Note(Note::Promised { view }) if view > process.led_view => ("promises", view),
+            Output::Note(Note::PreVoteStarted { view }) => ("starts a pre-vote for", view),
+            Output::Send { message: PeerMessage::PreVoteReply { view, missing_leader: true, .. }, .. } => {
+                ("supports a pre-vote for", view)
+            }
+            _ => return Ok(()),
+        };
+        let Some(lease) = epoch.lease() else { return Ok(()) };
+        // A later leader proves that the lease is over.
+        let granted = self.granted.filter(|(granted, _)| granted.node != view.node && *granted >= process.led_view);
+        for (cause, since) in [("its start", self.started_at), ("a grant", granted.map(|(_, at)| at))] {
+            let Some(passed) = since.map(|since| process.now.since(since)) else { continue };
+            process.require(passed >= lease.duration, Read, || {
+                format!("{action} {view} only {passed} after {cause}; a lease lasts {}", lease.duration)
+            })?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,182 @@
+//! What a leader needs to propose, to confirm reads and to hand over (`proposing.rs`, `read_index.rs`, `lease.rs` and
+//! `transfer.rs` of the replica).
+
+use super::{EpochRange, Finding, Process};
+use crate::oracle::Oracle::{self, Leadership, Read, Recovery, Window};
+use iosdb_core::{
+    ConnectionId, Incarnation, Index, NodeId, NodeSet, Note, Output, Span, StepDown, Time, View,
+    message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+type Nonce = (Incarnation, u64);
+
+#[derive(Debug, Default)]
+pub(super) struct Leading {
+    /// The latest view that the process has led.
+    view: View,
+    stage: Stage,
+    /// When each round of that view's heartbeats was sent.
+    rounds: BTreeMap<u64, Time>,
+    /// For each follower: when the latest round that it has acknowledged was sent.
+    acknowledged: BTreeMap<NodeId, Time>,
+    /// For each request for a read index: its first arrival, and the promise in its latest copy.
+    index_requests: BTreeMap<(NodeId, Nonce), (Time, View)>,
+    /// The connection and the tag of each request for a handover.
+    transfer_requests: BTreeSet<(ConnectionId, u64)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Stage {
+    RecoveringUntil(Index),
+    Serving,
+    #[default]
+    SteppedDown,
+}
+
+impl Leading {
+    pub(super) fn on_request(&mut self, connection: ConnectionId, request: &ClientRequest) {
+        if let Body::Admin(Admin::Transfer { .. }) = request.body {
+            self.transfer_requests.insert((connection, request.tag));
+        } else {
+            self.transfer_requests.remove(&(connection, request.tag));
+        }
+    }
+
+    pub(super) fn on_message(&mut self, now: Time, from: NodeId, message: &PeerMessage) {
+        match *message {
+            PeerMessage::HeartbeatAck { view, round, .. } if view == self.view => {
+                if let Some(&sent) = self.rounds.get(&round) {
+                    let latest = self.acknowledged.entry(from).or_default();
+                    *latest = sent.max(*latest);
+                }
+            }
+            PeerMessage::ReadIndexAsk { nonce, promised, .. } => {
+                self.index_requests.entry((from, nonce)).or_insert((now, promised)).1 = promised;
+            }
+            _ => {}
+        }
+    }
+
+    #[inline]
+    pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), Finding> {
+        match output {
+            Output::Note(note) => self.on_note(process, note, epoch),
+            Output::Send { to, message } => self.on_send(process, *to, message, epoch),
+            Output::Reply { connection, response: ClientResponse::Done { tag } }
+                if self.transfer_requests.remove(&(*connection, *tag)) =>
+            {
+                process.require(process.led_view > self.view, Leadership, || {
+                    format!("reports a handover as done, but has heard of no leader after {}", self.view)
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn on_note(&mut self, process: &Process, note: &Note, epoch: &EpochRange) -> Result<(), Finding> {
+        let commit_index = process.commit_index;
+        match *note {
+            Note::Leading { view, recovered } => {
+                (self.view, self.stage) = (view, Stage::RecoveringUntil(recovered));
+                (self.rounds, self.acknowledged) = Default::default();
+            }
+            Note::WindowOpened { view, .. } => {
+                let has_recovered = matches!(self.stage, Stage::RecoveringUntil(last) if last <= commit_index);
+                process.require(has_recovered, Leadership, || {
+                    format!("opens the window of {view} before it has committed its recovered range")
+                })?;
+                self.stage = Stage::Serving;
+            }
+            // The last leader of an epoch campaigns in the next one, whoever follows it.
+            Note::SteppedDown { view, why: StepDown::Renewed } if epoch.last.is_none_or(|last| commit_index < last) => {
+                let followers = self.followers_since(process, Time::ZERO);
+                process.require(epoch.quorums.phase2(followers), Leadership, || {
+                    format!("moves above {view} without a pre-vote, but only {followers} have followed it")
+                })?;
+            }
+            Note::SteppedDown { .. } | Note::Promised { .. } => self.stage = Stage::SteppedDown,
+            Note::Proposed { view, index, .. } => {
+                self.require_leading(process, view, "proposes")?;
+                let limit = commit_index.plus(epoch.draft.window);
+                process.require(index <= limit, Window, || format!("proposes {index}; its window ends at {limit}"))?;
+            }
+            Note::Installed { index, .. } if index > commit_index => {
+                process.require(self.stage == Stage::SteppedDown, Leadership, || {
+                    format!("installs a snapshot of {index} while it leads {}", self.view)
+                })?;
+            }
+            Note::ReadQueued { .. } => self.require_serving(process, Read, "picks a read index")?,
+            Note::LeaseRead { .. } => {
+                self.require_serving(process, Read, "relies on a lease")?;
+                process.require(self.has_lease(process, epoch), Read, || {
+                    format!("relies on a lease of {}, but no quorum has acknowledged a recent heartbeat", self.view)
+                })?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn on_send(
+        &mut self,
+        process: &Process,
+        to: NodeSet,
+        message: &PeerMessage,
+        epoch: &EpochRange,
+    ) -> Result<(), Finding> {
+        match *message {
+            PeerMessage::Heartbeat { view, round, .. } => {
+                self.rounds.entry(round).or_insert(process.now);
+                self.require_leading(process, view, "sends a heartbeat")
+            }
+            PeerMessage::Entries { leading: Some(ref leading), .. } => {
+                self.require_serving(process, Recovery, "bounds a repair")?;
+                process.require(leading.1 >= process.commit_index, Recovery, || {
+                    format!("bounds a repair by {}, but has committed up to {}", leading.1, process.commit_index)
+                })
+            }
+            PeerMessage::Transfer { view } | PeerMessage::Released { view } => {
+                let has_stopped = view < self.view || view == self.view && self.stage == Stage::SteppedDown;
+                process.require(has_stopped, Leadership, || format!("hands over {view} before it has stepped down"))
+            }
+            PeerMessage::ReadIndex { nonce, index: Some(_), .. } => to.iter().try_for_each(|reader| {
+                self.require_serving(process, Read, "sends a read index")?;
+                let is_confirmed = self.index_requests.get(&(reader, nonce)).is_some_and(|&(arrived_at, promised)| {
+                    let followers = self.followers_since(process, arrived_at);
+                    let followers = if promised == self.view { followers.with(reader) } else { followers };
+                    epoch.quorums.phase2(followers) || self.has_lease(process, epoch)
+                });
+                process.require(is_confirmed, Read, || {
+                    format!("sends {reader} a read index that no quorum has confirmed since the request")
+                })
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    fn require_leading(&self, process: &Process, view: View, action: &str) -> Result<(), Finding> {
+        let leads = view == self.view && self.stage != Stage::SteppedDown;
+        process.require(leads, Leadership, || format!("{action} in {view}, which it does not lead"))
+    }
+
+    fn require_serving(&self, process: &Process, oracle: Oracle, action: &str) -> Result<(), Finding> {
+        process
+            .require(self.stage == Stage::Serving, oracle, || format!("{action}, but is no leader with an open window"))
+    }
+
+    /// The leader, and the members that have acknowledged a round that was sent at `time` or later.
+    fn followers_since(&self, process: &Process, time: Time) -> NodeSet {
+        let followers = self.acknowledged.iter().filter(|(_, sent)| **sent >= time);
+        followers.map(|(node, _)| *node).chain([process.node]).collect()
+    }
+
+    /// Whether a quorum is still bound, even if this clock is as slow as allowed and theirs are as fast.
+    fn has_lease(&self, process: &Process, epoch: &EpochRange) -> bool {
+        epoch.lease().is_some_and(|lease| {
+            let error = u128::from(lease.clock_error_ppm);
+            let safe = u128::from(lease.duration.0) * (1_000_000 - error) / (1_000_000 + error);
+            epoch.quorums.phase2(self.followers_since(process, process.now - Span(safe as u64)))
+        })
+    }
+}

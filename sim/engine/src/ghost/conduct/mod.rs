@@ -1,0 +1,116 @@
+//! Checks that a process has *received* what each of its steps requires, by the rules in `core/src/replica/`.
+//!
+//! The rest of the ghost knows what is true, and a member that acts without evidence is usually right by luck. These
+//! checks know only what the member can know: its disk at the start, its inputs and its own clock. So they fire at the
+//! first step that breaks a rule. Every input counts as evidence, even one that the member may ignore.
+
+mod candidacy;
+mod grants;
+mod leading;
+mod repair;
+
+use super::{
+    Finding,
+    epochs::{EpochRange, Epochs},
+};
+use crate::oracle::Oracle;
+use candidacy::Candidacy;
+use grants::Grants;
+use iosdb_core::{Index, Input, NodeId, Note, Output, Time, View, journal::Recovered, message::PeerMessage};
+use leading::Leading;
+use repair::Repair;
+use std::collections::BTreeSet;
+
+/// The checks of one process.
+#[derive(Debug)]
+pub(super) struct Conduct {
+    process: Process,
+    /// The committed indexes above the commit index.
+    committed: BTreeSet<Index>,
+    candidacy: Candidacy,
+    grants: Grants,
+    leading: Leading,
+    repair: Repair,
+}
+
+/// The state of a process before the output that is being checked.
+#[derive(Debug)]
+struct Process {
+    node: NodeId,
+    /// The time of the current step, on the member's own clock.
+    now: Time,
+    promised: View,
+    commit_index: Index,
+    /// The highest view of which a message has shown that it has a leader.
+    led_view: View,
+}
+
+impl Process {
+    fn require(&self, holds: bool, oracle: Oracle, mistake: impl FnOnce() -> String) -> Result<(), Finding> {
+        if holds { Ok(()) } else { Err((oracle, format!("{} {}", self.node, mistake()))) }
+    }
+
+    fn epoch<'e>(&self, epochs: &'e Epochs) -> Result<&'e EpochRange, Finding> {
+        epochs.range_of(self.promised.epoch())
+    }
+}
+
+impl Conduct {
+    pub(super) fn new(now: Time, recovered: &Recovered) -> Self {
+        let (node, promised) = (recovered.identity.node, recovered.identity.promised);
+        let mut conduct = Self {
+            process: Process { node, now, promised, commit_index: Index::ZERO, led_view: View::ZERO },
+            committed: recovered.entries.iter().filter(|entry| entry.committed).map(|entry| entry.index).collect(),
+            candidacy: Candidacy::default(),
+            grants: Grants::new(now),
+            leading: Leading::default(),
+            repair: Repair::new(recovered),
+        };
+        conduct.commit_through(recovered.base.plus(recovered.evicted.len() as u64));
+        conduct
+    }
+
+    pub(super) fn on_input(&mut self, now: Time, input: &Input, epochs: &Epochs) -> Result<(), Finding> {
+        self.process.now = now;
+        match input {
+            Input::Client { connection, request } => self.leading.on_request(*connection, request),
+            Input::Peer { from, message } => {
+                use PeerMessage::{Accept, AcceptDigest, Chosen, Delegate, Heartbeat};
+                if let Accept { .. } | AcceptDigest(_) | Chosen { .. } | Delegate { .. } | Heartbeat { .. } = message {
+                    self.process.led_view = self.process.led_view.max(message.latest_view());
+                }
+                self.candidacy.on_message(&self.process, *from, message);
+                self.grants.on_message(now, message);
+                self.leading.on_message(now, *from, message);
+                self.repair.on_message(&self.process, message, epochs)?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    pub(super) fn on_output(&mut self, output: &Output, epochs: &Epochs) -> Result<(), Finding> {
+        let (process, epoch) = (&self.process, self.process.epoch(epochs)?);
+        self.grants.on_output(process, output, epoch)?;
+        self.candidacy.on_output(process, output, epoch)?;
+        self.leading.on_output(process, output, epoch)?;
+        self.repair.on_output(process, output, epoch)?;
+        match *output {
+            Output::Note(Note::Promised { view }) => self.process.promised = view,
+            Output::Note(Note::Committed { index, .. }) if index > process.commit_index.next() => {
+                self.committed.insert(index);
+            }
+            Output::Note(Note::Committed { index, .. } | Note::Installed { index, .. }) => self.commit_through(index),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn commit_through(&mut self, index: Index) {
+        let commit_index = &mut self.process.commit_index;
+        *commit_index = index.max(*commit_index);
+        while self.committed.remove(&commit_index.next()) {
+            *commit_index = commit_index.next();
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! A member with an incomplete log admits its loss until it has committed all that it may have lost (`commit.rs` of
+//! the replica).
+
+use super::{EpochRange, Epochs, Finding, Process};
+use crate::oracle::Oracle::Recovery;
+use iosdb_core::{Incarnation, Index, Note, Output, journal::Recovered, message::PeerMessage};
+
+#[derive(Debug)]
+pub(super) struct Repair {
+    incarnation: Incarnation,
+    /// The bound of the loss that the start has found. Zero after the repair.
+    lost_through: Index,
+    /// The lowest commit index that may end the repair: that bound, or one window above a leader's commit index.
+    target: Index,
+}
+
+impl Repair {
+    pub(super) fn new(&Recovered { ref identity, lost_through, .. }: &Recovered) -> Self {
+        // A witness may reveal a loss after the start. Such a loss has no bound.
+        let target = if lost_through == Index::ZERO { Index::MAX } else { lost_through };
+        Self { incarnation: identity.incarnation, lost_through, target }
+    }
+
+    pub(super) fn on_message(
+        &mut self,
+        process: &Process,
+        message: &PeerMessage,
+        epochs: &Epochs,
+    ) -> Result<(), Finding> {
+        if let PeerMessage::Entries { nonce: (incarnation, _), leading: Some(leading), .. } = message
+            && let (view, commit_index) = **leading
+            && *incarnation == self.incarnation
+            && view >= process.promised
+        {
+            self.lower_target(commit_index, process.epoch(epochs)?);
+        }
+        Ok(())
+    }
+
+    fn lower_target(&mut self, commit_index: Index, epoch: &EpochRange) {
+        self.target = self.target.min(commit_index.plus(epoch.draft.window));
+    }
+
+    #[inline]
+    pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), Finding> {
+        match output {
+            Output::Note(Note::WindowOpened { commit_index, .. }) => self.lower_target(*commit_index, epoch),
+            Output::Note(Note::Whole) => {
+                self.lost_through = Index::ZERO;
+                process.require(process.commit_index >= self.target, Recovery, || match self.target {
+                    Index::MAX => "ends its repair before a current leader has answered this incarnation".to_string(),
+                    target => format!("ends its repair at {}, but must commit up to {target}", process.commit_index),
+                })?;
+            }
+            Output::Send { message: PeerMessage::Promise(promise), .. } => {
+                process.require(promise.lost_through >= self.lost_through, Recovery, || {
+                    format!(
+                        "admits a loss up to {}, but has found one up to {}",
+                        promise.lost_through, self.lost_through
+                    )
+                })?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,245 @@
+//! Tests of the rules for one process, n0. A lease lasts 100 ms, of which 81 ms are safe, and the window is two.
+
+use super::*;
+use iosdb_core::Change;
+
+const OLD: View = View { round: 1, node: N1 };
+const OWN: View = View { round: 2, node: N0 };
+const NEXT: View = View { round: 3, node: N2 };
+
+struct Run(Fixture);
+
+impl Run {
+    fn started(lost_through: Index) -> Self {
+        let mut test = Fixture::new(QuorumSpec::Majority);
+        test.ghost.on_open(test.now, N0, &empty_disk(N0, OLD, lost_through));
+        Self(test)
+    }
+
+    fn follower() -> Self {
+        Self::started(Index::ZERO).waits(100)
+    }
+
+    fn candidate() -> Self {
+        Self::follower().gets(PeerMessage::Transfer { view: OLD }).promises(OWN)
+    }
+
+    fn elected(recovered: u64) -> Self {
+        Self::candidate().gets(chunk(1, 10)).notes(Note::Leading { view: OWN, recovered: Index(recovered) })
+    }
+
+    fn leader() -> Self {
+        Self::elected(0).opens().sends(heartbeat(OWN, 1))
+    }
+
+    fn steps(mut self, after: Span, input: Input) -> Self {
+        self.0.now = self.0.now + after;
+        self.0.ghost.on_input(self.0.now, self.0.now, N0, &input);
+        self
+    }
+
+    fn waits(self, millis: u64) -> Self {
+        self.steps(Span::millis(millis), Input::Wake)
+    }
+
+    fn gets(self, message: PeerMessage) -> Self {
+        self.steps(Span(1), Input::Peer { from: N1, message })
+    }
+
+    /// Only the last output of a run may break a rule.
+    #[track_caller]
+    fn outputs(mut self, output: Output) -> Self {
+        self.passes();
+        self.0.ghost.on_outputs(self.0.now, N0, &[output]);
+        self
+    }
+
+    fn notes(self, note: Note) -> Self {
+        self.outputs(Output::Note(note))
+    }
+
+    fn sends(self, message: PeerMessage) -> Self {
+        self.outputs(Output::Send { to: NodeSet::only(N1), message })
+    }
+
+    fn promises(self, view: View) -> Self {
+        self.notes(Note::Promised { view })
+    }
+
+    fn opens(self) -> Self {
+        self.notes(Note::WindowOpened { view: OWN, commit_index: Index::ZERO })
+    }
+
+    fn steps_down(self, why: StepDown) -> Self {
+        self.notes(Note::SteppedDown { view: OWN, why })
+    }
+
+    fn commits(self, index: u64) -> Self {
+        self.notes(Note::Committed { index: Index(index), digest: digest(1), how: Learned::Fetched })
+    }
+
+    fn passes(&self) {
+        self.0.assert_ok();
+    }
+
+    #[track_caller]
+    fn fails(&self, text: &str) {
+        let violation = self.0.ghost.violation();
+        assert!(violation.is_some_and(|violation| violation.text.contains(text)), "{violation:?}");
+    }
+}
+
+fn heartbeat(view: View, round: u64) -> PeerMessage {
+    PeerMessage::Heartbeat { view, round, commit_index: Index::ZERO, prefix: Default::default() }
+}
+
+fn vote(view: View, missing_leader: bool) -> PeerMessage {
+    PeerMessage::PreVoteReply { view, missing_leader, promised: OLD }
+}
+
+/// A part of a promise that ends at 10.
+fn chunk(from: u64, to: u64) -> PeerMessage {
+    PeerMessage::Promise(Box::new(Promise { from: Index(from), to: Index(to), ..promise(OWN, Vec::new()) }))
+}
+
+fn repair_answer(incarnation: u64, view: View) -> PeerMessage {
+    let leading = Some(Box::new((view, Index::ZERO)));
+    PeerMessage::Entries { nonce: (Incarnation(incarnation), 1), leading, entries: Vec::new() }
+}
+
+#[test]
+fn a_candidacy_needs_a_pre_vote_a_handover_or_followers() {
+    let after = |message| Run::follower().notes(Note::PreVoteStarted { view: OWN }).gets(message).promises(OWN);
+    after(vote(OWN, true)).passes();
+    for message in [vote(OWN, false), vote(view(1, N0), true), PeerMessage::Transfer { view: view(0, N1) }] {
+        after(message).fails("without a won pre-vote");
+    }
+    Run::leader().gets(heartbeat_ack(OWN, 1)).steps_down(StepDown::Renewed).promises(view(3, N0)).passes();
+    Run::leader().steps_down(StepDown::Renewed).fails("have followed it");
+}
+
+#[test]
+fn a_candidate_has_its_state_and_all_earlier_epochs() {
+    let campaigns = |mut run: Run| {
+        let epochs = run.0.ghost.log.epochs_mut();
+        let change = Change::of_settings(Epoch(1), epochs.last_range().draft.clone());
+        epochs.on_change_requested(&change);
+        epochs.on_chosen(Index(1), Batch::change(&change).digest());
+        let view = View::first_of(Epoch(1));
+        run.promises(view).notes(Note::Candidate { view })
+    };
+    campaigns(Run::follower().commits(2).commits(1)).passes();
+    campaigns(Run::follower().commits(2)).fails("its epoch begins at 3");
+
+    let mut test = Fixture::new(QuorumSpec::Majority);
+    test.note(N0, Note::SnapshotLost { index: Index(1) });
+    test.note(N0, Note::Candidate { view: OWN });
+    test.assert_violation(Oracle::Leadership, "has lost its state");
+}
+
+#[test]
+fn a_leader_has_received_whole_promises() {
+    let leads = |run: Run| run.notes(Note::Leading { view: OWN, recovered: Index::ZERO });
+    leads(Run::candidate().gets(chunk(1, 5)).gets(chunk(5, 10))).passes();
+    leads(Run::candidate().gets(chunk(1, 5))).fails("whole promises");
+    leads(Run::candidate().gets(chunk(5, 10))).fails("whole promises");
+}
+
+#[test]
+fn a_leader_serves_from_its_recovery_until_it_steps_down() {
+    Run::elected(1).commits(1).opens().passes();
+    Run::elected(1).opens().fails("recovered range");
+    for run in [|| Run::elected(1), || Run::leader().steps_down(StepDown::NoQuorum), || Run::leader().promises(NEXT)] {
+        run().notes(Note::ReadQueued { index: Index(1) }).fails("open window");
+        run().notes(Note::LeaseRead { index: Index(1) }).fails("open window");
+        run().sends(read_index(1)).fails("open window");
+        run().sends(repair_answer(1, OWN)).fails("open window");
+    }
+    let proposal = || Note::Proposed { view: OWN, index: Index(3), digest: digest(1), recovered: false };
+    Run::leader().commits(1).notes(proposal()).promises(NEXT).notes(proposal()).fails("does not lead");
+    Run::leader().notes(proposal()).fails("its window ends at 2");
+    Run::leader().notes(Note::Installed { index: Index(1), state_hash: 0 }).fails("while it leads");
+}
+
+#[test]
+fn a_grant_and_a_start_bind_for_the_duration_of_a_lease() {
+    let granted = || Run::follower().gets(heartbeat(OLD, 1)).sends(heartbeat_ack(OLD, 1));
+    for (run, cause) in [(granted as fn() -> Run, "after a grant"), (|| Run::started(Index::ZERO), "after its start")] {
+        run().waits(100).promises(NEXT).passes();
+        run().gets(heartbeat(NEXT, 1)).promises(NEXT).passes();
+        run().waits(99).promises(NEXT).fails(cause);
+        run().sends(vote(NEXT, true)).fails(cause);
+        run().notes(Note::PreVoteStarted { view: OWN }).fails(cause);
+        run().gets(PeerMessage::Released { view: view(0, N1) }).promises(NEXT).fails(cause);
+    }
+    granted().promises(view(2, N1)).gets(PeerMessage::Released { view: OLD }).promises(NEXT).passes();
+}
+
+#[test]
+fn a_lease_is_timed_from_the_sending_of_an_acknowledged_round() {
+    let reads = |ack, millis| {
+        let run = Run::leader().waits(50).sends(heartbeat(OWN, 2)).gets(ack);
+        run.waits(millis).notes(Note::LeaseRead { index: Index::ZERO })
+    };
+    reads(heartbeat_ack(OWN, 1), 31).passes();
+    reads(heartbeat_ack(OWN, 1), 32).fails("recent heartbeat");
+    reads(heartbeat_ack(view(1, N0), 2), 1).fails("recent heartbeat");
+}
+
+#[test]
+fn a_read_index_needs_a_round_after_the_request() {
+    let answers = |promised, round| {
+        let run = Run::leader().gets(read_index_ask(promised)).sends(heartbeat(OWN, 2));
+        run.waits(100).gets(heartbeat_ack(OWN, round)).sends(read_index(0))
+    };
+    answers(OLD, 2).passes();
+    answers(OWN, 1).passes();
+    answers(OLD, 1).fails("no quorum has confirmed");
+}
+
+#[test]
+fn a_read_index_covers_what_was_executed_before_the_read() {
+    for confirms in [
+        |test: &mut Fixture, index| test.sends(N0, read_index(index)),
+        |test: &mut Fixture, index| test.note(N0, Note::LeaseRead { index: Index(index) }),
+    ] {
+        let mut test = Fixture::with_leader(N0, N1, 1);
+        test.chooses(1, 1);
+        test.applies(N1, 1, 1, Span::millis(1), 7);
+        test.sends(N1, heartbeat_ack(view(1, N0), 1));
+        test.sends(N1, read_index_ask(view(1, N0)));
+        confirms(&mut test, 1);
+        test.assert_ok();
+        confirms(&mut test, 0);
+        test.assert_violation(Oracle::Read, "confirms read index 0");
+    }
+}
+
+#[test]
+fn a_leader_steps_down_then_hands_over_and_then_hears_its_successor() {
+    let connection = ConnectionId(0);
+    let request = || Input::Client { connection, request: ClientRequest::new(1, Admin::Transfer { to: None }) };
+    let done = || Output::Reply { connection, response: ClientResponse::Done { tag: 1 } };
+    let handed_over = || {
+        let run = Run::leader().steps(Span(1), request()).steps_down(StepDown::Transferred);
+        run.sends(PeerMessage::Transfer { view: OWN })
+    };
+    handed_over().gets(heartbeat(NEXT, 1)).outputs(done()).passes();
+    handed_over().promises(NEXT).outputs(done()).fails("heard of no leader");
+    handed_over().sends(heartbeat(OWN, 2)).fails("does not lead");
+    Run::leader().sends(PeerMessage::Released { view: OWN }).fails("before it has stepped down");
+}
+
+#[test]
+fn a_repair_ends_at_the_bound_of_the_loss_or_a_window_above_a_fresh_answer() {
+    let answered = |answer| Run::started(Index::MAX).gets(answer).commits(1);
+    answered(repair_answer(1, OLD)).commits(2).notes(Note::Whole).sends(chunk(1, 10)).passes();
+    answered(repair_answer(1, OLD)).notes(Note::Whole).fails("must commit up to 2");
+    for stale in [repair_answer(0, OLD), repair_answer(1, view(0, N1))] {
+        answered(stale).commits(2).notes(Note::Whole).fails("before a current leader");
+    }
+    Run::started(Index(1)).commits(1).notes(Note::Whole).passes();
+    Run::started(Index(1)).notes(Note::Whole).fails("must commit up to 1");
+    Run::started(Index(1)).sends(chunk(1, 10)).fails("admits a loss up to 0");
+    Run::leader().sends(repair_answer(1, OWN)).commits(1).sends(repair_answer(1, OWN)).fails("has committed up to 1");
+}
