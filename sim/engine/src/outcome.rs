@@ -167,6 +167,10 @@ counters! {
     BitsFlipped: Fault = "bits_flipped",
     /// Times that all members were told of a view far higher than their own.
     ViewsOutbid: Fault = "views_outbid",
+    /// Leaders that were told of a higher promise.
+    LeadersRejected: Fault = "leaders_rejected",
+    /// Messages that arrived again in a later view or incarnation of their receiver.
+    MessagesEchoed: Fault = "messages_echoed",
     /// Loads of large writes, sent in one burst or at a fixed rate.
     Loads: Fault = "loads",
     /// Members whose links or disk lost capacity.

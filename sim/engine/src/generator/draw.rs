@@ -53,6 +53,8 @@ pub(crate) enum Substream {
     Overload,
     /// Whether clients compete for a lock, an election or a semaphore, and how many clients observe the election.
     Claims,
+    /// Which legal but rare events are common.
+    Buggify = 48,
     /// Whether clients speak etcd's protocol, and which calls they make.
     Etcd = 64,
     /// Whether clients authenticate as users.

@@ -7,6 +7,7 @@
 //! The generator uses `rand_chacha` with one sequence for each seed. `--seed N` reproduces a scenario only within one
 //! git commit, whereas a scenario *file* keeps its meaning permanently.
 
+mod buggify;
 mod changes;
 mod cluster;
 mod combinations;
@@ -364,6 +365,7 @@ fn targeted_faults(rare_draw: &mut Draw, seed: u64, scenario: &mut Scenario) {
         (Substream::Repairs, 12, repairs as fn(&mut Draw, &mut Scenario)),
         (Substream::Handovers, 6, handovers),
         (Substream::ContestedIndex, 40, contested_index),
+        (Substream::Buggify, 4, buggify::buggify),
     ] {
         let mut draw = Draw::substream(seed, substream);
         if draw.one_in(one_in) {
@@ -603,6 +605,8 @@ pub(super) mod tests {
         "order priorities nodes",
         "order slow-link",
         "rerank",
+        "reject leader",
+        "echo ",
         "jump n",
         "set duplicate any>any Accepted ",
         "rot n",

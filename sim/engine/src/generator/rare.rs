@@ -40,7 +40,7 @@ pub(super) fn add_rare_fault(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-fn when(who: NodeSelector, event: EventKind, index: Option<u64>, nth: u32, delay: u64) -> Condition {
+pub(super) fn when(who: NodeSelector, event: EventKind, index: Option<u64>, nth: u32, delay: u64) -> Condition {
     let delay = Span(delay);
     Condition::Event(Trigger { who, event, index, view: None, peer: None, nth, before: false, delay })
 }

@@ -2,9 +2,9 @@
 //! prints and checks its part of that line.
 
 use super::{
-    Scenario, check,
+    MessageKind, Scenario, check,
     fields::Value,
-    parse::{Words, node, span, unknown_word},
+    parse::{Words, kind, node, span, unknown_word},
     plan::Endpoint,
 };
 use iosdb_core::{Index, NodeId, Span};
@@ -156,6 +156,23 @@ impl Argument for Span {
 
     fn check(&self, _: &Scenario, _: bool) -> Result<(), String> {
         check::time(*self)
+    }
+}
+
+/// A kind of message between members.
+impl Argument for MessageKind {
+    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+        kind(rest.next("a kind of message")?)
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, " {self}")
+    }
+
+    fn check(&self, _: &Scenario, _: bool) -> Result<(), String> {
+        check::require(!matches!(self, Self::Request | Self::Response), || {
+            format!("{self} is no message between members")
+        })
     }
 }
 

@@ -66,6 +66,8 @@ at 20ms inspect n2
 at 20ms miscount leader for=7ms
 at 20ms flip leader
 at 20ms outbid 65534
+at 20ms reject leader
+at 20ms echo Promise
 at 21ms change leader quorum=fixed:2 window=4 lease=300ms/500ppm
 at 22ms change n1 lease=off
 at 22ms change n1 window=3 level=2

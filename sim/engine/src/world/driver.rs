@@ -404,6 +404,9 @@ impl World {
         if self.listener.is_some() {
             self.trace_sent(message_id, (from.0, to.0), subject, arrivals, message.to_string());
         }
+        if self.echoes.contains_key(&(subject.kind, to)) {
+            self.echo((from, to), subject.kind, message_id, &message);
+        }
         if let Some(bits) = arrivals.damage {
             self.network.arrived(from.0, to.0);
             self.check_damaged_frame(&message, bits);

@@ -161,6 +161,7 @@ pub struct World {
     network: Network,
     /// Items held on clogged links, in order of arrival.
     clogged_items: Vec<((u8, u8), Scheduled)>,
+    echoes: faults::echoes::Echoes,
     plan: Plan,
     processes: Vec<Process>,
     clients: Vec<SimClient>,
@@ -313,6 +314,7 @@ impl World {
         self.queue.clear();
         self.network.reset(scenario);
         self.clogged_items.clear();
+        self.echoes.clear();
         self.plan.reset(&scenario.plan, self.recording);
         self.clients.clear();
         self.connections.clear();

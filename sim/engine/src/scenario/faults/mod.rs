@@ -12,7 +12,7 @@ pub use arguments::{Blocked, Component, Damage, Power, Ppm, Rate, RotPart, Round
 pub use changes::{Retry, Settings};
 
 use super::{
-    ClientId, Endpoint, FaultDuration, Operation, Scenario, Target,
+    ClientId, Endpoint, FaultDuration, MessageKind, Operation, Scenario, Target,
     argument::Argument,
     check, line,
     parse::{Words, unknown_word},
@@ -164,6 +164,12 @@ faults! {
     "flip" Flip { node: Target }
     /// All nodes learn of a view with this round, so that the next leaders have views above it.
     "outbid" Outbid { round: Round }
+    /// A leader is rejected, as by a peer that has promised a higher view in memory. If a quorum follows the leader, it
+    /// moves to a view above that one, and keeps its requests.
+    "reject" Reject { node: Target }
+    /// From now on, members get old messages of this kind again, once they have restarted or promised another view. The
+    /// copies arrive just before new messages of the kind, so when the member is likely to wait for one.
+    "echo" Echo { kind: MessageKind }
     /// An operator requests a configuration change at a node. Only a leader accepts it, and only if no other change is
     /// in progress.
     "change" Change { node: Target, settings: Settings }

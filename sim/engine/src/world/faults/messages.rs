@@ -1,10 +1,10 @@
-//! Faults in the content of messages between members: a member reports wrong hashes of its state (`Miscount`), or all
-//! members hear of a view with a very high round number (`Outbid`).
+//! Faults in the content of messages between members: a member reports wrong hashes of its state (`Miscount`), all
+//! members hear of a view with a very high round number (`Outbid`), or a leader hears of a higher promise (`Reject`).
 
 use super::{Fault, Occurrence};
 use crate::{
     outcome::Counter,
-    scenario::faults::{Miscount, Outbid},
+    scenario::faults::{Miscount, Outbid, Reject},
     world::{World, trace_event::FaultText},
 };
 use iosdb_core::{Input, NodeId, View, message::PeerMessage};
@@ -63,6 +63,25 @@ impl Fault for Outbid {
             }
         }
         world.outcome.counters.count(Counter::ViewsOutbid);
+        true
+    }
+}
+
+impl Fault for Reject {
+    fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
+        let (node, members) = (occurrence.node(), world.ghost().last_members().to_vec());
+        let process = &world.processes[usize::from(node.0)];
+        let is_linked = |peer: &&NodeId| process.links[usize::from(peer.0)].is_some();
+        let peer = members.iter().find(is_linked);
+        let (Some(view), Some(&from), false) = (process.leading, peer, process.paused) else { return false };
+        let promised = View { round: view.round + 1, node: from };
+        world.outcome.counters.count(Counter::LeadersRejected);
+        world.describe(node, || FaultText {
+            label: "rejected",
+            trace: format!("hears of a promise of {promised}"),
+            story: format!("{node} hears that {from} has promised {promised}."),
+        });
+        world.step_node(node, Input::Peer { from, message: PeerMessage::Reject { view, promised } }, None);
         true
     }
 }

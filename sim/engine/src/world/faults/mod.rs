@@ -7,6 +7,7 @@ mod changes;
 mod clients;
 mod clocks;
 mod disks;
+pub(super) mod echoes;
 mod links;
 mod load;
 mod machines;
@@ -96,6 +97,8 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
         Action::Miscount(fault) => fault,
         Action::Flip(fault) => fault,
         Action::Outbid(fault) => fault,
+        Action::Reject(fault) => fault,
+        Action::Echo(fault) => fault,
         Action::Change(fault) => fault,
         Action::Replace(fault) => fault,
         Action::Members(fault) => fault,

@@ -1,0 +1,137 @@
+//! Makes legal but rare events common, as FoundationDB's buggify does: timeouts, refusals, new views and very late
+//! messages. Each is switched on for a whole run, and aimed at moments when something is in progress.
+//!
+//! The core has no hook for this. Each event is a line of the scenario, so the shrinker can remove it.
+
+use super::{draw::Draw, rare::when};
+use crate::scenario::{
+    Action, ClientId, Condition, Delivery, EventKind, Line, MessageKind, NodeSelector, Override, Scenario, Target,
+    faults::{Blocked, Disconnect, Echo, FillDisk, Pause, Reject, Transfer},
+};
+use EventKind::{Receives, Sends};
+use MessageKind as Kind;
+use iosdb_core::{Span, Time};
+
+/// The events after which a member waits for something, each with about how often it occurs in a run.
+const MOMENTS: &[(EventKind, u64)] = &[
+    (EventKind::Stands, 4),
+    (EventKind::Leads, 4),
+    (EventKind::OpensWindow, 4),
+    (EventKind::Proposes, 128),
+    (EventKind::NotesRead, 32),
+    (EventKind::ConfirmsQuorumRead, 16),
+    (EventKind::Fetches, 8),
+    (EventKind::Repairs, 2),
+    (EventKind::BeginsSnapshot, 8),
+    (EventKind::ReceivesSnapshot, 2),
+    (EventKind::Enters, 8),
+    (Receives(Kind::Request), 256),
+    (Receives(Kind::Delegate), 32),
+    (Receives(Kind::SnapshotAck), 8),
+    (Receives(Kind::Transfer), 2),
+    (Receives(Kind::ReadIndexAsk), 16),
+    (Sends(Kind::Forward), 32),
+    (Sends(Kind::ReadIndexAsk), 16),
+];
+
+/// The messages that a member waits for.
+const ANSWERS: &[Kind] = &[
+    Kind::PreVoteReply,
+    Kind::Promise,
+    Kind::Batches,
+    Kind::Accepted,
+    Kind::Missing,
+    Kind::Chosen,
+    Kind::HeartbeatAck,
+    Kind::Entries,
+    Kind::Forwarded,
+    Kind::HighWater,
+    Kind::ReadIndex,
+    Kind::SnapshotOffer,
+    Kind::SnapshotChunk,
+];
+
+/// The messages that make a member act.
+const REQUESTS: &[Kind] = &[
+    Kind::Prepare,
+    Kind::Reject,
+    Kind::Accept,
+    Kind::Delegate,
+    Kind::Heartbeat,
+    Kind::Forward,
+    Kind::ReadIndexAsk,
+    Kind::SnapshotAsk,
+    Kind::SnapshotAck,
+    Kind::Standing,
+];
+
+pub(super) fn buggify(draw: &mut Draw, scenario: &mut Scenario) {
+    for add_events in [timeouts, refusals, new_views, late_messages] {
+        if draw.coin() {
+            add_events(draw, scenario);
+        }
+    }
+}
+
+/// A member sleeps until its timers are due, or an answer comes about when its receiver gives up.
+fn timeouts(draw: &mut Draw, scenario: &mut Scenario) {
+    at_moments(draw, scenario, 3, |draw, scenario| {
+        Pause { node: Target::It, fault_duration: Some(timeout(draw, scenario)).into() }.into()
+    });
+    for _ in 0..draw.range(2, 12) {
+        let kind = if draw.one_in(4) { Kind::Response } else { *draw.pick(ANSWERS) };
+        let (nth, effect) = (Some(draw.log_uniform(1, 32) as u32), Delivery::Delay(timeout(draw, scenario)));
+        add_override(scenario, kind, nth, effect);
+    }
+}
+
+/// A disk refuses writes, so that its member refuses requests, snapshots and handovers. Or a client hangs up.
+fn refusals(draw: &mut Draw, scenario: &mut Scenario) {
+    at_moments(draw, scenario, 8, |draw, scenario| {
+        if draw.one_in(3) {
+            return Disconnect { client: ClientId(draw.range(0, u64::from(scenario.cluster.clients) - 1) as u8) }
+                .into();
+        }
+        let fault_duration = Some(Span(timeout(draw, scenario).0 / 4)).into();
+        FillDisk { node: Target::It, blocked: Blocked(draw.coin()), fault_duration }.into()
+    });
+}
+
+fn new_views(draw: &mut Draw, scenario: &mut Scenario) {
+    at_moments(draw, scenario, 16, |draw, _| match draw.coin() {
+        true => Reject { node: Target::Leader }.into(),
+        false => Transfer { node: Target::Leader, to: None }.into(),
+    });
+}
+
+fn late_messages(draw: &mut Draw, scenario: &mut Scenario) {
+    for &kind in ANSWERS.iter().chain(REQUESTS).filter(|_| draw.coin()) {
+        scenario.plan.push(Line { condition: Condition::At(Time::ZERO), action: Echo { kind }.into() });
+    }
+    // These do harm while no other handover is under way, so an echo would come at the wrong time.
+    for kind in [Kind::Transfer, Kind::Released] {
+        let effect = Delivery::Duplicate(timeout(draw, scenario));
+        add_override(scenario, kind, None, effect);
+    }
+}
+
+/// Plans up to `count_max` actions, each within a message delay after one of the [`MOMENTS`].
+fn at_moments(draw: &mut Draw, scenario: &mut Scenario, count_max: u64, action: fn(&mut Draw, &Scenario) -> Action) {
+    for _ in 0..draw.range(count_max / 2, count_max) {
+        let (event, occurrences) = *draw.pick(MOMENTS);
+        let (nth, delay) = (draw.range(1, occurrences), draw.log_uniform_nanos(1_000, scenario.network.delay.1.0));
+        let condition = when(NodeSelector::Any, event, None, nth as u32, delay);
+        scenario.plan.push(Line { condition, action: action(draw, scenario) });
+    }
+}
+
+/// A time between the shortest and the longest that a member waits for an answer.
+fn timeout(draw: &mut Draw, scenario: &Scenario) -> Span {
+    let options = &scenario.cluster.options;
+    Span(draw.log_uniform_nanos(options.heartbeat.0, options.election_timeout.0 * 2))
+}
+
+fn add_override(scenario: &mut Scenario, kind: Kind, nth: Option<u32>, effect: Delivery) {
+    let kind = Some(kind);
+    scenario.overrides.push(Override::Message { from: None, to: None, kind, view: None, index: None, nth, effect });
+}

@@ -1,0 +1,85 @@
+//! Very late copies of messages between members.
+//!
+//! A copy with a random delay nearly always finds its receiver idle. These copies arrive when a new message of their
+//! kind is on its way. A *period* of the receiver ends with a restart or a promise. Both kept and echoed are the first,
+//! second, fourth and so on of a period's messages, so copies meet rounds and requests that have the same numbers.
+
+use super::{Fault, Occurrence};
+use crate::{
+    oracles::Kind,
+    outcome::Counter,
+    scenario::{MessageKind, faults::Echo},
+    world::{
+        Phase, World,
+        event_queue::Class,
+        scheduled::{IncarnationNumber, Scheduled},
+        trace_event::{FaultText, MessageId},
+    },
+};
+use iosdb_core::{NodeId, Time, View, message::PeerMessage};
+use std::collections::BTreeMap;
+
+/// The kept messages, by kind and receiver. Only kinds that are echoed have entries.
+pub type Echoes = BTreeMap<(MessageKind, NodeId), Kept>;
+
+#[derive(Default)]
+pub struct Kept {
+    period: (IncarnationNumber, View),
+    /// The number of messages in this period.
+    count: u32,
+    messages: Vec<Original>,
+}
+
+#[derive(Clone)]
+struct Original {
+    /// Its position among the messages of its period, from 1.
+    nth: u32,
+    sent_at: Time,
+    from: NodeId,
+    message_id: MessageId,
+    message: PeerMessage,
+}
+
+/// How many copies precede one new message.
+const COPIES_MAX: usize = 4;
+
+impl Fault for Echo {
+    fn begin(&self, world: &mut World, _: Occurrence) -> bool {
+        world.processes.iter().for_each(|process| _ = world.echoes.entry((self.kind, process.id)).or_default());
+        true
+    }
+}
+
+impl World {
+    /// Called for a message of a kind that is echoed, before its arrival is scheduled.
+    #[cold]
+    pub(in crate::world) fn echo(
+        &mut self,
+        (from, to): (NodeId, NodeId),
+        kind: MessageKind,
+        message_id: MessageId,
+        message: &PeerMessage,
+    ) {
+        let (now, period) = (self.now(), (self.processes[usize::from(to.0)].incarnation, self.ghost().promised(to)));
+        let kept = self.echoes.entry((kind, to)).or_default();
+        let nth = if kept.period == period { kept.count + 1 } else { 1 };
+        (kept.period, kept.count) = (period, nth);
+        if !nth.is_power_of_two() || self.phase != Phase::Safety {
+            return;
+        }
+        let copies: Vec<_> =
+            kept.messages.iter().rev().filter(|old| old.nth == nth).take(COPIES_MAX).cloned().collect();
+        kept.messages.push(Original { nth, sent_at: now, from, message_id, message: message.clone() });
+        for Original { sent_at, from, message_id, message, .. } in copies {
+            self.outcome.counters.count(Counter::MessagesEchoed);
+            self.emit(Kind::Disturbed(to));
+            self.describe(to, || FaultText {
+                label: "echo",
+                trace: format!("gets a copy of {message}, which {from} sent at {sent_at}"),
+                story: format!("{to} gets a copy of the {kind} that {from} sent at {sent_at}."),
+            });
+            self.network.requeued(from.0, to.0);
+            self.queue.put(now, Class::Ready, Scheduled::Deliver { from, to, message_id, message });
+        }
+    }
+}
