@@ -59,6 +59,7 @@ mod replica;
 pub mod rights;
 mod send_window;
 pub mod service;
+pub mod silence;
 mod text;
 mod time;
 pub mod units;

@@ -11,7 +11,6 @@
 
 pub mod advice;
 mod join;
-mod silence;
 
 pub use join::{JoinError, roster_at, roster_to_join};
 
@@ -27,10 +26,10 @@ use iosdb_config::{ClusterFile, ConfigError, Replace};
 use iosdb_core::{
     Configuration, ConfigurationError, Edit, NodeId, NodeSet, Span,
     message::{Role, Status},
+    silence::{NotSilent, Observation, Silence},
 };
 use iosdb_net::clock::Clock;
 use iosdb_server::{Directory, DirectoryError, ServerConfig, ServerError};
-use silence::{NotSilent, Observation, Silence};
 use std::{
     path::{Path, PathBuf},
     time::Duration,
@@ -230,4 +229,27 @@ impl WaitLog {
 #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
 fn pause(length: Span) {
     std::thread::sleep(Duration::from_nanos(length.0));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Observation::*, *};
+    use crate::sample::member;
+    use iosdb_core::ClusterId;
+
+    #[test]
+    fn silence_needs_a_quorum_of_other_voters() {
+        let table = |id| format!("[[member]]\nid = {id}\npeer = \"h{id}:1\"\nclient = \"h{id}:2\"\n");
+        let file = ClusterFile::parse("", &[0, 1, 2].map(table).concat()).unwrap();
+        let observe = |change: fn(&mut Status)| {
+            let sample = member(0, |_| ()).answer.unwrap().status;
+            let mut all = [0, 1, 2].map(NodeId).map(|node| Status { node, reachable: vec![node], ..sample.clone() });
+            change(&mut all[1]);
+            Observation::of(&all[2], all.iter(), file.configuration.quorums())
+        };
+        assert_eq!(observe(|_| ()), Silent);
+        assert_eq!(observe(|other| other.reachable.push(NodeId(2))), ConnectedTo(NodeId(1)));
+        assert_eq!(observe(|other| other.cluster = Some(ClusterId(8))), NoQuorum);
+        assert_eq!(observe(|other| other.role = Role::Learner), NoQuorum);
+    }
 }

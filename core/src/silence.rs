@@ -5,9 +5,11 @@
 //! by a partition. So the new disk polls the other members, and counts only the period during which its polls have
 //! shown silence without interruption. The true silence can be longer.
 
-use iosdb_core::{
-    NodeId, NodeSet, QuorumSystem, Span, Time,
+use crate::{
+    ids::{NodeId, NodeSet},
     message::{Role, Status},
+    quorum::QuorumSystem,
+    time::{Span, Time},
 };
 
 /// The timer restarts if two observations are further apart than this, for example after this machine was suspended.
@@ -52,7 +54,7 @@ pub enum NotSilent {
     TooShort(Span),
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub struct Silence {
     /// The times of the first and the latest observation in the current unbroken series of [`Observation::Silent`].
     silent_period: Option<(Time, Time)>,
@@ -78,9 +80,6 @@ impl Silence {
 #[cfg(test)]
 mod tests {
     use super::{Observation::*, *};
-    use crate::sample::member;
-    use iosdb_config::ClusterFile;
-    use iosdb_core::ClusterId;
 
     /// Makes one observation at each of `seconds`, and returns the first second at which the silence has lasted a
     /// minute.
@@ -98,21 +97,5 @@ mod tests {
             assert_eq!(expires_at(0..200, |at| if at == 59 { interruption } else { Silent }), Some(120));
         }
         assert_eq!(expires_at((0..10).chain(100..200), |_| Silent), Some(160));
-    }
-
-    #[test]
-    fn silence_needs_a_quorum_of_other_voters() {
-        let table = |id| format!("[[member]]\nid = {id}\npeer = \"h{id}:1\"\nclient = \"h{id}:2\"\n");
-        let file = ClusterFile::parse("", &[0, 1, 2].map(table).concat()).unwrap();
-        let observe = |change: fn(&mut Status)| {
-            let sample = member(0, |_| ()).answer.unwrap().status;
-            let mut all = [0, 1, 2].map(NodeId).map(|node| Status { node, reachable: vec![node], ..sample.clone() });
-            change(&mut all[1]);
-            Observation::of(&all[2], all.iter(), file.configuration.quorums())
-        };
-        assert_eq!(observe(|_| ()), Silent);
-        assert_eq!(observe(|other| other.reachable.push(NodeId(2))), ConnectedTo(NodeId(1)));
-        assert_eq!(observe(|other| other.cluster = Some(ClusterId(8))), NoQuorum);
-        assert_eq!(observe(|other| other.role = Role::Learner), NoQuorum);
     }
 }
