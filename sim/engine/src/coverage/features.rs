@@ -48,7 +48,8 @@ const FEATURES: &[Feature] = &[
     counted("client_faults", &[Counter::ClientDisconnects, Counter::ClientCrashes, Counter::ClientCloses]),
     // What operators do and choose.
     counted("handovers", &[Counter::Transfers]),
-    marked("member_changes", &[Mark::MemberLeft, Mark::NewDiskVotes]),
+    marked("member_changes", &[Mark::MembersChanged]),
+    marked("automatic_replacement", &[Mark::ReplacedAutomatically]),
     marked("undo", &[Mark::UndoApplied]),
     marked("restore", &[Mark::RestoredStart]),
     counted("leader_leases", &[Counter::LeaseReads]),

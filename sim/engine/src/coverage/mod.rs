@@ -150,6 +150,8 @@ marks! {
     BackupCopied = "backup_copied",
     /// The replacement for a lost disk enters an epoch in which it votes.
     NewDiskVotes = "new_disk_votes",
+    /// A new disk has asked for the vote itself, and has got it.
+    ReplacedAutomatically = "replaced_automatically",
     /// A cluster is rebuilt from only some of its disks, which include a phase 1 quorum.
     Rebuilt = "rebuilt",
     /// A cluster is rebuilt from too few disks, after an operator has accepted the loss of writes.
@@ -166,6 +168,8 @@ marks! {
     ArchiveLateSegment = "archive_late_segment",
     /// The members keep no journal in a drill (a scripted test on a separate small cluster).
     WithoutPersistence = "without_persistence",
+    /// A member enters an epoch that has other members than the first.
+    MembersChanged = "members_changed",
     /// A member that was removed stops.
     MemberLeft = "member_left",
     /// All initial disks of a cluster of several members have been replaced or removed.

@@ -55,6 +55,8 @@ pub(crate) enum Substream {
     Claims,
     /// Which legal but rare events are common.
     Buggify = 48,
+    /// What operators do.
+    Operators = 56,
     /// Whether clients speak etcd's protocol, and which calls they make.
     Etcd = 64,
     /// Whether clients authenticate as users.

@@ -20,6 +20,7 @@ mod handovers;
 mod limits;
 mod links;
 mod lowered_limits;
+mod operators;
 mod overload;
 mod points;
 mod random_requests;
@@ -148,6 +149,7 @@ fn swarm_or_overload(draw: &mut Draw, seed: u64) -> Scenario {
         lowered_limits::lower_limits(&mut substream, &mut scenario);
     }
     users::add_users(&mut Draw::substream(seed, Substream::Users), &mut scenario);
+    operators::add_operators(&mut scenario);
     limit_reach(&mut Draw::substream(seed, Substream::Reach), &mut scenario);
     scenario
 }
@@ -635,6 +637,7 @@ pub(super) mod tests {
         "reconfigure until=",
         "lease=off",
         "replace n",
+        "replace auto",
         "upgrades=on",
         "wall_clocks=on",
         "capacities=on",

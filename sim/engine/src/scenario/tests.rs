@@ -72,6 +72,7 @@ at 21ms change leader quorum=fixed:2 window=4 lease=300ms/500ppm
 at 22ms change n1 lease=off
 at 22ms change n1 window=3 level=2
 at 23ms replace n0 for=10ms times=3 gap=10ms
+at 23ms replace auto n1 200ms
 at 24ms members n0 n2 for=1ms times=3 gap=10ms
 at 25ms reconfigure until=2 every=10ms window=3
 at 20ms slow n3 disk 40ms for=2s

@@ -40,6 +40,12 @@ impl World {
                 let node = self.processes[usize::from(id.0)].node.as_ref();
                 let votes = node.is_some_and(|node| node.status().role != Role::Learner);
                 sometimes!(self.outcome, NewDiskVotes, votes && self.has_joined(id));
+                let initial = self.scenario.cluster.initial_members();
+                sometimes!(
+                    self.outcome,
+                    MembersChanged,
+                    node.is_some_and(|it| it.configuration().members() != initial)
+                );
                 let mut statuses = self.processes.iter().filter_map(|process| Some(process.node.as_ref()?.status()));
                 let is_repairing =
                     |status: Status| status.log_incomplete || status.unknown > 0 || has_lost_state(&status);

@@ -75,6 +75,7 @@ impl World {
             }
             Scheduled::Line { line, it: triggering_node } => self.run_plan_line(line, triggering_node),
             Scheduled::Backup { node, request } => self.send_backup_request(node, *request),
+            Scheduled::NewDiskPoll { node } => self.poll_for_new_disk(node),
             Scheduled::Start { node, incarnation } => self.restart_after_downtime(node, incarnation),
             Scheduled::Fault { occurrence, begins } => self.begin_or_end_fault(occurrence, begins),
             Scheduled::Request { .. }

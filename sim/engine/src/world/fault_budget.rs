@@ -36,6 +36,9 @@
 //!    lost earlier. An empty disk may join in place of the lost one. The new disk votes only in a later epoch, and by
 //!    then that disk holds everything from before that epoch.
 //!
+//!    If all machines are stable, a member may be *suspended* for an automatic replacement: it is not stable until the
+//!    faults end. The others must satisfy rule 2 without it.
+//!
 //! 5. *A disk may lie only if an honest disk keeps the data.* If a disk reports false syncs and then loses data, nobody
 //!    can detect the loss. Therefore every phase 1 quorum must share with every phase 2 quorum a member whose disk
 //!    never lied: that member still has every acceptance and every promise that lying disks forgot. Because a loss
@@ -106,6 +109,7 @@ pub struct FaultBudget {
     stable_members: NodeSet,
     /// The machines that the scenario declares stable, whether or not they are members. By default, all machines.
     stable_machines: NodeSet,
+    suspended: NodeSet,
     /// Nodes with a damaged disk that is not repaired.
     damaged: NodeSet,
     /// Nodes whose disk was damaged after their latest start. They have not detected the damage yet.
@@ -218,6 +222,7 @@ impl FaultBudget {
     /// Records that a removed member has stopped.
     pub fn record_removal(&mut self, id: NodeId) {
         self.stable_members.remove(id);
+        self.suspended.remove(id);
         self.configurations.retain(|configuration| !configuration.members().contains(&id));
     }
 
@@ -353,12 +358,27 @@ impl FaultBudget {
 
     /// Whether rule 4 allows this disk to be wiped.
     pub fn may_wipe(&self, id: NodeId, bootstrapped: bool) -> bool {
-        self.allows_excess_damage || bootstrapped && !self.stable_members.contains(id)
+        self.allows_excess_damage || bootstrapped && !self.stable_members.union(self.suspended).contains(id)
+    }
+
+    /// Suspends a member, and returns true, if rule 4 allows that.
+    pub fn suspend(&mut self, id: NodeId) -> bool {
+        let is_allowed = self.stable_machines.len() == self.disks.len() && self.has_clean_quorum_without(id);
+        if is_allowed {
+            self.stable_members.remove(id);
+            self.suspended.insert(id);
+        }
+        is_allowed
+    }
+
+    pub fn end_suspensions(&mut self) {
+        self.stable_members = self.stable_members.union(std::mem::take(&mut self.suspended));
     }
 
     /// Records that an empty disk joins the cluster. The disk counts as damaged until its log and state are complete.
     pub fn record_join(&mut self, id: NodeId) {
-        self.stable_members = self.stable_members.with(id).intersection(self.stable_machines);
+        self.stable_members =
+            self.stable_members.with(id).intersection(self.stable_machines).difference(self.suspended);
         self.disks[usize::from(id.0)] = DiskState::default();
         self.mark_damaged(id);
     }

@@ -77,6 +77,7 @@ impl World {
     }
 
     fn heal(&mut self) {
+        self.budget.end_suspensions();
         self.mark_healing();
         self.phase_start = self.progress();
         self.plan.clear();
@@ -133,9 +134,13 @@ impl World {
     /// Whether a running stable member has a durable promise. Members promise views only after the bootstrap, and after
     /// a restart only such a promise proves that the bootstrap was complete.
     pub(super) fn is_bootstrapped(&self) -> bool {
+        self.is_bootstrapped_at(self.budget.stable_members())
+    }
+
+    pub(super) fn is_bootstrapped_at(&self, members: NodeSet) -> bool {
         let Some(ghost) = &self.ghost else { return false };
         let is_running = |id: NodeId| self.processes[usize::from(id.0)].is_running();
-        self.budget.stable_members().iter().any(|id| is_running(id) && ghost.has_durable_promise(id))
+        members.iter().any(|id| is_running(id) && ghost.has_durable_promise(id))
     }
 
     fn heal_nodes(&mut self, nodes: NodeSet) {

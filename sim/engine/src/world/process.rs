@@ -4,6 +4,7 @@ use super::{
     clock::Clock,
     disk::SimDisk,
     event_queue::Handle,
+    faults::NewDisk,
     lying_disk::DiskVersion,
     scheduled::{IncarnationNumber, Scheduled},
 };
@@ -72,6 +73,7 @@ pub struct Process {
     pub disk_version: DiskVersion,
     /// Whether the machine is a spare: its disk is not formatted yet, or its member was removed and has stopped.
     pub is_spare: bool,
+    pub new_disk: Option<NewDisk>,
 }
 
 /// The effects of faults on a member's machine. Crashes and pauses of the node are not included.
@@ -125,6 +127,7 @@ impl Process {
             copied_in: None,
             disk_version: DiskVersion::Current,
             is_spare: false,
+            new_disk: None,
         }
     }
 

@@ -91,7 +91,11 @@ impl World {
         // Only disks that can vote count towards the quorum. During the faults, a stable member might not know of the
         // bootstrap yet, or might have a new disk that cannot vote yet.
         let voters = match self.phase {
-            Phase::Safety if self.plan_has_action(|it| matches!(it, Action::Members(_) | Action::Replace(_))) => {
+            Phase::Safety
+                if self.plan_has_action(|it| {
+                    matches!(it, Action::Members(_) | Action::Replace(_) | Action::AutoReplace(_))
+                }) =>
+            {
                 NodeSet::EMPTY
             }
             Phase::Safety => readable,

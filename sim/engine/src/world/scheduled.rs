@@ -129,6 +129,8 @@ pub enum Scheduled {
     FinalOperation { client: u8 },
     /// An operator asks for the next part of a backup.
     Backup { node: NodeId, request: Box<ClientRequest> },
+    /// A new disk asks the other members whether they hear the disk that it replaces.
+    NewDiskPoll { node: NodeId },
     /// A line of the fault plan is executed.
     Line {
         /// The line's position in the plan.
@@ -176,6 +178,7 @@ impl Scheduled {
             Scheduled::StoreRequest { client } => (23, u64::from(client.0), u64::from(client.1)),
             Scheduled::Etcd(step) => (64, step.fingerprint(), 0),
             Scheduled::Backup { node, .. } => (24, u64::from(node.0), 0),
+            Scheduled::NewDiskPoll { node } => (48, u64::from(node.0), 0),
             Scheduled::LaneSignal(signal) => (26, u64::from(signal.lane.0.0), u64::from(signal.lane.1.0)),
             Scheduled::Processed { node } => (25, u64::from(node.0.0), 0),
             Scheduled::FinalOperation { client } => (17, u64::from(*client), 0),

@@ -7,6 +7,7 @@
 //! - a leader has been elected and may propose batches,
 //! - all stable members have the same commit index and have executed everything up to it,
 //! - all stable members have entered the last epoch, except for removed members, which have stopped,
+//! - every new disk that replaces a stable member automatically has got the vote,
 //! - no stable member has an incomplete log or an unreadable record, and
 //! - every session and lease has expired, unless its time to live is too long for the phase (see `EXPIRY_FACTOR`).
 //!
@@ -72,6 +73,7 @@ impl World {
             // Do not wait for login tokens to expire, which takes minutes.
             let has_only_tokens = self.scenario.workload.users && node.service().usage().leases == 0;
             let has_leases = node.service().next_expiry().is_some() && !has_only_tokens;
+            let awaits_vote = self.processes[usize::from(id.0)].new_disk.is_some();
             let why = if !is_cut_off && log_incomplete && node.votes() {
                 "has an incomplete log".to_string()
             } else if !is_cut_off && unknown > 0 {
@@ -82,6 +84,8 @@ impl World {
                 format!("is in epoch {} of {last_epoch}", node.epoch())
             } else if is_leader_stable && self.ghost.as_ref().is_some_and(|ghost| ghost.is_removed(id)) {
                 "was removed, and still runs".to_string()
+            } else if is_leader_stable && awaits_vote && node.configuration().members().contains(&id) {
+                "has not got the vote of its old disk".to_string()
             } else if is_leader_stable && commit_index != reference_index {
                 format!("has commit index {commit_index}, but another member has {reference_index}")
             } else if is_leader_stable && sessions > 0 && self.must_expire(node.configuration().session_ttl()) {

@@ -120,7 +120,7 @@ impl Scenario {
             Action::Change(Change { settings, .. }) | Action::Reconfigure(Reconfigure { settings, .. }) => {
                 Some(settings.applied_to(&self.cluster))
             }
-            Action::Replace(_) | Action::Members(_) => Some(self.cluster.configuration()),
+            Action::Replace(_) | Action::AutoReplace(_) | Action::Members(_) => Some(self.cluster.configuration()),
             _ => None,
         });
         [self.cluster.configuration()].into_iter().chain(changes).collect()

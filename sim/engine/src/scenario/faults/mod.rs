@@ -176,6 +176,8 @@ faults! {
     /// The machine loses power and all data on its disk. An empty disk joins the cluster instead. At each repetition of
     /// the fault, an operator asks the leader to promote the new disk to voter.
     "replace" Replace { node: NodeId, fault_duration: FaultDuration }
+    /// Like `replace`, but the new disk asks for the vote itself, once the old disk has been silent for `after`.
+    "replace auto" AutoReplace { node: NodeId, after: Span }
     /// An operator moves the membership towards this set of machines, by one step at each repetition of the fault:
     /// spare machines join with empty disks, a leader that is to be removed hands over its leadership, and the change
     /// is requested. A change is requested only if the stable members would still form a quorum for each phase.

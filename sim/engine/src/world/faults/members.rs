@@ -76,7 +76,7 @@ impl World {
 
     /// Gives a machine an empty disk, so that the machine joins the running cluster. Returns false if no running member
     /// is bootstrapped.
-    fn join(&mut self, id: NodeId) -> bool {
+    pub(super) fn join(&mut self, id: NodeId) -> bool {
         let bootstrapped = self.processes.iter().find_map(|process| process.node.as_ref()?.roster().bootstrapped);
         let Some(bootstrapped) = bootstrapped else { return false };
         if !self.crash(id, true, Some(JOIN_DELAY)) {

@@ -14,6 +14,9 @@ mod machines;
 mod members;
 mod messages;
 mod operators;
+mod replacement;
+
+pub(super) use replacement::NewDisk;
 
 use super::{
     Phase, World,
@@ -101,6 +104,7 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
         Action::Echo(fault) => fault,
         Action::Change(fault) => fault,
         Action::Replace(fault) => fault,
+        Action::AutoReplace(fault) => fault,
         Action::Members(fault) => fault,
         Action::Reconfigure(fault) => fault,
         Action::Load(fault) => fault,

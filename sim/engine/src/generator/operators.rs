@@ -1,0 +1,42 @@
+//! What operators do to a cluster, by design or by mistake. Each part is drawn for any kind of scenario, and
+//! independently of the other parts.
+
+use super::{
+    combinations::add,
+    draw::{Draw, Substream},
+    rare::has_long_timeouts,
+};
+use crate::scenario::{Scenario, faults::AutoReplace};
+use iosdb_core::Span;
+
+pub(super) fn add_operators(scenario: &mut Scenario) {
+    let draw = &mut Draw::substream(scenario.seed, Substream::Operators);
+    if draw.coin() && !has_long_timeouts(scenario) {
+        lose_disk(draw, scenario);
+    }
+}
+
+/// A time at which a cluster usually has had its first leader.
+fn time_after_start(draw: &mut Draw, scenario: &Scenario) -> u64 {
+    let run = scenario.run.0;
+    draw.uniform_nanos((2 * scenario.cluster.options.election_timeout.0).min(run / 2), run * 8 / 10)
+}
+
+fn lose_disk(draw: &mut Draw, scenario: &mut Scenario) {
+    let (at, timeout) = (time_after_start(draw, scenario), scenario.cluster.options.election_timeout.0);
+    let (stable, configurations) =
+        (scenario.stable_members(), scenario.configurations().expect("the changes are valid"));
+    let mut expendable = scenario.cluster.initial_members();
+    expendable.retain(|id| {
+        let has_quorums_without = |it: &iosdb_core::QuorumSystem| {
+            it.has_phase1_quorum(it.members().without(*id)) && it.has_phase2_quorum(it.members().without(*id))
+        };
+        (stable.len() == usize::from(scenario.cluster.nodes) || !stable.contains(id))
+            && configurations.iter().all(|it| has_quorums_without(it.quorums()))
+    });
+    if expendable.is_empty() {
+        return;
+    }
+    let node = *draw.pick(&expendable);
+    add(scenario, at, AutoReplace { node, after: Span(draw.log_uniform_nanos(timeout / 8, timeout * 4)) });
+}
