@@ -42,6 +42,7 @@ const FEATURES: &[Feature] = &[
     counted("disk_errors", &[Counter::DiskErrors, Counter::DiskFullErrors]),
     counted("rot", &[Counter::RotBody, Counter::RotSlot, Counter::RotSnapshot, Counter::RotSegment]),
     counted("rollbacks", &[Counter::SyncsForgotten, Counter::OldCopiesDetectable, Counter::OldCopiesUndetectable]),
+    marked("clones", &[Mark::CloneStopped]),
     counted("memory_faults", &[Counter::BitsFlipped, Counter::WrongStateHashes]),
     counted("clock_drift", &[Counter::ClocksSkewed]),
     counted("clock_jumps", &[Counter::ClockJumpsForward, Counter::ClockJumpsBackward]),

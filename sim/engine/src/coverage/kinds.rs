@@ -50,13 +50,13 @@ macro_rules! kinds {
 
 kinds! {
     // `Survey` is not a goal: only the real runtime sends it, and the simulator does not run that code.
-    // Challenges, the refusals that follow them, and forks occur only in the drill with copies.
+    // Forks occur only in the drill with copies.
     PeerMessage {
         Hello Refused PreVote PreVoteReply Prepare Promise Reject Accept Accepted Chosen Heartbeat HeartbeatAck Fetch
         Entries Delegate Forward Forwarded HighWaterAsk HighWater Transfer SnapshotAsk SnapshotOffer SnapshotAck
         SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing AcceptDigest Missing BatchesAsk Batches
-        Probe ProbeAck ForwardChange ChangeAnswer Progress Clock
-    } never { Survey Challenge ChallengeAck Forked };
+        Probe ProbeAck ForwardChange ChangeAnswer Progress Clock Challenge ChallengeAck
+    } never { Survey Forked };
     ForwardOutcome { Proposed Refused Overloaded Received };
     // The `never` variants are not expected: simulated members have the same configuration and compatible software, and
     // an empty disk is started only where it may join. `Taken` is possible but rare: a joining disk is refused because

@@ -152,6 +152,8 @@ marks! {
     NewDiskVotes = "new_disk_votes",
     /// A new disk has asked for the vote itself, and has got it.
     ReplacedAutomatically = "replaced_automatically",
+    /// A clone of a running member is refused, and stops.
+    CloneStopped = "clone_stopped",
     /// A cluster is rebuilt from only some of its disks, which include a phase 1 quorum.
     Rebuilt = "rebuilt",
     /// A cluster is rebuilt from too few disks, after an operator has accepted the loss of writes.

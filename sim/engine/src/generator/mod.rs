@@ -616,6 +616,7 @@ pub(super) mod tests {
         "mend n",
         "lie n",
         "copy n",
+        "clone n",
         "restore n",
         " body ",
         " slot ",

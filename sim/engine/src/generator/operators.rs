@@ -6,13 +6,20 @@ use super::{
     draw::{Draw, Substream},
     rare::has_long_timeouts,
 };
-use crate::scenario::{Scenario, faults::AutoReplace};
+use crate::scenario::{
+    Scenario,
+    faults::{AutoReplace, CloneMember},
+};
 use iosdb_core::Span;
 
 pub(super) fn add_operators(scenario: &mut Scenario) {
     let draw = &mut Draw::substream(scenario.seed, Substream::Operators);
     if draw.coin() && !has_long_timeouts(scenario) {
         lose_disk(draw, scenario);
+    }
+    if draw.one_in(4) {
+        let (at, node) = (time_after_start(draw, scenario), draw.fault_target(scenario.cluster.nodes));
+        add(scenario, at, CloneMember { node });
     }
 }
 

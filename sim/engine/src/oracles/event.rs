@@ -78,6 +78,8 @@ pub enum Kind<'a> {
     Stops(NodeId),
     /// A fault hits the member, or has just ended.
     Disturbed(NodeId),
+    /// A clone of the member `id` greets `peer`.
+    CloneGreets { id: NodeId, peer: NodeId, started_at: Time, is_admitted: bool },
     CapacityAnnounced { id: NodeId, capacity: &'a Capacity },
     StepBegins { id: NodeId, local_time: Time, input: &'a Input },
     /// A crash may yet drop any of the outputs. `unix_ns` is the time of day that the member was told.

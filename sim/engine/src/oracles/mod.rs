@@ -8,6 +8,7 @@ pub mod availability;
 pub mod callers;
 pub mod claims;
 mod client_check;
+mod clones;
 mod event;
 #[cfg(test)]
 mod fixture;
@@ -91,6 +92,7 @@ impl Oracles {
         keep(self.history.observe(&event));
         keep(self.availability.observe(&event));
         event.earlier.availability = Some(&self.availability);
+        keep(clones::Clones.observe(&event));
         keep(self.waiters.observe(&event));
         keep(self.overload.observe(&event));
         first.map_or(Ok(()), Err)

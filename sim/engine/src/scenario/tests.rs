@@ -58,6 +58,7 @@ at 20ms mend n1
 at 20ms lie n1
 at 20ms copy n1
 at 20ms restore n1
+at 20ms clone leader
 at 20ms skew n3 -400
 at 20ms jump n3 2s
 at 20ms jump leader -500us for=7ms

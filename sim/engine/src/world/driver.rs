@@ -76,6 +76,7 @@ impl World {
             Scheduled::Line { line, it: triggering_node } => self.run_plan_line(line, triggering_node),
             Scheduled::Backup { node, request } => self.send_backup_request(node, *request),
             Scheduled::NewDiskPoll { node } => self.poll_for_new_disk(node),
+            Scheduled::CloneHello { node } => self.greet_as_clone(node),
             Scheduled::Start { node, incarnation } => self.restart_after_downtime(node, incarnation),
             Scheduled::Fault { occurrence, begins } => self.begin_or_end_fault(occurrence, begins),
             Scheduled::Request { .. }
@@ -344,7 +345,10 @@ impl World {
                 self.fence(id, &fault);
                 false
             }
-            Output::Newcomer { .. } => unreachable!("only the drill with copies reports newcomers"),
+            Output::Newcomer { peer, start, refusal } => {
+                self.answer_clone(id, (peer, start), refusal);
+                true
+            }
             Output::Stopped => {
                 self.on_shutdown(id);
                 false

@@ -85,7 +85,7 @@ impl World {
         self.free_resources(id);
         let process = &mut self.processes[usize::from(id.0)];
         let incarnation = process.incarnation;
-        (process.node, process.deadline) = (None, None);
+        (process.node, process.deadline, process.live_clone) = (None, None, None);
         process.paused = false;
         process.deferred.clear();
         process.device_reads.clear();

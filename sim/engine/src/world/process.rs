@@ -4,7 +4,7 @@ use super::{
     clock::Clock,
     disk::SimDisk,
     event_queue::Handle,
-    faults::NewDisk,
+    faults::{LiveClone, NewDisk},
     lying_disk::DiskVersion,
     scheduled::{IncarnationNumber, Scheduled},
 };
@@ -74,6 +74,7 @@ pub struct Process {
     /// Whether the machine is a spare: its disk is not formatted yet, or its member was removed and has stopped.
     pub is_spare: bool,
     pub new_disk: Option<NewDisk>,
+    pub live_clone: Option<Box<LiveClone>>,
 }
 
 /// The effects of faults on a member's machine. Crashes and pauses of the node are not included.
@@ -128,6 +129,7 @@ impl Process {
             disk_version: DiskVersion::Current,
             is_spare: false,
             new_disk: None,
+            live_clone: None,
         }
     }
 

@@ -131,6 +131,8 @@ pub enum Scheduled {
     Backup { node: NodeId, request: Box<ClientRequest> },
     /// A new disk asks the other members whether they hear the disk that it replaces.
     NewDiskPoll { node: NodeId },
+    /// The clone of a member greets the other members again.
+    CloneHello { node: NodeId },
     /// A line of the fault plan is executed.
     Line {
         /// The line's position in the plan.
@@ -179,6 +181,7 @@ impl Scheduled {
             Scheduled::Etcd(step) => (64, step.fingerprint(), 0),
             Scheduled::Backup { node, .. } => (24, u64::from(node.0), 0),
             Scheduled::NewDiskPoll { node } => (48, u64::from(node.0), 0),
+            Scheduled::CloneHello { node } => (49, u64::from(node.0), 0),
             Scheduled::LaneSignal(signal) => (26, u64::from(signal.lane.0.0), u64::from(signal.lane.1.0)),
             Scheduled::Processed { node } => (25, u64::from(node.0.0), 0),
             Scheduled::FinalOperation { client } => (17, u64::from(*client), 0),

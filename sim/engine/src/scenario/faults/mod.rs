@@ -137,6 +137,8 @@ faults! {
     /// - Every other running member knows a later incarnation of the node. The node then has to stop itself, so it
     ///   cannot be a stable member.
     "restore" RestoreDisk { node: Target }
+    /// A second process starts from a copy of the running node's disk. It ends with the node at the latest.
+    "clone" CloneMember { node: Target }
     /// Sets the rate error of the node's clock.
     "skew" Skew { node: Target, ppm: Ppm }
 

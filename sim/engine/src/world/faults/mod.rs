@@ -6,6 +6,7 @@
 mod changes;
 mod clients;
 mod clocks;
+mod clones;
 mod disks;
 pub(super) mod echoes;
 mod links;
@@ -16,6 +17,7 @@ mod messages;
 mod operators;
 mod replacement;
 
+pub(super) use clones::LiveClone;
 pub(super) use replacement::NewDisk;
 
 use super::{
@@ -90,6 +92,7 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
         Action::Lie(fault) => fault,
         Action::CopyDisk(fault) => fault,
         Action::RestoreDisk(fault) => fault,
+        Action::CloneMember(fault) => fault,
         Action::Skew(fault) => fault,
         Action::PauseClient(fault) => fault,
         Action::Disconnect(fault) => fault,

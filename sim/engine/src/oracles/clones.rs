@@ -1,0 +1,47 @@
+//! The part of the oracle `copies` that judges a run: a member that hears the original turns a clone away, and the
+//! clone stops. The oracle `health` checks that nobody else stops.
+
+use super::{Event, Kind};
+use crate::oracle::{Oracle, Violation};
+
+/// Election timeouts in which undisturbed members refuse a clone. A challenge takes one round trip.
+const REFUSAL_TIMEOUTS: u64 = 3;
+
+pub struct Clones;
+
+impl Clones {
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        let Kind::CloneGreets { id, peer, started_at, is_admitted } = event.kind else { return Ok(()) };
+        let since = event.now - event.timeouts(REFUSAL_TIMEOUTS);
+        let healthy = event.availability().healthy_set(since);
+        if !healthy.contains(id) || !healthy.contains(peer) {
+            return Ok(());
+        }
+        event.count(Oracle::Copies);
+        if is_admitted || started_at <= since {
+            return event
+                .violation(Oracle::Copies, format!("a clone of {id} is not stopped, although {peer} hears {id}"));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::oracles::fixture::{Fixture, violated};
+    use iosdb_core::{NodeId, Span, Time};
+
+    #[test]
+    fn healthy_members_must_refuse_a_clone_in_time() {
+        let mut fixture = Fixture::new("");
+        fixture.now = Time::ZERO + Span::secs(60);
+        let check = |started_at, is_admitted| {
+            let kind = Kind::CloneGreets { id: NodeId(0), peer: NodeId(1), started_at, is_admitted };
+            violated(Clones.observe(&fixture.event(kind)))
+        };
+        assert_eq!(check(fixture.now, false), None);
+        assert_eq!([check(fixture.now, true), check(Time::ZERO, false)], [Some(Oracle::Copies); 2]);
+    }
+}

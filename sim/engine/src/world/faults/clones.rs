@@ -1,0 +1,145 @@
+//! A clone of a member runs beside its original, and greets the members that have a link to the original.
+//!
+//! A member that does not hear the original may admit the clone. The clone's machine then dies, because the ghost
+//! follows only one log. The drill `copies` goes on from there.
+
+use super::{Fault, Occurrence};
+use crate::{
+    choice::Stream,
+    coverage::Mark,
+    oracles::Kind,
+    scenario::faults::CloneMember,
+    subject::AnyService,
+    world::{Phase, World, disk::SimDisk, scheduled::Scheduled, trace_event::FaultText},
+};
+use iosdb_core::{
+    DiskAction, DiskResult, Input, Node, NodeConfig, NodeId, NodeSet, Output, ReadDisk, Start, Time,
+    message::PeerMessage,
+};
+use std::collections::VecDeque;
+
+#[derive(Debug)]
+pub struct LiveClone {
+    node: Node<AnyService>,
+    disk: SimDisk,
+    started_at: Time,
+    /// Known once the clone has sent a `Hello`.
+    start: Option<Start>,
+}
+
+impl LiveClone {
+    /// Runs the clone until it has to wait. Its disk takes no time. Returns whether it has stopped itself.
+    fn step(&mut self, now: Time, input: Input) -> bool {
+        let (mut inputs, mut outputs) = (VecDeque::from([input, Input::Wake]), Vec::new());
+        while let Some(input) = inputs.pop_front() {
+            self.node.step(now, input, &mut outputs);
+            for output in outputs.drain(..) {
+                match output {
+                    Output::Disk { op, action } => {
+                        inputs.extend([Input::Disk { op, result: self.perform(action) }, Input::Wake])
+                    }
+                    Output::Send { message: PeerMessage::Hello(hello), .. } => self.start = Some(hello.start()),
+                    Output::Fence(_) => return true,
+                    _ => {}
+                }
+            }
+        }
+        false
+    }
+
+    fn perform(&mut self, action: DiskAction) -> DiskResult {
+        if let DiskAction::Read { file, offset, length, .. } = action {
+            let read = self.disk.read(file, offset, length as usize);
+            return read.map_or_else(DiskResult::Failed, |bytes| DiskResult::Read(bytes.into()));
+        }
+        self.disk.apply_now(action);
+        DiskResult::Done
+    }
+}
+
+impl Fault for CloneMember {
+    fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
+        let id = occurrence.node();
+        let has_begun = world.processes[usize::from(id.0)].live_clone.is_none() && world.start_clone(id);
+        if has_begun {
+            world.greet_as_clone(id);
+        }
+        has_begun
+    }
+}
+
+impl World {
+    fn start_clone(&mut self, id: NodeId) -> bool {
+        let (now, process) = (self.now(), &self.processes[usize::from(id.0)]);
+        let peer = self.processes.iter().map(|other| other.id).find(|other| self.would_challenge(*other, id));
+        let Some(peer) = peer.filter(|_| self.is_bootstrapped_at(NodeSet::only(id))) else { return false };
+        let mut disk = process.disk.clone();
+        disk.crash_process(|_, steps| steps);
+        let config = NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };
+        let seed = self.choose.u64(Stream::NodeSeed, &[id.0.into(), process.incarnation.into(), now.0]);
+        // The disk may have damage that its running member has not noticed.
+        let Ok(node) = Node::open(config, self.empty_service(), seed, now, &mut disk) else { return false };
+        let mut clone = LiveClone { node, disk, started_at: now, start: None };
+        if clone.step(now, Input::Wake) || clone.step(now, Input::Link { peer, up: true }) || clone.start.is_none() {
+            return false;
+        }
+        self.processes[usize::from(id.0)].live_clone = Some(Box::new(clone));
+        self.describe_clone(id, "starts from a copy of the disk".into());
+        true
+    }
+
+    /// Whether `peer` has a link to the current process of `id`, and can be reached from that machine.
+    fn would_challenge(&self, peer: NodeId, id: NodeId) -> bool {
+        let (other, original) = (&self.processes[usize::from(peer.0)], &self.processes[usize::from(id.0)]);
+        other.links[usize::from(id.0)] == Some(original.incarnation)
+            && !other.paused
+            && !self.network.is_blocked(id.0, peer.0)
+    }
+
+    /// A clone repeats its `Hello` until it gets an answer.
+    pub(in crate::world) fn greet_as_clone(&mut self, id: NodeId) {
+        let clone = self.processes[usize::from(id.0)].live_clone.as_deref();
+        let Some(&LiveClone { start: Some(start), started_at, .. }) = clone else { return };
+        if self.phase != Phase::Safety {
+            return self.processes[usize::from(id.0)].live_clone = None;
+        }
+        for peer in self.scenario.cluster.members() {
+            if self.would_challenge(peer, id) {
+                self.emit(Kind::CloneGreets { id, peer, started_at, is_admitted: false });
+                self.step_node(peer, Input::Newcomer { peer: id, start }, None);
+            }
+        }
+        self.schedule_after(Some(self.scenario.cluster.options.heartbeat), Scheduled::CloneHello { node: id });
+    }
+
+    /// Handles the verdict of `peer` on a clone of `id`.
+    pub(in crate::world) fn answer_clone(
+        &mut self,
+        peer: NodeId,
+        (id, start): (NodeId, Start),
+        refusal: Option<Box<PeerMessage>>,
+    ) {
+        let (now, slot) = (self.now(), &mut self.processes[usize::from(id.0)].live_clone);
+        let Some(mut clone) = slot.take_if(|clone| clone.start == Some(start)) else { return };
+        let Some(refusal) = refusal else {
+            self.emit(Kind::CloneGreets { id, peer, started_at: clone.started_at, is_admitted: true });
+            return self.describe_clone(id, format!("dies just as {peer} admits it"));
+        };
+        if clone.step(now, Input::Link { peer, up: true })
+            || clone.step(now, Input::Peer { from: peer, message: *refusal })
+        {
+            self.outcome.marks.insert(Mark::CloneStopped);
+            self.describe_clone(id, format!("stops, because {peer} refuses it"));
+        } else {
+            *slot = Some(clone);
+        }
+    }
+
+    fn describe_clone(&mut self, id: NodeId, text: String) {
+        self.describe(id, || FaultText {
+            label: "clone",
+            trace: format!("clone {text}"),
+            story: format!("A clone of {id} {text}."),
+        });
+    }
+}
