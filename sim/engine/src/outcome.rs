@@ -147,6 +147,8 @@ counters! {
     ClockJumpsForward: Fault = "clocks_leapt",
     /// Clocks that jumped backward, so that time stood still for their node.
     ClockJumpsBackward: Fault = "clocks_held_back",
+    /// Times that some machines got a wrong time of day.
+    DatesSet: Fault = "dates_set",
     /// Nodes whose links were slow.
     LinksSlow: Fault = "links_slow",
     /// Pauses of a client.

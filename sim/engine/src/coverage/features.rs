@@ -46,6 +46,7 @@ const FEATURES: &[Feature] = &[
     counted("memory_faults", &[Counter::BitsFlipped, Counter::WrongStateHashes]),
     counted("clock_drift", &[Counter::ClocksSkewed]),
     counted("clock_jumps", &[Counter::ClockJumpsForward, Counter::ClockJumpsBackward]),
+    counted("wrong_dates", &[Counter::DatesSet]),
     counted("client_faults", &[Counter::ClientDisconnects, Counter::ClientCrashes, Counter::ClientCloses]),
     // What operators do and choose.
     counted("handovers", &[Counter::Transfers]),

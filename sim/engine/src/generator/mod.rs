@@ -610,6 +610,7 @@ pub(super) mod tests {
         "reject leader",
         "echo ",
         "jump n",
+        " date ",
         "set duplicate any>any Accepted ",
         "rot n",
         "wipe n",

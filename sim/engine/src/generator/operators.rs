@@ -8,9 +8,9 @@ use super::{
 };
 use crate::scenario::{
     Scenario,
-    faults::{AutoReplace, CloneMember},
+    faults::{AutoReplace, CloneMember, SetDate, Shift},
 };
-use iosdb_core::Span;
+use iosdb_core::{NodeSet, Span};
 
 pub(super) fn add_operators(scenario: &mut Scenario) {
     let draw = &mut Draw::substream(scenario.seed, Substream::Operators);
@@ -20,6 +20,9 @@ pub(super) fn add_operators(scenario: &mut Scenario) {
     if draw.one_in(4) {
         let (at, node) = (time_after_start(draw, scenario), draw.fault_target(scenario.cluster.nodes));
         add(scenario, at, CloneMember { node });
+    }
+    if draw.one_in(4) {
+        (0..draw.range(1, 2)).for_each(|_| set_date(draw, scenario));
     }
 }
 
@@ -46,4 +49,15 @@ fn lose_disk(draw: &mut Draw, scenario: &mut Scenario) {
     }
     let node = *draw.pick(&expendable);
     add(scenario, at, AutoReplace { node, after: Span(draw.log_uniform_nanos(timeout / 8, timeout * 4)) });
+}
+
+/// Sets the time of day wrong on all machines, as a bad time server does, or on some.
+fn set_date(draw: &mut Draw, scenario: &mut Scenario) {
+    scenario.cluster.wall_clocks = true;
+    let (at, members, hits_all) = (time_after_start(draw, scenario), scenario.cluster.members(), draw.coin());
+    let nodes =
+        members.iter().copied().filter(|_| hits_all || draw.coin()).collect::<NodeSet>().with(*draw.pick(&members));
+    let by = Shift { backward: draw.coin(), by: Span::secs(draw.log_uniform(1, 3600)) };
+    let fault_duration = Some(Span(draw.log_uniform_nanos(scenario.run.0 / 16, scenario.run.0))).into();
+    add(scenario, at, SetDate { by, nodes, fault_duration });
 }

@@ -63,6 +63,7 @@ at 20ms skew n3 -400
 at 20ms jump n3 2s
 at 20ms jump leader -500us for=7ms
 at 20ms jump n0 1s for=7ms times=5 gap=3ms
+at 20ms date -45s n0 n1 for=1s
 at 20ms inspect n2
 at 20ms miscount leader for=7ms
 at 20ms flip leader

@@ -95,6 +95,8 @@ pub struct Impairment {
     pub is_disk_blocked: bool,
     /// Whether the member reports wrong hashes of its state.
     pub reports_wrong_hashes: bool,
+    /// How far the time of day is ahead.
+    pub date_error_ns: i64,
 }
 
 impl Process {

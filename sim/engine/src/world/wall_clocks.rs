@@ -22,6 +22,7 @@ impl World {
             1 if may_be_wrong => Span::secs(60),
             _ => JITTER,
         };
-        START.0 + self.now().0 + draw(2 * error_max.0, 1) - error_max.0
+        let start = START.0.saturating_add_signed(self.processes[usize::from(id.0)].impairment.date_error_ns);
+        start + self.now().0 + draw(2 * error_max.0, 1) - error_max.0
     }
 }

@@ -157,6 +157,8 @@ faults! {
     /// decreasing time to the node, neither here nor in `runtime`. After a jump backward the node's time stands still,
     /// apart from one nanosecond each time the clock is read, until the machine's clock has caught up.
     "jump" Jump { node: Target, by: Shift, fault_duration: FaultDuration }
+    /// The time of day on these machines is set wrong by this much. It is corrected when the fault ends.
+    "date" SetDate { by: Shift, nodes: NodeSet, fault_duration: FaultDuration }
 
     /// An operator queries the status of a node, and sends it requests that it must refuse.
     "inspect" Inspect { node: Target }

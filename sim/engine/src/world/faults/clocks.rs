@@ -9,10 +9,10 @@
 use super::{Fault, Occurrence};
 use crate::{
     outcome::Counter,
-    scenario::faults::{Jump, Shift, Skew},
+    scenario::faults::{Jump, SetDate, Shift, Skew},
     world::{World, trace_event::FaultText},
 };
-use iosdb_core::NodeId;
+use iosdb_core::{NodeId, NodeSet};
 
 impl Fault for Skew {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
@@ -43,7 +43,34 @@ impl Fault for Jump {
     }
 }
 
+impl Fault for SetDate {
+    fn begin(&self, world: &mut World, _: Occurrence) -> bool {
+        if world.scenario.cluster.wall_clocks {
+            world.outcome.counters.count(Counter::DatesSet);
+            world.shift_dates(self.nodes, self.by);
+        }
+        world.scenario.cluster.wall_clocks
+    }
+
+    fn end(&self, world: &mut World, _: Occurrence, _: bool) -> bool {
+        world.shift_dates(self.nodes, Shift { backward: !self.by.backward, ..self.by });
+        true
+    }
+}
+
 impl World {
+    fn shift_dates(&mut self, nodes: NodeSet, Shift { backward, by }: Shift) {
+        let (sign, direction) = if backward { (-1, "back") } else { (1, "ahead") };
+        for id in nodes.iter() {
+            self.processes[usize::from(id.0)].impairment.date_error_ns += sign * by.0.cast_signed();
+            self.describe(id, || FaultText {
+                label: "date",
+                trace: format!("time of day is set {direction} by {by}"),
+                story: format!("The time of day on {id}'s machine is set {direction} by {by}."),
+            });
+        }
+    }
+
     fn jump_clock(&mut self, id: NodeId, Shift { backward, by }: Shift) {
         let now = self.now();
         self.processes[usize::from(id.0)].clock.jump(now, backward, by);

@@ -99,6 +99,7 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
         Action::CrashClient(fault) => fault,
         Action::CloseClient(fault) => fault,
         Action::Jump(fault) => fault,
+        Action::SetDate(fault) => fault,
         Action::Inspect(fault) => fault,
         Action::Miscount(fault) => fault,
         Action::Flip(fault) => fault,
