@@ -53,6 +53,7 @@ const FEATURES: &[Feature] = &[
     marked("member_changes", &[Mark::MembersChanged]),
     marked("automatic_replacement", &[Mark::ReplacedAutomatically]),
     marked("undo", &[Mark::UndoApplied]),
+    marked("archive", &[Mark::ArchiveReplayed]),
     marked("restore", &[Mark::RestoredStart]),
     counted("leader_leases", &[Counter::LeaseReads]),
 ];

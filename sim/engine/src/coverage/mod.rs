@@ -160,9 +160,9 @@ marks! {
     RebuiltWithLoss = "rebuilt_with_loss",
     /// A new cluster is restored from a backup of the run, or from its recovered state.
     BackupRestored = "backup_restored",
-    /// A state is restored from an archive: from a full backup and at least two segments of later changes.
+    /// A state is restored from an archive: from a full backup and segments of later changes.
     ArchiveReplayed = "archive_replayed",
-    /// A compaction removes changes before they are archived, and a restore to a moment in that gap is refused.
+    /// An archive has a gap, and a restore to a moment in that gap is refused.
     ArchiveGap = "archive_gap",
     /// The client that writes an archive deletes an old object.
     ArchivePruned = "archive_pruned",

@@ -659,6 +659,7 @@ pub(super) mod tests {
         "claim=contender",
         "random_clients=",
         "undo=on",
+        "archive_faults=on",
         "alarms=on",
         "quota_bytes=",
         "close c",

@@ -24,6 +24,11 @@ pub(super) fn add_operators(scenario: &mut Scenario) {
     if draw.one_in(4) {
         (0..draw.range(1, 2)).for_each(|_| set_date(draw, scenario));
     }
+    if draw.one_in(4) {
+        scenario.cluster.wall_clocks = true;
+        scenario.workload.archive = Span::millis((scenario.run.0 / Span::millis(30).0).clamp(20, 150));
+        scenario.workload.archive_faults = !draw.one_in(3);
+    }
 }
 
 /// A time at which a cluster usually has had its first leader.

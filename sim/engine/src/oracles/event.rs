@@ -2,6 +2,7 @@
 
 use super::{
     Verdict,
+    archive::{Archive, ArchiveEvent},
     availability::Availability,
     claims::ClaimLog,
     model_check::ModelCheck,
@@ -126,6 +127,7 @@ pub enum Kind<'a> {
     WatchAnswered { client: u8, watch: WatchId, next: Revision, payload: &'a Bytes },
     WatchEnded { client: u8, watch: WatchId, why: &'a WatchEnd, may_be_denied: bool },
     WatchCancelled { client: u8, watch: WatchId },
+    Archive { archive: &'a Archive, what: ArchiveEvent<'a> },
     UndoSent { request: &'a Bytes, scope: Scope },
     UndoReported { step: &'a Step<'a>, scope: Scope },
 

@@ -4,6 +4,7 @@
 //!
 //! Simulated clients and the phases of a run may read what an oracle knows, such as the model's state.
 
+pub mod archive;
 pub mod availability;
 pub mod callers;
 pub mod claims;
@@ -36,6 +37,7 @@ pub struct Oracles {
     pub model: model_check::ModelCheck,
     pub rights: rights::Rights,
     undos: undo::Undos,
+    archive: archive::ArchiveCheck,
     clients: client_check::ClientChecks,
     pub watches: watches::Watches,
     pub claims: claims::ClaimLog,
@@ -59,6 +61,7 @@ impl Oracles {
             model: model_check::ModelCheck::new(scenario, subject.is_none()),
             rights: Default::default(),
             undos: Default::default(),
+            archive: Default::default(),
             clients: client_check::ClientChecks::new(scenario),
             watches: watches::Watches::new(scenario),
             claims: Default::default(),
@@ -83,6 +86,7 @@ impl Oracles {
         event.earlier.model = Some(&self.model);
         keep(self.rights.observe(&event));
         keep(self.undos.observe(&event));
+        keep(self.archive.observe(&event));
         keep(callers::Callers.observe(&event));
         keep(self.clients.observe(&event));
         keep(self.watches.observe(&event));

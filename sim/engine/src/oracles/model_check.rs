@@ -26,7 +26,7 @@ use iosdb_core::{
     message::{Body, ClientResponse, Refusal, RequestKey},
     rights::Action,
 };
-use iosdb_store::{Author, BriefReply, List, Operation, OperationReply, Reply};
+use iosdb_store::{Author, BriefReply, List, Operation, OperationReply, Reply, archive::BackupRequest};
 use std::collections::BTreeMap;
 
 pub type WriteKey = (SessionId, Sequence);
@@ -369,7 +369,8 @@ impl ModelCheck {
                 else {
                     return Ok(());
                 };
-                if *revision != expected.0 || *payload != expected.1 && !is_brief_form(payload, &expected.1) {
+                let agrees = *payload == expected.1 || is_brief_form(payload, &expected.1) || asks_for_stream(request);
+                if *revision != expected.0 || !agrees {
                     return Err(describe_mismatch(request, (*revision, payload), (expected.0, &expected.1)));
                 }
                 event.tally().marks.record_reply(payload);
@@ -378,6 +379,7 @@ impl ModelCheck {
                 let Some(request) = self.reads.get(&(id, connection, *tag)) else { return Ok(()) };
                 let is_valid_reply = |state: &State| {
                     self.model.read(state, request) == *payload
+                        || asks_for_stream(request)
                         || self.model.read_without_compacted_history(state, request).is_some_and(|it| it == *payload)
                 };
                 let agrees = |state: &State| state.revision == *revision && is_valid_reply(&state.at(leader_time));
@@ -419,6 +421,14 @@ impl ModelCheck {
             .find_map(|state| state.difference(store).or_else(|| self.model.stamp_difference(state, store)));
         difference.map_or(Ok(()), |difference| Err(format!("differs from the model at {applied}: {difference}")))
     }
+}
+
+/// The model has no stream of changes. The pages of the stream are checked when their archive is restored.
+fn asks_for_stream(request: &[u8]) -> bool {
+    matches!(
+        List::new(request).items().next(),
+        Some(Operation::Backup(BackupRequest::Follow | BackupRequest::Read { .. }))
+    )
 }
 
 /// Whether `brief` is the form of `reply` that a session keeps when it has no room for the whole reply.

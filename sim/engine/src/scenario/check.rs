@@ -224,6 +224,12 @@ fn workload(scenario: &Scenario) -> Result<(), String> {
         "users cannot be combined with lockers or bank clients: a denied request would make them fail".into()
     })?;
     etcd_clients(scenario)?;
+    let can_archive =
+        scenario.cluster.wall_clocks && scenario.cluster.clients > 0 && workload.archive >= Span::millis(10);
+    require(workload.archive == Span::ZERO || can_archive, || {
+        "archive needs at least 10ms, a client, and wall_clocks=on".into()
+    })?;
+    time(workload.archive)?;
     time(workload.lease)?;
     range("think", workload.think)
 }

@@ -354,6 +354,8 @@ record! { Workload {
     "bank_clients" => bank_clients;
     "random_clients" => random_clients;
     "undo" => undo;
+    "archive" => archive;
+    "archive_faults" => archive_faults;
     "alarms" => alarms;
     "users" => users;
     "etcd_clients" => etcd.clients;

@@ -186,6 +186,10 @@ pub struct Workload {
     pub random_clients: u8,
     /// Whether the random clients also undo changes and list locks.
     pub undo: bool,
+    /// If not zero, the first client keeps an archive. All intervals of its follower are derived from this one.
+    pub archive: Span,
+    /// Whether that follower and its storage have faults of their own. It then also takes bases often.
+    pub archive_faults: bool,
     /// Whether random requests and random etcd calls raise and clear alarms.
     pub alarms: bool,
     /// Whether the first client turns authentication on, and changes the rights of the others. If the cluster is
@@ -266,6 +270,8 @@ impl Default for Workload {
             bank_clients: 0,
             random_clients: 0,
             undo: false,
+            archive: Span::ZERO,
+            archive_faults: false,
             alarms: false,
             users: false,
             etcd: EtcdWorkload::default(),

@@ -5,8 +5,8 @@
 use super::{Change, Entry, Lease, State, StoreModel};
 use iosdb_core::{Index, LeaseId, Span};
 use iosdb_store::{
-    ExecutionError, Keys, List, Metadata, Operation, Pair, Put, PutLease, TTL_MAX, TTL_MIN, auth::AuthReply,
-    encode_list,
+    ExecutionError, Keys, List, Metadata, Operation, Pair, Put, PutLease, TTL_MAX, TTL_MIN, archive::BackupRequest,
+    auth::AuthReply, encode_list,
 };
 use std::rc::Rc;
 
@@ -128,7 +128,10 @@ impl<'a> Execution<'a> {
             }
             Operation::Compact { revision } => self.state.oldest = revision,
             Operation::RaiseRevision { revision } => self.state.revision = self.state.revision.max(revision),
-            Operation::Backup(_) => unreachable!("only drills send backup operations, and drills do not use the model"),
+            Operation::Backup(BackupRequest::Report { time, .. }) if time.is_known() => {
+                self.state.last_backup = time.min(self.state.time())
+            }
+            Operation::Backup(_) => {}
             Operation::AllowRewrites => self.may_rewrite = true,
             Operation::AllowLarge => self.is_large = true,
             Operation::Auth(request) => {

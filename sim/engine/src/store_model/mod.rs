@@ -8,6 +8,7 @@ mod admission;
 mod execution;
 mod random_requests;
 mod reads;
+mod restored;
 mod stamps;
 mod sizes;
 #[cfg(test)]
@@ -79,6 +80,8 @@ pub struct State {
     calendar: iosdb_store::Calendar,
     /// The first steady time that the store learned, and the store's revision at that moment.
     first_time: (UnixTime, Revision),
+    /// The steady time of the last backup that was reported.
+    last_backup: UnixTime,
     entries: Entries,
     leases: BTreeMap<LeaseId, Lease>,
     /// The next lease id of a restored cluster. Other clusters derive ids from positions in the log.
@@ -166,6 +169,11 @@ impl State {
         Self { leader_time, ..self.clone() }
     }
 
+    /// The steady time.
+    pub fn time(&self) -> UnixTime {
+        self.stamp.time
+    }
+
     fn time_until(&self, end: Time) -> Span {
         end.since(self.log_time.max(self.leader_time))
     }
@@ -180,6 +188,10 @@ impl State {
             return Some(format!(
                 "its revision, oldest revision, size, next expiry and alarms are {found:?}, not {expected:?}"
             ));
+        }
+        let last_backup = store.usage().backup.map_or(UnixTime::UNKNOWN, |backup| backup.time);
+        if last_backup != self.last_backup.shifted(self.calendar.shift()) {
+            return Some(format!("its last backup is of {last_backup}, not of the steady time {}", self.last_backup));
         }
         if store.auth_status() != self.users.status {
             return Some(format!("its auth status is {:?}, not {:?}", store.auth_status(), self.users.status));

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{coverage::Mark, oracle::Oracle};
 use iosdb_core::{
-    Index, NodeId, Span,
+    Index, NodeId, Span, Time,
     audit::{self, AuditResult, Inconsistency},
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey},
     service::Restorer,
@@ -33,6 +33,8 @@ pub struct BackupCopy {
     stream: Vec<u8>,
     blocks_received: u64,
     retries: u32,
+    /// When the copy began, or its member last answered.
+    pub(super) active_at: Time,
 }
 
 impl BackupCopy {
@@ -49,8 +51,8 @@ impl World {
     /// Starts a backup of everything that is chosen. A backup in progress is aborted.
     pub(super) fn begin_backup(&mut self, node: NodeId) {
         let (number, required_index) = (self.backup.number + 1, self.ghost().chosen_prefix());
-        self.backup = BackupCopy { number, required_index, ..BackupCopy::default() };
-        self.send_operator_request(node, self.backup.snapshot_request());
+        self.backup = BackupCopy { number, required_index, active_at: self.now(), ..BackupCopy::default() };
+        self.send_backup_request(node, self.backup.snapshot_request());
     }
 
     /// Sends the operator's next request, unless the member is down or paused.
@@ -66,6 +68,7 @@ impl World {
         if response.key() != RequestKey::Tag(self.backup.tag()) {
             return;
         }
+        self.backup.active_at = self.now();
         match response {
             ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
                 // The member offers a snapshot. Only the first offer is checked against the required index. A later
@@ -125,6 +128,7 @@ impl World {
         // `ios restore` refuses a file whose header and state disagree on the revision.
         audit::compare("announced revision of a backup", revision, original.revision())?;
         let state = filter_backup(stream.chunks(seal.block as usize), seal.index, blank)?;
+        self.offer_base(&stream, seal.index);
         self.latest_backup = Backup::new(state, &original);
         self.latest_backup.as_ref().map_or(Ok(()), Backup::check)
     }

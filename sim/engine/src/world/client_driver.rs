@@ -399,7 +399,10 @@ impl World {
     }
 
     fn perform_for_client(&mut self, client_id: u8, output: ClientOutput) {
-        if self.end_store_request(client_id, &output) || self.pass_to_claim(client_id, &output) {
+        if self.pass_to_archiver(&output)
+            || self.end_store_request(client_id, &output)
+            || self.pass_to_claim(client_id, &output)
+        {
             return;
         }
         let client = &mut self.clients[usize::from(client_id)];
@@ -673,6 +676,7 @@ impl World {
         let deferred_begins = mem::take(&mut client.deferred);
         let pending = mem::take(&mut client.pending);
         self.restart_etcd_client(client_id);
+        self.restart_archiver(client_id);
         self.disconnect_client(client_id, false);
         for position in pending {
             let OperationRecord { number, origin, .. } = self.records[position];

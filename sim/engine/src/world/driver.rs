@@ -77,6 +77,7 @@ impl World {
             Scheduled::Backup { node, request } => self.send_backup_request(node, *request),
             Scheduled::NewDiskPoll { node } => self.poll_for_new_disk(node),
             Scheduled::CloneHello { node } => self.greet_as_clone(node),
+            Scheduled::Archiver { is_tick } => self.step_archiver(is_tick),
             Scheduled::Start { node, incarnation } => self.restart_after_downtime(node, incarnation),
             Scheduled::Fault { occurrence, begins } => self.begin_or_end_fault(occurrence, begins),
             Scheduled::Request { .. }

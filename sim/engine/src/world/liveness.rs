@@ -15,6 +15,7 @@
 //! The second part requires the following:
 //! - Every operation that began before this part has ended.
 //! - Every client completes a new write and a new read successfully, and receives all events of its watches.
+//! - The archive, if there is one, catches up (`archiver.rs`).
 //! - Every claim (a client's attempt to get the lock) ends, and the claim's key is deleted.
 //! - All stable members have executed everything that any of them had executed when the last client finished. The goal
 //!   is fixed at that moment, because keep-alives add new entries all the time, and slower members would never catch up
@@ -219,7 +220,11 @@ impl World {
         // Called after every event, so the cheap conditions come first.
         let clients_done =
             self.clients.iter().all(|client| client.final_operations_left == 0 && client.pending.is_empty());
-        clients_done && self.has_caught_up() && self.are_watches_and_claims_done() && self.has_converged()
+        clients_done
+            && !self.is_archiving()
+            && self.has_caught_up()
+            && self.are_watches_and_claims_done()
+            && self.has_converged()
     }
 
     /// Whether all watches have received their events, and all claims have ended. Once clients have fallen silent, this
@@ -322,6 +327,9 @@ impl World {
         }
         for client_id in self.lagging_watchers() {
             text.push_str(&format!(" c{client_id} still lacks events of its watches;"));
+        }
+        if self.is_archiving() {
+            text.push_str(" the archive has not caught up;");
         }
         let (commit_indexes, applied_indexes): (Vec<Index>, Vec<Index>) = self.stable_indexes().unzip();
         text.push_str(&format!(

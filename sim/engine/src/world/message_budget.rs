@@ -52,7 +52,8 @@ impl World {
             at: self.now(),
             messages_sent: self.outcome.sent.total(),
             clogged_messages: self.clogged_items.len() as u64,
-            operations_ended: (self.records.len() - pending) as u64,
+            operations_ended: (self.records.len() - pending) as u64
+                + self.archiver.as_ref().map_or(0, |it| it.requests_begun),
             indexes_executed: self.stable_applied_indexes().map(|index| index.0).sum(),
             acceptances: self.outcome.counters.get(Counter::Accepted),
             highest_applied: self.stable_applied_indexes().max().unwrap_or(Index::ZERO),

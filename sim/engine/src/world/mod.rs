@@ -38,12 +38,13 @@
 //! | `silence`, `liveness`, `message_budget` | the liveness phase |
 //! | `rebuilding` | a new cluster from the disks of some members |
 //! | `audit`, `requested_changes` | checks of members' reports and of answers about configuration changes |
-//! | `backups`, `drills` | backups, and scripted tests on a separate cluster after the run |
+//! | `backups`, `archiver`, `drills` | backups, the archive, and scripted tests on a separate cluster after the run |
 //!
 //! The simulation deliberately uses no threads, no floats and no maps whose order could affect a run. It formats text
 //! only if a trace is requested.
 
 mod abstraction;
+mod archiver;
 mod audit;
 mod backups;
 mod bit_rot;
@@ -182,6 +183,7 @@ pub struct World {
     etcd: etcd::Etcd,
     /// The backup that an operator is currently taking.
     backup: BackupCopy,
+    archiver: Option<archiver::Archiver>,
     /// The latest backup or recovered state.
     latest_backup: Option<Backup>,
     requested_changes: RequestedChanges,
@@ -261,6 +263,7 @@ impl World {
             if self.outcome.violation.is_none() && !self.is_recording_only() {
                 self.measure_check(|world| world.emit(Kind::Ended));
                 self.measure_check(World::rebuild);
+                self.measure_check(World::inspect_archive);
                 self.measure_check(World::audit_at_end);
                 self.measure_check(World::run_drills);
             }
@@ -324,7 +327,7 @@ impl World {
         self.records.clear();
         self.change_log = ChangeLog::default();
         (self.logins, self.new_disks, self.etcd) = Default::default();
-        self.backup = BackupCopy::default();
+        (self.backup, self.archiver) = Default::default();
         (self.latest_backup, self.requested_changes, self.next_audit_event) = Default::default();
         self.unsealed_recovery = None;
         self.last_message_id = MessageId::default();
@@ -376,6 +379,7 @@ impl World {
         }
         self.create_clients();
         self.create_etcd_clients();
+        self.create_archiver();
         if self.listener.is_some() && self.scenario.order != Order::Independent {
             self.trace_priorities();
         }

@@ -133,6 +133,8 @@ pub enum Scheduled {
     NewDiskPoll { node: NodeId },
     /// The clone of a member greets the other members again.
     CloneHello { node: NodeId },
+    /// The follower of the archive is polled. Each tick schedules the next.
+    Archiver { is_tick: bool },
     /// A line of the fault plan is executed.
     Line {
         /// The line's position in the plan.
@@ -182,6 +184,7 @@ impl Scheduled {
             Scheduled::Backup { node, .. } => (24, u64::from(node.0), 0),
             Scheduled::NewDiskPoll { node } => (48, u64::from(node.0), 0),
             Scheduled::CloneHello { node } => (49, u64::from(node.0), 0),
+            Scheduled::Archiver { is_tick } => (50, u64::from(*is_tick), 0),
             Scheduled::LaneSignal(signal) => (26, u64::from(signal.lane.0.0), u64::from(signal.lane.1.0)),
             Scheduled::Processed { node } => (25, u64::from(node.0.0), 0),
             Scheduled::FinalOperation { client } => (17, u64::from(*client), 0),

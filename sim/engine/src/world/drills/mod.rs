@@ -10,7 +10,6 @@
 //! Each drill draws its own options, such as when a journal record counts as durable ([`Seal`]). A drill may also run
 //! without persistence, unless it uses backups.
 
-mod archive;
 mod change;
 mod copies;
 mod clocks;
@@ -52,7 +51,6 @@ const REQUESTS_PPM: u32 = 50_000;
 const SPACE_PPM: u32 = 25_000;
 const COSTS_PPM: u32 = 50_000;
 const SCRUB_PPM: u32 = 50_000;
-const ARCHIVE_PPM: u32 = 25_000;
 const CLOCKS_PPM: u32 = 50_000;
 
 /// The maximum number of members in a drill's cluster.
@@ -101,10 +99,6 @@ impl World {
         }
         if let Some(mut random) = draw(CLOCKS_PPM, 29) {
             self.record_drill(Oracle::Model, clocks::run(&mut random));
-        }
-        if let Some(mut random) = draw(ARCHIVE_PPM, 28) {
-            let result = archive::run(&mut random, &mut self.outcome.marks);
-            self.record_drill(Oracle::Restore, result);
         }
     }
 

@@ -46,8 +46,8 @@ pub struct Backup {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Contents {
-    pub entries: BTreeMap<Vec<u8>, (Vec<u8>, Metadata)>,
+struct Contents {
+    entries: BTreeMap<Vec<u8>, (Vec<u8>, Metadata)>,
     /// The time to live of each lease.
     leases: BTreeMap<LeaseId, Span>,
     /// The replies to all queries about users and roles.
@@ -99,7 +99,7 @@ pub fn filter_backup<'b>(
 
 impl Contents {
     /// The unexpired leases of a store, and the keys that do not belong to an expired one.
-    pub fn of(store: &Store) -> Self {
+    fn of(store: &Store) -> Self {
         let ttl = |lease| Some((lease, lease_times(store, lease)?.0));
         let entries = store.iter().map(|pair| (pair.key.to_vec(), (pair.value.to_vec(), pair.metadata)));
         let leases = store.leases().filter_map(ttl).collect();
@@ -145,7 +145,7 @@ fn lease_times(store: &Store, lease: LeaseId) -> Option<(Span, Span)> {
 }
 
 /// One pair of flags per lease, in order. The flags say which of the two users in `TENANTS` may use that lease.
-pub(super) fn lease_users(store: &Store) -> Vec<[bool; 2]> {
+fn lease_users(store: &Store) -> Vec<[bool; 2]> {
     // Only the verdict on an empty lease shows its owner.
     // Low limits may refuse a deletion of all keys at once.
     let (keys, mut store) = (Vec::from_iter(store.iter().map(|pair| pair.key.to_vec())), store.clone());

@@ -1,0 +1,167 @@
+//! The part of the oracle `restore` that judges an archive, by the guarantees of `docs/operations/backup.md`:
+//!
+//! - A restore to a moment is refused, or yields exactly the keys, leases, users, times and authors that the model had
+//!   then. That also holds if objects are lost. A damaged segment is refused.
+//! - No moment from the first base to the last segment is refused, unless it is older than `keep_for`. This does not
+//!   hold if an object is lost, or if compaction has *outrun* the follower: removed changes before they were read.
+//! - The follower never reports more than it has stored, and never finds that its cluster has lost changes.
+//! - A follower that is stopped first stores all changes so far.
+
+use super::{Event, Kind};
+use crate::{
+    coverage::Mark,
+    oracle::{Oracle, Violation},
+    store_model::State,
+    subject::{AnyService, Random},
+};
+use bytes::Bytes;
+use iosdb_core::{
+    ClusterId, Index, Revision, Span, UnixTime,
+    audit::{self, AuditResult, Inconsistency},
+    backup::RestoredLeases,
+    service::{Machine, Restorer},
+};
+use iosdb_store::archive::{Catalog, FollowError, Object, Plan, Replay, Uncovered, Until};
+use std::collections::BTreeMap;
+
+const CLUSTER: ClusterId = ClusterId(1);
+const RESTORED_MOMENTS: usize = 6;
+
+#[derive(Debug, Default)]
+pub struct Archive {
+    /// The content of each object, and for a base its log index.
+    pub objects: BTreeMap<Object, (Bytes, Index)>,
+    pub keep_for: Option<Span>,
+}
+
+impl Archive {
+    pub fn catalog(&self) -> Catalog {
+        Catalog::new(CLUSTER, self.objects.keys().copied())
+    }
+
+    /// `None` if one of the plan's objects is refused.
+    pub fn replay(&self, plan: &Plan) -> Option<Machine<AnyService>> {
+        let (content, index) = &self.objects[&Object::Base(plan.base)];
+        let mut restorer = Restorer::begin_foreign(Machine::new(AnyService::default(), Span::FOREVER));
+        let mut state = restorer.feed(content).and_then(|()| restorer.finish_backup(*index)).ok()?;
+        let AnyService::Store(store) = state.service_mut() else { unreachable!("the default service is the store") };
+        let mut replay = Replay::begin(store, plan, None)?;
+        plan.segments.iter().try_for_each(|it| replay.apply(*it, &self.objects[&Object::Segment(*it)].0)).ok()?;
+        Some(state)
+    }
+}
+
+#[derive(Clone, Copy)]
+pub enum ArchiveEvent<'a> {
+    Stored,
+    Lost,
+    /// The follower tells the cluster that the state of this steady time can be restored.
+    Reports(UnixTime),
+    Warns(&'a FollowError),
+    Stopping,
+    Stopped,
+    /// An operator restores some moments.
+    Inspected,
+}
+
+#[derive(Default)]
+pub struct ArchiveCheck {
+    /// The time of the first base, and the latest time that could ever be restored.
+    stored: Option<(UnixTime, UnixTime)>,
+    may_have_gaps: bool,
+    revision_at_stop: Revision,
+}
+
+impl ArchiveCheck {
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        let Kind::Archive { archive, what } = event.kind else { return Ok(()) };
+        self.check(event, archive, what).or_else(|problem| event.violation(Oracle::Restore, problem.0))
+    }
+
+    fn check(&mut self, event: &Event<'_>, archive: &Archive, what: ArchiveEvent<'_>) -> AuditResult {
+        match what {
+            ArchiveEvent::Stored => {
+                // The follower cannot know of a loss before it reads the object back again.
+                let last = archive.objects.keys().map(|it| it.end()).max().filter(|_| self.may_have_gaps);
+                let catalog = archive.catalog();
+                if let Some(end) = last.or(catalog.end()) {
+                    let first = catalog.bases.first().unwrap_or(&end).time;
+                    let (_, latest) = self.stored.get_or_insert((first, end.time));
+                    *latest = end.time.max(*latest);
+                }
+            }
+            ArchiveEvent::Lost | ArchiveEvent::Warns(FollowError::Outrun(_)) => self.may_have_gaps = true,
+            ArchiveEvent::Warns(error) => return Err(Inconsistency(format!("the archive's follower says: {error}"))),
+            ArchiveEvent::Reports(time) => {
+                let stored = self.stored.map_or(UnixTime::UNKNOWN, |(_, latest)| latest);
+                audit::require(time <= stored, "the archive's follower reports more than it has stored")?;
+            }
+            ArchiveEvent::Stopping => self.revision_at_stop = event.model().model.state().revision,
+            ArchiveEvent::Stopped => {
+                let is_whole = archive.catalog().end().is_some_and(|end| end.revision >= self.revision_at_stop);
+                audit::require(is_whole, "the archive's follower stops before it has stored all changes")?;
+            }
+            ArchiveEvent::Inspected => self.inspect(event, archive)?,
+        }
+        Ok(())
+    }
+
+    fn inspect(&self, event: &Event<'_>, archive: &Archive) -> AuditResult {
+        let (check, catalog) = (event.model(), archive.catalog());
+        let random = &mut Random::new(event.choose(), u8::MAX - 2, event.now.0 as u32);
+        let states: Vec<&State> = check.states_during((Index::ZERO, check.last_index())).collect();
+        let oldest_kept = archive.keep_for.map(|span| check.model.state().time() - span);
+        let last_segment = catalog.segments.last().filter(|_| self.stored.is_some() && !self.may_have_gaps);
+        let promised = self.stored.map(|(first, _)| first).max(oldest_kept)..last_segment.map(|it| it.end.time);
+        for _ in 0..RESTORED_MOMENTS {
+            let time = random.pick(&states).time();
+            let state = *states.iter().rfind(|state| state.time() <= time).expect("one state has this time");
+            let until = *random.pick(&[Until::Time(time), Until::Time(time), Until::Revision(state.revision)]);
+            match catalog.plan(Some(until)) {
+                Ok(plan) => check_restore(event, archive, &plan, state)?,
+                Err(why) if promised.contains(&Some(time)) => {
+                    return Err(Inconsistency(format!("the archive lacks {until:?}: {why}")));
+                }
+                Err(Uncovered::Gap(_)) => event.tally().marks.insert(Mark::ArchiveGap),
+                Err(_) => {}
+            }
+        }
+        let Some(&segment) = catalog.segments.first() else { return Ok(()) };
+        let mut content = archive.objects[&Object::Segment(segment)].0.to_vec();
+        let offset = random.below(content.len() as u64) as usize;
+        content[offset] ^= 1;
+        audit::require(Replay::verify(CLUSTER, segment, &content).is_err(), "a damaged segment is accepted")
+    }
+}
+
+fn check_restore(event: &Event<'_>, archive: &Archive, plan: &Plan, state: &State) -> AuditResult {
+    let wrong = |what: String| Inconsistency(format!("the archive is restored to {:?}, but {what}", plan.until));
+    let restored = archive.replay(plan).ok_or_else(|| wrong("an object is refused".into()))?;
+    let (model, store) = (&event.model().model, restored.service().store().expect("an archive holds a store"));
+    let difference = match plan.until {
+        Until::Time(_) => model.archived_difference(state, store),
+        // Leases and users can change without a new revision.
+        Until::Revision(revision) => (!model.has_keys_of(revision, store)).then(|| "its keys differ".into()),
+    };
+    difference.map(wrong).map_or(Ok(()), Err)?;
+    event.count(Oracle::Restore);
+    if !plan.segments.is_empty() {
+        event.tally().marks.insert(Mark::ArchiveReplayed);
+    }
+    restored.prepare_restore(RestoredLeases::Keep).audit(false)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::oracles::fixture::{Fixture, violated};
+
+    #[test]
+    fn a_follower_must_not_vouch_for_an_empty_archive() {
+        let (fixture, archive) = (Fixture::new(""), &Archive::default());
+        let check = |what| violated(ArchiveCheck::default().observe(&fixture.event(Kind::Archive { archive, what })));
+        assert_eq!(check(ArchiveEvent::Reports(UnixTime::UNKNOWN)), None);
+        assert_eq!([ArchiveEvent::Reports(UnixTime(1)), ArchiveEvent::Stopped].map(check), [Some(Oracle::Restore); 2]);
+    }
+}

@@ -1,0 +1,81 @@
+//! What a backup or an archive must preserve of a state.
+
+use super::{Entries, State, StoreModel};
+use iosdb_core::{
+    Caller, Index, Revision, Time,
+    rights::Action,
+    service::{ApplyContext, Service},
+};
+use iosdb_store::{Operation, OperationReply, Reply, Store, auth::AuthRequest, encode_list};
+
+fn query(store: &Store, operation: Operation<'_>) -> Vec<u8> {
+    let mut reply = Vec::new();
+    store.query(&encode_list(&[operation]), &mut reply);
+    reply
+}
+
+impl StoreModel {
+    pub fn has_keys_of(&self, revision: Revision, store: &Store) -> bool {
+        store.iter().eq(self.copy_at(revision).1.0.iter().map(|entry| entry.pair()))
+    }
+
+    /// Describes the first difference in the keys, leases, users, times or authors.
+    pub fn archived_difference(&self, state: &State, store: &Store) -> Option<String> {
+        let wrong_part = if store.revision() != state.revision || !self.has_keys_of(state.revision, store) {
+            "keys"
+        } else if !state.has_same_leases(store) {
+            "leases"
+        } else if !self.has_same_users(state, store) {
+            "users"
+        } else if !state.has_same_owners(store) {
+            "owners of leases"
+        } else {
+            return self.stamp_difference(state, store);
+        };
+        Some(format!("its {wrong_part} at revision {} are not those of revision {}", store.revision(), state.revision))
+    }
+
+    fn has_same_users(&self, state: &State, store: &Store) -> bool {
+        let users = state
+            .users
+            .users
+            .keys()
+            .flat_map(|name| [AuthRequest::ShowUser { name }, AuthRequest::PasswordOf { name }]);
+        let roles = state.users.roles.keys().map(|name| AuthRequest::ShowRole { name });
+        let questions = users.chain(roles).chain([AuthRequest::Status, AuthRequest::Users, AuthRequest::Roles]);
+        questions.map(Operation::Auth).all(|it| query(store, it) == self.read(state, &encode_list(&[it])))
+    }
+}
+
+impl State {
+    fn has_same_leases(&self, store: &Store) -> bool {
+        // An expired lease that waits for its removal shows no time to live.
+        let mut live = self.leases.iter().filter(|(_, lease)| lease.end > self.log_time);
+        store.leases().eq(self.leases.keys().copied())
+            && live.all(|(&lease, expected)| {
+                let reply = query(store, Operation::ShowLease { lease, keys: false });
+                let Ok(Reply::Outcomes(outcomes)) = Reply::decode(&reply) else { return false };
+                matches!(outcomes[..], [OperationReply::Lease { ttl, .. }] if ttl == expected.ttl)
+            })
+    }
+
+    /// Only the verdict on a lease without keys shows its owner.
+    fn has_same_owners(&self, store: &Store) -> bool {
+        if !self.users.status.is_enabled {
+            return true;
+        }
+        let (emptied, mut store) = (State { entries: Entries::default(), ..self.clone() }, store.clone());
+        let at = ApplyContext { index: Index::ZERO, position: 0, log_time: Time::ZERO, caller: Default::default() };
+        for entry in self.entries.0.iter() {
+            store.apply(&at, &encode_list(&[Operation::delete(&entry.key)]), &mut Vec::new());
+        }
+        let live = self.leases.iter().filter(|(_, lease)| lease.end > self.log_time);
+        live.map(|(&lease, _)| encode_list(&[Operation::Revoke { lease }])).all(|request| {
+            self.users.users.keys().all(|name| {
+                let caller = Caller::ANONYMOUS.with_user(name).expect("the name is valid");
+                let (caller, action) = (caller.borrowed(), Action::Request(&request));
+                store.authorize(caller, action).is_ok() == emptied.verdict(caller, action).is_ok()
+            })
+        })
+    }
+}

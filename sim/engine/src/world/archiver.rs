@@ -1,0 +1,332 @@
+//! The driver of the real [`Follower`], which keeps an archive of the run's cluster, as `ios backup --follow` does.
+//!
+//! The follower lives in the process of the first client, and sends its requests through that client. The operator of
+//! `backups.rs` copies its bases. With `archive_faults`, the follower also crashes alone, objects get lost, and tasks
+//! of the storage are slow, fail before or after their effect, or take effect after a crash.
+//!
+//! In the liveness phase the archive must catch up, and the follower must report that. It is then stopped.
+
+use super::{Phase, World, drills::Backup, scheduled::Scheduled, trace_event::TraceEvent};
+use crate::{
+    coverage::{Mark, sometimes},
+    oracles::{
+        Kind,
+        archive::{Archive, ArchiveEvent},
+        wall_clocks::START,
+    },
+    scenario::Target,
+    subject::Random,
+};
+use bytes::Bytes;
+use iosdb_core::{
+    Index, Span, Time, UnixTime,
+    client::{ClientInput, ClientOutput, ExecutionMode, OperationId, Outcome},
+    message::{AlarmKind, ReadMode},
+};
+use iosdb_store::{
+    BackupFilter, Operation,
+    archive::{BackupRequest, Done, FollowOptions, Follower, Object, Task, Verdict},
+    encode_list,
+};
+use std::{collections::BTreeMap, mem};
+
+const CLIENT: u8 = 0;
+/// Above the operation ids of all other parts of a client.
+const FIRST_ID: u64 = 1 << 62;
+/// A base fails if its member is silent for this many election timeouts.
+const BASE_TIMEOUTS: u64 = 2;
+
+#[derive(Debug)]
+pub struct Archiver {
+    archive: Archive,
+    options: FollowOptions,
+    follower: Follower,
+    random: Random,
+    stage: Stage,
+    requests: BTreeMap<OperationId, Task>,
+    pub requests_begun: u64,
+    storage_tasks: Vec<Task>,
+    /// The storage tasks of crashed followers, which may still take effect.
+    orphaned_tasks: Vec<Task>,
+    awaits_base: bool,
+    /// The time in the last report that the cluster has acknowledged.
+    reported: UnixTime,
+    /// The position in the stream at which the newest lost object ended.
+    lost_position: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    Following,
+    /// The archive must reach this steady time.
+    CatchingUp(UnixTime),
+    Stopping,
+    Stopped,
+}
+
+fn draw_options(random: &mut Random, step: Span, has_faults: bool) -> FollowOptions {
+    FollowOptions {
+        read_every: Span(step.0 / 2),
+        segment_every: step.times(1 + random.below(4)),
+        empty_segment_every: step.times(6),
+        base_every: step.times(if has_faults { *random.pick(&[8, 20, 100_000]) } else { 100_000 }),
+        verify_every: step.times(10),
+        retry_after: Span(step.0 / 4),
+        keep_for: *random.pick(&[None, Some(step.times(20))]),
+        segment_bytes: *random.pick(&[100, 1000, 1 << 20]),
+        queued_segments: *random.pick(&[1, 4]),
+        ..FollowOptions::default()
+    }
+}
+
+fn new_follower(options: FollowOptions, archive: &Archive, now: Time) -> Follower {
+    Follower::new(options, archive.catalog(), now, UnixTime::from_nanos(START.0 + now.0))
+}
+
+impl World {
+    pub(super) fn create_archiver(&mut self) {
+        let (step, mut random) = (self.scenario.workload.archive, Random::new(self.choose, u8::MAX - 1, 0));
+        if step == Span::ZERO || self.subject.is_some() {
+            return;
+        }
+        let options = draw_options(&mut random, step, self.scenario.workload.archive_faults);
+        let archive = Archive { keep_for: options.keep_for, ..Archive::default() };
+        self.archiver = Some(Archiver {
+            follower: new_follower(options, &archive, Time::ZERO),
+            archive,
+            options,
+            random,
+            stage: Stage::Following,
+            requests: BTreeMap::new(),
+            requests_begun: 0,
+            storage_tasks: Vec::new(),
+            orphaned_tasks: Vec::new(),
+            awaits_base: false,
+            reported: UnixTime::UNKNOWN,
+            lost_position: 0,
+        });
+        self.schedule_after(Some(step), Scheduled::Archiver { is_tick: true });
+    }
+
+    fn archiver(&mut self) -> &mut Archiver {
+        self.archiver.as_mut().expect("the run has an archive")
+    }
+
+    pub(super) fn is_archiving(&self) -> bool {
+        self.archiver.as_ref().is_some_and(|archiver| archiver.stage != Stage::Stopped)
+    }
+
+    fn emit_archive(&mut self, what: ArchiveEvent<'_>) {
+        let archive = mem::take(&mut self.archiver().archive);
+        self.emit(Kind::Archive { archive: &archive, what });
+        self.archiver().archive = archive;
+    }
+
+    fn trace_archiver(&mut self, text: impl FnOnce() -> String) {
+        if self.listener.is_some() {
+            self.trace(TraceEvent::Claim { client: CLIENT, label: "archive", text: text() });
+        }
+    }
+
+    fn draws_archive_fault(&mut self, one_in: u64) -> bool {
+        self.scenario.workload.archive_faults
+            && self.phase == Phase::Safety
+            && self.archiver().random.below(one_in) == 0
+    }
+
+    /// Polls the follower: at a regular tick, or because a task has ended.
+    pub(super) fn step_archiver(&mut self, is_tick: bool) {
+        if !self.is_archiving() {
+            return;
+        }
+        self.schedule_after(is_tick.then_some(self.scenario.workload.archive), Scheduled::Archiver { is_tick });
+        let (now, client) = (self.now(), &self.clients[usize::from(CLIENT)]);
+        if client.paused || client.close_deadline.is_some() {
+            return;
+        }
+        if is_tick {
+            self.inject_archive_faults();
+            mem::take(&mut self.archiver().storage_tasks).into_iter().for_each(|task| self.begin_task(task));
+        }
+        if now > self.backup.active_at + self.timeouts(BASE_TIMEOUTS) && mem::take(&mut self.archiver().awaits_base) {
+            self.finish_task(&Task::TakeBase, None);
+        }
+        let tasks = self.archiver().follower.poll(now);
+        if tasks.is_empty() && matches!(self.phase, Phase::Liveness(_)) {
+            self.advance_archive_stage();
+        }
+        tasks.into_iter().for_each(|task| self.begin_task(task));
+    }
+
+    fn advance_archive_stage(&mut self) {
+        let state = self.oracles.model.model.state();
+        // The alarm refuses the follower's writes, and a leader with lasting faults may never store a snapshot.
+        let is_excused = state.alarms.iter().any(|it| it.kind == AlarmKind::Corrupt) || self.leader_may_be_cut_off();
+        let time = state.time();
+        let Archiver { stage, follower, archive, reported, lost_position, .. } = self.archiver();
+        match *stage {
+            _ if is_excused => *stage = Stage::Stopped,
+            Stage::Following => *stage = Stage::CatchingUp(time),
+            Stage::CatchingUp(time)
+                if *reported >= time && archive.catalog().end().is_some_and(|end| end.position >= *lost_position) =>
+            {
+                *stage = Stage::Stopping;
+                follower.drain();
+                self.trace_archiver(|| "asks the archive's follower to stop".into());
+                self.emit_archive(ArchiveEvent::Stopping);
+            }
+            Stage::Stopping if follower.is_drained() => {
+                *stage = Stage::Stopped;
+                self.emit_archive(ArchiveEvent::Stopped);
+            }
+            _ => {}
+        }
+    }
+
+    fn inject_archive_faults(&mut self) {
+        if self.draws_archive_fault(20) {
+            self.restart_archiver(CLIENT);
+        }
+        if self.draws_archive_fault(4)
+            && let Some(task) = self.archiver().orphaned_tasks.pop()
+        {
+            sometimes!(self.outcome, ArchiveLateSegment, matches!(task, Task::Store(..)));
+            self.use_storage(&task);
+        }
+        if self.draws_archive_fault(50) && !self.archiver().archive.objects.is_empty() {
+            self.emit_archive(ArchiveEvent::Inspected);
+            let Archiver { archive, random, lost_position, .. } = self.archiver();
+            let object = *random.pick(&Vec::from_iter(archive.objects.keys().copied()));
+            archive.objects.remove(&object);
+            *lost_position = object.end().position.max(*lost_position);
+            self.trace_archiver(|| format!("loses {} from its archive", describe(object)));
+            self.emit_archive(ArchiveEvent::Lost);
+        }
+    }
+
+    /// Replaces the follower, if it lives in this client's process.
+    pub(super) fn restart_archiver(&mut self, client_id: u8) {
+        if client_id != CLIENT || !self.is_archiving() {
+            return;
+        }
+        let (now, archiver) = (self.now(), self.archiver());
+        archiver.follower = new_follower(archiver.options, &archiver.archive, now);
+        archiver.orphaned_tasks.append(&mut archiver.storage_tasks);
+        archiver.requests.clear();
+        (archiver.awaits_base, archiver.stage) = (false, Stage::Following);
+        self.trace_archiver(|| "starts a new follower for its archive".into());
+    }
+
+    fn begin_task(&mut self, task: Task) {
+        match task {
+            Task::Read(request) => self.submit_for_archive(task, request, ExecutionMode::Read(ReadMode::Leader)),
+            Task::Write(request) => self.submit_for_archive(task, request, ExecutionMode::Write),
+            Task::TakeBase => {
+                let (members, leader) = (self.scenario.cluster.members(), self.resolve(Target::Leader, None));
+                let any_member = *self.archiver().random.pick(&members);
+                let source = leader.filter(|_| !self.draws_archive_fault(2)).unwrap_or(any_member);
+                self.archiver().awaits_base = true;
+                self.begin_backup(source);
+            }
+            _ if self.draws_archive_fault(4) => self.archiver().storage_tasks.push(task),
+            _ if self.draws_archive_fault(20) => self.finish_task(&task, None),
+            _ => {
+                let done = self.use_storage(&task);
+                self.finish_task(&task, Some(done));
+            }
+        }
+    }
+
+    fn finish_task(&mut self, task: &Task, done: Option<Done>) {
+        let (now, done) = (self.now(), done.filter(|_| !self.draws_archive_fault(20)));
+        if let Err(error) = self.archiver().follower.finish(now, task, done) {
+            self.trace_archiver(|| format!("warns: {error}"));
+            self.emit_archive(ArchiveEvent::Warns(&error));
+        }
+        self.schedule_after(Some(Span::ZERO), Scheduled::Archiver { is_tick: false });
+    }
+
+    fn use_storage(&mut self, task: &Task) -> Done {
+        let (objects, mut done) = (&mut self.archiver().archive.objects, Done::default());
+        match task {
+            Task::Store(object, content) => self.store_object(*object, (content.clone(), Index::ZERO)),
+            Task::Verify(object) => {
+                done.verdict = Some(if objects.contains_key(object) { Verdict::Intact } else { Verdict::Lost });
+            }
+            Task::Delete(object) => {
+                objects.remove(object);
+                self.outcome.marks.insert(Mark::ArchivePruned);
+                self.trace_archiver(|| format!("prunes {}", describe(*object)));
+            }
+            other => unreachable!("{other:?} needs the cluster"),
+        }
+        done
+    }
+
+    fn store_object(&mut self, object: Object, content: (Bytes, Index)) {
+        self.archiver().archive.objects.insert(object, content);
+        self.trace_archiver(|| format!("archives {}", describe(object)));
+        self.emit_archive(ArchiveEvent::Stored);
+    }
+
+    /// Takes a checked copy of a snapshot, if the follower waits for one.
+    pub(super) fn offer_base(&mut self, snapshot: &[u8], index: Index) {
+        if !self.is_archiving() || !mem::take(&mut self.archiver().awaits_base) {
+            return;
+        }
+        let mut filter = BackupFilter::default();
+        let content = filter.feed(snapshot).expect("the copy has been read once");
+        let base = filter.point();
+        if let Some(base) = base {
+            self.store_object(Object::Base(base), (content.into(), index));
+        }
+        let Archive { objects, keep_for } = &self.archiver().archive;
+        let listed = objects.keys().copied().filter(|_| keep_for.is_some()).collect();
+        self.finish_task(&Task::TakeBase, Some(Done { base, listed, ..Done::default() }));
+    }
+
+    fn submit_for_archive(&mut self, task: Task, request: BackupRequest, execution_mode: ExecutionMode) {
+        if let BackupRequest::Report { time, .. } = request {
+            self.emit_archive(ArchiveEvent::Reports(time));
+        }
+        let (deadline, archiver) = (self.now() + self.scenario.cluster.client_deadline, self.archiver());
+        let operation = OperationId(FIRST_ID + archiver.requests_begun);
+        archiver.requests_begun += 1;
+        archiver.requests.insert(operation, task);
+        let (caller, payload) = (Default::default(), encode_list(&[Operation::Backup(request)]).into());
+        let input = ClientInput::Submit { operation, execution_mode, caller, payload, deadline, is_urgent: false };
+        self.step_client(CLIENT, input);
+    }
+
+    /// Returns whether a client's output ends a request of a follower.
+    pub(super) fn pass_to_archiver(&mut self, output: &ClientOutput) -> bool {
+        let ClientOutput::Complete { operation: operation @ OperationId(FIRST_ID..), outcome } = output else {
+            return false;
+        };
+        let Some(task) = self.archiver().requests.remove(operation) else { return true };
+        let reply = if let Outcome::Done { reply, .. } = outcome { Some(reply.clone()) } else { None };
+        if let (Task::Write(BackupRequest::Report { time, .. }), Some(_)) = (&task, &reply) {
+            self.archiver().reported = *time;
+        }
+        self.finish_task(&task, reply.map(|reply| Done { reply: Some(reply), ..Done::default() }));
+        true
+    }
+
+    /// Has the archive checked, and offers its newest state to the drill that restores a cluster.
+    pub(super) fn inspect_archive(&mut self) {
+        let Some(Archiver { archive, .. }) = &self.archiver else { return };
+        if let Some(state) = archive.catalog().plan(None).ok().and_then(|plan| archive.replay(&plan)) {
+            self.latest_backup = Backup::new(state.clone(), &state);
+        }
+        self.emit_archive(ArchiveEvent::Inspected);
+    }
+}
+
+fn describe(object: Object) -> String {
+    match object {
+        Object::Base(point) => format!("the base at position {}", point.position),
+        Object::Segment(period) => {
+            format!("the segment of positions {}..{}", period.start.position, period.end.position)
+        }
+    }
+}
