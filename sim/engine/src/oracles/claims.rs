@@ -17,7 +17,7 @@ use crate::{
     scenario::ClaimKind,
 };
 use bytes::Bytes;
-use iosdb_core::Revision;
+use iosdb_core::{Revision, Span};
 use iosdb_store::{
     Event as Change,
     recipes::{End, Fence, Holding, Leader},
@@ -26,6 +26,8 @@ use std::collections::BTreeMap;
 
 /// The key prefix of the queue of claims.
 pub const QUEUE_PREFIX: &[u8] = b"lock/";
+/// The longest time to live of a claim's lease.
+pub const LEASE_MAX: Span = Span::millis(1500);
 /// The key that holders write.
 pub const GUARDED_KEY: &[u8] = b"guarded";
 

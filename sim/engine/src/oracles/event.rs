@@ -5,6 +5,8 @@ use super::{
     archive::{Archive, ArchiveEvent},
     availability::Availability,
     claims::ClaimLog,
+    health::Injected,
+    message_budget::Progress,
     model_check::ModelCheck,
     view::{ClusterView, Member},
     watches::Watches,
@@ -19,8 +21,10 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Capacity, ConnectionId, Index, Input, NodeId, Note, Output, Revision, Span, Time,
+    Capacity, Change, ConnectionId, Fault, Index, Input, NodeConfig, NodeId, NodeSet, Note, OpenError, Output,
+    Revision, Span, Time,
     client::{self, ClientInput, ClientOutput, WatchEnd, WatchId},
+    journal::Recovered,
     message::{ClientRequest, ClientResponse, PeerMessage},
 };
 use iosdb_store::{
@@ -69,11 +73,21 @@ pub enum Kind<'a> {
     Restored { index: Index, requests: &'a [Bytes] },
     /// Comes a few times in each election timeout. `has_backlog` says whether bytes of a load might be queued.
     Sample { has_backlog: bool },
+    /// A part of the liveness phase begins.
+    WorkBegan(&'a Progress),
+    WorkDone(&'a Progress),
+    RepairPolled { stable: NodeSet, is_overdue: bool },
     /// The run is over, without a violation so far.
     Ended,
 
     // ---- Members.
     Starts(NodeId),
+    /// `is_expected` says whether the damage that was injected explains what the member has found.
+    Opened { id: NodeId, recovered: &'a Recovered, is_expected: bool },
+    OpenFailed { id: NodeId, error: &'a OpenError, is_expected: bool },
+    RejectedCopyOpened(NodeId),
+    Fenced { id: NodeId, fault: &'a Fault, injected: Injected },
+    ShutDown(NodeId),
     Pauses(NodeId),
     /// The member's process is about to end.
     Stops(NodeId),
@@ -88,6 +102,11 @@ pub enum Kind<'a> {
     Note { id: NodeId, note: &'a Note },
     /// The first member has executed this change of the store.
     Changed(&'a iosdb_store::Event<'a>),
+    /// Time for the checks that are too costly for every event.
+    Audited { id: NodeId, config: &'a NodeConfig, was_ever_damaged: bool },
+    /// The run is over, and with it these connections.
+    ClientsLeft { id: NodeId, local_time: Time, connections: &'a [ConnectionId] },
+    Rotted(NodeId),
     DiskSubmitted { id: NodeId, latency: Span },
     /// A disk of limited throughput reads or writes a part of a snapshot.
     SnapshotOnDisk { id: NodeId, bytes: u64 },
@@ -112,6 +131,7 @@ pub enum Kind<'a> {
     Requested { id: NodeId, connection: ConnectionId, request: &'a ClientRequest },
     /// An operator's request arrives, directly or through a gateway.
     OperatorRequested,
+    ChangeRequested(&'a Change),
     Replied { id: NodeId, connection: ConnectionId, response: &'a ClientResponse },
     /// The member learns that the connection is closed.
     ConnectionClosed { id: NodeId, connection: ConnectionId },

@@ -12,8 +12,8 @@ use crate::{ghost::Ghost, oracle::Oracle, scenario::Scenario, subject::AnyServic
 use bytes::Bytes;
 use iosdb_checker::history::History;
 use iosdb_core::{
-    ConnectionId, DiskNonce, Index, Node, NodeConfig, NodeId, RamDisk, SYNTHETIC_LEVEL, Sequence, SessionId, Time,
-    View, client::Client, journal,
+    ConnectionId, DiskNonce, Index, Node, NodeConfig, NodeId, RamDisk, ReadDisk, SYNTHETIC_LEVEL, Sequence, SessionId,
+    Time, View, client::Client, journal,
 };
 use std::cell::RefCell;
 
@@ -87,6 +87,7 @@ impl ClusterView for Fixture {
             paused: false,
             is_stopping: false,
             has_flipped_bit: false,
+            awaits_vote: false,
             is_impaired: false,
             link_throttle: 0,
             disk_throttle: 0,
@@ -103,6 +104,14 @@ impl ClusterView for Fixture {
 
     fn is_disk_idle(&self, _: NodeId) -> bool {
         true
+    }
+
+    fn disk(&self, _: NodeId) -> Box<dyn ReadDisk + '_> {
+        Box::new(RamDisk::default())
+    }
+
+    fn is_cut(&self, _: u8, _: u8) -> bool {
+        false
     }
 
     fn client(&self, _: u8) -> &Client {

@@ -5,6 +5,7 @@
 //! Simulated clients and the phases of a run may read what an oracle knows, such as the model's state.
 
 pub mod archive;
+mod audit;
 pub mod availability;
 pub mod callers;
 pub mod claims;
@@ -13,11 +14,16 @@ mod clones;
 mod event;
 #[cfg(test)]
 mod fixture;
+pub mod health;
 mod history_check;
 mod leader_contact;
+pub mod message_budget;
 pub mod model_check;
 mod overload;
+pub mod repairs;
+mod requested_changes;
 mod rights;
+pub mod scrub;
 mod undo;
 pub mod view;
 pub mod waiters;
@@ -45,6 +51,10 @@ pub struct Oracles {
     pub availability: availability::Availability,
     waiters: waiters::Waiters,
     pub overload: overload::Overload,
+    scrubbers: scrub::Scrubbers,
+    pub changes: requested_changes::RequestedChanges,
+    pub repairs: repairs::Repairs,
+    message_budget: message_budget::MessageBudget,
 }
 
 impl Default for Oracles {
@@ -69,6 +79,10 @@ impl Oracles {
             availability: availability::Availability::new(scenario),
             waiters: waiters::Waiters::new(scenario),
             overload: overload::Overload::new(scenario),
+            scrubbers: scrub::Scrubbers::new(scenario),
+            changes: Default::default(),
+            repairs: Default::default(),
+            message_budget: Default::default(),
         }
     }
 
@@ -99,6 +113,12 @@ impl Oracles {
         keep(clones::Clones.observe(&event));
         keep(self.waiters.observe(&event));
         keep(self.overload.observe(&event));
+        keep(health::Health.observe(&event));
+        keep(self.scrubbers.observe(&event));
+        keep(audit::Audit.observe(&event));
+        keep(self.changes.observe(&event));
+        keep(self.repairs.observe(&event));
+        keep(self.message_budget.observe(&event));
         first.map_or(Ok(()), Err)
     }
 }

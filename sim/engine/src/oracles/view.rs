@@ -5,7 +5,7 @@ use crate::subject::AnyService;
 use bytes::Bytes;
 use iosdb_checker::history::History;
 use iosdb_core::{
-    ConnectionId, Node, NodeId, Sequence, SessionId, Time, View,
+    ConnectionId, Node, NodeId, ReadDisk, Sequence, SessionId, Time, View,
     client::{Client, ExecutionMode},
 };
 
@@ -24,6 +24,9 @@ pub trait ClusterView {
     fn local_time(&self, id: NodeId) -> Time;
     fn is_clock_frozen(&self, id: NodeId) -> bool;
     fn is_disk_idle(&self, id: NodeId) -> bool;
+    fn disk(&self, id: NodeId) -> Box<dyn ReadDisk + '_>;
+    /// Whether the link between two endpoints of the network is blocked or clogged in either direction.
+    fn is_cut(&self, one: u8, other: u8) -> bool;
     fn client(&self, client: u8) -> &Client;
     /// Whether the client of a native connection is paused. `None` if it no longer uses the connection.
     fn is_client_paused(&self, connection: ConnectionId) -> Option<bool>;
@@ -50,6 +53,8 @@ pub struct Member<'a> {
     /// Whether an orderly shutdown was requested.
     pub is_stopping: bool,
     pub has_flipped_bit: bool,
+    /// Whether the member has a new disk that is to get the vote of the old one automatically.
+    pub awaits_vote: bool,
     /// Whether a fault affects the member's machine.
     pub is_impaired: bool,
     /// The rate to which a fault limits the member's links, or 0.

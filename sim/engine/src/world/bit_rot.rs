@@ -10,6 +10,7 @@ use super::{
 use crate::{
     choice::Stream,
     coverage::sometimes,
+    oracles::Kind,
     outcome::Counter,
     scenario::{
         argument::Keyword,
@@ -47,7 +48,7 @@ impl World {
             self.ghost().on_disk_mended();
         }
         sometimes!(self.outcome, NewestRecordRots, self.budget.is_newest_sealed_eagerly(id, record));
-        self.expect_scrub(id);
+        self.emit(Kind::Rotted(id));
         self.budget.record_rot(id, record, part, (file, offset, length));
         sometimes!(self.outcome, ReliesOnRepairedCopy, self.budget.relies_on_repairs());
         self.describe(id, || {
@@ -73,7 +74,7 @@ impl World {
         if !self.budget.may_mend(id) || !self.processes[usize::from(id.0)].disk.make_readable() {
             return false;
         }
-        self.expect_scrub(id);
+        self.emit(Kind::Rotted(id));
         self.budget.mark_damaged(id);
         self.ghost().on_disk_mended();
         self.outcome.counters.count(Counter::DisksMended);

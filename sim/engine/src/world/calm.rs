@@ -16,6 +16,7 @@
 use super::{Phase, World, event_queue::Class, liveness::FINAL_OPERATIONS, process::Process, scheduled::Scheduled};
 use crate::{
     failover::{LeaderFault, Milestone, Sample},
+    oracles::Kind,
     scenario::{Liveness, Target},
 };
 use iosdb_core::{Index, NodeId, NodeSet, Note, Span, Time};
@@ -88,7 +89,7 @@ impl World {
             self.start(id);
         }
         self.prepare_failover(Some(LeaderFault::Crash));
-        self.phase_start = self.progress();
+        self.emit(Kind::WorkBegan(&self.progress()));
         (0..self.scenario.cluster.clients).for_each(|client_id| self.resume_client(client_id));
         self.resume_claims();
         true

@@ -483,6 +483,16 @@ impl PendingOp {
 
 impl ReadDisk for SimDisk {
     fn files(&mut self) -> Result<Vec<(FileId, u64)>, DiskError> {
+        <&SimDisk>::files(&mut &*self)
+    }
+
+    fn read(&mut self, file: FileId, offset: u64, length: usize) -> Result<Vec<u8>, DiskError> {
+        <&SimDisk>::read(&mut &*self, file, offset, length)
+    }
+}
+
+impl ReadDisk for &SimDisk {
+    fn files(&mut self) -> Result<Vec<(FileId, u64)>, DiskError> {
         let visible = self.files.iter().filter(|file| !matches!(file.entry, DirEntry::Removed { .. }));
         Ok(visible.map(|file| (file.id, file.length())).collect())
     }

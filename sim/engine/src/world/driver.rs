@@ -21,8 +21,7 @@ use super::{
 };
 use crate::{
     choice::Stream,
-    oracle::Oracle,
-    oracles::Kind,
+    oracles::{Kind, health::Injected},
     outcome::Counter,
     scenario::{EventKind, MessageKind, Override, SyncEffect, event::Subject},
 };
@@ -615,44 +614,33 @@ impl World {
         }
     }
 
-    /// Handles a node that has stopped itself because of a fault, and checks that the stop was justified.
+    /// Handles a node that has stopped itself because of a fault.
     fn fence(&mut self, id: NodeId, fault: &Fault) {
-        self.outcome.checks.count(Oracle::Health);
         self.outcome.marks.record_variant(fault);
         if self.listener.is_some() {
             self.trace(TraceEvent::Fenced { node: id, fault: fault.clone() });
         }
         let restart_after_disk_error = self.processes[usize::from(id.0)].restart_after_disk_error.take();
-        match (fault, restart_after_disk_error) {
-            (Fault::Disk { .. }, Some(restart_after)) => {
+        let injected = Injected {
+            disk_error: restart_after_disk_error.is_some(),
+            rollback: self.is_rolled_back(id),
+            miscount: self.leads_after_miscount(id),
+        };
+        if !self.passes(Kind::Fenced { id, fault, injected }) {
+            return;
+        }
+        match fault {
+            Fault::Disk { .. } => {
                 self.outcome.counters.count(Counter::Fenced);
                 // Even a healed node can report a disk error: its disk failed during a pause in the safety phase, and
                 // the node resumed only in the liveness phase. A healed node must always restart.
-                let restart_after = restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10)));
-                self.stop(id, false, restart_after);
+                let restart_after = restart_after_disk_error.flatten();
+                self.stop(id, false, restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10))));
             }
-            (Fault::Refused { why: why @ (LinkRefusal::Incarnation | LinkRefusal::OldCopy), .. }, _)
-                if self.is_rolled_back(id) =>
-            {
-                self.reject_old_copy(id, *why)
-            }
-            // The node has joined with a new disk, and its peers have not yet noticed that the old disk is gone.
-            (Fault::Refused { why: LinkRefusal::Taken(_), .. }, _) if self.has_joined(id) => {
-                self.stop(id, false, Some(Span::millis(100)));
-            }
-            (Fault::Memory, _) if self.processes[usize::from(id.0)].has_flipped_bit => {
-                self.stop(id, false, Some(Span::millis(10)));
-            }
-            (Fault::Removed { epoch }, _) => self.stop_removed_member(id, *epoch),
-            // Members with the `Miscount` fault report wrong state hashes. The leader stops itself if the members that
-            // do not contradict its own hash are too few for a majority.
-            (Fault::State { .. }, _) if self.leads_after_miscount(id) => {
-                self.stop(id, false, Some(Span::millis(10)));
-            }
-            _ => self.report_violation(
-                Oracle::Health,
-                format!("{id} stops itself although no injected fault justifies that: {fault}"),
-            ),
+            Fault::Refused { why: LinkRefusal::Taken(_), .. } => self.stop(id, false, Some(Span::millis(100))),
+            Fault::Refused { why, .. } => self.reject_old_copy(id, *why),
+            Fault::Removed { epoch } => self.stop_removed_member(id, *epoch),
+            _ => self.stop(id, false, Some(Span::millis(10))),
         }
     }
 

@@ -16,7 +16,7 @@ use crate::{
     scenario::{Operation, Scenario, Verb},
 };
 use iosdb_checker::history::History;
-use iosdb_core::{ConnectionId, NodeId, Sequence, SessionId, Time, client::Client};
+use iosdb_core::{ConnectionId, NodeId, ReadDisk, Sequence, SessionId, Time, client::Client};
 
 impl World {
     #[inline]
@@ -71,12 +71,6 @@ impl Parts<'_> {
     fn process(&self, id: NodeId) -> &Process {
         &self.processes[usize::from(id.0)]
     }
-
-    /// Whether a link is blocked or clogged in either direction.
-    fn is_cut(&self, one: u8, other: u8) -> bool {
-        let is_cut = |from, to| self.network.is_blocked(from, to) || self.network.is_clogged(from, to);
-        is_cut(one, other) || is_cut(other, one)
-    }
 }
 
 impl ClusterView for Parts<'_> {
@@ -90,6 +84,7 @@ impl ClusterView for Parts<'_> {
             paused: process.paused,
             is_stopping: process.restart_after_stop.is_some(),
             has_flipped_bit: process.has_flipped_bit,
+            awaits_vote: process.new_disk.is_some(),
             is_impaired: process.impairment != Impairment::default(),
             link_throttle: process.impairment.bandwidth,
             disk_throttle: process.impairment.throughput,
@@ -106,6 +101,15 @@ impl ClusterView for Parts<'_> {
 
     fn is_disk_idle(&self, id: NodeId) -> bool {
         self.process(id).disk.in_flight().next().is_none()
+    }
+
+    fn disk(&self, id: NodeId) -> Box<dyn ReadDisk + '_> {
+        Box::new(&self.process(id).disk)
+    }
+
+    fn is_cut(&self, one: u8, other: u8) -> bool {
+        let is_cut = |from, to| self.network.is_blocked(from, to) || self.network.is_clogged(from, to);
+        is_cut(one, other) || is_cut(other, one)
     }
 
     fn client(&self, client: u8) -> &Client {

@@ -10,7 +10,6 @@ use super::{
 };
 use crate::{
     choice::Stream,
-    oracle::Oracle,
     oracles::Kind,
     outcome::Counter,
     scenario::{Endpoint, SyncEffect, Target},
@@ -68,12 +67,10 @@ impl World {
             self.trace(TraceEvent::Stopped { node: id });
         }
         self.stop_gateway(id);
-        match self.processes[usize::from(id.0)].restart_after_stop.take() {
+        self.emit(Kind::ShutDown(id));
+        if let Some(restart_after) = self.processes[usize::from(id.0)].restart_after_stop.take() {
             // A healed node always restarts.
-            Some(restart_after) => {
-                self.stop(id, false, restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10))))
-            }
-            None => self.report_violation(Oracle::Health, format!("{id} has shut down without being asked to")),
+            self.stop(id, false, restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10))));
         }
     }
 
@@ -89,7 +86,7 @@ impl World {
         process.paused = false;
         process.deferred.clear();
         process.device_reads.clear();
-        (process.has_flipped_bit, process.clean_after_passes) = (false, None);
+        process.has_flipped_bit = false;
         process.leading = None;
         process.links.fill(None);
         process.restart_after_disk_error = None;
@@ -183,14 +180,12 @@ impl World {
         process.clock.on_process_start(now);
         let local_time = process.clock.read(now);
         let seed = self.choose.u64(Stream::NodeSeed, &rng_key);
-        self.outcome.checks.count(Oracle::Health);
         let (opened, recovered) = self.open(id, local_time, seed);
         match (opened, recovered) {
             (Ok(_), Some(recovered)) if !self.may_run(id, &recovered) => {}
             (Ok(node), Some(recovered)) => {
                 let process = &mut self.processes[position];
                 process.node = Some(node);
-                process.has_opened_intact = super::scrubbing::is_intact(&recovered);
                 if process.impairment.is_disk_blocked {
                     let node = (id, process.incarnation);
                     self.queue.put(now, Class::Ready, Scheduled::DiskBlocked { node, blocked: true });
@@ -198,22 +193,23 @@ impl World {
                 if self.listener.is_some() {
                     self.trace(TraceEvent::Started { node: id, incarnation: previous.1 + 1 });
                 }
-                if !self.budget.record_recovery(id, &recovered, self.processes[position].disk.has_unsynced_writes()) {
-                    let text = format!("{id} finds damage on a disk that is undamaged or fully repaired");
-                    self.report_violation(Oracle::Recovery, text);
-                }
+                let is_expected =
+                    self.budget.record_recovery(id, &recovered, self.processes[position].disk.has_unsynced_writes());
+                self.emit(Kind::Opened { id, recovered: &recovered, is_expected });
                 self.check(|ghost| ghost.on_open(local_time, id, &recovered));
                 self.check(|ghost| ghost.on_restart(now, id, &recovered));
                 self.notify_peers(id, previous.1 + 1, true);
                 self.schedule(id);
             }
-            (Err(error), None) if self.budget.may_refuse_to_start(id) || self.is_rolled_back(id) => {
+            (Err(error), recovered) => {
+                let is_expected =
+                    recovered.is_none() && (self.budget.may_refuse_to_start(id) || self.is_rolled_back(id));
+                self.emit(Kind::OpenFailed { id, error: &error, is_expected });
                 self.outcome.counters.count(Counter::OpensRefused);
                 if self.listener.is_some() {
                     self.trace(TraceEvent::StartRefused { node: id, why: error.to_string() });
                 }
             }
-            (Err(error), _) => self.report_violation(Oracle::Health, format!("{id} does not open: {error}")),
             (Ok(_), None) => unreachable!("opening a node always yields a recovery result"),
         }
         true

@@ -10,7 +10,7 @@
 //!
 //! The phase has two parts. In the first, clients are silent: the stable members must repair themselves without
 //! traffic, and then one of them crashes (`silence.rs`). In the second, clients continue. Each part is limited in
-//! simulated time (by the scenario), in messages (`message_budget.rs`) and in events ([`World::events_max`]).
+//! simulated time (by the scenario), in messages (by an oracle) and in events ([`World::events_max`]).
 //!
 //! The second part requires the following:
 //! - Every operation that began before this part has ended.
@@ -33,7 +33,8 @@ use super::{
 };
 use crate::{
     oracle::Oracle,
-    oracles::availability::is_log_full,
+    oracles::{Kind, availability::is_log_full, message_budget::Progress},
+    outcome::Counter,
     scenario::{Liveness, Operation, Target, Verb},
     subject::AnyService,
 };
@@ -62,11 +63,7 @@ impl World {
                 true
             }
             (Phase::Silence(_), _) => {
-                let why = self.pending_repair().unwrap_or_else(|| "the time limit was too short".to_string());
-                self.report_violation(
-                    Oracle::Liveness,
-                    format!("the stable members did not repair themselves in time: {why}"),
-                );
+                self.emit(Kind::RepairPolled { stable: self.budget.stable_members(), is_overdue: true });
                 false
             }
             (Phase::Liveness(_), _) => {
@@ -80,7 +77,7 @@ impl World {
     fn heal(&mut self) {
         self.budget.end_suspensions();
         self.mark_healing();
-        self.phase_start = self.progress();
+        self.emit(Kind::WorkBegan(&self.progress()));
         self.plan.clear();
         // A member with a flipped bit may stop at any time, which would be a fault after the healing.
         let flipped: NodeSet = self.processes.iter().filter(|it| it.has_flipped_bit).map(|it| it.id).collect();
@@ -99,12 +96,12 @@ impl World {
 
     /// Called once the stable members have repaired themselves. One of them crashes, and clients submit new operations.
     pub(super) fn end_silence(&mut self) {
-        self.check_message_budget();
+        self.emit(Kind::WorkDone(&self.progress()));
         let Liveness::Core { within, .. } = self.scenario.liveness else { return };
         self.crash_once_more();
         let within = within + self.etcd_recovery_time();
         (self.phase, self.settles_at, self.catch_up_index) = (Phase::Liveness(self.now() + within), None, None);
-        self.phase_start = self.progress();
+        self.emit(Kind::WorkBegan(&self.progress()));
         self.release_claims();
         self.wake_gateways();
         self.begin_final_operations();
@@ -301,6 +298,24 @@ impl World {
         stable
             .iter()
             .map(|id| self.processes[usize::from(id.0)].node.as_ref().map_or(Index::ZERO, |node| node.applied()))
+    }
+
+    /// The current values of the counters that the message budget depends on.
+    pub(super) fn progress(&self) -> Progress {
+        let pending: usize = self.clients.iter().map(|client| client.pending.len()).sum();
+        let nodes = self.processes.iter().filter_map(|process| process.node.as_ref());
+        Progress {
+            at: self.now(),
+            messages_sent: self.outcome.sent.total(),
+            clogged_messages: self.clogged_items.len() as u64,
+            operations_ended: (self.records.len() - pending) as u64
+                + self.archiver.as_ref().map_or(0, |it| it.requests_begun),
+            indexes_executed: self.stable_applied_indexes().map(|index| index.0).sum(),
+            acceptances: self.outcome.counters.get(Counter::Accepted),
+            highest_applied: self.stable_applied_indexes().max().unwrap_or(Index::ZERO),
+            gap_proposals: self.outcome.counters.get(Counter::GapsFilled),
+            last_index: nodes.map(|node| node.status().last).max().unwrap_or(Index::ZERO),
+        }
     }
 
     /// The limit on the number of events up to the current simulated time.

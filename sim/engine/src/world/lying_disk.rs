@@ -12,7 +12,7 @@
 
 use super::{World, event_queue::Class, process::Process, scheduled::Scheduled, trace_event::FaultText};
 use crate::{
-    oracle::Oracle,
+    oracles::Kind,
     outcome::Counter,
     scenario::{Action, Target},
 };
@@ -205,7 +205,7 @@ impl World {
             DiskVersion::Current | DiskVersion::RolledBack => true,
             DiskVersion::OldCopy => self.peers_saw_incarnation(id, recovered.identity.incarnation),
             DiskVersion::Rejected => {
-                self.report_violation(Oracle::Health, format!("{id} opens an old copy that the others have rejected"));
+                self.emit(Kind::RejectedCopyOpened(id));
                 false
             }
         }

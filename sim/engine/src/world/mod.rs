@@ -35,9 +35,9 @@
 //! | `bit_rot`, `lying_disk`, [`fault_budget`] | damage to disks, and the limits on that damage |
 //! | `calm` | an optional last part of a run: timed failovers, then a long period without faults |
 //! | `abstraction` | the cluster's state in an abstract form, without names, numbers and times |
-//! | `silence`, `liveness`, `message_budget` | the liveness phase |
+//! | `silence`, `liveness` | the liveness phase |
 //! | `rebuilding` | a new cluster from the disks of some members |
-//! | `audit`, `requested_changes` | checks of members' reports and of answers about configuration changes |
+//! | `audit` | when members are audited |
 //! | `backups`, `archiver`, `drills` | backups, the archive, and scripted tests on a separate cluster after the run |
 //!
 //! The simulation deliberately uses no threads, no floats and no maps whose order could affect a run. It formats text
@@ -47,6 +47,7 @@ mod abstraction;
 mod archiver;
 mod audit;
 mod backups;
+mod bit_flips;
 mod bit_rot;
 mod bulk_lane;
 mod calm;
@@ -72,16 +73,13 @@ mod lifecycle;
 mod limits;
 mod liveness;
 mod lying_disk;
-mod message_budget;
 pub mod meter;
 pub mod network;
 mod notes;
 pub mod plan;
 pub mod process;
 mod rebuilding;
-mod requested_changes;
 mod resources;
-mod scrubbing;
 mod silence;
 mod subject;
 mod store_clients;
@@ -113,12 +111,10 @@ use iosdb_core::{
     Addresses, Caller, ConnectionId, Index, NodeConfig, NodeId, NodeSet, Output, Span, Time, client::ClientOutput,
     recover::Recovery, wire::Encoder,
 };
-use message_budget::Progress;
 use meter::Meter;
 use network::Network;
 use plan::{Plan, ProtocolEvent, Recording};
 use process::Process;
-use requested_changes::RequestedChanges;
 use resources::Resources;
 use scheduled::Scheduled;
 use std::{
@@ -154,8 +150,6 @@ pub struct World {
     /// Whether a member has begun a new snapshot in the liveness phase because its log was full. A transfer of the old
     /// snapshot then has to start over, so lagging members are not required to catch up.
     has_forced_snapshot: bool,
-    /// The counters of the message budget when the current part of the liveness phase began.
-    phase_start: Progress,
     /// Set while clients are silent: the time by which everything still in flight must have finished.
     settles_at: Option<Time>,
     queue: EventQueue<Scheduled>,
@@ -186,7 +180,6 @@ pub struct World {
     archiver: Option<archiver::Archiver>,
     /// The latest backup or recovered state.
     latest_backup: Option<Backup>,
-    requested_changes: RequestedChanges,
     /// The next audit of a member is due when the run's event count reaches this number.
     next_audit_event: u64,
     /// For `rebuilding.rs`: a recovery from the disks as they were at the end of the safety phase, without sealing
@@ -312,7 +305,6 @@ impl World {
         self.phase = Phase::Safety;
         self.healed_nodes = NodeSet::EMPTY;
         (self.catch_up_index, self.has_forced_snapshot) = (None, false);
-        self.phase_start = Progress::default();
         self.settles_at = None;
         self.queue.clear();
         self.network.reset(scenario);
@@ -328,7 +320,7 @@ impl World {
         self.change_log = ChangeLog::default();
         (self.logins, self.new_disks, self.etcd) = Default::default();
         (self.backup, self.archiver) = Default::default();
-        (self.latest_backup, self.requested_changes, self.next_audit_event) = Default::default();
+        (self.latest_backup, self.next_audit_event) = Default::default();
         self.unsealed_recovery = None;
         self.last_message_id = MessageId::default();
         self.outputs.clear();
@@ -416,7 +408,7 @@ impl World {
             match phase {
                 Phase::Silence(_) if self.is_repaired() => self.end_silence(),
                 Phase::Liveness(_) if !self.calm.is_running() && self.is_liveness_phase_done() => {
-                    self.check_message_budget();
+                    self.emit(Kind::WorkDone(&self.progress()));
                     if !self.begin_calm() {
                         break;
                     }

@@ -32,10 +32,6 @@ pub struct Process {
     pub paused: bool,
     /// Whether a bit has flipped in the memory of the running node.
     pub has_flipped_bit: bool,
-    /// Whether the node found nothing missing when it started.
-    pub has_opened_intact: bool,
-    /// The number of passes by which the scrubber must have found the latest rot.
-    pub clean_after_passes: Option<u64>,
     /// The scrubber's reads. They keep no order with the operations of `disk`.
     pub device_reads: Vec<(OpId, FileId, u64, u64)>,
     /// Scheduled events that are held back until the pause ends.
@@ -111,8 +107,6 @@ impl Process {
             incarnation: 0,
             paused: false,
             has_flipped_bit: false,
-            has_opened_intact: false,
-            clean_after_passes: None,
             device_reads: Vec::new(),
             deferred: Vec::new(),
             leading: None,

@@ -374,9 +374,8 @@ fn detects_repairs_that_are_still_pending_after_the_silent_phase() {
         assert_eq!(world.run(&calm()).violation, None);
         world.phase = Phase::Silence(world.now());
         change(&mut world);
-        let repaired = world.pending_repair().is_none();
         world.next_phase();
-        (repaired, violated_oracle(&world))
+        (world.oracles.repairs.are_done(), violated_oracle(&world))
     };
     assert!(after_silence(|_| {}).0);
     assert_eq!(after_silence(lose_member_state), (false, Some(Oracle::Liveness)));

@@ -16,7 +16,7 @@ use crate::{
     coverage::{Mark, sometimes},
     oracles::{
         Kind,
-        claims::{GUARDED_KEY, QUEUE_PREFIX, claim_noun, describe_leader},
+        claims::{GUARDED_KEY, LEASE_MAX, QUEUE_PREFIX, claim_noun, describe_leader},
     },
     scenario::ClaimKind,
 };
@@ -46,8 +46,6 @@ const OBSERVER_ID: u64 = 1 << 40;
 /// The operation id of a holder's own writes, as an offset in the id range of its claim. Nobody waits for the outcome
 /// of these writes.
 const WRITE_ID_OFFSET: u64 = ID_RANGE_SIZE - 1;
-/// The longest time to live of a claim's lease.
-pub const LEASE_MAX: Span = Span::millis(1500);
 /// The rate error of a client's clock with `claim_faults=on`, in parts per million. Recipes tolerate a rate difference
 /// of 1 %. This value uses 0.9 %, and leaves 0.1 % for the error of the members' clocks.
 const CLIENT_SKEW_PPM: i64 = 9000;

@@ -5,8 +5,8 @@
 
 use super::{Drill, configuration_of, durable_options};
 use crate::{
+    oracles::scrub::check_intact,
     subject::{AnyService, Random},
-    world::scrubbing::check_intact,
 };
 use iosdb_core::{
     DiskAction, Fault, FileId, Input, LeaseId, NodeConfig, NodeId, QuorumSpec, RamDisk, ReadDisk, Span,

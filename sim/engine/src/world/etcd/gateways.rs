@@ -141,7 +141,7 @@ impl World {
                         let response = ClientResponse::Refused { request: RequestKey::Tag(request.tag), refusal };
                         return self.respond_to_gateway(id, *connection, response);
                     }
-                    self.requested_changes.record_request(change);
+                    self.emit(Kind::ChangeRequested(change));
                 }
                 if matches!(request.body, Body::Admin(Admin::Transfer { .. } | Admin::ChangeMembers { .. })) {
                     self.emit(Kind::OperatorRequested);

@@ -3,6 +3,7 @@
 use super::{Fault, Occurrence};
 use crate::{
     choice::Stream,
+    oracles::Kind,
     outcome::Counter,
     scenario::{
         Target,
@@ -81,7 +82,8 @@ impl World {
         if !self.admit_change(&change) {
             return;
         }
-        let tag = self.requested_changes.record_request(&change);
+        self.emit(Kind::ChangeRequested(&change));
+        let tag = self.oracles.changes.tag_of(&change);
         self.send_operator_request(
             node,
             ClientRequest::new(tag, Admin::ChangeMembers { change: Box::new(change), force }),

@@ -88,9 +88,6 @@ impl World {
                 Refusal::Deposed { .. } => Mark::TransferLost,
                 _ => return,
             },
-            ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::NoChange(_) } => {
-                return self.requested_changes.record_refusal(*tag);
-            }
             ClientResponse::Snapshot { .. } | ClientResponse::SnapshotBlock { .. } => {
                 return self.on_backup_response(node, response);
             }

@@ -7,9 +7,15 @@
 //!   destroy the removed disks.
 //! - A change is shown as lost only if a different change was chosen for the same epoch.
 
-use super::World;
-use crate::{ghost::Ghost, oracle::Oracle};
-use iosdb_core::{Batch, Change, ChangeProgress, NodeId, Roster};
+use super::{Event, Kind, Verdict, view::OPERATOR};
+use crate::{
+    ghost::Ghost,
+    oracle::{Oracle, Violation},
+};
+use iosdb_core::{
+    Batch, Change, ChangeProgress, NodeId, Roster,
+    message::{ClientResponse, Refusal, RequestKey},
+};
 
 /// The request tag of the first change. All requests for the same change share one tag.
 const FIRST_TAG: u64 = 1 << 32;
@@ -25,18 +31,44 @@ struct RequestedChange {
 }
 
 impl RequestedChanges {
-    /// Records a request, and returns its tag.
-    pub fn record_request(&mut self, change: &Change) -> u64 {
-        let position = self.0.iter().position(|requested| requested.change == *change).unwrap_or_else(|| {
-            self.0.push(RequestedChange { change: change.clone(), unrefused_requests: 0 });
-            self.0.len() - 1
-        });
-        self.0[position].unrefused_requests += 1;
-        FIRST_TAG + position as u64
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        match event.kind {
+            Kind::ChangeRequested(change) => match self.0.iter_mut().find(|requested| requested.change == *change) {
+                Some(requested) => requested.unrefused_requests += 1,
+                None => self.0.push(RequestedChange { change: change.clone(), unrefused_requests: 1 }),
+            },
+            Kind::Replied { connection: OPERATOR, response: ClientResponse::Refused { request, refusal }, .. } => {
+                if let (RequestKey::Tag(tag @ FIRST_TAG..), Refusal::NoChange(_)) = (request, refusal) {
+                    self.0[(tag - FIRST_TAG) as usize].unrefused_requests -= 1;
+                }
+            }
+            Kind::Audited { id, .. } => self.check_requested_changes(event, id)?,
+            _ => {}
+        }
+        Ok(())
     }
 
-    pub fn record_refusal(&mut self, tag: u64) {
-        self.0[(tag - FIRST_TAG) as usize].unrefused_requests -= 1;
+    pub fn tag_of(&self, change: &Change) -> u64 {
+        let position = self.0.iter().position(|requested| requested.change == *change);
+        FIRST_TAG + position.expect("the change has been requested") as u64
+    }
+
+    /// Checks every requested change against a member's roster, the configuration that the member reports to operators.
+    fn check_requested_changes(&self, event: &Event<'_>, id: NodeId) -> Verdict {
+        let Some(node) = event.member(id).node else { return Ok(()) };
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        event.count(Oracle::Change);
+        let roster = node.roster();
+        let mut changes = self.0.iter();
+        if let Some((epoch, problem)) =
+            changes.find_map(|it| Some((it.change.epoch, it.contradiction(&roster, event.ghost)?)))
+        {
+            return event.violation(Oracle::Change, format!("at {id}, a change to epoch {epoch} {problem}"));
+        }
+        Ok(())
     }
 }
 
@@ -56,24 +88,6 @@ impl RequestedChange {
             }
             ChangeProgress::Lost => (has_taken_effect || chosen.is_none()).then_some("is wrongly shown as lost"),
             ChangeProgress::Pending | ChangeProgress::Unknown => None,
-        }
-    }
-}
-
-impl World {
-    /// Checks every requested change against a member's roster, the configuration that the member reports to operators.
-    pub(super) fn check_requested_changes(&mut self, id: NodeId) {
-        let (Some(node), Some(ghost)) = (&self.processes[usize::from(id.0)].node, &self.ghost) else { return };
-        if self.requested_changes.0.is_empty() {
-            return;
-        }
-        self.outcome.checks.count(Oracle::Change);
-        let roster = node.roster();
-        let mut changes = self.requested_changes.0.iter();
-        if let Some((epoch, problem)) =
-            changes.find_map(|it| Some((it.change.epoch, it.contradiction(&roster, ghost)?)))
-        {
-            self.report_violation(Oracle::Change, format!("at {id}, a change to epoch {epoch} {problem}"));
         }
     }
 }

@@ -13,8 +13,8 @@
 //! runs needed 0.3 or fewer. The budget catches a member that replies to every reply or keeps retrying an unanswerable
 //! request, even if everything gets done in the end.
 
-use super::World;
-use crate::{oracle::Oracle, outcome::Counter};
+use super::{Event, Kind, Verdict};
+use crate::oracle::{Oracle, Violation};
 use iosdb_core::{Index, Time};
 
 /// Messages allowed per member for each heartbeat and for each unit of work.
@@ -24,59 +24,58 @@ const EXTRA_UNITS: u64 = 20;
 
 /// The counters that the message budget depends on, at one moment of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Progress {
-    at: Time,
-    messages_sent: u64,
+pub struct Progress {
+    pub at: Time,
+    pub messages_sent: u64,
     /// Messages held back on clogged links. Each may cause one more message when it arrives.
-    clogged_messages: u64,
-    operations_ended: u64,
+    pub clogged_messages: u64,
+    pub operations_ended: u64,
     /// The number of executed indexes, summed over the stable members.
-    indexes_executed: u64,
+    pub indexes_executed: u64,
     /// Acceptances that became durable. On a slow disk, that may happen long after their indexes were executed.
-    acceptances: u64,
-    highest_applied: Index,
+    pub acceptances: u64,
+    pub highest_applied: Index,
     /// Proposals with which new leaders fill gaps in the log. These proposals might still be unexecuted when all
     /// clients are done.
-    gap_proposals: u64,
+    pub gap_proposals: u64,
     /// The highest index in any log. It may be above `highest_applied` when all work is done: a leader that is not a
     /// stable member may still be proposing the remaining indexes of an epoch.
-    last_index: Index,
+    pub last_index: Index,
 }
 
-impl World {
-    /// The current values of the counters that the message budget depends on.
-    pub(super) fn progress(&self) -> Progress {
-        let pending: usize = self.clients.iter().map(|client| client.pending.len()).sum();
-        let nodes = self.processes.iter().filter_map(|process| process.node.as_ref());
-        Progress {
-            at: self.now(),
-            messages_sent: self.outcome.sent.total(),
-            clogged_messages: self.clogged_items.len() as u64,
-            operations_ended: (self.records.len() - pending) as u64
-                + self.archiver.as_ref().map_or(0, |it| it.requests_begun),
-            indexes_executed: self.stable_applied_indexes().map(|index| index.0).sum(),
-            acceptances: self.outcome.counters.get(Counter::Accepted),
-            highest_applied: self.stable_applied_indexes().max().unwrap_or(Index::ZERO),
-            gap_proposals: self.outcome.counters.get(Counter::GapsFilled),
-            last_index: nodes.map(|node| node.status().last).max().unwrap_or(Index::ZERO),
+#[derive(Default)]
+pub struct MessageBudget {
+    /// The counters when the current part of the liveness phase began.
+    phase_start: Progress,
+}
+
+impl MessageBudget {
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        match event.kind {
+            Kind::WorkBegan(progress) => self.phase_start = *progress,
+            Kind::WorkDone(progress) => self.check_message_budget(event, *progress)?,
+            _ => {}
         }
+        Ok(())
     }
 
     /// Checks that the liveness phase has stayed within its message budget. Called once all work is done.
-    pub(super) fn check_message_budget(&mut self) {
-        let (before, now) = (self.phase_start, self.progress());
-        let (sent, limit) = (now.messages_sent - before.messages_sent, self.messages_max(before, now));
+    fn check_message_budget(&self, event: &Event<'_>, now: Progress) -> Verdict {
+        let before = self.phase_start;
+        let (sent, limit) = (now.messages_sent - before.messages_sent, self.messages_max(event, before, now));
         if sent > limit {
             let duration = now.at.since(before.at);
             let text =
                 format!("everything finished within {duration}, but it took {sent} messages; the limit is {limit}");
-            self.report_violation(Oracle::Liveness, text);
+            return event.violation(Oracle::Liveness, text);
         }
+        Ok(())
     }
 
-    fn messages_max(&self, before: Progress, now: Progress) -> u64 {
-        let nodes = self.processes.len() as u64;
-        let heartbeats = now.at.since(before.at).0 / self.scenario.cluster.options.heartbeat.0.max(1) + 1;
+    fn messages_max(&self, event: &Event<'_>, before: Progress, now: Progress) -> u64 {
+        let nodes = u64::from(event.scenario.cluster.nodes);
+        let heartbeats = now.at.since(before.at).0 / event.scenario.cluster.options.heartbeat.0.max(1) + 1;
         // After a restart a member executes its log again, so its applied index may have dropped.
         let catch_up_work = now
             .indexes_executed
@@ -94,25 +93,18 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        generator::{Profile, generate},
-        scenario::MessageKind,
-    };
+    use crate::oracles::fixture::{Fixture, violated};
 
     #[test]
     fn exceeding_the_message_budget_is_a_violation() {
-        let mut world = World::default();
-        let outcome = world.run(&generate(Profile::Calm, 1));
-        assert_eq!(outcome.violation, None);
-        let limit = world.messages_max(world.phase_start, world.progress());
-        let sent = outcome.sent.total() - world.phase_start.messages_sent;
-        assert!(world.phase_start.messages_sent > 0 && sent < limit, "{sent} of {limit}, {:?}", world.phase_start);
-        // `run` has moved the outcome out of the world, so the world's message counts are zero again.
-        world.phase_start.messages_sent = 0;
-        for (count, violated) in [(limit, false), (1, true)] {
-            (0..count).for_each(|_| world.outcome.sent.count(MessageKind::Hello));
-            world.check_message_budget();
-            assert_eq!(world.outcome.violation.is_some(), violated, "{:?}", world.outcome.violation);
+        let (fixture, mut budget) = (Fixture::new(""), MessageBudget::default());
+        let before = Progress { messages_sent: 1000, ..Progress::default() };
+        let began = fixture.event(Kind::WorkBegan(&before));
+        budget.observe(&began).unwrap();
+        let limit = budget.messages_max(&began, before, before);
+        for (sent, expected) in [(limit, None), (limit + 1, Some(Oracle::Liveness))] {
+            let after = Progress { messages_sent: before.messages_sent + sent, ..before };
+            assert_eq!(violated(budget.observe(&fixture.event(Kind::WorkDone(&after)))), expected);
         }
     }
 }

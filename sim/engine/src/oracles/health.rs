@@ -1,0 +1,56 @@
+//! The oracle `health`: no member stops itself or refuses to start unless an injected fault justifies that.
+
+use super::{Event, Kind};
+use crate::oracle::{Oracle, Violation};
+use iosdb_core::{Fault, NodeId, message::LinkRefusal};
+
+/// The injected faults that allow a member to stop itself.
+#[derive(Clone, Copy)]
+pub struct Injected {
+    /// A write of this incarnation has failed.
+    pub disk_error: bool,
+    /// The member's disk has gone back to an earlier state.
+    pub rollback: bool,
+    /// The member leads, and some members have reported wrong state hashes.
+    pub miscount: bool,
+}
+
+pub struct Health;
+
+impl Health {
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        if let Kind::Starts(_) | Kind::Fenced { .. } = event.kind {
+            event.count(Oracle::Health);
+        }
+        let text = match event.kind {
+            Kind::Fenced { id, fault, injected } if !is_justified(event, id, fault, injected) => {
+                format!("{id} stops itself although no injected fault justifies that: {fault}")
+            }
+            Kind::ShutDown(id) if !event.member(id).is_stopping => format!("{id} has shut down without being asked to"),
+            Kind::OpenFailed { id, error, is_expected: false } => format!("{id} does not open: {error}"),
+            Kind::RejectedCopyOpened(id) => format!("{id} opens an old copy that the others have rejected"),
+            Kind::Opened { id, is_expected: false, .. } => {
+                let text = format!("{id} finds damage on a disk that is undamaged or fully repaired");
+                return event.violation(Oracle::Recovery, text);
+            }
+            _ => return Ok(()),
+        };
+        event.violation(Oracle::Health, text)
+    }
+}
+
+fn is_justified(event: &Event<'_>, id: NodeId, fault: &Fault, injected: Injected) -> bool {
+    match fault {
+        Fault::Disk { .. } => injected.disk_error,
+        Fault::Refused { why: LinkRefusal::Incarnation | LinkRefusal::OldCopy, .. } => injected.rollback,
+        // The node has joined with a new disk, and its peers have not yet noticed that the old disk is gone.
+        Fault::Refused { why: LinkRefusal::Taken(_), .. } => event.ghost.has_joined(id),
+        Fault::Memory => event.member(id).has_flipped_bit,
+        // The ghost checks the removal.
+        Fault::Removed { .. } => true,
+        // The leader stops itself if the members that do not contradict its own hash are too few for a majority.
+        Fault::State { .. } => injected.miscount,
+        _ => false,
+    }
+}

@@ -1,0 +1,94 @@
+//! The oracle `scrub`: a running member finds the damage on its disk, and reports no other.
+
+use super::{Event, Kind, Verdict};
+use crate::{
+    oracle::{Oracle, Violation},
+    scenario::Scenario,
+};
+use iosdb_core::{
+    Index, NodeConfig, NodeId, ReadDisk,
+    audit::{self, AuditResult, Inconsistency},
+    journal::Journal,
+};
+
+pub struct Scrubbers(Vec<Scrubber>);
+
+#[derive(Clone, Default)]
+struct Scrubber {
+    /// Whether the node found nothing missing when it started.
+    has_opened_intact: bool,
+    /// The number of passes by which the scrubber must have found the latest rot.
+    clean_after_passes: Option<u64>,
+}
+
+impl Scrubbers {
+    pub fn new(scenario: &Scenario) -> Self {
+        Self(vec![Scrubber::default(); scenario.cluster.nodes.into()])
+    }
+
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        match event.kind {
+            Kind::Opened { id, recovered, .. } => {
+                self.0[usize::from(id.0)] =
+                    Scrubber { has_opened_intact: is_intact(recovered), clean_after_passes: None }
+            }
+            Kind::Rotted(id) => self.expect_scrub(event, id),
+            Kind::Audited { id, config, was_ever_damaged } => {
+                self.check_scrubber(event, id, config, was_ever_damaged)?
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Called after the disk of a member has rotted. The pass in progress may miss the damage, but the next one not.
+    fn expect_scrub(&mut self, event: &Event<'_>, id: NodeId) {
+        let scrubber = &mut self.0[usize::from(id.0)];
+        // During a repair, the rot may have hit an unfinished snapshot, which no pass reads.
+        let status = event.member(id).node.map(|node| node.scrub_status()).filter(|it| it.unrepaired.is_none());
+        scrubber.clean_after_passes = status.map(|status| status.passes + 2);
+    }
+
+    /// Checks that a member reports no damage without a cause, and that a restart would find none that it has missed.
+    fn check_scrubber(
+        &mut self,
+        event: &Event<'_>,
+        id: NodeId,
+        config: &NodeConfig,
+        was_ever_damaged: bool,
+    ) -> Verdict {
+        let scrubber = &mut self.0[usize::from(id.0)];
+        let Some(node) = event.member(id).node else { return Ok(()) };
+        let status = node.scrub_status();
+        if status.age.is_none() {
+            return Ok(());
+        }
+        event.count(Oracle::Scrub);
+        let is_due = |passes: &mut u64| status.passes >= *passes && status.unrepaired.is_none();
+        let result = if !was_ever_damaged {
+            audit::compare("damaged files on an intact disk", status.found, 0)
+        } else if scrubber.has_opened_intact && scrubber.clean_after_passes.take_if(is_due).is_some() {
+            check_intact(config, &mut *event.cluster.disk(id))
+        } else {
+            Ok(())
+        };
+        if let Err(problem) = result {
+            return event.violation(Oracle::Scrub, format!("{id}: {problem}"));
+        }
+        Ok(())
+    }
+}
+
+/// Checks that a start from this disk would need nothing from peers.
+pub fn check_intact(config: &NodeConfig, disk: &mut dyn ReadDisk) -> AuditResult {
+    let opened = Journal::open(config.node, config.configuration.genesis_hash(), config.options.journal.clone(), disk);
+    let (_, recovered) = opened.map_err(|error| Inconsistency(format!("a scrubbed disk does not open: {error}")))?;
+    audit::require(is_intact(&recovered), "a scrubbed disk is still damaged")
+}
+
+fn is_intact(recovered: &iosdb_core::journal::Recovered) -> bool {
+    (recovered.base == Index::ZERO || recovered.snapshot.is_some())
+        && !recovered.has_loss()
+        && recovered.entries.iter().all(|entry| entry.unknown.is_none())
+}

@@ -1,0 +1,34 @@
+//! Bits that flip in a member's memory.
+//!
+//! A flipped bit needs no allowance from the oracles of replies, watches and backups: a member must stop before it
+//! uses the value. Only the checks that look into its store pass it over.
+
+use super::{
+    World,
+    faults::{Fault, Occurrence},
+    trace_event::FaultText,
+};
+use crate::{choice::Stream, outcome::Counter, scenario::faults::Flip, subject::AnyService};
+use iosdb_store::MemoryPart;
+
+impl Fault for Flip {
+    fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
+        let id = occurrence.node();
+        let choice = world.choose.u64(Stream::Rot, &[u64::from(id.0), world.now().0]) as usize;
+        let process = &mut world.processes[usize::from(id.0)];
+        let Some(AnyService::Store(store)) = process.node.as_mut().map(|node| node.service_to_damage()) else {
+            return false;
+        };
+        if !store.flip_bit([MemoryPart::Value, MemoryPart::PastValue][choice % 2], choice / 2) {
+            return false;
+        }
+        process.has_flipped_bit = true;
+        world.outcome.counters.count(Counter::BitsFlipped);
+        world.describe(id, || FaultText {
+            label: "bit flips",
+            trace: "a bit of a value flips in memory".into(),
+            story: format!("A bit of a value flips in the memory of {id}."),
+        });
+        true
+    }
+}
