@@ -24,7 +24,6 @@ mod diagram;
 mod explore;
 mod failover;
 mod generator;
-mod ghost;
 mod guard;
 mod oracle;
 mod oracles;
@@ -90,9 +89,9 @@ pub mod internals {
     pub use crate::{
         failover::FailoverTimes,
         generator::{Profile, generate},
-        ghost::refinement::{StepCounts, action_names},
         guard::run_catching_panics,
-        outcome::{CounterKind, MessageCounts, expectation_mismatch, first_ineffective_line},
+        oracles::ghost::refinement::action_names,
+        outcome::{CounterKind, MessageCounts, StepCounts, expectation_mismatch, first_ineffective_line},
         shrink::{Runner, SHRINK_BUDGET_EVENTS, shrink},
         story::narrate,
     };

@@ -3,7 +3,7 @@
 //! Each oracle states one property of the protocol (`docs/internals/protocol.md`) in terms of events visible outside a
 //! node:
 //! messages sent, bytes that became durable, replies, and trace events. Most oracles are implemented in
-//! [`crate::ghost`] and check after every event. `linearizability`, `liveness` and `determinism` need a whole run and
+//! [`crate::oracles`] and check at every event. `linearizability`, `liveness` and `determinism` need a whole run and
 //! are decided at its end.
 
 use iosdb_core::Time;

@@ -3,11 +3,11 @@
 use crate::{
     coverage::Coverage,
     failover::Sample,
-    ghost::refinement::StepCounts,
     oracle::{Checks, Violation},
     scenario::{Expect, MessageKind, Scenario},
 };
 use iosdb_core::Time;
+use std::collections::BTreeMap;
 
 /// The category of a counter. If a [`CounterKind::Fault`] counter stays zero, a sweep reports that the fault was never
 /// injected.
@@ -397,6 +397,23 @@ impl MessageCounts {
         let between_members = |kind: &MessageKind| !matches!(kind, MessageKind::Request | MessageKind::Response);
         let kinds = MessageKind::NAMES.iter().filter(move |(kind, _)| between_members(kind));
         kinds.map(|(kind, name)| (*name, self.0[*kind as usize]))
+    }
+}
+
+/// Counts how much of the proved model was exercised, in one run or in several.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct StepCounts {
+    /// The number of steps of each action.
+    pub actions: BTreeMap<&'static str, u64>,
+    /// The number of runs, events and reads that the model does not cover, by reason.
+    pub outside: BTreeMap<&'static str, u64>,
+}
+
+impl StepCounts {
+    pub fn merge(&mut self, other: &StepCounts) {
+        for (mine, theirs) in [(&mut self.actions, &other.actions), (&mut self.outside, &other.outside)] {
+            theirs.iter().for_each(|(name, count)| *mine.entry(name).or_default() += count);
+        }
     }
 }
 

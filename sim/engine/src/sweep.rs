@@ -8,9 +8,8 @@ use crate::{
     coverage::{CoverageCounts, features::PairCounts},
     failover::FailoverTimes,
     generator::{Profile, generate},
-    ghost::refinement::StepCounts,
     oracle::{Checks, Oracle, Violation},
-    outcome::{Counters, MessageCounts, Outcome},
+    outcome::{Counters, MessageCounts, Outcome, StepCounts},
     scenario::{Expect, Refinement, Scenario},
     shrink::Runner,
     world::{

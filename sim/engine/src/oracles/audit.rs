@@ -6,8 +6,8 @@
 
 use super::{Event, Kind, model_check::ModelCheck, view::Member};
 use crate::{
-    ghost::Ghost,
     oracle::{Oracle, Violation},
+    oracles::ghost::Ghost,
     subject::AnyService,
 };
 use iosdb_core::{

@@ -14,8 +14,8 @@ use super::{
 use crate::{
     choice::Chooser,
     coverage::Coverage,
-    ghost::Ghost,
     oracle::{Checks, Oracle, Violation},
+    oracles::ghost::Ghost,
     outcome::Counters,
     scenario::{Scenario, faults::Writes},
 };

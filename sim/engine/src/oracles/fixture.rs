@@ -8,7 +8,7 @@ use super::{
     view::{ClusterView, Member, OperationRecord},
     waiters::RecipeWaits,
 };
-use crate::{ghost::Ghost, oracle::Oracle, scenario::Scenario, subject::AnyService};
+use crate::{oracle::Oracle, oracles::ghost::Ghost, scenario::Scenario, subject::AnyService};
 use bytes::Bytes;
 use iosdb_checker::history::History;
 use iosdb_core::{

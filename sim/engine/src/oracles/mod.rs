@@ -2,6 +2,8 @@
 //! the event violates a promise. An oracle cannot change the run. It sees members and clients only through
 //! [`view::ClusterView`], so its tests need no simulation (`fixture.rs`).
 //!
+//! The [`ghost`] checks the protocol. It has one method for each kind of event, and other oracles read it.
+//!
 //! Simulated clients and the phases of a run may read what an oracle knows, such as the model's state.
 
 pub mod archive;
@@ -14,6 +16,7 @@ mod clones;
 mod event;
 #[cfg(test)]
 mod fixture;
+pub mod ghost;
 pub mod health;
 mod history_check;
 mod leader_contact;

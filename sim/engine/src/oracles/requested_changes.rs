@@ -9,8 +9,8 @@
 
 use super::{Event, Kind, Verdict, view::OPERATOR};
 use crate::{
-    ghost::Ghost,
     oracle::{Oracle, Violation},
+    oracles::ghost::Ghost,
 };
 use iosdb_core::{
     Batch, Change, ChangeProgress, NodeId, Roster,

@@ -12,7 +12,7 @@
 //! state were new, novelty could not guide the search.
 
 use super::{World, plan::ProtocolEvent, process::Process};
-use crate::{choice::mix, ghost::Ghost};
+use crate::{choice::mix, oracles::ghost::Ghost};
 use iosdb_core::View;
 
 /// Ranks are capped at this value. The highest view has rank 0.

@@ -5,7 +5,7 @@
 //! subtracted.
 
 use super::World;
-use crate::{ghost::Ghost, guard::run_catching_panics, scenario::Scenario};
+use crate::{guard::run_catching_panics, oracles::ghost::Ghost, scenario::Scenario};
 
 /// A clock that counts nanoseconds from an arbitrary start. It is passed in because the simulator itself reads no real
 /// clock.

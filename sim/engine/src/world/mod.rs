@@ -92,10 +92,9 @@ mod watches;
 
 use crate::{
     choice::{Chooser, Stream, mix},
-    ghost::Ghost,
     guard::run_catching_panics,
     oracle::{Oracle, Violation},
-    oracles::{Kind, Oracles, Tally},
+    oracles::{Kind, Oracles, Tally, ghost::Ghost},
     outcome::{Counter, Outcome},
     scenario::{Action, Condition, Order, Refinement, Scenario},
     subject::{AnyService, ServiceUnderTest},

@@ -20,7 +20,9 @@ use super::{
     disk::{Persistence, SimDisk},
     drills::Backup,
 };
-use crate::{choice::Stream, coverage::Mark, ghost::Outcome, oracle::Oracle, scenario::Action, subject::AnyService};
+use crate::{
+    choice::Stream, coverage::Mark, oracle::Oracle, oracles::ghost::Outcome, scenario::Action, subject::AnyService,
+};
 use iosdb_core::{
     Index, Node, NodeConfig, NodeId, NodeSet, Time,
     audit::{self, AuditResult, Inconsistency},

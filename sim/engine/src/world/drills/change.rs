@@ -11,7 +11,7 @@
 
 use super::{Drill, ELECTION_TIMEOUTS_MAX, MEMBERS_MAX, POLL_INTERVAL, configuration_of};
 use crate::{
-    ghost::Quorums,
+    oracles::ghost::Quorums,
     subject::{AnyService, Random},
 };
 use iosdb_core::{

@@ -5,7 +5,7 @@
 
 use super::{Drill, MEMBERS_MAX, configuration_of, encode};
 use crate::{
-    ghost::Quorums,
+    oracles::ghost::Quorums,
     scenario::Cluster,
     subject::{AnyService, Random},
 };

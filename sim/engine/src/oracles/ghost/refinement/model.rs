@@ -2,7 +2,7 @@
 //! (types), and the meaning of its fixed symbols (the functions and relations that no action changes).
 
 use super::{Checked, StepCounts};
-use crate::ghost::epochs::Epochs;
+use crate::oracles::ghost::epochs::Epochs;
 use iosdb_core::{
     Change, Configuration, Digest, DiskNonce, Epoch, Index, NodeId, NodeSet, View, journal::EnteredEpoch,
 };

@@ -19,6 +19,7 @@ mod reads;
 
 pub use model::action_names;
 
+use crate::outcome::StepCounts;
 use iosdb_core::{
     Change, Configuration, Digest, Epoch, Incarnation, Index, Learned, NodeId, NodeSet, Note, View,
     message::PeerMessage,
@@ -30,23 +31,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The result of a check. The error describes the member's violation.
 pub type Checked = Result<(), String>;
-
-/// Counts how much of the model was exercised, in one run or in several.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct StepCounts {
-    /// The number of steps of each action.
-    pub actions: BTreeMap<&'static str, u64>,
-    /// The number of runs, events and reads that the model does not cover, by reason.
-    pub outside: BTreeMap<&'static str, u64>,
-}
-
-impl StepCounts {
-    pub fn merge(&mut self, other: &StepCounts) {
-        for (mine, theirs) in [(&mut self.actions, &other.actions), (&mut self.outside, &other.outside)] {
-            theirs.iter().for_each(|(name, count)| *mine.entry(name).or_default() += count);
-        }
-    }
-}
 
 /// The current disk of a node, and the process that runs on it.
 #[derive(Debug)]

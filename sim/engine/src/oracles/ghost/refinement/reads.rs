@@ -8,7 +8,7 @@
 //! view, and `h` and `c` are log indexes.
 
 use super::{Action, Checked, Mapping, Member, Model, view_value};
-use crate::ghost::member::PendingRead;
+use crate::oracles::ghost::member::PendingRead;
 use iosdb_core::{Epoch, Incarnation, Index, NodeId, View, message::ReadMode};
 use iosdb_proof::eval::Value;
 use std::{collections::BTreeMap, mem};

@@ -37,10 +37,13 @@ use loss::Losses;
 use member::{MemberModel, PendingRead, ReportedEntry};
 use messages::{ReportScope, VIEW_MAX};
 pub use quorum::Quorums;
-use refinement::{Checked, Mapping, StepCounts};
+use refinement::{Checked, Mapping};
 use time::Stamps;
 
-use crate::oracle::{Checks, Oracle, Violation};
+use crate::{
+    oracle::{Checks, Oracle, Violation},
+    outcome::StepCounts,
+};
 use iosdb_core::{
     Batch, Configuration, ConnectionId, Digest, Epoch, Incarnation, Index, Input, NodeId, NodeSet, Note, Options,
     Output, Revision, Sequence, SessionId, Span, Time, View,
