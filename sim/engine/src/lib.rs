@@ -71,18 +71,16 @@ pub mod internals {
         };
     }
     pub mod scenario {
-        pub use crate::scenario::{Cluster, Expect, MessageKind, Refinement, event::Subject, parse};
+        pub use crate::scenario::{Cluster, Expect, MessageKind, Refinement, parse};
     }
     pub mod sweep {
         pub use crate::sweep::{Campaign, ScenarioSource, Shard, Sweep, check_determinism, failure};
     }
     pub mod world {
         pub use crate::world::{
-            Moment, World, addresses_of,
-            client::EndpointState,
-            clock::Clock,
-            disk::SimDisk,
-            event_queue::{Class, EventQueue, Handle},
+            Moment, World,
+            bench::{Bench, BenchEvent, Frame},
+            event_queue::{Class, EventQueue},
             run,
         };
     }

@@ -7,12 +7,13 @@
 //! the host's load.
 
 use super::{
-    cluster::Cluster,
     findings::Finding,
     meter::Figures,
+    run::MeasuredRun,
     setup::{Conditions, Fault, MODES, Setup},
 };
-use iosdb_core::Span;
+use iosdb_core::{Span, Time};
+use iosdb_sim::{Counter, Outcome};
 use std::fmt::Write;
 
 /// The number of intervals in a run.
@@ -70,17 +71,18 @@ pub fn setup(snapshot_interval: u64, seed: u64) -> Setup {
 
 /// Runs a cluster for this many commits, in intervals. `usage` is called at the start and after each interval.
 pub fn run(setup: &Setup, commits: u64, usage: &dyn Fn() -> Usage) -> Vec<Interval> {
-    let mut cluster = Cluster::new(setup);
-    cluster.warm_up();
+    let mut run = MeasuredRun::warm_up(setup);
+    let counts = |outcome: &Outcome| (outcome.events, outcome.counters.get(Counter::SnapshotsTaken));
     let mut before = usage();
     let mut intervals = Vec::new();
     for nth in 0..INTERVALS {
         let requests = commits * (nth + 1) / INTERVALS - commits * nth / INTERVALS;
-        let events_before = cluster.events();
-        let (figures, snapshots) = cluster.interval(requests);
+        let (events_before, snapshots_before) = counts(run.bench.outcome());
+        let figures = run.measure(Time::NEVER, requests);
         let after = usage();
         let cpu_nanos = after.cpu_nanos.zip(before.cpu_nanos).map(|(after, before)| after.saturating_sub(before));
-        let (events, disk) = (cluster.events() - events_before, cluster.disk_bytes());
+        let (events, snapshots) = counts(run.bench.outcome());
+        let (events, snapshots, disk) = (events - events_before, snapshots - snapshots_before, run.bench.disk_bytes());
         intervals.push(Interval { figures, events, snapshots, disk, cpu_nanos, memory: after.memory });
         before = after;
     }

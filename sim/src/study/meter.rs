@@ -18,8 +18,6 @@ pub struct Meter {
     last_answer_at: Time,
     longest_gap: Span,
     failed: u64,
-    elections: u64,
-    snapshots: u64,
 }
 
 /// The figures of a run. All of them cover the measured time only.
@@ -74,22 +72,12 @@ impl Meter {
             last_answer_at: Time::ZERO,
             longest_gap: Span::ZERO,
             failed: 0,
-            elections: 0,
-            snapshots: 0,
         }
     }
 
     /// The number of requests answered so far.
     pub fn answered(&self) -> u64 {
         self.latencies.len() as u64
-    }
-
-    pub fn count_snapshot(&mut self) {
-        self.snapshots += u64::from(self.started_at.is_some());
-    }
-
-    pub fn snapshots(&self) -> u64 {
-        self.snapshots
     }
 
     /// Starts the measurement.
@@ -120,13 +108,9 @@ impl Meter {
         }
     }
 
-    /// Counts a completed disk operation of any kind.
+    /// Counts a disk operation of any kind.
     pub fn count_disk_operation(&mut self) {
         self.disk_operations += u64::from(self.started_at.is_some());
-    }
-
-    pub fn count_election(&mut self) {
-        self.elections += u64::from(self.started_at.is_some());
     }
 
     /// Records the answer to a request that started at `began`.
@@ -144,7 +128,7 @@ impl Meter {
     }
 
     /// Computes the figures. `leader` is the leader at the start of the measurement.
-    pub fn finish(mut self, now: Time, leader: usize, digest: u64) -> Figures {
+    pub fn finish(mut self, now: Time, leader: usize, elections: u64, digest: u64) -> Figures {
         self.latencies.sort_unstable();
         let traffic = |member: usize| self.sent[member] + self.received[member];
         Figures {
@@ -158,7 +142,7 @@ impl Meter {
             disk_operations: self.disk_operations,
             longest_gap: self.longest_gap.max(now.since(self.last_answer_at)),
             failed: self.failed,
-            elections: self.elections,
+            elections,
             digest,
         }
     }
@@ -196,7 +180,7 @@ mod tests {
             meter.count_sent(from, bytes);
         }
         meter.count_received(1, 4);
-        let figures = meter.finish(Time(200), 0, 1);
+        let figures = meter.finish(Time(200), 0, 0, 1);
         assert_eq!((figures.commits, figures.longest_gap, figures.duration), (2, Span(85), Span(100)));
         assert_eq!((figures.busiest_member_bytes, figures.leader_sent_bytes), (9, 7));
         assert_eq!(figures.latency, [Span(5), Span(10), Span(10)]);

@@ -11,7 +11,7 @@
 //! | file | contents |
 //! | --- | --- |
 //! | [`setup`] | the parameters of a run: cluster, mode, conditions, fault |
-//! | [`cluster`], `clients` | the run: real nodes, real clients, simulated time |
+//! | `run` | the run, on the simulator's world |
 //! | [`wires`] | the network: bandwidth, distance, queues |
 //! | [`meter`] | the counters of a run, and the figures computed from them |
 //! | [`findings`] | expected results, and whether they are met |
@@ -21,13 +21,12 @@
 //! A study deliberately leaves out randomness in the network, faults other than the one in the setup, and checks of the
 //! replies that clients get. Ordinary simulator runs cover all of these. Floats are only used to present figures.
 
-pub mod cluster;
-mod clients;
 pub mod endurance;
 pub mod findings;
 pub mod meter;
 pub mod page;
 pub mod plot;
+mod run;
 pub mod setup;
 pub mod table;
 pub mod wires;
@@ -157,7 +156,7 @@ impl Plan {
             loop {
                 let position = next.fetch_add(1, Ordering::Relaxed);
                 let Some((part, setup)) = setups.get(position) else { break };
-                let run = Run { part: *part, setup: setup.clone(), figures: cluster::run(setup) };
+                let run = Run { part: *part, setup: setup.clone(), figures: run::run(setup) };
                 runs.lock().expect("no thread panics while it adds a run").push((position, run));
                 progress();
             }

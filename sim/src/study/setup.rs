@@ -1,10 +1,7 @@
 //! The parameters of a measured run: the cluster, its conditions, and the fault.
 
-use iosdb_core::{
-    Configuration, ConfigurationDraft, ConfigurationError, Delegate, JournalOptions, MEMBERS_MAX, NodeId, Options,
-    Participant, QuorumSpec, Span,
-};
-use iosdb_sim::internals::world::addresses_of;
+use iosdb_core::{ConfigurationDraft, Delegate, JournalOptions, MEMBERS_MAX, Options, Participant, QuorumSpec, Span};
+use iosdb_sim::internals::scenario::Cluster;
 
 /// A replication mode: how phase 2 is distributed over the members.
 #[derive(Clone, Copy, Debug)]
@@ -201,27 +198,35 @@ impl Setup {
         nodes / 2 + 1
     }
 
-    /// The configuration of the cluster.
-    pub fn configuration(&self) -> Result<Configuration, ConfigurationError> {
-        Configuration::new(ConfigurationDraft {
-            members: (0..self.nodes).map(NodeId).collect(),
+    pub fn cluster(&self) -> Cluster {
+        let options = self.options();
+        Cluster {
+            nodes: self.nodes,
             quorum: QuorumSpec::Fixed(i64::from(self.phase2_size)),
+            window: ConfigurationDraft::default().window,
             // Keep the store's revision history small, so that it fills up soon and the run reaches its steady state.
             history_bytes: 1 << 16,
-            ..ConfigurationDraft::default()
-        })
+            clients: self.conditions.clients,
+            // Clients are spread evenly over the members. If members forward requests, a client stays with its member.
+            known_members: 1,
+            client_retry: options.election_timeout,
+            // Longer than any run.
+            client_deadline: Span::secs(3600),
+            // The study measures the members' own failover time.
+            suggest_election_after: 0,
+            options,
+            ..Cluster::default()
+        }
     }
 
     /// The settings of every member.
     pub fn options(&self) -> Options {
         let (segment_bytes, segment_records) = self.conditions.segment;
         let journal = JournalOptions { segment_bytes, segment_records, ..JournalOptions::default() };
-        let addresses = (0..self.nodes).map(NodeId).map(|id| (id, addresses_of(id))).collect();
         let mut options = Options {
             max_batch: self.conditions.batch,
             snapshot_interval: self.conditions.snapshot_interval,
             journal,
-            addresses,
             // Only a mode whose clients wait at followers pays for announcements.
             explicit_commit: false,
             participant: Participant::Redirect,

@@ -86,11 +86,6 @@ impl Wires {
         self.wires[endpoint].slowdown = factor;
     }
 
-    /// The time that an empty message, such as a handshake or a reset, takes between two endpoints.
-    pub fn latency(&self, from: usize, to: usize) -> Span {
-        self.hop_latency.times(self.wires[from].slowdown) + self.hop_latency.times(self.wires[to].slowdown)
-    }
-
     /// The transmission time of a frame on a link of this endpoint, and the link's propagation delay.
     fn costs(&self, endpoint: usize, bytes: u64) -> (Span, Span) {
         let slowdown = self.wires[endpoint].slowdown;
@@ -164,7 +159,6 @@ mod tests {
         wires.slow_down(2, 10);
         assert_eq!(wires.send(ms(0), 2, 1250), Some(ms(60)));
         assert_eq!(wires.forward(ms(6), 0, 2, 1250), Some(ms(66)));
-        assert_eq!(wires.latency(0, 2), Span::millis(55));
     }
 
     #[test]

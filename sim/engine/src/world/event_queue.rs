@@ -85,6 +85,11 @@ impl<T> EventQueue<T> {
         self.now
     }
 
+    /// No item is due before this time.
+    pub fn next_time(&self) -> Time {
+        self.heap.peek().map_or(Time::NEVER, |Reverse(key)| key.time())
+    }
+
     pub fn len(&self) -> usize {
         self.slots.len()
     }

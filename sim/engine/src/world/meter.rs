@@ -68,9 +68,10 @@ impl World {
 
     /// Runs a check that the ghost makes, and measures its time if there is a meter.
     #[inline(always)]
-    pub(super) fn check<T>(&mut self, check: impl FnOnce(&mut Ghost) -> T) -> T {
+    pub(super) fn check(&mut self, check: impl FnOnce(&mut Ghost)) {
         let ghost = self.ghost.as_mut().expect("a run has a ghost from its beginning");
         match &mut self.meter {
+            _ if self.tap.is_some() => {}
             None => check(ghost),
             Some(meter) => meter.measure(|| check(ghost)),
         }

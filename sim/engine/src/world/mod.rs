@@ -26,6 +26,7 @@
 //! | `store_clients` | clients that send all kinds of store requests |
 //! | `users` | user accounts, and the client that administers them |
 //! | `etcd` | the gateways of members, and clients that speak etcd's protocol |
+//! | `bench` | the world of `sim study` and `sim endurance` |
 //! | `subject` | clients of a service other than the store |
 //! | `frames` | messages encoded as bytes, intact and damaged |
 //! | `notes` | counters of the trace events that nodes report |
@@ -47,6 +48,7 @@ mod abstraction;
 mod archiver;
 mod audit;
 mod backups;
+pub mod bench;
 mod bit_flips;
 mod bit_rot;
 mod bulk_lane;
@@ -200,6 +202,8 @@ pub struct World {
     moments: Vec<Moment>,
     /// Present in runs that measure the time spent in checks.
     meter: Option<Meter>,
+    /// Present in the world of a [`bench::Bench`]. Neither the oracles nor the ghost then see an event.
+    tap: Option<bench::Tap>,
 }
 
 /// A protocol event that occurred in a run and could serve as the trigger of a plan line.
