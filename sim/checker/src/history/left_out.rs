@@ -10,9 +10,16 @@ pub struct LeftOut {
     /// The revisions of these changes in ascending order, each with the number of left-out keys that exist at that
     /// revision.
     revisions: Vec<(u64, u64)>,
+    /// The number of changes before the history began.
+    earlier: u64,
 }
 
 impl LeftOut {
+    /// Leaves out the first `earlier` changes, after which the store must be empty.
+    pub fn first(earlier: u64) -> Self {
+        Self { revisions: Vec::new(), earlier }
+    }
+
     /// Records a change to a key: whether it existed before, and whether it exists now. Revisions must not decrease.
     pub fn add(&mut self, revision: u64, existed: bool, exists: bool) {
         let keys_before = self.revisions.last().map_or(0, |(_, keys)| *keys);
@@ -31,7 +38,7 @@ impl LeftOut {
     /// Rewrites an outcome to what it would have been without the left-out changes.
     pub fn remove_from(&self, outcome: &mut Outcome) {
         let Outcome::Done { revision: Some(revision), answers } = outcome else { return };
-        let renumber = |revision: &mut u64| *revision -= self.count_up_to(*revision) as u64;
+        let renumber = |revision: &mut u64| *revision -= self.earlier + self.count_up_to(*revision) as u64;
         let renumber_metadata = |metadata: &mut Metadata| {
             renumber(&mut metadata.created);
             renumber(&mut metadata.modified);
