@@ -38,21 +38,26 @@ pub struct MemberProcess {
     pub log_file: PathBuf,
     /// The path of `ios`.
     pub program: PathBuf,
+    /// A command with arguments that replaces itself with the program, such as `nsenter`. It may be empty.
+    pub wrapper: Vec<OsString>,
     child: Option<Child>,
     /// The length of the log file in bytes at the last start.
     log_offset: usize,
 }
 
 impl MemberProcess {
-    pub(crate) fn new(program: &Path, root: &Path, id: u8, client: SocketAddr) -> Self {
+    /// A member whose files are in `root`. This touches no file and starts no process.
+    pub fn new(program: &Path, root: &Path, id: u8, client: SocketAddr) -> Self {
         let [config, data, log_file] =
             ["ios.toml", &format!("n{id}"), &format!("n{id}.log")].map(|name| root.join(name));
-        Self { id, client, tls: None, config, data, log_file, program: program.to_owned(), child: None, log_offset: 0 }
+        let (program, wrapper) = (program.to_owned(), Vec::new());
+        Self { id, client, tls: None, config, data, log_file, program, wrapper, child: None, log_offset: 0 }
     }
 
     fn command(&self, subcommand: &str) -> Command {
-        let mut command = Command::new(&self.program);
-        command.args([subcommand, "--id", &self.id.to_string()]);
+        let mut words = self.wrapper.iter().map(Path::new).chain([self.program.as_path()]);
+        let mut command = Command::new(words.next().expect("the program is a word"));
+        command.args(words).args([subcommand, "--id", &self.id.to_string()]);
         command.arg("--config").arg(&self.config).arg("--data").arg(&self.data);
         ADDRESS_VARIABLES.into_iter().chain(CLIENT_VARIABLES).for_each(|name| _ = command.env_remove(name));
         command
@@ -131,7 +136,11 @@ impl MemberProcess {
     /// The member's status, or `None` if it is not running or does not answer.
     pub fn status(&self) -> Option<Status> {
         self.child.as_ref()?;
-        ask_status(Target { address: self.client.into(), tls: self.tls.clone() }, STATUS_TIMEOUT).ok()
+        ask_status(self.target(), STATUS_TIMEOUT).ok()
+    }
+
+    pub fn target(&self) -> Target {
+        Target { address: self.client.into(), tls: self.tls.clone() }
     }
 
     /// The text that the member has written to its log file since the last start.
