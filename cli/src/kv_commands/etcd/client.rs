@@ -34,6 +34,7 @@ pub struct EtcdClient {
     clock: Clock,
     /// The read timeout while a call is pending.
     timeout: Span,
+    token: Option<String>,
     watch: Option<ClientCall>,
     /// The size of the next page, in keys. It is halved when a reply is too large, and grows back afterwards.
     page_keys: i64,
@@ -58,6 +59,7 @@ impl EtcdClient {
             client,
             clock,
             timeout,
+            token: None,
             watch: None,
             page_keys: PAGE_KEYS_MAX,
             read_buffer: vec![0; 64 << 10],
@@ -67,6 +69,11 @@ impl EtcdClient {
     /// Sets how long later calls wait for the server.
     pub fn set_timeout(&mut self, timeout: Span) {
         self.timeout = timeout;
+    }
+
+    /// Sends this token, a result of `Authenticate`, with all later calls.
+    pub fn set_token(&mut self, token: String) {
+        self.token = Some(token);
     }
 
     pub fn now(&mut self) -> Time {
@@ -180,7 +187,9 @@ impl EtcdClient {
     /// member knows no leader.
     fn open(&mut self, path: &str, request: &impl Message) -> Result<ClientCall, CallError> {
         loop {
-            if let Some(mut call) = self.client.open(path, &[("hasleader", "true")])? {
+            let mut headers = vec![("hasleader", "true")];
+            headers.extend(self.token.as_deref().map(|token| ("token", token)));
+            if let Some(mut call) = self.client.open(path, &headers)? {
                 call.send(request);
                 return Ok(call);
             }
