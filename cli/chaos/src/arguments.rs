@@ -1,8 +1,11 @@
 //! The options of `ios-chaos`.
 
-use crate::plan::{Faults, parse_faults};
+use crate::plan::{Fault, Faults, parse_faults};
 use clap::Args;
-use iosdb::options::span;
+use iosdb::{
+    exit::{CommandError, Exit},
+    options::span,
+};
 use iosdb_core::Span;
 use std::path::PathBuf;
 
@@ -14,6 +17,10 @@ pub struct ChaosOptions {
     /// Number of members
     #[arg(short, long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=9))]
     pub nodes: u8,
+    /// Run the cluster as it is deployed: a host for each member, TLS, users, worker threads and an archive. This adds
+    /// the operator's procedures and further faults, and needs root
+    #[arg(long)]
+    pub deployed: bool,
     /// How long to inject faults. The run takes longer, because the last fault must end and the final checks follow
     #[arg(long = "for", value_name = "TIME", default_value = "3m", value_parser = parse_duration)]
     pub length: Span,
@@ -29,6 +36,9 @@ pub struct ChaosOptions {
     /// Number of clients, each with one request at a time. About half of the clients use the protocol of etcd
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub clients: u8,
+    /// Shortest time between two requests of a client. Raise it to save processor time
+    #[arg(long, value_name = "TIME", default_value = "8ms", value_parser = span)]
+    pub pace: Span,
     /// New or empty directory for data, logs and the history [default: a temporary one, removed after a successful run]
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
@@ -36,6 +46,20 @@ pub struct ChaosOptions {
     /// not permitted)
     #[arg(long)]
     pub require_all: bool,
+}
+
+impl ChaosOptions {
+    /// Without `--deployed`, `all` leaves out the faults that need it. Naming one of them is an error.
+    pub fn with_possible_faults(mut self) -> Result<Self, CommandError> {
+        let is_possible = |fault: &Fault| self.deployed || !fault.needs_deployment();
+        if self.faults.0 == Fault::ALL {
+            self.faults.0.retain(is_possible);
+        }
+        match self.faults.0.iter().find(|fault| !is_possible(fault)) {
+            Some(fault) => Err(CommandError::new(Exit::Usage, format!("the fault {fault} needs --deployed"))),
+            None => Ok(self),
+        }
+    }
 }
 
 /// Parses a duration that is greater than zero and at most [`DURATION_MAX`].

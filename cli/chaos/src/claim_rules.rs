@@ -4,7 +4,7 @@
 //! safe only while the members' clocks run at the same rate as that clock, so timing checks skip the locks and leases
 //! that were in use during a clock fault. The rules for fencing tokens need no clock and always hold.
 
-use iosdb_checker::history::LeftOut;
+use iosdb_checker::history::{LeftOut, store::change_count};
 use iosdb_client::Change;
 use iosdb_core::{Revision, Span, Time};
 use std::collections::{BTreeMap, BTreeSet};
@@ -185,8 +185,8 @@ fn check_tokens(changes: &[Change]) -> Result<(), String> {
 
 /// Collects the changes to the keys of locks, leases and bursts. The history that is recorded for the linearizability
 /// check omits these changes.
-pub fn changes_outside_history(changes: &[Change]) -> LeftOut {
-    let (mut left_out, mut existing_keys) = (LeftOut::default(), BTreeSet::new());
+pub fn changes_outside_history(start: Revision, changes: &[Change]) -> LeftOut {
+    let (mut left_out, mut existing_keys) = (LeftOut::first(change_count(start)), BTreeSet::new());
     let is_left_out = |change: &&Change| {
         [FENCED_KEY, BURST_KEY].contains(&&change.key[..])
             || [LOCK_PREFIX, LEASED_PREFIX].iter().any(|prefix| change.key.starts_with(prefix))
@@ -194,8 +194,7 @@ pub fn changes_outside_history(changes: &[Change]) -> LeftOut {
     for change in changes.iter().filter(is_left_out) {
         let exists = change.value.is_some();
         let existed = if exists { !existing_keys.insert(&change.key) } else { existing_keys.remove(&change.key) };
-        // Subtract 1, because an empty store is at revision 1 but a history begins at revision 0.
-        left_out.add(change.revision.0 - 1, existed, exists);
+        left_out.add(change_count(change.revision), existed, exists);
     }
     left_out
 }

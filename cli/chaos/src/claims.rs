@@ -5,7 +5,10 @@
 //! long it relied on a lock or a lease; [`super::claim_rules`] compares those records with the changes that the watches
 //! received.
 
-use crate::claim_rules::{FENCED_KEY, LEASED_PREFIX, LOCK_PREFIX, LeaseUse, LockAndLeaseRecords, LockHold};
+use crate::{
+    access::Access,
+    claim_rules::{FENCED_KEY, LEASED_PREFIX, LOCK_PREFIX, LeaseUse, LockAndLeaseRecords, LockHold},
+};
 use iosdb::exit::CommandError;
 use iosdb_client::{Fence, LockGuard, Operation, Store, StoreError, Transaction, WhyNotDone};
 use iosdb_core::{LeaseId, Span};
@@ -23,8 +26,8 @@ const LEASE_CLIENTS: usize = 3;
 const TIMEOUT: Span = Span::millis(1500);
 /// How long a client waits for the lock before it gives up and tries again.
 const LOCK_TIMEOUT: Span = Span::secs(5);
-/// Interval between checks that the lock is still held.
-const POLL_INTERVAL: Span = Span::millis(5);
+/// Interval between checks that all locks and leases have ended.
+const POLL_INTERVAL: Span = Span::millis(100);
 /// After the clients have stopped, all their locks and leases must end within this time.
 const CLEANUP_TIMEOUT: Span = Span::secs(30);
 
@@ -34,12 +37,14 @@ pub struct LockAndLeaseClients {
     threads: Vec<JoinHandle<Result<LockAndLeaseRecords, StoreError>>>,
     /// Dropping the senders stops the clients.
     stop_senders: Vec<Sender<()>>,
-    endpoints: Vec<String>,
+    access: Access,
 }
 
 struct LockOrLeaseClient {
     number: usize,
     store: Store,
+    /// Interval between checks that the lock is still held. The pauses between locks and leases grow with it.
+    pace: Span,
     rng: ChaCha8Rng,
     clock: Clock,
     /// Never receives a message. The channel is closed to stop the client.
@@ -48,20 +53,17 @@ struct LockOrLeaseClient {
 }
 
 impl LockAndLeaseClients {
-    pub fn start(endpoints: &[String], seed: u64) -> Result<Self, CommandError> {
+    pub fn start(access: &Access, pace: Span, seed: u64) -> Result<Self, CommandError> {
         let (mut threads, mut stop_senders) = (Vec::new(), Vec::new());
         for number in 0..LOCK_CLIENTS + LEASE_CLIENTS {
-            let mut endpoints = endpoints.to_vec();
-            let first = number % endpoints.len();
-            endpoints.rotate_left(first);
-            let store = Store::new(&endpoints, TIMEOUT.into())
-                .map_err(|error| CommandError::system("create a client", error))?;
+            let store = access.for_client(number).store(TIMEOUT)?;
             let rng = ChaCha8Rng::seed_from_u64(seed ^ (number as u64 + 1).wrapping_mul(0xd134_2543_de82_ef95));
             let (stop_sender, stop_signal) = channel();
             stop_senders.push(stop_sender);
             let client = LockOrLeaseClient {
                 number,
                 store,
+                pace,
                 rng,
                 clock: Clock::default(),
                 stop_signal,
@@ -71,7 +73,7 @@ impl LockAndLeaseClients {
             let spawned = std::thread::Builder::new().name(format!("claims-{number}")).spawn(work);
             threads.push(spawned.map_err(|error| CommandError::system("start a thread", error))?);
         }
-        Ok(Self { threads, stop_senders, endpoints: endpoints.to_vec() })
+        Ok(Self { threads, stop_senders, access: access.clone() })
     }
 
     /// Whether at least one client has ended.
@@ -89,14 +91,14 @@ impl LockAndLeaseClients {
             merged.merge(records.map_err(|error| format!("a client with a lock or a lease has failed: {error}"))?);
         }
         if !is_aborted {
-            await_locks_and_leases_ended(&self.endpoints)?;
+            await_locks_and_leases_ended(&self.access)?;
         }
         Ok(merged)
     }
 }
 
-fn await_locks_and_leases_ended(endpoints: &[String]) -> Result<(), String> {
-    let store = Store::new(endpoints, TIMEOUT.into()).map_err(|error| error.to_string())?;
+fn await_locks_and_leases_ended(access: &Access) -> Result<(), String> {
+    let store = access.store(TIMEOUT).map_err(|error| error.to_string())?;
     let (_stop_sender, stop_signal) = channel::<()>();
     let mut clock = Clock::default();
     let deadline = clock.now() + CLEANUP_TIMEOUT;
@@ -111,7 +113,7 @@ fn await_locks_and_leases_ended(endpoints: &[String]) -> Result<(), String> {
                 return Err(format!("{key} still exists {CLEANUP_TIMEOUT} after its client has ended"));
             }
             _ if now >= deadline => return Err("the keys of locks and leases cannot be read".to_owned()),
-            _ => _ = stop_signal.recv_timeout(until(now, now + POLL_INTERVAL.times(20))),
+            _ => _ = stop_signal.recv_timeout(until(now, now + POLL_INTERVAL)),
         }
     }
 }
@@ -140,7 +142,7 @@ impl LockOrLeaseClient {
 
     fn use_lock(mut self) -> Result<LockAndLeaseRecords, StoreError> {
         let name = LOCK_PREFIX.strip_suffix(b"/").expect("the prefix ends with a slash");
-        while self.sleep_between(Span::ZERO, Span::millis(100)) {
+        while self.sleep_between(Span::ZERO, self.pace.times(12)) {
             let ttl = Span::millis(self.rng.random_range(500..3000));
             let lock = match self.store.lock(name).ttl(ttl.into()).wait_timeout(LOCK_TIMEOUT.into()).acquire() {
                 Ok(lock) => lock,
@@ -179,7 +181,7 @@ impl LockOrLeaseClient {
                 let token = lock.token().to_string();
                 let put = Operation::put(FENCED_KEY, token.as_bytes());
                 ignore_transient(self.store.commit(&Transaction::new().when(lock.condition()).then(put)))?;
-            } else if !self.sleep_between(POLL_INTERVAL, POLL_INTERVAL) {
+            } else if !self.sleep_between(self.pace, self.pace) {
                 break;
             }
         }
@@ -199,7 +201,7 @@ impl LockOrLeaseClient {
 
     fn use_leases(mut self) -> Result<LockAndLeaseRecords, StoreError> {
         let mut lease_number = 0;
-        while self.sleep_between(Span::ZERO, Span::millis(300)) {
+        while self.sleep_between(Span::ZERO, self.pace.times(36)) {
             lease_number += 1;
             let ttl = Span::millis(self.rng.random_range(300..2000));
             let grant_sent_at = self.clock.now();

@@ -6,7 +6,8 @@
 //! because a node never lets its own time go back.
 
 use crate::{
-    outcome::{FaultOutcome, RunError, system_error},
+    outcome::{FaultOutcome, RunError, ensure, system_error},
+    procedures::{await_no_findings, findings},
     test_cluster::{TestCluster, no_effect, skipped, took_effect},
 };
 use iosdb_client::driver::ask;
@@ -14,7 +15,7 @@ use iosdb_core::{
     NodeId, Span, Time,
     message::{Admin, ClientRequest, Role},
 };
-use rand::Rng;
+use rand::{Rng, seq::IndexedRandom};
 use std::{
     ffi::OsString,
     fs,
@@ -36,22 +37,16 @@ const TRANSFER_TIMEOUT: Span = Span::secs(5);
 const STEP_DOWN_REASONS: [&str; 2] = ["NoQuorum", "DiskStalled"];
 /// Shortest and longest time between two jumps.
 const JUMP_INTERVAL: (Span, Span) = (Span::millis(500), Span::millis(1500));
+const DAY: i64 = 86_400;
+/// Errors of the time of day, in seconds. With the first and the last, no certificate seems valid.
+const DATE_ERRORS: [i64; 5] = [-30 * DAY, -120, 45, 30 * DAY, 400 * DAY];
 
 /// Makes the clock of one member jump several times, forward and back.
 pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let Some(library) = find_library() else { return skipped(format!("there is no {LIBRARY}: install faketime")) };
     let id = cluster.pick_member();
-    let file = cluster.members.root().join(format!("n{id}.clock"));
+    let file = restart_with_false_clock(cluster, id, library, &[("FAKETIME_NO_CACHE", "1")])?;
     let mut offset = 0;
-    set_offset(&file, offset)?;
-    let environment: [(&str, OsString); 3] = [
-        ("LD_PRELOAD", library.into()),
-        ("FAKETIME_TIMESTAMP_FILE", file.clone().into()),
-        ("FAKETIME_NO_CACHE", "1".into()),
-    ];
-    cluster.stop(id)?;
-    cluster.start_with_env(id, &environment)?;
-    cluster.await_recovery()?;
     let (mut jumps, mut observed_jumps) = (Vec::new(), 0);
     while jumps.len() < if observed_jumps == 0 { JUMP_COUNT.1 } else { JUMP_COUNT.0 } {
         // After the previous jump the member may have stepped down.
@@ -75,6 +70,47 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         return no_effect(format!("n{id}: {jumps}; log time did not jump, and the member did not step down"));
     }
     took_effect(format!("n{id}, the leader: {jumps}; {observed_jumps} of them affected log time or caused a step-down"))
+}
+
+/// Sets the leader's time of day wrong, and corrects it without a restart. The check of the archive later shows that
+/// the other members have outvoted it.
+pub fn wrong_date(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let Some(library) = find_library() else { return skipped(format!("there is no {LIBRARY}: install faketime")) };
+    let id = cluster.pick_member();
+    let settings = [("FAKETIME_DONT_FAKE_MONOTONIC", "1"), ("FAKETIME_CACHE_DURATION", "1"), ("NO_FAKE_STAT", "1")];
+    let file = restart_with_false_clock(cluster, id, library, &settings)?;
+    make_leader(cluster, id)?;
+    let (victim, error) = (cluster.describe(id), *DATE_ERRORS.choose(&mut cluster.rng).expect("the list is not empty"));
+    set_offset(&file, error)?;
+    cluster.retry(|cluster| {
+        let is_reported = cluster.members.get(id).log().contains("certificate-invalid")
+            || findings(cluster)?.iter().any(|finding| finding["name"] == "clock-off" && finding["node"] == id);
+        ensure(is_reported, format!("nothing reports that the clock of n{id} is wrong by {error} s"))
+    })?;
+    cluster.wait_between(Span::secs(1), Span::secs(4))?;
+    cluster.await_answers()?;
+    set_offset(&file, 0)?;
+    cluster.await_recovery()?;
+    await_no_findings(cluster)?;
+    cluster.stop(id)?;
+    cluster.start(id)?;
+    took_effect(format!("{victim}: an error of {error:+} s was reported"))
+}
+
+/// Returns the file for [`set_offset`]. `settings` are variables for the library.
+fn restart_with_false_clock(
+    cluster: &mut TestCluster,
+    id: u8,
+    library: PathBuf,
+    settings: &[(&'static str, &str)],
+) -> Result<PathBuf, RunError> {
+    let file = cluster.members.root().join(format!("n{id}.clock"));
+    set_offset(&file, 0)?;
+    let mut environment = vec![("LD_PRELOAD", library.into()), ("FAKETIME_TIMESTAMP_FILE", file.clone().into())];
+    environment.extend(settings.iter().map(|(name, value)| (*name, OsString::from(value))));
+    cluster.stop(id)?;
+    cluster.start_with_env(id, &environment)?;
+    cluster.await_recovery().map(|()| file)
 }
 
 /// Whether log time shows a jump of `jump` seconds between `before` and `after`. Each of the two is a pair: real time
@@ -108,7 +144,7 @@ fn make_leader(cluster: &mut TestCluster, id: u8) -> Result<bool, RunError> {
         Some(leader) => {
             let request = ClientRequest::new(0, Admin::Transfer { to: Some(NodeId(id)) });
             // The answer is ignored: the next poll shows whether the transfer succeeded.
-            let _ = ask(cluster.members.get(leader).client, &request, TRANSFER_TIMEOUT);
+            let _ = ask(cluster.members.get(leader).target(), &request, TRANSFER_TIMEOUT);
             false
         }
         None => false,

@@ -1,20 +1,30 @@
-//! Data faults: flipped bits, a deleted log file, an old copy of the directory, an empty directory.
+//! Data faults: flipped bits, zeros, a deleted log file, copies of the directory, an empty directory.
 //!
-//! A member is stopped gracefully before its data is damaged, and is repaired before the next member is damaged.
-//! The cluster promises to survive only one damaged member at a time.
+//! A member is repaired before the next member is damaged. The cluster promises to survive only one damaged member at
+//! a time.
 
 use crate::{
-    files::{copy_directory, list_directory},
-    outcome::{FaultOutcome, RunError, system_error},
+    deployment::{CLIENT_PORT, PEER_PORT},
+    files::{copy_directory, list_directory, read, remove_directory, write},
+    outcome::{FaultOutcome, RunError, ensure, system_error},
+    process_faults::pause_member,
     test_cluster::{RECOVERY_TIMEOUT, TestCluster, no_effect, took_effect},
 };
 use iosdb::{exit::Exit, problems};
 use iosdb_core::Span;
 use rand::{Rng, seq::SliceRandom};
-use std::{fs, path::Path};
+use rustix::process::Signal;
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+};
 
 /// The maximum number of attempts to flip a bit that `ios fsck` detects.
 const FLIP_ATTEMPTS: usize = 30;
+/// A snapshot may replace a damaged file before anything reads it. The damage is then repeated, at most this often.
+const DAMAGE_ATTEMPTS: usize = 12;
 /// How long a member may take to react to a bad directory: to exit if it is the wrong one, or to report damage in it.
 const REACTION_TIMEOUT: Span = Span::secs(20);
 /// What a member writes to its process log (its text output, not the replicated log) when its disk lacks records.
@@ -85,6 +95,92 @@ pub fn lost_segment(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
     }
 }
 
+/// Stops a member, and turns all that it has last written to its log into zeros: records and their id slots.
+pub fn zeroed_end(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let id = cluster.pick_member();
+    let data = cluster.members.get(id).data.clone();
+    for _ in 0..DAMAGE_ATTEMPTS {
+        let earlier = read_files(&data.join("log"))?;
+        cluster.await_recovery()?;
+        cluster.stop(id)?;
+        let mut zeros = 0;
+        for (path, offsets) in changed_bytes(earlier) {
+            let mut bytes = read(&path)?;
+            offsets.iter().for_each(|at| bytes[*at] = 0);
+            write(&path, bytes)?;
+            zeros += offsets.len();
+        }
+        let problem = problems(&data)?.into_iter().next();
+        restart_damaged(cluster, id)?;
+        if let Some(problem) = problem {
+            return took_effect(format!("n{id}, {zeros} bytes zeroed: {problem}"));
+        }
+    }
+    no_effect(format!("n{id} needed none of the zeroed records"))
+}
+
+/// Flips a bit in the snapshot or in a new record of a running member. Its scrubber must find and replace the file.
+pub fn rot(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let id = cluster.pick_member();
+    let (victim, data) = (cluster.describe(id), cluster.members.get(id).data.clone());
+    let reports = |cluster: &TestCluster| cluster.members.get(id).log().matches("a file is damaged").count();
+    let reports_before = reports(cluster);
+    for _ in 0..DAMAGE_ATTEMPTS {
+        let earlier = read_files(&data.join("log"))?;
+        cluster.await_recovery()?;
+        let target = match cluster.rng.random_bool(0.5) {
+            true => read_files(&data.join("snap"))?.pop_last().map(|(path, bytes)| (path, bytes.len() / 2)),
+            false => changed_bytes(earlier).next().map(|(path, offsets)| (path, offsets[offsets.len() / 2])),
+        };
+        let Some((path, at)) = target else { continue };
+        // The member may remove the file at any moment.
+        let (Ok(file), mut byte) = (File::options().read(true).write(true).open(&path), [0]) else { continue };
+        let Ok(()) = file.read_exact_at(&mut byte, at as u64) else { continue };
+        let rotten = [byte[0] ^ 1];
+        file.write_all_at(&rotten, at as u64).map_err(|error| system_error("damage a file", error))?;
+        cluster.require(RECOVERY_TIMEOUT, &format!("n{id} replaces {}, damaged at {at}", path.display()), |_| {
+            File::open(&path).and_then(|file| file.read_exact_at(&mut byte, at as u64)).is_err() || byte != rotten
+        })?;
+        if reports(cluster) > reports_before {
+            let name = path.file_name().unwrap_or_default().display();
+            return took_effect(format!("{victim} found the damage at byte {at} of {name}, and replaced the file"));
+        }
+    }
+    no_effect(format!("{victim} removed each damaged file without a report"))
+}
+
+/// The files in a folder of a running member, without those that it removes meanwhile.
+fn read_files(folder: &Path) -> Result<BTreeMap<PathBuf, Vec<u8>>, RunError> {
+    Ok(list_directory(folder)?.into_iter().filter_map(|path| fs::read(&path).ok().map(|bytes| (path, bytes))).collect())
+}
+
+/// The files that differ from their earlier content, with the offsets of the differences.
+fn changed_bytes(earlier: BTreeMap<PathBuf, Vec<u8>>) -> impl Iterator<Item = (PathBuf, Vec<usize>)> {
+    earlier.into_iter().filter_map(|(path, old)| {
+        let new = fs::read(&path).ok().filter(|new| *new != old && new.len() == old.len())?;
+        Some((path, (0..new.len()).filter(|at| new[*at] != old[*at]).collect()))
+    })
+}
+
+/// Starts a copy of a running member, with its certificates, on the spare host. The copy must stop, and the original
+/// must go on.
+pub fn cloned_machine(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let id = cluster.pick_member();
+    let (victim, mut clone) = (cluster.describe(id), cluster.deployment().on_spare_host(id));
+    pause_member(cluster, id)?;
+    // Another thread may still be in a system call that renames a file.
+    cluster.wait(Span::millis(100))?;
+    copy_directory(&cluster.members.get(id).data, &clone.data)?;
+    cluster.signal(id, Signal::CONT)?;
+    let [peer, client] = [PEER_PORT, CLIENT_PORT].map(|port| format!("0.0.0.0:{port}"));
+    clone.start(&["--listen-peer", &peer, "--listen-client", &client], &[])?;
+    let (code, reason) = (cluster.await_exit_of(&mut clone)?, clone.last_log_line());
+    let is_refused = code == Some(Exit::Disk as i32) && reason.contains("copy");
+    ensure(is_refused, format!("the clone of {victim} exited with {code:?}: {reason}"))?;
+    remove_directory(&clone.data)?;
+    took_effect(format!("the clone of {victim}: {reason}"))
+}
+
 /// Starts a damaged member and checks that it answers a status request. If `ios fsck` finds damage in the replicated
 /// log, the member must also report missing records in its process log.
 fn restart_damaged(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
@@ -123,7 +219,7 @@ pub fn old_copy(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     rename(&data, &original)?;
     rename(&copy, &data)?;
     let reason = expect_refusal(cluster, id, "an old copy")?;
-    remove(&data)?;
+    remove_directory(&data)?;
     rename(&original, &data)?;
     cluster.start(id)?;
     took_effect(format!("n{id}: {reason}"))
@@ -141,8 +237,11 @@ pub fn empty_directory(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErr
     fs::create_dir(&data).map_err(|error| system_error("make a directory", error))?;
     expect_usage_error(cluster, id, "is empty")?;
     cluster.members.get(id).format()?;
-    let reason = expect_refusal(cluster, id, "empty or replaced")?;
-    remove(&data)?;
+    let reason = match cluster.is_restored() {
+        true => expect_exit(cluster, id, Exit::Usage, "not all restored from the same backup")?,
+        false => expect_refusal(cluster, id, "empty or replaced")?,
+    };
+    remove_directory(&data)?;
     rename(&original, &data)?;
     cluster.start(id)?;
     took_effect(format!("n{id}: {reason}"))
@@ -179,8 +278,4 @@ fn expect_exit(cluster: &mut TestCluster, id: u8, exit: Exit, expected_text: &st
 
 fn rename(from: &Path, to: &Path) -> Result<(), RunError> {
     fs::rename(from, to).map_err(|error| system_error(&format!("move {}", from.display()), error))
-}
-
-fn remove(path: &Path) -> Result<(), RunError> {
-    fs::remove_dir_all(path).map_err(|error| system_error(&format!("remove {}", path.display()), error))
 }

@@ -1,5 +1,6 @@
 //! Sends the workload's requests over etcd's protocol, and translates the responses for the history.
 
+use crate::access::Access;
 use bytes::Bytes;
 use iosdb::EtcdClient;
 use iosdb_checker::history::{Answer, Data, Metadata, Outcome, Verb, store::change_count};
@@ -19,25 +20,25 @@ use iosdb_gateway::{
 };
 use iosdb_net::clock::Clock;
 use iosdb_store::Keys;
-use std::{collections::VecDeque, time::Duration};
+use std::time::Duration;
 
 /// As the start of a range, this is the first possible key. As the end of a range, it means no upper bound.
 const UNBOUNDED: Bytes = Bytes::from_static(b"\0");
-/// The timeout for connecting to one member, and for the first read there.
-const CONNECT_TIMEOUT: Span = Span::millis(500);
+/// Without moves, the clients would gather at the member that has not failed for the longest time.
+const CALLS_PER_MEMBER: u64 = 200;
 const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 
-/// A gRPC client that uses one member at a time, and moves to the next member after an error.
+/// A gRPC client that uses one member at a time, and moves to the next member after an error or many calls.
 pub struct FailoverClient {
-    /// The first address is the one in use.
-    endpoints: VecDeque<String>,
+    access: Access,
+    calls: u64,
     connection: Option<EtcdClient>,
     clock: Clock,
 }
 
 impl FailoverClient {
-    pub fn new(endpoints: Vec<String>) -> Self {
-        Self { endpoints: endpoints.into(), connection: None, clock: Clock::default() }
+    pub fn new(access: Access) -> Self {
+        Self { access, calls: 0, connection: None, clock: Clock::default() }
     }
 
     /// Sends a request at most once, because etcd's protocol cannot detect a duplicate. The protocol also does not
@@ -48,10 +49,10 @@ impl FailoverClient {
         };
         connection.set_timeout(timeout);
         let Ok((header, responses)) = send(&mut connection, verbs, is_serializable) else {
-            self.endpoints.rotate_left(1);
             return Outcome::Unknown;
         };
-        self.connection = Some(connection);
+        self.calls += 1;
+        self.connection = (!self.calls.is_multiple_of(CALLS_PER_MEMBER)).then_some(connection);
         let revision = to_change_count(header.unwrap_or_default().revision);
         let answers = verbs.iter().zip(&responses).map(|(verb, response)| answer(verb, revision, response));
         Outcome::Done { revision: Some(revision), answers: answers.collect() }
@@ -59,16 +60,15 @@ impl FailoverClient {
 
     /// Connects to the next member that answers a linearizable read. Without that read, an outage would fill the
     /// history with writes whose outcome is unknown, and the checker would have to try all of them.
-    fn connect(&mut self, timeout: Span) -> Option<EtcdClient> {
+    pub fn connect(&mut self, timeout: Span) -> Option<EtcdClient> {
         let deadline = self.clock.now() + timeout;
         while self.clock.now() < deadline {
-            let url = format!("http://{}", self.endpoints[0]);
-            if let Ok(mut connection) = EtcdClient::connect(&url, &None, CONNECT_TIMEOUT)
+            self.access.endpoints.rotate_left(1);
+            if let Ok(mut connection) = self.access.etcd()
                 && connection.revision().is_ok()
             {
                 return Some(connection);
             }
-            self.endpoints.rotate_left(1);
             #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
             std::thread::sleep(RECONNECT_DELAY);
         }

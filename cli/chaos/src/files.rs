@@ -1,10 +1,22 @@
-//! Lists, copies and measures whole directories.
+//! Operations on files and whole directories, with errors that name the path.
 
 use crate::outcome::{RunError, system_error};
 use std::{
     fs,
     path::{Path, PathBuf},
 };
+
+pub fn read(path: &Path) -> Result<Vec<u8>, RunError> {
+    fs::read(path).map_err(|error| system_error(&format!("read {}", path.display()), error))
+}
+
+pub fn write(path: &Path, bytes: impl AsRef<[u8]>) -> Result<(), RunError> {
+    fs::write(path, bytes).map_err(|error| system_error(&format!("write {}", path.display()), error))
+}
+
+pub fn remove_directory(path: &Path) -> Result<(), RunError> {
+    fs::remove_dir_all(path).map_err(|error| system_error(&format!("remove {}", path.display()), error))
+}
 
 /// The paths in a directory, sorted by name.
 pub fn list_directory(directory: &Path) -> Result<Vec<PathBuf>, RunError> {

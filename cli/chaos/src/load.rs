@@ -5,6 +5,7 @@
 //! the key must exist at the end. Every second client uses etcd's protocol instead of the native one, on the same keys.
 
 use crate::{
+    access::Access,
     arguments::ChaosOptions,
     claim_rules::{LockAndLeaseRecords, WatchedChanges, changes_outside_history},
     claims::LockAndLeaseClients,
@@ -19,7 +20,7 @@ use iosdb_checker::history::{
 };
 use iosdb_client::driver::Driver;
 use iosdb_core::{
-    Span, Time,
+    Revision, Span, Time,
     client::{ClientOptions, ExecutionMode, Outcome},
     message::ReadMode,
 };
@@ -39,8 +40,6 @@ use std::{
 const KEY_COUNT: u64 = 5;
 /// Maximum number of operations in a run, because they all stay in memory until they are checked.
 const OPERATIONS_MAX: u64 = 500_000;
-/// The shortest time between the starts of two operations of a client.
-const INTERVAL_MIN: Span = Span::millis(8);
 /// Operation timeouts. Some are short, so that the history has operations with an unknown outcome.
 const TIMEOUT: Span = Span::secs(5);
 const SHORT_TIMEOUT: Span = Span::millis(300);
@@ -59,6 +58,17 @@ pub struct OutcomeCounts {
     pub unknown: u64,
 }
 
+impl std::iter::Sum for OutcomeCounts {
+    fn sum<I: Iterator<Item = Self>>(counts: I) -> Self {
+        counts.fold(Self::default(), |sum, next| Self {
+            done: sum.done + next.done,
+            done_through_etcd: sum.done_through_etcd + next.done_through_etcd,
+            not_done: sum.not_done + next.not_done,
+            unknown: sum.unknown + next.unknown,
+        })
+    }
+}
+
 /// State that the client threads share with [`Load`].
 #[derive(Debug, Default)]
 struct SharedState {
@@ -73,9 +83,11 @@ struct SharedState {
     is_aborted: AtomicBool,
 }
 
-/// The running clients.
-#[derive(Debug)]
+/// The running clients. The default has none.
+#[derive(Debug, Default)]
 pub struct Load {
+    /// The revision of the empty store on which the clients began.
+    start: Revision,
     shared: Arc<SharedState>,
     threads: Vec<JoinHandle<Result<ClientRecord, CommandError>>>,
     /// Dropping a sender wakes its client from the pause between two operations.
@@ -115,23 +127,25 @@ pub struct Observations {
 }
 
 impl Load {
-    pub fn start(chaos: &ChaosOptions, endpoints: &[String], seed: u64) -> Result<Self, CommandError> {
+    pub fn start(chaos: &ChaosOptions, access: &Access, start: Revision, seed: u64) -> Result<Self, CommandError> {
         let clients = u64::from(chaos.clients);
-        let interval = INTERVAL_MIN.max(Span(chaos.length.0 / (OPERATIONS_MAX / clients)));
+        let interval = chaos.pace.max(Span(chaos.length.0 / (OPERATIONS_MAX / clients)));
         let shared = Arc::new(SharedState::default());
         let (mut threads, mut stop_senders) = (Vec::new(), Vec::new());
         for number in 0..clients {
             let (stop_sender, stop_signal) = channel();
             stop_senders.push(stop_sender);
-            let (endpoints, shared, operations_max) = (endpoints.to_vec(), shared.clone(), OPERATIONS_MAX / clients);
+            let (shared, operations_max) = (shared.clone(), OPERATIONS_MAX / clients);
+            let access = access.for_client(number as usize);
             // A gRPC client cannot move between threads, so each thread creates its own worker.
             let spawned = std::thread::Builder::new().name(format!("client-{number}")).spawn(move || {
-                Worker::new(number, clients, endpoints, seed, shared)?.work(interval, operations_max, &stop_signal)
+                Worker::new(number, clients, access, seed, shared)?.work(interval, operations_max, &stop_signal)
             });
             threads.push(spawned.map_err(|error| CommandError::system("start a thread", error))?);
         }
-        let extra_clients = (LockAndLeaseClients::start(endpoints, seed)?, Watchers::start(endpoints)?);
-        Ok(Self { shared, threads, stop_senders, extra_clients: Some(extra_clients) })
+        let extra_clients =
+            (LockAndLeaseClients::start(access, chaos.pace, seed)?, Watchers::start(access, Revision(start.0 + 1))?);
+        Ok(Self { start, shared, threads, stop_senders, extra_clients: Some(extra_clients) })
     }
 
     /// The operations so far, by outcome.
@@ -148,6 +162,10 @@ impl Load {
     pub fn has_ended(&self) -> bool {
         let has_extra_client_ended = self.extra_clients.as_ref().is_some_and(|(clients, _)| clients.has_ended());
         has_extra_client_ended || self.threads.iter().any(JoinHandle::is_finished)
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.extra_clients.is_some()
     }
 
     /// Stops the load, checks that the keys of all acknowledged write-once puts exist, and returns the results. All
@@ -168,7 +186,8 @@ impl Load {
         let (lock_and_lease_clients, watchers) = self.extra_clients.take().expect("the load finishes once");
         let locks_and_leases = lock_and_lease_clients.finish(is_aborted);
         let watched = watchers.finish(&write_once_keys, is_aborted);
-        let left_out = watched.as_ref().map(|seen| changes_outside_history(&seen.changes)).unwrap_or_default();
+        let left_out =
+            watched.as_ref().map(|seen| changes_outside_history(self.start, &seen.changes)).unwrap_or_default();
         let history = History::merge(histories, &left_out);
         Ok(Observations {
             history,
@@ -230,19 +249,15 @@ impl Worker {
     fn new(
         number: u64,
         client_count: u64,
-        mut endpoints: Vec<String>,
+        access: Access,
         seed: u64,
         shared: Arc<SharedState>,
     ) -> Result<Self, CommandError> {
         let options = ClientOptions { try_timeout: Span::millis(500), ..Default::default() };
-        // Each client starts with a different member.
-        let first = number as usize % endpoints.len();
-        endpoints.rotate_left(first);
         let client = if number.is_multiple_of(2) {
-            let driver = Driver::new(&endpoints, options.into());
-            Client::Native(Box::new(driver.map_err(|error| CommandError::system("create a client", error))?))
+            Client::Native(Box::new(access.driver(options)?))
         } else {
-            Client::Etcd(Box::new(FailoverClient::new(endpoints)))
+            Client::Etcd(Box::new(FailoverClient::new(access)))
         };
         Ok(Self {
             number,

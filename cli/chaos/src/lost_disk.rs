@@ -1,7 +1,9 @@
-//! The fault `lost-disk`: a member loses its data permanently, and an empty directory replaces it.
+//! A member loses its data permanently, and an empty directory replaces it.
 
 use crate::{
-    outcome::{FaultOutcome, RunError, system_error},
+    files::remove_directory,
+    outcome::{FaultOutcome, RunError},
+    procedures::await_learner,
     process_faults::kill_member,
     test_cluster::{RECOVERY_TIMEOUT, TestCluster, took_effect},
 };
@@ -12,7 +14,6 @@ use iosdb_core::{
 };
 use iosdb_harness::MemberProcess;
 use iosdb_server::Directory;
-use std::fs;
 
 /// Shortest and longest time that the member is down. The member cannot return at once: the other members refuse its
 /// new disk until their links to the member have been down for one heartbeat interval.
@@ -21,12 +22,31 @@ const DOWNTIME: (Span, Span) = (Span::millis(200), Span::millis(1000));
 /// Kills a member, deletes its directory, and starts it with `--join` and `--replace`. All members must then agree that
 /// the member votes with its new disk.
 pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    lose_and_replace(cluster, |cluster, id| {
+        let join_address = cluster.members.get(u8::from(id == 0)).client;
+        Ok(cluster.members.get_mut(id).start(&["--join", &join_address.to_string(), "--replace"], &[])?)
+    })
+}
+
+/// The procedure for the Debian package: the member joins by itself, and `ios member replace` ends its wait.
+pub fn replace_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    lose_and_replace(cluster, |cluster, id| {
+        cluster.start_with_env(id, &[("IOS_NODE_REPLACE", "auto".into())])?;
+        await_learner(cluster)?;
+        cluster.ios(&format!("member replace {id}"))?;
+        cluster.ios("health --wait").map(drop)
+    })
+}
+
+fn lose_and_replace(
+    cluster: &mut TestCluster,
+    replace: fn(&mut TestCluster, u8) -> Result<(), RunError>,
+) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let victim = cluster.describe(id);
     let old_disk = await_voter(cluster, id, None)?;
     kill_member(cluster, id)?;
-    let data = cluster.members.get(id).data.clone();
-    fs::remove_dir_all(&data).map_err(|error| system_error(&format!("remove {}", data.display()), error))?;
+    remove_directory(&cluster.members.get(id).data)?;
     let others: Vec<u8> = cluster.members.ids().filter(|other| *other != id).collect();
     cluster.require(RECOVERY_TIMEOUT, &format!("the others notice that n{id} is gone"), |cluster| {
         let has_noticed = |other: &u8| {
@@ -35,8 +55,7 @@ pub fn lost_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         others.iter().all(has_noticed)
     })?;
     cluster.wait_between(DOWNTIME.0, DOWNTIME.1)?;
-    let join_address = cluster.members.get(others[0]).client;
-    cluster.members.get_mut(id).start(&["--join", &join_address.to_string(), "--replace"], &[])?;
+    replace(cluster, id)?;
     let new_disk = await_voter(cluster, id, Some(old_disk))?;
     took_effect(format!("{victim} lost disk {old_disk}, and disk {new_disk} votes instead"))
 }
@@ -62,7 +81,7 @@ fn await_voter(cluster: &mut TestCluster, id: u8, lost_disk: Option<DiskNonce>) 
 
 /// Asks `observer` which disk member `id` votes with; `None` if `observer` does not answer.
 fn disk_of(observer: &MemberProcess, id: u8) -> Option<DiskNonce> {
-    match ask(observer.client, &ClientRequest::new(0, Admin::Roster), Span::millis(500)).ok()? {
+    match ask(observer.target(), &ClientRequest::new(0, Admin::Roster), Span::millis(500)).ok()? {
         ClientResponse::Roster { roster, .. } => roster.voters.get(&NodeId(id)).map(|disk| disk.nonce),
         _ => None,
     }

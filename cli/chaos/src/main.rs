@@ -15,6 +15,8 @@
 //! - All watches must have received the same changes, each change exactly once.
 //! - Locks and leases must have kept their guarantees.
 //!
+//! With `--deployed`, the cluster is a [`deployment`], and the operator's [`procedures`] are among the faults.
+//!
 //! The seed decides the faults and their targets. Everything else depends on real time, so a seed reproduces the
 //! faults but not the run. Only the simulator reproduces a run exactly.
 //!
@@ -27,6 +29,9 @@ mod relay;
 mod members;
 mod slow_disk;
 mod test_cluster;
+mod access;
+mod hosts;
+mod deployment;
 mod load;
 mod gaps;
 mod claim_rules;
@@ -40,6 +45,8 @@ mod disk_faults;
 mod etcd_client;
 mod clock_faults;
 mod overload_faults;
+mod procedures;
+mod backups;
 mod files;
 mod report;
 mod outcome;
@@ -60,12 +67,13 @@ use iosdb::{
     output,
 };
 use overload::OverloadOptions;
-use std::process::ExitCode;
+use std::{path::Path, process::ExitCode};
 
 const EXAMPLES: &str = "\
 Examples:
   ios-chaos
   ios-chaos -n 5 --for 5m --seed 7
+  ios-chaos --deployed --cycles 1
   ios-chaos --cycles 1 --faults kill,partition,disk-error --dir ./chaos";
 
 /// Run a cluster of Ios on this machine, inject faults, and check that its clients saw consistent answers.
@@ -110,7 +118,8 @@ enum Command {
 
 fn main() -> ExitCode {
     // The members are started from this same binary, so they run the code under test, never an older build.
-    if std::env::args_os().nth(1).is_some_and(|word| word == "serve" || word == "init") {
+    let is_called_ios = std::env::args_os().next().is_some_and(|name| Path::new(&name).ends_with("ios"));
+    if is_called_ios || std::env::args_os().nth(1).is_some_and(|word| word == "serve" || word == "init") {
         return iosdb::main();
     }
     output::detect_terminals();
@@ -134,7 +143,7 @@ fn run(Arguments { chaos, mut global, json, command }: Arguments) -> Result<Exit
         output::notice(iosdb::UNOPTIMISED);
     }
     match command {
-        None => run::run(&global, &chaos),
+        None => run::run(&global, &chaos.with_possible_faults()?),
         Some(Command::Abuse(bench)) => abuse::abuse(&global, &bench),
         Some(Command::Costly(bench)) => costly::costly(&global, &bench),
         Some(Command::Overload(bench)) => overload::overload(&global, &bench),

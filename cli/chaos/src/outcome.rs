@@ -41,3 +41,12 @@ impl From<LaunchError> for RunError {
 pub fn system_error(action: &str, error: impl std::fmt::Display) -> RunError {
     RunError::Failed(CommandError::system(action, error))
 }
+
+pub fn violation(why: impl ToString) -> RunError {
+    RunError::Violation(why.to_string())
+}
+
+/// Reports a violation unless a promise holds.
+pub fn ensure(holds: bool, otherwise: impl ToString) -> Result<(), RunError> {
+    if holds { Ok(()) } else { Err(violation(otherwise)) }
+}

@@ -8,7 +8,6 @@ use crate::{
     test_cluster::{ANSWER_TIMEOUT, TestCluster, no_effect, skipped, took_effect},
 };
 use iosdb::output::format_span;
-use iosdb_client::driver::Driver;
 use iosdb_core::client::{ClientOptions, ExecutionMode, Outcome};
 use iosdb_store::{Operation, encode};
 use rand::Rng;
@@ -70,8 +69,7 @@ fn write_burst(cluster: &mut TestCluster, bytes: usize) -> Result<(usize, String
     let value = vec![b'x'; cluster.rng.random_range(VALUE_SIZE)];
     let count = bytes / value.len();
     let put = encode(&[Operation::put(BURST_KEY, &value)]).expect("the request is not too large");
-    let client = Driver::new(&cluster.members.endpoints(), ClientOptions::default().into());
-    let mut client = client.map_err(|error| system_error("create a client", error))?;
+    let mut client = cluster.access.driver(ClientOptions::default())?;
     let started_at = cluster.now();
     let deadline = client.now() + ANSWER_TIMEOUT;
     (0..count).for_each(|_| _ = client.submit(ExecutionMode::Write, put.clone(), deadline));

@@ -9,110 +9,115 @@ use std::fmt;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Faults(pub Vec<Fault>);
 
-/// A fault that is injected into real processes, networks, files, disks or clocks.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Fault {
+macro_rules! faults {
+    ($($(#[$doc:meta])* $fault:ident $name:literal,)+) => {
+        /// A fault that is injected into real processes, networks, files, disks or clocks.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        pub enum Fault {
+            $($(#[$doc])* $fault,)+
+        }
+
+        impl Fault {
+            pub const ALL: [Fault; [$($name),+].len()] = [$($fault),+];
+
+            /// The name on the command line and in reports.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $($fault => $name,)+
+                }
+            }
+        }
+    };
+}
+
+faults! {
     /// One process is killed with SIGKILL and restarted.
-    Kill,
+    Kill "kill",
     /// All processes are killed at once and restarted.
-    KillAll,
+    KillAll "kill-all",
     /// One process is paused with SIGSTOP.
-    Pause,
+    Pause "pause",
     /// One process is stopped gracefully and restarted.
-    Stop,
+    Stop "stop",
     /// The network is split into two groups.
-    Partition,
+    Partition "partition",
     /// One member cannot send to others, or cannot receive from them.
-    OneWay,
+    OneWay "one-way",
     /// All messages between members are held back and arrive late.
-    NetworkStall,
+    NetworkStall "stall",
     /// Links have delay, jitter and low bandwidth.
-    SlowNetwork,
+    SlowNetwork "slow",
     /// Connections between members are closed repeatedly.
-    ConnectionReset,
+    ConnectionReset "reset",
     /// Bits in the files of a stopped member are flipped.
-    BitFlip,
+    BitFlip "flip",
     /// A log file of a stopped member is deleted.
-    LostSegment,
+    LostSegment "lost-segment",
     /// The directory of a member is replaced by an old copy.
-    OldCopy,
+    OldCopy "old-copy",
     /// The directory of a member is missing, empty or newly formatted.
-    EmptyDirectory,
+    EmptyDirectory "emptied",
     /// The directory of a member is deleted, and the member rejoins as a voter with an empty directory.
-    LostDisk,
+    LostDisk "lost-disk",
     /// The disk of a member is full.
-    FullDisk,
+    FullDisk "full-disk",
     /// A write or a sync of a member fails.
-    DiskError,
+    DiskError "disk-error",
     /// Each sync of a member takes more than a second.
-    StuckSync,
+    StuckSync "stuck-sync",
     /// The clock of the leader jumps forward or back.
-    ClockJump,
+    ClockJump "clock-jump",
     /// Many large values are written at once.
-    Burst,
+    Burst "burst",
     /// Many large values are written at once, over throttled links.
-    NarrowLink,
+    NarrowLink "narrow-link",
     /// Many large values are written at once, to throttled disks.
-    SlowDisk,
+    SlowDisk "slow-disk",
+
+    // All further faults need `--deployed`.
+    /// A copy of a running member starts on another host.
+    ClonedMachine "clone",
+    /// The last writes to the log of a stopped member become zeros.
+    ZeroedEnd "zeroed-end",
+    /// A bit flips in a file of a running member.
+    Rot "rot",
+    /// The leader's time of day is wrong for a while.
+    WrongDate "wrong-date",
+    /// The process that writes the archive is killed and restarted.
+    KillArchiver "kill-archiver",
+    /// All members are restarted, one by one.
+    RollingRestart "rolling",
+    /// The leadership moves to another member.
+    Transfer "transfer",
+    /// A member restarts on an empty disk, and the operator gives it the vote.
+    ReplaceDisk "replace-disk",
+    /// Members are added and removed.
+    ChangeMembers "members",
+    /// Members and users get new certificates.
+    RenewCertificates "renew",
+    /// The certificate authorities are replaced.
+    ChangeAuthorities "change-ca",
+    /// A user whose clients are running gets a new password.
+    ChangePassword "password",
+    /// A new cluster from a backup replaces the cluster.
+    RestoreBackup "restore",
+    /// A new cluster from a past state in the archive replaces the cluster.
+    RestoreArchive "restore-at",
+    /// `ios doctor` has to find a dead member, and checks the security.
+    Doctor "doctor",
 }
 
 use Fault::*;
 
 impl Fault {
-    pub const ALL: [Fault; 21] = [
-        Kill,
-        KillAll,
-        Pause,
-        Stop,
-        Partition,
-        OneWay,
-        NetworkStall,
-        SlowNetwork,
-        ConnectionReset,
-        BitFlip,
-        LostSegment,
-        OldCopy,
-        EmptyDirectory,
-        LostDisk,
-        FullDisk,
-        DiskError,
-        StuckSync,
-        ClockJump,
-        Burst,
-        NarrowLink,
-        SlowDisk,
-    ];
-
-    /// Whether the fault only sends signals to processes, and leaves their network and files alone.
-    pub fn is_process_fault(self) -> bool {
-        matches!(self, Kill | KillAll | Pause | Stop)
+    pub fn needs_deployment(self) -> bool {
+        self >= ClonedMachine
     }
 
-    /// The name on the command line and in reports.
-    pub fn name(self) -> &'static str {
-        match self {
-            Kill => "kill",
-            KillAll => "kill-all",
-            Pause => "pause",
-            Stop => "stop",
-            Partition => "partition",
-            OneWay => "one-way",
-            NetworkStall => "stall",
-            SlowNetwork => "slow",
-            ConnectionReset => "reset",
-            BitFlip => "flip",
-            LostSegment => "lost-segment",
-            OldCopy => "old-copy",
-            EmptyDirectory => "emptied",
-            LostDisk => "lost-disk",
-            FullDisk => "full-disk",
-            DiskError => "disk-error",
-            StuckSync => "stuck-sync",
-            ClockJump => "clock-jump",
-            Burst => "burst",
-            NarrowLink => "narrow-link",
-            SlowDisk => "slow-disk",
-        }
+    /// Whether the fault leaves the network alone, and needs no transfer of the whole state.
+    pub fn suits_a_slow_network(self) -> bool {
+        matches!(self, Kill | KillAll | Pause | Stop)
+            || matches!(self, ClonedMachine | WrongDate | RollingRestart | ChangeAuthorities | ChangePassword | Doctor)
     }
 }
 

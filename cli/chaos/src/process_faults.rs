@@ -44,11 +44,15 @@ pub fn kill_member(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
 pub fn pause(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let victim = cluster.describe(id);
-    cluster.signal(id, Signal::STOP)?;
-    cluster.require(Span::secs(5), &format!("n{id} is paused"), |cluster| process_state(cluster, id) == Some('T'))?;
+    pause_member(cluster, id)?;
     let paused = cluster.wait_between(PAUSE.0, PAUSE.1);
     cluster.signal(id, Signal::CONT)?;
     took_effect(format!("{victim} was paused for {}", paused?))
+}
+
+pub fn pause_member(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
+    cluster.signal(id, Signal::STOP)?;
+    cluster.require(Span::secs(5), &format!("n{id} is paused"), |cluster| process_state(cluster, id) == Some('T'))
 }
 
 /// The state of a process in `/proc`; `T` means paused.

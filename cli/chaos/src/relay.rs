@@ -20,7 +20,9 @@ use iosdb_net::clock::{Clock, until};
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use rustix::net::sockopt::set_socket_recv_buffer_size;
+use socket2::SockRef;
 use std::{
+    collections::BTreeMap,
     io::{self, Read, Write},
     net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream},
     sync::{
@@ -193,24 +195,19 @@ impl Link {
 /// The proxies of all pairs of members.
 #[derive(Debug)]
 pub struct Relay {
-    pairs: Vec<Arc<PairProxy>>,
+    /// By the higher and the lower id.
+    pairs: BTreeMap<(u8, u8), Arc<PairProxy>>,
+    /// The listening addresses: one for each pair in the order of `pairs`, or one for all.
+    addresses: Vec<SocketAddr>,
+    is_stopped: Arc<AtomicBool>,
 }
 
-/// The proxy for two members. The member with the higher id (the dialer) connects to the other one (the listener).
+/// The proxy for two members.
 #[derive(Debug)]
 struct PairProxy {
-    /// The id of the member that connects.
-    dialer: usize,
-    /// The id of the member that accepts the connection.
-    listener: usize,
-    /// The proxy's own address, to which the dialer connects.
-    address: SocketAddr,
-    /// The listener's real address, to which the proxy connects.
-    target: SocketAddr,
-    /// From dialer to listener, and back.
+    /// From the member with the higher id to the other one, and back.
     links: [Arc<Link>; 2],
     connections: Mutex<Vec<Arc<RelayedConnection>>>,
-    is_stopped: AtomicBool,
     reset_count: AtomicU64,
 }
 
@@ -223,39 +220,68 @@ struct RelayedConnection {
 impl Relay {
     /// Starts a proxy for each pair of members. `members` are the real peer addresses. The proxies listen on `ip`.
     pub fn start(members: &[SocketAddr], ip: Ipv4Addr, seed: u64) -> io::Result<Self> {
-        let mut pairs = Vec::new();
-        for dialer in 0..members.len() {
-            for listener in 0..dialer {
-                let socket = TcpListener::bind((ip, 0))?;
-                let pair_number = (dialer * members.len() + listener) as u64;
-                let link = |direction: u64| Arc::new(Link::new(seed ^ (pair_number * 2 + direction)));
-                let pair = Arc::new(PairProxy {
-                    dialer,
-                    listener,
-                    address: socket.local_addr()?,
-                    target: members[listener],
-                    links: [link(0), link(1)],
-                    connections: Mutex::default(),
-                    is_stopped: AtomicBool::new(false),
-                    reset_count: AtomicU64::new(0),
-                });
-                let serving = pair.clone();
-                spawn_thread(move || serving.serve(&socket))?;
-                pairs.push(pair);
-            }
+        let mut relay = Self::new(members.len() as u8, seed);
+        for ids in relay.pairs.clone().into_keys() {
+            relay.serve(TcpListener::bind((ip, 0))?, members.to_vec(), move |_| Some(ids))?;
         }
-        Ok(Self { pairs })
+        Ok(relay)
+    }
+
+    /// Starts a transparent proxy for members that have a host each and the same port. They dial each other's real
+    /// addresses, and the routes of this host must deliver those connections locally.
+    pub fn intercept(members: &[SocketAddr], seed: u64) -> io::Result<Self> {
+        let (mut relay, hosts) = (Self::new(members.len() as u8, seed), members.to_vec());
+        let socket = TcpListener::bind((Ipv4Addr::UNSPECIFIED, members[0].port()))?;
+        SockRef::from(&socket).set_ip_transparent_v4(true)?;
+        let id = move |address: SocketAddr| hosts.iter().position(|host| host.ip() == address.ip()).map(|id| id as u8);
+        relay
+            .serve(socket, members.to_vec(), move |end| id(end.peer_addr().ok()?).zip(id(end.local_addr().ok()?)))?;
+        Ok(relay)
+    }
+
+    fn new(member_count: u8, seed: u64) -> Self {
+        let ids = (0..member_count).flat_map(|higher| (0..higher).map(move |lower| (higher, lower)));
+        let proxies = (0..).map(|number: u64| {
+            let links = [0, 1].map(|direction| Arc::new(Link::new(seed ^ (number * 2 + direction))));
+            Arc::new(PairProxy { links, connections: Mutex::default(), reset_count: AtomicU64::new(0) })
+        });
+        Self { pairs: ids.zip(proxies).collect(), addresses: Vec::new(), is_stopped: Arc::default() }
+    }
+
+    /// Relays the connections to `socket`. `identify` returns the ids of a connection's dialer and listener.
+    fn serve(
+        &mut self,
+        socket: TcpListener,
+        members: Vec<SocketAddr>,
+        identify: impl Fn(&TcpStream) -> Option<(u8, u8)> + Send + 'static,
+    ) -> io::Result<()> {
+        self.addresses.push(socket.local_addr()?);
+        let (pairs, is_stopped) = (self.pairs.clone(), self.is_stopped.clone());
+        spawn_thread(move || {
+            // On an error the connection is closed at once, and the member connects again.
+            for dialer_end in socket.incoming().take_while(|_| !is_stopped.load(Ordering::Acquire)).flatten() {
+                let Some((dialer, listener)) = identify(&dialer_end) else { continue };
+                let target = &members[usize::from(listener)];
+                let Ok(listener_end) = TcpStream::connect_timeout(target, CONNECT_TIMEOUT) else { continue };
+                let forwarded = match dialer > listener {
+                    true => pairs[&(dialer, listener)].forward([dialer_end, listener_end]),
+                    false => pairs[&(listener, dialer)].forward([listener_end, dialer_end]),
+                };
+                if let Err(error) = forwarded {
+                    tracing::warn!(%error, "a connection could not be relayed");
+                }
+            }
+        })
     }
 
     /// The address of the proxy through which member `dialer` reaches member `listener`. The listener has the lower id.
     pub fn address(&self, dialer: u8, listener: u8) -> SocketAddr {
-        self.pair(dialer, listener).address
+        self.addresses[self.pairs.range(..(dialer, listener)).count()]
     }
 
     /// Sets the conditions of the link from one member to another.
     pub fn set(&self, from: u8, to: u8, conditions: LinkConditions) {
-        let pair = self.pair(from, to);
-        pair.links[usize::from(pair.dialer != usize::from(from))].set(conditions);
+        self.pair(from, to).links[usize::from(from < to)].set(conditions);
     }
 
     /// Limits the bandwidth of every link, and removes all other faults from the links. `None` means no limit.
@@ -285,26 +311,24 @@ impl Relay {
 
     /// The number of connections closed by [`Relay::reset`] so far.
     pub fn reset_count(&self) -> u64 {
-        self.pairs.iter().map(|pair| pair.reset_count.load(Ordering::Relaxed)).sum()
+        self.pairs.values().map(|pair| pair.reset_count.load(Ordering::Relaxed)).sum()
     }
 
     fn links(&self) -> impl Iterator<Item = &Arc<Link>> {
-        self.pairs.iter().flat_map(|pair| &pair.links)
+        self.pairs.values().flat_map(|pair| &pair.links)
     }
 
     fn pair(&self, a: u8, b: u8) -> &PairProxy {
-        let ids = (usize::from(a.max(b)), usize::from(a.min(b)));
-        let found = self.pairs.iter().find(|pair| (pair.dialer, pair.listener) == ids);
-        found.expect("every two members have a relay")
+        &self.pairs[&(a.max(b), a.min(b))]
     }
 }
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        for pair in &self.pairs {
-            pair.is_stopped.store(true, Ordering::Release);
-            // Wakes the accepting thread. An error means that the thread has already ended.
-            let _ = TcpStream::connect_timeout(&pair.address, CONNECT_TIMEOUT);
+        self.is_stopped.store(true, Ordering::Release);
+        // Wakes the accepting threads. An error means that the thread has already ended.
+        self.addresses.iter().for_each(|address| drop(TcpStream::connect_timeout(address, CONNECT_TIMEOUT)));
+        for pair in self.pairs.values() {
             pair.connections().drain(..).for_each(|connection| connection.close());
             pair.links.iter().for_each(|link| link.set(LinkConditions::default()));
         }
@@ -316,28 +340,13 @@ impl PairProxy {
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn serve(&self, socket: &TcpListener) {
-        for accepted in socket.incoming() {
-            if self.is_stopped.load(Ordering::Acquire) {
-                return;
-            }
-            // On an error the connection is closed at once, and the member connects again.
-            let Ok(dialer_end) = accepted else { continue };
-            let Ok(listener_end) = TcpStream::connect_timeout(&self.target, CONNECT_TIMEOUT) else { continue };
-            if let Err(error) = self.forward(dialer_end, listener_end) {
-                tracing::warn!(%error, "a connection could not be relayed");
-            }
-        }
-    }
-
-    /// Starts forwarding bytes in both directions, until one end closes.
-    fn forward(&self, dialer_end: TcpStream, listener_end: TcpStream) -> io::Result<()> {
-        for end in [&dialer_end, &listener_end] {
+    /// Starts forwarding bytes in both directions, until one end closes. The first end is that of the higher id.
+    fn forward(&self, ends: [TcpStream; 2]) -> io::Result<()> {
+        for end in &ends {
             end.set_nodelay(true)?;
             set_socket_recv_buffer_size(end, RECEIVE_BUFFER_SIZE)?;
         }
-        let connection =
-            Arc::new(RelayedConnection { ends: [dialer_end, listener_end], is_closed: AtomicBool::new(false) });
+        let connection = Arc::new(RelayedConnection { ends, is_closed: AtomicBool::new(false) });
         for direction in 0..2 {
             let (queue, chunks) = sync_channel(QUEUE_MAX);
             let (link, reading, writing) = (self.links[direction].clone(), connection.clone(), connection.clone());

@@ -2,14 +2,17 @@
 
 use crate::{
     arguments::ChaosOptions,
-    claim_rules::FaultWindow,
-    clock_faults, data_faults, disk_faults,
-    load::{Load, Observations},
+    backups,
+    claim_rules::{FaultWindow, LockAndLeaseRecords},
+    clock_faults, data_faults,
+    deployment::Deployment,
+    disk_faults,
+    load::Observations,
     lost_disk, members, network_faults,
     outcome::{FaultOutcome, RunError},
     overload_faults,
     plan::{Fault, Plan},
-    process_faults,
+    procedures, process_faults,
     report::{FaultRecord, Report, RunVerdict, check_history, format_seconds},
     test_cluster::TestCluster,
 };
@@ -17,20 +20,18 @@ use iosdb::{
     exit::{CommandError, Exit},
     options::Global,
     output::notice,
-    signals::stop_flag,
     temp_dir,
 };
-use iosdb_core::Time;
+use iosdb_core::{Revision, Time};
 use iosdb_net::clock::unix_ns;
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
+use rustix::process::Signal;
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
-/// The file with the history of the clients: one event per line, in the format of `sim check`.
-const HISTORY_FILE: &str = "history.jsonl";
 /// Small segments and frequent snapshots, so that even a short run creates many segments and snapshots. With
 /// `disk`, a member that moves to a small disk does not lower the quota.
 const SETTINGS: &str = "\
@@ -81,13 +82,24 @@ fn make_root(chaos: &ChaosOptions) -> Result<PathBuf, CommandError> {
     root.canonicalize().map_err(directory_error)
 }
 
-/// Starts the relay (a TCP proxy between the members), the members and the clients, and waits for the first leader.
+/// Starts the relay (a TCP proxy between the members), the members and, once there is a leader, the clients.
 fn set_up(chaos: &ChaosOptions, seed: u64, root: &Path) -> Result<TestCluster, RunError> {
-    let (mut members, relay) = members::prepare(root, chaos.nodes, SETTINGS, seed)?;
-    members.start()?;
-    let load = Load::start(chaos, &members.endpoints(), seed)?;
-    let mut cluster = TestCluster::new(members, relay, load, ChaCha8Rng::seed_from_u64(seed), stop_flag()?);
-    cluster.await_first_leader().map(|()| cluster)
+    let (members, relay, deployment) = if chaos.deployed {
+        let (members, relay, deployment) = Deployment::start(root, chaos.nodes, seed)?;
+        (members, relay, Some(deployment))
+    } else {
+        let (mut members, relay) = members::prepare(root, chaos.nodes, SETTINGS, seed)?;
+        members.start()?;
+        (members, relay, None)
+    };
+    let mut cluster = TestCluster::new(chaos, members, relay, deployment, seed)?;
+    cluster.await_first_leader()?;
+    if chaos.deployed {
+        backups::start_load(&mut cluster)?;
+    } else {
+        cluster.start_load(Revision(1))?;
+    }
+    Ok(cluster)
 }
 
 /// Injects one fault after the other, until the time is up or the plan is finished.
@@ -106,6 +118,10 @@ fn inject_faults(
         let outcome = inject(fault, cluster)?;
         cluster.relay.heal();
         cluster.await_recovery()?;
+        if chaos.deployed {
+            cluster.deployment().check_archiver()?;
+            procedures::await_no_findings(cluster)?;
+        }
         let recovered_at = cluster.now();
         let outcome_text = match &outcome {
             FaultOutcome::TookEffect(proof) => proof.clone(),
@@ -118,10 +134,9 @@ fn inject_faults(
     Ok(())
 }
 
-/// Injects one fault and ends it. In half of the cases, a process fault (such as a kill) is combined with a slow
-/// network.
+/// Injects one fault and ends it. In half of the cases, a fault such as a kill is combined with a slow network.
 fn inject(fault: Fault, cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
-    if fault.is_process_fault() && cluster.rng.random_bool(0.5) {
+    if fault.suits_a_slow_network() && cluster.rng.random_bool(0.5) {
         network_faults::slow_all_links(cluster);
     }
     match fault {
@@ -146,6 +161,21 @@ fn inject(fault: Fault, cluster: &mut TestCluster) -> Result<FaultOutcome, RunEr
         Fault::Burst => overload_faults::burst(cluster),
         Fault::NarrowLink => overload_faults::narrow_link(cluster),
         Fault::SlowDisk => overload_faults::slow_disk(cluster),
+        Fault::ClonedMachine => data_faults::cloned_machine(cluster),
+        Fault::ZeroedEnd => data_faults::zeroed_end(cluster),
+        Fault::Rot => data_faults::rot(cluster),
+        Fault::WrongDate => clock_faults::wrong_date(cluster),
+        Fault::KillArchiver => backups::kill_archiver(cluster),
+        Fault::RollingRestart => procedures::rolling_restart(cluster),
+        Fault::Transfer => procedures::transfer(cluster),
+        Fault::ReplaceDisk => lost_disk::replace_disk(cluster),
+        Fault::ChangeMembers => procedures::change_members(cluster),
+        Fault::RenewCertificates => procedures::renew_certificates(cluster),
+        Fault::ChangeAuthorities => procedures::change_authorities(cluster),
+        Fault::ChangePassword => procedures::change_password(cluster),
+        Fault::RestoreBackup => backups::restore_backup(cluster),
+        Fault::RestoreArchive => backups::restore_archive(cluster),
+        Fault::Doctor => procedures::doctor(cluster),
     }
 }
 
@@ -160,13 +190,16 @@ fn evaluate(
 ) -> Result<Report, CommandError> {
     let duration = cluster.now().since(began_at);
     cluster.relay.heal();
-    let observed = cluster.load.finish(injection_result.is_err())?;
-    let (linearizability, mut verdict) = match check_client_history(&observed) {
-        Ok(linearizability) => (linearizability, RunVerdict::Ok),
+    if cluster.load.is_running() {
+        cluster.finish_load(injection_result.is_err())?;
+    }
+    let checked: Result<Vec<_>, _> = cluster.observed.iter().map(check_client_history).collect();
+    let (linearizability, mut verdict) = match checked {
+        Ok(sentences) => (sentences.join("\nafter a restore: "), RunVerdict::Ok),
         Err(why) => ("see the verdict".to_owned(), RunVerdict::Violation(why)),
     };
     if verdict == RunVerdict::Ok {
-        verdict = match injection_result.and_then(|()| check_all_and_stop(&mut cluster, &observed, &injections)) {
+        verdict = match injection_result.and_then(|()| check_all_and_stop(&mut cluster, &injections)) {
             Ok(()) => RunVerdict::Ok,
             Err(RunError::Violation(why)) => RunVerdict::Violation(why),
             Err(RunError::Stopped) => RunVerdict::Stopped,
@@ -174,18 +207,21 @@ fn evaluate(
         };
     }
     let root = cluster.members.root().to_owned();
+    let loads = || cluster.observed.iter();
+    let mut locks_and_leases = LockAndLeaseRecords::default();
+    loads().flat_map(|load| load.locks_and_leases.clone()).for_each(|records| locks_and_leases.merge(records));
     let mut report = Report {
         seed,
         nodes: chaos.nodes,
         duration,
         faults: chaos.faults.0.clone(),
         injections,
-        counts: observed.counts,
-        longest_gap: observed.longest_gap,
+        counts: loads().map(|load| load.counts).sum(),
+        longest_gap: loads().map(|load| load.longest_gap).max().unwrap_or_default(),
         longest_recovery: cluster.longest_recovery,
-        write_once_keys: observed.write_once_keys,
-        watched_changes: observed.watched.map_or(0, |watched| watched.changes.len()),
-        locks_and_leases: observed.locks_and_leases.unwrap_or_default().counts(),
+        write_once_keys: loads().map(|load| load.write_once_keys).sum(),
+        watched_changes: loads().flat_map(|load| &load.watched).map(|watched| watched.changes.len()).sum(),
+        locks_and_leases: locks_and_leases.counts(),
         linearizability,
         verdict,
         saved_in: chaos.dir.is_some().then(|| root.clone()),
@@ -197,9 +233,12 @@ fn evaluate(
         report.saved_in = Some(root.clone());
     }
     if report.saved_in.is_some() {
-        let path = root.join(HISTORY_FILE);
-        let written = fs::write(&path, observed.history.to_string());
-        written.map_err(|error| CommandError::system(&format!("write {}", path.display()), error))?;
+        for (restores, load) in loads().enumerate() {
+            let path =
+                root.join(if restores == 0 { "history.jsonl".into() } else { format!("history-{restores}.jsonl") });
+            let written = fs::write(&path, load.history.to_string());
+            written.map_err(|error| CommandError::system(&format!("write {}", path.display()), error))?;
+        }
     }
     Ok(report)
 }
@@ -214,13 +253,19 @@ fn check_client_history(observed: &Observations) -> Result<String, String> {
     check_history(&observed.history)
 }
 
-/// Checks that no acknowledged write is lost, that watches, locks and leases have kept their guarantees, that all
-/// members reach the same state, and that the members stop gracefully.
-fn check_all_and_stop(
-    cluster: &mut TestCluster,
-    observed: &Observations,
-    injections: &[FaultRecord],
-) -> Result<(), RunError> {
+/// Checks the loads and the archive, that all members reach the same state, and that they stop gracefully.
+fn check_all_and_stop(cluster: &mut TestCluster, injections: &[FaultRecord]) -> Result<(), RunError> {
+    cluster.observed.iter().try_for_each(|observed| check_load(observed, injections))?;
+    if cluster.deployment.is_some() {
+        backups::check_archive(cluster)?;
+        cluster.deployment().end_archiver(Signal::TERM)?;
+    }
+    cluster.await_agreement()?;
+    cluster.members.ids().try_for_each(|id| cluster.stop(id))
+}
+
+/// Checks that no acknowledged write is lost, and that watches, locks and leases have kept their guarantees.
+fn check_load(observed: &Observations, injections: &[FaultRecord]) -> Result<(), RunError> {
     if !observed.lost_keys.is_empty() {
         return Err(RunError::Violation(format!("acknowledged writes are lost: {}", observed.lost_keys.join(", "))));
     }
@@ -232,7 +277,5 @@ fn check_all_and_stop(
         until: injection.recovered_at,
         is_clock_fault: injection.fault == Fault::ClockJump,
     });
-    locks_and_leases.check(watched, &fault_windows.collect::<Vec<_>>()).map_err(RunError::Violation)?;
-    cluster.await_agreement()?;
-    cluster.members.ids().try_for_each(|id| cluster.stop(id))
+    locks_and_leases.check(watched, &fault_windows.collect::<Vec<_>>()).map_err(RunError::Violation)
 }

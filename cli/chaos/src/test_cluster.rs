@@ -2,15 +2,19 @@
 //! generator and clock, and the checks that run between two faults.
 
 use crate::{
-    load::Load,
-    outcome::{FaultOutcome, RunError, system_error},
+    access::Access,
+    arguments::ChaosOptions,
+    deployment::Deployment,
+    load::{Load, Observations},
+    outcome::{FaultOutcome, RunError, system_error, violation},
     relay::Relay,
 };
-use iosdb_core::{Index, Span, Time};
-use iosdb_harness::{LaunchError, LocalCluster};
+use iosdb::{exit::CommandError, signals::stop_flag};
+use iosdb_core::{Index, Revision, Span, Time};
+use iosdb_harness::{LocalCluster, MemberProcess};
 use iosdb_net::clock::{Clock, until};
 use rand::Rng;
-use rand_chacha::ChaCha8Rng;
+use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use rustix::process::Signal;
 use std::{
     ffi::OsString,
@@ -21,7 +25,7 @@ use std::{
     },
 };
 
-/// Time between two checks of a condition.
+/// Shortest time between two checks of a condition.
 const POLL_INTERVAL: Span = Span::millis(50);
 /// How soon clients must get answers again once a fault has ended and all members are running. The same timeout limits
 /// the wait for a member to exit.
@@ -37,7 +41,12 @@ pub struct TestCluster {
     pub members: LocalCluster,
     /// The network between the members.
     pub relay: Relay,
+    pub deployment: Option<Deployment>,
+    pub access: Access,
     pub load: Load,
+    /// The results of the loads that have finished. Each restore ends one, because clients must then be restarted.
+    pub observed: Vec<Observations>,
+    options: ChaosOptions,
     /// Chooses the faults, their targets and their times. Its seed is the seed of the run.
     pub rng: ChaCha8Rng,
     clock: Clock,
@@ -49,10 +58,51 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// Setting `stop` ends every wait with [`RunError::Stopped`].
-    pub fn new(members: LocalCluster, relay: Relay, load: Load, rng: ChaCha8Rng, stop: Arc<AtomicBool>) -> Self {
-        let clock = Clock::default();
-        Self { members, relay, load, rng, clock, should_stop: stop, sleeper: channel(), longest_recovery: Span::ZERO }
+    /// From now on, a signal ends every wait with [`RunError::Stopped`].
+    pub fn new(
+        options: &ChaosOptions,
+        members: LocalCluster,
+        relay: Relay,
+        deployment: Option<Deployment>,
+        seed: u64,
+    ) -> Result<Self, CommandError> {
+        let access = Access::new(members.endpoints(), deployment.as_ref().map(|it| it.secrets.clone()));
+        Ok(Self {
+            load: Load::default(),
+            members,
+            relay,
+            deployment,
+            access,
+            observed: Vec::new(),
+            options: options.clone(),
+            rng: ChaCha8Rng::seed_from_u64(seed),
+            clock: Clock::default(),
+            should_stop: stop_flag()?,
+            sleeper: channel(),
+            longest_recovery: Span::ZERO,
+        })
+    }
+
+    pub fn deployment(&mut self) -> &mut Deployment {
+        self.deployment.as_mut().expect("the options allow this fault only with a deployment")
+    }
+
+    /// Runs a command of the operator, as [`Deployment::ios`] does.
+    pub fn ios(&mut self, arguments: &str) -> Result<String, RunError> {
+        self.deployment().ios(arguments)
+    }
+
+    pub fn is_restored(&self) -> bool {
+        !self.observed.is_empty()
+    }
+
+    pub fn finish_load(&mut self, is_aborted: bool) -> Result<(), CommandError> {
+        self.load.finish(is_aborted).map(|observed| self.observed.push(observed))
+    }
+
+    /// Starts new clients. The store must be empty at every member, and have the revision `start`.
+    pub fn start_load(&mut self, start: Revision) -> Result<(), CommandError> {
+        Load::start(&self.options, &self.access, start, self.rng.random()).map(|load| self.load = load)
     }
 
     pub fn now(&mut self) -> Time {
@@ -88,7 +138,7 @@ impl TestCluster {
             if self.now() >= deadline {
                 return Ok(false);
             }
-            self.wait(POLL_INTERVAL)?;
+            self.wait(POLL_INTERVAL.max(self.options.pace))?;
         }
         Ok(true)
     }
@@ -104,6 +154,23 @@ impl TestCluster {
             return Ok(());
         }
         Err(RunError::Violation(format!("timed out after {timeout} waiting until {condition}")))
+    }
+
+    /// Repeats `attempt` while it reports a violation, for at most [`RECOVERY_TIMEOUT`].
+    pub fn retry<T>(&mut self, mut attempt: impl FnMut(&mut Self) -> Result<T, RunError>) -> Result<T, RunError> {
+        let deadline = self.now() + RECOVERY_TIMEOUT;
+        loop {
+            match attempt(self) {
+                Err(RunError::Violation(_)) if self.now() < deadline => self.wait(Span::secs(1))?,
+                result => return result,
+            }
+        }
+    }
+
+    /// Waits until a process on the spare host exits, and returns its exit code.
+    pub fn await_exit_of(&mut self, process: &mut MemberProcess) -> Result<Option<i32>, RunError> {
+        let still_runs = RunError::Violation(format!("n{} on the spare host does not exit", process.id));
+        Ok(self.retry(|_| process.exit_status().ok_or(still_runs.clone()))?.code())
     }
 
     /// Picks the leader half of the time, if there is one. Otherwise picks a random member, which may also be the
@@ -165,13 +232,16 @@ impl TestCluster {
         self.members.check().map_err(violation)
     }
 
+    pub fn await_answers(&mut self) -> Result<(), RunError> {
+        let target = self.load.answers() + ANSWERS_MIN;
+        self.require(ANSWER_TIMEOUT, "clients are answered by a quorum", |cluster| cluster.load.answers() >= target)
+    }
+
     /// Waits until clients get answers and every member has caught up and repaired its data. The next fault may begin
     /// only then.
     pub fn await_recovery(&mut self) -> Result<(), RunError> {
-        let (started_at, answers_before) = (self.now(), self.load.answers());
-        self.require(ANSWER_TIMEOUT, "clients are answered after a fault is over", |cluster| {
-            cluster.load.answers() >= answers_before + ANSWERS_MIN
-        })?;
+        let started_at = self.now();
+        self.await_answers()?;
         let took = self.now().since(started_at);
         self.longest_recovery = self.longest_recovery.max(took);
         let target_index = self.commit_index();
@@ -213,10 +283,6 @@ impl TestCluster {
         })?;
         Ok(hash)
     }
-}
-
-fn violation(error: LaunchError) -> RunError {
-    RunError::Violation(error.to_string())
 }
 
 pub fn took_effect(proof: impl Into<String>) -> Result<FaultOutcome, RunError> {

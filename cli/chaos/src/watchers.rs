@@ -1,12 +1,13 @@
-//! One client per member watches all keys, starting at the first revision, while faults are injected.
+//! One native client per member, and one of etcd's protocol, watch all keys while faults are injected.
 //!
 //! At the end these clients must have seen the same changes in the same order. Every acknowledged write must occur
 //! exactly once among those changes.
 
-use crate::claim_rules::WatchedChanges;
+use crate::{access::Access, claim_rules::WatchedChanges, etcd_client::FailoverClient};
 use iosdb::exit::CommandError;
-use iosdb_client::{Change, Store, StoreError};
-use iosdb_core::{Revision, Span, Time};
+use iosdb_client::{Change, Store, StoreError, Value};
+use iosdb_core::{LeaseId, Revision, Span, Time};
+use iosdb_gateway::messages::mvccpb::{Event, event::EventType};
 use iosdb_net::clock::{Clock, until};
 use std::{
     collections::BTreeMap,
@@ -25,13 +26,13 @@ type TimedChanges = Vec<(Change, Time)>;
 #[derive(Debug)]
 pub struct Watchers {
     /// Each client sends its number and its changes here after it has seen [`END_KEY`].
-    results: Receiver<(usize, Result<TimedChanges, StoreError>)>,
-    endpoints: Vec<String>,
+    results: Receiver<(usize, Result<TimedChanges, String>)>,
+    access: Access,
 }
 
-fn watch(store: &Store) -> Result<TimedChanges, StoreError> {
+fn watch(store: &Store, first: Revision) -> Result<TimedChanges, StoreError> {
     let (mut timed_changes, mut clock) = (Vec::new(), Clock::default());
-    for change in store.watch_from("", Revision(1))? {
+    for change in store.watch_from("", first)? {
         timed_changes.push((change?, clock.now()));
         if timed_changes.last().is_some_and(|(change, _)| change.key == END_KEY) {
             break;
@@ -40,33 +41,71 @@ fn watch(store: &Store) -> Result<TimedChanges, StoreError> {
     Ok(timed_changes)
 }
 
+/// After an error, the watch continues at the next member, behind the last complete response.
+fn watch_through_etcd(mut client: FailoverClient, first: Revision) -> Result<TimedChanges, String> {
+    let (mut timed_changes, mut clock) = (TimedChanges::new(), Clock::default());
+    loop {
+        let mut connection = client.connect(TIMEOUT).ok_or("no member answers")?;
+        let next = timed_changes.last().map_or(first.0, |(change, _)| change.revision.0 + 1);
+        if connection.watch(next.cast_signed()).is_err() {
+            continue;
+        }
+        let mut events = Vec::new();
+        while let Ok(response) = connection.next_watch_response(clock.now() + TIMEOUT) {
+            let response = response.ok_or_else(|| format!("it was silent for {TIMEOUT}"))?;
+            events.extend(response.events);
+            if response.fragment {
+                continue;
+            }
+            for change in events.drain(..).map(to_change) {
+                let is_end = change.key == END_KEY;
+                timed_changes.push((change, clock.now()));
+                if is_end {
+                    return Ok(timed_changes);
+                }
+            }
+        }
+    }
+}
+
+fn to_change(event: Event) -> Change {
+    let (is_put, pair) = (event.r#type() == EventType::Put, event.kv.unwrap_or_default());
+    let [created, modified] = [pair.create_revision, pair.mod_revision].map(|number| Revision(number.cast_unsigned()));
+    let (version, lease) = (pair.version.cast_unsigned(), LeaseId(pair.lease.cast_unsigned()));
+    let value = is_put.then(|| Value { bytes: pair.value.to_vec(), created, modified, version, lease });
+    Change { revision: modified, key: pair.key.to_vec(), value, previous: None }
+}
+
 impl Watchers {
-    pub fn start(endpoints: &[String]) -> Result<Self, CommandError> {
+    pub fn start(access: &Access, first: Revision) -> Result<Self, CommandError> {
         let (sender, results) = channel();
-        for number in 0..endpoints.len() {
-            let mut endpoints = endpoints.to_vec();
-            endpoints.rotate_left(number);
-            let store = Store::new(&endpoints, TIMEOUT.into())
-                .map_err(|error| CommandError::system("create a client", error))?;
-            let sender = sender.clone();
-            // The receiver is gone only if the run has failed.
-            let work = move || drop(sender.send((number, watch(&store))));
+        for number in 0..=access.endpoints.len() {
+            let (access, sender) = (access.for_client(number), sender.clone());
+            let store = (number < access.endpoints.len()).then(|| access.store(TIMEOUT)).transpose()?;
+            let work = move || {
+                let result = match store {
+                    Some(store) => watch(&store, first).map_err(|error| error.to_string()),
+                    None => watch_through_etcd(FailoverClient::new(access), first),
+                };
+                // The receiver is gone only if the run has failed.
+                drop(sender.send((number, result)));
+            };
             let spawned = std::thread::Builder::new().name(format!("watcher-{number}")).spawn(work);
             spawned.map_err(|error| CommandError::system("start a thread", error))?;
         }
-        Ok(Self { results, endpoints: endpoints.to_vec() })
+        Ok(Self { results, access: access.clone() })
     }
 
     /// Ends the watches. Returns their changes, or an error if a check fails. `write_once_keys` lists the keys
     /// that were written exactly once, by an acknowledged put.
     pub fn finish(self, write_once_keys: &[String], is_aborted: bool) -> Result<WatchedChanges, String> {
         let timeout = if is_aborted { ABORTED_RUN_TIMEOUT } else { TIMEOUT };
-        let store = Store::new(&self.endpoints, timeout.into()).map_err(|error| error.to_string())?;
+        let store = self.access.store(timeout).map_err(|error| error.to_string())?;
         store.put(END_KEY, b"").map_err(|error| format!("the watches cannot be ended: {error}"))?;
         let mut clock = Clock::default();
         let deadline = clock.now() + timeout;
-        let mut per_watch = vec![Vec::new(); self.endpoints.len()];
-        for _ in &self.endpoints {
+        let mut per_watch = vec![Vec::new(); self.access.endpoints.len() + 1];
+        for _ in 0..per_watch.len() {
             let result = self.results.recv_timeout(until(clock.now(), deadline));
             let (number, timed_changes) =
                 result.map_err(|_| format!("a watch has not caught up {timeout} after the last write"))?;

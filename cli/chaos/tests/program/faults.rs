@@ -62,6 +62,9 @@ fn a_non_empty_directory_and_a_misspelt_fault_are_refused() {
     let output = chaos(&["--faults", "kil"], &root.path().join("new"));
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.code() == Some(2) && stderr.contains("Did you mean kill?"), "{stderr}");
+    let output = chaos(&["--faults", "kill,clone"], &root.path().join("new"));
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(2) && stderr.contains("clone needs --deployed"), "{stderr}");
     assert_eq!(fs::read_to_string(root.path().join("mine")).unwrap(), "precious");
 }
 

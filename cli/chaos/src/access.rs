@@ -1,0 +1,121 @@
+//! How the clients of the load reach the cluster: its addresses, and in a deployment certificates and passwords.
+
+use iosdb::{EtcdClient, exit::CommandError};
+use iosdb_client::{ClientOptions, Credentials, Store, Tls, driver::Driver};
+use iosdb_core::Span;
+use iosdb_gateway::{
+    client::CallError,
+    messages::etcdserverpb::{AuthenticateRequest, AuthenticateResponse},
+};
+use iosdb_net::tls::client_config;
+use std::{
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+/// The user of most clients. It has a certificate, and a password that never changes.
+pub const APP_USER: &str = "app";
+pub const APP_PASSWORD: &str = "battery staple";
+/// The user of those clients of etcd that log in. Its password changes.
+pub const TOKEN_USER: &str = "token";
+/// The name in the certificate of clients that log in. It is no user, so their rights come from the password.
+pub const GUEST: &str = "guest";
+/// How long a client of etcd waits for a connection to one member, and for each of its first calls there.
+const CONNECT_TIMEOUT: Span = Span::millis(500);
+
+/// Certificates and passwords. All clones see each change of them.
+#[derive(Clone, Debug)]
+pub struct Secrets {
+    /// The result of `ios tls init`.
+    pub directory: PathBuf,
+    pub password_changes: Arc<AtomicU64>,
+}
+
+impl Secrets {
+    /// The certificate of the CA, and the certificate and the key of `user`.
+    pub fn files(&self, user: &str) -> [PathBuf; 3] {
+        ["trust/ca.crt", &format!("users/{user}.crt"), &format!("users/{user}.key")]
+            .map(|name| self.directory.join(name))
+    }
+
+    pub fn tls(&self, user: &str) -> Result<Tls, CommandError> {
+        let [ca, certificate, key] = self.files(user);
+        Tls::with_certificate(ca, certificate, key).map_err(|error| CommandError::system("read a certificate", error))
+    }
+
+    /// The current password of [`TOKEN_USER`].
+    pub fn password(&self) -> String {
+        format!("correct horse {}", self.password_changes.load(Ordering::Acquire))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub struct Access {
+    pub endpoints: Vec<String>,
+    /// Whether the client sends a password, if the cluster has users.
+    pub logs_in: bool,
+    secrets: Option<Secrets>,
+}
+
+impl Access {
+    pub fn new(endpoints: Vec<String>, secrets: Option<Secrets>) -> Self {
+        Self { endpoints, logs_in: false, secrets }
+    }
+
+    /// Clients begin at different members. Half of the even and half of the odd ones log in.
+    pub fn for_client(&self, number: usize) -> Self {
+        let mut access = Self { logs_in: number % 4 >= 2, ..self.clone() };
+        access.endpoints.rotate_left(number % self.endpoints.len());
+        access
+    }
+
+    pub fn store(&self, timeout: Span) -> Result<Store, CommandError> {
+        let options = self.with_credentials(ClientOptions::default());
+        Store::with_tls(&self.endpoints, timeout.into(), options, self.tls()?)
+            .map_err(|error| CommandError::system("create a client", error))
+    }
+
+    pub fn driver(&self, options: ClientOptions) -> Result<Driver, CommandError> {
+        let driver = Driver::new(&self.endpoints, self.with_credentials(options).into());
+        Ok(driver.map_err(|error| CommandError::system("create a client", error))?.with_tls(self.tls()?))
+    }
+
+    /// Connects to the first endpoint with etcd's protocol.
+    pub fn etcd(&self) -> Result<EtcdClient, CallError> {
+        let address = &self.endpoints[0];
+        let Some(secrets) = &self.secrets else {
+            return EtcdClient::connect(&format!("http://{address}"), &None, CONNECT_TIMEOUT);
+        };
+        let [ca, certificate, key] = secrets.files(self.certificate_name());
+        let tls = client_config(&ca, Some((&certificate, &key)), b"h2").map_err(CallError::unavailable)?;
+        let mut connection = EtcdClient::connect(&format!("https://{address}"), &Some(Arc::new(tls)), CONNECT_TIMEOUT)?;
+        if self.logs_in {
+            log_in(&mut connection, &secrets.password())?;
+        }
+        Ok(connection)
+    }
+
+    fn certificate_name(&self) -> &'static str {
+        if self.logs_in { GUEST } else { APP_USER }
+    }
+
+    fn tls(&self) -> Result<Option<Tls>, CommandError> {
+        self.secrets.as_ref().map(|secrets| secrets.tls(self.certificate_name())).transpose()
+    }
+
+    fn with_credentials(&self, options: ClientOptions) -> ClientOptions {
+        let credentials = Credentials { user: APP_USER.into(), password: APP_PASSWORD.into() };
+        ClientOptions { credentials: (self.logs_in && self.secrets.is_some()).then_some(credentials), ..options }
+    }
+}
+
+/// Makes [`TOKEN_USER`] the user of all later calls.
+pub fn log_in(connection: &mut EtcdClient, password: &str) -> Result<(), CallError> {
+    let request = AuthenticateRequest { name: TOKEN_USER.into(), password: password.into() };
+    let response: AuthenticateResponse = connection.call("/etcdserverpb.Auth/Authenticate", &request)?;
+    connection.set_token(response.token);
+    Ok(())
+}

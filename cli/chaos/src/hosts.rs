@@ -1,0 +1,90 @@
+//! Hosts for the members: each has its own name, network stack and address. They share the file system.
+//!
+//! This process moves to a new host too, which routes between the others. No packet can leave them, and nothing remains
+//! of them when this process ends.
+
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use std::{
+    ffi::OsString,
+    fs::File,
+    io::{self, Read},
+    net::Ipv4Addr,
+    os::fd::AsFd,
+    process::{Child, Command, Stdio},
+};
+
+const ROUTER: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 254);
+
+#[derive(Debug)]
+pub struct Host {
+    pub address: Ipv4Addr,
+    /// Keeps the namespaces alive until its input is closed.
+    holder: Child,
+}
+
+/// Moves this thread, and all threads and processes that it starts later, to the router. The router itself receives the
+/// connections to `port` among the hosts 1 to 15.
+pub fn enter_router(port: u16) -> io::Result<()> {
+    let router = Host::unconnected(ROUTER)?;
+    let namespace = File::open(format!("/proc/{}/ns/net", router.holder.id()))?;
+    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
+    let script = format!(
+        "ip link set lo up
+         echo 1 > /proc/sys/net/ipv4/ip_forward
+         ip rule add from 10.0.0.0/28 to 10.0.0.0/28 ipproto tcp dport {port} table 1
+         ip route add local default dev lo table 1"
+    );
+    run(&[], &script)
+}
+
+impl Host {
+    /// Connects a new host to the router, with the address 10.0.0.`number`.
+    pub fn new(number: u8) -> io::Result<Self> {
+        let host = Self::unconnected(Ipv4Addr::new(10, 0, 0, number))?;
+        let (address, pid) = (host.address, host.holder.id());
+        let on_router = format!(
+            "ip link add port{number} up type veth peer name eth0 netns {pid}
+             ip address add {ROUTER} peer {address} dev port{number}"
+        );
+        let on_host = format!(
+            "echo host{number} > /proc/sys/kernel/hostname
+             ip link set lo up
+             ip link set eth0 up
+             ip address add {address} peer {ROUTER} dev eth0
+             ip route add default via {ROUTER}"
+        );
+        run(&[], &on_router)?;
+        run(&host.wrapper(), &on_host).map(|()| host)
+    }
+
+    fn unconnected(address: Ipv4Addr) -> io::Result<Self> {
+        let mut unshare = Command::new("unshare");
+        unshare.args(["--net", "--uts", "sh", "-c", "echo; exec cat"]);
+        let mut holder = unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+        // The line arrives once the namespaces exist.
+        match holder.stdout.take().expect("it is piped").read_exact(&mut [0]) {
+            Ok(()) => Ok(Self { address, holder }),
+            Err(_) => Err(to_error(&holder.wait_with_output()?.stderr)),
+        }
+    }
+
+    /// The words that run a command on this host.
+    pub fn wrapper(&self) -> Vec<OsString> {
+        ["nsenter", "--net", "--uts", "--target", &self.holder.id().to_string()].map(OsString::from).into()
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        _ = self.holder.wait();
+    }
+}
+
+fn run(wrapper: &[OsString], script: &str) -> io::Result<()> {
+    let output = Command::new("env").args(wrapper).args(["sh", "-ec", script]).output()?;
+    if output.status.success() { Ok(()) } else { Err(to_error(&output.stderr)) }
+}
+
+fn to_error(stderr: &[u8]) -> io::Error {
+    io::Error::other(String::from_utf8_lossy(stderr).trim())
+}

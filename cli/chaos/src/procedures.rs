@@ -1,0 +1,180 @@
+//! The operator's procedures from `docs/operations/`, with the commands of `ios`, while the clients work.
+
+use crate::{
+    access::log_in,
+    files::{copy_directory, read, remove_directory, write},
+    outcome::{FaultOutcome, RunError, ensure, violation},
+    process_faults::kill_member,
+    test_cluster::{ANSWER_TIMEOUT, TestCluster, took_effect},
+};
+use iosdb_core::Span;
+use rand::Rng;
+use serde_json::Value;
+
+/// Findings about the machine of the run, or about the last minutes. They are right even after a recovery.
+const LASTING_FINDINGS: [&str; 6] =
+    ["disk-slow", "disk-nearly-full", "memory-nearly-full", "file-limit-low", "many-elections", "overloaded"];
+/// How long members may take to read changed certificates.
+const RELOAD_TIME: Span = Span::secs(3);
+
+pub fn rolling_restart(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    for id in cluster.members.ids() {
+        cluster.stop(id)?;
+        cluster.start(id)?;
+        cluster.ios("health --wait")?;
+    }
+    took_effect("each member stopped with exit code 0, and was healthy before the next")
+}
+
+pub fn transfer(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let from = cluster.retry(|cluster| cluster.members.leader().ok_or_else(|| violation("there is no leader")))?;
+    let count = cluster.members.ids().end;
+    let to = (from + cluster.rng.random_range(1..count)) % count;
+    let terms = |cluster: &TestCluster| cluster.members.get(to).log().matches("taking requests").count();
+    let before = terms(cluster);
+    cluster.ios(&format!("transfer --to {to}"))?;
+    cluster.require(ANSWER_TIMEOUT, &format!("n{to} leads"), |cluster| terms(cluster) > before)?;
+    took_effect(format!("n{to} took over from n{from}"))
+}
+
+/// Adds a member on the spare host, removes an old one, and then reverses both. The new one leads at its removal.
+pub fn change_members(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let (old, new) = (cluster.pick_member(), cluster.members.ids().end);
+    let (victim, mut spare) = (cluster.describe(old), cluster.deployment().on_spare_host(new));
+    let join = ["--join", &cluster.members.get(u8::from(old == 0)).client.to_string()];
+    let admitted = cluster.members.root().join("tls/trust/admitted");
+
+    cluster.deployment().configure(new + 1)?;
+    cluster.ios(&format!("tls renew {new}"))?;
+    write(&admitted, format!("{new} {}\n", spare.client.ip()))?;
+    spare.start(&join, &[])?;
+    add_member(cluster, new)?;
+    write(&admitted, "")?;
+    cluster.ios(&format!("member remove {old}"))?;
+    let code = cluster.await_exit(old)?;
+    ensure(code == Some(0), format!("n{old} was removed, and exited with {code:?}"))?;
+    remove_directory(&cluster.members.get(old).data)?;
+    cluster.await_answers()?;
+
+    write(&admitted, format!("{old} {}\n", cluster.members.get(old).client.ip()))?;
+    cluster.members.get_mut(old).start(&join, &[])?;
+    add_member(cluster, old)?;
+    write(&admitted, "")?;
+    // It may have taken over from the old member.
+    if cluster.members.leader().is_some() {
+        cluster.ios(&format!("transfer --to {new}"))?;
+    }
+    cluster.await_answers()?;
+    cluster.ios(&format!("member remove {new}"))?;
+    let code = cluster.await_exit_of(&mut spare)?;
+    ensure(code == Some(0), format!("n{new} was removed, and exited with {code:?}"))?;
+    remove_directory(&spare.data)?;
+    cluster.ios(&format!("tls revoke n{new}"))?;
+    cluster.deployment().configure(new)?;
+    took_effect(format!("n{new} replaced {victim}, led, and was replaced by it; both stopped when they were removed"))
+}
+
+fn add_member(cluster: &mut TestCluster, id: u8) -> Result<(), RunError> {
+    await_learner(cluster)?;
+    cluster.ios(&format!("member add {id}"))?;
+    cluster.ios("health --wait").map(drop)
+}
+
+pub fn await_learner(cluster: &mut TestCluster) -> Result<(), RunError> {
+    cluster.retry(|cluster| ensure(cluster.ios("member ls")?.contains("learner"), "`ios member ls` shows no learner"))
+}
+
+pub fn renew_certificates(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    reload_certificates(cluster, |cluster| {
+        cluster.ios("tls renew")?;
+        cluster.deployment().issue_certificates("tls")
+    })?;
+    took_effect("every member uses new certificates at both ports, without a restart")
+}
+
+/// Trusts both authorities, uses the new ones, and then trusts only them.
+pub fn change_authorities(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let [tls, new, old] = ["tls", "new", "old"].map(|name| cluster.members.root().join(name));
+    let install = |name: &str| copy_directory(&new.join(name), &tls.join(name));
+    copy_directory(&tls.join("users"), &old)?;
+    cluster.ios("tls init --dir new")?;
+    for name in ["trust/ca.crt", "trust/peer-ca.crt"] {
+        write(&tls.join(name), [read(&tls.join(name))?, read(&new.join(name))?].concat())?;
+    }
+    cluster.wait(RELOAD_TIME)?;
+    cluster.deployment().issue_certificates("new")?;
+    reload_certificates(cluster, |cluster| {
+        cluster.members.ids().try_for_each(|id| install(&format!("n{id}")))?;
+        install("users")
+    })?;
+    let with_old_certificate = "member ls --cert old/root.crt --cert-key old/root.key";
+    cluster.ios(with_old_certificate)?;
+    ["trust", "authority"].into_iter().try_for_each(install)?;
+    cluster.wait(RELOAD_TIME)?;
+    cluster.retry(|cluster| ensure(cluster.ios(with_old_certificate).is_err(), "the old CA is still trusted"))?;
+    [new, old].iter().try_for_each(|directory| remove_directory(directory))?;
+    took_effect("every member uses certificates of the new CAs, and one of the old CA is refused")
+}
+
+/// Waits until every member has read the certificates that `change` writes. Then breaks a link, so that they are used.
+fn reload_certificates(
+    cluster: &mut TestCluster,
+    change: impl FnOnce(&mut TestCluster) -> Result<(), RunError>,
+) -> Result<(), RunError> {
+    let log_lengths = Vec::from_iter(cluster.members.members().iter().map(|member| member.log().len()));
+    change(cluster)?;
+    for (id, length) in (0..).zip(log_lengths) {
+        cluster.require(ANSWER_TIMEOUT, &format!("n{id} reads the new certificates of both ports"), |cluster| {
+            cluster.members.get(id).log()[length..].matches("use the renewed certificates").count() >= 2
+        })?;
+    }
+    cluster.relay.reset(0, 1);
+    cluster.await_recovery()
+}
+
+pub fn change_password(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    let mut connections = Vec::new();
+    for id in cluster.members.ids() {
+        let mut access = cluster.access.for_client(id.into());
+        access.logs_in = true;
+        connections.push(cluster.retry(|_| access.etcd().map_err(violation))?);
+    }
+    let old = cluster.deployment().secrets.password();
+    cluster.deployment().change_password()?;
+    let new = cluster.deployment().secrets.password();
+    for (id, mut connection) in connections.into_iter().enumerate() {
+        connection.set_timeout(ANSWER_TIMEOUT);
+        ensure(connection.revision().is_err(), format!("n{id} accepts a token of the old password"))?;
+        ensure(log_in(&mut connection, &old).is_err(), format!("n{id} accepts the old password"))?;
+        cluster.retry(|_| log_in(&mut connection, &new).and_then(|()| connection.revision()).map_err(violation))?;
+    }
+    took_effect("every member refuses the old password and its token, and accepts the new one")
+}
+
+pub fn doctor(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
+    cluster.retry(|cluster| cluster.ios("doctor --security"))?;
+    let id = cluster.pick_member();
+    kill_member(cluster, id)?;
+    let finding = cluster.retry(|cluster| match &findings(cluster)?[..] {
+        [finding] if finding["name"] == "member-down" && finding["node"] == id => Ok(finding["what"].to_string()),
+        findings => Err(violation(format!("n{id} is dead, but `ios doctor` reports {}", Value::from(findings)))),
+    })?;
+    cluster.start(id)?;
+    took_effect(format!("n{id} was killed, and is the only finding: {finding}"))
+}
+
+pub fn await_no_findings(cluster: &mut TestCluster) -> Result<(), RunError> {
+    cluster.retry(|cluster| {
+        let findings = findings(cluster)?;
+        ensure(findings.is_empty(), format!("after a recovery, `ios doctor` reports {}", Value::from(findings)))
+    })
+}
+
+/// What `ios doctor` reports, without [`LASTING_FINDINGS`].
+pub fn findings(cluster: &mut TestCluster) -> Result<Vec<Value>, RunError> {
+    let output = cluster.deployment().run("doctor -o json --timeout 5s", "")?;
+    let mut findings: Vec<Value> = serde_json::from_slice(&output.stdout)
+        .map_err(|_| violation(format!("`ios doctor` has failed: {}", String::from_utf8_lossy(&output.stderr))))?;
+    findings.retain(|finding| LASTING_FINDINGS.iter().all(|name| finding["name"] != *name));
+    Ok(findings)
+}
