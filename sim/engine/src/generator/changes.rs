@@ -234,10 +234,9 @@ pub(super) fn settings(draw: &mut Draw, scenario: &Scenario) -> Settings {
 }
 
 /// Draws a setting other than the quorum system, the window and the lease.
-fn other_setting(draw: &mut Draw, Scenario { cluster, workload, .. }: &Scenario) -> Option<Setting> {
+fn other_setting(draw: &mut Draw, Scenario { cluster, .. }: &Scenario) -> Option<Setting> {
     match draw.range(0, 3) {
         0 => Some(Setting::SessionTtl(cluster.session_ttl.times(draw.range(2, 4)))),
-        1 if workload.etcd.unrecorded_calls() > 0 => None,
         1 => Some(Setting::HistoryBytes(draw.log_uniform(1, cluster.history_bytes.min(20_000)))),
         2 => (cluster.window <= 32).then_some(Setting::IndexExclusivity(!cluster.index_exclusivity)),
         _ => Some(Setting::ImplicitCommit(!cluster.implicit_commit)),

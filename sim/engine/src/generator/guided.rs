@@ -114,7 +114,7 @@ mod tests {
         let reached = |fresh_plan_percent: u64| -> usize {
             let campaign = |seed| {
                 let mut known_states = BTreeSet::new();
-                let mut base = swarm_or_overload(&mut Draw::new(seed), seed);
+                let mut base = swarm_or_overload(&mut Draw::new(seed), seed, false);
                 // Disable these workloads: they would use up the campaign's event budget, and leave few runs to
                 // compare.
                 (base.workload.etcd, base.workload.random_clients) = (Default::default(), 0);

@@ -1,6 +1,6 @@
 //! Lowers some [limits](crate::coverage::lowered), so that a short run reaches them. A third of the scenarios that
-//! do not simulate overload get low limits. Some of these scenarios also disable retries or snapshots, because both can
-//! hide a bug that occurs at a limit.
+//! are not built for overload get low limits. Some of these scenarios also disable retries or snapshots, because both
+//! can hide a bug that occurs at a limit.
 
 use super::{combinations::add, draw::Draw, rare};
 use crate::{
@@ -34,10 +34,7 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
     if draw.one_in(3) {
         remove_snapshots(&mut scenario.cluster.options);
     }
-    // Limits at which the core refuses requests stay high if there are etcd clients. The checks of etcd calls expect no
-    // such refusals, and each gateway needs sessions of its own.
-    let may_refuse = scenario.workload.etcd.clients == 0;
-    let has_short_replies = (may_refuse || scenario.workload.etcd.calls > 0) && draw.coin();
+    let has_short_replies = draw.range(1, 5) <= 2;
     if has_short_replies {
         use_random_requests(scenario);
     }
@@ -51,8 +48,9 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
             Cost::Nothing => true,
             Cost::RoundTrips => has_fast_links(scenario),
             Cost::Retransmissions => window <= NARROW_WINDOW_MAX,
-            Cost::Refusals => may_refuse && operations <= FEW_OPERATIONS_MAX,
-            Cost::SessionExpiry => may_refuse && cluster.session_ttl.max(session_ttl) <= Span::secs(2),
+            Cost::Refusals => operations <= FEW_OPERATIONS_MAX,
+            // A gateway keeps any number of sessions alive, so none might ever be free for another client.
+            Cost::SessionExpiry => workload.etcd.clients == 0 && cluster.session_ttl.max(session_ttl) <= Span::secs(2),
             Cost::WatchRoundTrips => scenario.client_network.delay.1 <= FAST_DELAY_MAX && workload.lockers == 0,
             Cost::ShortReplies => has_short_replies,
             Cost::RefusedCalls => operations <= FEW_OPERATIONS_MAX,
@@ -188,14 +186,16 @@ fn remove_snapshots(options: &mut Options) {
 /// kinds of load tolerate shortened replies and refusals. Every other operation writes one short value.
 fn use_random_requests(scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
-    if workload.etcd.clients == 0 {
+    if workload.etcd.clients == 0 || workload.random_clients > 0 {
         workload.random_clients = cluster.clients.min(4);
-    } else {
+    }
+    if workload.etcd.clients > 0 {
         (workload.etcd.calls, workload.etcd.lease_calls) = (workload.etcd.calls.max(160), 0);
         cluster.store_limits.range_keys = 1;
     }
     cluster.quota_bytes = u64::MAX;
-    (workload.bank_clients, workload.lockers, workload.observers) = (0, 0, 0);
+    // A lock needs its whole queue in one reply.
+    (workload.lockers, workload.observers) = (0, 0);
     (workload.reads, workload.multi, workload.value) = (Percent(0), Percent(0), workload.value.min(16));
     workload.watches = workload.watches.max(3);
     super::limits::keep_snapshots_short(scenario);

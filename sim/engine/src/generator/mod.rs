@@ -9,10 +9,10 @@
 
 mod buggify;
 mod changes;
+mod clients;
 mod cluster;
 mod combinations;
 mod contested_index;
-mod etcd;
 mod faults;
 mod draw;
 mod guided;
@@ -23,14 +23,13 @@ mod lowered_limits;
 mod operators;
 mod overload;
 mod points;
-mod random_requests;
 mod rare;
 mod repairs;
 mod single_faults;
 mod spared_core;
 mod users;
 
-use crate::scenario::{Action, ClaimKind, Cluster, Line, Liveness, Order, Reach, Scenario, Workload};
+use crate::scenario::{Action, Cluster, Line, Liveness, Order, Reach, Scenario, Workload};
 use changes::changes;
 use cluster::{clocks, cluster, disk, links, workload};
 use contested_index::contested_index;
@@ -46,7 +45,6 @@ use iosdb_core::{Participant, Span};
 use links::queue_capacity;
 use overload::{add_burst, overloaded};
 use points::faults_at_points;
-use random_requests::random_requests;
 use rare::add_rare_fault;
 use repairs::repairs;
 use spared_core::spared_core;
@@ -87,14 +85,12 @@ impl Profile {
 const GUIDED_ONE_IN: u64 = 2048;
 /// One seed out of this many has tight resources.
 const OVERLOAD_ONE_IN: u64 = 6;
-/// The largest rate error of a clock, except in attacks on a leader lease.
-const QUARTZ_ERROR_PPM_MAX: u32 = 500;
 
 pub fn generate(profile: Profile, seed: u64) -> Scenario {
     let mut draw = Draw::new(seed);
     let scenario = match profile {
         Profile::Swarm => {
-            let mut scenario = swarm_or_overload(&mut draw, seed);
+            let mut scenario = swarm_or_overload(&mut draw, seed, false);
             let mut substream = Draw::substream(seed, Substream::Guidance);
             if substream.one_in(GUIDED_ONE_IN) && !rare::has_long_timeouts(&scenario) {
                 guided(&mut substream, &mut scenario);
@@ -110,11 +106,11 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             scenario
         }
         Profile::Beyond => {
-            let mut scenario = swarm_or_overload(&mut draw, seed);
+            let mut scenario = swarm_or_overload(&mut draw, seed, false);
             exceed_fault_budget(&mut draw, &mut scenario);
             scenario
         }
-        Profile::Overload => limited_resources(&mut draw, &mut Draw::substream(seed, Substream::Overload), seed),
+        Profile::Overload => swarm_or_overload(&mut draw, seed, true),
         Profile::Calm => {
             let cluster = cluster(&mut draw, &mut Draw::substream(seed, Substream::ByteLimits));
             let run = Scenario::default().run;
@@ -138,15 +134,18 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
     scenario
 }
 
-fn swarm_or_overload(draw: &mut Draw, seed: u64) -> Scenario {
+fn swarm_or_overload(draw: &mut Draw, seed: u64, needs_load: bool) -> Scenario {
     let mut substream = Draw::substream(seed, Substream::Overload);
-    if substream.one_in(OVERLOAD_ONE_IN) {
-        return limited_resources(draw, &mut substream, seed);
+    let has_load = substream.one_in(OVERLOAD_ONE_IN) || needs_load;
+    // A load comes either in a cluster that is built for it, or as a burst in any other scenario.
+    let is_overloaded = has_load && substream.coin();
+    let mut scenario = if is_overloaded { overloaded(draw, seed) } else { swarm(draw, seed) };
+    let limits_draw = &mut Draw::substream(seed, Substream::LoweredLimits);
+    if !is_overloaded && limits_draw.one_in(3) {
+        lowered_limits::lower_limits(limits_draw, &mut scenario);
     }
-    let mut scenario = swarm(draw, seed);
-    let mut substream = Draw::substream(seed, Substream::LoweredLimits);
-    if substream.one_in(3) {
-        lowered_limits::lower_limits(&mut substream, &mut scenario);
+    if has_load && !is_overloaded {
+        add_burst(&mut substream, &mut scenario);
     }
     users::add_users(&mut Draw::substream(seed, Substream::Users), &mut scenario);
     operators::add_operators(&mut scenario);
@@ -162,21 +161,6 @@ fn limit_reach(draw: &mut Draw, scenario: &mut Scenario) {
     if cluster.options.participant == Participant::Refer && cluster.quick_start && draw.coin() {
         cluster.reach = if heals_all && draw.coin() { Reach::One } else { Reach::Balancer };
     }
-}
-
-/// A scenario with limited resources: either a cluster built for overload throughout the run, or an ordinary swarm
-/// scenario with a temporary burst.
-fn limited_resources(draw: &mut Draw, substream: &mut Draw, seed: u64) -> Scenario {
-    if substream.coin() {
-        return overloaded(draw, seed);
-    }
-    let mut scenario = swarm(draw, seed);
-    // The overload oracles count only the bytes and the sessions of native clients.
-    scenario.workload.etcd = Default::default();
-    if !rare::has_long_timeouts(&scenario) {
-        add_burst(substream, &mut scenario);
-    }
-    scenario
 }
 
 /// The kinds of faults that a seed may use.
@@ -237,19 +221,12 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     if kinds.clocks {
         scenario.clocks = clocks(draw, scenario.cluster.nodes);
     }
-    watches_and_locks(&mut Draw::substream(seed, Substream::Watches), &mut scenario.workload);
     limits::set_boundary_values(&mut Draw::substream(seed, Substream::Limits), &mut scenario);
-    etcd::add_clients(&mut Draw::substream(seed, Substream::Etcd), &mut scenario);
+    clients::add_clients(seed, calm, &mut scenario);
     plan(draw, &kinds, &mut scenario);
     extend_timeouts(&mut scenario, kinds.slow || kinds.order);
     if has_lease {
         lease(draw, &mut scenario);
-    }
-    scenario.workload.bank_clients = bank_clients(&mut Draw::substream(seed, Substream::Bank));
-    drop_lockers_if_clocks_diverge(&mut scenario, kinds.clock_jumps);
-    random_requests(&mut Draw::substream(seed, Substream::RandomRequests), &mut scenario);
-    if scenario.workload.lockers > 0 {
-        claims(&mut Draw::substream(seed, Substream::Claims), calm, &mut scenario.workload);
     }
     scenario.liveness = liveness(draw, &scenario.cluster);
     if draw.coin() {
@@ -315,41 +292,6 @@ fn fault_kinds(draw: &mut Draw, calm: bool, has_lease: bool) -> FaultKinds {
         clock_jumps: draw_enabled() && !has_lease,
         order: draw_enabled() && !has_lease,
         queues: draw_enabled() && !has_lease,
-    }
-}
-
-fn watches_and_locks(draw: &mut Draw, workload: &mut Workload) {
-    workload.watches = if draw.coin() { draw.range(1, 4) as u8 } else { 0 };
-    workload.lockers = if draw.one_in(3) { 0 } else { draw.range(1, 4) as u8 };
-}
-
-/// Draws the kind of claim (a lock, an election, and so on) for which the clients called *lockers* compete.
-fn claims(draw: &mut Draw, calm: bool, workload: &mut Workload) {
-    workload.claim = match draw.range(0, 13) {
-        0..4 => ClaimKind::Lock,
-        4..8 => ClaimKind::Election,
-        8..11 => ClaimKind::Semaphore(draw.range(2, 3) as u8),
-        11..13 => ClaimKind::Contender,
-        _ => ClaimKind::Lease,
-    };
-    // A semaphore needs more lockers than permits, or nobody waits.
-    workload.lockers = workload.lockers.max(workload.claim.permits() * 2 - 1);
-    if workload.claim == ClaimKind::Contender {
-        workload.lockers = workload.lockers.max(2);
-    }
-    workload.observers = if workload.claim == ClaimKind::Election { draw.range(0, 2) as u8 } else { 0 };
-    workload.claim_faults = !calm && !draw.one_in(3);
-}
-
-fn bank_clients(draw: &mut Draw) -> u8 {
-    if draw.one_in(16) { draw.range(1, 4) as u8 } else { 0 }
-}
-
-/// The guarantees of client leases hold only while all clocks run at nearly the same rate.
-fn drop_lockers_if_clocks_diverge(Scenario { cluster, workload, .. }: &mut Scenario, has_clock_jumps: bool) {
-    // If there is a leader lease, its `clock_error_ppm` is the largest rate error of the scenario's clocks.
-    if has_clock_jumps || cluster.lease.is_some_and(|lease| lease.clock_error_ppm > QUARTZ_ERROR_PPM_MAX) {
-        workload.lockers = 0;
     }
 }
 

@@ -209,4 +209,12 @@ pub(super) fn add_burst(draw: &mut Draw, scenario: &mut Scenario) {
     let options = &mut scenario.cluster.options;
     options.snapshot_block = options.snapshot_block.max((scale.capacity_bytes * timeouts / 32) as u32);
     options.length_bytes = options.length_bytes.max(scale.value_bytes * 4);
+    widen_etcd_buffers(scale, scenario);
+}
+
+/// A value must pass through a stream in a few round trips, or watches take too long to catch up.
+fn widen_etcd_buffers(scale: Scale, Scenario { workload, .. }: &mut Scenario) {
+    if workload.etcd.buffer_bytes > 0 {
+        workload.etcd.buffer_bytes = workload.etcd.buffer_bytes.max(scale.value_bytes as u32);
+    }
 }

@@ -4,13 +4,13 @@ use super::{Draw, skip_restore_if_faults_target_indexes};
 use crate::scenario::Scenario;
 use iosdb_core::Limits;
 
-/// Enables users in a third of the scenarios in which several clients can send random requests or etcd calls.
+/// Enables users in a fifth of the scenarios that have a client besides the administrator.
 pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
-    if cluster.clients < 2 || workload.random_clients == 0 && workload.etcd.clients < 2 || !draw.one_in(3) {
+    if cluster.clients < 2 || !draw.one_in(5) {
         return;
     }
-    (workload.users, workload.lockers, workload.observers, workload.bank_clients) = (true, 0, 0, 0);
+    workload.users = true;
     if workload.random_clients > 0 {
         workload.random_clients = workload.random_clients.max(cluster.clients.min(3));
     }
@@ -28,14 +28,16 @@ pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
 
 #[cfg(test)]
 mod tests {
-    use crate::generator::{Profile, generate};
+    use super::*;
 
-    /// This seed once had a limit of six sessions for six clients. The last client never got a session, and the oracle
-    /// `liveness` failed.
+    /// With a limit of six sessions for six clients, the last client never gets a session.
     #[test]
     fn a_lowered_session_limit_has_room_for_all_clients_of_one_user() {
-        let scenario = generate(Profile::Swarm, 169_959_274_438);
-        assert!(scenario.workload.users);
+        let (mut scenario, mut draw) = (Scenario::default(), Draw::new(0));
+        (scenario.cluster.clients, scenario.cluster.options.limits.sessions) = (6, 6);
+        while !scenario.workload.users {
+            add_users(&mut draw, &mut scenario);
+        }
         assert_eq!((scenario.cluster.clients, scenario.cluster.options.limits.sessions), (6, 11));
     }
 }

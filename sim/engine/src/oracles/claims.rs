@@ -8,6 +8,8 @@
 //! - A leader's proclaimed value never reverts to an earlier one.
 //! - An observer reports only states that the election really had, in the order in which they occurred. It eventually
 //!   reports the last state.
+//!
+//! What holders believe is checked only if the clocks are steady. Fencing must work with any clocks.
 
 use super::{Event, Kind, Verdict};
 use crate::{
@@ -30,6 +32,9 @@ pub const QUEUE_PREFIX: &[u8] = b"lock/";
 pub const LEASE_MAX: Span = Span::millis(1500);
 /// The key that holders write.
 pub const GUARDED_KEY: &[u8] = b"guarded";
+
+/// The rate error of members' clocks that recipes tolerate beside that of their own, in parts per million.
+const SKEW_PPM_MAX: i32 = 500;
 
 /// The claims as clients see them, and as the store has executed them.
 #[derive(Debug)]
@@ -121,10 +126,11 @@ impl ClaimLog {
             Kind::ClaimHeld { client, holding } => self.check_holder(event, client, holding)?,
             Kind::ClaimDropped(client) => _ = self.holders.remove(&client),
             Kind::ClaimReleased { client, fence } => self.check_released(event, client, fence)?,
-            Kind::RecipeEnded { client, end: End::Failed(why) } => {
+            Kind::RecipeEnded { client, end: End::Failed(why), is_refused: false } => {
                 return event.violation(Oracle::Lock, format!("a recipe of c{client} fails: {why}"));
             }
             Kind::ObserverBegan(client) => self.begin_observing(client),
+            Kind::ObserverEnded(client) => _ = self.observers.remove(&client),
             Kind::LeaderObserved { client, leader } => self.check_observed(event, client, leader)?,
             _ => {}
         }
@@ -140,11 +146,12 @@ impl ClaimLog {
         let Some(token) = token else { return Ok(()) };
         let others = self.holders.iter().filter(|(other, holding)| **other != client_id && holding.until > now);
         let (other_holders, last_token) = (others.clone().count(), self.last_token);
-        if other_holders >= usize::from(kind.permits()) {
+        let has_steady_clocks = event.scenario.has_steady_clocks(SKEW_PPM_MAX);
+        if has_steady_clocks && other_holders >= usize::from(kind.permits()) {
             let others: String =
                 others.map(|(other, holding)| format!(", but so does c{other} until {}", holding.until)).collect();
             return event.violation(Oracle::Lock, format!("c{client_id} holds {}{others}", claim_noun(kind)));
-        } else if is_new && kind.permits() == 1 && token <= last_token {
+        } else if has_steady_clocks && is_new && kind.permits() == 1 && token <= last_token {
             return event.violation(Oracle::Lock, format!("c{client_id} gets the token {token} after {last_token}"));
         } else if is_new {
             self.last_token = token;
@@ -201,7 +208,9 @@ impl ClaimLog {
         let holder = self.holders.iter().find(|(_, holding)| {
             change.deleted && holding.until > now && holding.fence.as_ref().is_some_and(|fence| fence.key == key)
         });
-        if let Some((client_id, Holding { until, .. })) = holder {
+        if let Some((client_id, Holding { until, .. })) = holder
+            && event.scenario.has_steady_clocks(SKEW_PPM_MAX)
+        {
             let claim_noun = claim_noun(event.scenario.workload.claim);
             let text = format!("the key of c{client_id} is gone, but c{client_id} holds {claim_noun} until {until}");
             return event.violation(Oracle::Lock, text);

@@ -143,6 +143,8 @@ pub enum Kind<'a> {
     ClientStepped { client: u8, outputs: &'a [ClientOutput] },
     /// `position` is in the history. `is_readable` is false for a reply that cannot be decoded.
     OperationEnded { position: usize, outcome: &'a client::Outcome, is_readable: bool },
+    /// A client of either protocol stops waiting for an operation, for whatever reason.
+    WaitEnded { position: usize, is_done: bool },
     WatchBegan { client: u8, watch: WatchId, request: &'a Bytes, from: Revision },
     WatchAnswered { client: u8, watch: WatchId, next: Revision, payload: &'a Bytes },
     WatchEnded { client: u8, watch: WatchId, why: &'a WatchEnd, may_be_denied: bool },
@@ -154,12 +156,14 @@ pub enum Kind<'a> {
     // ---- Locks, elections and semaphores.
     /// `holding.until` is in simulated time.
     ClaimHeld { client: u8, holding: &'a Holding },
-    RecipeEnded { client: u8, end: &'a End },
+    /// `is_refused`: the recipe has just met a denial or an alarm. The oracles `rights` and `model` check those.
+    RecipeEnded { client: u8, end: &'a End, is_refused: bool },
     /// The client knows that it holds nothing, or has died.
     ClaimDropped(u8),
     /// The store has answered the revocation of the claim's lease.
     ClaimReleased { client: u8, fence: &'a Fence },
     ObserverBegan(u8),
+    ObserverEnded(u8),
     LeaderObserved { client: u8, leader: Option<&'a Leader> },
 
     // ---- Load.

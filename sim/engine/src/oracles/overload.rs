@@ -26,8 +26,8 @@ use crate::{
     scenario::{Action, Links, Order, Scenario, faults::Writes},
 };
 use iosdb_core::{
-    Batch, Command, Digest, NodeId, NodeSet, Note, Sequence, SessionId, Span, StepDown, Time, View,
-    client::{ClientNote, ClientOutput, Outcome},
+    Batch, Command, Digest, Limits, NodeId, NodeSet, Note, Sequence, SessionId, Span, StepDown, Time, View,
+    client::{ClientNote, ClientOutput},
     message::PeerMessage,
 };
 use iosdb_store::recipes::End;
@@ -211,6 +211,7 @@ impl Overload {
 fn has_generous_limits(Scenario { cluster, .. }: &Scenario) -> bool {
     let options = &cluster.options;
     cluster.window >= 8
+        && options.limits == Limits::DEFAULT
         && options.queue_max >= 1024
         && options.length.min(options.length_bytes) >= 1 << 19
         && cluster.client_deadline.min(cluster.session_ttl) >= options.election_timeout.times(MEASURED_TIMEOUTS)
@@ -226,9 +227,7 @@ impl Overload {
             Kind::SnapshotOnDisk { id, bytes } => self.observe_snapshot_bytes(id, bytes),
             Kind::Buffered { link, drained_at } => self.observe_send_buffer(event, link, drained_at),
             Kind::ProbeBegan => (self.probe_started_at, self.needs_probe) = (Some(event.now), false),
-            Kind::OperationEnded { position, outcome, .. } => {
-                self.observe_completion(event, position, matches!(outcome, Outcome::Done { .. }))
-            }
+            Kind::WaitEnded { position, is_done } => self.observe_completion(event, position, is_done),
             _ if !self.applies => {}
             Kind::Note { id, note } => self.check_overload_note(event, id, note)?,
             Kind::Sent { from, to, message, bytes } => self.check_traffic(event, from, to, message, bytes)?,
@@ -237,12 +236,15 @@ impl Overload {
                 self.observe_overflow(event, link, queued_bytes, budget)?
             }
             Kind::LoadSample => self.check_overload(event)?,
+            // A session or lease ends when its user loses the right to it. Only the first client is safe from that.
+            Kind::ClientStepped { client: 1.., .. } | Kind::RecipeEnded { client: 1.., .. }
+                if event.scenario.workload.users => {}
             Kind::ClientStepped { client, outputs } if outputs.iter().any(gives_up_session) => {
                 self.check_stability(event, || format!("the session of c{client}"))?
             }
             // Losing a lease can be a violation only if the scenario sets the TTL. Otherwise the TTL is random,
             // and might be shorter than any round trip.
-            Kind::RecipeEnded { client, end: End::Lost } if event.scenario.workload.lease > Span::ZERO => {
+            Kind::RecipeEnded { client, end: End::Lost, .. } if event.scenario.workload.lease > Span::ZERO => {
                 self.check_stability(event, || format!("the lease of c{client}"))?
             }
             _ => {}
@@ -391,7 +393,10 @@ impl Overload {
         }
         match message {
             PeerMessage::Accept { batch, .. } | PeerMessage::Delegate { batch, .. } => {
-                if let Some((session, sequence)) = self.observe_proposal(batch) {
+                // The log does not remember a request that it has denied, or a copy that another user has sent.
+                if let Some((session, sequence)) = self.observe_proposal(batch)
+                    && !event.scenario.workload.users
+                {
                     let text = format!("one leader puts request {sequence} of session {session} into the log twice");
                     return event.violation(Oracle::Amplification, text);
                 }
@@ -535,6 +540,9 @@ impl Overload {
         let (now, LatestLoad { end, rate: load_rate, value_bytes }, goodput_bytes) =
             (event.now, self.load, self.goodput_bytes);
         let leader = event.leader().filter(|_| self.is_load_the_only_disturbance(event) && now < end);
+        // With authentication, an unknown part of the load is denied.
+        let leader =
+            leader.filter(|_| !event.scenario.workload.users || !event.model().model.state().users.status.is_enabled);
         let leader_and_rate = leader.map(|leader| (leader, self.bottleneck(event, leader)));
         let Some((leader, rate)) = leader_and_rate.filter(|(_, rate)| (1..=load_rate).contains(rate)) else {
             self.measurement = None;

@@ -95,8 +95,6 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
     liveness(scenario).map_err(in_directive("liveness"))
 }
 
-/// Validates the etcd workload. The checks of etcd calls assume that nobody else writes the keys and leases that these
-/// calls use, and that no quota or alarm refuses a write.
 fn etcd_clients(scenario: &Scenario) -> Result<(), String> {
     let etcd = scenario.workload.etcd;
     require(etcd.calls.max(etcd.watch_requests).max(etcd.lease_calls) <= OPERATIONS_MAX, || {
@@ -108,13 +106,7 @@ fn etcd_clients(scenario: &Scenario) -> Result<(), String> {
         "gateway_watch_credit_bytes is below 2".into()
     })?;
     require(scenario.cluster.gateway_limits.output_bytes_max >= 1, || "gateway_output_bytes_max is 0".into())?;
-    require(etcd.buffer_bytes <= 1 << 20, || "etcd_buffer is above 1 MiB".into())?;
-    require(etcd.clients == 0 || scenario.workload.random_clients == 0, || {
-        "etcd_clients cannot be combined with random_clients".into()
-    })?;
-    require(etcd.unrecorded_calls() == 0 || scenario.cluster.keeps_whole_history(), || {
-        "etcd_calls and etcd_lease_calls need the whole history: leave history_bytes out".into()
-    })
+    require(etcd.buffer_bytes <= 1 << 20, || "etcd_buffer is above 1 MiB".into())
 }
 
 fn cluster(cluster: &Cluster) -> Result<(), String> {
@@ -217,12 +209,6 @@ fn workload(scenario: &Scenario) -> Result<(), String> {
     require((1..=64).contains(&workload.in_flight), || "in_flight is not within 1 to 64".into())?;
     require(workload.value <= KEYS_MAX, || format!("value={} is above {KEYS_MAX}", workload.value))?;
     require(workload.deletes.0 + workload.cas.0 <= 100, || "deletes and cas add up to more than 100%".into())?;
-    require(!workload.alarms || workload.lockers == 0, || {
-        "alarms cannot be combined with lockers: an alarm would make the lockers fail".into()
-    })?;
-    require(!workload.users || workload.lockers.max(workload.bank_clients) == 0, || {
-        "users cannot be combined with lockers or bank clients: a denied request would make them fail".into()
-    })?;
     etcd_clients(scenario)?;
     let can_archive =
         scenario.cluster.wall_clocks && scenario.cluster.clients > 0 && workload.archive >= Span::millis(10);

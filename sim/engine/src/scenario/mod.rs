@@ -386,14 +386,17 @@ pub enum Liveness {
     },
 }
 
-impl Cluster {
-    /// Whether the store's history has room for all changes of a run.
-    pub(crate) fn keeps_whole_history(&self) -> bool {
-        self.history_bytes >= DEFAULT_HISTORY_BYTES
-    }
-}
-
 impl Scenario {
+    /// Whether no member's clock jumps, or runs fast by more than `ppm_max` parts per million. The holder of a lease
+    /// can rely on its time to live only then.
+    pub(crate) fn has_steady_clocks(&self, ppm_max: i32) -> bool {
+        let is_steady = |line: &Line| match &line.action {
+            Action::Skew(skew) => skew.ppm.0 <= ppm_max,
+            action => !matches!(action, Action::Jump(_)),
+        };
+        self.clocks.iter().all(|(_, ppm)| *ppm <= ppm_max) && self.plan.iter().all(is_steady)
+    }
+
     /// Whether an alarm or the quota may cause every put to be refused for the rest of the run.
     pub(crate) fn may_refuse_puts(&self) -> bool {
         self.workload.alarms || self.cluster.quota_bytes < u64::MAX

@@ -264,14 +264,6 @@ fn contradictory_settings_are_refused_at_their_line() {
     refused("cluster window=0", "line 2: window 0 is not within 1 to 4096");
     refused("network drop=1000001", "line 2: drop=1000001 is above 1000000; the unit is parts per million");
     refused("clocks n0=1 n0=2", "line 2: the clock of n0 is set twice");
-    refused(
-        "workload ops=9 lockers=1 alarms=on",
-        "line 2: alarms cannot be combined with lockers: an alarm would make the lockers fail",
-    );
-    refused(
-        "workload ops=9 etcd_clients=1 random_clients=1",
-        "line 2: etcd_clients cannot be combined with random_clients",
-    );
     refused("workload ops=9 deletes=60% cas=60%", "line 2: deletes and cas add up to more than 100%");
 }
 

@@ -298,10 +298,6 @@ pub(super) fn tiny_draft(original: &Scenario, number: u64) -> Option<Draft> {
     let mut scenario = draft.with_setting("cluster", "quorum", &quorum.to_string()).read()?;
     if number % 2 == 1 && !checks_liveness {
         scenario.cluster = Cluster { nodes, clients, quorum, ..original.cluster.clone() };
-        // The etcd workloads `calls` and `lease_calls` need a store that keeps its whole history.
-        if !scenario.cluster.keeps_whole_history() {
-            (scenario.workload.etcd.calls, scenario.workload.etcd.lease_calls) = (0, 0);
-        }
         if scenario.cluster.lease.is_some() {
             scenario.plan.retain(|line| !matches!(line.action, Action::Jump(_)));
         }

@@ -16,7 +16,7 @@ mod tests;
 mod undo;
 mod users;
 
-pub use random_requests::{RandomRequests, is_random_key, random_key};
+pub use random_requests::{ALARM_MEMBERS, RandomRequests, is_random_key, random_key};
 pub use users::Users;
 
 use execution::Execution;
@@ -129,6 +129,10 @@ impl Change {
         Self { revision: event.revision, deleted: event.deleted, after, before }
     }
 
+    pub fn history_bytes(&self) -> u64 {
+        CHANGE_BYTES + (self.after.key.len() + self.before.as_ref().map_or(0, |entry| entry.value.len())) as u64
+    }
+
     pub fn event(&self) -> Event<'_> {
         let previous = self.before.as_deref().map(Entry::pair);
         Event { revision: self.revision, pair: self.after.pair(), deleted: self.deleted, previous }
@@ -180,7 +184,8 @@ impl State {
 
     /// Describes the first difference between a store and this state, if there is one.
     pub fn difference(&self, store: &Store) -> Option<String> {
-        let next_expiry = self.leases.values().map(|lease| lease.end.max(self.log_time)).min();
+        let lease_ends = self.leases.values().map(|lease| lease.end.max(self.log_time));
+        let next_expiry = lease_ends.chain(self.users.next_expiry(self.log_time)).min();
         let alarms: Vec<Alarm> = self.alarms.iter().copied().collect();
         let expected = (self.revision, self.oldest, self.bytes(), next_expiry, alarms);
         let found = (store.revision(), store.oldest(), store.bytes(), store.next_expiry(), store.usage().alarms);
@@ -314,8 +319,7 @@ impl StoreModel {
         let before = std::mem::replace(&mut self.state, state);
         let has_changes = !changes.is_empty();
         for mut change in changes {
-            let replaced_bytes = change.before.as_ref().map_or(0, |entry| entry.value.len());
-            let bytes = CHANGE_BYTES + (change.after.key.len() + replaced_bytes) as u64;
+            let bytes = change.history_bytes();
             self.history.push_back((change.revision, bytes));
             self.history_bytes += bytes;
             // The previous entry in a watch event is the entry from before the request, never one that the same request

@@ -26,6 +26,8 @@ const VALUES: [&[u8]; 8] = [b"", b"0", b"1", b"2", b"-7", b"9223372036854775807"
 const LEASES: [LeaseId; 3] = [LeaseId(1 << 59), LeaseId((1 << 59) + 1), LeaseId(u64::MAX - (1 << 59))];
 /// The longest time to live of a lease.
 const TTL_MAX_MS: u64 = 1000;
+/// Alarms name member ids below this number.
+pub const ALARM_MEMBERS: u64 = 2;
 /// How deeply `If` operations may be nested.
 const DEPTH_MAX: u32 = 2;
 
@@ -129,7 +131,10 @@ impl RandomRequests<'_> {
                 Some(alarm) => Operation::Alarm { alarm: *alarm, is_active: false },
                 None => {
                     let kind = *self.random.pick(&[AlarmKind::NoSpace, AlarmKind::Corrupt]);
-                    Operation::Alarm { alarm: Alarm { member: self.random.below(2), kind }, is_active: self.one_in(2) }
+                    Operation::Alarm {
+                        alarm: Alarm { member: self.random.below(ALARM_MEMBERS), kind },
+                        is_active: self.one_in(2),
+                    }
                 }
             },
         };

@@ -47,6 +47,11 @@ fn require(holds: bool, error: AuthError) -> Result<(), AuthError> {
 }
 
 impl Users {
+    /// A token stays until its end, even if it is no longer valid.
+    pub(super) fn next_expiry(&self, now: Time) -> Option<Time> {
+        self.tokens.values().map(|token| token.end).filter(|end| *end > now).min()
+    }
+
     /// Executes a request of the batch at `index`. The model omits the rules that protect `root`, because the
     /// simulated administrator never revokes anything from `root`.
     pub(super) fn execute(

@@ -634,6 +634,7 @@ impl World {
             }
             self.history.end(now.0, position, outcome);
         }
+        self.emit(Kind::WaitEnded { position, is_done });
         self.fold_digest(u64::from(number) << 8 | u64::from(client_id));
         // A denial is a valid final outcome for a client whose rights the administrator changes (`is_tenant`). The
         // oracle `rights` has already checked it.
@@ -685,6 +686,7 @@ impl World {
                 let (outcome, why) = (history::Outcome::Unknown, Some("the client crashed".to_string()));
                 self.trace(TraceEvent::OperationEnded { client: client_id, number, outcome, why });
             }
+            self.emit(Kind::WaitEnded { position, is_done: false });
             self.after_operation(client_id, number, origin, false);
         }
         self.begin_watches(client_id);

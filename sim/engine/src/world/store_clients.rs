@@ -34,14 +34,21 @@ pub fn is_bank_key(key: &[u8]) -> bool {
 pub struct StoreClient {
     /// The number of requests that the client has begun, over all of its incarnations.
     requests_begun: u64,
-    /// For a bank client, the lease of its next pair of keys. For any other client, its last granted lease.
+    /// The last lease that a random request was granted.
     lease: Option<LeaseId>,
+    /// The lease of a bank client's next pair of keys.
+    pair_lease: Option<LeaseId>,
 }
 
 impl World {
-    /// Whether a client sends random requests. If it is configured for bank requests too, it sends only random ones.
     pub(super) fn sends_random_requests(&self, client_id: u8) -> bool {
         client_id < self.scenario.workload.random_clients
+    }
+
+    /// A client that also sends random requests takes turns.
+    fn is_bank_turn(&self, client_id: u8, number: u64) -> bool {
+        client_id < self.scenario.workload.bank_clients
+            && (number.is_multiple_of(4) || !self.sends_random_requests(client_id))
     }
 
     /// Schedules a client's next request, unless the client has reached its maximum number of requests.
@@ -69,7 +76,7 @@ impl World {
         if self.phase != Phase::Safety {
             return None;
         }
-        let StoreClient { requests_begun: number, lease } = self.clients[usize::from(client_id)].store_client;
+        let StoreClient { requests_begun: number, lease, .. } = self.clients[usize::from(client_id)].store_client;
         let has_users = self.scenario.workload.users;
         let auth_request = if has_users { self.act_as_user(client_id, number) } else { None };
         let (request, read_mode) = if let Some(request) = auth_request {
@@ -79,6 +86,8 @@ impl World {
             && let Some(request) = self.next_undo_request(client_id, number)
         {
             (request.into(), Some(ReadMode::Leader))
+        } else if self.is_bank_turn(client_id, number) {
+            (self.bank_request(client_id), Some(ReadMode::Leader))
         } else if self.sends_random_requests(client_id) {
             let mut random = Random::new(self.choose, client_id, number as u32);
             // A read without a read mode goes through the log.
@@ -95,11 +104,9 @@ impl World {
             } else {
                 (if needs_single_operation { requests.single_operation() } else { requests.request() }, mode)
             }
-        } else if has_users {
+        } else {
             self.schedule_store_request(client_id);
             return None;
-        } else {
-            (self.bank_request(client_id), Some(ReadMode::Leader))
         };
         let read_mode = read_mode.or(Operation::is_size_query(&request).then_some(ReadMode::Leader));
         let is_read = iosdb_store::check(&request).expect("the request is valid") == Access::Read;
@@ -115,7 +122,8 @@ impl World {
 
     fn bank_request(&mut self, client_id: u8) -> Vec<u8> {
         let (latest, choose) = (self.change_log.latest(), self.choose);
-        let StoreClient { requests_begun: number, lease } = &mut self.clients[usize::from(client_id)].store_client;
+        let StoreClient { requests_begun: number, pair_lease: lease, .. } =
+            &mut self.clients[usize::from(client_id)].store_client;
         let draw = |low, high, salt| choose.between(low, high, Stream::Transfer, &[client_id.into(), *number, salt]);
         let [from, to] =
             [0, draw(1, 3, 0)].map(|shift| format!("account/{}", (draw(0, 3, 1) + shift) % 4).into_bytes());
@@ -163,7 +171,7 @@ impl World {
         if let Outcome::Done { .. } = outcome {
             let is_random = self.sends_random_requests(client_id);
             sometimes!(self.outcome, RandomAnswered, is_random);
-            sometimes!(self.outcome, BankAnswered, !is_random && client_id < self.scenario.workload.bank_clients);
+            sometimes!(self.outcome, BankAnswered, self.is_bank_turn(client_id, id - FIRST_ID));
             sometimes!(self.outcome, Authenticated, self.oracles.model.model.state().users.status.is_enabled);
         }
         if let Outcome::Done { reply, .. } = outcome

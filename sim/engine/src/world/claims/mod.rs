@@ -236,6 +236,7 @@ impl World {
         };
         self.outcome.marks.record_variant(&input);
         let is_store_reply = matches!(input, RecipeInput::Outcome { outcome: Outcome::Done { .. }, .. });
+        let is_refused = matches!(&input, RecipeInput::Outcome { outcome, .. } if is_denial_or_alarm(outcome));
         let now = self.now();
         let ((outputs, timer), clock) = match self.recipes(client_id) {
             Recipes { observer: Some(running), .. } if id == OBSERVER_ID => (running.step(now, input), running.clock),
@@ -256,6 +257,9 @@ impl World {
             }
             RecipeOutput::EndWatch { watch } => Some(ClientInput::Unwatch { watch: WatchId(id + watch.0) }),
             RecipeOutput::Report(report) => {
+                if let Report::Ended(end) = &report {
+                    self.emit(Kind::RecipeEnded { client: client_id, end, is_refused });
+                }
                 self.handle_report(client_id, id, clock, report);
                 None
             }
@@ -357,17 +361,15 @@ impl World {
             Report::Held(holding) | Report::Unconfirmed(holding) => {
                 self.on_held(client_id, id, Holding { until: clock.when(now, holding.until), ..holding });
             }
+            Report::Ended(_) if id == OBSERVER_ID => {
+                self.recipes(client_id).observer = None;
+                self.emit(Kind::ObserverEnded(client_id));
+            }
             Report::Ended(end) => {
-                if !self.passes(Kind::RecipeEnded { client: client_id, end: &end }) {
-                    return;
-                }
                 sometimes!(self.outcome, ClaimLost, end == End::Lost);
                 sometimes!(self.outcome, ClaimGivenUp, end == End::TimedOut);
-                self.recipes(client_id)
-                    .claim
-                    .as_mut()
-                    .expect("only a claim reports its end, never an observer")
-                    .ended_at = Some(clock.at(now));
+                self.recipes(client_id).claim.as_mut().expect("a recipe that is no observer is a claim").ended_at =
+                    Some(clock.at(now));
                 self.stop_holding(client_id);
             }
             Report::Retrying { .. } => {
@@ -547,6 +549,10 @@ impl World {
                 .then_some("the key of a claim has not been deleted")
         }
     }
+}
+
+fn is_denial_or_alarm(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Denied(_) | Refusal::Alarm(_)) })
 }
 
 /// Whether a request proclaims a new value for a leader. Such a request is recognized by its comparison of a key's

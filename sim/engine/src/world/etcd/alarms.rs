@@ -1,8 +1,8 @@
 //! Random calls of the method `Maintenance/Alarm`, and their checks. The oracle `model` checks which writes are
 //! refused while an alarm is active.
 //!
-//! Each activation uses a member id that was never used before, and a client deactivates only an alarm that is active.
-//! So an alarm never becomes active again after its deactivation.
+//! Each activation uses a member id that was never used before, so such an alarm never becomes active again after its
+//! deactivation. Random requests clear these alarms too, and raise a few of their own again and again.
 
 use super::{
     calls::{Context, Method, brief},
@@ -10,7 +10,7 @@ use super::{
     kv::revision_of,
     or_check_failure,
 };
-use crate::{oracle::Oracle, subject::Random, world::World};
+use crate::{oracle::Oracle, store_model::ALARM_MEMBERS, subject::Random, world::World};
 use iosdb_core::message::{Alarm, AlarmKind};
 use iosdb_gateway::messages::etcdserverpb::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, alarm_request::AlarmAction,
@@ -33,6 +33,12 @@ impl World {
         &self.oracles.model.model.state().alarms
     }
 
+    /// Whether the alarm was active, for each state since the call began.
+    fn alarm_during(&self, context: &Context, alarm: Alarm) -> Vec<bool> {
+        let states = self.oracles.model.states_during((context.executed_index, self.oracles.model.last_index()));
+        states.map(|state| state.alarms.contains(&alarm)).collect()
+    }
+
     /// A call is refused only for an alarm that was active during the call, even if its member lags.
     pub(super) fn check_corrupt_alarm_was_active(&mut self, context: &Context) {
         let states = self.oracles.model.states_during((context.executed_index, self.oracles.model.last_index()));
@@ -46,10 +52,7 @@ impl World {
     pub(super) fn use_alarms(&mut self, client: u8, random: &mut Random) {
         match self.active_alarms().first().copied() {
             Some(_) if random.one_in(3) => self.list_alarms(client),
-            Some(alarm) => {
-                self.etcd.deactivated_alarms.insert(alarm);
-                self.change_alarm(client, alarm, AlarmAction::Deactivate);
-            }
+            Some(alarm) => self.change_alarm(client, alarm, AlarmAction::Deactivate),
             None => {
                 let kind = *random.pick(&[AlarmKind::NoSpace, AlarmKind::Corrupt]);
                 let member = self.etcd_client(client).unique_number(client);
@@ -61,13 +64,13 @@ impl World {
     fn change_alarm(&mut self, client: u8, alarm: Alarm, action: AlarmAction) {
         let message = message_of(alarm);
         let request = AlarmRequest { action: action.into(), member_id: message.member_id, alarm: message.alarm };
-        self.call(client, Method::unary(ALARM), &[request], move |world, _, reply| {
+        self.call(client, Method::unary(ALARM), &[request], move |world, context, reply| {
             let AlarmResponse { alarms, .. } = or_check_failure!(reply);
             let is_active = world.active_alarms().contains(&alarm);
             if action == AlarmAction::Deactivate {
-                ensure!(!is_active, "{alarm:?} is active after its deactivation");
+                ensure!(!is_active || alarm.member < ALARM_MEMBERS, "{alarm:?} is active after its deactivation");
             } else {
-                ensure!(is_active || world.etcd.deactivated_alarms.contains(&alarm), "{alarm:?} is not active");
+                ensure!(world.alarm_during(context, alarm).contains(&true), "{alarm:?} is not active");
                 ensure!(alarms == [message], "the activation of {alarm:?} returns {}", brief(&alarms));
             }
             Ok(())
@@ -83,7 +86,8 @@ impl World {
             let AlarmResponse { header, alarms } = or_check_failure!(reply);
             let is_listed = |alarm: &Alarm| alarms.contains(&message_of(*alarm));
             let may_be_full = is_listed(&Alarm { member: u64::from(context.node.0) + 1, kind: AlarmKind::NoSpace });
-            let is_complete = active_before.intersection(world.active_alarms()).all(is_listed);
+            let is_complete =
+                active_before.iter().all(|it| is_listed(it) || world.alarm_during(context, *it).contains(&false));
             ensure!(is_complete || may_be_full, "an active alarm is missing from {}", brief(&alarms));
             revision_of(header).map(drop)
         });

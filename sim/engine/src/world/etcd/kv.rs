@@ -17,10 +17,12 @@ use super::{
 use crate::{
     coverage::{Mark, sometimes},
     outcome::Counter,
+    store_model::Change,
     subject::Random,
     world::World,
 };
 use bytes::Bytes;
+use iosdb_core::Revision;
 use iosdb_gateway::messages::{
     etcdserverpb::{
         CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
@@ -204,8 +206,7 @@ impl World {
 
     pub(super) fn call_kv(&mut self, client: u8, random: &mut Random) {
         let mut generator = self.request_generator(client, random);
-        // The clients of the bank workload read old revisions, and do not expect a compaction.
-        if generator.random.one_in(10) && self.scenario.workload.bank_clients == 0 {
+        if generator.random.one_in(10) {
             return self.call_compact(client, generator.revision());
         }
         let mut request = generator.operation(0);
@@ -358,11 +359,12 @@ impl World {
     fn check_kv_failure(&mut self, context: &Context, request: &Request, failure: &Failure) -> Verdict {
         let oldest_allowed = if is_serializable(request) { 0 } else { context.executed };
         // A compaction does not make a read of the current revision fail. But such a read can get the error `COMPACTED`
-        // if the member installs a snapshot, which replaces the member's history.
+        // if the member installs a snapshot, which replaces the member's history, or if the history overflows.
         let has_installed = self.outcome.counters.get(Counter::Installs) > 0;
+        let has_overflowed = failure.is(Reason::Compacted) && self.has_history_overflowed(oldest_allowed);
         let oldest_revision_read = |requested| match requested {
             1.. => requested,
-            _ if has_installed => oldest_allowed,
+            _ if has_installed || has_overflowed => oldest_allowed,
             _ => i64::MAX,
         };
         let is_too_large = matches!(failure, Failure::Refused(Reason::TooLarge, _));
@@ -409,6 +411,14 @@ impl World {
             }
         }
         failure.check()
+    }
+
+    /// Whether the changes from the revision `first` on exceed the `history_bytes` of some epoch.
+    fn has_history_overflowed(&self, first: i64) -> bool {
+        let changes = self.oracles.model.model.changes_in(Revision(first.cast_unsigned()), Revision(u64::MAX));
+        let bytes: u64 = changes.iter().map(Change::history_bytes).sum();
+        let configurations = self.scenario.configurations().expect("the scenario has been checked");
+        configurations.iter().any(|configuration| configuration.history_bytes() < bytes)
     }
 
     fn call_compact(&mut self, client: u8, revision: i64) {

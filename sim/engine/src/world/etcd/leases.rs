@@ -17,13 +17,7 @@ use super::{
     or_check_failure,
     reason::Reason,
 };
-use crate::{
-    coverage::Mark,
-    oracle::Oracle,
-    scenario::Action,
-    subject::Random,
-    world::{World, max_clock_skew},
-};
+use crate::{coverage::Mark, oracle::Oracle, subject::Random, world::World};
 use bytes::Bytes;
 use iosdb_core::{Span, Time};
 use iosdb_gateway::messages::{
@@ -45,7 +39,7 @@ const TTL: i64 = 1;
 /// The part of the time to live that a client can rely on, provided that no clock runs fast by more than
 /// [`SKEW_MAX_PPM`] parts per million.
 const RELIABLE_TTL: Span = Span::millis(990);
-const SKEW_MAX_PPM: u32 = 5000;
+const SKEW_MAX_PPM: i32 = 5000;
 /// Locks and campaigns share one queue, as they may in etcd.
 const NAME: &str = "etcd/queue";
 /// The start and the end of the range of keys in the queue.
@@ -117,8 +111,7 @@ impl World {
     /// the refresh is executed later, and log time runs no faster than the fastest clock.
     fn must_exist(&self, id: i64) -> bool {
         self.etcd.leases.get(&id).is_some_and(|lease| !lease.is_revocation_sent && self.now() < lease.valid_until)
-            && max_clock_skew(&self.scenario) <= SKEW_MAX_PPM
-            && !self.scenario.plan.iter().any(|line| matches!(line.action, Action::Jump(_)))
+            && self.scenario.has_steady_clocks(SKEW_MAX_PPM)
     }
 
     fn lease(&mut self, id: i64) -> &mut Lease {

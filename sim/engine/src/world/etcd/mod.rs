@@ -44,8 +44,8 @@ use super::{
     trace_event::MessageId,
 };
 use crate::{choice::Stream, outcome::Counter, subject::Random};
-use iosdb_core::{NodeId, Span, Time, message::Alarm};
-use std::collections::{BTreeMap, BTreeSet};
+use iosdb_core::{NodeId, Span, Time};
+use std::collections::BTreeMap;
 
 /// Whether this key is reserved for the etcd calls that are not recorded in the history.
 pub(super) fn is_etcd_key(key: &[u8]) -> bool {
@@ -66,8 +66,6 @@ pub(super) struct Etcd {
     leases: BTreeMap<i64, leases::Lease>,
     /// The first hash that was reported for each revision.
     hashes: BTreeMap<i64, u32>,
-    /// The alarms for which a client has sent a deactivation.
-    deactivated_alarms: BTreeSet<Alarm>,
 }
 
 /// A scheduled event of a gateway, an etcd client, or a connection between them.

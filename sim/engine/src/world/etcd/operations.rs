@@ -6,6 +6,7 @@ use super::{
     kv::equals,
 };
 use crate::{
+    oracles::Kind,
     outcome::Counter,
     world::{
         World,
@@ -24,8 +25,8 @@ use iosdb_gateway::messages::{
     mvccpb::KeyValue,
 };
 
-/// The timeout of an operation in the liveness phase. It exceeds the gateway's own timeout.
-const LIVENESS_PHASE_TIMEOUT: Span = Span::secs(8);
+/// The timeout of an operation of a load or of the liveness phase. It exceeds the gateway's own timeout.
+const LONG_TIMEOUT: Span = Span::secs(8);
 
 /// The `user-agent` header for the operation at this position in the history. The gateway passes the header on to the
 /// node, so the simulator can match each write to its session and sequence number.
@@ -131,7 +132,8 @@ impl World {
         let timeout = match origin {
             _ if usize::from(client) >= self.etcd.clients.len() => return false,
             Origin::Plan | Origin::Workload => Timeout::Usual,
-            Origin::Liveness if !self.leader_may_be_cut_off() => Timeout::After(LIVENESS_PHASE_TIMEOUT),
+            Origin::Load => Timeout::After(LONG_TIMEOUT),
+            Origin::Liveness if !self.leader_may_be_cut_off() => Timeout::After(LONG_TIMEOUT),
             _ => return false,
         };
         let operation = &self.history.operations()[position];
@@ -159,6 +161,7 @@ impl World {
             Err(Failure::Unknown(_, why)) => (Counter::OutcomeUnknown, Outcome::Unknown, Some(why)),
         };
         self.outcome.counters.count(counter);
+        self.emit(Kind::WaitEnded { position, is_done: counter == Counter::Answered });
         let needs_no_retry = counter == Counter::Answered || is_denied;
         if self.listener.is_some() {
             self.trace(TraceEvent::OperationEnded { client, number, outcome: outcome.clone(), why });
