@@ -313,7 +313,8 @@ impl<S: Service> Machine<S> {
             };
             let mut answer = self.execute(position, (caller, owner), &command, &mut replies, out);
             if matches!(answer, CommandResult::Expired)
-                && let Some(session) = self.unused_offer(&command)
+                && let Command::Request { session, .. } | Command::KeepAlive { session } = command
+                && self.is_unused_offer(session)
             {
                 answer = match self.register(session, owner, out) {
                     CommandResult::Registered { .. } => {
@@ -350,21 +351,24 @@ impl<S: Service> Machine<S> {
             Command::Close { session } => {
                 // Closing a session that does not exist succeeds too.
                 self.sessions.close(session);
+                // A close may overtake the first write of an offered session, which must not open it afterwards.
+                if self.is_unused_offer(session) {
+                    self.sessions.ended.insert(session);
+                }
                 CommandResult::Done
             }
         }
     }
 
-    /// For a command whose session is not open: its id, if this cluster may have offered it, and has never opened it.
-    fn unused_offer(&self, command: &Command<&[u8]>) -> Option<SessionId> {
-        let (Command::Request { session, .. } | Command::KeepAlive { session }) = *command else { return None };
+    /// For a session that is not open: whether this cluster may have offered it, and has never opened or closed it.
+    fn is_unused_offer(&self, session: SessionId) -> bool {
         let first = match self.origin {
             Origin::Empty => Index::ZERO,
-            Origin::Waiting { .. } => return None,
+            Origin::Waiting { .. } => return false,
             Origin::Started { first, .. } => Index(first),
         };
         let is_of_this_log = (first..self.origin.session_index(self.applied)).contains(&session.index);
-        (session.is_offered() && is_of_this_log && !self.sessions.ended.bars(session)).then_some(session)
+        session.is_offered() && is_of_this_log && !self.sessions.ended.bars(session)
     }
 
     pub(crate) fn session_ttl(&self) -> Span {
