@@ -7,32 +7,41 @@ use super::{Answer, Metadata, Outcome};
 /// numbers must be corrected.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LeftOut {
-    /// The revisions of these changes in ascending order, each with the number of left-out keys that exist at that
-    /// revision.
-    revisions: Vec<(u64, u64)>,
     /// The number of changes before the history began.
     earlier: u64,
+    /// The revisions of these changes in ascending order.
+    revisions: Vec<u64>,
+    /// The number of left-out keys that exist from a revision on.
+    key_counts: Vec<(u64, u64)>,
 }
 
 impl LeftOut {
     /// Leaves out the first `earlier` changes, after which the store must be empty.
     pub fn first(earlier: u64) -> Self {
-        Self { revisions: Vec::new(), earlier }
+        Self { earlier, ..Self::default() }
     }
 
     /// Records a change to a key: whether it existed before, and whether it exists now. Revisions must not decrease.
     pub fn add(&mut self, revision: u64, existed: bool, exists: bool) {
-        let keys_before = self.revisions.last().map_or(0, |(_, keys)| *keys);
-        let keys = keys_before + u64::from(exists) - u64::from(existed);
-        match self.revisions.last_mut().filter(|(last, _)| *last == revision) {
-            Some(last) => last.1 = keys,
-            None => self.revisions.push((revision, keys)),
+        if self.revisions.last() != Some(&revision) {
+            self.revisions.push(revision);
         }
+        self.add_key(revision, existed, exists);
+    }
+
+    /// Like [`LeftOut::add`], for a revision that the history has, because it changes other keys too.
+    pub fn add_key(&mut self, revision: u64, existed: bool, exists: bool) {
+        self.key_counts.push((revision, self.keys_at(revision) + u64::from(exists) - u64::from(existed)));
+    }
+
+    fn keys_at(&self, revision: u64) -> u64 {
+        let count = self.key_counts.partition_point(|(other, _)| *other <= revision);
+        self.key_counts[..count].last().map_or(0, |(_, keys)| *keys)
     }
 
     /// The number of left-out revisions up to and including `revision`.
     fn count_up_to(&self, revision: u64) -> usize {
-        self.revisions.partition_point(|(other, _)| *other <= revision)
+        self.revisions.partition_point(|other| *other <= revision)
     }
 
     /// Rewrites an outcome to what it would have been without the left-out changes.
@@ -53,9 +62,7 @@ impl LeftOut {
                 | Answer::Written { modified }
                 | Answer::Swapped { modified }
                 | Answer::NotSwapped { modified } => modified.iter_mut().for_each(renumber),
-                Answer::Count(count) => {
-                    *count -= self.count_up_to(*revision).checked_sub(1).map_or(0, |last| self.revisions[last].1);
-                }
+                Answer::Count(count) => *count -= self.keys_at(*revision),
                 Answer::Missing | Answer::Omitted | Answer::Deleted { .. } | Answer::Error(_) | Answer::Unrecorded => {}
             }
         }

@@ -18,6 +18,8 @@ pub(super) fn add_clients(seed: u64, calm: bool, scenario: &mut Scenario) {
     etcd_clients(&mut substream(Substream::Etcd), scenario);
     let draw = &mut substream(Substream::RandomRequests);
     random_clients(draw, &mut scenario.workload);
+    // Some seeds keep the keys apart, so that their history owes nothing to the model of the store.
+    scenario.workload.shared_keys = !draw.one_in(5);
     refusals(draw, scenario);
 }
 

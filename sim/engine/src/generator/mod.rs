@@ -587,6 +587,7 @@ pub(super) mod tests {
         "capacities=on",
         "level=2",
         "users=on",
+        "shared_keys=on",
         "spares=",
         "members n",
         "bandwidth=",

@@ -153,12 +153,19 @@ impl ClaimLog {
             return event.violation(Oracle::Lock, format!("c{client_id} holds {}{others}", claim_noun(kind)));
         } else if has_steady_clocks && is_new && kind.permits() == 1 && token <= last_token {
             return event.violation(Oracle::Lock, format!("c{client_id} gets the token {token} after {last_token}"));
+        } else if has_steady_clocks && holding.until > now && self.keys_before(token) >= usize::from(kind.permits()) {
+            // An older key may belong to an etcd client, which is not among `holders`.
+            return event.violation(Oracle::Lock, format!("c{client_id} holds {} out of turn", claim_noun(kind)));
         } else if is_new {
             self.last_token = token;
             event.tally().counters.count(Counter::LocksTaken);
             sometimes!(event.tally(), PermitsShared, other_holders > 0);
         }
         Ok(())
+    }
+
+    fn keys_before(&self, token: Revision) -> usize {
+        self.queue.iter().filter(|entry| entry.fence.token < token).count()
     }
 
     /// Checks that a claim's key is gone once the store has answered the revocation of its lease.

@@ -5,7 +5,7 @@
 //! the replay fails, the checker searches for an order, using only the clients' observations. A few percent of the
 //! runs skip the replay and always search.
 
-use super::{Event, Kind, Verdict};
+use super::{Event, Kind, Verdict, view::Origin};
 use crate::{
     choice::Stream,
     oracle::{Oracle, Violation},
@@ -93,7 +93,19 @@ impl HistoryCheck {
             event.cluster.records().iter().enumerate().filter_map(|(position, record)| Some((record.key?, position)));
         let by_key: BTreeMap<_, usize> = keyed.collect();
         let order = event.ghost.execution_order();
-        order.iter().filter_map(|request| by_key.get(&(request.session, request.sequence)).copied()).collect()
+        let executed = order.iter().filter_map(|request| by_key.get(&(request.session, request.sequence)).copied());
+        if !event.scenario.workload.shared_keys {
+            return executed.collect();
+        }
+        let records = event.cluster.records();
+        let outside = (0..records.len()).filter(|position| matches!(records[*position].origin, Origin::Outside(_)));
+        // The sort is stable, so a write from outside stays before the operations that only saw its revision.
+        let mut all: Vec<usize> = outside.chain(executed).collect();
+        all.sort_by_cached_key(|position| match records[*position].origin {
+            Origin::Outside(revision) => Some(revision),
+            _ => Some(event.model().writes.get(&records[*position].key?)?.result.as_ref()?.0),
+        });
+        all
     }
 }
 

@@ -54,6 +54,7 @@ pub struct ModelCheck {
 
 #[derive(Debug)]
 pub struct Execution {
+    pub key: WriteKey,
     pub request: Bytes,
     /// Where the store's history began before the request.
     pub oldest: Revision,
@@ -342,6 +343,7 @@ impl ModelCheck {
             event.tally().marks.record_operations(List::new(&write.request));
             write.result = Some((model.state().revision, reply));
             executions.push(Execution {
+                key: *key,
                 request: write.request.clone(),
                 oldest,
                 before,

@@ -114,8 +114,13 @@ mod tests {
             }
             let scope = Scope { last: Revision(3), ..Scope::after(Revision(2), false) };
             let after = model.state().revision;
-            let execution =
-                Execution { request: Bytes::new(), oldest: Revision(0), before: Revision(after.0 - 1), after };
+            let execution = Execution {
+                key: (iosdb_core::SessionId { index: Index(1), position: 0 }, iosdb_core::Sequence(1)),
+                request: Bytes::new(),
+                oldest: Revision(0),
+                before: Revision(after.0 - 1),
+                after,
+            };
             check_writes(&model, scope, &execution)
         };
         assert_eq!(check(&["put a 1"]), Ok(()));

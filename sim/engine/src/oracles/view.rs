@@ -5,7 +5,7 @@ use crate::subject::AnyService;
 use bytes::Bytes;
 use iosdb_checker::history::History;
 use iosdb_core::{
-    ConnectionId, Node, NodeId, ReadDisk, Sequence, SessionId, Time, View,
+    ConnectionId, Node, NodeId, ReadDisk, Revision, Sequence, SessionId, Time, View,
     client::{Client, ExecutionMode},
 };
 
@@ -91,4 +91,6 @@ pub enum Origin {
     Load,
     /// A probe that checks whether service is normal after a load.
     Probe,
+    /// What a random request, a random etcd call or the end of a lease did to keys of the history, at this revision.
+    Outside(Revision),
 }

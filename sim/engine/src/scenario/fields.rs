@@ -358,6 +358,7 @@ record! { Workload {
     "archive_faults" => archive_faults;
     "alarms" => alarms;
     "users" => users;
+    "shared_keys" => shared_keys;
     "etcd_clients" => etcd.clients;
     "etcd_calls" => etcd.calls;
     "etcd_watch_requests" => etcd.watch_requests;

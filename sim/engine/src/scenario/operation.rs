@@ -195,6 +195,9 @@ pub struct Workload {
     /// Whether the first client turns authentication on, and changes the rights of the others. If the cluster is
     /// restored, its backup already contains users.
     pub users: bool,
+    /// Whether random requests and random etcd calls also write the keys of other clients, and etcd's locks join the
+    /// queue of the lockers.
+    pub shared_keys: bool,
     pub etcd: EtcdWorkload,
 }
 
@@ -274,6 +277,7 @@ impl Default for Workload {
             archive_faults: false,
             alarms: false,
             users: false,
+            shared_keys: false,
             etcd: EtcdWorkload::default(),
         }
     }

@@ -6,6 +6,7 @@
 
 mod admission;
 mod execution;
+mod key_groups;
 mod random_requests;
 mod reads;
 mod restored;
@@ -16,6 +17,7 @@ mod tests;
 mod undo;
 mod users;
 
+pub use key_groups::KeyGroup;
 pub use random_requests::{ALARM_MEMBERS, RandomRequests, is_random_key, random_key};
 pub use users::Users;
 

@@ -1,10 +1,9 @@
 //! Random requests with every operation, condition and option of the store, all on the same few keys and leases.
 //!
 //! Revisions, versions and values are drawn near those of the model's current state, because bugs are most likely at
-//! such boundaries. The requests may read any key, but change only keys that begin with `~`. These keys sort after the
-//! keys of all other workloads, so even a deletion without an upper bound cannot affect another workload.
+//! such boundaries. The requests may read any key, but change only those of a [`KeyGroup`].
 
-use super::State;
+use super::{KeyGroup, State};
 use crate::subject::Random;
 use iosdb_core::{
     LeaseId, Revision, Span,
@@ -16,8 +15,6 @@ use iosdb_store::{
     SizeQuery, SortBy, Target, encode_list,
 };
 
-/// Some keys are prefixes or direct successors of others, and one is too long to be stored inline.
-const KEYS: [&[u8]; 6] = [b"~", b"~a", b"~a\0", b"~b", b"~b/a/key/of/more/than/thirty/two/bytes", b"~\xff"];
 const SEQUENTIAL_PREFIX: &[u8] = b"~a/";
 /// The last value is longer than `SLACK_BYTES`: a store that is above its quota still admits writes that add at most
 /// that many bytes.
@@ -31,18 +28,18 @@ pub const ALARM_MEMBERS: u64 = 2;
 /// How deeply `If` operations may be nested.
 const DEPTH_MAX: u32 = 2;
 
-/// Whether this is one of the keys that only random requests change.
 pub fn is_random_key(key: &[u8]) -> bool {
     key.starts_with(b"~")
 }
 
 pub fn random_key(number: u64) -> &'static [u8] {
-    KEYS[number as usize % KEYS.len()]
+    KeyGroup::RANDOM.keys[number as usize % KeyGroup::RANDOM.keys.len()]
 }
 
 pub struct RandomRequests<'a> {
     pub random: Random,
     pub state: &'a State,
+    pub group: KeyGroup,
     /// The last lease granted to this client. Requests use only this lease and those in `LEASES`, because any other
     /// lease may belong to another client.
     pub granted_lease: LeaseId,
@@ -224,16 +221,16 @@ impl RandomRequests<'_> {
         Compare { keys, relation, target: *self.random.pick(&targets) }
     }
 
-    /// The metadata of a random existing key within `keys`. `None` stands for all keys that begin with `~`.
+    /// The metadata of a random existing key within `keys`. `None` stands for all keys of the group.
     fn metadata(&mut self, keys: Option<Keys<'_>>) -> Metadata {
-        match self.state.entries.within(keys.unwrap_or(Keys::From(KEYS[0]))) {
+        match self.state.entries.within(keys.unwrap_or(self.group.starting_at(self.group.keys[0]))) {
             [] => Metadata::default(),
             entries => self.random.pick(entries).metadata,
         }
     }
 
     fn key(&mut self) -> &'static [u8] {
-        KEYS[self.random.below(KEYS.len() as u64) as usize]
+        self.group.keys[self.random.below(self.group.keys.len() as u64) as usize]
     }
 
     fn value(&mut self) -> &'static [u8] {
@@ -245,7 +242,7 @@ impl RandomRequests<'_> {
         let (one, other) = (self.key(), self.key());
         match self.random.below(8) {
             0..3 => Keys::One(one),
-            3..5 => Keys::From(one.min(other)),
+            3..5 => self.group.starting_at(one.min(other)),
             5..7 => Keys::Between(one.min(other), one.max(other)),
             _ => Keys::Between(one, other),
         }

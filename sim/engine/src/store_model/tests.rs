@@ -37,7 +37,14 @@ impl Comparison {
     fn run_random(&mut self) {
         let (random, state) = (Random::new(self.choose, 0, self.batches), self.model.state());
         let granted_lease = state.leases.keys().next().copied().unwrap_or(LeaseId::NONE);
-        let mut requests = RandomRequests { random, state, granted_lease, raises_alarms: true, aligns_leases: false };
+        let mut requests = RandomRequests {
+            random,
+            state,
+            group: KeyGroup::RANDOM,
+            granted_lease,
+            raises_alarms: true,
+            aligns_leases: false,
+        };
         let reads_history = state.stamp.time.is_known() && self.batches.is_multiple_of(5);
         let request = if reads_history { requests.history_request() } else { requests.request() };
         self.run(&request);

@@ -469,6 +469,11 @@ impl World {
             if let Some(position) = pending.find(has_same_payload) {
                 self.records[*position].key = Some((*session, *sequence));
             }
+            // An operation that has ended counts too, or a wrong late attempt would pass for another client's write.
+            let mut records = self.records.iter().rev();
+            if self.scenario.workload.shared_keys && records.any(|it| it.request.as_ptr() == payload.as_ptr()) {
+                self.change_log.attempts.insert((*session, *sequence));
+            }
         }
         self.mark_request_limits(&request);
         let Some(request) = self.round_trip(request) else { return };
@@ -655,7 +660,7 @@ impl World {
             self.queue.put(now, Class::Ready, Scheduled::Line { line, it: None });
         }
         match origin {
-            Origin::Plan | Origin::Load | Origin::Probe => {}
+            Origin::Plan | Origin::Load | Origin::Probe | Origin::Outside(_) => {}
             Origin::Workload => self.schedule_next_operation(client_id),
             Origin::Liveness => self.final_operation_ended(client_id, is_done),
         }

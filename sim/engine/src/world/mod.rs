@@ -302,7 +302,7 @@ impl World {
             // These kinds of clients work only with the store.
             let workload = &mut self.scenario.workload;
             (workload.watches, workload.lockers, workload.bank_clients, workload.random_clients) = (0, 0, 0, 0);
-            (workload.etcd, workload.users) = Default::default();
+            (workload.etcd, workload.users, workload.shared_keys) = Default::default();
         }
         self.choose = Chooser::new(scenario.seed);
         self.phase = Phase::Safety;

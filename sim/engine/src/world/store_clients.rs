@@ -6,7 +6,12 @@
 //! operation.
 
 use super::{Phase, World, event_queue::Class, scheduled::Scheduled};
-use crate::{choice::Stream, coverage::sometimes, store_model::RandomRequests, subject::Random};
+use crate::{
+    choice::Stream,
+    coverage::sometimes,
+    store_model::{KeyGroup, RandomRequests},
+    subject::Random,
+};
 use iosdb_core::{
     ConnectionId, LeaseId, Revision, Span,
     client::{ClientInput, ClientOutput, ExecutionMode, OperationId, Outcome},
@@ -25,7 +30,6 @@ const FIRST_ID: u64 = 1 << 60;
 const BANK_REQUESTS_MAX: u64 = 40;
 const RANDOM_REQUESTS_MAX: u64 = 80;
 
-/// Whether this is one of the keys that only bank clients change.
 pub fn is_bank_key(key: &[u8]) -> bool {
     key.starts_with(ACCOUNT_PREFIX) || key.starts_with(PAIR_PREFIX)
 }
@@ -43,6 +47,17 @@ pub struct StoreClient {
 impl World {
     pub(super) fn sends_random_requests(&self, client_id: u8) -> bool {
         client_id < self.scenario.workload.random_clients
+    }
+
+    /// The keys for one request of a client that would use `own` if keys were not shared.
+    pub(super) fn draw_key_group(&self, own: KeyGroup, random: &mut Random) -> KeyGroup {
+        let workload = &self.scenario.workload;
+        match workload.shared_keys.then(|| random.below(16)) {
+            None => own,
+            Some(0) if workload.bank_clients > 0 => KeyGroup::BANK,
+            Some(4..) if workload.random_clients > 0 => KeyGroup::RANDOM,
+            Some(_) => KeyGroup::PLAIN,
+        }
     }
 
     /// A client that also sends random requests takes turns.
@@ -97,7 +112,8 @@ impl World {
             let raises_alarms = self.scenario.workload.alarms;
             // A run reaches a lowered `expired_keys` limit only if several leases expire together.
             let aligns_leases = self.scenario.cluster.store_limits.expired_keys < WorkLimits::DEFAULT.expired_keys;
-            let mut requests = RandomRequests { random, state, granted_lease, raises_alarms, aligns_leases };
+            let group = self.draw_key_group(KeyGroup::RANDOM, &mut random);
+            let mut requests = RandomRequests { random, state, group, granted_lease, raises_alarms, aligns_leases };
             let needs_single_operation = self.is_tenant(client_id) && number % 3 > 0;
             if self.scenario.cluster.wall_clocks && number % 8 == 7 {
                 (requests.history_request(), mode)

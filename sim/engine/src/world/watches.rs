@@ -6,18 +6,23 @@ use super::{
 };
 use crate::{
     choice::Stream,
-    oracles::{Kind, watches::CONSUME_DELAY_MAX},
+    oracles::{
+        Kind,
+        model_check::WriteKey,
+        view::{OperationRecord, Origin},
+        watches::CONSUME_DELAY_MAX,
+    },
     outcome::Counter,
-    store_model::is_random_key,
+    store_model::{Change, is_random_key},
 };
 use bytes::Bytes;
-use iosdb_checker::history::{self, LeftOut};
+use iosdb_checker::history::{self, Answer, LeftOut, Verb};
 use iosdb_core::{
     Revision, Span,
-    client::{ClientInput, WatchEnd, WatchId},
+    client::{ClientInput, ExecutionMode, WatchEnd, WatchId},
     message::Refusal,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A cursor into the model's changes. The changes before the cursor are *recorded*: they have been passed to the check
 /// of claims (locks, leadership and semaphore permits) and to the check of the clients' history.
@@ -30,6 +35,8 @@ pub struct ChangeLog {
     /// The revisions that the clients' history omits. Most belong to *other workloads*: claims, the bank, random
     /// requests and etcd clients.
     left_out: LeftOut,
+    /// All attempts of the writes in the history. Complete only if keys are shared.
+    pub attempts: BTreeSet<WriteKey>,
 }
 
 /// A client's action on a watch.
@@ -42,7 +49,7 @@ pub enum WatchStep {
 
 impl Default for ChangeLog {
     fn default() -> Self {
-        Self { next: Revision(2), latest: Revision(0), left_out: LeftOut::default() }
+        Self { next: Revision(2), latest: Revision(0), left_out: LeftOut::default(), attempts: BTreeSet::new() }
     }
 }
 
@@ -57,6 +64,10 @@ impl ChangeLog {
     pub fn latest(&self) -> Revision {
         self.latest
     }
+}
+
+fn is_history_key(key: &[u8]) -> bool {
+    !(is_claim_key(key) || is_bank_key(key) || is_random_key(key) || is_etcd_key(key))
 }
 
 impl World {
@@ -74,6 +85,8 @@ impl World {
                 // No change has this revision, because a request made the store skip the revision.
                 self.change_log.left_out.add(change_number, false, false);
             }
+            let is_in_history = changes.iter().any(|change| is_history_key(&change.after.key));
+            let leave_out = if is_in_history { LeftOut::add_key } else { LeftOut::add };
             // One request may change a key several times, and only its last change decides whether the key exists.
             let mut exists = BTreeMap::new();
             for change in &changes {
@@ -81,12 +94,34 @@ impl World {
                 self.emit(Kind::Changed(&change.event()));
                 self.record_etcd_event(&change.event());
                 let key = &change.after.key;
-                if is_claim_key(key) || is_bank_key(key) || is_random_key(key) || is_etcd_key(key) {
+                if !is_history_key(key) {
                     let existed = exists.insert(key, !change.deleted).unwrap_or(change.before.is_some());
-                    self.change_log.left_out.add(change_number, existed, !change.deleted);
+                    leave_out(&mut self.change_log.left_out, change_number, existed, !change.deleted);
                 }
             }
+            let cause = self.oracles.model.executions.iter().find(|it| it.before < revision && it.after == revision);
+            let is_outside = cause.is_none_or(|execution| !self.change_log.attempts.contains(&execution.key));
+            if self.scenario.workload.shared_keys && is_in_history && is_outside {
+                self.record_outside_write(revision, &changes);
+            }
         }
+    }
+
+    /// Adds to the history what another workload has done to its keys. The operation takes no time: nobody has seen the
+    /// revision before its first execution, and everybody who begins later must see it.
+    fn record_outside_write(&mut self, revision: Revision, changes: &[Change]) {
+        let modified = Some(history::store::change_count(revision));
+        let convert = |Change { deleted, after, .. }: &Change| match (deleted, after.key[..].into()) {
+            (true, key) => (Verb::Delete { key }, Answer::Deleted { found: true }),
+            (false, key) => (Verb::Put { key, value: after.value[..].into() }, Answer::Written { modified }),
+        };
+        let (verbs, answers) = changes.iter().filter(|it| is_history_key(&it.after.key)).map(convert).unzip();
+        let outcome = self.change_log.without_other_workloads(history::Outcome::Done { revision: modified, answers });
+        let (now, client, origin) = (self.now().0, self.scenario.cluster.clients, Origin::Outside(revision));
+        let position = self.history.invoke(now, client.into(), verbs);
+        self.history.end(now, position, outcome);
+        let (execution_mode, request) = (ExecutionMode::Write, Bytes::new());
+        self.records.push(OperationRecord { client, number: 0, execution_mode, request, key: None, origin });
     }
 
     /// Schedules the watches of a new client process.

@@ -37,7 +37,7 @@ use std::fmt::Debug;
 use waits::RequestLog;
 
 /// The name of the lock, election or semaphore.
-const CLAIM_NAME: &str = "lock";
+pub const CLAIM_NAME: &str = "lock";
 /// Each recipe has a range of this many ids for its operations and watches. The first id of the range also identifies
 /// the recipe.
 const ID_RANGE_SIZE: u64 = 1 << 20;

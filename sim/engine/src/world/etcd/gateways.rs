@@ -134,6 +134,7 @@ impl World {
                     && let Some(position) = request.caller.borrowed().program().and_then(position_of_agent)
                 {
                     self.records[position].key = Some((session, sequence));
+                    self.change_log.attempts.insert((session, sequence));
                 }
                 if let Body::Admin(Admin::ChangeMembers { change, .. }) = &request.body {
                     if self.phase != Phase::Safety || !self.admit_change(change) {

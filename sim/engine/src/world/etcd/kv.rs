@@ -17,7 +17,7 @@ use super::{
 use crate::{
     coverage::{Mark, sometimes},
     outcome::Counter,
-    store_model::Change,
+    store_model::{Change, KeyGroup},
     subject::Random,
     world::World,
 };
@@ -45,17 +45,20 @@ pub(super) struct RequestGenerator<'a> {
     pub executed: i64,
     /// The store is compacted at least up to this revision.
     pub compacted: i64,
+    group: KeyGroup,
+    /// The start and the end of a range that covers the queue of the lock.
+    around_queue: (&'static str, &'static str),
     value: Bytes,
     lease: i64,
     /// The keys that the operations generated so far do not write. etcd refuses a transaction that writes a key twice.
     unwritten_keys: Vec<u64>,
 }
 
-fn key(number: u64) -> Bytes {
-    format!("etcd/k{number}").into()
-}
-
 impl RequestGenerator<'_> {
+    fn key(&self, number: u64) -> Bytes {
+        Bytes::from_static(self.group.keys.get(number as usize).unwrap_or(&self.group.end))
+    }
+
     /// A random `(key, range_end)`. The range may cover keys that this module writes, keys of other workloads, or both.
     pub fn keys(&mut self) -> (Bytes, Bytes) {
         let first = self.random.below(KEY_COUNT);
@@ -63,10 +66,13 @@ impl RequestGenerator<'_> {
             0 => ("\0".into(), "\0".into()),
             1 => ("k".into(), "l".into()),
             2 => ("k0".into(), Bytes::new()),
-            3 => ("etcd/".into(), "etcd0".into()),
-            4 => (key(first), "\0".into()),
-            5 => (key(first), key(first + 1 + self.random.below(3))),
-            _ => (key(first), Bytes::new()),
+            3 => (self.around_queue.0.into(), self.around_queue.1.into()),
+            4 => (self.key(first), "\0".into()),
+            5 => {
+                let end = first + 1 + self.random.below(3);
+                (self.key(first), self.key(end))
+            }
+            _ => (self.key(first), Bytes::new()),
         }
     }
 
@@ -113,10 +119,11 @@ impl RequestGenerator<'_> {
             }
             return Request::RequestRange(range);
         }
-        let key = key(self.unwritten_keys.swap_remove(self.random.below(self.unwritten_keys.len() as u64) as usize));
+        let number = self.unwritten_keys.swap_remove(self.random.below(self.unwritten_keys.len() as u64) as usize);
+        let key = self.key(number);
         let prev_kv = self.random.one_in(2);
         if kind == 5 {
-            let range_end = if depth == 0 && self.random.one_in(2) { "etcd/l".into() } else { Bytes::new() };
+            let range_end = if depth == 0 && self.random.one_in(2) { self.group.end.into() } else { Bytes::new() };
             return Request::RequestDeleteRange(DeleteRangeRequest { key, range_end, prev_kv });
         }
         let (ignore_value, ignore_lease) = (self.random.one_in(10), self.random.one_in(10));
@@ -201,7 +208,9 @@ impl World {
     pub(super) fn request_generator<'a>(&mut self, client: u8, random: &'a mut Random) -> RequestGenerator<'a> {
         let (executed, compacted, state) = (self.executed_revision(), self.etcd.compacted, self.etcd_client(client));
         let (value, lease, unwritten_keys) = (state.unique_value(client), state.holder.lease, (0..KEY_COUNT).collect());
-        RequestGenerator { random, executed, compacted, value, lease, unwritten_keys }
+        let group = self.draw_key_group(KeyGroup::ETCD, random);
+        let around_queue = ("etcd/", if self.scenario.workload.shared_keys { "m" } else { "etcd0" });
+        RequestGenerator { random, executed, compacted, group, around_queue, value, lease, unwritten_keys }
     }
 
     pub(super) fn call_kv(&mut self, client: u8, random: &mut Random) {

@@ -17,7 +17,13 @@ use super::{
     or_check_failure,
     reason::Reason,
 };
-use crate::{coverage::Mark, oracle::Oracle, subject::Random, world::World};
+use crate::{
+    coverage::Mark,
+    oracle::Oracle,
+    scenario::ClaimKind,
+    subject::Random,
+    world::{World, claims::CLAIM_NAME},
+};
 use bytes::Bytes;
 use iosdb_core::{Span, Time};
 use iosdb_gateway::messages::{
@@ -40,10 +46,6 @@ const TTL: i64 = 1;
 /// [`SKEW_MAX_PPM`] parts per million.
 const RELIABLE_TTL: Span = Span::millis(990);
 const SKEW_MAX_PPM: i32 = 5000;
-/// Locks and campaigns share one queue, as they may in etcd.
-const NAME: &str = "etcd/queue";
-/// The start and the end of the range of keys in the queue.
-const QUEUE: (&[u8], &[u8]) = (b"etcd/queue/", b"etcd/queue0");
 
 /// What the simulator knows about a lease.
 #[derive(Default)]
@@ -218,9 +220,24 @@ impl World {
 
     // ---- Locks and elections.
 
+    /// Locks and campaigns share one queue, as they may in etcd. Native lockers share it too, unless they use a
+    /// semaphore, which etcd does not have.
+    fn queue_name(&self) -> &'static str {
+        let workload = &self.scenario.workload;
+        if workload.shared_keys && !matches!(workload.claim, ClaimKind::Semaphore(_)) {
+            CLAIM_NAME
+        } else {
+            "etcd/queue"
+        }
+    }
+
     /// The oldest entry of the queue at a revision.
     fn head_of_queue(&self, revision: i64) -> Option<&KeyValue> {
-        self.etcd.revisions.entries(QUEUE.0, QUEUE.1, revision).min_by_key(|entry| entry.create_revision)
+        let [first, end] = ["/", "0"].map(|suffix| [self.queue_name(), suffix].concat());
+        self.etcd
+            .revisions
+            .entries(first.as_bytes(), end.as_bytes(), revision)
+            .min_by_key(|entry| entry.create_revision)
     }
 
     /// Calls either `Lock` or `Campaign` with the lease.
@@ -228,8 +245,10 @@ impl World {
         self.etcd_client(client).holder.has_contended = true;
         let timeout = if random.one_in(4) { Timeout::After(Span::millis(random.below(500))) } else { Timeout::Never };
         if random.one_in(2) {
-            let (method, request) =
-                (Method { timeout, ..method("/v3lockpb.Lock/Lock") }, LockRequest { name: NAME.into(), lease });
+            let (method, request) = (
+                Method { timeout, ..method("/v3lockpb.Lock/Lock") },
+                LockRequest { name: self.queue_name().into(), lease },
+            );
             return self.call(client, method, &[request], move |world, context, reply: Result<LockResponse, _>| {
                 match reply {
                     Ok(reply) => world.check_winner(context, lease, revision_of(reply.header)?, &reply.key).map(drop),
@@ -237,8 +256,11 @@ impl World {
                 }
             });
         }
-        let request =
-            CampaignRequest { name: NAME.into(), lease, value: self.etcd_client(client).unique_value(client) };
+        let request = CampaignRequest {
+            name: self.queue_name().into(),
+            lease,
+            value: self.etcd_client(client).unique_value(client),
+        };
         let method = Method { timeout, ..method("/v3electionpb.Election/Campaign") };
         self.call(client, method, &[request], move |world, context, reply: Result<CampaignResponse, _>| match reply {
             Ok(CampaignResponse { header, leader }) => {
@@ -263,7 +285,7 @@ impl World {
         let Some(head) = head.filter(|head| head.key == key && head.lease == lease) else {
             return Err(format!("{key:?} wins at revision {revision}, but the oldest key is {}", brief(&head)));
         };
-        let leader = LeaderKey { name: NAME.into(), key: key.clone(), rev: head.create_revision, lease };
+        let leader = LeaderKey { name: self.queue_name().into(), key: key.clone(), rev: head.create_revision, lease };
         self.lease(lease).held_key = Some(leader.clone());
         self.etcd_client(context.client).holder.won_key = Some(leader.clone());
         self.check_holders()?;
@@ -358,7 +380,7 @@ impl World {
     }
 
     fn call_leader(&mut self, client: u8) {
-        let request = LeaderRequest { name: NAME.into() };
+        let request = LeaderRequest { name: self.queue_name().into() };
         self.call(client, method("/v3electionpb.Election/Leader"), &[request], |world, context, reply| match reply {
             Ok(reply) => world.check_leader(context, &reply),
             Err(failure) if failure.is(Reason::NobodyElected) => {
@@ -374,7 +396,7 @@ impl World {
         let timeout = Timeout::After(Span::millis(random.below(1000)));
         let method = Method { is_stream: true, timeout, ..method("/v3electionpb.Election/Observe") };
         let last_modified = Cell::new((0, 0));
-        self.call(client, method, &[LeaderRequest { name: NAME.into() }], move |world, context, reply| {
+        self.call(client, method, &[LeaderRequest { name: self.queue_name().into() }], move |world, context, reply| {
             let reply: LeaderResponse = or_check_failure!(reply);
             let modified = reply.kv.as_ref().map_or((0, 0), |entry| (entry.create_revision, entry.mod_revision));
             ensure!(last_modified.replace(modified) < modified, "an observer sees {} again", brief(&reply.kv));

@@ -3,7 +3,7 @@
 //! Real bytes cross the simulated links: gRPC over HTTP/2, and JSON over HTTP/1.1. Each etcd client belongs to one
 //! of the simulated native clients, and shares that client's pauses, crashes and links. An etcd client's workload
 //! operations go into the same history as those of native clients. All other calls of an etcd client write only keys
-//! under `etcd/`.
+//! under `etcd/`, unless the scenario has `shared_keys`.
 //!
 //! Each reply names a revision, and the simulator records the store at every revision. So a reply can be checked as
 //! soon as it arrives: its contents must match a naive model of etcd at that revision. Unless the call allows a stale
@@ -180,9 +180,8 @@ impl World {
             Activity::Calls if random.below(5) == 0 => self.call_maintenance(client, random),
             Activity::Calls => self.call_kv(client, random),
             Activity::Watches => self.use_watch_stream(client, random),
-            // A tenant is a client with restricted rights. It uses no leases or locks, because their checks do not
-            // handle denials.
-            Activity::Leases if self.is_tenant(client) => {}
+            // A tenant is a client with restricted rights. It uses leases and locks only among shared keys.
+            Activity::Leases if self.is_tenant(client) && !self.scenario.workload.shared_keys => {}
             Activity::Leases => self.use_lease(client, random),
         }
     }
