@@ -18,7 +18,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         Oracle::Etcd => 33.4,
         // Counted only in seeds that put the cluster under load and lose no messages.
         Oracle::Stability | Oracle::Resumption | Oracle::Amplification => 4.0,
-        Oracle::Goodput | Oracle::Memory => 0.7,
+        Oracle::Goodput | Oracle::Memory => 3.0,
         // Checked only in a sample of the seeds, because these checks double the cost of a run.
         Oracle::Determinism => 1.0,
         Oracle::Encoding => 10.0,

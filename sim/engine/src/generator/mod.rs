@@ -138,7 +138,7 @@ fn swarm_or_overload(draw: &mut Draw, seed: u64, needs_load: bool) -> Scenario {
     let mut substream = Draw::substream(seed, Substream::Overload);
     let has_load = substream.one_in(OVERLOAD_ONE_IN) || needs_load;
     // A load comes either in a cluster that is built for it, or as a burst in any other scenario.
-    let is_overloaded = has_load && substream.coin();
+    let is_overloaded = has_load && !substream.one_in(3);
     let mut scenario = if is_overloaded { overloaded(draw, seed) } else { swarm(draw, seed) };
     let limits_draw = &mut Draw::substream(seed, Substream::LoweredLimits);
     if !is_overloaded && limits_draw.one_in(3) {

@@ -4,6 +4,7 @@
 //! election timeout, and one value is up to half of that amount.
 
 use super::{
+    clients::add_clients,
     cluster::{cluster, links},
     draw::{Draw, Substream},
     fault_kinds,
@@ -16,6 +17,9 @@ use crate::scenario::{
     faults::{Component, Crash, CrashAll, Disconnect, Load, Members, Power, Rate, Throttle, Writes},
 };
 use iosdb_core::{NodeId, Options, Participant, QuorumSpec, Span, Time};
+
+/// A steady load has more writes only if its values cannot be larger.
+const WRITES_MAX: u64 = 250;
 
 /// The sizes and the timeout of one seed.
 #[derive(Clone, Copy)]
@@ -53,8 +57,7 @@ fn line_at(time: Span, action: Action) -> Line {
     Line { condition: Condition::At(Time(time.0)), action }
 }
 
-/// A scenario whose load exceeds the cluster's resources. Three in four such scenarios have at most one fault, and are
-/// checked by the overload oracles. The others get the usual random faults instead.
+/// A scenario whose load exceeds the cluster's resources. Its faults come early, and a steady load outlasts them.
 pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
     let cluster = cluster_for_overload(draw, seed);
     let timeout = cluster.options.election_timeout;
@@ -71,31 +74,39 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
         cluster,
         ..Scenario::default()
     };
-    if draw.coin() {
-        (scenario.workload.lockers, scenario.workload.lease) = (1, timeout.times(draw.range(8, 12)));
+    add_clients(seed, true, &mut scenario);
+    // A refused load would overload nothing. Alarms and quotas meet the bursts of `add_burst`.
+    (scenario.workload.alarms, scenario.cluster.quota_bytes) = (false, u64::MAX);
+    if scenario.workload.lockers > 0 {
+        scenario.workload.lease = timeout.times(draw.range(8, 12));
     }
     resources(draw, scale, &mut scenario);
-    if scenario.cluster.options.participant != Participant::Redirect {
+    if scenario.cluster.options.participant != Participant::Redirect || scenario.workload.etcd.clients > 1 {
         // If a value is larger than a third of `capacity_bytes`, a leader has only one value in flight. The leader's
         // link then idles while the follower's `Accepted` waits behind forwarded writes, and goodput falls to a third.
         scale.value_bytes = scale.value_bytes.min(round_to_two_digits(scale.capacity_bytes / 3));
     }
     let begin = timeout.times(draw.range(5, 6));
-    let (load, load_timeouts) = if draw.coin() {
+    if draw.one_in(3) {
+        scenario.run = begin + timeout.times(4);
+        usual_faults(draw, &mut scenario);
+    } else {
+        let midway = begin + Span(draw.uniform_nanos(timeout.0 / 4, timeout.0 * 3));
+        fault_under_load(draw, scale, midway, &mut scenario);
+    }
+    let (load, load_timeouts) = if draw.one_in(6) {
         let timeouts = draw.log_uniform(2, 8);
         (scale.load(timeouts, Span::ZERO), timeouts)
     } else {
-        (scale.load(11 * draw.log_uniform(2, 10), timeout.times(11)), 11)
+        let (timeouts, excess) = if scenario.plan.is_empty() { (11, draw.log_uniform(2, 10)) } else { (22, 2) };
+        // The cost of a run grows with the number of writes.
+        let value_min = (scale.capacity_bytes * timeouts * excess / WRITES_MAX).min(scale.capacity_bytes / 3);
+        scale.value_bytes = scale.value_bytes.max(round_to_two_digits(value_min));
+        (scale.load(timeouts * excess, timeout.times(timeouts)), timeouts)
     };
+    widen_etcd_buffers(scale, &mut scenario);
     scenario.plan.push(line_at(begin, load));
     scenario.run = begin + timeout.times(load_timeouts + 28);
-    if draw.one_in(4) {
-        scenario.run = begin + timeout.times(load_timeouts + 4);
-        usual_faults(draw, &mut scenario);
-    } else {
-        let midway = begin + Span(draw.uniform_nanos(timeout.0 / 4, timeout.0 * load_timeouts.min(4)));
-        fault_under_load(draw, scale, midway, &mut scenario);
-    }
     scenario
 }
 
@@ -148,7 +159,7 @@ fn resources(draw: &mut Draw, scale: Scale, scenario: &mut Scenario) {
 fn fault_under_load(draw: &mut Draw, scale: Scale, midway: Span, scenario: &mut Scenario) {
     let (timeout, nodes) = (scale.timeout, scenario.cluster.nodes);
     let (power, duration) = (Power(draw.coin()), Span(draw.log_uniform_nanos(timeout.0, timeout.0 * 8)));
-    let action = match draw.range(0, 8) {
+    let action = match draw.range(0, 10) {
         0 => Crash { node: Target::Leader, power, restart_after: draw.coin().then_some(duration) }.into(),
         1 => Crash { node: draw.fault_target(nodes), power, restart_after: Some(duration) }.into(),
         2 => CrashAll { power, restart_after: Some(timeout) }.into(),
@@ -173,8 +184,8 @@ fn fault_under_load(draw: &mut Draw, scale: Scale, midway: Span, scenario: &mut 
 
 fn usual_faults(draw: &mut Draw, scenario: &mut Scenario) {
     let mut kinds = fault_kinds(draw, false, false);
-    // The lease of a lock needs clocks that do not jump.
-    kinds.clock_jumps = false;
+    // These two last for the whole run, so the overload oracles could not judge it.
+    (kinds.links, kinds.order) = (draw.one_in(5), draw.one_in(8));
     let Links { bandwidth, buffer, delay, .. } = scenario.network;
     let faulty = links(draw, scenario.cluster.options.election_timeout, kinds.links);
     scenario.network = Links { bandwidth, buffer, delay, ..faulty };

@@ -17,7 +17,7 @@ use crate::{
     oracle::{Checks, Oracle, Violation},
     oracles::ghost::Ghost,
     outcome::Counters,
-    scenario::{Scenario, faults::Writes},
+    scenario::{Action, Scenario, faults::Writes},
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -170,7 +170,10 @@ pub enum Kind<'a> {
     LoadBegan(Writes),
     /// A throttle begins or ends.
     RateChanged,
-    LoadSample,
+    /// Any fault of the plan begins or ends.
+    FaultActed(&'a Action),
+    /// `has_fault`: a fault other than a throttle or a stopped member is in effect.
+    LoadSample { has_fault: bool },
     ProbeBegan,
 }
 

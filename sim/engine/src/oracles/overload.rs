@@ -11,24 +11,24 @@
 //! Goodput counts only the writes that are executed before their clients time out. The *bottleneck* is the link, disk
 //! or processor that limits a leader's writes. Every *rate* is in bytes per second.
 //!
-//! These oracles apply to runs that have a `load` line and in which no message is lost, late or duplicated. The other
-//! plan lines may only throttle a resource, crash a member, change the members or disconnect a client. After a crash,
-//! load is not the only disturbance, so `stability` and `goodput` are no longer checked. All time limits are multiples
-//! of the election timeout, so the same limits hold if a scenario scales its sizes and rates.
+//! These oracles apply to runs that have a `load` line, and whose links and disks have no random faults. After a fault
+//! of the plan, the cluster gets time to settle. Then the rules on elections, goodput and queues hold again, even if a
+//! minority stays down. All time limits are multiples of the election timeout, so the same limits hold if a scenario
+//! scales its sizes and rates.
 
 use super::{
     Event, Kind, Verdict,
-    view::{OperationRecord, Origin},
+    view::{Member, OperationRecord, Origin},
 };
 use crate::{
     oracle::{Oracle, Violation},
     rate::{bytes_in, lowest_rate, time_for},
-    scenario::{Action, Links, Order, Scenario, faults::Writes},
+    scenario::{Action, Links, Order, Reach, Scenario, faults::Writes},
 };
 use iosdb_core::{
-    Batch, Command, Digest, Limits, NodeId, NodeSet, Note, Sequence, SessionId, Span, StepDown, Time, View,
+    Batch, Command, Digest, Index, Limits, NodeId, NodeSet, Note, Sequence, SessionId, Span, StepDown, Time, View,
     client::{ClientNote, ClientOutput},
-    message::PeerMessage,
+    message::{Admin, Body, PeerMessage},
 };
 use iosdb_store::recipes::End;
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +37,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const SAMPLES_PER_TIMEOUT: u64 = 4;
 /// The number of election timeouts that a leader may take to estimate the rate of the bottleneck.
 const RAMP_TIMEOUTS: u64 = 2;
+/// After a fault, a quorum must work for this many election timeouts before the cluster counts as settled.
+const SETTLE_TIMEOUTS: u64 = 2;
 /// Election timeouts over which goodput is measured.
 const MEASURED_TIMEOUTS: u64 = 8;
 /// Without a backlog, service must resume within this many election timeouts: enough for a few election attempts.
@@ -60,9 +62,11 @@ pub struct Overload {
     applies: bool,
     next_sample: Time,
     has_load_begun: bool,
-    /// Whether something other than load has disturbed the cluster: a member has stopped, or a throttled disk or link
-    /// has caused an election.
+    /// Whether something other than load has disturbed the cluster: a fault has acted, or a throttled disk or link has
+    /// caused an election.
     has_other_disturbance: bool,
+    /// Until the cluster has settled after the latest disturbance.
+    settling: Option<Settling>,
     /// The most recent view whose leader began to accept requests (`Note::WindowOpened`), and when that happened.
     leader_view: Option<(View, Time)>,
     /// When the capacity of a resource last changed.
@@ -95,6 +99,14 @@ pub struct Overload {
     link_bytes: BTreeMap<(NodeId, NodeId), u64>,
     /// Bytes of large requests that clients have sent.
     client_bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Settling {
+    /// The highest index that was executed before the disturbance ended.
+    index: Index,
+    /// Since then, a quorum has followed a leader and has had `index`.
+    works_since: Time,
 }
 
 /// The `load` line that began last.
@@ -156,9 +168,11 @@ impl Overload {
             *links == reliable
         };
         let actions = || scenario.plan.iter().map(|line| &line.action);
+        // Without a lasting bottleneck, `availability` bounds the recovery from other faults.
         let is_allowed = |action: &Action| {
-            matches!(action, Action::Load(_) | Action::Throttle(_) | Action::Crash(_) | Action::CrashAll(_))
-                || matches!(action, Action::Members(_) | Action::Disconnect(_) | Action::Client { .. })
+            rate_without_faults(scenario) > 0
+                || !disturbs(action)
+                || matches!(action, Action::Crash(_) | Action::CrashAll(_))
         };
         let applies = actions().any(|action| matches!(action, Action::Load(_)))
             && actions().all(is_allowed)
@@ -206,6 +220,12 @@ impl Overload {
     }
 }
 
+/// Whether an action may cost the cluster its leader, or keep clients from it.
+fn disturbs(action: &Action) -> bool {
+    use Action::{Client, CloneMember, Disconnect, Load, Members, SetDate, Throttle};
+    !matches!(action, Load(_) | Throttle(_) | Members(_) | Disconnect(_) | SetDate(_) | CloneMember(_) | Client { .. })
+}
+
 /// Whether the resources, rather than the settings, limit throughput. With a tiny window, queue or log, or with clients
 /// that time out before a queue drains, no protocol could saturate a link.
 fn has_generous_limits(Scenario { cluster, .. }: &Scenario) -> bool {
@@ -235,7 +255,14 @@ impl Overload {
             Kind::Overflowed { link, queued_bytes, budget } => {
                 self.observe_overflow(event, link, queued_bytes, budget)?
             }
-            Kind::LoadSample => self.check_overload(event)?,
+            Kind::LoadSample { has_fault } => self.check_overload(event, has_fault)?,
+            Kind::FaultActed(action) if disturbs(action) => self.observe_disturbance(event),
+            Kind::Starts(_) if self.has_other_disturbance => self.observe_disturbance(event),
+            Kind::Requested { request, .. } if matches!(request.body, Body::Admin(Admin::Transfer { .. })) => {
+                self.observe_disturbance(event)
+            }
+            // A session or lease may end long after the fault that kept its owner from refreshing it.
+            _ if self.has_other_disturbance => {}
             // A session or lease ends when its user loses the right to it. Only the first client is safe from that.
             Kind::ClientStepped { client: 1.., .. } | Kind::RecipeEnded { client: 1.., .. }
                 if event.scenario.workload.users => {}
@@ -273,10 +300,25 @@ impl Overload {
         self.capacity_changed_at = Some(event.now);
     }
 
-    /// Records that a member has stopped, or that a throttled disk or link has caused an election.
     fn observe_disturbance(&mut self, event: &Event<'_>) {
         self.has_other_disturbance = true;
+        let index = event.members().map(|member| event.applied(member.id)).max().unwrap_or_default();
+        self.settling = Some(Settling { index, works_since: event.now });
         self.observe_capacity_change(event);
+    }
+
+    fn observe_settling(&mut self, event: &Event<'_>) {
+        let Some(Settling { index, works_since }) = &mut self.settling else { return };
+        let works = |leader: NodeId| {
+            let followers = event.members().filter_map(|member| Some(member.node?.status()));
+            let ready = followers.filter(|it| it.leader == Some(leader) && it.applied >= *index).map(|it| it.node);
+            event.member(leader).node.is_some_and(|it| it.configuration().quorums().has_phase2_quorum(ready.collect()))
+        };
+        if !event.leader().is_some_and(works) {
+            *works_since = event.now;
+        } else if event.now.since(*works_since) >= event.timeouts(SETTLE_TIMEOUTS) {
+            self.settling = None;
+        }
     }
 
     /// Records when the send buffer of a link will be empty. Just after a link is throttled, the sender's flow control
@@ -312,10 +354,10 @@ impl Overload {
 
     // ---- Stability.
 
-    /// Whether load is the only possible disturbance: a load has begun, a leader was elected, and no member stopped.
+    /// Whether load is the only possible disturbance: a load has begun, a leader was elected, and faults have settled.
     fn is_load_the_only_disturbance(&self, event: &Event<'_>) -> bool {
-        let Overload { has_load_begun, has_other_disturbance, leader_view, .. } = self;
-        self.checks_overload(event) && *has_load_begun && !has_other_disturbance && leader_view.is_some()
+        let Overload { has_load_begun, settling, leader_view, .. } = self;
+        self.checks_overload(event) && *has_load_begun && settling.is_none() && leader_view.is_some()
     }
 
     fn check_overload_note(&mut self, event: &Event<'_>, id: NodeId, note: &Note) -> Verdict {
@@ -511,7 +553,16 @@ impl Overload {
         self.needs_probe
     }
 
-    fn check_overload(&mut self, event: &Event<'_>) -> Verdict {
+    fn check_overload(&mut self, event: &Event<'_>, has_fault: bool) -> Verdict {
+        let is_hindered = |member: Member<'_>| match member.node.map(|node| node.status()) {
+            Some(status) => status.log_incomplete || status.unknown > 0,
+            // The clients' only address may lead to this member.
+            None => event.scenario.cluster.reach != Reach::All,
+        };
+        if has_fault || event.members().any(is_hindered) {
+            self.observe_disturbance(event);
+        }
+        self.observe_settling(event);
         let interval = Span(event.timeouts(1).0 / SAMPLES_PER_TIMEOUT);
         self.next_sample = self.next_sample.max(event.now - interval) + interval;
         event.count(Oracle::Stability);
@@ -528,7 +579,7 @@ impl Overload {
             lowest_rate([link_rate, throughput(event, id), throughput(event, leader), processor_rate, u64::MAX])
         };
         let Some(node) = event.member(leader).node else { return 0 };
-        let members = || node.configuration().members().iter().copied();
+        let members = || node.configuration().members().iter().copied().filter(|id| event.member(*id).node.is_some());
         let has_quorum = |rate: &u64| {
             let fast: NodeSet = members().filter(|id| rate_of(*id) >= *rate).collect();
             node.configuration().quorums().has_phase2_quorum(fast)
@@ -618,13 +669,17 @@ impl Overload {
     }
 
     /// The size of the backlog in bytes, and the time in which the bottleneck drains it. Writes that have timed out do
-    /// not count. After a crash, the executed writes count too: the quorum may need a lagging member, which must first
-    /// receive all these writes as entries or as a snapshot.
+    /// not count. Until a fault has settled, the executed writes count too: the quorum may need a lagging member, which
+    /// must first receive all these writes as entries or as a snapshot.
     fn backlog(&self, event: &Event<'_>) -> (u64, Span) {
         let (rate, deadline) = (rate_without_faults(event.scenario), event.scenario.cluster.client_deadline);
-        let Overload { offered_bytes, ended_bytes, goodput_bytes, has_other_disturbance, .. } = *self;
+        // A gateway has a timeout of its own, and goes on with a write whose client has hung up.
+        let has_gateways = event.scenario.workload.etcd.clients > 1;
+        let deadline = if has_gateways { deadline.max(iosdb_gateway::REQUEST_TIMEOUT) } else { deadline };
+        let Overload { offered_bytes, ended_bytes, goodput_bytes, settling, .. } = *self;
+        let ended_bytes = if has_gateways { goodput_bytes } else { ended_bytes };
         let (waiting_bytes, catch_up_bytes) =
-            (offered_bytes.saturating_sub(ended_bytes), if has_other_disturbance { goodput_bytes } else { 0 });
+            (offered_bytes.saturating_sub(ended_bytes), if settling.is_some() { goodput_bytes } else { 0 });
         (waiting_bytes + catch_up_bytes, time_for(waiting_bytes, rate).min(deadline) + time_for(catch_up_bytes, rate))
     }
 

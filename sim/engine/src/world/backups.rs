@@ -83,7 +83,9 @@ impl World {
                 self.backup.retries += 1;
                 self.backup.source = None;
                 if self.backup.retries < RETRIES_MAX {
-                    self.schedule_backup_request(node, RETRY_DELAY, self.backup.snapshot_request());
+                    // A disk of limited throughput needs as long for a snapshot as it took for the load.
+                    let delay = if self.scenario.disk.throughput > 0 { self.timeouts(1) } else { RETRY_DELAY };
+                    self.schedule_backup_request(node, delay, self.backup.snapshot_request());
                 }
                 return;
             }

@@ -40,6 +40,18 @@ impl World {
         false
     }
 
+    fn has_lasting_fault(&self) -> bool {
+        let ends = 0..self.scenario.cluster.nodes + self.scenario.cluster.clients;
+        let is_cut = |from, to| self.network.is_blocked(from, to) || self.network.is_clogged(from, to);
+        let is_faulty = |process: &Process| {
+            let impairment = Impairment { bandwidth: 0, throughput: 0, ..process.impairment };
+            process.paused || impairment != Impairment::default() || process.clock.is_frozen(self.now())
+        };
+        self.processes.iter().any(is_faulty)
+            || self.clients.iter().any(|client| client.paused || client.close_deadline.is_some())
+            || ends.clone().any(|from| ends.clone().any(|to| is_cut(from, to)))
+    }
+
     /// Lets the oracles of progress look at the cluster.
     #[inline]
     pub(super) fn sample_if_due(&mut self) {
@@ -49,7 +61,7 @@ impl World {
             self.advance_calm(now);
         }
         if self.oracles.overload.is_sample_due(now) && self.phase == Phase::Safety {
-            self.emit(Kind::LoadSample);
+            self.emit(Kind::LoadSample { has_fault: self.has_lasting_fault() });
             if self.oracles.overload.needs_probe() {
                 self.emit(Kind::ProbeBegan);
                 let put = Verb::Put(b"probe".to_vec(), now.to_string().into_bytes());
@@ -154,7 +166,11 @@ impl ClusterView for Parts<'_> {
     }
 
     fn pending_load_write(&self, key: (SessionId, Sequence)) -> Option<&OperationRecord> {
-        let mut pending = self.clients.iter().flat_map(|client| &client.pending).map(|at| &self.records[*at]);
-        pending.find(|record| record.origin == Origin::Load && record.key == Some(key))
+        let position = self.records.iter().rposition(|it| it.origin == Origin::Load && it.key == Some(key))?;
+        let record = &self.records[position];
+        // An etcd client hangs up at random, which is not the cluster's fault. Its gateway goes on waiting.
+        let is_at_gateway = record.client < self.scenario.workload.etcd.clients
+            && self.now < Time(self.history.operations()[position].began.time) + iosdb_gateway::REQUEST_TIMEOUT;
+        (is_at_gateway || self.clients[usize::from(record.client)].pending.contains(&position)).then_some(record)
     }
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::oracles::fixture::{Fixture, violated};
 use bytes::Bytes;
-use iosdb_core::{BatchBuilder, Index, Stamp};
+use iosdb_core::{BatchBuilder, Stamp};
 
 const N0: NodeId = NodeId(0);
 const N1: NodeId = NodeId(1);
@@ -25,7 +25,7 @@ impl Run {
         for _ in 0..timeouts * SAMPLES_PER_TIMEOUT {
             self.fixture.now = self.fixture.now + interval;
             self.overload.goodput_bytes += goodput_bytes;
-            self.emit(Kind::LoadSample);
+            self.emit(Kind::LoadSample { has_fault: false });
         }
     }
 }
@@ -71,6 +71,17 @@ fn goodput_under_overload_must_reach_half_of_the_bottleneck_rate() {
         run.advance(RAMP_TIMEOUTS + MEASURED_TIMEOUTS + 1, goodput_bytes);
         assert_eq!(run.violated, verdict);
     }
+}
+
+#[test]
+fn goodput_is_checked_again_once_a_fault_has_settled() {
+    let mut run = loaded();
+    run.emit(Kind::LoadBegan(Writes { writes: 2000, value: 2000, over: Span::secs(20) }));
+    run.emit(Kind::LoadSample { has_fault: true });
+    run.advance(RAMP_TIMEOUTS + MEASURED_TIMEOUTS + 1, 0);
+    assert_eq!(run.violated, None);
+    run.advance(SETTLE_TIMEOUTS, 0);
+    assert_eq!(run.violated, Some(Oracle::Goodput));
 }
 
 #[test]

@@ -156,6 +156,7 @@ impl World {
         let occurrence = Occurrence { target, ..occurrence };
         self.disturb_target(occurrence);
         let Some(fault) = behaviour(action) else { return false };
+        self.emit(Kind::FaultActed(action));
         let had_effect = fault.begin(self, occurrence);
         if had_effect {
             let time = action.fault_duration().and_then(|fault_duration| fault_duration.time);
@@ -177,6 +178,7 @@ impl World {
         }
         self.disturb_target(occurrence);
         let Some(fault) = behaviour(&action) else { return };
+        self.emit(Kind::FaultActed(&action));
         let flap = action.fault_duration().and_then(|fault_duration| fault_duration.flap);
         let next = flap.filter(|flap| occurrence.nth + 1 < flap.times);
         if fault.end(self, occurrence, next.is_none())
