@@ -228,10 +228,13 @@ impl Links {
         others.filter(|endpoint| is_candidate(&self.links[endpoint.0])).collect()
     }
 
-    /// Compares the address at which `node` has answered with the addresses that it reports.
+    /// Compares the address at which `node` has answered with the addresses that it reports. A learner may report only
+    /// those of the voters, and then nothing shows that the address is its own.
     pub fn detect_indirection(&mut self, endpoint: EndpointId, node: NodeId, members: &BTreeMap<NodeId, String>) {
         let link = &mut self.links[endpoint.0];
-        link.is_indirect = members.iter().any(|(id, address)| (*id == node) != (*address == link.address));
+        let omits_itself = !members.is_empty() && !members.contains_key(&node);
+        link.is_indirect =
+            omits_itself || members.iter().any(|(id, address)| (*id == node) != (*address == link.address));
     }
 
     /// Records that the member has failed a request. Behind a balancer, only a new connection leads to another member.
