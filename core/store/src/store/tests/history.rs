@@ -35,9 +35,9 @@ fn a_count_at_a_revision_ignores_the_changes_of_its_own_request() {
 
 #[test]
 fn a_key_whose_last_change_was_freed_can_be_prefetched() {
-    let mut harness = Harness::default();
+    let mut harness = Harness { store: Store { history_bytes: 1, ..Store::default() }, ..Harness::default() };
     (0..300).for_each(|key| _ = harness.run(&[put(key.to_string().as_bytes(), b"")]));
-    harness.run(&[Operation::Compact { revision: harness.store.revision() }]);
+    assert!(harness.store.history.oldest_in_memory() > Revision(290), "the chunk of the change is freed");
     let request = encode(&[put(b"200", b"")]).unwrap();
     harness.store.prefetch([&request[..]].into_iter());
     assert_eq!(show(&harness.run_encoded(&request)), "ok");
