@@ -5,16 +5,24 @@
 
 use iosdb_sim::{
     Scenario,
-    internals::{Profile, Runner, generate, world::World},
+    internals::{Profile, Runner, generate, scenario::Refinement, world::World},
 };
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// The gate checks this many seeds against the proved model.
+const REFINED_SEEDS: u64 = 1500;
+
 fn scenario(name: &str) -> Scenario {
     for (profile, profile_name) in Profile::NAMES {
         if let Some(seed) = name.strip_prefix(&format!("{profile_name}:")) {
-            return generate(profile, seed.parse().expect("a seed follows the name of the profile"));
+            let seed = seed.parse().expect("a seed follows the name of the profile");
+            let mut scenario = generate(profile, seed);
+            if profile == Profile::Swarm && seed < REFINED_SEEDS {
+                scenario.refinement = Refinement::On;
+            }
+            return scenario;
         }
     }
     std::fs::read_to_string(name)

@@ -23,7 +23,7 @@ pub struct RunArgs {
     #[arg(required = true)]
     files: Vec<PathBuf>,
     /// Number of seeds whose runs may be used to catch mutants, besides the committed scenarios
-    #[arg(long, value_name = "N", default_value_t = 2000)]
+    #[arg(long, value_name = "N", default_value_t = 2400)]
     seeds: u64,
     /// Leave out this scenario, for example because any change of timing can make it fail
     #[arg(long, value_name = "scenarios/FOLDER/NAME.ios")]

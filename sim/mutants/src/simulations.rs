@@ -13,9 +13,8 @@ use std::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-/// One out of this many seeds runs with the simulator's profile `beyond`, and the others with `swarm`. The long sweeps
-/// of `.ci/run full` use the same ratio.
-const BEYOND_ONE_IN: u64 = 6;
+/// The survey has this many seeds of the profile `swarm` for each of `beyond`, like the long sweeps of `.ci/run full`.
+const SWARM_PER_BEYOND: u64 = 5;
 /// The number of runs in one worker process. It is small, because the time limit of a process grows with its runs, and
 /// a mutant with an endless loop uses up the whole limit.
 const BATCH_RUNS: usize = 16;
@@ -61,8 +60,10 @@ impl Simulations {
         let mut names = committed_scenarios(root).map_err(|error| format!("cannot read scenarios: {error}"))?;
         names.retain(|name| name.ends_with(".ios") && !skipped.contains(name));
         names.sort();
-        let profile = |seed: u64| if (seed + 1).is_multiple_of(BEYOND_ONE_IN) { "beyond" } else { "swarm" };
-        names.extend((0..seeds).map(|seed| format!("{}:{seed}", profile(seed))));
+        for seed in 0..seeds {
+            names.push(format!("swarm:{seed}"));
+            names.extend(seed.is_multiple_of(SWARM_PER_BEYOND).then(|| format!("beyond:{}", seed / SWARM_PER_BEYOND)));
+        }
         let (mut runs, mut remaining) = (Vec::new(), &names[..]);
         while !remaining.is_empty() {
             let mut command = process::command(&worker, None, SURVEY_SECONDS);
