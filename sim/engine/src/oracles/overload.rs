@@ -73,6 +73,8 @@ pub struct Overload {
     capacity_changed_at: Option<Time>,
     /// Until this time, heartbeats that waited on a throttled link may cause an election.
     heartbeats_late_until: Time,
+    /// Until this time, members may repeat what a partition, a pause or a stalled disk has left unanswered.
+    repeats_until: Time,
     /// The start time of each snapshot in progress.
     snapshots: BTreeMap<NodeId, Time>,
     load: LatestLoad,
@@ -454,7 +456,7 @@ impl Overload {
             }
             _ => {}
         }
-        if bytes < LARGE_BYTES {
+        if bytes < LARGE_BYTES || event.now < self.repeats_until {
             return Ok(());
         }
         event.count(Oracle::Amplification);
@@ -506,9 +508,10 @@ impl Overload {
     // ---- Memory.
 
     /// Checks a frame that does not fit into the send buffer of a link. On a link between members, such an
-    /// overflow violates the `memory` oracle.
+    /// overflow violates the `memory` oracle, unless a fault keeps the buffer from draining.
     fn observe_overflow(&mut self, event: &Event<'_>, (from, to): (u8, u8), queued_bytes: u64, budget: u64) -> Verdict {
-        if self.checks_overload(event) && from.max(to) < event.scenario.cluster.nodes {
+        if self.checks_overload(event) && event.now >= self.repeats_until && from.max(to) < event.scenario.cluster.nodes
+        {
             let text = format!("n{from} buffers {queued_bytes} bytes for n{to}; the limit is {budget}");
             return event.violation(Oracle::Memory, text);
         }
@@ -559,6 +562,9 @@ impl Overload {
             // The clients' only address may lead to this member.
             None => event.scenario.cluster.reach != Reach::All,
         };
+        if has_fault {
+            self.repeats_until = event.now + event.timeouts(1);
+        }
         if has_fault || event.members().any(is_hindered) {
             self.observe_disturbance(event);
         }
@@ -579,7 +585,13 @@ impl Overload {
             lowest_rate([link_rate, throughput(event, id), throughput(event, leader), processor_rate, u64::MAX])
         };
         let Some(node) = event.member(leader).node else { return 0 };
-        let members = || node.configuration().members().iter().copied().filter(|id| event.member(*id).node.is_some());
+        let members = || {
+            node.configuration()
+                .members()
+                .iter()
+                .copied()
+                .filter(|id| event.member(*id).node.is_some_and(|it| it.votes()))
+        };
         let has_quorum = |rate: &u64| {
             let fast: NodeSet = members().filter(|id| rate_of(*id) >= *rate).collect();
             node.configuration().quorums().has_phase2_quorum(fast)
@@ -648,7 +660,8 @@ impl Overload {
     fn check_resumption(&mut self, event: &Event<'_>) -> Verdict {
         let now = event.now;
         let is_throttled = event.members().any(|item| item.link_throttle + item.disk_throttle > 0);
-        let running: NodeSet = event.members().filter(|item| item.node.is_some()).map(|item| item.id).collect();
+        let running: NodeSet =
+            event.members().filter(|item| item.node.is_some_and(|node| node.votes())).map(|item| item.id).collect();
         let quorums = event.availability().latest_configuration().quorums();
         let can_serve = quorums.has_phase1_quorum(running) && quorums.has_phase2_quorum(running);
         match self.backlog {
