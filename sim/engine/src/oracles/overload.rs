@@ -313,7 +313,9 @@ impl Overload {
         let Some(Settling { index, works_since }) = &mut self.settling else { return };
         let works = |leader: NodeId| {
             let followers = event.members().filter_map(|member| Some(member.node?.status()));
-            let ready = followers.filter(|it| it.leader == Some(leader) && it.applied >= *index).map(|it| it.node);
+            let ready = followers
+                .filter(|it| (it.node == leader || it.leader == Some(leader)) && it.applied >= *index)
+                .map(|it| it.node);
             event.member(leader).node.is_some_and(|it| it.configuration().quorums().has_phase2_quorum(ready.collect()))
         };
         if !event.leader().is_some_and(works) {

@@ -76,6 +76,8 @@ fn goodput_under_overload_must_reach_half_of_the_bottleneck_rate() {
 #[test]
 fn goodput_is_checked_again_once_a_fault_has_settled() {
     let mut run = loaded();
+    // The members of a fixture follow nobody, so the leader must be a quorum by itself.
+    run.fixture = Fixture::new("cluster nodes=1\ndisk throughput=100000");
     run.emit(Kind::LoadBegan(Writes { writes: 2000, value: 2000, over: Span::secs(20) }));
     run.emit(Kind::LoadSample { has_fault: true });
     run.advance(RAMP_TIMEOUTS + MEASURED_TIMEOUTS + 1, 0);
