@@ -7,13 +7,30 @@
 use super::{Event, Kind, Verdict, model_check::WriteKey};
 use crate::oracle::{Oracle, Violation};
 use iosdb_core::{Batch, Caller, CallerRef, Command, NodeId, Sequence, SessionId, message::PeerMessage};
-use std::sync::LazyLock;
+use iosdb_store::auth::ROOT;
+use std::{net::SocketAddr, sync::LazyLock};
 
 static CALLERS: LazyLock<[Caller; 4]> = LazyLock::new(|| {
     let at = |address: &str| Caller::from_address(address.parse().expect("the literal is a valid socket address"));
     let ada = at("10.0.0.1:4000").with_user("ada").expect("the name is short enough for a user");
     [Caller::ANONYMOUS, ada.with_program("ios"), ada, at("[fe80::2]:4001").with_program("grpc-go/1.59.0")]
 });
+
+pub const TENANTS: [&str; 2] = ["ada", "bob"];
+
+pub fn user_of(client_id: u8) -> &'static str {
+    if client_id == 0 { ROOT } else { TENANTS[usize::from(client_id - 1) % TENANTS.len()] }
+}
+
+/// A caller without credentials. Its port is the number of the client.
+pub fn stranger(client_id: u8) -> Caller {
+    Caller::from_address(SocketAddr::from(([10, 0, 0, 1], u16::from(client_id))))
+}
+
+/// The caller of a client that presents a certificate for its user.
+pub fn certified(client_id: u8) -> Caller {
+    stranger(client_id).with_user(user_of(client_id)).expect("the name is valid")
+}
 
 /// A session keeps each caller for two consecutive writes, so that some adjacent commands in a batch share a caller.
 pub fn caller_of(session: SessionId, sequence: Sequence) -> &'static Caller {

@@ -26,6 +26,8 @@ use iosdb_store::{
 };
 use std::collections::BTreeMap;
 
+/// The name of the lock, election or semaphore.
+pub const CLAIM_NAME: &str = "lock";
 /// The key prefix of the queue of claims.
 pub const QUEUE_PREFIX: &[u8] = b"lock/";
 /// The longest time to live of a claim's lease.

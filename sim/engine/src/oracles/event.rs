@@ -5,6 +5,7 @@ use super::{
     archive::{Archive, ArchiveEvent},
     availability::Availability,
     claims::ClaimLog,
+    etcd,
     health::Injected,
     message_budget::Progress,
     model_check::ModelCheck,
@@ -27,6 +28,7 @@ use iosdb_core::{
     journal::Recovered,
     message::{ClientRequest, ClientResponse, PeerMessage},
 };
+use iosdb_gateway::messages::etcdserverpb::WatchCreateRequest;
 use iosdb_store::{
     recipes::{End, Fence, Holding, Leader},
     undo::{Scope, Step},
@@ -165,6 +167,14 @@ pub enum Kind<'a> {
     ObserverBegan(u8),
     ObserverEnded(u8),
     LeaderObserved { client: u8, leader: Option<&'a Leader> },
+
+    // ---- etcd's protocol.
+    /// What a gateway learns of its member. The store's history begins at `oldest`.
+    GatewayTurned { id: NodeId, has_leader: bool, oldest: Revision },
+    EtcdCalled { context: &'a etcd::Context, question: &'a etcd::Question },
+    EtcdReplied { context: &'a etcd::Context, reply: &'a etcd::Reply<Bytes> },
+    EtcdWatchRequested { client: u8, request: &'a WatchCreateRequest },
+    EtcdWatchCancelled { client: u8, id: i64 },
 
     // ---- Load.
     LoadBegan(Writes),

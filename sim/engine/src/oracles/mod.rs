@@ -13,6 +13,7 @@ pub mod callers;
 pub mod claims;
 mod client_check;
 mod clones;
+pub mod etcd;
 mod event;
 #[cfg(test)]
 mod fixture;
@@ -50,6 +51,7 @@ pub struct Oracles {
     clients: client_check::ClientChecks,
     pub watches: watches::Watches,
     pub claims: claims::ClaimLog,
+    pub etcd: etcd::EtcdCheck,
     history: history_check::HistoryCheck,
     pub availability: availability::Availability,
     waiters: waiters::Waiters,
@@ -78,6 +80,7 @@ impl Oracles {
             clients: client_check::ClientChecks::new(scenario),
             watches: watches::Watches::new(scenario),
             claims: Default::default(),
+            etcd: etcd::EtcdCheck::new(scenario),
             history: history_check::HistoryCheck { subject },
             availability: availability::Availability::new(scenario),
             waiters: waiters::Waiters::new(scenario),
@@ -110,6 +113,7 @@ impl Oracles {
         event.earlier.watches = Some(&self.watches);
         keep(self.claims.observe(&event));
         event.earlier.claims = Some(&self.claims);
+        keep(self.etcd.observe(&event));
         keep(self.history.observe(&event));
         keep(self.availability.observe(&event));
         event.earlier.availability = Some(&self.availability);

@@ -23,9 +23,9 @@ use iosdb_core::{
     rights::{Action, Right},
 };
 use iosdb_store::auth::{Allow, AuthRequest, ROOT};
-use std::net::SocketAddr;
 
-pub(super) const TENANTS: [&str; 2] = ["ada", "bob"];
+pub use crate::oracles::callers::{TENANTS, certified, stranger, user_of};
+
 pub(super) const ROLES: [&str; 2] = ["a", "b"];
 const GRANTED_ROLES: [&str; 8] = ["a", "b", "a", "b", "ios:monitor", "ios:backup", "ios:operator", ROOT];
 /// The key ranges of permissions. Some overlap or adjoin each other. Some end just before or just after a key that
@@ -59,20 +59,6 @@ pub const SETUP: [AuthRequest<'_>; 11] = [
 /// The lowest tag for raw requests: those that are sent directly on a tenant's connection, bypassing the client's state
 /// machine. The state machine ignores responses with such tags.
 const FIRST_TAG: u64 = 1 << 50;
-
-pub(super) fn user_of(client_id: u8) -> &'static str {
-    if client_id == 0 { ROOT } else { TENANTS[usize::from(client_id - 1) % TENANTS.len()] }
-}
-
-/// A caller without credentials. Its port is the number of the client.
-pub(super) fn stranger(client_id: u8) -> Caller {
-    Caller::from_address(SocketAddr::from(([10, 0, 0, 1], u16::from(client_id))))
-}
-
-/// The caller of a client that presents a certificate for its user.
-pub fn certified(client_id: u8) -> Caller {
-    stranger(client_id).with_user(user_of(client_id)).expect("the name is valid")
-}
 
 fn lacks_effect_of(users: &Users, request: &AuthRequest<'_>) -> bool {
     match *request {

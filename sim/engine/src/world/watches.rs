@@ -92,7 +92,6 @@ impl World {
             for change in &changes {
                 self.change_log.latest = revision;
                 self.emit(Kind::Changed(&change.event()));
-                self.record_etcd_event(&change.event());
                 let key = &change.after.key;
                 if !is_history_key(key) {
                     let existed = exists.insert(key, !change.deleted).unwrap_or(change.before.is_some());

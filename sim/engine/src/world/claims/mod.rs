@@ -16,7 +16,7 @@ use crate::{
     coverage::{Mark, sometimes},
     oracles::{
         Kind,
-        claims::{GUARDED_KEY, LEASE_MAX, QUEUE_PREFIX, claim_noun, describe_leader},
+        claims::{CLAIM_NAME, GUARDED_KEY, LEASE_MAX, QUEUE_PREFIX, claim_noun, describe_leader},
     },
     scenario::ClaimKind,
 };
@@ -36,8 +36,6 @@ use iosdb_store::{
 use std::fmt::Debug;
 use waits::RequestLog;
 
-/// The name of the lock, election or semaphore.
-pub const CLAIM_NAME: &str = "lock";
 /// Each recipe has a range of this many ids for its operations and watches. The first id of the range also identifies
 /// the recipe.
 const ID_RANGE_SIZE: u64 = 1 << 20;

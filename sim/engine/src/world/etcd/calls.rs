@@ -1,111 +1,36 @@
-//! The driver of an etcd client: its connection, its calls and their timeouts, and the checks of all replies.
+//! The driver of an etcd client: its connection, its calls and their timeouts.
 //!
 //! A client has one gRPC connection, and opens it on demand. A JSON call has a connection of its own. The client never
 //! retries a call, so a write that takes effect twice is a bug in the gateway.
 
-use super::{EtcdStep, Timer, ensure, json, leases::LeaseHolder, reason::Reason, watches::Watches};
+use super::{EtcdStep, Timer, json, leases::LeaseHolder};
 use crate::{
     choice::Stream,
     coverage::sometimes,
     oracle::Oracle,
+    oracles::{
+        Kind,
+        etcd::{Context, Failure, Question, Reason, Reply, brief, decode},
+    },
     outcome::Counter,
     scenario::check::OPERATIONS_MAX,
     world::{Phase, World, client::Origin, trace_event::TraceEvent},
 };
 use bytes::Bytes;
 use iosdb_checker::history::Outcome;
-use iosdb_core::{Index, NodeId, Span, Time};
-use iosdb_gateway::{
-    Code,
-    client::{CallError, Client, ClientCall},
-    messages::etcdserverpb::AuthDisableResponse,
-};
+use iosdb_core::{Index, Span, Time};
+use iosdb_gateway::client::{Client, ClientCall};
 use prost::Message;
 use std::{fmt::Debug, mem, rc::Rc, task::Poll};
 
 /// The HTTP/2 flow control window of every connection, and the default window of a stream.
 const WINDOW_BYTES: u32 = 1 << 20;
 
-/// The result of a check: the text of the violation, if there is one.
-pub(super) type Verdict = Result<(), String>;
-
-/// Why a call has no reply.
-#[derive(Clone, Debug)]
-pub(super) enum Failure {
-    /// The cluster cannot serve the call now, or denies the caller. The call was not executed.
-    Refused(Reason, String),
-    /// The call has timed out or lost its connection, or its stream has ended.
-    Unknown(Reason, String),
-    /// An error specific to the request. The error is a violation unless the call's check can explain it.
-    Error(Reason, String),
-}
-
-impl Failure {
-    fn of(CallError { code, text }: CallError) -> Self {
-        match Reason::of(&text) {
-            reason if reason.is_refusal() => Self::Refused(reason, text),
-            reason if code == Code::Unavailable => Self::Unknown(reason, text),
-            reason => Self::Error(reason, text),
-        }
-    }
-
-    fn call_ended() -> Self {
-        Self::Unknown(Reason::CallEnded, "the call has ended".into())
-    }
-
-    pub fn is_denial(&self) -> bool {
-        matches!(self, Self::Refused(reason, _) if reason.is_denial())
-    }
-
-    /// Accepts `Refused` and `Unknown`, which can happen to any call.
-    pub fn check(&self) -> Verdict {
-        match self {
-            Self::Error(_, text) => Err(format!("the error {text:?} has no cause")),
-            Self::Refused(..) | Self::Unknown(..) => Ok(()),
-        }
-    }
-
-    /// Whether this is an `Error` with this reason.
-    pub fn is(&self, reason: Reason) -> bool {
-        matches!(self, Self::Error(actual, _) if *actual == reason)
-    }
-}
-
-/// A call, and the state of the cluster at its start.
-#[derive(Clone, Copy)]
-pub(super) struct Context {
-    pub client: u8,
-    pub node: NodeId,
-    pub path: &'static str,
-    pub began_at: Time,
-    /// The highest revision that any member had executed. A linearizable reply cannot be older.
-    pub executed: i64,
-    /// The highest index that any member had executed.
-    pub executed_index: Index,
-    /// The store was compacted at least up to this revision.
-    pub compacted: i64,
-    /// The member `node` had applied at least this index.
-    pub applied: Index,
-    /// The log index at which the call's token was issued.
-    pub token: Option<Index>,
-    /// The call's number in the trace. `None` if the call is a workload operation, because the trace then uses the
-    /// operation's number.
-    pub number: Option<u32>,
-}
-
-impl Context {
-    /// Checks that a reply's revision is at least the highest one that was executed before the call began.
-    pub fn check_fresh(&self, revision: i64) -> Verdict {
-        ensure!(revision >= self.executed, "revision {revision} is stale: {} was executed before", self.executed);
-        Ok(())
-    }
-}
-
 /// How a call is made.
 pub(super) struct Method {
     pub path: &'static str,
     pub oracle: Oracle,
-    /// Whether the call has several replies. If so, the end of the stream is passed to the call's check as a `Failure`.
+    /// Whether the call has several replies. If so, the end of the stream is reported as a `Failure`.
     pub is_stream: bool,
     pub timeout: Timeout,
     /// If the call is a workload operation, its position in the run's history of operations.
@@ -131,14 +56,15 @@ impl Method {
     }
 }
 
-type Check = Rc<dyn Fn(&mut World, &Context, Result<Bytes, Failure>) -> Verdict>;
+/// The last argument says whether the oracle has accepted the reply.
+type OnReply = Rc<dyn Fn(&mut World, &Context, Reply<Bytes>, bool)>;
 
 struct Call {
     context: Context,
     method: Method,
     transport: Transport,
     deadline: Option<Time>,
-    check: Check,
+    on_reply: OnReply,
 }
 
 enum Transport {
@@ -153,7 +79,8 @@ pub(super) struct EtcdClient {
     /// The number of calls so far. A restart of the client does not reset it.
     call_count: u32,
     pub timer: Timer,
-    pub watches: Watches,
+    /// When the client opens a new watch stream.
+    pub resume_at: Option<Time>,
     pub holder: LeaseHolder,
     /// The client's authentication token, and the log index at which it was issued.
     pub token: Option<(String, Index)>,
@@ -188,46 +115,51 @@ impl EtcdClient {
     }
 }
 
-/// Formats a message without spaces. Omits `cluster_id`, `raft_term`, and fields that have their default value.
-pub(super) fn brief(message: &dyn Debug) -> String {
-    let text = format!("{message:?}").replace(' ', "").replace("b\"", "\"");
-    let mut brief = String::new();
-    for part in text.split_inclusive([',', '{', '}']) {
-        let field = part.trim_end_matches([',', '}']);
-        let is_default = [":0", ":false", ":\"\"", ":None", ":[]"].iter().any(|default| field.ends_with(default));
-        if !is_default && !["cluster_id:", "raft_term:"].iter().any(|name| field.starts_with(name)) {
-            brief.push_str(part);
-        } else if part.ends_with('}') {
-            brief.push('}');
-        }
-    }
-    brief.replace(",}", "}")
-}
-
 impl World {
-    /// Starts a call of `method` by `client`. `check` sees each reply, or the failure of the call.
+    /// Starts a call whose replies, of the type `R`, matter only to the oracle.
     pub(super) fn call<R: Message + Default + Debug>(
         &mut self,
         client: u8,
         method: Method,
         requests: &[impl Message + Debug],
-        check: impl Fn(&mut World, &Context, Result<R, Failure>) -> Verdict + 'static,
+        question: Question,
+    ) {
+        self.call_then::<R>(client, method, requests, question, |_, _| {});
+    }
+
+    /// Starts a call. `then` sees each valid reply, or the failure of the call.
+    pub(super) fn call_then<R: Message + Default + Debug>(
+        &mut self,
+        client: u8,
+        method: Method,
+        requests: &[impl Message + Debug],
+        question: Question,
+        then: impl Fn(&mut World, Reply<R>) + 'static,
     ) {
         let text = self.listener.is_some().then(|| requests.iter().map(|it| brief(it)).collect::<Vec<_>>().join(" "));
         let requests = requests.iter().map(Message::encode_to_vec).collect();
         let is_stream = method.is_stream;
-        let check = move |world: &mut World, context: &Context, reply: Result<Bytes, Failure>| {
-            let reply = reply
-                .and_then(|bytes| R::decode(bytes).map_err(|error| Failure::Error(Reason::Other, error.to_string())));
+        let on_reply = move |world: &mut World, context: &Context, reply: Reply<Bytes>, is_valid| {
+            let reply = decode::<R>(&reply);
             if world.listener.is_some() {
                 world.trace_reply(context, is_stream, reply.as_ref().map(|reply| brief(reply)));
             }
-            check(world, context, reply)
+            if is_valid {
+                then(world, reply);
+            }
         };
-        self.start_call(client, method, requests, text, Rc::new(check));
+        let context = &self.start_call(client, method, requests, text, Rc::new(on_reply));
+        self.emit(Kind::EtcdCalled { context, question: &question });
     }
 
-    fn start_call(&mut self, client: u8, method: Method, requests: Vec<Vec<u8>>, text: Option<String>, check: Check) {
+    fn start_call(
+        &mut self,
+        client: u8,
+        method: Method,
+        requests: Vec<Vec<u8>>,
+        text: Option<String>,
+        on_reply: OnReply,
+    ) -> Context {
         self.outcome.counters.count(Counter::EtcdCalls);
         self.etcd_client(client).call_count += 1;
         let (now, number) = (self.now(), self.etcd_client(client).call_count);
@@ -254,12 +186,15 @@ impl World {
         };
         let context = Context {
             client,
+            id: number,
+            oracle: method.oracle,
+            is_tenant: self.is_tenant(client),
             node: self.etcd.connections[connection].node,
             path: method.path,
             began_at: now,
             executed: self.executed_revision(),
             executed_index: self.oracles.model.last_index(),
-            compacted: self.etcd.compacted,
+            compacted: self.oracles.etcd.compacted,
             applied: self.applied_index_at_member(connection),
             token: token.map(|(_, index)| index),
             number: method.position.is_none().then_some(OPERATIONS_MAX + number),
@@ -277,8 +212,9 @@ impl World {
             Timeout::After(span) => Some(now + span),
             Timeout::Never => None,
         };
-        self.etcd_client(client).calls.push(Call { context, method, transport, deadline, check });
+        self.etcd_client(client).calls.push(Call { context, method, transport, deadline, on_reply });
         self.wake_etcd_client(client);
+        context
     }
 
     fn open_grpc_call(&mut self, client: u8, path: &str, headers: &[(&'static str, &str)]) -> (usize, ClientCall) {
@@ -350,7 +286,7 @@ impl World {
             self.send_segment(connection, true, bytes);
         }
         let state = self.etcd_client(client);
-        if let Some(at) = state.calls.iter().filter_map(|call| call.deadline).chain(state.watches.resume_at).min() {
+        if let Some(at) = state.calls.iter().filter_map(|call| call.deadline).chain(state.resume_at).min() {
             self.schedule_etcd_client(client, at.max(self.now()));
         }
     }
@@ -394,44 +330,23 @@ impl World {
         }
     }
 
-    /// Checks a reply or a failure. Removes the call, unless it is a stream that continues.
+    /// Handles a reply or a failure. Removes the call, unless it is a stream that continues.
     fn handle_reply(&mut self, client: u8, call_index: usize, reply: Result<Bytes, Failure>) {
         let call = &self.etcd_client(client).calls[call_index];
-        let (context, oracle, check) = (call.context, call.method.oracle, call.check.clone());
+        let (context, on_reply) = (call.context, call.on_reply.clone());
         if reply.is_err() || !call.method.is_stream {
             let call = self.etcd_client(client).calls.remove(call_index);
             self.drop_call(call);
         }
         if matches!(reply, Ok(_) | Err(Failure::Error(..))) {
-            self.outcome.checks.count(oracle);
             self.outcome.marks.record_method(context.path);
             self.fold_digest(reply.as_ref().map_or(0, |bytes| xxhash_rust::xxh3::xxh3_64(bytes)));
         }
-        if let Err(Failure::Refused(reason, _)) = reply {
-            let has_only_quota = self.scenario.may_refuse_puts() && !self.scenario.workload.alarms;
-            sometimes!(self.outcome, EtcdAboveQuota, has_only_quota && reason == Reason::NoSpace);
-            sometimes!(self.outcome, EtcdCorruptAlarm, reason == Reason::Corrupt);
-            if reason == Reason::Corrupt {
-                self.check_corrupt_alarm_was_active(&context);
-            }
+        let is_valid = self.passes(Kind::EtcdReplied { context: &context, reply: &reply });
+        if let Err(Failure::Refused(Reason::NoUser | Reason::InvalidToken, _)) = reply {
+            self.renew_token(client);
         }
-        let is_denied = reply.as_ref().is_err_and(Failure::is_denial);
-        // In a run with users, every client except the administrator is a tenant. Only a tenant may be denied.
-        let rights_verdict = match self.is_tenant(client) {
-            true => self.check_etcd_rights(&context, reply.as_ref().err()),
-            false if is_denied => Err("the call is denied".into()),
-            false => Ok(()),
-        };
-        if let Err(why) = rights_verdict {
-            self.report_violation(
-                Oracle::Rights,
-                format!("c{client} calls {} at {}: {why}", context.path, context.node),
-            );
-        }
-        let header_verdict = reply.as_ref().map_or(Ok(()), |bytes| self.check_header(&context, bytes));
-        if let Err(why) = header_verdict.and_then(|()| check(self, &context, reply)) {
-            self.report_violation(oracle, format!("c{client} calls {} at {}: {why}", context.path, context.node));
-        }
+        on_reply(self, &context, reply, is_valid);
     }
 
     /// Ends a call. A JSON call closes its connection. An unfinished gRPC call is cancelled just by being dropped.
@@ -439,27 +354,6 @@ impl World {
         if let Transport::Json { connection } = call.transport {
             self.close_etcd_connection(connection, true);
         }
-    }
-
-    fn check_header(&self, context: &Context, reply: &Bytes) -> Verdict {
-        // Every etcd reply has its header in field 1. `AuthDisableResponse` has only that field, so it can decode the
-        // header of any reply.
-        let header = AuthDisableResponse::decode(reply.clone()).ok().and_then(|reply| reply.header);
-        let Some(header) = header.filter(|_| !context.path.starts_with("/grpc.health")) else { return Ok(()) };
-        ensure!(header.member_id == u64::from(context.node.0) + 1, "the header names the member {}", header.member_id);
-        let executed = self.executed_revision();
-        ensure!(
-            header.revision <= executed,
-            "the header has revision {}, but the highest executed revision is {executed}",
-            header.revision
-        );
-        Ok(())
-    }
-
-    /// Whether the member that serves the call knew a leader throughout the call. While a member knows no leader, some
-    /// methods read that member's local state.
-    pub(super) fn had_leader(&self, context: &Context) -> bool {
-        self.etcd.leaderless_at.get(&context.node).is_none_or(|at| *at < context.began_at)
     }
 
     /// Whether the operation at this position of the history is a pending etcd call of the client.
@@ -488,7 +382,7 @@ impl World {
     /// Forgets the calls, watches and leases of a client whose process has died.
     pub(in crate::world) fn restart_etcd_client(&mut self, client: u8) {
         let Some(state) = self.etcd.clients.get_mut(usize::from(client)) else { return };
-        (state.watches, state.holder) = Default::default();
+        (state.resume_at, state.holder) = Default::default();
         mem::take(&mut state.calls).into_iter().for_each(|call| self.drop_call(call));
     }
 }

@@ -91,10 +91,7 @@ impl World {
         }
         let (incarnation, now, member) = (process.incarnation, self.local_time(id), self.member_status(id));
         let has_leader = member.status.leader.is_some();
-        if !has_leader {
-            self.etcd.leaderless_at.insert(id, self.now());
-        }
-        self.etcd.compacted = self.etcd.compacted.max(member.oldest_revision.0.cast_signed());
+        self.emit(Kind::GatewayTurned { id, has_leader, oldest: member.oldest_revision });
         let (gateway, mut inputs) = (self.gateway(id), Vec::new());
         gateway.turn(now, member);
         // The gateway passes only one kind of HTTP request to its driver: the health service's readiness check.

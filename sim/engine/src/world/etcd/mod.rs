@@ -5,20 +5,15 @@
 //! operations go into the same history as those of native clients. All other calls of an etcd client write only keys
 //! under `etcd/`, unless the scenario has `shared_keys`.
 //!
-//! Each reply names a revision, and the simulator records the store at every revision. So a reply can be checked as
-//! soon as it arrives: its contents must match a naive model of etcd at that revision. Unless the call allows a stale
-//! reply, the revision must be at least the one that was current when the call began.
-//!
 //! | file | contents |
 //! | --- | --- |
 //! | [`gateways`] | the driver of a member's gateway |
 //! | [`connections`] | byte streams on the simulated links |
-//! | [`calls`], [`json`] | the driver of a client: calls, timeouts, and the checks of all replies |
-//! | [`model`] | the store at every revision, and the meaning of etcd's requests |
+//! | [`calls`], [`json`] | the driver of a client: calls and timeouts |
 //! | [`unusual`] | invalid requests, and valid ones with unusual field values |
-//! | [`tokens`] | logins, and the checks of rights |
+//! | [`tokens`] | logins |
 //! | [`operations`] | workload operations, sent as etcd calls |
-//! | [`kv`], [`watches`], [`leases`], [`maintenance`], [`alarms`] | random calls to each service, and their checks |
+//! | [`kv`], [`watches`], [`leases`], [`maintenance`], [`alarms`] | random calls to each service |
 
 mod alarms;
 mod calls;
@@ -28,9 +23,7 @@ mod json;
 mod kv;
 mod leases;
 mod maintenance;
-mod model;
 mod operations;
-mod reason;
 mod tokens;
 mod unusual;
 mod watches;
@@ -52,20 +45,12 @@ pub(super) fn is_etcd_key(key: &[u8]) -> bool {
     key.starts_with(b"etcd/")
 }
 
-/// The gateways, the etcd clients, and the simulator's knowledge about them.
+/// The gateways, the etcd clients, and their connections.
 #[derive(Default)]
 pub(super) struct Etcd {
     gateways: BTreeMap<NodeId, gateways::SimGateway>,
     connections: Vec<connections::Connection>,
     clients: Vec<calls::EtcdClient>,
-    revisions: model::Revisions,
-    /// The highest compaction revision that any gateway has seen at its member.
-    compacted: i64,
-    /// For each gateway: when it last saw that its member had no leader.
-    leaderless_at: BTreeMap<NodeId, Time>,
-    leases: BTreeMap<i64, leases::Lease>,
-    /// The first hash that was reported for each revision.
-    hashes: BTreeMap<i64, u32>,
 }
 
 /// A scheduled event of a gateway, an etcd client, or a connection between them.
@@ -215,7 +200,7 @@ impl World {
     /// only if its member can reach the leader.
     pub(super) fn unfinished_etcd_work(&self) -> Option<String> {
         let unfinished = self.etcd.clients.iter().enumerate().find_map(|(id, client)| {
-            if client.watches.is_lagging(&self.etcd.revisions, self.executed_revision()) {
+            if self.oracles.etcd.is_lagging(id as u8, self.executed_revision()) {
                 Some(format!("c{id} still waits for a response on its etcd watch stream"))
             } else {
                 client.waiting_call().map(|path| format!("c{id} still waits in {path}"))
@@ -229,11 +214,6 @@ impl World {
         self.oracles.model.model.state().revision.0.cast_signed()
     }
 
-    /// Whether the scenario lowers the gateways' limit on reply length. No simulated reply reaches the default limit.
-    fn limits_etcd_replies(&self) -> bool {
-        self.scenario.cluster.gateway_limits.reply_bytes_max < iosdb_gateway::Limits::default().reply_bytes_max
-    }
-
     fn etcd_client(&mut self, client: u8) -> &mut calls::EtcdClient {
         &mut self.etcd.clients[usize::from(client)]
     }
@@ -244,25 +224,3 @@ impl Random {
         self.below(count) == 0
     }
 }
-
-/// Returns an error with a formatted message unless the condition holds.
-macro_rules! ensure {
-    ($condition:expr, $($text:tt)*) => {{
-        let holds: bool = $condition;
-        if !holds {
-            return Err(format!($($text)*));
-        }
-    }};
-}
-use ensure;
-
-/// Unwraps the reply of a call. If the call failed, the enclosing function returns the verdict of `Failure::check`.
-macro_rules! or_check_failure {
-    ($reply:expr) => {
-        match $reply {
-            Ok(reply) => reply,
-            Err(failure) => return failure.check(),
-        }
-    };
-}
-use or_check_failure;

@@ -2,11 +2,11 @@
 //! recorded in the same history.
 
 use super::{
-    calls::{Failure, Method, Timeout},
+    calls::{Method, Timeout},
     kv::equals,
 };
 use crate::{
-    oracles::Kind,
+    oracles::{Kind, etcd::Failure},
     outcome::Counter,
     world::{
         World,

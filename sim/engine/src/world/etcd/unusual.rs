@@ -4,11 +4,12 @@
 //! At most one part of a request is changed, so the expected error does not depend on the order in which the gateway
 //! validates the parts.
 
-use super::{
-    calls::{Context, Failure, Method, Verdict},
-    reason::Reason,
+use super::calls::Method;
+use crate::{
+    oracles::etcd::{Question, Reason},
+    subject::Random,
+    world::World,
 };
-use crate::{subject::Random, world::World};
 use bytes::Bytes;
 use iosdb_gateway::messages::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, MemberAddRequest, RangeRequest, RequestOp, TxnRequest,
@@ -97,23 +98,17 @@ fn mutate_transaction(transaction: &mut TxnRequest, random: &mut Random) -> Reje
     Some(Reason::DuplicateKey)
 }
 
-/// Checks that an invalid request fails with the expected error, or with a generic error that any call may get.
-pub(super) fn check_rejected<R>(reason: Reason, reply: Result<R, Failure>) -> Verdict {
-    match reply {
-        Ok(_) => Err(format!("an invalid request succeeds instead of failing with {reason:?}")),
-        Err(failure) if failure.is(reason) => Ok(()),
-        Err(failure) => failure.check(),
-    }
-}
-
 impl World {
     /// Sends an invalid request to a service other than `KV`.
     pub(super) fn call_invalid(&mut self, client: u8, random: &mut Random) {
-        let check =
-            |reason| move |_: &mut World, _: &Context, reply: Result<(), Failure>| check_rejected(reason, reply);
         if random.one_in(4) {
             let (method, ttl) = (Method::unary("/etcdserverpb.Lease/LeaseGrant"), 9_000_000_001);
-            return self.call(client, method, &[LeaseGrantRequest { ttl, id: 0 }], check(Reason::TtlTooLarge));
+            return self.call::<()>(
+                client,
+                method,
+                &[LeaseGrantRequest { ttl, id: 0 }],
+                Question::Invalid(Reason::TtlTooLarge),
+            );
         }
         let (url, reason) = *random.pick(&[
             ("host:1", Reason::InvalidUrls),
@@ -122,6 +117,11 @@ impl World {
             ("http://999.1.1.1:1", Reason::InvalidIp),
         ]);
         let request = MemberAddRequest { peer_ur_ls: vec![url.to_owned()], is_learner: false };
-        self.call(client, Method::unary("/etcdserverpb.Cluster/MemberAdd"), &[request], check(reason));
+        self.call::<()>(
+            client,
+            Method::unary("/etcdserverpb.Cluster/MemberAdd"),
+            &[request],
+            Question::Invalid(reason),
+        );
     }
 }

@@ -3,7 +3,7 @@
 //! The texts are not taken from the gateway, so that a run fails if the gateway changes one that clients rely on.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Reason {
+pub enum Reason {
     NoLeader,
     TooManyRequests,
     Learner,

@@ -1,7 +1,6 @@
 //! A naive model of etcd's key-value API. It works on the simulator's own list of all changes of the store, so it
 //! can read at any revision. It follows etcd's specification, and shares no code with the gateway or the store.
 
-use crate::world::World;
 use bytes::Bytes;
 use iosdb_gateway::messages::{
     etcdserverpb::{
@@ -19,7 +18,7 @@ use std::{cmp::Ordering, collections::BTreeMap};
 
 /// Every change of the store, in etcd's form.
 #[derive(Default)]
-pub(super) struct Revisions {
+pub struct Revisions {
     /// In the order of execution, each with the previous entry of its key.
     events: Vec<Event>,
     /// For each key, the positions of its events in `events`.
@@ -27,12 +26,12 @@ pub(super) struct Revisions {
 }
 
 /// The entry that an event writes. For a deletion, the entry has only the key and the revision.
-pub(super) fn entry_of(event: &Event) -> &KeyValue {
+pub fn entry_of(event: &Event) -> &KeyValue {
     event.kv.as_ref().expect("an event has an entry")
 }
 
 /// Whether `key` is in the etcd key range from `first` to `end` (etcd's `range_end`).
-pub(super) fn contains(first: &[u8], end: &[u8], key: &[u8]) -> bool {
+pub fn contains(first: &[u8], end: &[u8], key: &[u8]) -> bool {
     match end {
         b"" => key == first,
         b"\0" => key >= first,
@@ -40,16 +39,8 @@ pub(super) fn contains(first: &[u8], end: &[u8], key: &[u8]) -> bool {
     }
 }
 
-impl World {
-    pub(in crate::world) fn record_etcd_event(&mut self, event: &iosdb_store::Event<'_>) {
-        if !self.etcd.clients.is_empty() {
-            self.etcd.revisions.record(event);
-        }
-    }
-}
-
 impl Revisions {
-    fn record(&mut self, event: &iosdb_store::Event<'_>) {
+    pub fn record(&mut self, event: &iosdb_store::Event<'_>) {
         let convert = |Pair { key, value, metadata }: Pair<'_>| KeyValue {
             key: Bytes::copy_from_slice(key),
             value: Bytes::copy_from_slice(value),
@@ -84,7 +75,7 @@ impl Revisions {
 }
 
 /// The execution of one request, starting from the store's state at a given revision.
-pub(super) struct Execution<'a> {
+pub struct Execution<'a> {
     revisions: &'a Revisions,
     /// The revision before the request.
     base: i64,

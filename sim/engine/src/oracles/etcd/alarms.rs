@@ -1,0 +1,73 @@
+//! The replies of the method `Maintenance/Alarm`. The oracle `model` checks which writes are
+//! refused while an alarm is active.
+//!
+//! Each activation uses a member id that was never used before, so such an alarm never becomes active again after its
+//! deactivation. Random requests clear these alarms too, and raise a few of their own again and again.
+
+use super::{Context, EtcdCheck, Reply, Verdict, brief, ensure, or_check_failure, revision_of};
+use crate::{oracles::Event, store_model::ALARM_MEMBERS};
+use iosdb_core::message::{Alarm, AlarmKind};
+use iosdb_gateway::messages::etcdserverpb::{AlarmMember, AlarmResponse, AlarmType, alarm_request::AlarmAction};
+
+pub fn message_of(Alarm { member, kind }: Alarm) -> AlarmMember {
+    let kind = match kind {
+        AlarmKind::NoSpace => AlarmType::Nospace,
+        AlarmKind::Corrupt => AlarmType::Corrupt,
+    };
+    AlarmMember { member_id: member, alarm: kind.into() }
+}
+
+/// A call is refused only for an alarm that was active during the call, even if its member lags.
+pub fn check_corrupt_alarm_was_active(event: &Event<'_>, context: &Context) -> Verdict {
+    let states = event.model().states_during((context.executed_index, event.model().last_index()));
+    let was_active = states.flat_map(|state| &state.alarms).any(|alarm| alarm.kind == AlarmKind::Corrupt);
+    ensure!(was_active, "refused for an alarm that was cleared before");
+    Ok(())
+}
+
+impl EtcdCheck {
+    /// Whether the alarm was active, for each state since the call began.
+    fn alarm_during(&self, event: &Event<'_>, context: &Context, alarm: Alarm) -> Vec<bool> {
+        let states = event.model().states_during((context.executed_index, event.model().last_index()));
+        states.map(|state| state.alarms.contains(&alarm)).collect()
+    }
+
+    pub(super) fn check_alarm_change(
+        &mut self,
+        event: &Event<'_>,
+        context: &Context,
+        alarm: Alarm,
+        action: AlarmAction,
+        reply: Reply<AlarmResponse>,
+    ) -> Verdict {
+        let AlarmResponse { alarms, .. } = or_check_failure!(reply);
+        let is_active = event.model().model.state().alarms.contains(&alarm);
+        if action == AlarmAction::Deactivate {
+            ensure!(!is_active || alarm.member < ALARM_MEMBERS, "{alarm:?} is active after its deactivation");
+        } else {
+            ensure!(self.alarm_during(event, context, alarm).contains(&true), "{alarm:?} is not active");
+            ensure!(alarms == [message_of(alarm)], "the activation of {alarm:?} returns {}", brief(&alarms));
+        }
+        Ok(())
+    }
+
+    /// The member executes a write before it answers, which brings its state up to date. So the list
+    /// must contain each alarm that is active throughout the call. The exception is a member with a full disk: it
+    /// skips that write, and reports `NOSPACE` for itself.
+    pub(super) fn check_alarm_list(
+        &mut self,
+        event: &Event<'_>,
+        context: &Context,
+        reply: Reply<AlarmResponse>,
+    ) -> Verdict {
+        let mut states = event.model().states_during((context.executed_index, context.executed_index));
+        let active_before = &states.next().expect("there is an initial state").alarms;
+        let AlarmResponse { header, alarms } = or_check_failure!(reply);
+        let is_listed = |alarm: &Alarm| alarms.contains(&message_of(*alarm));
+        let may_be_full = is_listed(&Alarm { member: u64::from(context.node.0) + 1, kind: AlarmKind::NoSpace });
+        let is_complete =
+            active_before.iter().all(|it| is_listed(it) || self.alarm_during(event, context, *it).contains(&false));
+        ensure!(is_complete || may_be_full, "an active alarm is missing from {}", brief(&alarms));
+        revision_of(header).map(drop)
+    }
+}

@@ -1,0 +1,163 @@
+//! An etcd call as the oracle sees it.
+
+use super::{Reason, ensure};
+use crate::oracle::Oracle;
+use bytes::Bytes;
+use iosdb_core::{Index, NodeId, Time, message::Alarm};
+use iosdb_gateway::{
+    Code,
+    client::CallError,
+    messages::{
+        etcdserverpb::{ResponseHeader, alarm_request::AlarmAction, request_op::Request},
+        v3electionpb::LeaderKey,
+    },
+};
+use prost::Message;
+use std::fmt::Debug;
+
+pub type Reply<R> = Result<R, Failure>;
+
+/// What a call asks for, as far as the check of its replies depends on that. Numbers are revisions or lease ids.
+#[derive(Clone)]
+pub enum Question {
+    Kv(Request),
+    RangeStream(Request),
+    Compact(i64),
+    /// The requested id, or 0.
+    Grant(i64),
+    KeepAlive(Vec<i64>),
+    Revoke(i64),
+    TimeToLive(i64),
+    ListLeases,
+    Lock(i64),
+    Campaign(i64),
+    Release(LeaderKey),
+    Proclaim(LeaderKey, Bytes),
+    Leader,
+    Observe,
+    ChangeAlarm(Alarm, AlarmAction),
+    ListAlarms,
+    Login {
+        is_wrong: bool,
+    },
+    ListMembers {
+        linearizable: bool,
+    },
+    Promote(NodeId),
+    Remove(NodeId),
+    Status,
+    Snapshot,
+    Hash,
+    HashKv(i64),
+    Watch,
+    MoveLeader,
+    /// The call must fail for this reason.
+    Invalid(Reason),
+    /// Only the header of the reply is checked.
+    Other,
+}
+
+/// The result of a check: the text of the violation, if there is one.
+pub type Verdict = Result<(), String>;
+
+/// Why a call has no reply.
+#[derive(Clone, Debug)]
+pub enum Failure {
+    /// The cluster cannot serve the call now, or denies the caller. The call was not executed.
+    Refused(Reason, String),
+    /// The call has timed out or lost its connection, or its stream has ended.
+    Unknown(Reason, String),
+    /// An error specific to the request. The error is a violation unless the call's check can explain it.
+    Error(Reason, String),
+}
+
+impl Failure {
+    pub fn of(CallError { code, text }: CallError) -> Self {
+        match Reason::of(&text) {
+            reason if reason.is_refusal() => Self::Refused(reason, text),
+            reason if code == Code::Unavailable => Self::Unknown(reason, text),
+            reason => Self::Error(reason, text),
+        }
+    }
+
+    pub fn call_ended() -> Self {
+        Self::Unknown(Reason::CallEnded, "the call has ended".into())
+    }
+
+    pub fn is_denial(&self) -> bool {
+        matches!(self, Self::Refused(reason, _) if reason.is_denial())
+    }
+
+    /// Accepts `Refused` and `Unknown`, which can happen to any call.
+    pub fn check(&self) -> Verdict {
+        match self {
+            Self::Error(_, text) => Err(format!("the error {text:?} has no cause")),
+            Self::Refused(..) | Self::Unknown(..) => Ok(()),
+        }
+    }
+
+    /// Whether this is an `Error` with this reason.
+    pub fn is(&self, reason: Reason) -> bool {
+        matches!(self, Self::Error(actual, _) if *actual == reason)
+    }
+}
+
+/// A call, and the state of the cluster at its start.
+#[derive(Clone, Copy)]
+pub struct Context {
+    pub client: u8,
+    /// Unique among the calls of the client.
+    pub id: u32,
+    /// The oracle that a wrong reply violates.
+    pub oracle: Oracle,
+    /// Whether the client has restricted rights.
+    pub is_tenant: bool,
+    pub node: NodeId,
+    pub path: &'static str,
+    pub began_at: Time,
+    /// The highest revision that any member had executed. A linearizable reply cannot be older.
+    pub executed: i64,
+    /// The highest index that any member had executed.
+    pub executed_index: Index,
+    /// The store was compacted at least up to this revision.
+    pub compacted: i64,
+    /// The member `node` had applied at least this index.
+    pub applied: Index,
+    /// The log index at which the call's token was issued.
+    pub token: Option<Index>,
+    /// The call's number in the trace. `None` if the call is a workload operation, because the trace then uses the
+    /// operation's number.
+    pub number: Option<u32>,
+}
+
+impl Context {
+    /// Checks that a reply's revision is at least the highest one that was executed before the call began.
+    pub fn check_fresh(&self, revision: i64) -> Verdict {
+        ensure!(revision >= self.executed, "revision {revision} is stale: {} was executed before", self.executed);
+        Ok(())
+    }
+}
+
+/// Formats a message without spaces. Omits `cluster_id`, `raft_term`, and fields that have their default value.
+pub fn brief(message: &dyn Debug) -> String {
+    let text = format!("{message:?}").replace(' ', "").replace("b\"", "\"");
+    let mut brief = String::new();
+    for part in text.split_inclusive([',', '{', '}']) {
+        let field = part.trim_end_matches([',', '}']);
+        let is_default = [":0", ":false", ":\"\"", ":None", ":[]"].iter().any(|default| field.ends_with(default));
+        if !is_default && !["cluster_id:", "raft_term:"].iter().any(|name| field.starts_with(name)) {
+            brief.push_str(part);
+        } else if part.ends_with('}') {
+            brief.push('}');
+        }
+    }
+    brief.replace(",}", "}")
+}
+
+pub fn revision_of(header: Option<ResponseHeader>) -> Result<i64, String> {
+    header.map(|header| header.revision).ok_or_else(|| "the reply has no header".to_owned())
+}
+
+pub fn decode<R: Message + Default>(reply: &Reply<Bytes>) -> Reply<R> {
+    R::decode(reply.clone()?).map_err(|error| Failure::Error(Reason::Other, error.to_string()))
+}

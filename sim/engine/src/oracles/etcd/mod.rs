@@ -1,0 +1,294 @@
+//! The oracle `etcd`, and the parts of `watch`, `lock` and `rights` that concern etcd's clients.
+//!
+//! Each reply names a revision, and the simulator records the store at every revision. So a reply can be checked as
+//! soon as it arrives: its contents must match a naive model of etcd at that revision. Unless the call allows a stale
+//! reply, the revision must be at least the one that was current when the call began.
+
+pub mod alarms;
+mod call;
+pub mod kv;
+pub mod leases;
+mod maintenance;
+pub mod model;
+mod reason;
+pub mod tokens;
+pub mod watches;
+
+pub use call::{Context, Failure, Question, Reply, brief, decode, revision_of};
+pub use reason::Reason;
+
+use super::{Event, Kind};
+use crate::{
+    coverage::sometimes,
+    oracle::{Oracle, Violation},
+    scenario::Scenario,
+};
+use bytes::Bytes;
+use call::Verdict;
+use iosdb_core::{NodeId, Note, Time};
+use iosdb_gateway::messages::{etcdserverpb::AuthDisableResponse, mvccpb::KeyValue};
+use prost::Message;
+use std::collections::BTreeMap;
+
+#[derive(Default)]
+pub struct EtcdCheck {
+    revisions: model::Revisions,
+    /// The highest compaction revision that any gateway has seen at its member.
+    pub compacted: i64,
+    /// For each gateway: when it last saw that its member had no leader.
+    leaderless_at: BTreeMap<NodeId, Time>,
+    pub leases: BTreeMap<i64, leases::Lease>,
+    /// The first hash that was reported for each revision.
+    hashes: BTreeMap<i64, u32>,
+    /// The watch stream of each client.
+    pub streams: Vec<watches::Watches>,
+    /// By client and [`Context::id`].
+    calls: BTreeMap<(u8, u32), Call>,
+    /// Whether any member has installed a snapshot.
+    has_installed: bool,
+}
+
+/// A call, and what its stream has delivered so far.
+struct Call {
+    question: Question,
+    replies: usize,
+    /// The entries of a range's chunks. `None` after the last chunk.
+    pairs: Option<Vec<KeyValue>>,
+    /// The create and modification revisions of the leader that was observed last.
+    last_modified: (i64, i64),
+    /// Of a snapshot.
+    remaining_bytes: Option<u64>,
+}
+
+impl EtcdCheck {
+    pub fn new(scenario: &Scenario) -> Self {
+        Self { streams: (0..scenario.cluster.clients).map(|_| Default::default()).collect(), ..Self::default() }
+    }
+
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        match event.kind {
+            _ if event.scenario.workload.etcd.clients == 0 => {}
+            Kind::Changed(change) => self.revisions.record(change),
+            Kind::Note { note: Note::Installed { .. }, .. } => self.has_installed = true,
+            Kind::ClientRestarted(client) => self.streams[usize::from(client)] = Default::default(),
+            Kind::GatewayTurned { id, has_leader, oldest } => {
+                if !has_leader {
+                    self.leaderless_at.insert(id, event.now);
+                }
+                self.compacted = self.compacted.max(oldest.0.cast_signed());
+            }
+            Kind::EtcdWatchRequested { client, request } => {
+                let (request, requested) = (request.clone(), (event.now, executed_revision(event)));
+                let watch = watches::Watch { request, id: None, requested, is_canceled: false };
+                self.streams[usize::from(client)].watches.push(watch);
+            }
+            Kind::EtcdWatchCancelled { client, id } => {
+                let watches = &mut self.streams[usize::from(client)].watches;
+                watches.iter_mut().for_each(|watch| watch.is_canceled |= watch.id == Some(id));
+            }
+            Kind::EtcdCalled { context, question } => self.on_call(context, question.clone()),
+            Kind::EtcdReplied { context: context @ Context { client, path, node, .. }, reply } => {
+                if let Err((oracle, why)) = self.check_reply(event, context, reply) {
+                    return event.violation(oracle, format!("c{client} calls {path} at {node}: {why}"));
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Whether the client still waits for a response on its watch stream, if the store is at the revision `last`.
+    pub fn is_lagging(&self, client: u8, last: i64) -> bool {
+        self.streams[usize::from(client)].is_lagging(&self.revisions, last)
+    }
+
+    fn on_call(&mut self, context: &Context, question: Question) {
+        match &question {
+            Question::Revoke(id) => self.lease(*id).is_revocation_sent = true,
+            Question::Release(leader) => self.lease(leader.lease).held_key = None,
+            _ => {}
+        }
+        let call = Call { question, replies: 0, pairs: Some(Vec::new()), last_modified: (0, 0), remaining_bytes: None };
+        self.calls.insert((context.client, context.id), call);
+    }
+
+    fn check_reply(
+        &mut self,
+        event: &Event<'_>,
+        context: &Context,
+        reply: &Reply<Bytes>,
+    ) -> Result<(), (Oracle, String)> {
+        if matches!(reply, Ok(_) | Err(Failure::Error(..))) {
+            event.count(context.oracle);
+        }
+        if let Err(Failure::Refused(reason, _)) = *reply {
+            let has_only_quota = event.scenario.may_refuse_puts() && !event.scenario.workload.alarms;
+            sometimes!(event.tally(), EtcdAboveQuota, has_only_quota && reason == Reason::NoSpace);
+            sometimes!(event.tally(), EtcdCorruptAlarm, reason == Reason::Corrupt);
+            if reason == Reason::Corrupt {
+                alarms::check_corrupt_alarm_was_active(event, context).map_err(|why| (Oracle::Model, why))?;
+            }
+        }
+        if context.is_tenant {
+            self.check_etcd_rights(event, context, reply.as_ref().err()).map_err(|why| (Oracle::Rights, why))?;
+        } else if reply.as_ref().is_err_and(Failure::is_denial) {
+            return Err((Oracle::Rights, "the call is denied".into()));
+        }
+        let key = (context.client, context.id);
+        let mut call = self.calls.remove(&key).expect("a reply belongs to a call");
+        let header = reply.as_ref().map_or(Ok(()), |bytes| self.check_header(event, context, bytes));
+        let verdict = header.and_then(|()| self.check_content(event, context, &mut call, reply));
+        self.calls.insert(key, Call { replies: call.replies + 1, ..call });
+        verdict.map_err(|why| (context.oracle, why))
+    }
+
+    fn check_content(
+        &mut self,
+        event: &Event<'_>,
+        context: &Context,
+        call: &mut Call,
+        reply: &Reply<Bytes>,
+    ) -> Verdict {
+        match &call.question {
+            Question::Kv(request) => self.check_kv(event, context, request, reply),
+            Question::RangeStream(request) => self.check_chunk(event, context, request, &mut call.pairs, decode(reply)),
+            Question::Compact(revision) => self.check_compaction(context, *revision, decode(reply)),
+            Question::Grant(id) => self.check_grant(event, context, *id, decode(reply)),
+            Question::KeepAlive(ids) => {
+                self.check_keep_alive(event, context, ids.get(call.replies).copied(), decode(reply))
+            }
+            Question::Revoke(id) => self.check_revocation(event, context, *id, decode(reply)),
+            Question::TimeToLive(id) => self.check_time_to_live(event, context, *id, decode(reply)),
+            Question::ListLeases => self.check_lease_list(event, context, decode(reply)),
+            Question::Lock(lease) => self.check_lock(event, context, *lease, decode(reply)),
+            Question::Campaign(lease) => self.check_campaign(event, context, *lease, decode(reply)),
+            Question::Release(leader) => self.check_release(event, context, leader, decode(reply)),
+            Question::Proclaim(leader, value) => self.check_proclamation(event, leader, value, decode(reply)),
+            Question::Leader => self.check_leader_reply(event, context, decode(reply)),
+            Question::Observe => self.check_observed(event, context, &mut call.last_modified, decode(reply)),
+            Question::ChangeAlarm(alarm, action) => {
+                self.check_alarm_change(event, context, *alarm, *action, decode(reply))
+            }
+            Question::ListAlarms => self.check_alarm_list(event, context, decode(reply)),
+            Question::Login { is_wrong } => self.check_login(*is_wrong, decode(reply)),
+            Question::ListMembers { linearizable } => {
+                self.check_member_list(event, context, *linearizable, decode(reply))
+            }
+            Question::Promote(node) => self.check_promotion(event, *node, decode(reply)),
+            Question::Remove(node) => self.check_removal(event, *node, decode(reply)),
+            Question::Status => self.check_status(event, decode(reply)),
+            Question::Snapshot => self.check_snapshot(context, &mut call.remaining_bytes, decode(reply)),
+            Question::Hash => self.check_latest_hash(decode(reply)),
+            Question::HashKv(revision) => self.check_hash_kv(*revision, decode(reply)),
+            Question::Watch => match decode(reply) {
+                Ok(response) => self.check_watch_response(event, context, response),
+                Err(failure) => self.end_watch_stream(event, context.client, &failure),
+            },
+            // A transfer may be refused with many different messages. The ghost checks the transfer itself.
+            Question::MoveLeader => Ok(()),
+            Question::Invalid(reason) => check_rejected(*reason, decode(reply)),
+            Question::Other => decode(reply).or_else(|failure| failure.check()),
+        }
+    }
+
+    fn check_header(&self, event: &Event<'_>, context: &Context, reply: &Bytes) -> Verdict {
+        // Every etcd reply has its header in field 1. `AuthDisableResponse` has only that field, so it can decode the
+        // header of any reply.
+        let header = AuthDisableResponse::decode(reply.clone()).ok().and_then(|reply| reply.header);
+        let Some(header) = header.filter(|_| !context.path.starts_with("/grpc.health")) else { return Ok(()) };
+        ensure!(header.member_id == u64::from(context.node.0) + 1, "the header names the member {}", header.member_id);
+        let executed = executed_revision(event);
+        ensure!(
+            header.revision <= executed,
+            "the header has revision {}, but the highest executed revision is {executed}",
+            header.revision
+        );
+        Ok(())
+    }
+
+    /// Whether the member that serves the call knew a leader throughout the call. While a member knows no leader, some
+    /// methods read that member's local state.
+    fn had_leader(&self, context: &Context) -> bool {
+        self.leaderless_at.get(&context.node).is_none_or(|at| *at < context.began_at)
+    }
+}
+
+/// Checks that an invalid request fails with the expected error, or with a generic error that any call may get.
+fn check_rejected(reason: Reason, reply: Reply<()>) -> Verdict {
+    match reply {
+        Ok(_) => Err(format!("an invalid request succeeds instead of failing with {reason:?}")),
+        Err(failure) if failure.is(reason) => Ok(()),
+        Err(failure) => failure.check(),
+    }
+}
+
+/// The highest revision that any member has executed. An empty store is at revision 1.
+fn executed_revision(event: &Event<'_>) -> i64 {
+    event.model().model.state().revision.0.cast_signed()
+}
+
+/// Whether the scenario lowers the gateways' limit on reply length. No simulated reply reaches the default limit.
+fn limits_replies(scenario: &Scenario) -> bool {
+    scenario.cluster.gateway_limits.reply_bytes_max < iosdb_gateway::Limits::default().reply_bytes_max
+}
+
+/// Returns an error with a formatted message unless the condition holds.
+macro_rules! ensure {
+    ($condition:expr, $($text:tt)*) => {{
+        let holds: bool = $condition;
+        if !holds {
+            return Err(format!($($text)*));
+        }
+    }};
+}
+use ensure;
+
+/// Unwraps the reply of a call. If the call failed, the enclosing function returns the verdict of `Failure::check`.
+macro_rules! or_check_failure {
+    ($reply:expr) => {
+        match $reply {
+            Ok(reply) => reply,
+            Err(failure) => return failure.check(),
+        }
+    };
+}
+use or_check_failure;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::oracles::fixture::{Fixture, violated};
+    use iosdb_core::Index;
+    use iosdb_gateway::messages::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, request_op::Request};
+
+    #[test]
+    fn a_range_must_be_fresh_and_agree_with_the_store() {
+        let mut fixture = Fixture::new("");
+        fixture.scenario.workload.etcd.clients = 1;
+        let context = &Context {
+            client: 0,
+            id: 1,
+            oracle: Oracle::Etcd,
+            is_tenant: false,
+            node: NodeId(0),
+            path: "/etcdserverpb.KV/Range",
+            began_at: Time::ZERO,
+            executed: 1,
+            executed_index: Index::ZERO,
+            compacted: 0,
+            applied: Index::ZERO,
+            token: None,
+            number: None,
+        };
+        let question = &Question::Kv(Request::RequestRange(RangeRequest { key: "k".into(), ..Default::default() }));
+        let wrong = Some(Oracle::Etcd);
+        for (revision, count, expected) in [(1, 0, None), (0, 0, wrong), (2, 0, wrong), (1, 1, wrong)] {
+            let mut oracle = EtcdCheck::new(&fixture.scenario);
+            oracle.observe(&fixture.event(Kind::EtcdCalled { context, question })).unwrap();
+            let header = Some(ResponseHeader { member_id: 1, revision, ..Default::default() });
+            let reply = &Ok(RangeResponse { header, count, ..Default::default() }.encode_to_vec().into());
+            assert_eq!(violated(oracle.observe(&fixture.event(Kind::EtcdReplied { context, reply }))), expected);
+        }
+    }
+}
