@@ -29,7 +29,7 @@ mod single_faults;
 mod spared_core;
 mod users;
 
-use crate::scenario::{Action, Cluster, Line, Liveness, Order, Reach, Scenario, Workload};
+use crate::scenario::{Action, Cluster, Liveness, Order, Reach, Scenario, Workload};
 use changes::changes;
 use cluster::{clocks, cluster, disk, links, workload};
 use contested_index::contested_index;
@@ -240,7 +240,6 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     }
     short_queues(draw, &kinds, &mut scenario);
     // These draws change the cluster settings, so they come before the dry run that `faults_at_points` makes.
-    scenario.cluster.restored = Draw::substream(seed, Substream::RestoredBackup).one_in(12);
     let upgrade_draw = &mut Draw::substream(seed, Substream::Upgrades);
     (scenario.cluster.upgrades, scenario.cluster.wall_clocks) = (upgrade_draw.one_in(8), !upgrade_draw.one_in(4));
     scenario.cluster.capacities = upgrade_draw.coin();
@@ -257,16 +256,8 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
         // The `order` directive delays messages for the whole run, so heartbeats alone would fill a tiny queue.
         scenario.network.queue = scenario.network.queue.max(4);
     }
-    skip_restore_if_faults_target_indexes(&mut scenario);
     plan_changes(seed, calm, &mut scenario);
     scenario
-}
-
-/// A cluster restored from a backup starts at a high log index, where faults at early indexes have no effect. So if the
-/// plan has such faults, the cluster does not start from a backup.
-fn skip_restore_if_faults_target_indexes(scenario: &mut Scenario) {
-    let targets_index = |line: &Line| matches!(&line.action, Action::Rot(rot) if rot.index.is_some());
-    scenario.cluster.restored &= !scenario.plan.iter().any(targets_index);
 }
 
 fn fault_kinds(draw: &mut Draw, calm: bool, has_lease: bool) -> FaultKinds {
@@ -390,7 +381,7 @@ pub(super) mod tests {
     use crate::{
         coverage::{CoverageCounts, Mark},
         outcome::Counter,
-        scenario::{Condition, NodeSelector, check},
+        scenario::{Condition, Line, NodeSelector, check},
     };
 
     /// Adds faults to a range of seeds, runs them, and checks how many runs reach each situation.
@@ -457,7 +448,13 @@ pub(super) mod tests {
             };
             // Limits are lowered after the dry run, so a run with lowered limits may miss the recorded points.
             let has_default_limits = scenario.cluster.options.limits == iosdb_core::Limits::DEFAULT;
-            has_default_limits && (1..=4).contains(&scenario.plan.len()) && scenario.plan.iter().all(at_point)
+            // So may a run to which operators were added.
+            let has_operators =
+                scenario.cluster.restored || scenario.workload.archive > Span::ZERO || scenario.workload.undo;
+            has_default_limits
+                && !has_operators
+                && (1..=4).contains(&scenario.plan.len())
+                && scenario.plan.iter().all(at_point)
         };
         let mut world = crate::world::World::default();
         let runs = (0..900).map(|seed| generate(Profile::Swarm, seed)).filter(has_few_points);
@@ -602,6 +599,7 @@ pub(super) mod tests {
         "claim=contender",
         "random_clients=",
         "undo=on",
+        "backup_keys=on",
         "archive_faults=on",
         "alarms=on",
         "quota_bytes=",

@@ -7,10 +7,10 @@ use super::{
     rare::has_long_timeouts,
 };
 use crate::scenario::{
-    Scenario,
-    faults::{AutoReplace, CloneMember, SetDate, Shift},
+    Action, Condition, Override, Scenario, Trigger,
+    faults::{AutoReplace, CloneMember, Rot, SetDate, Shift},
 };
-use iosdb_core::{NodeSet, Span};
+use iosdb_core::{Index, NodeSet, Span, backup::RESTORE_GAP};
 
 pub(super) fn add_operators(scenario: &mut Scenario) {
     let draw = &mut Draw::substream(scenario.seed, Substream::Operators);
@@ -28,6 +28,10 @@ pub(super) fn add_operators(scenario: &mut Scenario) {
         scenario.cluster.wall_clocks = true;
         scenario.workload.archive = Span::millis((scenario.run.0 / Span::millis(30).0).clamp(20, 150));
         scenario.workload.archive_faults = !draw.one_in(3);
+    }
+    let draw = &mut Draw::substream(scenario.seed, Substream::RestoredBackup);
+    if draw.one_in(6) {
+        start_from_backup(draw, scenario);
     }
 }
 
@@ -65,4 +69,22 @@ fn set_date(draw: &mut Draw, scenario: &mut Scenario) {
     let by = Shift { backward: draw.coin(), by: Span::secs(draw.log_uniform(1, 3600)) };
     let fault_duration = Some(Span(draw.log_uniform_nanos(scenario.run.0 / 16, scenario.run.0))).into();
     add(scenario, at, SetDate { by, nodes, fault_duration });
+}
+
+/// The log of a restored cluster begins at a high index, so the faults that name an index move with it.
+fn start_from_backup(draw: &mut Draw, scenario: &mut Scenario) {
+    (scenario.cluster.restored, scenario.workload.backup_keys) = (true, !draw.one_in(4));
+    for line in &mut scenario.plan {
+        if let Condition::Event(Trigger { index: Some(index), .. }) = &mut line.condition {
+            *index += RESTORE_GAP;
+        }
+        if let Action::Rot(Rot { index: Some(Index(index)), .. }) = &mut line.action {
+            *index += RESTORE_GAP;
+        }
+    }
+    for entry in &mut scenario.overrides {
+        if let Override::Message { index: Some(index), .. } = entry {
+            *index += RESTORE_GAP;
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! Decides at random whether the clients of a run authenticate as users.
 
-use super::{Draw, skip_restore_if_faults_target_indexes};
+use super::Draw;
 use crate::scenario::Scenario;
 use iosdb_core::Limits;
 
@@ -22,8 +22,6 @@ pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
         // all clients share one user, n sessions therefore need a limit of 2n - 1.
         *sessions = 2 * *sessions - 1;
     }
-    cluster.restored |= draw.one_in(4);
-    skip_restore_if_faults_target_indexes(scenario);
 }
 
 #[cfg(test)]

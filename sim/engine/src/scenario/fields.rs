@@ -356,6 +356,7 @@ record! { Workload {
     "undo" => undo;
     "archive" => archive;
     "archive_faults" => archive_faults;
+    "backup_keys" => backup_keys;
     "alarms" => alarms;
     "users" => users;
     "shared_keys" => shared_keys;

@@ -190,6 +190,8 @@ pub struct Workload {
     pub archive: Span,
     /// Whether that follower and its storage have faults of their own. It then also takes bases often.
     pub archive_faults: bool,
+    /// Whether the backup of a restored cluster has keys and leases, and comes from a cluster with an archive.
+    pub backup_keys: bool,
     /// Whether random requests and random etcd calls raise and clear alarms.
     pub alarms: bool,
     /// Whether the first client turns authentication on, and changes the rights of the others. If the cluster is
@@ -275,6 +277,7 @@ impl Default for Workload {
             undo: false,
             archive: Span::ZERO,
             archive_faults: false,
+            backup_keys: false,
             alarms: false,
             users: false,
             shared_keys: false,

@@ -256,13 +256,6 @@ impl StoreModel {
         (*revision, entries)
     }
 
-    /// Models a cluster restored from the backup of an empty store. Revisions and lease ids continue at `first`.
-    pub fn start_restored(&mut self, first: u64) {
-        self.state.revision = Revision(first);
-        self.state.oldest = Revision(first);
-        self.state.next_lease_id = Some(first);
-    }
-
     pub fn set_capacities(&mut self, capacities: BTreeMap<NodeId, Capacity>) {
         self.state.capacities = Rc::new(capacities);
     }

@@ -1,12 +1,13 @@
 //! What a backup or an archive must preserve of a state.
 
-use super::{Entries, State, StoreModel};
+use super::{Entries, Entry, State, StoreModel};
 use iosdb_core::{
-    Caller, Index, Revision, Time,
+    Caller, Index, LeaseId, Revision, Time,
     rights::Action,
     service::{ApplyContext, Service},
 };
 use iosdb_store::{Operation, OperationReply, Reply, Store, auth::AuthRequest, encode_list};
+use std::{collections::BTreeMap, rc::Rc};
 
 fn query(store: &Store, operation: Operation<'_>) -> Vec<u8> {
     let mut reply = Vec::new();
@@ -15,6 +16,24 @@ fn query(store: &Store, operation: Operation<'_>) -> Vec<u8> {
 }
 
 impl StoreModel {
+    /// Starts a restored cluster. Revisions and lease ids continue at `first`, and every lease gets a new id.
+    pub fn start_restored(&mut self, first: u64) {
+        let state = &mut self.state;
+        let new_ids: BTreeMap<_, _> = state.leases.keys().copied().zip((first..).map(LeaseId)).collect();
+        let renumber = |entry: &mut Rc<Entry>| {
+            let lease = &mut Rc::make_mut(entry).metadata.lease;
+            *lease = new_ids.get(lease).copied().unwrap_or(*lease);
+        };
+        Rc::make_mut(&mut state.entries.0).iter_mut().for_each(renumber);
+        self.changes.iter_mut().for_each(|change| renumber(&mut change.after));
+        state.leases = state.leases.iter().map(|(id, lease)| (new_ids[id], *lease)).collect();
+        (state.revision, state.oldest) = (Revision(first), Revision(first));
+        state.next_lease_id = Some(first + new_ids.len() as u64);
+        // An undo of the first revision looks at the one before.
+        self.copies.insert(Revision(first - 1), state.entries.clone());
+        (self.history, self.history_bytes) = Default::default();
+    }
+
     pub fn has_keys_of(&self, revision: Revision, store: &Store) -> bool {
         store.iter().eq(self.copy_at(revision).1.0.iter().map(|entry| entry.pair()))
     }

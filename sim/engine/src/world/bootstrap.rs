@@ -1,13 +1,28 @@
 //! Formats the members' disks, empty or with the state of a backup.
 
 use super::{World, users::SETUP};
-use crate::{choice::Stream, coverage::Mark, oracles::Kind, outcome::Counter, subject::AnyService};
+use crate::{
+    choice::Stream, coverage::Mark, oracles::Kind, outcome::Counter, store_model::random_key, subject::AnyService,
+};
+use bytes::Bytes;
 use iosdb_core::{
-    CallerRef, Configuration, DiskAction, DiskNonce, Index, NodeId, Time,
+    CallerRef, Configuration, DiskAction, DiskNonce, Index, LeaseId, NodeId, Revision, Span, Time,
     backup::{Origin, RESTORE_GAP, Restoration, RestoredLeases},
     journal,
     service::{ApplyContext, Machine, Service},
 };
+use iosdb_store::{Operation, archive::BackupRequest, encode_list};
+
+/// Gives the keys of random requests several versions, and leases that end during most runs.
+fn requests_before_backup() -> Vec<Bytes> {
+    const PUTS: u64 = 8;
+    let follow = Operation::Backup(BackupRequest::Follow);
+    let grants = [(1, 900), (2, 300)].map(|(id, ttl)| Operation::Grant { lease: LeaseId(id), ttl: Span::millis(ttl) });
+    let puts = (0..PUTS).map(|number| Operation::put_with_lease(random_key(number), b"1", LeaseId(number % 3)));
+    // A backup has no history.
+    let compact = Operation::Compact { revision: Revision(1 + PUTS) };
+    [follow].into_iter().chain(grants).chain(puts).chain([compact]).map(|it| encode_list(&[it]).into()).collect()
+}
 
 impl World {
     pub(super) fn format(&mut self, configuration: &Configuration) {
@@ -30,17 +45,18 @@ impl World {
         }
     }
 
-    /// Creates the backup that the cluster starts from: the state of an empty service, with users if the run has any.
+    /// Creates the backup that the cluster starts from, with users if the run has any, and perhaps with keys.
     /// Tells the ghost at which log index the restored cluster continues.
     fn initial_backup(&mut self, configuration: &Configuration) -> Machine<AnyService> {
-        let (mut service, setup) = (self.empty_service(), SETUP.map(|request| request.to_bytes()));
-        if self.scenario.workload.users {
-            let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
-            setup.iter().for_each(|request| service.apply(&at, request, &mut Vec::new()));
-        }
+        let (mut service, workload) = (self.empty_service(), &self.scenario.workload);
+        let mut setup =
+            if workload.backup_keys && self.subject.is_none() { requests_before_backup() } else { Vec::new() };
+        setup.extend(SETUP.iter().filter(|_| workload.users).map(|request| request.to_bytes()));
+        let at = ApplyContext { index: Index(1), position: 0, log_time: Time::ZERO, caller: CallerRef::default() };
+        setup.iter().for_each(|request| service.apply(&at, request, &mut Vec::new()));
         let state = self.state_of(service, configuration);
         let restored = state.clone().prepare_restore(RestoredLeases::Keep);
-        if self.scenario.workload.users {
+        if !setup.is_empty() {
             self.emit(Kind::Restored { index: restored.applied(), requests: &setup });
         }
         self.ghost().begin_from_backup(restored.applied(), restored.log_time(), restored.state_hash());
@@ -86,7 +102,7 @@ impl World {
             Some(state) => {
                 let restoration =
                     Restoration::new(id, configuration, state.clone(), RestoredLeases::Keep, random_word(1));
-                restoration.expect("the counters of an empty state cannot overflow").collect()
+                restoration.expect("the counters of a new state cannot overflow").collect()
             }
             None => {
                 let nonce = DiskNonce(u128::from(random_word(0)) << 64 | u128::from(random_word(1)));

@@ -73,8 +73,16 @@ fn is_history_key(key: &[u8]) -> bool {
 impl World {
     /// Records the changes of the model since the last call.
     pub(super) fn record_changes(&mut self) {
-        if let Some(first) = self.oracles.model.restored_revision {
-            self.change_log.next = self.change_log.next.max(first.next());
+        match self.oracles.model.restored_revision {
+            None if self.scenario.cluster.restored => return,
+            Some(first) if self.change_log.next <= first => {
+                self.change_log.next = first.next();
+                for change in self.oracles.model.model.changes_in(Revision(0), first).to_vec() {
+                    self.emit(Kind::Changed(&change.event()));
+                    self.change_log.left_out.add_key(0, change.before.is_some(), !change.deleted);
+                }
+            }
+            _ => {}
         }
         while self.change_log.next <= self.oracles.model.model.state().revision {
             let revision = self.change_log.next;
