@@ -61,7 +61,7 @@ fn etcd_clients(draw: &mut Draw, Scenario { cluster, workload, .. }: &mut Scenar
 
 fn random_clients(draw: &mut Draw, workload: &mut Workload) {
     if draw.one_in(3) {
-        (workload.random_clients, workload.undo) = (draw.range(1, 4) as u8, true);
+        workload.random_clients = draw.range(1, 4) as u8;
         workload.watches = workload.watches.max(draw.range(0, 2) as u8);
     }
 }

@@ -29,6 +29,7 @@ pub(super) fn add_operators(scenario: &mut Scenario) {
         scenario.workload.archive = Span::millis((scenario.run.0 / Span::millis(30).0).clamp(20, 150));
         scenario.workload.archive_faults = !draw.one_in(3);
     }
+    scenario.workload.undo = draw.coin();
     let draw = &mut Draw::substream(scenario.seed, Substream::RestoredBackup);
     if draw.one_in(6) {
         start_from_backup(draw, scenario);

@@ -184,7 +184,7 @@ pub struct Workload {
     pub bank_clients: u8,
     /// The number of clients that send random requests, drawn from all operations of the store.
     pub random_clients: u8,
-    /// Whether the random clients also undo changes and list locks.
+    /// Whether the first client and the random clients undo changes and list locks.
     pub undo: bool,
     /// If not zero, the first client keeps an archive. All intervals of its follower are derived from this one.
     pub archive: Span,

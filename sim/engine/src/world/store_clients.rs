@@ -29,6 +29,8 @@ const FIRST_ID: u64 = 1 << 60;
 /// The maximum number of requests per bank client.
 const BANK_REQUESTS_MAX: u64 = 40;
 const RANDOM_REQUESTS_MAX: u64 = 80;
+/// How often a client without other such requests may begin an undo.
+const UNDO_CHANCES_MAX: u64 = 40;
 
 pub fn is_bank_key(key: &[u8]) -> bool {
     key.starts_with(ACCOUNT_PREFIX) || key.starts_with(PAIR_PREFIX)
@@ -72,6 +74,8 @@ impl World {
             (RANDOM_REQUESTS_MAX, Span(self.scenario.run.0 / RANDOM_REQUESTS_MAX * 2))
         } else if client_id < self.scenario.workload.bank_clients {
             (BANK_REQUESTS_MAX, Span::millis(40))
+        } else if self.runs_undos(client_id) {
+            (UNDO_CHANCES_MAX, Span(self.scenario.run.0 / UNDO_CHANCES_MAX * 2))
         } else {
             return;
         };
@@ -96,8 +100,7 @@ impl World {
         let auth_request = if has_users { self.act_as_user(client_id, number) } else { None };
         let (request, read_mode) = if let Some(request) = auth_request {
             (request.into(), Some(ReadMode::Leader))
-        } else if self.scenario.workload.undo
-            && self.sends_random_requests(client_id)
+        } else if self.runs_undos(client_id)
             && let Some(request) = self.next_undo_request(client_id, number)
         {
             (request.into(), Some(ReadMode::Leader))

@@ -4,7 +4,7 @@ use super::World;
 use crate::{
     coverage::Mark,
     oracles::Kind,
-    store_model::{StoreModel, random_key},
+    store_model::{KeyGroup, StoreModel},
     subject::Random,
 };
 use bytes::Bytes;
@@ -63,15 +63,20 @@ impl Undo {
 }
 
 impl World {
+    pub(super) fn runs_undos(&self, client_id: u8) -> bool {
+        self.scenario.workload.undo && (client_id == 0 || self.sends_random_requests(client_id))
+    }
+
     /// Draws the client's request with this number: a step of an undo, a write that interferes with an undo, or a
     /// listing of leases. `None` if the client should send an ordinary random request.
     pub(super) fn next_undo_request(&mut self, client_id: u8, number: u64) -> Option<Bytes> {
         let mut random = Random::new(self.choose, client_id, !(number as u32));
+        let group = self.draw_key_group(KeyGroup::RANDOM, &mut random);
         let client = &mut self.clients[usize::from(client_id)].undo_client;
         if client.request_count == REQUESTS_MAX {
             return None;
         }
-        let keys = Keys::From(random_key(random.below(3)));
+        let keys = group.starting_at(group.keys[random.below(3) as usize]);
         if client.undo.is_none() && random.below(5) == 0 {
             client.undo = Undo::draw(&mut random, &self.oracles.model.model, keys);
         }
