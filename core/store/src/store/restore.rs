@@ -54,8 +54,10 @@ impl Store {
             let grant = self.stamps.set_grant(old, None);
             self.stamps.set_grant(lease, grant);
             for key in self.leases.remove(old).unwrap_or_default() {
-                let Entry { value, metadata, change, stamp, .. } =
-                    self.entries.get(key.as_slice()).expect("an attached key exists").clone();
+                let entry = self.entries.get(key.as_slice()).expect("an attached key exists");
+                // The new hash would vouch for a damaged entry.
+                self.check_use(key.as_slice(), entry, usize::MAX);
+                let Entry { value, metadata, change, stamp, .. } = entry.clone();
                 self.replace(
                     &key,
                     Entry::new(xxh3_64(key.as_slice()), value, Metadata { lease, ..metadata }, change, stamp),
