@@ -114,6 +114,10 @@ impl ArchiveCheck {
         let oldest_kept = archive.keep_for.map(|span| check.model.state().time() - span);
         let last_segment = catalog.segments.last().filter(|_| self.stored.is_some() && !self.may_have_gaps);
         let promised = self.stored.map(|(first, _)| first).max(oldest_kept)..last_segment.map(|it| it.end.time);
+        // A base may be ahead of the segments, but pruning leaves no base behind them.
+        if let Some(gap) = catalog.gaps().iter().find(|gap| last_segment.is_some_and(|last| gap.end <= last.end)) {
+            return Err(Inconsistency(format!("the archive has a gap from {gap}")));
+        }
         for _ in 0..RESTORED_MOMENTS {
             let time = random.pick(&states).time();
             let state = *states.iter().rfind(|state| state.time() <= time).expect("one state has this time");
