@@ -107,6 +107,8 @@ struct PendingRequest {
     connection: ConnectionId,
     key: RequestKey,
     kind: Option<RequestKind>,
+    /// True for commands, and for `AskOffer`: a member that cannot offer a session registers one.
+    may_use_log: bool,
     since: Time,
     /// The number of requests that were waiting in the whole cluster when this one arrived.
     requests_ahead: usize,
@@ -240,7 +242,9 @@ impl Availability {
         // asks about the progress of another request, and shares the key of that request.
         if !matches!(request.body, Body::Watch { .. } | Body::WatchCredit { .. } | Body::Inquire { .. }) {
             let (key, kind) = (request.key(), RequestKind::of(request));
-            let waiting = PendingRequest { connection, key, kind, since: now, requests_ahead: self.queue_length() };
+            let may_use_log = matches!((kind, &request.body), (Some(RequestKind::Command), _) | (_, Body::AskOffer));
+            let waiting =
+                PendingRequest { connection, key, kind, may_use_log, since: now, requests_ahead: self.queue_length() };
             self.members[usize::from(id.0)].waiting.push(waiting);
         }
     }
@@ -572,11 +576,9 @@ impl Availability {
                 activity.last_led_at = now;
             }
             let checked = activity.waiting.iter().filter(|pending| !may_stay_overloaded || pending.kind.is_none());
-            let since = |pending: &PendingRequest| match pending.kind {
-                Some(RequestKind::Command) => {
-                    activity.last_transfer_at.clamp(pending.since, pending.since + bulk_wait_max)
-                }
-                _ => pending.since,
+            let since = |pending: &PendingRequest| match pending.may_use_log {
+                true => activity.last_transfer_at.clamp(pending.since, pending.since + bulk_wait_max),
+                false => pending.since,
             };
             let Some(oldest) = checked.min_by_key(|pending| since(pending)) else { continue };
             let has_waited_longer_than = |bound| now.since(since(oldest)) > bound;
