@@ -27,12 +27,9 @@ pub fn endurance(args: &EnduranceArgs) -> (String, bool) {
 
 /// The resource usage of this process; only available on Linux.
 fn usage() -> Usage {
-    let read_field = |file: &str, position: usize| -> Option<u64> {
-        std::fs::read_to_string(file).ok()?.split_whitespace().nth(position)?.parse().ok()
+    let number_after = |file: &str, label: &str| -> Option<u64> {
+        std::fs::read_to_string(file).ok()?.split_once(label)?.1.split_whitespace().next()?.parse().ok()
     };
-    let resident_pages = read_field("/proc/self/statm", 1);
-    Usage { cpu_nanos: read_field("/proc/self/schedstat", 0), memory: resident_pages.map(|pages| pages * PAGE_BYTES) }
+    let peak_kib = number_after("/proc/self/status", "VmHWM:");
+    Usage { cpu_nanos: number_after("/proc/self/schedstat", ""), memory: peak_kib.map(|kib| kib << 10) }
 }
-
-/// The assumed size of a memory page, in bytes. `/proc/self/statm` reports memory in pages.
-const PAGE_BYTES: u64 = 4096;

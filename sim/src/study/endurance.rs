@@ -34,7 +34,7 @@ const MEMORY_SLACK: u64 = 16 << 20;
 pub struct Usage {
     /// Processor time in nanoseconds.
     pub cpu_nanos: Option<u64>,
-    /// Resident memory in bytes.
+    /// The peak of resident memory, in bytes. The current size swings by more than [`MEMORY_SLACK`].
     pub memory: Option<u64>,
 }
 
@@ -50,7 +50,7 @@ pub struct Interval {
     pub disk: u64,
     /// Processor time used during this interval, in nanoseconds.
     pub cpu_nanos: Option<u64>,
-    /// Resident memory at the end, in bytes.
+    /// The peak of resident memory so far, in bytes.
     pub memory: Option<u64>,
 }
 
