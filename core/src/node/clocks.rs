@@ -25,6 +25,9 @@ const MOVEMENT: Span = Span::millis(100);
 const RETRY_INTERVAL: Span = Span::secs(1);
 /// Monotonic clocks drift apart, so readings are renewed.
 const INTERVAL: Span = Span::secs(30);
+/// A longer time between two readings of the own clock may be a jump of the monotonic clock, which falsifies the
+/// offsets of all peers. The own offset does not show that if the time of day has jumped too.
+const GAP: Span = Span::secs(2);
 
 /// In nanoseconds of this member's monotonic clock.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,7 +59,7 @@ impl Clocks {
         if differ(offset, self.own.offset, UnixTime::TOLERANCE) {
             self.own.steady_since = now.0.into();
         }
-        if differ(offset, self.announced, MOVEMENT) {
+        if differ(offset, self.announced, MOVEMENT) || differ(unix_ns.into(), self.unix_ns.into(), GAP) {
             self.announced = offset;
             self.next_comparison.clear();
         }
@@ -115,5 +118,27 @@ impl Clocks {
         }
         let unix_ns = (i128::from(self.unix_ns) + offset - self.own.offset).clamp(0, u64::MAX.into());
         ClusterTime { time: UnixTime::from_nanos(unix_ns as u64), offset, is_disputed }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_jump_of_both_own_clocks_is_outvoted_after_one_round_trip() {
+        let (mut clocks, voters) = (Clocks::default(), (0..3).map(NodeId).collect::<NodeSet>());
+        let unix_ns = Span::secs(1_800_000_000).0;
+        for jump in [Span::ZERO, Span::secs(21)] {
+            let (now, mut out) = (Time::ZERO + jump, Vec::new());
+            clocks.set(now, unix_ns + jump.0);
+            clocks.compare(now, voters.without(NodeId(0)), &mut out);
+            let answer = ClockReading { unix_ns, steady_for: Span::ZERO, sent: None, echo: Some(now) };
+            for output in out {
+                let Output::Send { to, .. } = output else { continue };
+                to.iter().for_each(|peer| clocks.receive(now, peer, &answer, &mut Vec::new()));
+            }
+            assert_eq!(clocks.median(NodeId(0), voters).time, UnixTime::from_nanos(unix_ns));
+        }
     }
 }
