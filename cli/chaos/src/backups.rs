@@ -18,6 +18,9 @@ use std::collections::BTreeMap;
 
 /// How far the recorded time of a change may be from its arrival at a watch, which an outage can delay.
 const TIME_ERROR_MAX_MILLIS: i64 = 30_000;
+/// A leader takes a jump of both its clocks for a pause, until it has compared clocks again. The changes that it dates
+/// meanwhile reach a watch within this time, even after an election.
+const AFTER_A_JUMP: Span = Span::secs(5);
 
 pub fn kill_archiver(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let exit = describe_exit(cluster.deployment().end_archiver(Signal::KILL)?);
@@ -127,11 +130,18 @@ pub fn check_archive(cluster: &mut TestCluster) -> Result<Vec<Change>, RunError>
     await_archived(cluster, last)?;
     let history = cluster.ios(&format!("history --prefix= --archive archive --from {first} --to {last} -o json"))?;
     let origin = unix_ns() - cluster.now().0;
-    compare(&history, &watched, |arrival| UnixTime((origin + arrival.0) / 1_000_000))?;
+    compare(&history, &watched, |arrival| {
+        let follows_jump = cluster.clock_jumps.iter().any(|jump| (*jump..*jump + AFTER_A_JUMP).contains(&arrival));
+        (!follows_jump).then_some(UnixTime((origin + arrival.0) / 1_000_000))
+    })?;
     Ok(watched.changes)
 }
 
-fn compare(history: &str, watched: &WatchedChanges, time_of_day: impl Fn(Time) -> UnixTime) -> Result<(), RunError> {
+fn compare(
+    history: &str,
+    watched: &WatchedChanges,
+    time_of_day: impl Fn(Time) -> Option<UnixTime>,
+) -> Result<(), RunError> {
     let mut archived = BTreeMap::new();
     for line in history.lines() {
         let change = parse(line)?;
@@ -143,7 +153,8 @@ fn compare(history: &str, watched: &WatchedChanges, time_of_day: impl Fn(Time) -
         let change = change.ok_or_else(|| violation(format!("the archive lacks {name}")))?;
         let is_equal = change["value"].as_str().map(str::as_bytes) == value.as_ref().map(|value| &value.bytes[..]);
         ensure(is_equal, format!("the archive has another value for {name}"))?;
-        let (seen, time) = (time_of_day(*arrival), change["time"].as_str().unwrap_or_default().to_owned());
+        let Some(seen) = time_of_day(*arrival) else { continue };
+        let time = change["time"].as_str().unwrap_or_default().to_owned();
         let [earliest, latest] = [-1, 1].map(|sign| seen.shifted(sign * TIME_ERROR_MAX_MILLIS).to_string());
         ensure((earliest..latest).contains(&time), format!("the archive dates {name} {time}, not near {seen}"))?;
     }
@@ -162,7 +173,8 @@ mod tests {
     fn missing_extra_altered_and_misdated_changes_are_found() {
         let deletion = Change { revision: Revision(2), key: "k".into(), value: None, previous: None };
         let watched = WatchedChanges { changes: vec![deletion], arrival_times: vec![Time::ZERO] };
-        let verdict = |history: &str| format!("{:?}", compare(history, &watched, |_| UnixTime(1_798_761_600_000)));
+        let verdict =
+            |history: &str| format!("{:?}", compare(history, &watched, |_| Some(UnixTime(1_798_761_600_000))));
         let good = r#"{"key":"k","revision":2,"time":"2027-01-01T00:00:01.000Z"}"#;
         assert_eq!(verdict(good), "Ok(())");
         assert!(verdict("").contains("lacks the change of k"));

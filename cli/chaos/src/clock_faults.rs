@@ -55,6 +55,7 @@ pub fn clock_jump(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
         let jump = cluster.rng.random_range(JUMP_SECONDS.0..=JUMP_SECONDS.1);
         let jump = if cluster.rng.random_bool(0.3) { -jump } else { jump };
         offset += jump;
+        cluster.clock_jumps.push(before.0);
         set_offset(&file, offset)?;
         jumps.push(format!("{jump:+} s"));
         cluster.wait_between(JUMP_INTERVAL.0, JUMP_INTERVAL.1)?;

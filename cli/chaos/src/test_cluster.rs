@@ -46,6 +46,8 @@ pub struct TestCluster {
     pub load: Load,
     /// The results of the loads that have finished. Each restore ends one, because clients must then be restarted.
     pub observed: Vec<Observations>,
+    /// The moments at which a monotonic clock has jumped.
+    pub clock_jumps: Vec<Time>,
     options: ChaosOptions,
     /// Chooses the faults, their targets and their times. Its seed is the seed of the run.
     pub rng: ChaCha8Rng,
@@ -74,6 +76,7 @@ impl TestCluster {
             deployment,
             access,
             observed: Vec::new(),
+            clock_jumps: Vec::new(),
             options: options.clone(),
             rng: ChaCha8Rng::seed_from_u64(seed),
             clock: Clock::default(),
