@@ -12,7 +12,7 @@ use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
-    process::{Command, Output},
+    process::Command,
 };
 
 const WORKER: &str = include_str!("../inserted/worker.rs");
@@ -78,7 +78,8 @@ impl<'a> Builder<'a> {
             let compiles: Value =
                 numbered.map(|(number, mutant)| (&*mutant.id, !self.invalid.contains(&number))).collect();
             write(&self.scratch().join(LAST_BUILD_FILE), &compiles.to_string())?;
-            let output = self.cargo(arguments)?;
+            let output = cargo(&self.tree, arguments).args(["--message-format", "json"]).output();
+            let output = output.map_err(|error| format!("cannot start cargo: {error}"))?;
             let stdout = String::from_utf8_lossy(&output.stdout);
             let messages: Vec<Value> = stdout.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
             if output.status.success() {
@@ -93,13 +94,6 @@ impl<'a> Builder<'a> {
             self.invalid.extend(culprits);
             eprintln!("{} mutants do not compile; building without them", self.invalid.len());
         }
-    }
-
-    fn cargo(&self, arguments: &[&str]) -> Result<Output, String> {
-        let mut cargo = Command::new(env!("CARGO"));
-        cargo.current_dir(self.tree.scratch()).env("CARGO_TARGET_DIR", self.tree.scratch().join("target"));
-        cargo.args(arguments).args(["--quiet", "--locked", "--message-format", "json"]);
-        cargo.output().map_err(|error| format!("cannot start cargo: {error}"))
     }
 
     /// The mutants that compile, with their numbers.
@@ -132,6 +126,14 @@ impl<'a> Builder<'a> {
         };
         suspects.max_by_key(|(_, mutant)| rank(mutant)).map(|(number, _)| number)
     }
+}
+
+/// A command that runs cargo in the scratch copy.
+pub fn cargo(tree: &Tree, arguments: &[&str]) -> Command {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.current_dir(tree.scratch()).env("CARGO_TARGET_DIR", tree.scratch().join("target"));
+    cargo.args(arguments).args(["--quiet", "--locked"]);
+    cargo
 }
 
 fn executable(message: &Value) -> Option<Executable> {

@@ -10,6 +10,7 @@ mod process;
 mod report;
 mod run_command;
 mod sample;
+mod sides;
 mod simulations;
 #[path = "../../src/planted/tree.rs"]
 mod tree;
@@ -56,6 +57,8 @@ enum Command {
     Run(RunArgs),
     /// Write sim/MUTANTS.md from sim/mutants/samples/, and the score of fresh.tsv into sim/PLANTED.md
     Report,
+    /// Count how many seeds take each side of each condition in core, store and gateway
+    Sides(sides::SidesArgs),
 }
 
 /// Some mutants do not compile, so a new sample gets one spare mutant for every `MUTANTS_PER_SPARE` mutants.
@@ -68,6 +71,7 @@ fn main() -> ExitCode {
         Command::Repeat { from, to } => repeat(&from, &to),
         Command::Run(args) => run_command::run(&root, &args),
         Command::Report => report::write_pages(&root),
+        Command::Sides(args) => sides::run(&root, &args),
     };
     result.inspect_err(|error| eprintln!("mutants: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }

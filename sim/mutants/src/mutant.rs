@@ -17,10 +17,10 @@ pub const AREAS: [(&str, &str, &str); 7] = [
 ];
 
 /// Modules that only tests use.
-const TEST_MODULES: [&str; 2] = ["tests", "tape"];
+const TEST_MODULES: [&str; 4] = ["tests", "tape", "golden", "samples"];
 
 /// Methods whose argument is a closure that returns a condition.
-const PREDICATE_METHODS: [&str; 11] = [
+pub const PREDICATE_METHODS: [&str; 11] = [
     "all",
     "any",
     "filter",
@@ -74,10 +74,19 @@ impl Mutant {
 /// All possible mutants of the workspace at `root`.
 pub fn find_all(root: &Path) -> Result<Vec<Mutant>, String> {
     let mut mutants = Vec::new();
-    let mut paths: Vec<String> = AREAS.iter().map(|(_, folder, _)| folder.to_string()).collect();
+    for file in source_files(root, &AREAS.map(|(_, folder, _)| folder))? {
+        mutants.extend(find(&file, &crate::read(&root.join(&file))?)?);
+    }
+    Ok(mutants)
+}
+
+/// The Rust files in and below `folders`, without tests, as sorted paths from `root`.
+pub fn source_files(root: &Path, folders: &[&str]) -> Result<Vec<String>, String> {
+    let mut files = Vec::new();
+    let mut paths: Vec<String> = folders.iter().map(|folder| folder.to_string()).collect();
     while let Some(path) = paths.pop() {
         if path.ends_with(".rs") {
-            mutants.extend(find(&path, &crate::read(&root.join(&path))?)?);
+            files.push(path);
         } else if root.join(&path).is_dir() {
             let entries = fs::read_dir(root.join(&path)).map_err(|error| format!("cannot read {path}: {error}"))?;
             let names = entries.flatten().map(|entry| entry.file_name().to_string_lossy().into_owned());
@@ -85,7 +94,8 @@ pub fn find_all(root: &Path) -> Result<Vec<Mutant>, String> {
             paths.extend(names.map(|name| format!("{path}/{name}")));
         }
     }
-    Ok(mutants)
+    files.sort();
+    Ok(files)
 }
 
 fn find(file: &str, text: &str) -> Result<Vec<Mutant>, String> {
@@ -281,7 +291,7 @@ impl<'ast> Visit<'ast> for Finder<'_> {
     fn visit_type(&mut self, _: &'ast syn::Type) {}
 }
 
-fn has_cfg_attribute(attributes: &[syn::Attribute]) -> bool {
+pub fn has_cfg_attribute(attributes: &[syn::Attribute]) -> bool {
     attributes.iter().any(|attribute| attribute.path().is_ident("cfg"))
 }
 
