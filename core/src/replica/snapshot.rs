@@ -524,11 +524,6 @@ impl Replica {
         index <= *durable_index
     }
 
-    /// Removes all entries up to `index` at once. The caller holds the state at that index.
-    pub fn discard_up_to(&mut self, index: Index) {
-        self.log.compact(index, u64::MAX >> 1);
-    }
-
     /// Whether entries wait to be removed.
     pub fn wants_compaction(&self) -> bool {
         self.log.base() < self.snapshots.compact_to
