@@ -49,6 +49,7 @@ const FEATURES: &[Feature] = &[
     counted("wrong_dates", &[Counter::DatesSet]),
     counted("client_faults", &[Counter::ClientDisconnects, Counter::ClientCrashes, Counter::ClientCloses]),
     // What operators do and choose.
+    marked("default_settings", &[Mark::DefaultSettings]),
     counted("handovers", &[Counter::Transfers]),
     marked("member_changes", &[Mark::MembersChanged]),
     marked("automatic_replacement", &[Mark::ReplacedAutomatically]),
@@ -59,8 +60,10 @@ const FEATURES: &[Feature] = &[
 ];
 
 /// The pairs that need not meet, each with its reason.
-pub const SENSELESS_PAIRS: &[(&str, &str)] =
-    &[("clock_jumps+leader_leases", "a leader lease promises nothing if a monotonic clock jumps")];
+pub const SENSELESS_PAIRS: &[(&str, &str)] = &[
+    ("clock_jumps+leader_leases", "a leader lease promises nothing if a monotonic clock jumps"),
+    ("default_settings+leader_leases", "leader leases are off by default"),
+];
 
 /// The positions of the two features of each pair.
 fn pairs() -> impl Iterator<Item = (usize, usize)> {

@@ -53,6 +53,8 @@ macro_rules! marks {
 }
 
 marks! {
+    /// The members begin with the default of every setting.
+    DefaultSettings = "default_settings",
     /// Two members lead at once, each in its own view.
     TwoLeaders = "two_leaders",
     /// A new leader has not executed everything that is chosen.
@@ -318,6 +320,9 @@ impl Coverage {
         self.record_variant(&options.delegate);
         self.record_variant(&options.participant);
         self.record_variant(&options.journal.seal);
+        if scenario.cluster == scenario.cluster.with_default_settings() {
+            self.insert(Mark::DefaultSettings);
+        }
         limits::covered(scenario).for_each(|number| self.set(FIRST_LIMIT + number));
     }
 

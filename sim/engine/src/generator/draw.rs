@@ -57,6 +57,8 @@ pub(crate) enum Substream {
     Buggify = 48,
     /// What operators do.
     Operators = 56,
+    /// Whether members have the default settings.
+    DefaultSettings = 40,
     /// Whether clients speak etcd's protocol, and which calls they make.
     Etcd = 64,
     /// Whether clients authenticate as users.

@@ -83,6 +83,8 @@ impl Profile {
 
 /// A coverage-guided search is used for one seed out of this many.
 const GUIDED_ONE_IN: u64 = 2048;
+/// One seed out of this many has the default settings, unless its cluster is built for overload.
+const DEFAULT_SETTINGS_ONE_IN: u64 = 12;
 /// One seed out of this many has tight resources.
 const OVERLOAD_ONE_IN: u64 = 6;
 
@@ -141,7 +143,10 @@ fn swarm_or_overload(draw: &mut Draw, seed: u64, needs_load: bool) -> Scenario {
     let is_overloaded = has_load && !substream.one_in(3);
     let mut scenario = if is_overloaded { overloaded(draw, seed) } else { swarm(draw, seed) };
     let limits_draw = &mut Draw::substream(seed, Substream::LoweredLimits);
-    if !is_overloaded && limits_draw.one_in(3) {
+    if !is_overloaded && has_default_settings(seed) {
+        // Boundary values and targeted faults have changed some.
+        scenario.cluster = scenario.cluster.with_default_settings();
+    } else if !is_overloaded && limits_draw.one_in(3) {
         lowered_limits::lower_limits(limits_draw, &mut scenario);
     }
     if has_load && !is_overloaded {
@@ -151,6 +156,10 @@ fn swarm_or_overload(draw: &mut Draw, seed: u64, needs_load: bool) -> Scenario {
     operators::add_operators(&mut scenario);
     limit_reach(&mut Draw::substream(seed, Substream::Reach), &mut scenario);
     scenario
+}
+
+fn has_default_settings(seed: u64) -> bool {
+    Draw::substream(seed, Substream::DefaultSettings).one_in(DEFAULT_SETTINGS_ONE_IN)
 }
 
 /// Puts the clients behind a balancer or a forwarded port. The member behind the port must get to hear the leader,
@@ -203,9 +212,12 @@ pub(crate) struct FaultKinds {
 
 fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     let calm = draw.one_in(16);
-    let has_lease = draw.one_in(3);
+    let has_lease = draw.one_in(3) && !has_default_settings(seed);
     let kinds = fault_kinds(draw, calm, has_lease);
-    let cluster = cluster(draw, &mut Draw::substream(seed, Substream::ByteLimits));
+    let mut cluster = cluster(draw, &mut Draw::substream(seed, Substream::ByteLimits));
+    if has_default_settings(seed) {
+        cluster = cluster.with_default_settings();
+    }
     let timeout = cluster.options.election_timeout;
     let run = Span(draw.log_uniform_nanos(Span::millis(800).0, Span::millis(4000).0));
     let mut scenario = Scenario {

@@ -27,6 +27,7 @@
 
 pub(crate) mod argument;
 pub mod check;
+mod defaults;
 pub mod event;
 pub mod faults;
 pub mod fields;
