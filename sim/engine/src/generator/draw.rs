@@ -15,8 +15,8 @@ use rand_chacha::{
 pub(crate) enum Substream {
     /// Whether a non-stable member loses its disk, and whether a rare fault is added.
     NonStableMember = 1,
-    /// Whether a coverage-guided search produces the fault plan, and how.
-    Guidance,
+    /// Whether the scenario is a variation of one in the corpus.
+    Corpus,
     /// Whether a disk lies about syncs, and when the power loss follows.
     LyingDisk,
     /// Whether an old copy of a disk is restored, and how old it is.

@@ -13,9 +13,9 @@ mod clients;
 mod cluster;
 mod combinations;
 mod contested_index;
+mod corpus;
 mod faults;
 mod draw;
-mod guided;
 mod handovers;
 mod limits;
 mod links;
@@ -39,7 +39,6 @@ use faults::{
     corrupt_segment, exceed_fault_budget, late_replies, lease, liveness, lying_disk, plan, restore_old_disk_copy,
     wipe_non_stable_member,
 };
-use guided::guided;
 use handovers::handovers;
 use iosdb_core::{Participant, Span};
 use links::queue_capacity;
@@ -81,8 +80,8 @@ impl Profile {
     }
 }
 
-/// A coverage-guided search is used for one seed out of this many.
-const GUIDED_ONE_IN: u64 = 2048;
+/// One seed out of this many varies a scenario of the corpus.
+const VARIATION_ONE_IN: u64 = 12;
 /// One seed out of this many has the default settings, unless its cluster is built for overload.
 const DEFAULT_SETTINGS_ONE_IN: u64 = 12;
 /// One seed out of this many has tight resources.
@@ -91,12 +90,9 @@ const OVERLOAD_ONE_IN: u64 = 6;
 pub fn generate(profile: Profile, seed: u64) -> Scenario {
     let mut draw = Draw::new(seed);
     let scenario = match profile {
+        Profile::Swarm if is_variation(seed) => corpus::variation(&mut draw, seed),
         Profile::Swarm => {
             let mut scenario = swarm_or_overload(&mut draw, seed, false);
-            let mut substream = Draw::substream(seed, Substream::Guidance);
-            if substream.one_in(GUIDED_ONE_IN) && !rare::has_long_timeouts(&scenario) {
-                guided(&mut substream, &mut scenario);
-            }
             // A calm stretch ends a run with timed failovers and a long period without faults. A run with a `load`
             // fault gets no calm stretch, because the time to make progress after the load depends on the backlog, not
             // on election timeouts.
@@ -156,6 +152,10 @@ fn swarm_or_overload(draw: &mut Draw, seed: u64, needs_load: bool) -> Scenario {
     operators::add_operators(&mut scenario);
     limit_reach(&mut Draw::substream(seed, Substream::Reach), &mut scenario);
     scenario
+}
+
+fn is_variation(seed: u64) -> bool {
+    Draw::substream(seed, Substream::Corpus).one_in(VARIATION_ONE_IN)
 }
 
 fn has_default_settings(seed: u64) -> bool {
@@ -408,7 +408,7 @@ pub(super) mod tests {
             if scenario.cluster.nodes == 1 || rare::has_long_timeouts(&scenario) {
                 continue;
             }
-            add_faults(&mut Draw::substream(seed, Substream::Guidance), &mut scenario);
+            add_faults(&mut Draw::substream(seed, Substream::Corpus), &mut scenario);
             assert_eq!(check::first_error(&scenario), None, "{scenario}");
             let outcome = world.run(&scenario);
             assert_eq!(outcome.violation, None, "{scenario}");
@@ -469,7 +469,10 @@ pub(super) mod tests {
                 && scenario.plan.iter().all(at_point)
         };
         let mut world = crate::world::World::default();
-        let runs = (0..900).map(|seed| generate(Profile::Swarm, seed)).filter(has_few_points);
+        let runs = (0..900)
+            .filter(|seed| !is_variation(*seed))
+            .map(|seed| generate(Profile::Swarm, seed))
+            .filter(has_few_points);
         let any_fired: Vec<bool> = runs.map(|scenario| world.run(&scenario).fired.contains(&true)).collect();
         assert!(any_fired.len() > 10, "{} of 900", any_fired.len());
         assert!(any_fired.iter().all(|fired| *fired), "at least the first fault of each plan fires");

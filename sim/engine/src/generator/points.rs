@@ -19,37 +19,23 @@ use iosdb_core::Span;
 /// Maximum number of points in a plan.
 const POINTS_MAX: u64 = 4;
 
-/// A protocol event of the dry run, with the data that a trigger needs to find it again.
-#[derive(Clone, Copy)]
-pub(super) struct Point {
-    moment: Moment,
-    /// The ordinal of the event, from 1, among the events of its kind at its node.
-    nth: u32,
-}
-
-impl Point {
-    pub(super) fn of(moment: &Moment, run: &[Moment]) -> Self {
-        let key = |moment: &Moment| (moment.event.kind, moment.event.node);
-        let nth = run[..=moment.number].iter().filter(|other| key(other) == key(moment)).count() as u32;
-        Self { moment: *moment, nth }
-    }
-}
-
 /// Replaces the plan by faults at a few points of a dry run.
 pub(super) fn faults_at_points(draw: &mut Draw, scenario: &mut Scenario) {
     scenario.plan.clear();
     let moments = World::default().moments(scenario);
     if !moments.is_empty() {
         for _ in 0..draw.range(1, POINTS_MAX) {
-            let point = Point::of(draw.pick(&moments), &moments);
-            let line = fault_at_point(draw, scenario, point);
+            let line = fault_at_point(draw, scenario, &moments);
             scenario.plan.push(line);
         }
     }
 }
 
-/// A plan line with a fault at this point.
-pub(super) fn fault_at_point(draw: &mut Draw, scenario: &Scenario, Point { moment, nth }: Point) -> Line {
+/// A plan line with a fault at one of the points of `run`.
+fn fault_at_point(draw: &mut Draw, scenario: &Scenario, run: &[Moment]) -> Line {
+    let moment = draw.pick(run);
+    let key = |moment: &Moment| (moment.event.kind, moment.event.node);
+    let nth = run[..=moment.number].iter().filter(|other| key(other) == key(moment)).count() as u32;
     let trigger = Trigger {
         who: NodeSelector::Node(moment.event.node),
         event: moment.event.kind,

@@ -256,14 +256,6 @@ impl EventKind {
         (EventKind::Enters, "enters"),
     ];
 
-    /// The lowest [`position`](Self::position) of a trace event. All lower positions belong to messages, outputs and
-    /// disk operations.
-    pub const FIRST_TRACE_EVENT: u32 = 83;
-
-    pub fn is_trace_event(self) -> bool {
-        self.position() >= Self::FIRST_TRACE_EVENT
-    }
-
     /// A unique number below 128 for each kind of event. Each kind of message has one number for sending and one for
     /// receiving.
     pub fn position(self) -> u32 {
@@ -273,7 +265,7 @@ impl EventKind {
             EventKind::Outputs => 80,
             EventKind::Writes => 81,
             EventKind::Syncs => 82,
-            EventKind::Opens => Self::FIRST_TRACE_EVENT,
+            EventKind::Opens => 83,
             EventKind::Bootstraps => 84,
             EventKind::StartsPreVote => 85,
             EventKind::Stands => 86,

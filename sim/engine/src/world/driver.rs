@@ -287,10 +287,9 @@ impl World {
     #[cold]
     fn trigger_lines(&mut self, event: &ProtocolEvent, before: bool) -> bool {
         let time = self.now();
-        if before && self.recording.is_some() {
-            let state = if self.is_recording_only() { None } else { self.abstract_state(event) };
+        if before && self.is_recording {
             let number = self.moments.len();
-            self.moments.push(Moment { time, number, event: *event, state });
+            self.moments.push(Moment { time, number, event: *event });
         }
         let process = &self.processes[usize::from(event.node.0)];
         let incarnation = process.incarnation;

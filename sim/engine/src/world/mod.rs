@@ -35,7 +35,6 @@
 //! | `lifecycle`, `clogged_links` | starts and stops of members; messages that wait on clogged links |
 //! | `bit_rot`, `lying_disk`, [`fault_budget`] | damage to disks, and the limits on that damage |
 //! | `calm` | an optional last part of a run: timed failovers, then a long period without faults |
-//! | `abstraction` | the cluster's state in an abstract form, without names, numbers and times |
 //! | `silence`, `liveness` | the liveness phase |
 //! | `rebuilding` | a new cluster from the disks of some members |
 //! | `audit` | when members are audited |
@@ -44,7 +43,6 @@
 //! The simulation deliberately uses no threads, no floats and no maps whose order could affect a run. It formats text
 //! only if a trace is requested.
 
-mod abstraction;
 mod archiver;
 mod audit;
 mod backups;
@@ -114,7 +112,7 @@ use iosdb_core::{
 };
 use meter::Meter;
 use network::Network;
-use plan::{Plan, ProtocolEvent, Recording};
+use plan::{Plan, ProtocolEvent};
 use process::Process;
 use resources::Resources;
 use scheduled::Scheduled;
@@ -197,8 +195,8 @@ pub struct World {
     last_message_id: MessageId,
     /// Present in runs that are traced.
     listener: Option<Listener>,
-    /// Which protocol events are recorded in `moments`. `None` if the run records no events.
-    recording: Option<Recording>,
+    /// Whether protocol events are recorded in `moments`.
+    is_recording: bool,
     moments: Vec<Moment>,
     /// Present in runs that measure the time spent in checks.
     meter: Option<Meter>,
@@ -213,8 +211,6 @@ pub struct Moment {
     /// The event's position among the recorded events of the run, from 0.
     pub number: usize,
     pub event: ProtocolEvent,
-    /// Hash of the cluster's abstract state at the time of the event; only recorded by [`World::steps`].
-    pub state: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -275,20 +271,10 @@ impl World {
 
     /// The protocol events of the safety phase of a run, up to its violation if there is one.
     pub fn moments(&mut self, scenario: &Scenario) -> Vec<Moment> {
-        self.record_run(scenario, Recording::Everything).0
-    }
-
-    /// Like [`World::moments`], but returns only the events that nodes report about themselves. Also returns the run's
-    /// outcome.
-    pub fn steps(&mut self, scenario: &Scenario) -> (Vec<Moment>, Outcome) {
-        self.record_run(scenario, Recording::TraceEvents)
-    }
-
-    fn record_run(&mut self, scenario: &Scenario, recording: Recording) -> (Vec<Moment>, Outcome) {
-        self.recording = Some(recording);
-        let outcome = run_catching_panics(&mut |scenario| self.run(scenario), scenario);
-        self.recording = None;
-        (std::mem::take(&mut self.moments), outcome)
+        self.is_recording = true;
+        run_catching_panics(&mut |scenario| self.run(scenario), scenario);
+        self.is_recording = false;
+        std::mem::take(&mut self.moments)
     }
 
     /// The client history of the last run.
@@ -313,7 +299,7 @@ impl World {
         self.network.reset(scenario);
         self.clogged_items.clear();
         self.echoes.clear();
-        self.plan.reset(&scenario.plan, self.recording);
+        self.plan.reset(&scenario.plan, self.is_recording);
         self.clients.clear();
         self.connections.clear();
         self.history = History::new();
@@ -423,7 +409,7 @@ impl World {
 
     /// Whether the run serves only to record the events of its safety phase. If so, its outcome does not matter.
     fn is_recording_only(&self) -> bool {
-        self.recording == Some(Recording::Everything)
+        self.is_recording
     }
 
     fn now(&self) -> Time {

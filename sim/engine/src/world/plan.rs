@@ -41,28 +41,10 @@ pub struct Plan {
     recorded_kinds: u128,
 }
 
-/// Which protocol events of a run are recorded.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Recording {
-    Everything,
-    /// Only events that nodes report about themselves ([`EventKind::is_trace_event`]).
-    TraceEvents,
-}
-
-impl Recording {
-    /// The recorded event kinds as a bit set.
-    fn bits(self) -> u128 {
-        match self {
-            Recording::Everything => u128::MAX,
-            Recording::TraceEvents => u128::MAX << EventKind::FIRST_TRACE_EVENT,
-        }
-    }
-}
-
 impl Plan {
-    /// Loads a scenario's lines. Events that `recording` selects are treated as if a line waited for them.
-    pub fn reset(&mut self, lines: &[Line], recording: Option<Recording>) {
-        self.recorded_kinds = recording.map_or(0, Recording::bits);
+    /// Loads a scenario's lines. In a recording, every event is treated as if a line waited for it.
+    pub fn reset(&mut self, lines: &[Line], is_recording: bool) {
+        self.recorded_kinds = if is_recording { u128::MAX } else { 0 };
         self.waiting.clear();
         self.after_operations.clear();
         for (position, line) in lines.iter().enumerate() {
@@ -79,7 +61,7 @@ impl Plan {
 
     /// Drops all waiting lines.
     pub fn clear(&mut self) {
-        self.reset(&[], None);
+        self.reset(&[], false);
     }
 
     /// Whether this kind of event is recorded or a line waits for it. `before` selects the lines that act before the
@@ -173,7 +155,7 @@ mod tests {
         let event = EventKind::Sends(MessageKind::Accept);
         plan.reset(
             &[line_on(NodeSelector::Any, event, 2, false), line_on(NodeSelector::Node(NodeId(1)), event, 1, true)],
-            None,
+            false,
         );
         assert!(plan.wants(event, false) && plan.wants(event, true));
         assert!(!plan.wants(EventKind::Receives(MessageKind::Accept), false));
@@ -192,7 +174,7 @@ mod tests {
     fn a_recording_of_everything_includes_events_that_no_trigger_waits_for() {
         let mut plan = Plan::default();
         let event = EventKind::Sends(MessageKind::Accept);
-        plan.reset(&[line_on(NodeSelector::Any, event, 1, false)], Some(Recording::Everything));
+        plan.reset(&[line_on(NodeSelector::Any, event, 1, false)], true);
         assert_eq!(plan.trigger(&accept(0), false, false).len(), 1);
         assert!(
             plan.wants(event, true) && plan.wants(EventKind::Outputs, true),
@@ -209,7 +191,7 @@ mod tests {
             let Condition::Event(trigger) = &mut line.condition else { unreachable!() };
             change(trigger);
             let mut plan = Plan::default();
-            plan.reset(&[line], None);
+            plan.reset(&[line], false);
             assert_eq!(!plan.trigger(&accept(1), true, false).is_empty(), fires);
         };
         check(|_| {}, true);
@@ -226,7 +208,7 @@ mod tests {
         let mut plan = Plan::default();
         let line =
             |client, operation| Line { condition: Condition::After { client, operation }, action: Heal {}.into() };
-        plan.reset(&[line(0, 1), line(1, 1), line(0, 1)], None);
+        plan.reset(&[line(0, 1), line(1, 1), line(0, 1)], false);
         assert!(plan.on_operation_end(0, 2).is_empty());
         assert_eq!(plan.on_operation_end(0, 1), [0, 2]);
         assert!(plan.on_operation_end(0, 1).is_empty());

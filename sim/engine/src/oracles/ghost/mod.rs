@@ -265,11 +265,6 @@ impl Ghost {
         self.members[usize::from(node.0)].promised > View::ZERO
     }
 
-    /// The view of the latest durable acceptance of `node` at `index`.
-    pub fn last_accepted_view(&self, node: NodeId, index: Index) -> Option<View> {
-        self.log.accepted(node, index, VIEW_MAX).map(|(view, _)| view)
-    }
-
     /// Whether members have durable acceptances of at least three views at `index`, and `view` is below the highest of
     /// them.
     pub fn is_late_after_three_views(&self, view: View, index: Index) -> bool {
