@@ -85,7 +85,7 @@ pub use interface::{
     StepDown, Timer,
 };
 pub use level::{FIRST_LEVEL, NEWEST_LEVEL, SYNTHETIC_LEVEL};
-pub use limits::{Limit, Limits};
+pub use limits::{Durations, Limit, Limits};
 pub use lineage::{Lineage, RecoveredVotes, Sighting, Start};
 pub use membership::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting};
 pub use node::{Node, OpenError, WatchStatus};

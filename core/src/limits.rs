@@ -4,6 +4,7 @@
 //! constants because a simulated cluster has too little data to reach the defaults. The simulator lowers the limits,
 //! so that it also runs the code that handles a reached limit by splitting, deferring or refusing work.
 
+use crate::time::Span;
 use serde::{Deserialize, Serialize};
 
 macro_rules! limits {
@@ -105,5 +106,22 @@ impl Limits {
     /// Whether every limit is within its bounds. Frames and recovery rely on the defaults as upper bounds.
     pub(crate) fn are_valid(&self) -> bool {
         Limit::ALL.iter().all(|limit| (1..=Self::DEFAULT.get(*limit)).contains(&self.get(*limit)))
+    }
+}
+
+/// The long periods of a node. They are fields for the same reason as the limits: a simulated run lasts seconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Durations {
+    /// Between two comparisons of the time of day with a peer, because monotonic clocks drift apart.
+    pub clock_comparison: Span,
+    /// How long a member without a leader keeps trusting its local copy of the rights.
+    pub local_rights: Span,
+    /// A snapshot in memory that no client has read for this long is freed.
+    pub idle_snapshot: Span,
+}
+
+impl Default for Durations {
+    fn default() -> Self {
+        Self { clock_comparison: Span::secs(30), local_rights: Span::secs(60), idle_snapshot: Span::secs(30) }
     }
 }

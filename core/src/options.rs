@@ -2,8 +2,15 @@
 //! values, except for a few fields of [`Limits`]. Cluster-wide settings are in [`crate::configuration`].
 
 use crate::{
-    capacity::Capacity, configuration::Configuration, ids::NodeId, level, limits::Limits, membership::Addresses,
-    message::Launch, quorum::MEMBERS_MAX, time::Span,
+    capacity::Capacity,
+    configuration::Configuration,
+    ids::NodeId,
+    level,
+    limits::{Durations, Limits},
+    membership::Addresses,
+    message::Launch,
+    quorum::MEMBERS_MAX,
+    time::Span,
 };
 use alloc::{boxed::Box, collections::BTreeMap, format, string::String};
 use core::{fmt, str::FromStr};
@@ -98,6 +105,7 @@ pub struct Options {
     pub journal: JournalOptions,
     /// Bounds that no deployment needs to change.
     pub limits: Limits,
+    pub durations: Durations,
     /// How much replicated state this member has room for. `None` puts no limit on the cluster.
     pub capacity: Option<Capacity>,
     /// The cluster does not adapt to a learner. So a learner stops once its copies of the state and the history take
@@ -217,6 +225,7 @@ impl Default for Options {
             level: level::NEWEST_LEVEL,
             journal: JournalOptions::default(),
             limits: Limits::DEFAULT,
+            durations: Durations::default(),
             capacity: None,
             learner_bytes_max: u64::MAX,
             addresses: BTreeMap::new(),

@@ -23,8 +23,6 @@ const ACCURACY: Span = Span::millis(250);
 /// A member compares its clock again once the clock has moved by this much.
 const MOVEMENT: Span = Span::millis(100);
 const RETRY_INTERVAL: Span = Span::secs(1);
-/// Monotonic clocks drift apart, so readings are renewed.
-const INTERVAL: Span = Span::secs(30);
 /// A longer time between two readings of the own clock may be a jump of the monotonic clock, which falsifies the
 /// offsets of all peers. The own offset does not show that if the time of day has jumped too.
 const GAP: Span = Span::secs(2);
@@ -76,14 +74,15 @@ impl Clocks {
         }
     }
 
-    pub fn receive(&mut self, now: Time, from: NodeId, reading: &ClockReading, out: &mut Vec<Output>) {
+    /// The next comparison follows `interval` after one that counts.
+    pub fn receive(&mut self, now: Time, from: NodeId, reading: &ClockReading, interval: Span, out: &mut Vec<Output>) {
         let round_trip = reading.echo.and_then(|sent| now.0.checked_sub(sent.0));
         let pause = match round_trip.filter(|round_trip| *round_trip <= 2 * ACCURACY.0) {
             Some(round_trip) => {
                 let read_at = i128::from(now.0 - round_trip / 2);
                 let steady_since = read_at - i128::from(reading.steady_for.0);
                 self.peers.insert(from, Clock { offset: i128::from(reading.unix_ns) - read_at, steady_since });
-                INTERVAL
+                interval
             }
             None => RETRY_INTERVAL,
         };
@@ -136,7 +135,7 @@ mod tests {
             let answer = ClockReading { unix_ns, steady_for: Span::ZERO, sent: None, echo: Some(now) };
             for output in out {
                 let Output::Send { to, .. } = output else { continue };
-                to.iter().for_each(|peer| clocks.receive(now, peer, &answer, &mut Vec::new()));
+                to.iter().for_each(|peer| clocks.receive(now, peer, &answer, Span::secs(30), &mut Vec::new()));
             }
             assert_eq!(clocks.median(NodeId(0), voters).time, UnixTime::from_nanos(unix_ns));
         }

@@ -14,11 +14,8 @@ use crate::{
     ids::Index,
     rights::{Action, Right},
     service::Service,
-    time::{Span, Time},
+    time::Time,
 };
-
-/// How long a member without a leader keeps trusting its local copy of the rights.
-const LOCAL_RIGHTS_TIMEOUT: Span = Span::secs(60);
 
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Freshness {
@@ -56,7 +53,8 @@ impl<S: Service> Node<S> {
         if !service.auth_status().is_enabled {
             return self.is_catching_up();
         }
-        self.freshness.leaderless_since.is_some_and(|since| self.now.since(since) > LOCAL_RIGHTS_TIMEOUT)
+        let timeout = self.config.options.durations.local_rights;
+        self.freshness.leaderless_since.is_some_and(|since| self.now.since(since) > timeout)
             && caller.principal() != Principal::Member
             && service.authorize(caller, Action::Use(Right::Monitor)).is_err()
     }

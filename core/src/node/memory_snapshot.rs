@@ -14,13 +14,10 @@ use crate::{
     journal::{SnapshotSeal, checksum},
     message::DurableSnapshot,
     service::{Service, snapshot::Snapshotter},
-    time::{Span, Time},
+    time::Time,
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
-
-/// A snapshot that no client has read for this long is freed.
-const IDLE_TIMEOUT: Span = Span::secs(30);
 
 #[derive(Clone, Debug)]
 pub(super) struct MemorySnapshot {
@@ -117,7 +114,9 @@ impl<S: Service> Node<S> {
                     *stage = Stage::Ready { used_at: self.now, is_copied: false };
                 }
             }
-            Stage::Ready { used_at, .. } if self.now.since(*used_at) >= IDLE_TIMEOUT => *stage = Stage::Freeing,
+            Stage::Ready { used_at, .. } if self.now.since(*used_at) >= self.config.options.durations.idle_snapshot => {
+                *stage = Stage::Freeing
+            }
             Stage::Ready { .. } => {}
             Stage::Freeing if blocks.is_empty() => self.memory_snapshot = None,
             Stage::Freeing => drop(blocks.pop()),

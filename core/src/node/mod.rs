@@ -657,7 +657,7 @@ impl<S: Service> Node<S> {
             && self.is_linked(from)
             && self.recorded_time().is_some()
         {
-            self.clocks.receive(self.now, from, reading, out);
+            self.clocks.receive(self.now, from, reading, self.config.options.durations.clock_comparison, out);
         } else if self.participates() {
             self.with_turn(out, |replica, turn| replica.receive(turn, from, message));
         } else {

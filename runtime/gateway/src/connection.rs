@@ -10,7 +10,7 @@ use crate::{
     transport::{CloseReason, Event, Protocol, RECEIVE_TIMEOUT},
 };
 use bytes::BytesMut;
-use iosdb_core::{Caller, Time};
+use iosdb_core::{Caller, Span, Time};
 use std::{collections::BTreeSet, rc::Rc};
 
 /// The first bytes of a connection that speaks HTTP/2. No HTTP/1.1 method begins with them.
@@ -52,6 +52,7 @@ pub(crate) struct Connection {
     allowed_hosts: Rc<AllowedHosts>,
     output_bytes_max: usize,
     message_bytes_max: usize,
+    stall_timeout: Span,
     /// Bytes that were received before the protocol was known.
     first_bytes: BytesMut,
     has_input_ended: bool,
@@ -73,6 +74,7 @@ impl Connection {
             allowed_hosts,
             output_bytes_max: limits.output_bytes_max,
             message_bytes_max: limits.message_bytes_max,
+            stall_timeout: limits.stall_timeout,
             first_bytes: BytesMut::new(),
             has_input_ended: false,
             protocol: None,
@@ -141,7 +143,8 @@ impl Connection {
             Scope::Full | Scope::Surplus => (message_max / 2 * 3, STREAMS_MAX),
         };
         let mut protocol: Box<dyn Protocol> = if self.first_bytes.starts_with(HTTP2_PREFIX) {
-            Box::new(Http2Connection::new(opened_at, self.allowed_hosts.clone(), body_max, message_max, streams_max))
+            let hosts = self.allowed_hosts.clone();
+            Box::new(Http2Connection::new(opened_at, hosts, body_max, message_max, streams_max, self.stall_timeout))
         } else {
             Box::new(Http1Connection::new(opened_at, self.allowed_hosts.clone(), body_max))
         };

@@ -44,6 +44,11 @@ pub struct Limits {
     pub fragment_bytes: usize,
     /// How often a watch with `progress_notify` gets a notification while it has no events.
     pub progress_interval: Span,
+    /// Streams that wait for their client are aborted once their HTTP/2 connection has made no progress for this long.
+    pub stall_timeout: Span,
+    /// How long a call waits for memory, or for its member to get on with a snapshot. Clients that stop reading keep
+    /// their memory, so without this timeout the call could wait forever.
+    pub wait_timeout: Span,
     /// Maximum bytes of a call's messages that wait to be handled. A call that exceeds the limit is ended.
     pub inbox_bytes_max: usize,
     /// Maximum bytes buffered for a socket. The last write of the HTTP library may exceed the limit.
@@ -74,6 +79,8 @@ impl Default for Limits {
             watch_credit_bytes: 1 << 20,
             fragment_bytes: 1 << 20,
             progress_interval: Span::secs(5),
+            stall_timeout: Span::secs(300),
+            wait_timeout: Span::secs(30),
             inbox_bytes_max: 16 << 20,
             output_bytes_max: OUTPUT_MAX,
             session_requests_max: 64,

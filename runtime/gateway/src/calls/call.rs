@@ -4,7 +4,6 @@
 
 use super::{
     inbox::{CallEvent, Inbox},
-    long_replies::WAIT_TIMEOUT,
     state::{CallOutput, Shared},
 };
 use crate::{
@@ -315,10 +314,10 @@ impl Call {
         if is_too_long { Err(Error::reply_too_long(Limit::ClientsMemory, limit)) } else { Ok(()) }
     }
 
-    /// Like [`Call::charge_reply`], but first waits up to [`WAIT_TIMEOUT`] for other calls to free memory. To avoid
+    /// Like [`Call::charge_reply`], but first waits up to `wait_timeout` for other calls to free memory. To avoid
     /// deadlock, a call that already holds memory does not wait.
     pub async fn reserve_reply(&self, bytes: usize) -> Result<(), Error> {
-        let (limits, deadline) = (self.limits(), self.now() + WAIT_TIMEOUT);
+        let (limits, deadline) = (self.limits(), self.now() + self.limits().wait_timeout);
         let must_wait = || {
             let memory = &self.inbox.borrow().memory;
             // A call with at most `SMALL_REQUEST_BYTES` counts as holding no memory. A test for zero would not work,

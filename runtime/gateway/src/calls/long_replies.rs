@@ -7,10 +7,7 @@ use crate::{
     ids::CallId,
     refusals::Limit,
 };
-use iosdb_core::{
-    Span,
-    fair::{Shares, Tenant},
-};
+use iosdb_core::fair::{Shares, Tenant};
 use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
@@ -21,9 +18,6 @@ use std::{
 
 /// The memory of one long reply: a page from the store, its encoding, and the unread part of the previous page.
 const REPLY_MEMORY_BYTES: usize = 6 << 20;
-/// How long a call waits for a permit before it is refused. Clients that stop reading keep their permits, so without
-/// this timeout the call could wait forever.
-pub(super) const WAIT_TIMEOUT: Span = Span::secs(30);
 
 #[derive(Default)]
 pub(super) struct LongReplies {
@@ -69,7 +63,7 @@ impl LongReply {
     }
 
     pub async fn wait(&mut self, call: &Call) -> Result<(), Error> {
-        let deadline = call.now() + WAIT_TIMEOUT;
+        let deadline = call.now() + call.limits().wait_timeout;
         poll_fn(|_| match self.is_granted() {
             true => Poll::Ready(Ok(())),
             false if call.is_due(deadline) => Poll::Ready(Err(error::TOO_MANY_REQUESTS.at(Limit::ClientsMemory))),

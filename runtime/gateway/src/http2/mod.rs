@@ -9,7 +9,7 @@
 //! While the output buffer for the socket is full, `h2` stops writing and gets no more data.
 //!
 //! *Timeouts.* As in etcd, a connection and its streams may be silent for ever. A stream is *stalled* if its client
-//! stops in the middle of a request, or does not read the reply. After [`STALL_TIMEOUT`] without progress the stalled
+//! stops in the middle of a request, or does not read the reply. After `stall_timeout` without progress the stalled
 //! streams are aborted, and the others go on.
 
 mod call;
@@ -57,7 +57,6 @@ pub(crate) const STREAM_OVERHEAD_BYTES: usize = 2 << 10;
 /// The flow control windows in bytes, for one stream and for the connection.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 8 << 20;
-const STALL_TIMEOUT: Span = Span::secs(300);
 /// The gateway passes each plain request that is not a JSON call to its *driver*, the server around it. The driver
 /// works on at most this many requests of one connection at a time, and further requests wait. Otherwise one client
 /// could make the driver render thousands of pages at once, or read thousands of values that it cannot deliver.
@@ -86,6 +85,7 @@ pub(crate) struct Http2Connection {
     /// Since when a stream is stalled while the connection makes no progress: no call begins, no message arrives, and
     /// no part of a reply is sent.
     stalled_since: Option<Time>,
+    stall_timeout: Span,
     /// Whether the next [`Protocol::advance`] aborts the stalled streams.
     has_timed_out: bool,
 }
@@ -97,6 +97,7 @@ impl Http2Connection {
         body_max: usize,
         message_max: usize,
         streams_max: u32,
+        stall_timeout: Span,
     ) -> Self {
         let pipe = Pipe::default();
         let handshake = server::Builder::new()
@@ -122,6 +123,7 @@ impl Http2Connection {
             h2_buffered_bytes: 0,
             has_resets: false,
             stalled_since: None,
+            stall_timeout,
             has_timed_out: false,
         }
     }
@@ -218,7 +220,7 @@ impl Protocol for Http2Connection {
     fn deadline(&self) -> Option<Time> {
         match self.phase {
             ConnectionPhase::Handshake(_) => Some(self.opened_at + RECEIVE_TIMEOUT),
-            ConnectionPhase::Open(_) => self.stalled_since.map(|since| since + STALL_TIMEOUT),
+            ConnectionPhase::Open(_) => self.stalled_since.map(|since| since + self.stall_timeout),
         }
     }
 
@@ -259,7 +261,7 @@ impl Protocol for Http2Connection {
     }
 
     fn abort_stalled(&mut self, now: Time) -> bool {
-        let is_due = self.stalled_since.take_if(|since| *since + STALL_TIMEOUT <= now).is_some();
+        let is_due = self.stalled_since.take_if(|since| *since + self.stall_timeout <= now).is_some();
         self.has_timed_out |= is_due;
         is_due
     }

@@ -23,8 +23,6 @@ use iosdb_store::{
     files::backup::{Encoder, Head},
 };
 
-/// A `Snapshot` call fails if the member makes no progress in writing its snapshot for this long.
-const SNAPSHOT_STALL_TIMEOUT: Span = Span::secs(30);
 /// Delay before a request to this member is retried.
 const RETRY_DELAY: Span = Span::millis(20);
 
@@ -160,7 +158,7 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
 /// Waits until this member has a snapshot at `revision` or later.
 async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnapshot, Error> {
     let mut index_min = None;
-    let (mut last_written, mut deadline) = (None, call.now() + SNAPSHOT_STALL_TIMEOUT);
+    let (mut last_written, mut deadline) = (None, call.now() + call.limits().wait_timeout);
     while call.now() < deadline {
         let (member_revision, applied) = call.with_member(|member| (member.status.revision, member.status.applied));
         let sessions = call.with_member(|member| member.status.sessions);
@@ -169,7 +167,7 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
             match call.ask_node(|tag| ClientRequest::new(tag, Admin::Snapshot { above })).await? {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => return Ok(*snapshot),
                 ClientResponse::Snapshot { written, .. } if last_written.replace(written) != Some(written) => {
-                    deadline = call.now() + SNAPSHOT_STALL_TIMEOUT;
+                    deadline = call.now() + call.limits().wait_timeout;
                 }
                 ClientResponse::Snapshot { .. } => {}
                 // The log has only the voters' capacities, so the write of this call has found no leader.

@@ -55,6 +55,10 @@ macro_rules! marks {
 marks! {
     /// The members begin with the default of every setting.
     DefaultSettings = "default_settings",
+    /// A gateway aborts a stream whose client has made no progress for too long.
+    EtcdStreamStalled = "etcd_stream_stalled",
+    /// A gateway compacts revisions because of their age.
+    CompactedByAge = "compacted_by_age",
     /// Two members lead at once, each in its own view.
     TwoLeaders = "two_leaders",
     /// A new leader has not executed everything that is chosen.

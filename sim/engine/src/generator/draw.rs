@@ -59,6 +59,8 @@ pub(crate) enum Substream {
     Operators = 56,
     /// Whether members have the default settings.
     DefaultSettings = 40,
+    /// Which long periods are shortened.
+    Durations,
     /// Whether clients speak etcd's protocol, and which calls they make.
     Etcd = 64,
     /// Whether clients authenticate as users.

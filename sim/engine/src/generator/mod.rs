@@ -16,6 +16,7 @@ mod contested_index;
 mod corpus;
 mod faults;
 mod draw;
+mod durations;
 mod handovers;
 mod limits;
 mod links;
@@ -83,7 +84,7 @@ impl Profile {
 /// One seed out of this many varies a scenario of the corpus.
 const VARIATION_ONE_IN: u64 = 12;
 /// One seed out of this many has the default settings, unless its cluster is built for overload.
-const DEFAULT_SETTINGS_ONE_IN: u64 = 12;
+const DEFAULT_SETTINGS_ONE_IN: u64 = 16;
 /// One seed out of this many has tight resources.
 const OVERLOAD_ONE_IN: u64 = 6;
 
@@ -151,6 +152,14 @@ fn swarm_or_overload(draw: &mut Draw, seed: u64, needs_load: bool) -> Scenario {
     users::add_users(&mut Draw::substream(seed, Substream::Users), &mut scenario);
     operators::add_operators(&mut scenario);
     limit_reach(&mut Draw::substream(seed, Substream::Reach), &mut scenario);
+    let draw = &mut Draw::substream(seed, Substream::Durations);
+    durations::back_up_full_disks(draw, &mut scenario);
+    if !has_default_settings(seed) {
+        durations::shorten_durations(draw, &mut scenario);
+    }
+    if !is_overloaded {
+        durations::stall_stream(draw, &mut scenario);
+    }
     scenario
 }
 

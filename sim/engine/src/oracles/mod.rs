@@ -26,6 +26,7 @@ pub mod model_check;
 mod overload;
 pub mod repairs;
 mod requested_changes;
+mod retention;
 mod rights;
 pub mod scrub;
 mod undo;
@@ -46,6 +47,7 @@ pub struct Oracles {
     leader_contacts: leader_contact::LeaderContacts,
     pub model: model_check::ModelCheck,
     pub rights: rights::Rights,
+    retention: retention::Retention,
     undos: undo::Undos,
     archive: archive::ArchiveCheck,
     clients: client_check::ClientChecks,
@@ -75,6 +77,7 @@ impl Oracles {
             leader_contacts: leader_contact::LeaderContacts::new(scenario),
             model: model_check::ModelCheck::new(scenario, subject.is_none()),
             rights: Default::default(),
+            retention: Default::default(),
             undos: Default::default(),
             archive: Default::default(),
             clients: client_check::ClientChecks::new(scenario),
@@ -105,6 +108,7 @@ impl Oracles {
         keep(self.model.observe(&event));
         event.earlier.model = Some(&self.model);
         keep(self.rights.observe(&event));
+        keep(self.retention.observe(&event));
         keep(self.undos.observe(&event));
         keep(self.archive.observe(&event));
         keep(callers::Callers.observe(&event));

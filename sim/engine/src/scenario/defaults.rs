@@ -17,7 +17,7 @@ impl Cluster {
             members: _,
             application: _,
         } = Default::default();
-        let Self { quota_bytes, store_limits, gateway_limits, .. } = Self::default();
+        let Self { quota_bytes, store_limits, gateway_limits, retention, .. } = Self::default();
         Self {
             quorum,
             window,
@@ -29,6 +29,7 @@ impl Cluster {
             quota_bytes,
             store_limits,
             gateway_limits,
+            retention,
             options: Options::default(),
             wall_clocks: true,
             capacities: true,

@@ -296,6 +296,14 @@ record! { Cluster {
     "gateway_calls_max" => gateway_limits.calls_max;
     "gateway_inbox_bytes_max" => gateway_limits.inbox_bytes_max;
     "gateway_reply_bytes_max" => gateway_limits.reply_bytes_max;
+    "clock_comparison" => options.durations.clock_comparison;
+    "local_rights" => options.durations.local_rights;
+    "idle_snapshot" => options.durations.idle_snapshot;
+    "gateway_stall_timeout" => gateway_limits.stall_timeout;
+    "gateway_wait_timeout" => gateway_limits.wait_timeout;
+    "retention_time" => retention.time;
+    "retention_small_bytes" => retention.small_bytes;
+    "retention_store_bytes" => retention.store_bytes;
 } }
 
 record! { Links {

@@ -168,6 +168,8 @@ pub struct Cluster {
     pub options: Options,
     pub store_limits: WorkLimits,
     pub gateway_limits: iosdb_gateway::Limits,
+    /// When gateways compact the history.
+    pub retention: iosdb_gateway::Retention,
     /// The number of clients, 0 to [`CLIENTS_MAX`].
     pub clients: u8,
     /// The maximum number of members that each client initially knows; it learns the rest from those members. If a
@@ -257,6 +259,7 @@ impl Default for Cluster {
             },
             store_limits: WorkLimits::DEFAULT,
             gateway_limits: iosdb_gateway::Limits::default(),
+            retention: iosdb_gateway::Retention::default(),
             clients: 2,
             known_members: NODES_MAX,
             reach: Reach::All,

@@ -75,7 +75,8 @@ fn the_generator_lowers_every_field_of_the_limits() {
     // `docs/testing/simulator.md` names the tests that cover these fields instead.
     let not_lowered = ["progress_interval", "transaction_operations_max", "message_bytes_max", "request_memory_max"];
     let gateway_keys: Vec<String> = gateway_fields
-        .filter(|field| !not_lowered.contains(field))
+        // Timeouts are shortened with the other durations.
+        .filter(|field| !not_lowered.contains(field) && !field.ends_with("_timeout"))
         .map(|field| [GATEWAY_PREFIX, field].concat())
         .collect();
     let store_fields = store_fields.filter(|field| *field != "request_work");

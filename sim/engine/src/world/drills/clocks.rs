@@ -5,6 +5,7 @@
 //! - There is an answer if the wrong clocks were a minority, or if no member has restarted. The last backup then has
 //!   its true age, too.
 //! - After the correction, changes show the true time.
+//! - If all clocks were wrong from the start, there are answers again for the times from an hour after the correction.
 
 use super::{Drill, configuration_of, durable_options, encode};
 use crate::subject::{AnyService, Random};
@@ -34,6 +35,9 @@ pub(super) fn run(random: &mut Random) -> AuditResult {
     let members = *random.pick(&[1, 2, 3, 3, 5]);
     let drill = Drill::new(configuration_of(members, QuorumSpec::Majority), durable_options(random));
     let mut run = Run { drill, errors: vec![0; members.into()], truth: Vec::new() };
+    if random.below(4) == 0 {
+        return run.correct_for_good(*random.pick(&[45, -45]));
+    }
     run.drill.cluster.ids().iter().try_for_each(|id| run.start(id))?;
     run.write()?;
 
@@ -68,6 +72,24 @@ pub(super) fn run(random: &mut Random) -> AuditResult {
 }
 
 impl Run {
+    /// The hour passes while all members are down, which costs no steps.
+    fn correct_for_good(&mut self, error: i64) -> AuditResult {
+        let ids = self.drill.cluster.ids();
+        self.errors.fill(error);
+        ids.iter().try_for_each(|id| self.start(id))?;
+        self.write()?;
+        self.errors.fill(0);
+        (0..2).try_for_each(|_| self.write())?;
+        ids.iter().for_each(|id| self.drill.cluster.stop(id));
+        self.drill.cluster.run_for(Span::secs(3600));
+        ids.iter().try_for_each(|id| self.start(id))?;
+        self.write()?;
+        self.check_answers(false)?;
+        self.truth.clear();
+        (0..2).try_for_each(|_| self.write())?;
+        self.check_answers(true)
+    }
+
     fn true_time(&self) -> UnixTime {
         UnixTime::from_nanos(START.0 + self.drill.cluster.now.0)
     }

@@ -8,7 +8,7 @@
 use super::{EtcdStep, Timer, operations::position_of_agent};
 use crate::{
     choice::Stream,
-    coverage::lowered::GATEWAY_PREFIX,
+    coverage::{Mark, lowered::GATEWAY_PREFIX},
     oracles::Kind,
     world::{Phase, World},
 };
@@ -18,7 +18,8 @@ use iosdb_core::{
     message::{Admin, Body, ClientResponse, Refusal, RequestKey, Storage},
     service::Service,
 };
-use iosdb_gateway::{Gateway, Limits, MemberStatus};
+use iosdb_gateway::{Gateway, Limits, MemberStatus, Retention};
+use std::collections::BTreeMap;
 
 pub use crate::oracles::view::is_gateway;
 
@@ -31,6 +32,8 @@ pub fn member_status<S: Service>(node: &Node<S>, storage: Storage, now: Time) ->
 pub(super) struct SimGateway {
     pub gateway: Gateway,
     timer: Timer,
+    /// When each connection times out unless its client does something, on the member's clock.
+    deadlines: BTreeMap<ConnectionId, Time>,
 }
 
 impl World {
@@ -46,7 +49,12 @@ impl World {
                 limits.unread_bytes_max = limits.unread_bytes_max.min(bytes as usize);
                 limits.fragment_bytes = limits.fragment_bytes.min(bytes as usize);
             }
-            SimGateway { gateway: Gateway::new("http", limits, seed), timer: Timer::default() }
+            let mut gateway = Gateway::new("http", limits, seed);
+            // No run reaches the default retention, so its periodic checks would only cost time.
+            if self.scenario.cluster.retention != Retention::default() {
+                gateway = gateway.with_retention(self.scenario.cluster.retention);
+            }
+            SimGateway { gateway, timer: Timer::default(), deadlines: BTreeMap::new() }
         };
         &mut self.etcd.gateways.entry(id).or_insert_with(create).gateway
     }
@@ -92,6 +100,7 @@ impl World {
         let (incarnation, now, member) = (process.incarnation, self.local_time(id), self.member_status(id));
         let has_leader = member.status.leader.is_some();
         self.emit(Kind::GatewayTurned { id, has_leader, oldest: member.oldest_revision });
+        self.time_out_connections(id, now);
         let (gateway, mut inputs) = (self.gateway(id), Vec::new());
         gateway.turn(now, member);
         // The gateway passes only one kind of HTTP request to its driver: the health service's readiness check.
@@ -107,9 +116,27 @@ impl World {
             self.schedule_gateway(id, self.processes[usize::from(id.0)].clock.when(self.now(), deadline));
         }
         self.flush_gateway(id);
+        if let Some(&deadline) = self.sim_gateway(id).deadlines.values().min() {
+            self.schedule_gateway(id, self.processes[usize::from(id.0)].clock.when(self.now(), deadline));
+        }
         for input in inputs {
             if self.is_alive(id, incarnation) {
                 self.pass_to_node(id, input);
+            }
+        }
+    }
+
+    pub(super) fn sim_gateway(&mut self, id: NodeId) -> &mut SimGateway {
+        self.etcd.gateways.get_mut(&id).expect("the member has a gateway")
+    }
+
+    fn time_out_connections(&mut self, id: NodeId, now: Time) {
+        for (connection, _) in Vec::from_iter(self.sim_gateway(id).deadlines.extract_if(.., |_, at| *at <= now)) {
+            if self.gateway(id).abort_stalled(now, connection) {
+                self.outcome.marks.insert(Mark::EtcdStreamStalled);
+            } else if self.gateway(id).deadline_of(connection).is_some() {
+                self.gateway(id).disconnect(connection);
+                self.close_etcd_connection(connection.0 as usize, false);
             }
         }
     }
@@ -157,7 +184,10 @@ impl World {
 
     fn flush_gateway(&mut self, id: NodeId) {
         for connection in self.gateway(id).take_unsent() {
-            let bytes = self.gateway(id).take_output(connection);
+            let SimGateway { gateway, deadlines, .. } = self.sim_gateway(id);
+            let bytes = gateway.take_output(connection);
+            deadlines.remove(&connection);
+            deadlines.extend(gateway.deadline_of(connection).map(|at| (connection, at)));
             self.send_segment(connection.0 as usize, false, bytes);
         }
         for (connection, _) in self.gateway(id).take_closed() {

@@ -1,0 +1,50 @@
+//! A part of the oracle `etcd`: a gateway with memory to spare compacts only revisions that are older than its
+//! retention time.
+
+use super::{Event, Kind, etcd::Question, view::is_gateway};
+use crate::{
+    coverage::Mark,
+    oracle::{Oracle, Violation},
+};
+use iosdb_core::{Revision, Span, Time, message::Body};
+use iosdb_store::{List, Operation};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Ages are checked only while no clock is off by more than this.
+const SKEW_MAX_PPM: u64 = 5000;
+
+#[derive(Debug, Default)]
+pub struct Retention {
+    executed_at: BTreeMap<Revision, Time>,
+    /// The revisions up to which clients have asked a gateway to compact.
+    requested: BTreeSet<Revision>,
+}
+
+impl Retention {
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        let (retention, default) = (event.scenario.cluster.retention, iosdb_gateway::Retention::default());
+        match event.kind {
+            _ if retention.time == default.time || retention.store_bytes != default.store_bytes => {}
+            Kind::Changed(change) => _ = self.executed_at.insert(change.revision, event.now),
+            Kind::EtcdCalled { question: &Question::Compact(revision), .. } => {
+                self.requested.insert(Revision(revision.cast_unsigned()));
+            }
+            Kind::Requested { id, connection, request } if is_gateway(connection) => {
+                if let Body::Write { payload, .. } = &request.body
+                    && let Some(Operation::Compact { revision }) = List::new(payload).items().next()
+                    && !self.requested.contains(&revision)
+                    && event.scenario.has_steady_clocks(SKEW_MAX_PPM as i32)
+                    && let Some(age) = self.executed_at.get(&revision).map(|at| event.now.since(*at))
+                {
+                    event.tally().marks.insert(Mark::CompactedByAge);
+                    if age + Span(retention.time.0 / 1_000_000 * SKEW_MAX_PPM) < retention.time {
+                        return event.violation(Oracle::Etcd, format!("{id} compacts {revision} after only {age}"));
+                    }
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
