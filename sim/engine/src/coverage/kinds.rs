@@ -84,11 +84,11 @@ kinds! {
         Range Put Delete Increment PutSequential If Grant Refresh Revoke ShowLease Leases Sizes Compact RaiseRevision
         DescribeLeases PlanUndo AllowRewrites AllowLarge Alarm Backup Auth Changes RevisionAt
     };
-    // `RenewToken` is not a goal: a token is renewed only after minutes.
     AuthRequest<'_> {
         Enable Disable Status AddUser DeleteUser SetPassword GrantRole RevokeRole ShowUser Users AddRole DeleteRole
         GrantPermission RevokePermission ShowRole Roles Check PasswordOf IssueToken ShowToken
-    } never { RenewToken SetLimits ShowLimits SetQuota Quotas SetTokenTtl TokenTtl };
+        RenewToken SetLimits ShowLimits SetQuota Quotas SetTokenTtl TokenTtl
+    };
     // `IsAncestor` is not a goal: only the real driver of a follower sends it.
     BackupRequest { Follow Read Report } never { IsAncestor };
     Keys<'_> { One Between From };
@@ -114,8 +114,8 @@ kinds! {
     // one. `Full` needs megabytes above the quota.
     ExecutionError {
         DuplicateKey KeyNotFound NotANumber Overflow LeaseNotFound LeaseExists Compacted FutureRevision TooLarge
-        TimeTooOld DoubtfulTime
-    } never { Malformed OverQuota TooManyLeases Full };
+        TimeTooOld DoubtfulTime OverQuota
+    } never { Malformed TooManyLeases Full };
     // A recipe counts as covered once a client has held its claim. The observer recipe holds no claim, so
     // `Report::Leader` covers it instead.
     ClaimKind { Lock Election Semaphore Lease Contender };

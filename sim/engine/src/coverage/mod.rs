@@ -55,6 +55,8 @@ macro_rules! marks {
 marks! {
     /// The members begin with the default of every setting.
     DefaultSettings = "default_settings",
+    /// A stale read reaches a member that has been without a leader for too long to know the caller's rights.
+    RightsOutdated = "rights_outdated",
     /// A gateway aborts a stream whose client has made no progress for too long.
     EtcdStreamStalled = "etcd_stream_stalled",
     /// A gateway compacts revisions because of their age.

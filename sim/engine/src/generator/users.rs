@@ -22,6 +22,7 @@ pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
         // all clients share one user, n sessions therefore need a limit of 2n - 1.
         *sessions = 2 * *sessions - 1;
     }
+    workload.user_limits = draw.coin();
 }
 
 #[cfg(test)]

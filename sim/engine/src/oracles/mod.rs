@@ -8,6 +8,7 @@
 
 pub mod archive;
 mod audit;
+mod allowances;
 pub mod availability;
 pub mod callers;
 pub mod claims;
@@ -47,6 +48,7 @@ pub struct Oracles {
     leader_contacts: leader_contact::LeaderContacts,
     pub model: model_check::ModelCheck,
     pub rights: rights::Rights,
+    allowances: allowances::Allowances,
     retention: retention::Retention,
     undos: undo::Undos,
     archive: archive::ArchiveCheck,
@@ -77,6 +79,7 @@ impl Oracles {
             leader_contacts: leader_contact::LeaderContacts::new(scenario),
             model: model_check::ModelCheck::new(scenario, subject.is_none()),
             rights: Default::default(),
+            allowances: Default::default(),
             retention: Default::default(),
             undos: Default::default(),
             archive: Default::default(),
@@ -108,6 +111,7 @@ impl Oracles {
         keep(self.model.observe(&event));
         event.earlier.model = Some(&self.model);
         keep(self.rights.observe(&event));
+        keep(self.allowances.observe(&event));
         keep(self.retention.observe(&event));
         keep(self.undos.observe(&event));
         keep(self.archive.observe(&event));

@@ -368,6 +368,7 @@ record! { Workload {
     "alarms" => alarms;
     "users" => users;
     "shared_keys" => shared_keys;
+    "user_limits" => user_limits;
     "etcd_clients" => etcd.clients;
     "etcd_calls" => etcd.calls;
     "etcd_watch_requests" => etcd.watch_requests;

@@ -200,6 +200,8 @@ pub struct Workload {
     /// Whether random requests and random etcd calls also write the keys of other clients, and etcd's locks join the
     /// queue of the lockers.
     pub shared_keys: bool,
+    /// Whether, with `users`, the first client also sets limits, quotas of prefixes, and a short lifetime of tokens.
+    pub user_limits: bool,
     pub etcd: EtcdWorkload,
 }
 
@@ -281,6 +283,7 @@ impl Default for Workload {
             alarms: false,
             users: false,
             shared_keys: false,
+            user_limits: false,
             etcd: EtcdWorkload::default(),
         }
     }

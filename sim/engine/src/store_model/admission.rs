@@ -22,7 +22,7 @@ const SLACK_BYTES: i64 = 64;
 const RESERVED_ENTRY_BYTES_MAX: usize = 512;
 
 impl Entry {
-    fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         let attachment = if self.metadata.lease == LeaseId::NONE { 0 } else { ATTACHMENT_BYTES };
         ENTRY_BYTES + attachment + (self.key.len() + self.value.len()) as u64
     }

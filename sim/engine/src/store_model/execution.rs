@@ -5,8 +5,10 @@
 use super::{Change, Entry, Lease, State, StoreModel};
 use iosdb_core::{Index, LeaseId, Span};
 use iosdb_store::{
-    ExecutionError, Keys, List, Metadata, Operation, Pair, Put, PutLease, TTL_MAX, TTL_MIN, archive::BackupRequest,
-    auth::AuthReply, encode_list,
+    ExecutionError, Keys, List, Metadata, Operation, Pair, Put, PutLease, TTL_MAX, TTL_MIN,
+    archive::BackupRequest,
+    auth::{AuthReply, AuthRequest},
+    encode_list,
 };
 use std::rc::Rc;
 
@@ -31,6 +33,8 @@ pub(super) struct Execution<'a> {
     pub index: Index,
     /// The owner of the leases that the request grants.
     pub user: Option<u64>,
+    /// How many leases that user may own.
+    pub leases_max: Option<u64>,
     operation_count: u32,
     /// Set by `AllowRewrites`: the request may change a key more than once.
     may_rewrite: bool,
@@ -54,6 +58,7 @@ impl<'a> Execution<'a> {
             first_lease_id: None,
             index: Index::ZERO,
             user: None,
+            leases_max: None,
             operation_count: 0,
             may_rewrite: false,
             is_large: false,
@@ -66,7 +71,7 @@ impl<'a> Execution<'a> {
 
     /// Returns the reply, and whether the request takes effect.
     pub fn answer(&mut self, request: &[u8]) -> (Vec<u8>, bool) {
-        match self.run_all(List::new(request)) {
+        match self.run_all(List::new(request)).and_then(|it| self.state.check_quotas(self.before).map(|()| it)) {
             Ok(outcomes) => ([&[0], &outcomes[..]].concat(), true),
             Err(error) => ([vec![1], encode_list(&[error])].concat(), false),
         }
@@ -134,6 +139,9 @@ impl<'a> Execution<'a> {
             Operation::Backup(_) => {}
             Operation::AllowRewrites => self.may_rewrite = true,
             Operation::AllowLarge => self.is_large = true,
+            Operation::Auth(AuthRequest::Quotas) => {
+                return Ok([vec![12], encode_list(&[AuthReply::Quotas(self.state.quotas().collect())])].concat());
+            }
             Operation::Auth(request) => {
                 let reply = Rc::make_mut(&mut self.state.users).execute(request, self.index, self.state.log_time);
                 return Ok([vec![12], encode_list(&[reply.unwrap_or_else(AuthReply::Failed)])].concat());
@@ -277,6 +285,10 @@ impl<'a> Execution<'a> {
         let State { leases, next_lease_id, log_time, .. } = &mut self.state;
         if leases.contains_key(&id) {
             return Err(ExecutionError::LeaseExists(id));
+        }
+        let owned = || leases.values().filter(|lease| lease.owner == self.user).count() as u64;
+        if let Some(limit) = self.leases_max.filter(|limit| owned() >= *limit) {
+            return Err(ExecutionError::TooManyLeases(limit));
         }
         if id == LeaseId::NONE {
             id = LeaseId(next_lease_id.or(self.first_lease_id).ok_or(ExecutionError::Malformed)?);

@@ -7,6 +7,7 @@
 mod admission;
 mod execution;
 mod key_groups;
+mod limits;
 mod random_requests;
 mod reads;
 mod restored;
@@ -289,6 +290,7 @@ impl StoreModel {
         let mut execution = Execution::new(self, &self.state);
         execution.first_lease_id = Some(index.0 << 16 | u64::from(position));
         (execution.index, execution.user) = (index, self.state.user_id(caller));
+        execution.leases_max = self.state.limits_of(caller).leases.map(|limit| limit.get().into());
         let (reply, takes_effect) = execution.answer(request);
         if takes_effect {
             self.commit(execution.finish());

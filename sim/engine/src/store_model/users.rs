@@ -1,27 +1,30 @@
 //! A reference model of users, roles, tokens and authorization, following `docs/operations/users.md`.
 //!
-//! The model does not validate names, sizes or intervals, because simulated clients send only valid ones.
+//! The model does not validate names or sizes, because simulated clients send only valid ones.
 
 use super::State;
 use iosdb_core::{
-    CallerRef, Index, LeaseId, Principal, Time,
-    rights::{Action, AuthStatus, Denial, Right},
+    CallerRef, Index, LeaseId, Principal, Span, Time,
+    rights::{Action, AuthStatus, Denial, Right, UserLimits},
 };
 use iosdb_store::{
     Keys, List, Operation, Put, PutLease, Watch,
-    auth::{Allow, AuthError, AuthReply, AuthRequest, DEFAULT_TOKEN_TTL, Permission, ROOT, TokenHash},
+    auth::{Allow, AuthError, AuthReply, AuthRequest, DEFAULT_TOKEN_TTL, Permission, ROOT, Subject, TokenHash},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
-#[derive(Clone, Default, Debug)]
+#[derive(Clone, PartialEq, Default, Debug)]
 pub struct Users {
     pub status: AuthStatus,
     pub users: BTreeMap<String, User>,
     pub roles: BTreeMap<String, Vec<Permission>>,
     tokens: BTreeMap<TokenHash, Token>,
+    pub token_ttl: Option<Span>,
+    pub limits: BTreeMap<(Subject, String), UserLimits>,
+    pub quotas: BTreeMap<Vec<u8>, u64>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub struct User {
     /// The auth revision at which the user was added. The auth revision counts the changes of users, roles and
     /// permissions, and each time that authentication is turned on or off.
@@ -32,7 +35,7 @@ pub struct User {
     pub roles: BTreeSet<String>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 struct Token {
     user: String,
     /// The user's `version` when the token was issued. So a new password invalidates the token.
@@ -54,13 +57,14 @@ impl Users {
 
     /// Executes a request of the batch at `index`. The model omits the rules that protect `root`, because the
     /// simulated administrator never revokes anything from `root`.
-    pub(super) fn execute(
-        &mut self,
-        request: AuthRequest<'_>,
-        index: Index,
-        now: Time,
-    ) -> Result<AuthReply, AuthError> {
+    pub fn execute(&mut self, request: AuthRequest<'_>, index: Index, now: Time) -> Result<AuthReply, AuthError> {
+        let ttl = self.token_ttl.unwrap_or(DEFAULT_TOKEN_TTL);
         match request {
+            AuthRequest::TokenTtl => return Ok(AuthReply::TokenTtl(ttl)),
+            AuthRequest::ShowLimits { subject, name } => {
+                require(subject == Subject::Role || self.users.contains_key(name), AuthError::UserNotFound)?;
+                return Ok(AuthReply::Limits(self.limits_of(subject, name)));
+            }
             AuthRequest::Status => return Ok(AuthReply::Status(self.status)),
             AuthRequest::Check(_) => {}
             AuthRequest::Users => return Ok(AuthReply::Names(self.users.keys().cloned().collect())),
@@ -76,17 +80,17 @@ impl Users {
             }
             AuthRequest::IssueToken { name, version, hash } => {
                 require(self.status.is_enabled, AuthError::NotEnabled)?;
-                let token = Token { user: name.into(), version, issued_at: index, end: now + DEFAULT_TOKEN_TTL };
+                let token = Token { user: name.into(), version, issued_at: index, end: now + ttl };
                 require(self.is_valid(&token, now), AuthError::InvalidToken)?;
                 self.tokens.insert(hash, token);
                 return Ok(AuthReply::Issued(index));
             }
             AuthRequest::RenewToken { hash } => {
-                self.token(hash, now)?.end = now + DEFAULT_TOKEN_TTL;
+                self.token(hash, now)?.end = now + ttl;
             }
             AuthRequest::ShowToken { hash } => {
                 let Token { user, version, end, .. } = self.token(hash, now)?.clone();
-                return Ok(AuthReply::Token { user, version, end, ttl: DEFAULT_TOKEN_TTL });
+                return Ok(AuthReply::Token { user, version, end, ttl });
             }
             AuthRequest::Enable if self.status.is_enabled => {}
             AuthRequest::Disable if !self.status.is_enabled => {}
@@ -125,6 +129,7 @@ impl Users {
                 require(self.user(user)?.roles.remove(role), AuthError::RoleNotGranted)?;
             }
             AuthRequest::AddRole { name } => {
+                require(!name.starts_with("ios:"), AuthError::BuiltInRole)?;
                 require(!self.roles.contains_key(name), AuthError::RoleExists)?;
                 self.roles.insert(name.into(), Vec::new());
             }
@@ -133,6 +138,7 @@ impl Users {
                 self.users.values_mut().for_each(|user| _ = user.roles.remove(name));
             }
             AuthRequest::GrantPermission { role, key, end, allow } => {
+                require(matches!(end, b"" | b"\0") || key < end, AuthError::InvalidRange)?;
                 let permissions = self.role(role)?;
                 permissions.retain(|it| it.key != key || it.end != end);
                 permissions.push(Permission { key: key.into(), end: end.into(), allow });
@@ -142,8 +148,20 @@ impl Users {
                 let revoked = self.role(role)?.extract_if(.., |it| it.key == key && it.end == end).count();
                 require(revoked > 0, AuthError::PermissionNotGranted)?;
             }
+            AuthRequest::SetLimits { name: ROOT, .. } => return Err(AuthError::RootHasNoLimits),
+            AuthRequest::SetLimits { subject, name, limits } => {
+                if subject == Subject::User { self.user(name).map(drop) } else { self.role(name).map(drop) }?;
+                self.limits.insert((subject, name.into()), limits);
+            }
+            AuthRequest::SetQuota { prefix, limit } => self.set_quota(prefix, limit)?,
+            AuthRequest::SetTokenTtl(ttl) if ttl < Span::secs(2) => return Err(AuthError::InvalidTokenTtl),
+            AuthRequest::SetTokenTtl(ttl) => self.token_ttl = Some(ttl),
             _ => unreachable!("`execute` handles all other requests"),
         }
+        self.limits.retain(|(subject, name), _| match subject {
+            Subject::User => self.users.contains_key(name),
+            Subject::Role => self.roles.contains_key(name),
+        });
         self.status.revision = version;
         Ok(())
     }
@@ -186,10 +204,10 @@ impl State {
         Some(self.users.identify(caller).ok()??.id)
     }
 
-    /// Whether `user` still has a valid token that was issued by the batch at `index`.
-    pub fn has_token(&self, user: &str, index: Index) -> bool {
-        let mut tokens = self.users.tokens.values().filter(|token| token.user == user && token.issued_at == index);
-        tokens.any(|token| self.users.is_valid(token, self.log_time))
+    /// For each token that the batch at `index` has issued to `user`, whether it is still valid.
+    pub fn token_validity(&self, user: &str, index: Index) -> Vec<bool> {
+        let tokens = self.users.tokens.values().filter(|token| token.user == user && token.issued_at == index);
+        tokens.map(|token| self.users.is_valid(token, self.log_time)).collect()
     }
 
     /// Whether a caller may perform `action` in this state. Members are trusted.
@@ -247,10 +265,15 @@ impl Rights<'_> {
             Operation::Grant { .. } | Operation::AllowRewrites | Operation::AllowLarge => true,
             Operation::Backup(_) => self.include_right(Right::Backup),
             Operation::Alarm { .. } => self.include_right(Right::Operate),
-            Operation::Auth(AuthRequest::Status) => true,
+            Operation::Auth(AuthRequest::Status | AuthRequest::TokenTtl) => true,
+            Operation::Auth(AuthRequest::Quotas) => self.include_right(Right::Monitor),
             Operation::Auth(AuthRequest::Check(right)) => self.include_right(right),
-            Operation::Auth(AuthRequest::ShowUser { name }) => name == self.name,
-            Operation::Auth(AuthRequest::ShowRole { name }) => self.user.roles.contains(name),
+            Operation::Auth(
+                AuthRequest::ShowUser { name } | AuthRequest::ShowLimits { subject: Subject::User, name },
+            ) => name == self.name,
+            Operation::Auth(AuthRequest::ShowRole { name } | AuthRequest::ShowLimits { name, .. }) => {
+                self.user.roles.contains(name)
+            }
             Operation::Auth(_) | Operation::Compact { .. } | Operation::RaiseRevision { .. } => false,
         }
     }

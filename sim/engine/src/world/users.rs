@@ -20,9 +20,10 @@ use bytes::Bytes;
 use iosdb_core::{
     Caller, ConnectionId, Index, Input, Sequence, Span,
     message::{Admin, Body, ClientRequest},
-    rights::{Action, Right},
+    rights::{Action, Right, UserLimits},
 };
-use iosdb_store::auth::{Allow, AuthRequest, ROOT};
+use iosdb_store::auth::{Allow, AuthRequest, ROOT, Subject};
+use std::num::NonZeroU32;
 
 pub use crate::oracles::callers::{TENANTS, certified, stranger, user_of};
 
@@ -56,6 +57,23 @@ pub const SETUP: [AuthRequest<'_>; 11] = [
     AuthRequest::GrantPermission { role: "b", key: b"k1", end: b"\0", allow: Allow::Write },
     AuthRequest::GrantRole { user: "bob", role: "b" },
 ];
+/// The only user who gets limits, because the oracles of progress expect that tenants are served.
+pub(super) const LIMITED_USER: &str = "eve";
+const LIMITED_ROLES: [&str; 2] = ["c", "d"];
+const LOW_LIMITS: UserLimits =
+    UserLimits { requests_per_second: NonZeroU32::new(4), watches: NonZeroU32::new(1), leases: NonZeroU32::new(1) };
+/// Prefixes of the keys of random requests. The first contains the others.
+const QUOTA_PREFIXES: [&[u8]; 3] = [b"~", b"~a", b"~b"];
+/// Follows [`SETUP`] in a run with `user_limits`.
+const LIMITS_SETUP: [AuthRequest<'_>; 7] = [
+    AuthRequest::SetTokenTtl(Span::secs(2)),
+    AuthRequest::SetQuota { prefix: b"~a", limit: Some(300) },
+    AuthRequest::AddUser { name: LIMITED_USER, password: Some("first") },
+    AuthRequest::AddRole { name: "c" },
+    AuthRequest::GrantRole { user: LIMITED_USER, role: "c" },
+    AuthRequest::SetLimits { subject: Subject::Role, name: "c", limits: LOW_LIMITS },
+    AuthRequest::GrantPermission { role: "c", key: b"k0", end: b"", allow: Allow::Read },
+];
 /// The lowest tag for raw requests: those that are sent directly on a tenant's connection, bypassing the client's state
 /// machine. The state machine ignores responses with such tags.
 const FIRST_TAG: u64 = 1 << 50;
@@ -66,6 +84,9 @@ fn lacks_effect_of(users: &Users, request: &AuthRequest<'_>) -> bool {
         AuthRequest::AddRole { name } => !users.roles.contains_key(name),
         AuthRequest::GrantRole { user, .. } => users.users.get(user).is_some_and(|user| user.roles.is_empty()),
         AuthRequest::GrantPermission { role, .. } => users.roles.get(role).is_some_and(Vec::is_empty),
+        AuthRequest::SetTokenTtl(_) => users.token_ttl.is_none(),
+        AuthRequest::SetQuota { .. } => users.quotas.is_empty(),
+        AuthRequest::SetLimits { .. } => users.limits.is_empty(),
         _ => !users.status.is_enabled,
     }
 }
@@ -95,6 +116,32 @@ fn random_request(users: &Users, random: &mut Random) -> Bytes {
         29 => AuthRequest::ShowUser { name },
         30 => AuthRequest::ShowRole { name: role },
         _ => *random.pick(&[AuthRequest::Status, AuthRequest::Users, AuthRequest::Roles]),
+    };
+    request.to_bytes()
+}
+
+/// A random request about limits, quotas and the lifetime of tokens. Some must fail.
+fn limits_request(random: &mut Random) -> Bytes {
+    let role = *random.pick(&LIMITED_ROLES);
+    let (subject, name) = *random.pick(&[(Subject::User, LIMITED_USER), (Subject::Role, role)]);
+    let [requests_per_second, watches, leases] = [6, 3, 3].map(|end| NonZeroU32::new(random.below(end) as u32));
+    let limits = UserLimits { requests_per_second, watches, leases };
+    let (prefix, limit) = (*random.pick(&QUOTA_PREFIXES), random.below(1200).checked_sub(400));
+    let request = match random.below(16) {
+        0..3 => AuthRequest::SetLimits { subject, name, limits },
+        3..5 => AuthRequest::ShowLimits { subject, name },
+        5..8 => AuthRequest::SetQuota { prefix, limit },
+        8 | 9 => AuthRequest::Quotas,
+        10 => AuthRequest::SetTokenTtl(Span::secs(1 + random.below(3))),
+        11 => AuthRequest::AddRole { name: role },
+        12 => AuthRequest::GrantRole { user: LIMITED_USER, role },
+        13 => AuthRequest::TokenTtl,
+        _ => *random.pick(&[
+            AuthRequest::DeleteRole { name: role },
+            AuthRequest::DeleteUser { name: LIMITED_USER },
+            AuthRequest::SetLimits { subject, name: ROOT, limits },
+            AuthRequest::ShowLimits { subject, name: TENANTS[0] },
+        ]),
     };
     request.to_bytes()
 }
@@ -136,6 +183,13 @@ impl World {
     pub(super) fn act_as_user(&mut self, client_id: u8, number: u64) -> Option<Bytes> {
         let random = &mut Random::new(self.choose, client_id, 1 << 30 | number as u32);
         let users = self.oracles.model.model.state().users.clone();
+        if self.scenario.workload.user_limits && users.status.is_enabled {
+            match LIMITS_SETUP.iter().find(|request| client_id == 0 && lacks_effect_of(&users, request)) {
+                Some(request) if random.below(4) > 0 => return Some(request.to_bytes()),
+                _ if random.below(if client_id == 0 { 4 } else { 16 }) == 0 => return Some(limits_request(random)),
+                _ => {}
+            }
+        }
         if client_id == 0 {
             return match SETUP.iter().find(|request| lacks_effect_of(&users, request)) {
                 Some(request) if !users.status.is_enabled || random.below(2) == 0 => Some(request.to_bytes()),

@@ -34,6 +34,13 @@ impl EtcdCheck {
         let (client, model) = (context.client, event.model());
         match failure {
             None => {
+                if let Some(at) = context.token.filter(|_| context.path.starts_with("/etcdserverpb.KV/")) {
+                    let was_valid = model.states_during((context.applied, Index(u64::MAX))).any(|state| {
+                        !state.users.status.is_enabled
+                            || state.token_validity(callers::user_of(client), at).contains(&true)
+                    });
+                    ensure!(was_valid, "the call succeeds with a token that has ended");
+                }
                 let Some(right) = right_of(context.path) else { return Ok(()) };
                 let caller =
                     if context.token.is_some() { callers::certified(client) } else { callers::stranger(client) };
@@ -42,8 +49,8 @@ impl EtcdCheck {
                 ensure!(is_allowed, "the call succeeds without the right {right:?}");
             }
             Some(Failure::Refused(Reason::NoUser | Reason::InvalidToken, text)) => {
-                let is_valid =
-                    context.token.is_some_and(|at| model.model.state().has_token(callers::user_of(client), at));
+                let validity = context.token.map(|at| model.model.state().token_validity(callers::user_of(client), at));
+                let is_valid = validity.is_some_and(|it| it.contains(&true) && !it.contains(&false));
                 ensure!(!is_valid, "a valid token is refused: {text}");
             }
             Some(_) => {}
