@@ -169,7 +169,8 @@ impl ClientCall {
         self.send_bytes([&grpc::prefix(message.len())[..], message].concat());
     }
 
-    pub(crate) fn send_bytes(&mut self, bytes: Vec<u8>) {
+    /// Sends bytes that already have the prefixes of their messages.
+    pub fn send_bytes(&mut self, bytes: Vec<u8>) {
         let _ = self.sender.send_data(bytes.into(), false);
     }
 

@@ -93,7 +93,6 @@ methods! {
     "/v3electionpb.Election/Leader": STORE => unary(elections::leader),
     "/v3electionpb.Election/Observe": STORE => stream(elections::observe),
     "/v3electionpb.Election/Resign": STORE => unary(elections::resign),
-    // The simulator calls all methods above this line.
     "/etcdserverpb.Auth/Authenticate": ANYONE => unary(auth::authenticate),
     "/iospb.Identity/WhoAmI": USER => unary(identity::who_am_i),
     "/etcdserverpb.Auth/AuthEnable": ROOT => unary(auth::enable),
@@ -112,14 +111,15 @@ methods! {
     "/etcdserverpb.Auth/RoleRevokePermission": ROOT => unary(auth::revoke_permission),
     "/iospb.History/Changes": STORE => unary(history::list),
     "/iospb.History/Revision": STORE => unary(history::revision),
-    "/iospb.Usage/Top": USER => unary(usage::top),
-    "/iospb.Usage/Clients": USER => unary(usage::clients),
     "/iospb.Usage/Du": STORE => unary(usage::du),
     "/iospb.Usage/Search": STORE => unary(usage::search),
     "/iospb.Undo/Undo": STORE => unary(undo::undo),
     "/iospb.Undo/Revert": STORE => unary(undo::revert),
     "/iospb.Holders/Locks": STORE => unary(holders::locks),
     "/iospb.Holders/Leases": STORE => unary(holders::leases),
+    // The simulator calls all methods above this line.
+    "/iospb.Usage/Top": USER => unary(usage::top),
+    "/iospb.Usage/Clients": USER => unary(usage::clients),
 }
 
 /// Whether a method needs no login. Each such method takes one short message.

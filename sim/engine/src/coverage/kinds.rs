@@ -73,8 +73,8 @@ kinds! {
     };
     Refusal {
         NotLeader NotReady Overloaded Invalid TooLarge Deposed Expired Stale NotServed NoTransfer NoStorage Compacted
-        NoChange Full Alarm Denied
-    } never { RateLimited TooManyWatches };
+        NoChange Full Alarm Denied RateLimited TooManyWatches
+    };
     Denial { NoUser Credentials Forbidden };
     ReadMode { Leader Participant Stale };
     Verb { Get Exists Count List Put Delete Cas } never { Append };
@@ -114,8 +114,8 @@ kinds! {
     // one. `Full` needs megabytes above the quota.
     ExecutionError {
         DuplicateKey KeyNotFound NotANumber Overflow LeaseNotFound LeaseExists Compacted FutureRevision TooLarge
-        TimeTooOld DoubtfulTime OverQuota
-    } never { Malformed TooManyLeases Full };
+        TimeTooOld DoubtfulTime OverQuota TooManyLeases
+    } never { Malformed Full };
     // A recipe counts as covered once a client has held its claim. The observer recipe holds no claim, so
     // `Report::Leader` covers it instead.
     ClaimKind { Lock Election Semaphore Lease Contender };

@@ -247,15 +247,8 @@ macro_rules! sometimes {
 }
 pub(crate) use sometimes;
 
-/// The number of etcd methods that are goals: those in the gateway's table up to and including `Authenticate`. The
-/// later methods are never called, because the simulated administrator is a native client.
-const CALLED_METHODS: usize = {
-    let mut position = 0;
-    while !matches!(METHODS[position].as_bytes(), b"/etcdserverpb.Auth/Authenticate") {
-        position += 1;
-    }
-    position + 1
-};
+/// The number of etcd methods that are goals. The last two in the gateway's table need the surveys of a real driver.
+const CALLED_METHODS: usize = METHODS.len() - 2;
 /// The total count of situations, etcd methods, variants and limits. The goals are numbered in this order.
 const GOAL_COUNT: usize = FIRST_LOWERED + lowered::LOWERED.len();
 const FIRST_METHOD: usize = Mark::ALL.len();

@@ -53,6 +53,8 @@ fn etcd_clients(draw: &mut Draw, Scenario { cluster, workload, .. }: &mut Scenar
         calls,
         watch_requests,
         lease_calls,
+        rare_calls: if draw.coin() { draw.log_uniform(8, 40) as u32 } else { 0 },
+        varies_encodings: draw.coin(),
         uses_json: draw.one_in(6),
         buffer_bytes: if draw.coin() { (draw.log_uniform(32, 1000) as u32).max(workload.value / 2) } else { 0 },
         changes_members: !draw.one_in(4),

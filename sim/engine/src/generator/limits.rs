@@ -109,6 +109,7 @@ mod tests {
         "etcd_calls",
         "etcd_watch_requests",
         "etcd_lease_calls",
+        "etcd_rare_calls",
         "etcd_buffer",
         "observers",
         "lease",

@@ -23,6 +23,10 @@ pub(super) fn add_users(draw: &mut Draw, scenario: &mut Scenario) {
         *sessions = 2 * *sessions - 1;
     }
     workload.user_limits = draw.coin();
+    if workload.etcd.clients > 0 && !draw.one_in(3) {
+        // Most of these calls then concern users, and `Auth` has many methods.
+        workload.etcd.rare_calls = 32 * u32::from(workload.etcd.clients);
+    }
 }
 
 #[cfg(test)]

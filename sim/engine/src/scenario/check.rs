@@ -97,8 +97,8 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
 
 fn etcd_clients(scenario: &Scenario) -> Result<(), String> {
     let etcd = scenario.workload.etcd;
-    require(etcd.calls.max(etcd.watch_requests).max(etcd.lease_calls) <= OPERATIONS_MAX, || {
-        format!("etcd_calls, etcd_watch_requests or etcd_lease_calls is above {OPERATIONS_MAX}")
+    require(etcd.calls.max(etcd.watch_requests).max(etcd.lease_calls).max(etcd.rare_calls) <= OPERATIONS_MAX, || {
+        format!("etcd_calls, etcd_watch_requests, etcd_lease_calls or etcd_rare_calls is above {OPERATIONS_MAX}")
     })?;
     // The credit is the flow control window of a watch. With a window of 1 byte, a gateway would grant new credit after
     // every response, even after an empty one.

@@ -217,6 +217,10 @@ pub struct EtcdWorkload {
     pub watch_requests: u32,
     /// The total number of calls to the services for leases, locks and elections.
     pub lease_calls: u32,
+    /// The total number of calls that few programs make: to manage users, to the services that Ios adds, and others.
+    pub rare_calls: u32,
+    /// Whether some calls are compressed, or are JSON over HTTP/2, or come from a browser.
+    pub varies_encodings: bool,
     /// Whether some calls use JSON over HTTP/1.1 instead of gRPC.
     pub uses_json: bool,
     /// Whether most membership changes of a `members` fault are sent by the first etcd client, as `Cluster` calls.
@@ -229,7 +233,7 @@ pub struct EtcdWorkload {
 impl EtcdWorkload {
     /// The number of calls that may write keys without being recorded in the clients' history.
     pub fn unrecorded_calls(&self) -> u64 {
-        if self.clients > 0 { u64::from(self.calls) + u64::from(self.lease_calls) } else { 0 }
+        if self.clients > 0 { [self.calls, self.lease_calls, self.rare_calls].map(u64::from).iter().sum() } else { 0 }
     }
 }
 

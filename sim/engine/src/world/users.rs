@@ -146,6 +146,20 @@ fn limits_request(random: &mut Random) -> Bytes {
     request.to_bytes()
 }
 
+/// Like [`random_request`], but with more reads, requests of the setup, and invalid ones.
+pub(super) fn any_request(users: &Users, random: &mut Random) -> Bytes {
+    match random.below(16) {
+        0..4 => random.pick(&SETUP).to_bytes(),
+        4 => AuthRequest::AddRole { name: "ios:monitor" }.to_bytes(),
+        5 => AuthRequest::GrantPermission { role: "a", key: b"k", end: b"k", allow: Allow::Read }.to_bytes(),
+        6..9 => {
+            let (user, role) = (AuthRequest::ShowUser { name: "ada" }, AuthRequest::ShowRole { name: "a" });
+            random.pick(&[user, role, AuthRequest::Users, AuthRequest::Roles, AuthRequest::Enable]).to_bytes()
+        }
+        _ => random_request(users, random),
+    }
+}
+
 impl World {
     pub(super) fn is_tenant(&self, client_id: u8) -> bool {
         self.scenario.workload.users && client_id > 0

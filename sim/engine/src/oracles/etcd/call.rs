@@ -51,6 +51,21 @@ pub enum Question {
     HashKv(i64),
     Watch,
     MoveLeader,
+    /// An encoded request about users and roles.
+    Manage(Bytes),
+    /// A call of another user than the client's own.
+    WithPassword {
+        is_wrong: bool,
+    },
+    /// A method that stands for one encoded operation of the store.
+    Read {
+        operation: Vec<u8>,
+        rows_max: u32,
+    },
+    ListLocks,
+    WhoAmI,
+    Undo(super::console::Undo),
+    InvalidWatch,
     /// The call must fail for this reason.
     Invalid(Reason),
     /// Only the header of the reply is checked.

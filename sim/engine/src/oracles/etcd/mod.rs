@@ -5,7 +5,9 @@
 //! reply, the revision must be at least the one that was current when the call began.
 
 pub mod alarms;
+pub mod auth;
 mod call;
+pub mod console;
 pub mod kv;
 pub mod leases;
 mod maintenance;
@@ -26,7 +28,10 @@ use crate::{
 use bytes::Bytes;
 use call::Verdict;
 use iosdb_core::{NodeId, Note, Time};
-use iosdb_gateway::messages::{etcdserverpb::AuthDisableResponse, mvccpb::KeyValue};
+use iosdb_gateway::messages::{
+    etcdserverpb::{AuthDisableResponse, WatchResponse},
+    mvccpb::KeyValue,
+};
 use prost::Message;
 use std::collections::BTreeMap;
 
@@ -130,9 +135,10 @@ impl EtcdCheck {
                 alarms::check_corrupt_alarm_was_active(event, context).map_err(|why| (Oracle::Model, why))?;
             }
         }
-        if context.is_tenant {
+        let is_own_user = !matches!(self.calls[&(context.client, context.id)].question, Question::WithPassword { .. });
+        if is_own_user && context.is_tenant {
             self.check_etcd_rights(event, context, reply.as_ref().err()).map_err(|why| (Oracle::Rights, why))?;
-        } else if reply.as_ref().is_err_and(Failure::is_denial) {
+        } else if is_own_user && reply.as_ref().is_err_and(Failure::is_denial) {
             return Err((Oracle::Rights, "the call is denied".into()));
         }
         let key = (context.client, context.id);
@@ -187,6 +193,13 @@ impl EtcdCheck {
             },
             // A transfer may be refused with many different messages. The ghost checks the transfer itself.
             Question::MoveLeader => Ok(()),
+            Question::Manage(request) => auth::check_management(event, context, request, reply),
+            Question::WithPassword { is_wrong } => auth::check_password(event, context, *is_wrong, reply),
+            Question::Read { operation, rows_max } => console::check_read(event, context, operation, *rows_max, reply),
+            Question::ListLocks => self.check_lock_list(event, context, decode(reply)),
+            Question::WhoAmI => console::check_identity(context, decode(reply)),
+            Question::Undo(undo) => self.check_undo(event, context, *undo, decode(reply)),
+            Question::InvalidWatch => check_refused_watch(decode(reply)),
             Question::Invalid(reason) => check_rejected(*reason, decode(reply)),
             Question::Other => decode(reply).or_else(|failure| failure.check()),
         }
@@ -196,7 +209,8 @@ impl EtcdCheck {
         // Every etcd reply has its header in field 1. `AuthDisableResponse` has only that field, so it can decode the
         // header of any reply.
         let header = AuthDisableResponse::decode(reply.clone()).ok().and_then(|reply| reply.header);
-        let Some(header) = header.filter(|_| !context.path.starts_with("/grpc.health")) else { return Ok(()) };
+        let is_of_etcd = !["/grpc.health", "/iospb"].iter().any(|other| context.path.starts_with(other));
+        let Some(header) = header.filter(|_| is_of_etcd) else { return Ok(()) };
         ensure!(header.member_id == u64::from(context.node.0) + 1, "the header names the member {}", header.member_id);
         let executed = executed_revision(event);
         ensure!(
@@ -221,6 +235,12 @@ fn check_rejected(reason: Reason, reply: Reply<()>) -> Verdict {
         Err(failure) if failure.is(reason) => Ok(()),
         Err(failure) => failure.check(),
     }
+}
+
+fn check_refused_watch(reply: Reply<WatchResponse>) -> Verdict {
+    let response = or_check_failure!(reply);
+    ensure!(response.created && response.canceled, "an invalid watch gets {}", brief(&response));
+    Ok(())
 }
 
 /// The highest revision that any member has executed. An empty store is at revision 1.

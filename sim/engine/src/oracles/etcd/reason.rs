@@ -34,6 +34,9 @@ pub enum Reason {
     InvalidUrls,
     UnspecifiedHost,
     InvalidIp,
+    UserLimit,
+    Browser,
+    TooManyOperations,
     /// A stream has ended normally, or the `Timeout::After` of a call has expired.
     CallEnded,
     Other,
@@ -51,6 +54,8 @@ impl Reason {
             "etcdserver: corrupt cluster" => Self::Corrupt,
             "etcdserver: user name is empty" => Self::NoUser,
             "etcdserver: invalid auth token" => Self::InvalidToken,
+            _ if text.starts_with("limit `user") => Self::UserLimit,
+            _ if text.contains("a browser") => Self::Browser,
             _ if text.contains("no new member") => Self::UnknownMember,
             _ => ENDINGS.iter().find(|(ending, _)| text.ends_with(ending)).map_or(Self::Other, |(_, reason)| *reason),
         }
@@ -63,7 +68,8 @@ impl Reason {
     /// Whether a write that fails for this reason never takes effect. Any call may fail in this way.
     pub fn is_refusal(self) -> bool {
         use Reason::*;
-        self.is_denial() || matches!(self, NoLeader | TooManyRequests | Learner | NoSpace | TooLarge | Corrupt)
+        self.is_denial()
+            || matches!(self, NoLeader | TooManyRequests | Learner | NoSpace | TooLarge | Corrupt | UserLimit)
     }
 }
 
@@ -88,6 +94,7 @@ const ENDINGS: &[(&str, Reason)] = &[
     ("lease is provided", Reason::LeaseProvided),
     ("invalid sort option", Reason::InvalidSort),
     ("duplicate key given in txn request", Reason::DuplicateKey),
+    ("too many operations in txn request", Reason::TooManyOperations),
     ("too large lease TTL", Reason::TtlTooLarge),
     ("URLs are invalid", Reason::InvalidUrls),
     ("nobody can connect to it", Reason::UnspecifiedHost),

@@ -35,6 +35,10 @@ pub(super) struct Method {
     pub timeout: Timeout,
     /// If the call is a workload operation, its position in the run's history of operations.
     pub position: Option<usize>,
+    /// Headers in place of the client's token.
+    pub headers: json::Headers,
+    /// Whether the call must be JSON.
+    pub is_json: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -48,7 +52,15 @@ pub(super) enum Timeout {
 
 impl Method {
     pub fn unary(path: &'static str) -> Self {
-        Self { path, oracle: Oracle::Etcd, is_stream: false, timeout: Timeout::Usual, position: None }
+        Self {
+            path,
+            oracle: Oracle::Etcd,
+            is_stream: false,
+            timeout: Timeout::Usual,
+            position: None,
+            headers: &[],
+            is_json: false,
+        }
     }
 
     pub fn stream(path: &'static str) -> Self {
@@ -96,10 +108,10 @@ impl EtcdClient {
         self.calls.iter().any(|call| call.method.path == path)
     }
 
-    /// The open stream of a method.
+    /// The stream of a method that stays open without a timeout.
     pub fn stream(&mut self, path: &str) -> Option<&mut ClientCall> {
         self.calls.iter_mut().find_map(|call| match &mut call.transport {
-            Transport::Grpc(stream) if call.method.path == path => Some(stream),
+            Transport::Grpc(stream) if call.method.path == path && call.deadline.is_none() => Some(stream),
             _ => None,
         })
     }
@@ -113,6 +125,15 @@ impl EtcdClient {
     pub fn unique_value(&self, client: u8) -> Bytes {
         format!("e{client}.{}", self.call_count).into()
     }
+}
+
+/// A message with gRPC's prefix, as one stored block of gzip. `None` if it is too long for that.
+fn gzip_message(message: &[u8]) -> Option<Vec<u8>> {
+    const HEAD: [u8; 11] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff, 1];
+    let length = u16::try_from(message.len()).ok()?;
+    let trailer = [crc32fast::hash(message), length.into()].map(u32::to_le_bytes).concat();
+    let gzip = [&HEAD[..], &length.to_le_bytes(), &(!length).to_le_bytes(), message, &trailer].concat();
+    Some([&[1][..], &(gzip.len() as u32).to_be_bytes(), &gzip].concat())
 }
 
 impl World {
@@ -163,27 +184,13 @@ impl World {
         self.outcome.counters.count(Counter::EtcdCalls);
         self.etcd_client(client).call_count += 1;
         let (now, number) = (self.now(), self.etcd_client(client).call_count);
-        let random_bits = self.choose.u64(Stream::Etcd, &[u64::from(client), 0, u64::from(number)]);
         let agent = method.position.map(super::operations::agent_of_position);
         let mut headers = Vec::from_iter(agent.as_deref().map(|agent| ("user-agent", agent)));
-        let token = self.etcd_client(client).token.clone();
+        let token = self.etcd_client(client).token.clone().filter(|_| method.headers.is_empty());
+        headers.extend(method.headers);
         headers.extend(token.as_ref().map(|(token, _)| ("authorization", &token[..])));
-        let is_json =
-            self.scenario.workload.etcd.uses_json && random_bits.is_multiple_of(3) && json::serves(method.path);
-        let (connection, transport) = if is_json {
-            let connection = self.open_etcd_connection(client);
-            self.send_segment(connection, true, json::request(method.path, &headers, &requests[0]));
-            (connection, Transport::Json { connection })
-        } else {
-            headers.extend(random_bits.is_multiple_of(4).then_some(("hasleader", "true")));
-            let (connection, mut stream) = self.open_grpc_call(client, method.path, &headers);
-            requests.iter().for_each(|request| stream.send_encoded(request));
-            // Only the watch stream stays open for later requests.
-            if method.path != super::watches::WATCH {
-                stream.close();
-            }
-            (connection, Transport::Grpc(stream))
-        };
+        let (connection, transport) = self.send_requests(client, &method, headers, &requests);
+        let is_json = matches!(transport, Transport::Json { .. });
         let context = Context {
             client,
             id: number,
@@ -215,6 +222,43 @@ impl World {
         self.etcd_client(client).calls.push(Call { context, method, transport, deadline, on_reply });
         self.wake_etcd_client(client);
         context
+    }
+
+    /// Sends the requests in one of the encodings that the scenario allows. Returns the connection too.
+    fn send_requests(
+        &mut self,
+        client: u8,
+        method: &Method,
+        mut headers: Vec<(&'static str, &str)>,
+        requests: &[Vec<u8>],
+    ) -> (usize, Transport) {
+        let (workload, number) = (self.scenario.workload.etcd, self.etcd_client(client).call_count);
+        let random_bits = self.choose.u64(Stream::Etcd, &[u64::from(client), 0, u64::from(number)]);
+        let variant = if workload.varies_encodings { (random_bits >> 32) as usize % 8 } else { 0 };
+        if method.is_json || workload.uses_json && random_bits.is_multiple_of(3) && json::serves(method.path) {
+            let connection = self.open_etcd_connection(client);
+            headers.extend(if method.is_json { &[] } else { json::OWN_PAGES[variant / 2] });
+            let mut request = json::request(method.path, &headers, &requests[0], variant % 2 == 1);
+            let cut = if variant == 0 { 0 } else { (random_bits >> 40) as usize % request.len() };
+            self.send_segment(connection, true, request.split_to(cut));
+            self.send_segment(connection, true, request);
+            return (connection, Transport::Json { connection });
+        }
+        let is_compressed = variant == 1;
+        headers.extend(random_bits.is_multiple_of(4).then_some(("hasleader", "true")));
+        headers.extend(is_compressed.then_some(("grpc-encoding", "gzip")));
+        let (connection, mut stream) = self.open_grpc_call(client, method.path, &headers);
+        for request in requests {
+            match is_compressed.then(|| gzip_message(request)).flatten() {
+                Some(bytes) => stream.send_bytes(bytes),
+                None => stream.send_encoded(request),
+            }
+        }
+        // Only the watch stream stays open for later requests.
+        if method.path != super::watches::WATCH {
+            stream.close();
+        }
+        (connection, Transport::Grpc(stream))
     }
 
     fn open_grpc_call(&mut self, client: u8, path: &str, headers: &[(&'static str, &str)]) -> (usize, ClientCall) {
@@ -310,7 +354,10 @@ impl World {
         let call = &mut self.etcd.clients[usize::from(client)].calls[call_index];
         let reply = match &mut call.transport {
             Transport::Grpc(stream) => stream.poll_encoded(),
-            Transport::Json { connection } if self.etcd.connections[*connection].has_ended => {
+            Transport::Json { connection }
+                if self.etcd.connections[*connection].has_ended
+                    || json::http2_response(&self.etcd.connections[*connection].received).is_some() =>
+            {
                 let reply = json::reply(call.method.path, &self.etcd.connections[*connection].received);
                 sometimes!(self.outcome, EtcdJson, reply.is_ok());
                 Poll::Ready(reply.map(Some))

@@ -17,7 +17,7 @@ use iosdb_gateway::messages::etcdserverpb::{
 };
 
 /// The number of keys that random calls write.
-const KEY_COUNT: u64 = 5;
+pub(super) const KEY_COUNT: u64 = 5;
 
 /// Generates the random parts of one request.
 pub(super) struct RequestGenerator<'a> {
@@ -202,7 +202,7 @@ impl World {
         self.send_kv(client, &request, method, Question::Kv(request.clone()), then);
     }
 
-    fn send_kv(
+    pub(super) fn send_kv(
         &mut self,
         client: u8,
         request: &Request,

@@ -14,10 +14,13 @@
 //! | [`tokens`] | logins |
 //! | [`operations`] | workload operations, sent as etcd calls |
 //! | [`kv`], [`watches`], [`leases`], [`maintenance`], [`alarms`] | random calls to each service |
+//! | [`auth`], [`console`] | the same for the management of users, and for the services that Ios adds |
 
 mod alarms;
+mod auth;
 mod calls;
 mod connections;
+mod console;
 mod gateways;
 mod json;
 mod kv;
@@ -86,6 +89,7 @@ pub enum Activity {
     Calls = 1,
     Watches,
     Leases,
+    RareCalls,
 }
 
 impl EtcdStep {
@@ -126,7 +130,7 @@ impl World {
         self.outcome.counters.add(Counter::EtcdRuns, u64::from(count > 0));
         self.etcd.clients.resize_with(usize::from(count), Default::default);
         for client in 0..count {
-            for activity in [Activity::Calls, Activity::Watches, Activity::Leases] {
+            for activity in [Activity::Calls, Activity::Watches, Activity::Leases, Activity::RareCalls] {
                 self.schedule_etcd_action(client, activity, 1);
             }
         }
@@ -168,6 +172,12 @@ impl World {
             // A tenant is a client with restricted rights. It uses leases and locks only among shared keys.
             Activity::Leases if self.is_tenant(client) && !self.scenario.workload.shared_keys => {}
             Activity::Leases => self.use_lease(client, random),
+            Activity::RareCalls => match random.below(8) {
+                0..4 if self.scenario.workload.users && client == 0 => self.manage_users(random),
+                2..6 if self.scenario.workload.user_limits => self.call_as_limited_user(client, random),
+                0 | 1 | 6 => self.call_unusual(client, random),
+                _ => self.call_console(client, random),
+            },
         }
     }
 
@@ -178,6 +188,7 @@ impl World {
             Activity::Calls => workload.calls,
             Activity::Watches => workload.watch_requests,
             Activity::Leases => workload.lease_calls,
+            Activity::RareCalls => workload.rare_calls,
         };
         let actions_per_client = total.div_ceil(self.etcd.clients.len() as u32);
         if number <= actions_per_client {

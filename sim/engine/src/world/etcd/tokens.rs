@@ -30,10 +30,14 @@ impl World {
     }
 
     pub(super) fn verify_passwords(&mut self, node: NodeId, now: Time) {
-        while let Some(PasswordJob::Verify { password, hash }) = self.gateway(node).take_password_job() {
+        while let Some(job) = self.gateway(node).take_password_job() {
+            let hash = match job {
+                PasswordJob::Verify { password, hash } => hash.filter(|hash| *hash == password),
+                PasswordJob::Hash { password } => Some(password),
+            };
             let mut entropy = [node.0; 32];
             entropy[..8].copy_from_slice(&self.outcome.events.to_le_bytes());
-            let result = PasswordResult { hash: hash.filter(|hash| *hash == password), entropy };
+            let result = PasswordResult { hash, entropy };
             self.gateway(node).finish_password_job(now, Some(result));
         }
     }

@@ -4,16 +4,24 @@
 //! At most one part of a request is changed, so the expected error does not depend on the order in which the gateway
 //! validates the parts.
 
-use super::calls::Method;
+use super::{
+    calls::{Method, Timeout},
+    json::FOREIGN_PAGES,
+    kv::KEY_COUNT,
+    watches::WATCH,
+};
 use crate::{
     oracles::etcd::{Question, Reason},
+    store_model::KeyGroup,
     subject::Random,
     world::World,
 };
 use bytes::Bytes;
+use iosdb_core::Span;
 use iosdb_gateway::messages::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseGrantRequest, MemberAddRequest, RangeRequest, RequestOp, TxnRequest,
-    compare::TargetUnion, request_op::Request,
+    Compare, DeleteRangeRequest, LeaseGrantRequest, MemberAddRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    WatchCreateRequest, WatchRequest, WatchResponse, compare::TargetUnion, request_op::Request,
+    watch_request::RequestUnion,
 };
 
 /// A number that none of etcd's enums uses.
@@ -98,7 +106,66 @@ fn mutate_transaction(transaction: &mut TxnRequest, random: &mut Random) -> Reje
     Some(Reason::DuplicateKey)
 }
 
+fn key(number: u64) -> Bytes {
+    KeyGroup::ETCD.keys[number as usize].into()
+}
+
+fn transaction_of(requests: impl IntoIterator<Item = Request>) -> Request {
+    let success = requests.into_iter().map(|request| RequestOp { request: Some(request) }).collect();
+    Request::RequestTxn(TxnRequest { success, ..Default::default() })
+}
+
 impl World {
+    pub(super) fn call_unusual(&mut self, client: u8, random: &mut Random) {
+        let (number, value) = (random.below(KEY_COUNT), self.etcd_client(client).unique_value(client));
+        let put = Request::RequestPut(PutRequest { key: key(number), value, ..Default::default() });
+        let ranges = [0; 2].map(|_| random.below(KEY_COUNT)).map(|first| first..first + random.below(3));
+        let deletions = ranges.iter().map(|range| {
+            Request::RequestDeleteRange(DeleteRangeRequest {
+                key: key(range.start),
+                range_end: key(range.end),
+                prev_kv: false,
+            })
+        });
+        match random.below(8) {
+            0 => self.call_invalid_watch(client, random),
+            1 => {
+                let headers = *random.pick(&FOREIGN_PAGES);
+                let method = |path| Method { headers, is_json: true, ..Method::unary(path) };
+                self.send_kv(client, &put, method, Question::Invalid(Reason::Browser), |_, _| {});
+            }
+            2 if random.one_in(4) => {
+                let read = Request::RequestRange(RangeRequest { key: "k".into(), ..Default::default() });
+                self.send_kv(
+                    client,
+                    &transaction_of(vec![read; 129]),
+                    Method::unary,
+                    Question::Invalid(Reason::TooManyOperations),
+                    |_, _| {},
+                );
+            }
+            // As in etcd, a nested transaction may delete a key that an earlier one puts.
+            2..4 => {
+                let request = transaction_of([transaction_of([put]), transaction_of(deletions)]);
+                self.call_kv_method(client, request, Method::unary, |_, _| {});
+            }
+            _ if ranges.iter().any(|range| range.contains(&number)) => {
+                let request = transaction_of(deletions.chain([put]));
+                self.send_kv(client, &request, Method::unary, Question::Invalid(Reason::DuplicateKey), |_, _| {});
+            }
+            _ => self.call_kv_method(client, transaction_of(deletions.chain([put])), Method::unary, |_, _| {}),
+        }
+    }
+
+    /// Asks for a watch from a negative revision, or of an empty range.
+    fn call_invalid_watch(&mut self, client: u8, random: &mut Random) {
+        let (start_revision, end) = *random.pick(&[(-1, 2), (0, 1), (0, 0)]);
+        let create = WatchCreateRequest { key: key(1), range_end: key(end), start_revision, ..Default::default() };
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let method = Method { timeout: Timeout::After(Span::millis(200)), ..Method::unary(WATCH) };
+        self.call::<WatchResponse>(client, method, &[request], Question::InvalidWatch);
+    }
+
     /// Sends an invalid request to a service other than `KV`.
     pub(super) fn call_invalid(&mut self, client: u8, random: &mut Random) {
         if random.one_in(4) {

@@ -1,0 +1,76 @@
+//! A part of the oracle `rights`: the management of users through etcd's service `Auth`, and passwords in headers.
+
+use super::{Context, Failure, Reply, Verdict, decode, ensure, or_check_failure};
+use crate::oracles::Event;
+use bytes::Bytes;
+use iosdb_core::{Index, Time};
+use iosdb_gateway::messages::{authpb, etcdserverpb as pb};
+use iosdb_store::{
+    List, Operation,
+    auth::{Allow, AuthError, AuthReply, AuthRequest, Permission},
+};
+
+/// In the order of their numbers in etcd.
+pub const ALLOWS: [Allow; 3] = [Allow::Read, Allow::Write, Allow::ReadWrite];
+
+pub fn request_of(encoded: &[u8]) -> AuthRequest<'_> {
+    let Some(Operation::Auth(request)) = List::new(encoded).items().next() else { unreachable!("it was encoded here") };
+    request
+}
+
+fn etcd_text(error: AuthError) -> String {
+    let text = match error {
+        AuthError::NoRootUser => "root user does not exist",
+        AuthError::NoRootRole => "root user does not have root role",
+        AuthError::UserExists => "user name already exists",
+        AuthError::UserNotFound => "user name not found",
+        AuthError::RoleExists => "role name already exists",
+        AuthError::RoleNotFound => "role name not found",
+        AuthError::RoleNotGranted => "role is not granted to the user",
+        AuthError::PermissionNotGranted => "permission is not granted to the role",
+        AuthError::InvalidRange => "invalid auth management",
+        own_error => return own_error.to_string(),
+    };
+    format!("etcdserver: {text}")
+}
+
+fn permissions(reply: pb::AuthRoleGetResponse) -> AuthReply {
+    let convert = |it: authpb::Permission| Permission {
+        key: it.key.into(),
+        end: it.range_end.into(),
+        allow: ALLOWS[it.perm_type as usize],
+    };
+    AuthReply::Permissions(reply.perm.into_iter().map(convert).collect())
+}
+
+/// In some state during the call, the model must give this reply. The state that results must occur too.
+pub(super) fn check_management(event: &Event<'_>, context: &Context, request: &[u8], reply: &Reply<Bytes>) -> Verdict {
+    let request = request_of(request);
+    let reply = match request {
+        AuthRequest::ShowUser { .. } => decode(reply).map(|it: pb::AuthUserGetResponse| AuthReply::Names(it.roles)),
+        AuthRequest::Users => decode(reply).map(|it: pb::AuthUserListResponse| AuthReply::Names(it.users)),
+        AuthRequest::Roles => decode(reply).map(|it: pb::AuthRoleListResponse| AuthReply::Names(it.roles)),
+        AuthRequest::ShowRole { .. } => decode(reply).map(permissions),
+        _ => decode(reply).map(|()| AuthReply::Done),
+    };
+    let reply = match reply {
+        Ok(reply) => Ok(reply),
+        Err(Failure::Error(_, text)) => Err(text),
+        Err(_) => return Ok(()),
+    };
+    let states = event.model().states_during((context.executed_index, Index(u64::MAX)));
+    let is_explained = states.clone().any(|state| {
+        let mut users = (*state.users).clone();
+        users.execute(request, Index::ZERO, Time::ZERO).map_err(etcd_text) == reply
+            && states.clone().any(|other| *other.users == users)
+    });
+    ensure!(is_explained, "{request:?} gives {reply:?}, or has another effect than in the model");
+    Ok(())
+}
+
+pub(super) fn check_password(event: &Event<'_>, context: &Context, is_wrong: bool, reply: &Reply<Bytes>) -> Verdict {
+    or_check_failure!(reply);
+    let mut states = event.model().states_during((context.applied, Index(u64::MAX)));
+    ensure!(!is_wrong || states.any(|state| !state.users.status.is_enabled), "a wrong password is accepted");
+    Ok(())
+}

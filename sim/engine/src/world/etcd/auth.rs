@@ -1,0 +1,99 @@
+//! Calls of etcd's service `Auth` by the administrator, and the calls of a user who has limits.
+
+use super::{
+    calls::{Method, Timeout},
+    watches::WATCH,
+};
+use crate::{
+    oracle::Oracle,
+    oracles::etcd::{
+        Question,
+        auth::{ALLOWS, request_of},
+    },
+    subject::Random,
+    world::{World, users},
+};
+use bytes::Bytes;
+use iosdb_core::Span;
+use iosdb_gateway::messages::{
+    authpb,
+    etcdserverpb::{self as pb, watch_request::RequestUnion},
+};
+use iosdb_store::auth::AuthRequest;
+
+/// `eve:first` and `eve:wrong`, for [`users::LIMITED_USER`].
+const RIGHT_PASSWORD: &str = "Basic ZXZlOmZpcnN0";
+const WRONG_PASSWORD: &str = "Basic ZXZlOndyb25n";
+
+impl World {
+    /// Sends one of the administrator's requests, if etcd has a method for it.
+    pub(super) fn manage_users(&mut self, random: &mut Random) {
+        let encoded = users::any_request(&self.oracles.model.model.state().users, random);
+        macro_rules! call {
+            ($name:literal $request:ident($($field:ident)*)) => {{
+                #[allow(clippy::needless_update)]
+                let request = pb::$request { $($field: $field.to_owned().into(),)* ..Default::default() };
+                let method = Method { oracle: Oracle::Rights, ..Method::unary(concat!("/etcdserverpb.Auth/", $name)) };
+                self.call::<()>(0, method, &[request], Question::Manage(encoded.clone()))
+            }};
+        }
+        use AuthRequest::*;
+        match request_of(&encoded) {
+            Enable => call!("AuthEnable" AuthEnableRequest()),
+            AddUser { name, password: None } => call!("UserAdd" AuthUserAddRequest(name)),
+            AddUser { name, password: Some(password) } => call!("UserAdd" AuthUserAddRequest(name password)),
+            DeleteUser { name } => call!("UserDelete" AuthUserDeleteRequest(name)),
+            SetPassword { name, password: Some(password) } => {
+                call!("UserChangePassword" AuthUserChangePasswordRequest(name password));
+            }
+            GrantRole { user, role } => call!("UserGrantRole" AuthUserGrantRoleRequest(user role)),
+            RevokeRole { user: name, role } => call!("UserRevokeRole" AuthUserRevokeRoleRequest(name role)),
+            AddRole { name } => call!("RoleAdd" AuthRoleAddRequest(name)),
+            DeleteRole { name: role } => call!("RoleDelete" AuthRoleDeleteRequest(role)),
+            GrantPermission { role: name, key, end, allow } => {
+                let perm_type = ALLOWS.iter().position(|it| *it == allow).expect("all are listed") as i32;
+                let perm = authpb::Permission { perm_type, key: key.to_vec().into(), range_end: end.to_vec().into() };
+                call!("RoleGrantPermission" AuthRoleGrantPermissionRequest(name perm));
+            }
+            RevokePermission { role, key, end: range_end } => {
+                call!("RoleRevokePermission" AuthRoleRevokePermissionRequest(role key range_end));
+            }
+            ShowUser { name } => {
+                call!("UserGet" AuthUserGetRequest(name))
+            }
+            ShowRole { name: role } => call!("RoleGet" AuthRoleGetRequest(role)),
+            Users => call!("UserList" AuthUserListRequest()),
+            Roles => call!("RoleList" AuthRoleListRequest()),
+            _ => {}
+        }
+    }
+
+    /// Sends a burst of calls with the password of the user who has limits. They share the gateway's sessions with the
+    /// calls of all others. The oracles `rights` and `model` check the refusals at the member.
+    pub(super) fn call_as_limited_user(&mut self, client: u8, random: &mut Random) {
+        let (is_wrong, kind, key) = (random.one_in(8), random.below(3), Bytes::from("k0"));
+        let headers: &[_] =
+            if is_wrong { &[("authorization", WRONG_PASSWORD)] } else { &[("authorization", RIGHT_PASSWORD)] };
+        let method = |path| Method { oracle: Oracle::Rights, headers, ..Method::unary(path) };
+        let question = || Question::WithPassword { is_wrong };
+        if kind == 0 && !is_wrong {
+            let create = RequestUnion::CreateRequest(pb::WatchCreateRequest { key, ..Default::default() });
+            let method = Method { is_stream: true, timeout: Timeout::After(Span::millis(200)), ..method(WATCH) };
+            return self.call::<()>(
+                client,
+                method,
+                &vec![pb::WatchRequest { request_union: Some(create) }; 2],
+                question(),
+            );
+        }
+        for _ in 0..3 {
+            if kind == 1 {
+                let grant = pb::LeaseGrantRequest { ttl: 1, id: 0 };
+                self.call::<()>(client, method("/etcdserverpb.Lease/LeaseGrant"), &[grant], question());
+            } else {
+                let count = pb::RangeRequest { key: key.clone(), count_only: true, ..Default::default() };
+                self.call::<()>(client, method("/etcdserverpb.KV/Range"), &[count], question());
+            }
+        }
+    }
+}

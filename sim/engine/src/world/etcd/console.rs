@@ -1,0 +1,125 @@
+//! Random calls of the services that Ios adds to etcd's, which the web console uses.
+
+use super::calls::Method;
+use crate::{
+    oracles::etcd::{Question, console::Undo},
+    subject::Random,
+    world::World,
+};
+use bytes::Bytes;
+use iosdb_core::{LeaseId, Revision, UnixTime};
+use iosdb_gateway::messages::iospb as pb;
+use iosdb_store::{
+    ChangeQuery, Keys, Measure, Operation, SizeQuery, encode_list,
+    locks::{LeaseCursor, LeaseQuery},
+};
+use prost::Message;
+use std::fmt::Debug;
+
+fn or_default(value: u32, default: u32) -> u32 {
+    if value == 0 { default } else { value }
+}
+
+impl World {
+    pub(super) fn call_console(&mut self, client: u8, random: &mut Random) {
+        let prefix = Bytes::from(*random.pick(&["k", "k0", "etcd/", "etcd/k1", "~"]));
+        let limit = random.below(4) as u32;
+        match random.below(10) {
+            0 | 1 => self.call_changes(client, prefix, limit, random),
+            2 => {
+                let time = UnixTime(self.oracles.model.model.state().time().0.saturating_sub(random.below(999)));
+                let call = ("/iospb.History/Revision", pb::RevisionRequest { time_ms: time.0.cast_signed() });
+                self.call_read::<pb::RevisionResponse>(client, call, Operation::RevisionAt { time });
+            }
+            3 => self.call_sizes(client, prefix, limit, random),
+            4 => self.describe_leases(client, limit),
+            5 => self.call::<pb::LocksResponse>(
+                client,
+                Method::unary("/iospb.Holders/Locks"),
+                &[()],
+                Question::ListLocks,
+            ),
+            6 => self.call::<pb::WhoAmIResponse>(
+                client,
+                Method::unary("/iospb.Identity/WhoAmI"),
+                &[()],
+                Question::WhoAmI,
+            ),
+            _ => self.call_undo(client, random),
+        }
+    }
+
+    /// Calls a method that means `operation`.
+    fn call_read<R: Message + Default + Debug>(
+        &mut self,
+        client: u8,
+        (path, request): (&'static str, impl Message + Debug),
+        operation: Operation<'_>,
+    ) {
+        let question = Question::Read { operation: encode_list(&[operation]), rows_max: u32::MAX };
+        self.call::<R>(client, Method::unary(path), &[request], question);
+    }
+
+    fn call_changes(&mut self, client: u8, key: Bytes, limit: u32, random: &mut Random) {
+        let (revision, mut end) = (self.request_generator(client, random).revision().cast_unsigned(), Vec::new());
+        let (before_revision, cursor) = (*random.pick(&[0, revision]), *random.pick(&[0, 0, 0, 5]));
+        let (prefix, value_bytes) = (!random.one_in(3), random.below(3) as u32);
+        let query = ChangeQuery {
+            keys: if prefix { Keys::with_prefix(&key, b"", &mut end) } else { Keys::One(&key) },
+            first: Revision(0),
+            last: Revision(if before_revision == 0 { u64::MAX } else { before_revision - 1 }),
+            newest_first: true,
+            cursor: (cursor > 0).then_some(cursor),
+            limit: or_default(limit, 100),
+            value_bytes: or_default(value_bytes, 4096),
+            previous: true,
+        };
+        let request = pb::HistoryRequest { key: key.clone(), prefix, before_revision, cursor, limit, value_bytes };
+        self.call_read::<pb::HistoryResponse>(client, ("/iospb.History/Changes", request), Operation::Changes(query));
+    }
+
+    fn call_sizes(&mut self, client: u8, prefix: Bytes, limit: u32, random: &mut Random) {
+        let measure = *random.pick(&[Measure::Children, Measure::History { depth: 1 }, Measure::Matches(b"1")]);
+        let read =
+            Operation::Sizes(SizeQuery { prefix: &prefix, measure, cursor: b"", limit: or_default(limit, 1000) });
+        let (prefix, cursor) = (prefix.clone(), Bytes::new());
+        if let Measure::Matches(text) = measure {
+            let request = pb::SearchRequest { prefix, cursor, limit, text: text.to_vec().into() };
+            self.call_read::<pb::SizesResponse>(client, ("/iospb.Usage/Search", request), read);
+        } else {
+            let request = pb::DuRequest { prefix, cursor, limit, history: measure != Measure::Children };
+            self.call_read::<pb::SizesResponse>(client, ("/iospb.Usage/Du", request), read);
+        }
+    }
+
+    fn describe_leases(&mut self, client: u8, limit: u32) {
+        let query = LeaseQuery { locks: None, from: LeaseCursor { lease: LeaseId::NONE, key: b"" } };
+        let (path, request) = ("/iospb.Holders/Leases", pb::LeasesRequest { limit: limit.into(), cursor: 0 });
+        let question = Question::Read {
+            operation: encode_list(&[Operation::DescribeLeases(query)]),
+            rows_max: or_default(limit, 1000),
+        };
+        self.call::<pb::LeasesResponse>(client, Method::unary(path), &[request], question);
+    }
+
+    fn call_undo(&mut self, client: u8, random: &mut Random) {
+        let mut generator = self.request_generator(client, random);
+        let (first, executed) = (generator.revision(), generator.executed);
+        let (last_revision, dry_run, with_leases) = (*random.pick(&[0, executed]), random.one_in(3), random.one_in(2));
+        let workload = &self.scenario.workload;
+        let prefix = if workload.shared_keys && workload.random_clients > 0 { "~" } else { "etcd/k" };
+        let (key, cursor, is_revert) = (Bytes::from(prefix), Bytes::new(), first > 1 && random.one_in(2));
+        let last = if last_revision == 0 && !is_revert { first } else { last_revision };
+        let question = Question::Undo(Undo { prefix, first, last, is_dry_run: dry_run });
+        if is_revert {
+            let to_revision = first - 1;
+            let request = pb::RevertRequest { prefix: key, to_revision, last_revision, with_leases, dry_run, cursor };
+            self.call::<pb::UndoResponse>(client, Method::unary("/iospb.Undo/Revert"), &[request], question);
+        } else {
+            let (revision, prefix, deleted) = (first, true, false);
+            let request =
+                pb::UndoRequest { revision, last_revision, key, prefix, deleted, with_leases, dry_run, cursor };
+            self.call::<pb::UndoResponse>(client, Method::unary("/iospb.Undo/Undo"), &[request], question);
+        }
+    }
+}
