@@ -5,10 +5,10 @@
 //! where the next frame begins, so the receiver closes the connection, and both ends start over.
 
 use super::{World, event_queue::Class, scheduled::Scheduled};
-use crate::{oracle::Oracle, oracles::Kind, outcome::Counter};
+use crate::{choice::mix, oracle::Oracle, oracles::Kind, outcome::Counter};
 use iosdb_core::{
     NodeId, Span, Time,
-    wire::{self, Framed},
+    wire::{self, FrameError, FrameReader, Framed, SmallPayloads},
 };
 use std::fmt::Debug;
 
@@ -16,9 +16,10 @@ impl World {
     /// Encodes and decodes a message, and returns it if it is unchanged. Otherwise reports a violation. In runs that do
     /// not encode messages, just returns the message.
     pub(super) fn round_trip<M: Framed + PartialEq + Debug>(&mut self, message: M) -> Option<M> {
+        let bits = mix(self.outcome.events);
         let Some(encoder) = &mut self.encoder else { return Some(message) };
         self.outcome.checks.count(Oracle::Encoding);
-        let decoded = encoder.encode(&message).and_then(|chunks| wire::decode_frame::<M>(&chunks.concat().into()));
+        let decoded = encoder.encode(&message).and_then(|chunks| read_in_pieces::<M>(&chunks.concat(), bits));
         match decoded {
             Ok(decoded) if decoded == message => Some(decoded),
             Ok(decoded) => {
@@ -71,6 +72,20 @@ impl World {
             self.queue.put(time, Class::Ready, Scheduled::Link { node, peer, up });
         }
     }
+}
+
+/// Decodes a frame. One in four arrives as from a socket, in pieces of a length that the random `bits` select.
+fn read_in_pieces<M: Framed>(frame: &[u8], bits: u64) -> Result<M, FrameError> {
+    if !bits.is_multiple_of(4) {
+        return wire::decode_frame(&frame.to_vec().into());
+    }
+    let (mut reader, mut payloads, mut message) = (FrameReader::default(), SmallPayloads::default(), None);
+    for mut piece in frame.chunks(1 + (bits >> 8) as usize % (frame.len() * 5 / 4)) {
+        while !piece.is_empty() {
+            message = reader.read(&mut piece, &mut payloads)?;
+        }
+    }
+    message.ok_or(FrameError::Truncated)
 }
 
 /// Flips a few adjacent bits or bytes, truncates the frame, or inserts a byte.
