@@ -121,8 +121,8 @@ fn cluster(cluster: &Cluster) -> Result<(), String> {
     let configuration = cluster.configuration()?;
     cluster.options.check().map_err(|error| error.to_string())?;
     cluster.options.check_for(&configuration).map_err(|error| error.to_string())?;
-    require(cluster.options.journal.segment_bytes <= 16 << 20, || {
-        "segment_bytes: at most 16777216, because simulated disks are in memory".into()
+    require(cluster.options.journal.segment_bytes <= 64 << 20, || {
+        "segment_bytes: at most 67108864, because simulated disks are in memory".into()
     })?;
     require(cluster.client_retry > Span::ZERO, || "client_retry must be longer than zero".into())?;
     cluster.client_options().check().map_err(|error| error.to_string())?;
