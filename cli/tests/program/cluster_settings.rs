@@ -7,6 +7,7 @@ use iosdb_core::{
     message::{Admin, Body, ClientRequest, ClientResponse},
     wire::{FrameReader, SmallPayloads},
 };
+use rustix::process::Signal;
 use std::{
     fs,
     io::{self, Read, Write},
@@ -135,4 +136,15 @@ fn operator_resends_a_lost_membership_change() {
     let edit = Edit { moves: [(NodeId(0), moved)].into(), ..Edit::default() };
     let outcome = Operator::connect([proxy], Duration::from_secs(30)).unwrap().change(&edit, false).unwrap();
     assert_eq!(outcome.after.in_force.epoch, Epoch(1));
+}
+
+#[test]
+fn a_change_outlasts_a_short_silence_of_all_members() {
+    let mut cluster = Cluster::start(1, "");
+    let mut operator = Operator::connect([cluster.client_address(cluster.leader())], Duration::from_secs(30)).unwrap();
+    cluster.signal(0, Signal::STOP);
+    let change = thread::spawn(move || operator.change(&Edit::default(), false).unwrap());
+    thread::sleep(Duration::from_millis(1500));
+    cluster.signal(0, Signal::CONT);
+    change.join().unwrap();
 }

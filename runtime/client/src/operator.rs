@@ -169,10 +169,15 @@ impl Operator {
     ) -> Result<EditOutcome, ChangeError> {
         self.deadline = self.clock.now() + self.timeout;
         let mut check = Some(check);
+        let is_silence = |error: &MemberError| matches!(error, MemberError::TimedOut);
         // The first roster that was read in the current epoch.
         let mut initial: Option<Roster> = None;
         loop {
-            let roster = self.roster()?;
+            let roster = match self.roster() {
+                Ok(roster) => roster,
+                Err(_) if self.errors.errors().any(is_silence) && self.wait_before_retry() => continue,
+                Err(error) => return Err(error),
+            };
             let before = initial.take().filter(|initial| initial.in_force.epoch == roster.in_force.epoch);
             let before = initial.insert(before.unwrap_or_else(|| roster.clone()));
             let retryable_error = match roster.edited(edit) {
