@@ -82,6 +82,7 @@ const ENDINGS: &[(&str, Reason)] = &[
     ("required revision has been compacted", Reason::Compacted),
     ("required revision is a future revision", Reason::FutureRevision),
     ("set a limit to read fewer keys at once", Reason::ReplyTooLong),
+    ("set a prefix, or use `ios lock ls`", Reason::ReplyTooLong),
     ("raise `memory`", Reason::EventsTooLong),
     ("key not found", Reason::KeyNotFound),
     ("requested lease not found", Reason::LeaseNotFound),
