@@ -175,7 +175,9 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
          gateway_unread_bytes_max, gateway_watch_credit_bytes, gateway_fragment_bytes, gateway_refresh_batch_max, \
          gateway_ended_watches_max, gateway_work_per_turn, \
          gateway_output_bytes_max, gateway_session_requests_max, gateway_sessions_max, \
-         gateway_calls_max, gateway_inbox_bytes_max, gateway_reply_bytes_max",
+         gateway_calls_max, gateway_inbox_bytes_max, gateway_reply_bytes_max, clock_comparison, local_rights, \
+         idle_snapshot, gateway_stall_timeout, gateway_wait_timeout, retention_time, retention_small_bytes, \
+         retention_store_bytes",
     );
     refused("at 1ms crahs n1 power", "line 2: unknown action \"crahs\"; did you mean \"crash\"?");
     refused("at 1ms crash n1 pwoer", "line 2: unknown kind of crash \"pwoer\"; did you mean \"power\"?");
