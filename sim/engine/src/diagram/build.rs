@@ -28,7 +28,7 @@ const TEXT_CHARS_MAX: usize = 240;
 pub struct Builder {
     nodes: u8,
     diagram: Diagram,
-    /// Messages that still have a copy in flight.
+    /// The copies in flight of each message. An entry stays, because the fault `echo` delivers old messages again.
     in_flight: BTreeMap<MessageId, InFlight>,
     /// The position of each kind of message in `diagram.kinds`.
     kinds: BTreeMap<MessageKind, usize>,
@@ -266,10 +266,7 @@ impl Builder {
         let Some(message) = self.in_flight.get_mut(&id) else { return };
         let held = if message.held_since.is_empty() { None } else { Some(message.held_since.remove(0)) };
         self.diagram.messages[message.position].ends.push(CopyEnd { at, how, held, why });
-        message.copies -= 1;
-        if message.copies == 0 {
-            self.in_flight.remove(&id);
-        }
+        message.copies = message.copies.saturating_sub(1);
     }
 
     fn on_disk_event(&mut self, at: u64, event: &TraceEvent) {
