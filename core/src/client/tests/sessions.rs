@@ -351,6 +351,7 @@ fn operations_beyond_the_count_or_size_limit_are_refused_before_anything_is_sent
 fn invalid_options_are_reported_by_name() {
     let good = ClientOptions::default;
     assert_eq!(good().check(), Ok(()));
+    assert_eq!(ClientOptions { backoff_max: good().backoff_min, ..good() }.check(), Ok(()));
     for (name, bad) in [
         ("try_timeout", ClientOptions { try_timeout: Span::ZERO, ..good() }),
         ("backoff_min", ClientOptions { backoff_min: Span::ZERO, ..good() }),

@@ -237,3 +237,16 @@ fn every_other_disk_error_stops_the_member() {
 fn is_backlogged(journal: &Journal) -> bool {
     journal.backlog() > crate::Limits::DEFAULT.disk_backlog_bytes
 }
+
+#[test]
+fn a_log_at_its_limit_is_held_only_while_space_is_being_freed() {
+    let options = JournalOptions { log_bytes: Some(1), ..options(4, 4096) };
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    let is_held = |harness: &mut Harness, may_wait| {
+        harness.journal.limit_log(harness.now, may_wait, &mut Vec::new());
+        harness.journal.snapshots.is_log_held
+    };
+    assert!(!is_held(&mut harness, true));
+    harness.draft_snapshot(1);
+    assert!(!is_held(&mut harness, false) && is_held(&mut harness, true));
+}

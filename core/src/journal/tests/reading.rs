@@ -80,3 +80,16 @@ fn a_segment_is_not_searched_for_a_record_whose_offset_is_known() {
     let (_, recovered) = Journal::open(NODE, configuration().genesis_hash(), options, &mut disk).unwrap();
     assert!(recovered.entries[0].accepted.is_some() && disk.1 < 100 << 10, "{} bytes were read", disk.1);
 }
+
+#[test]
+fn a_read_of_batches_stays_in_one_segment() {
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options(4, 4096));
+    // The second record of the second segment would fit right behind the first record of the first.
+    harness.append_in_rounds([1, 3, 4, 5, 6, 2].map(|index| accepted(1, index)));
+    let locations = [&harness.written[0], &harness.written[5]]
+        .map(|(index, batch)| harness.journal.take_location(*index, batch.digest()).unwrap());
+    let mut out = Vec::new();
+    harness.journal.read_batches(locations.into_iter(), 4096, &mut out);
+    let [Output::Disk { action: DiskAction::Read { length, .. }, .. }] = out[..] else { panic!("{out:?}") };
+    assert_eq!(length, locations[0].bytes());
+}

@@ -365,6 +365,33 @@ fn an_identity_from_before_the_newest_used_segment_is_refused() {
     }
 }
 
+/// No record follows the promise, so only the header of the unused segment shows that the identity has changed.
+#[test]
+fn an_identity_from_before_the_creation_of_an_unused_segment_is_refused() {
+    let options = options(4, 4096);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    let old_identity = harness.disk.files[&FileId::Identity].clone();
+    harness.journal.promise(view(7));
+    harness.settle();
+    // This record needs a larger segment. The member crashes once that exists.
+    harness.append(Record::Accepted { view: view(7), index: Index(1), batch: batch(1, 64 << 10) });
+    harness.flush();
+    assert!(harness.step() && harness.disk.files.contains_key(&FileId::Segment(2)));
+    harness.disk.files.insert(FileId::Identity, old_identity);
+    assert_eq!(open(&mut harness.disk, &options).err(), Some(JournalError::IdentityOutdated));
+}
+
+#[test]
+fn only_the_used_slots_of_a_closed_segment_can_be_damaged() {
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 4096));
+    harness.append_in_rounds([accepted(1, 1)]);
+    harness.close();
+    for (slot, damaged) in [(1, vec![]), (0, vec![FileId::Segment(1)])] {
+        harness.disk.write(FileId::Segment(1), slot_offset(slot), &[0x55; 8]);
+        assert_eq!(harness.journal.segments_with_damaged_copies(&mut harness.disk), damaged);
+    }
+}
+
 /// An eager seal writes a record's id slot before the record is acknowledged. Here the record is overwritten with zeros
 /// right after the acknowledgement, and then the power fails.
 #[test]

@@ -165,6 +165,17 @@ fn a_service_without_state_has_a_snapshot_too() {
 }
 
 #[test]
+fn a_repeated_key_is_rejected() {
+    let mut harness = super::Harness::default();
+    harness.run(&[Operation::put(b"~", b"")]);
+    let mut copy = harness.store.blank();
+    let parts = super::stamps::snapshot_parts(&mut harness.store);
+    let entry = parts.iter().position(|part| part.contains(&b'~') && !crate::store::snapshot::is_change(part)).unwrap();
+    assert!(parts[..=entry].iter().all(|part| copy.restore(part)));
+    assert!(!copy.restore(&parts[entry]));
+}
+
+#[test]
 #[ignore = "nightly"]
 fn corrupt_snapshot_stream_is_rejected() {
     let mut workload = Workload::new(Store::default(), 3);

@@ -32,7 +32,7 @@ fn history(store: &Store, key: &[u8]) -> String {
     read(store, Operation::Changes(ChangeQuery { newest_first: true, ..ChangeQuery::new(Keys::One(key)) }))
 }
 
-fn snapshot_parts(store: &mut Store) -> Vec<Vec<u8>> {
+pub(super) fn snapshot_parts(store: &mut Store) -> Vec<Vec<u8>> {
     store.snapshot_begin();
     let next = || {
         let mut part = Vec::new();

@@ -104,6 +104,12 @@ fn root_cannot_be_removed_while_authentication_is_enabled() {
 }
 
 #[test]
+fn a_role_that_does_not_exist_cannot_be_granted() {
+    let mut it = Harness::new();
+    assert_eq!(it.manage(AuthRequest::GrantRole { user: "root", role: "absent" }), Err(AuthError::RoleNotFound));
+}
+
+#[test]
 fn password_change_invalidates_logins_and_tokens() {
     let mut it = Harness::new();
     let ada = Caller::ANONYMOUS.logged_in("ada", 4).unwrap();
