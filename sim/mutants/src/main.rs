@@ -55,7 +55,7 @@ enum Command {
     Repeat { from: PathBuf, to: PathBuf },
     /// Test each mutant of the samples with the simulator; if the mutant survives, run the tests of its crate
     Run(RunArgs),
-    /// Write sim/MUTANTS.md from sim/mutants/samples/, and the score of fresh.tsv into sim/PLANTED.md
+    /// Write sim/MUTANTS.md from sim/mutants/sample.tsv, and its score into sim/PLANTED.md
     Report,
     /// Count how many seeds take each side of each condition in core, store and gateway
     Sides(sides::SidesArgs),
