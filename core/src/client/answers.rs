@@ -359,9 +359,13 @@ impl Client {
         }
         match &refusal {
             Refusal::Denied(Denial::NoUser | Denial::Credentials) if is_write && is_tentative => {
+                // Each write of a proxy has credentials of its own, so the others may be valid.
+                let is_proxied = self.operations.get_mut(tag).is_proxied_write();
                 self.reject(turn, tag, refusal.clone());
                 self.give_up_session(turn, false);
-                self.reject_queued(turn, &refusal);
+                if !is_proxied {
+                    self.reject_queued(turn, &refusal);
+                }
             }
             Refusal::Invalid(_)
             | Refusal::TooLarge { .. }

@@ -122,6 +122,10 @@ impl Operation {
         matches!(self.kind, OperationKind::Read { .. })
     }
 
+    pub fn is_proxied_write(&self) -> bool {
+        matches!(&self.kind, OperationKind::Write { caller, .. } if *caller != Caller::ANONYMOUS)
+    }
+
     pub fn is_write(&self) -> bool {
         matches!(self.kind, OperationKind::Write { .. })
     }
