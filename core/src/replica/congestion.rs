@@ -17,7 +17,7 @@
 //! # Why it is safe
 //! This file only delays a retry, an election, or a leader's step-down. It grants no lease and confirms no read,
 //! because both need the acknowledgement of a numbered heartbeat. Bulk data does not prove that its sender still leads
-//! or follows, so it counts as contact only for [`BULK_GRACE_TIMEOUTS`] election timeouts after the last
+//! or follows, so it counts as contact only for [`Replica::bulk_grace_period`] after the last
 //! message that did prove the sender's role.
 
 use super::{Replica, Role, turn::Turn};
@@ -28,11 +28,6 @@ use crate::{
     time::{Span, Time},
 };
 use alloc::collections::BTreeMap;
-
-/// Upper bound on an expected pause, so that a hung leader is eventually replaced.
-const EXECUTION_TIME_MAX: Span = Span::secs(60);
-/// How long bulk data counts as contact with a peer, in election timeouts.
-const BULK_GRACE_TIMEOUTS: u64 = 16;
 
 /// The state of each link that has carried bulk data since the link came up, by peer.
 pub(super) type BulkTransfers = BTreeMap<NodeId, BulkTransfer>;
@@ -64,10 +59,7 @@ impl Replica {
                     ack.heard_at = now;
                 }
             }
-            Role::Follower if self.followed_leader == Some(peer) && now < self.bulk_contact_until => {
-                self.last_contact = now;
-                self.reset_election_timer(turn);
-            }
+            Role::Follower if self.followed_leader == Some(peer) => self.election.bulk_moved(turn),
             Role::Candidate(candidate) if candidate.fetches_from(peer) || candidate.awaits(peer, now - grace) => {
                 self.extend_candidacy(turn);
             }
@@ -78,17 +70,11 @@ impl Replica {
     /// Expects the members to be silent for `time` from now, because they execute a long batch. Their silence then
     /// causes no election and no step-down. A broken link can still cause either.
     pub fn expect_pause(&mut self, now: Time, time: Span) {
-        self.busy_until = now + time.min(EXECUTION_TIME_MAX);
-    }
-
-    /// The time until which this follower defers elections, because its leader may be executing a long batch.
-    pub(super) fn leader_is_busy_until(&self) -> Time {
-        let is_connected_to_leader = self.followed_leader.is_some() && self.disconnected_at.is_none();
-        if is_connected_to_leader { self.busy_until } else { Time::ZERO }
+        self.election.execution_began(now, time);
     }
 
     pub(super) fn bulk_grace_period(&self) -> Span {
-        self.options.election_timeout.times(BULK_GRACE_TIMEOUTS)
+        self.election.bulk_grace_period()
     }
 
     /// The state of the link to `peer`, if bulk data has moved on it within an election timeout.

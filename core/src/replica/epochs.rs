@@ -333,7 +333,7 @@ impl Replica {
             }
             _ => return turn.ignore(Ignored::Unverified),
         };
-        self.reset_election_timer(turn);
+        self.election.restart(turn);
         self.follow_as_learner(turn, view);
         self.commits.note_commit_index(commit_index);
         self.fetch_if_missing(turn, from);

@@ -37,7 +37,6 @@
 
 use super::{
     Replica, Role,
-    timers::Timer,
     turn::{Effect, Turn},
 };
 use crate::{
@@ -412,10 +411,10 @@ impl Replica {
     /// the member campaigns at once. So does the first member of a new cluster. If there is a leader after all, the
     /// pre-vote fails.
     fn await_leader(&mut self, turn: &mut Turn) {
-        self.reset_election_timer(turn);
+        self.election.restart(turn);
         let is_first = self.promised == View::ZERO && self.members().iter().next() == Some(self.me);
         if self.others().is_empty() || is_first && self.options.elect_at_bootstrap {
-            self.timers[Timer::Election] = turn.now;
+            self.election.expire(turn.now);
         }
     }
 

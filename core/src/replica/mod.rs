@@ -60,6 +60,7 @@ mod congestion;
 mod copies;
 mod delegation;
 mod divergence;
+mod election_timer;
 mod epochs;
 pub mod eviction;
 mod forks;
@@ -106,6 +107,7 @@ use congestion::BulkTransfers;
 use copies::Copies;
 use delegation::Delegations;
 use divergence::Checkpoints;
+use election_timer::ElectionTimer;
 use epochs::Epochs;
 use forwarding::Forwards;
 use leader::Leader;
@@ -113,7 +115,7 @@ use lease::Grants;
 use links::Links;
 use log::{Log, LogEntry};
 use quorum_read::QuorumReads;
-use rand_chacha::{ChaCha8Rng, rand_core::RngCore};
+use rand_chacha::ChaCha8Rng;
 use read_index::ReadIndexRequests;
 use reads::Reads;
 use request_queue::{HasExecuted, RequestQueue};
@@ -167,29 +169,15 @@ pub struct Replica {
     followed_leader: Option<NodeId>,
     /// That leader's log time at the last linearizable read. An idle leader rarely writes it to the log.
     leader_time: Time,
-    /// When this node last heard from that leader.
-    last_contact: Time,
-    /// When the link to the leader broke, unless this node has heard from the leader since.
-    disconnected_at: Option<Time>,
-    /// Until this time, bulk data (large messages) from the followed leader counts as contact with that leader.
-    bulk_contact_until: Time,
-    /// Until this time, silence from other members is expected, because they may be executing a long batch.
-    busy_until: Time,
+    election: ElectionTimer,
     bulk_transfers: BulkTransfers,
     /// When bulk data last moved on any link, or a large batch was executed.
     bulk_activity_at: Option<Time>,
     /// Batches that this node has fetched as a candidate, because promises carried only their digests. Cleared when
     /// there is a leader.
     fetched_batches: BTreeMap<Index, Batch>,
-    /// Number of this node's slow candidacies that have failed since it last heard from a leader.
-    slow_candidacies: u32,
-    /// Whether this node has skipped an election since it last heard from a leader. A node that is far behind skips
-    /// one election, because another member may lag less.
-    has_skipped_election: bool,
     progress: LeaderProgress,
     timers: Timers,
-    /// When the election timer was last reset.
-    election_reset_at: Time,
     /// When this leader last renewed its leadership by campaigning for a higher view.
     renewed_at: Option<Time>,
     /// The commit index most recently handed to the journal.
@@ -226,7 +214,6 @@ impl Replica {
         let options = config.options.clone();
         let mut timers = Timers::default();
         timers[Timer::Retry] = now;
-        timers[Timer::Election] = now + options.election_timeout + jitter(rng, options.election_timeout);
         let mut replica = Self {
             me: config.node,
             incarnation: identity.incarnation,
@@ -262,18 +249,12 @@ impl Replica {
             grants: Grants::new(now),
             followed_leader: None,
             leader_time: Time::ZERO,
-            last_contact: Time::ZERO,
-            disconnected_at: None,
-            bulk_contact_until: Time::ZERO,
-            busy_until: Time::ZERO,
+            election: ElectionTimer::new(&options, now, rng),
             bulk_transfers: BulkTransfers::new(),
             bulk_activity_at: None,
             fetched_batches: BTreeMap::new(),
-            slow_candidacies: 0,
-            has_skipped_election: false,
             progress: LeaderProgress::new(now),
             timers,
-            election_reset_at: now,
             renewed_at: None,
             recorded_commit_index: recovered.commit_index,
             fault: None,
@@ -644,6 +625,11 @@ impl Replica {
         self.members().without(self.me)
     }
 
+    /// How long to wait for work that needs peers and their disks. At least `election_timeout`.
+    pub fn timeout(&self) -> Span {
+        self.options.election_timeout
+    }
+
     fn retry_interval(&self) -> Span {
         retry_interval(&self.options)
     }
@@ -664,8 +650,7 @@ impl Replica {
         }
         if let Some(leader) = leader {
             self.followed_leader = Some(leader);
-            (self.last_contact, self.disconnected_at) = (turn.now, None);
-            self.bulk_contact_until = turn.now + self.bulk_grace_period();
+            self.election.leader_heard(turn.now);
             self.end_election();
         } else if is_higher {
             self.count_failed_candidacy(turn.now);
@@ -709,7 +694,7 @@ impl Replica {
         if was_leader_or_candidate {
             self.refuse_waiting(turn);
         }
-        self.reset_election_timer(turn);
+        self.election.restart(turn);
         assert!(self.promised == view, "stepping down changes no promise");
     }
 
@@ -736,7 +721,7 @@ impl Replica {
     /// Clears the election state, because there is a leader.
     #[inline]
     fn end_election(&mut self) {
-        (self.slow_candidacies, self.has_skipped_election) = (0, false);
+        self.election.election_ended();
         if !self.fetched_batches.is_empty() {
             self.fetched_batches.clear();
         }
@@ -753,12 +738,6 @@ impl Replica {
         self.index_requests.refuse_followers(turn);
     }
 
-    fn reset_election_timer(&mut self, turn: &mut Turn) {
-        let timeout = self.options.election_timeout;
-        self.election_reset_at = turn.now;
-        self.timers[Timer::Election] = turn.now + timeout + jitter(turn.rng, timeout);
-    }
-
     fn stop_with_fault(&mut self, fault: Fault) {
         self.fault.get_or_insert(fault);
     }
@@ -767,9 +746,4 @@ impl Replica {
 /// How long a request to a peer may stay unanswered before it is retried.
 fn retry_interval(options: &Options) -> Span {
     options.heartbeat.times(2)
-}
-
-/// A random span shorter than `limit`. Uses only integers, so that every machine computes the same value.
-fn jitter(rng: &mut ChaCha8Rng, limit: Span) -> Span {
-    Span(((u128::from(rng.next_u64()) * u128::from(limit.0)) >> 64) as u64)
 }

@@ -378,7 +378,7 @@ impl Replica {
     pub(super) fn has_followers(&self, leader: &Leader, now: Time) -> bool {
         // In a new view, the followers have not had time to acknowledge a heartbeat yet.
         now.since(leader.elected_at) < self.options.election_timeout
-            || now < self.busy_until
+            || now < self.election.busy_until()
             || self.is_acknowledged(leader, now)
     }
 

@@ -37,7 +37,7 @@
 //! identical snapshot can continue at the missing block. A sender does not replace its snapshot by a newer one during a
 //! transfer, unless its log grows too long.
 
-use super::{Replica, Role, commit::next_after, timers::Timer, turn::Turn};
+use super::{Replica, Role, commit::next_after, turn::Turn};
 use crate::{
     history::ConfigurationHistory,
     ids::{Index, NodeId, NodeSet},
@@ -354,7 +354,7 @@ impl Replica {
         }
         if seal.blocks().saturating_sub(next) > 1 && self.is_candidate_overdue(from, turn.now) {
             // This member can lead without waiting for the transfer.
-            self.timers[Timer::Election] = turn.now;
+            self.election.expire(turn.now);
         }
         if turn.journal.read_block(next, self.options.limits.snapshot_reads, turn.out) {
             self.snapshots.pending_block_reads.push((from, seal, next));

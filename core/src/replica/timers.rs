@@ -26,13 +26,13 @@ impl Timer {
     const ALL: [Timer; 4] = [Timer::Retry, Timer::Overdue, Timer::Heartbeat, Timer::Election];
 }
 
-/// The deadline of each timer; [`Time::NEVER`] if it is not set.
+/// The deadline of each timer; [`Time::NEVER`] if it is not set. [`super::election_timer`] owns that of elections.
 #[derive(Clone, Debug)]
-pub(super) struct Timers([Time; Timer::ALL.len()]);
+pub(super) struct Timers([Time; Timer::Election as usize]);
 
 impl Default for Timers {
     fn default() -> Self {
-        Self([Time::NEVER; Timer::ALL.len()])
+        Self([Time::NEVER; Timer::Election as usize])
     }
 }
 
@@ -63,7 +63,7 @@ impl Replica {
         };
         match timer {
             _ if !applies => Time::NEVER,
-            Timer::Election => self.timers[timer].max(self.leader_is_busy_until()),
+            Timer::Election => self.election.deadline(self.followed_leader.is_some()),
             _ => self.timers[timer],
         }
     }

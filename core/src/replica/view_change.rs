@@ -69,10 +69,8 @@
 use super::{
     Replica, Role,
     choice::{Answer, Decision, RequiredReports, decide, rules_out_later_entries},
-    jitter,
     leader::Leader,
     omitted::Omitted,
-    timers::Timer,
     turn::{Effect, Turn},
 };
 use crate::{
@@ -81,8 +79,7 @@ use crate::{
     journal::Record,
     limits::Limit,
     message::{PeerMessage, Promise},
-    options::Options,
-    time::{Span, Time},
+    time::Time,
 };
 use alloc::{
     boxed::Box,
@@ -90,9 +87,6 @@ use alloc::{
     vec::Vec,
 };
 use core::mem;
-
-/// The election timeout doubles up to this many times.
-const BACKOFF_DOUBLINGS_MAX: u32 = 3;
 
 /// A follower ignores a client's suggestion until its leader has been silent for this many heartbeats.
 const MISSED_HEARTBEATS: u64 = 3;
@@ -176,17 +170,14 @@ impl Replica {
             self.count_failed_candidacy(turn.now);
             self.become_follower(turn, StepDown::TimedOut);
         }
-        self.reset_election_timer(turn);
+        self.election.restart(turn);
         // Clients must not be referred to a leader that has gone silent.
         self.followed_leader = None;
         let blocked_until = self.promise_blocked_until(self.me);
         if turn.now < blocked_until {
-            // The leader may still rely on a lease that this node granted, so this node cannot promise a view of its
-            // own. All followers' grants end at about the same time, so jitter keeps them from campaigning all at once.
-            self.timers[Timer::Election] = blocked_until + jitter(turn.rng, self.options.heartbeat);
-            return;
+            return self.election.blocked_by_lease(turn, blocked_until);
         }
-        if self.is_far_behind(turn.now) && !mem::replace(&mut self.has_skipped_election, true) {
+        if self.is_far_behind(turn.now) && self.election.yields() {
             // Skip one election: this node would have to catch up before it leads, and another member may lag less.
             return;
         }
@@ -199,10 +190,8 @@ impl Replica {
 
     /// The link to `peer` broke. If `peer` is the leader, its process may have ended.
     pub(super) fn link_lost(&mut self, turn: &mut Turn, peer: NodeId) {
-        if matches!(self.role, Role::Follower) && self.followed_leader == Some(peer) && self.disconnected_at.is_none() {
-            self.disconnected_at = Some(turn.now);
-            let due = turn.now + self.reconnect_timeout() + jitter(turn.rng, self.options.heartbeat);
-            self.timers[Timer::Election] = self.timers[Timer::Election].min(due);
+        if matches!(self.role, Role::Follower) && self.followed_leader == Some(peer) {
+            self.election.link_broke(turn);
         }
     }
 
@@ -211,24 +200,18 @@ impl Replica {
         matches!(self.role, Role::Follower)
             && self.followed_leader.is_none()
             && self.promised.node == peer
-            && now.since(self.election_reset_at) >= self.reconnect_timeout()
-    }
-
-    /// How long to wait for the leader to reconnect after its link broke.
-    fn reconnect_timeout(&self) -> Span {
-        let Options { heartbeat, election_timeout, .. } = &self.options;
-        heartbeat.times(2).max(Span(election_timeout.0 / 4))
+            && now.since(self.election.election_reset_at) >= self.election.reconnect_timeout()
     }
 
     /// A client suggests an election because its requests fail.
     pub fn election_suggested(&mut self, turn: &mut Turn) {
         let timeout = match self.followed_leader {
             Some(_) => self.options.heartbeat.times(MISSED_HEARTBEATS),
-            None => self.options.election_timeout + self.backoff(),
+            None => self.options.election_timeout + self.election.backoff(),
         };
         let heeded = self.is_running()
             && matches!(self.role, Role::Follower)
-            && turn.now.since(self.election_reset_at) >= timeout
+            && turn.now.since(self.election.election_reset_at) >= timeout
             && turn.now >= self.promise_blocked_until(self.me)
             && !self.is_disk_stalled(turn)
             && self.may_campaign();
@@ -253,7 +236,7 @@ impl Replica {
         }
         if self.followed_leader == Some(from) {
             // The sender no longer leads, so bulk data from it no longer counts as contact with a leader.
-            self.bulk_contact_until = Time::ZERO;
+            self.election.leader_resigned();
         }
         let missing_leader = self.misses_leader(turn.now) && turn.now >= self.promise_blocked_until(from);
         let reply = PeerMessage::PreVoteReply { view, missing_leader, promised: self.promised };
@@ -301,7 +284,7 @@ impl Replica {
             // Retransmissions are about one election timeout apart. So each one extends this deadline before it passes,
             // and the leader stays ignored until the retransmissions stop.
             self.progress.ignores_leader_until = turn.now + self.options.election_timeout.times(STALL_TIMEOUTS);
-            self.timers[Timer::Election] = turn.now;
+            self.election.expire(turn.now);
         }
     }
 
@@ -313,7 +296,8 @@ impl Replica {
 
     /// Whether the leader's next batch has stayed uncommitted for too long.
     fn is_leader_stalled(&self, now: Time) -> bool {
-        now.since(self.progress.since.max(self.busy_until)) >= self.options.election_timeout.times(STALL_TIMEOUTS)
+        now.since(self.progress.since.max(self.election.busy_until()))
+            >= self.options.election_timeout.times(STALL_TIMEOUTS)
     }
 
     pub(super) fn pre_vote_reply_received(
@@ -358,10 +342,7 @@ impl Replica {
             Role::Leader(leader) => !self.has_followers(leader, now),
             Role::Candidate(_) | Role::PreCandidate(_) => true,
             Role::Follower => {
-                let is_disconnected = self.disconnected_at.is_some_and(|at| now.since(at) >= self.reconnect_timeout());
-                let is_silent =
-                    now.since(self.last_contact) >= self.options.election_timeout && now >= self.leader_is_busy_until();
-                self.followed_leader.is_none() || is_disconnected || is_silent || self.is_leader_stalled(now)
+                self.followed_leader.is_none() || self.election.is_leader_silent(now) || self.is_leader_stalled(now)
             }
         }
     }
@@ -396,24 +377,14 @@ impl Replica {
 
     /// Restarts the timeout of a candidacy: this node's own, or the one to which it has promised.
     pub(super) fn extend_candidacy(&mut self, turn: &mut Turn) {
-        self.reset_election_timer(turn);
-        self.timers[Timer::Election] = self.timers[Timer::Election] + self.backoff();
+        self.election.candidacy_advanced(turn);
     }
 
-    /// Called when this node's candidacy, if it has one, times out or is preempted. A quick failure is no sign of slow
-    /// links or disks, and jitter resolves it. So it does not count, and failovers stay fast.
+    /// Called when this node's candidacy, if it has one, times out or is preempted.
     pub(super) fn count_failed_candidacy(&mut self, now: Time) {
-        if let Role::Candidate(candidate) = &self.role
-            && now.since(candidate.since).times(2) >= self.options.election_timeout
-        {
-            self.slow_candidacies = (self.slow_candidacies + 1).min(BACKOFF_DOUBLINGS_MAX);
+        if let Role::Candidate(candidate) = &self.role {
+            self.election.candidacy_failed(now.since(candidate.since));
         }
-    }
-
-    /// The extra wait that doubles the election timeout with each slow candidacy that failed. It applies to a
-    /// candidate, and to a member that waits for another candidate, which it would otherwise preempt for ever.
-    fn backoff(&self) -> Span {
-        self.options.election_timeout.times((1 << self.slow_candidacies) - 1)
     }
 
     pub(super) fn candidacy_durable(&mut self, turn: &mut Turn, view: View) {
@@ -690,11 +661,9 @@ impl Replica {
                 }
             }
             Role::Candidate(_) => {
-                // Retry with a higher view soon, but not at once: the holder of that promise may be about to lead.
                 self.count_failed_candidacy(turn.now);
                 self.become_follower(turn, StepDown::HigherPromise);
-                let pause = self.options.heartbeat + jitter(turn.rng, self.options.election_timeout);
-                self.timers[Timer::Election] = turn.now + pause + self.backoff();
+                self.election.candidacy_rejected(turn);
             }
             Role::Follower | Role::PreCandidate(_) => turn.ignore(Ignored::Unasked),
         }
