@@ -59,14 +59,15 @@ pub(super) const UNIDENTIFIED_MAX: usize = 64;
 const UNIDENTIFIED_PER_TURN: usize = 16;
 /// Maximum number of links to non-members. A limit is needed because every sender can claim to be a learner.
 const NON_MEMBERS_MAX: usize = 8;
-/// A connection without a Hello is closed after this time.
+/// The time from the TCP handshake to the Hello, or to the end of the TLS handshake. Both take one round trip.
 const HELLO_TIMEOUT: Span = Span::secs(5);
 /// TCP keepalive probes begin after this long without traffic. Such silence is normal between followers.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(2);
 /// A peer whose TCP stack acknowledges nothing for this long is considered dead.
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout of one connection attempt.
-const CONNECT_TIMEOUT: Span = Span::secs(2);
+/// The timeout of the TCP handshake, which bounds the round trip. A longer one would notice the end of a partition
+/// late, because the kernel backs off.
+const CONNECT_TIMEOUT: Span = Span::secs(3);
 /// The initial backoff between connection attempts. It doubles up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Span = Span::millis(20);
 const BACKOFF_MAX: Span = Span::millis(1000);
@@ -122,7 +123,7 @@ struct Socket {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum LinkState {
-    Dialing { peer: NodeId, deadline: Time },
+    Dialing { peer: NodeId, deadline: Time, is_connected: bool },
     Unidentified { deadline: Time },
     Up { peer: NodeId },
 }
@@ -484,9 +485,8 @@ impl Peers {
         });
         let deadline = now + CONNECT_TIMEOUT;
         self.next_deadline = self.next_deadline.min(deadline);
-        if let Err(error) =
-            pipe.and_then(|pipe| self.register_socket(pipe, address, LinkState::Dialing { peer, deadline }, registry))
-        {
+        let state = LinkState::Dialing { peer, deadline, is_connected: false };
+        if let Err(error) = pipe.and_then(|pipe| self.register_socket(pipe, address, state, registry)) {
             self.dial_failed(now, peer, &error.to_string());
         }
     }
@@ -522,15 +522,23 @@ impl Peers {
             LinkState::Dialing { peer, .. } if self.links.contains_key(&peer) => {
                 return self.close(now, number, "the peer has connected meanwhile", inputs);
             }
-            LinkState::Dialing { peer, deadline } => match socket.stream.pipe.finish_connect() {
+            LinkState::Dialing { peer, deadline, is_connected } => match socket.stream.pipe.finish_connect() {
                 Ok(true) if socket.stream.pipe.tls().is_none() => self.dial_succeeded(now, number, peer, inputs),
                 Ok(true) if now < deadline => {
+                    if !is_connected {
+                        socket.state = LinkState::Dialing { peer, deadline: now + HELLO_TIMEOUT, is_connected: true };
+                    }
                     // Schedule a flush to send the next handshake message.
                     enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
                 }
                 Ok(true) => return self.close(now, number, "the TLS handshake takes too long", inputs),
                 Ok(false) if now < deadline => return,
-                Ok(false) => return self.close(now, number, "no answer", inputs),
+                Ok(false) => {
+                    self.close(now, number, "no answer", inputs);
+                    // The timeout has served as the backoff.
+                    self.dials.entry(peer).and_modify(|dial| dial.next_at = Some(now));
+                    return self.next_deadline = now;
+                }
                 Err(error) => return self.close(now, number, &error.to_string(), inputs),
             },
             LinkState::Unidentified { deadline } if now >= deadline => {

@@ -255,9 +255,9 @@ fn connect_times_out_and_is_retried() {
     let start = Time(1);
     (0..3).for_each(|_| high.turn(start));
     let mut now = high.peers.deadline().unwrap();
-    assert_eq!(now, start + Span::secs(2));
+    assert_eq!(now, start + Span::secs(3));
     high.turn(now);
-    assert_eq!(high.peers.deadline(), Some(now + Span::millis(20)), "the connection attempt is retried soon");
+    assert_eq!(high.peers.deadline(), Some(now), "the connection attempt is retried at once");
     run(&mut [&mut low, &mut high], &mut now, |sides| {
         sides[0].link_events(1, true) == 1 && sides[1].link_events(0, true) == 1
     });
