@@ -235,13 +235,13 @@ impl Files {
             piece.chunks(chunk_bytes).try_for_each(|chunk| file.write_all(chunk))?;
             if head.is_empty() && !zero_range.is_empty() {
                 if (is_late || has_large_commits) && allocate_zeros(file, &zero_range)? {
-                    return self.persistence.sync_with_length(file);
+                    return self.sync_piece(file);
                 }
                 let length = piece_max.min((zero_range.end - zero_range.start) as usize);
                 zeros[..length].chunks(FOLIO_BYTES).try_for_each(|folio| file.write_all(folio))?;
                 zero_range.start += length as u64;
             }
-            self.persistence.sync_with_length(file)?;
+            self.sync_piece(file)?;
             if head.is_empty() && zero_range.is_empty() {
                 return Ok(());
             }
@@ -249,6 +249,12 @@ impl Files {
                 piece_max = (2 * piece_max).min(*ZERO_PIECE_SIZES.end());
             }
         }
+    }
+
+    fn sync_piece(&self, file: &File) -> io::Result<()> {
+        self.persistence.sync_with_length(file)?;
+        self.health.state().piece_synced_at = Clock::default().now();
+        Ok(())
     }
 
     /// Reuses a file under a new name, and overwrites its first bytes with `head`. The file's blocks are already

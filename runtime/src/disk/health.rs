@@ -41,6 +41,8 @@ pub(super) struct HealthState {
     pub(super) retry_causes: BTreeMap<FileId, Storage>,
     /// When an operation last failed for lack of space.
     pub(super) full_at: Option<Time>,
+    /// When a part of a new file was last synced. That is progress, although no operation has completed.
+    pub(super) piece_synced_at: Time,
     /// When the watcher thread last checked the directory.
     checked_at: Time,
     /// Limits how often failed reads are logged.

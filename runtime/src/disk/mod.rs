@@ -134,7 +134,9 @@ impl Disk {
     /// Whether the data directory accepts writes, and if not, the reason.
     pub fn storage(&self, now: Time) -> Storage {
         let workers = [&self.journal, &self.layout];
-        let is_stalled = workers.iter().any(|worker| worker.busy_since.is_some_and(|since| has_stalled(now, since)));
+        let busy_since = workers.iter().filter_map(|worker| worker.busy_since).min();
+        let is_stalled =
+            busy_since.is_some_and(|since| has_stalled(now, since.max(self.health.state().piece_synced_at)));
         match self.health.storage(now) {
             Storage::Writable if is_stalled => Storage::Silent,
             storage => storage,
