@@ -81,7 +81,7 @@ impl Port {
 }
 
 /// Probes every address that a change introduces. The error explains why an address is unusable.
-pub fn check_change(roster: &Roster, change: &Change) -> Result<(), String> {
+pub fn check_change(roster: &Roster, change: &Change, timeout: Span) -> Result<(), String> {
     const PORTS: [Port; 3] = [Port::Peer, Port::Client, Port::Etcd];
     let can_probe = LazyCell::new(|| is_in_network_of(roster));
     for (id, addresses) in change.draft.members.iter().zip(&change.addresses) {
@@ -102,7 +102,8 @@ pub fn check_change(roster: &Roster, change: &Change) -> Result<(), String> {
                         Ok(())
                     }
                 }
-                None => check_host(roster, *id, port, address).and_then(|()| check_port(roster, *id, port, address)),
+                None => check_host(roster, *id, port, address)
+                    .and_then(|()| check_port(roster, *id, port, address, timeout)),
             };
             checked.map_err(|why| format!("{address} cannot be the `{}` address of {id}: {why}", port.key()))?;
         }
@@ -149,9 +150,9 @@ fn is_loopback_everywhere(address: &str) -> bool {
 
 /// Probes `address`, and fails if it is unreachable or the wrong server answers. A closed port is acceptable for an
 /// existing member, which listens at its new address only after a restart.
-fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<(), String> {
+fn check_port(roster: &Roster, id: NodeId, port: Port, address: &str, timeout: Span) -> Result<(), String> {
     let cluster = roster.bootstrapped.as_ref().map(|bootstrapped| bootstrapped.cluster);
-    match ask(at(address), &ClientRequest::new(0, Body::Members), TIMEOUT) {
+    match ask(at(address), &ClientRequest::new(0, Body::Members), timeout.max(TIMEOUT)) {
         Ok(ClientResponse::Members { cluster: Some(remote), .. }) if cluster.is_some_and(|ours| ours != remote.id) => {
             Err("a member of another cluster answers there".to_owned())
         }

@@ -94,16 +94,16 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
         }
     };
     let is_forced = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
-    let outcome =
-        global.cluster().operator()?.change_if(&edit, force, |roster, change| match check_change(roster, change) {
-            // With `--force`, a failed address check causes only a warning. The same holds when a disk is replaced,
-            // because the cluster needs the new disk to regain its redundancy.
-            Err(why) if is_forced || !edit.replace.is_empty() => {
-                notice(format_args!("warning: {why}"));
-                Ok(())
-            }
-            checked => checked.map_err(|why| format!("{why}. If the address is correct anyway, add --force")),
-        })?;
+    let (mut operator, timeout) = (global.cluster().operator()?, global.cluster().member_timeout());
+    let outcome = operator.change_if(&edit, force, |roster, change| match check_change(roster, change, timeout) {
+        // With `--force`, a failed address check causes only a warning. The same holds when a disk is replaced,
+        // because the cluster needs the new disk to regain its redundancy.
+        Err(why) if is_forced || !edit.replace.is_empty() => {
+            notice(format_args!("warning: {why}"));
+            Ok(())
+        }
+        checked => checked.map_err(|why| format!("{why}. If the address is correct anyway, add --force")),
+    })?;
     if global.output == Some(Format::Json) {
         let Roster { in_force, .. } = &outcome.after;
         let members = rows(&outcome.after, &BTreeMap::new()).map(|row| row.json());

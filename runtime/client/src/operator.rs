@@ -5,7 +5,7 @@
 use crate::{
     Tls,
     addresses::parse_addresses,
-    driver::{AskError, DirectConnection, Race, Target, ask_member, find_cluster},
+    driver::{AskError, DirectConnection, FIRST_TIMEOUT, Race, Target, ask_member, find_cluster},
     member_error::{MemberError, MemberErrors, Unreachable},
 };
 use iosdb_core::{
@@ -17,8 +17,6 @@ use std::{collections::VecDeque, time::Duration};
 
 /// Delay before a request to a member is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// The timeout for reading the roster from one member, so that a hung member does not use up the overall timeout.
-const ROSTER_TIMEOUT: Span = Span::secs(1);
 const PATIENCE_MIN: Span = Span::millis(50);
 /// The interval at which a change is proposed again until it takes effect.
 const PROPOSAL_INTERVAL: Span = Span::secs(1);
@@ -76,7 +74,7 @@ pub struct Operator {
     endpoints: VecDeque<String>,
     /// The errors of the members that did not answer when the roster was last read.
     errors: MemberErrors,
-    /// How long to wait for other addresses once a member without a leader has answered. It doubles until one is found.
+    /// How long to wait for the leader's roster: twice the duration of the last attempt.
     patience: Span,
     clock: Clock,
     timeout: Span,
@@ -86,7 +84,7 @@ pub struct Operator {
 
 impl Operator {
     /// Finds the cluster. `addresses` are the `host:port` of one or more members. `timeout` applies separately to
-    /// this call and to each later change.
+    /// this call and to each later one.
     pub fn connect(addresses: impl IntoIterator<Item: ToString>, timeout: Duration) -> Result<Self, ChangeError> {
         Self::with_tls(addresses, timeout, None)
     }
@@ -119,8 +117,35 @@ impl Operator {
 
     /// Returns the leader's roster. If no leader is found, returns the roster with the highest epoch.
     pub fn roster(&mut self) -> Result<Roster, ChangeError> {
+        self.deadline = self.clock.now() + self.timeout;
+        loop {
+            let result = self.poll_roster();
+            let may_be_slow = match &result {
+                Ok(roster) => roster.leader.is_some() && !is_from_leader(roster) && self.patience > FIRST_TIMEOUT,
+                Err(_) => self.has_met_silence(),
+            };
+            if !may_be_slow || !self.wait_before_retry() {
+                return result;
+            }
+        }
+    }
+
+    fn has_met_silence(&self) -> bool {
+        self.errors.errors().any(|error| matches!(error, MemberError::TimedOut))
+    }
+
+    fn poll_roster(&mut self) -> Result<Roster, ChangeError> {
+        let started = self.clock.now();
+        let result = self.race_for_roster(self.patience.min(self.deadline.since(started)).max(FIRST_TIMEOUT));
+        self.patience = self.clock.now().since(started).times(2).max(PATIENCE_MIN);
+        result
+    }
+
+    fn race_for_roster(&mut self, timeout: Span) -> Result<Roster, ChangeError> {
         let (cluster, tls, mut newest) = (self.cluster, self.tls.clone(), None::<Roster>);
-        let ask = move |endpoint: &str| roster_through(cluster, &Target { address: endpoint.into(), tls: tls.clone() });
+        let ask = move |endpoint: &str| {
+            roster_through(cluster, &Target { address: endpoint.into(), tls: tls.clone() }, timeout)
+        };
         let mut race = Race::new(self.endpoints.clone(), ask.clone());
         self.errors.0.clear();
         while let Some((endpoint, answer)) = race.next() {
@@ -141,14 +166,12 @@ impl Operator {
             if is_from_leader(&roster) && !is_outdated {
                 self.endpoints.retain(|other| *other != endpoint);
                 self.endpoints.push_front(endpoint);
-                self.patience = PATIENCE_MIN;
                 return Ok(roster);
             }
             newest = if is_outdated { newest } else { Some(roster) };
             self.endpoints.range(known_count..).for_each(|address| race.add(address.clone(), ask.clone()));
             race.finish_within(self.patience);
         }
-        self.patience = self.patience.times(2).min(ROSTER_TIMEOUT);
         newest.ok_or_else(|| ChangeError::Unreachable(self.errors.clone().into()))
     }
 
@@ -169,13 +192,12 @@ impl Operator {
     ) -> Result<EditOutcome, ChangeError> {
         self.deadline = self.clock.now() + self.timeout;
         let mut check = Some(check);
-        let is_silence = |error: &MemberError| matches!(error, MemberError::TimedOut);
         // The first roster that was read in the current epoch.
         let mut initial: Option<Roster> = None;
         loop {
-            let roster = match self.roster() {
+            let roster = match self.poll_roster() {
                 Ok(roster) => roster,
-                Err(_) if self.errors.errors().any(is_silence) && self.wait_before_retry() => continue,
+                Err(_) if self.has_met_silence() && self.wait_before_retry() => continue,
                 Err(error) => return Err(error),
             };
             let before = initial.take().filter(|initial| initial.in_force.epoch == roster.in_force.epoch);
@@ -218,7 +240,7 @@ impl Operator {
     }
 
     fn ask_leader(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
-        let time_left = self.deadline.since(self.clock.now()).max(ROSTER_TIMEOUT);
+        let time_left = self.deadline.since(self.clock.now()).max(FIRST_TIMEOUT);
         ask_member(self.cluster, self.target(&self.endpoints[0]), request, time_left)
     }
 
@@ -229,10 +251,10 @@ impl Operator {
     /// names the epoch that it creates, and so takes effect at most once.
     fn await_epoch(&mut self, change: &Change, force: bool) -> Result<Roster, ChangeError> {
         // The change might have been accepted just before the timeout, so allow time to read the result.
-        self.deadline = self.deadline.max(self.clock.now() + ROSTER_TIMEOUT);
+        self.deadline = self.deadline.max(self.clock.now() + FIRST_TIMEOUT);
         let mut proposed_at = self.clock.now();
         loop {
-            if let Ok(roster) = self.roster() {
+            if let Ok(roster) = self.poll_roster() {
                 let epoch = roster.in_force.epoch;
                 let should_propose_again = self.clock.now() >= proposed_at + PROPOSAL_INTERVAL;
                 match roster.progress_of(change) {
@@ -269,8 +291,8 @@ impl Operator {
 }
 
 /// The leader's roster, if the member at `target` can get it, and otherwise that member's own.
-fn roster_through(cluster: ClusterId, target: &Target) -> Result<Roster, MemberError> {
-    let mut connection = DirectConnection::to_member(cluster, target, ROSTER_TIMEOUT)?;
+fn roster_through(cluster: ClusterId, target: &Target, timeout: Span) -> Result<Roster, MemberError> {
+    let mut connection = DirectConnection::to_member(cluster, target, timeout)?;
     let mut ask = |body: Body| match connection.ask(&ClientRequest::new(0, body))? {
         ClientResponse::Roster { roster, .. } => Ok(*roster),
         other => Err(MemberError::from_response(other)),

@@ -52,6 +52,11 @@ impl Cluster {
         }
     }
 
+    /// The timeout for one member. It is a part of the whole, so that a hung member does not block the command.
+    pub fn member_timeout(&self) -> Span {
+        self.timeout.min(Span::secs(2)).max(Span(self.timeout.0 / 3))
+    }
+
     pub fn at(&self, address: &str) -> Target {
         Target { address: address.into(), tls: self.tls.clone() }
     }

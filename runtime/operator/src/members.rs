@@ -24,8 +24,6 @@ use iosdb_server::{
 };
 use std::{collections::BTreeSet, net::UdpSocket, path::Path};
 
-/// The timeout per member, so that a hung member does not block the command.
-const REPORT_TIMEOUT: Span = Span::secs(2);
 /// How long the remaining endpoints get once all members have answered in some way.
 const STRAGGLER_TIMEOUT: Span = Span::millis(250);
 
@@ -71,7 +69,7 @@ pub struct StartInfo {
 
 /// The cluster's time of day, from the first endpoint that answers.
 pub fn time_of_day(cluster: &Cluster) -> Result<Option<UnixTime>, ConfigError> {
-    let (request, timeout) = (ClientRequest::new(1, Admin::Status), cluster.timeout.min(REPORT_TIMEOUT));
+    let (request, timeout) = (ClientRequest::new(1, Admin::Status), cluster.member_timeout());
     Ok(cluster.addresses()?.iter().find_map(|endpoint| match ask(cluster.at(endpoint), &request, timeout) {
         Ok(ClientResponse::Status { status, .. }) => Some(status.time_of_day).filter(|time| time.is_known()),
         _ => None,
@@ -257,7 +255,7 @@ impl PolledMember {
     fn ask_with(request: Body, endpoint: String, cluster: &Cluster) -> Self {
         let mut clock = Clock::default();
         let (started, started_ns): (Time, u64) = (clock.now(), unix_ns());
-        let timeout = cluster.timeout.min(REPORT_TIMEOUT);
+        let timeout = cluster.member_timeout();
         let answer = ask(cluster.at(&endpoint), &ClientRequest::new(1, request), timeout);
         let is_connected = !matches!(answer, Err(AskError::NotDelivered(_)));
         let answer = match answer {

@@ -26,8 +26,9 @@ use std::{
     net::TcpStream,
 };
 
-/// How long [`find_cluster`] waits for each node to report its cluster.
-const FIND_CLUSTER_TIMEOUT: Span = Span::secs(1);
+/// How long each node gets in the first attempt, so that a hung one does not use up the caller's timeout. Later
+/// attempts get longer, because the nodes may merely be far away.
+pub(crate) const FIRST_TIMEOUT: Span = Span::secs(1);
 /// How often a new connection is made after a hang-up, so that a balancer can choose another member.
 const RECONNECTS_MAX: usize = 8;
 
@@ -112,8 +113,21 @@ pub fn ask_member(
 /// Finds the cluster that these addresses belong to, by the same rules as all clients: see [`ClusterChoice`]. The error
 /// says which address belongs to which cluster, or why no node answers.
 pub fn find_cluster(addresses: &[String], tls: Option<&Tls>, timeout: Span) -> Result<ClusterId, Unreachable> {
+    let mut clock = Clock::default();
+    let (deadline, mut attempt) = (clock.now() + timeout, timeout.min(FIRST_TIMEOUT));
+    loop {
+        let result = find_cluster_once(addresses, tls.cloned(), attempt);
+        let is_silence = |why: &Unreachable| why.errors().any(|error| matches!(error, MemberError::TimedOut));
+        let left = deadline.since(clock.now());
+        if !result.as_ref().is_err_and(is_silence) || left <= attempt {
+            return result;
+        }
+        attempt = attempt.times(4).min(left);
+    }
+}
+
+fn find_cluster_once(addresses: &[String], tls: Option<Tls>, timeout: Span) -> Result<ClusterId, Unreachable> {
     let (mut choice, mut errors) = (ClusterChoice::new(addresses), MemberErrors::default());
-    let (tls, timeout) = (tls.cloned(), timeout.min(FIND_CLUSTER_TIMEOUT));
     let identify = move |address: &str| {
         ask(Target { address: address.into(), tls: tls.clone() }, &ClientRequest::new(0, Body::Members), timeout)
     };

@@ -37,6 +37,8 @@ use std::{
 
 /// The interval at which the members are polled.
 const POLL_INTERVAL: Span = Span::millis(500);
+/// A timeout that suffices for members 2 s away, with TLS and a login.
+const DISTANT_TIMEOUT: Span = Span::secs(30);
 /// A hint for the log of a new disk that has no link to any member. Members that do not admit a disk close its link and
 /// write the reason only to their own logs. So the new disk can only guess the reason.
 const NOT_ADMITTED: &str = "this disk waits for a link to a member. If this host is new, then on every other member, \
@@ -79,9 +81,9 @@ pub fn await_cluster(
     let is_blank = || Directory::is_blank(&config.data);
     let wait = || {
         on_wait();
-        let mut wait_log = WaitLog::default();
+        let (mut cluster, mut wait_log) = (cluster.clone(), WaitLog::default());
         while is_blank()? {
-            let members = ask_all(cluster)?;
+            let members = ask_all(&cluster)?;
             if statuses(&members).any(|status| status.reachable.contains(&command.id)) {
                 wait_log.log(format!("this member waits, because {} still runs with another directory", command.id));
             } else if let Some(leader) = leader(&members) {
@@ -97,6 +99,7 @@ pub fn await_cluster(
                      to bootstrap a new cluster, run: {}",
                     command.init_text()
                 ));
+                allow_more_time(&mut cluster);
             }
             pause(POLL_INTERVAL);
         }
@@ -150,7 +153,7 @@ impl NewDisk {
 
     /// Waits for the [`VoteCondition`], asks for the promotion unless that is left to the operator, and returns once
     /// this disk is a voter.
-    pub fn become_voter(self) {
+    pub fn become_voter(mut self) {
         let (mut clock, mut silence, mut wait_log) = (Clock::default(), Silence::default(), WaitLog::default());
         let mut was_linked = false;
         loop {
@@ -187,6 +190,9 @@ impl NewDisk {
                 }
             };
             if let Err(why) = result {
+                if matches!(why, NoVote::NotSilent(NotSilent::NoQuorum) | NoVote::Cluster(_)) {
+                    allow_more_time(&mut self.cluster);
+                }
                 wait_log.log(format!("this disk waits to become a voter: {why}"));
             }
         }
@@ -209,6 +215,11 @@ impl NewDisk {
         let configuration = Configuration::new(this_member_only.in_force()?.draft)?;
         Ok(Observation::of(own_status, statuses(&members), configuration.quorums()))
     }
+}
+
+/// Doubles the timeout, because the members that did not answer may merely be far away.
+fn allow_more_time(cluster: &mut Cluster) {
+    cluster.timeout = cluster.timeout.times(2).min(DISTANT_TIMEOUT).max(cluster.timeout);
 }
 
 /// Logs the reason for a wait whenever it changes.
