@@ -8,7 +8,7 @@
 //!
 //! A refresh is due after each third of the TTL, even if the previous one is still pending. Each success counts from
 //! the time at which its own request was sent. So the lease survives commits that take almost two thirds of the
-//! TTL, up to the timeout of an attempt. A slower refresh times out, so pending refreshes cannot pile up.
+//! TTL. A slower refresh times out, so pending refreshes cannot pile up.
 
 use super::requests::{Answer, Requests, StepContext, unexpected_answer};
 use crate::{ExecutionError, List, Operation, TTL_MAX, TTL_MIN, codec::encode_list};

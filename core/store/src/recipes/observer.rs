@@ -5,7 +5,7 @@
 
 use super::{
     End, Fence, Recipe, RecipeInput, RecipeOutput, Report,
-    requests::{ATTEMPT_TIMEOUT, Answer, LINEARIZABLE_READ, Requests, StepContext, Watcher, unexpected_answer},
+    requests::{Answer, LINEARIZABLE_READ, Requests, StepContext, Watcher, unexpected_answer},
     waiter::name_in_use,
 };
 use crate::{Keys, Operation, Order, Pair, Range, SortBy, Watch, codec::encode_list};
@@ -14,7 +14,7 @@ use alloc::{
     vec::Vec,
 };
 use bytes::Bytes;
-use iosdb_core::{LeaseId, Revision, Time};
+use iosdb_core::{LeaseId, Revision, Span, Time};
 
 /// The holder of a lock or the leader of an election.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -144,7 +144,7 @@ impl Recipe for Observer {
             let keys = Keys::with_prefix(&self.prefix, b"", &mut end);
             let order = Order { by: SortBy::Created, descending: false };
             let first = Operation::Range(Range { order, limit: 1, ..Range::new(keys) });
-            self.requests.submit(context, LINEARIZABLE_READ, Bytes::from(encode_list(&[first])), ATTEMPT_TIMEOUT);
+            self.requests.submit(context, LINEARIZABLE_READ, Bytes::from(encode_list(&[first])), Span::FOREVER);
         }
     }
 

@@ -17,8 +17,8 @@ use iosdb_core::{
 /// The minimum delay between two attempts. It matters for immediate failures, such as a full queue. Most other failures
 /// are timeouts, and the client has already backed off by the time it reports a timeout.
 const RETRY_DELAY: Span = Span::millis(20);
-/// The timeout of one attempt.
-pub(super) const ATTEMPT_TIMEOUT: Span = Span::secs(5);
+/// The bounds of the timeout of one attempt. Between them, it is three times the duration of the previous attempt.
+const ATTEMPT_TIMEOUTS: (Span, Span) = (Span::secs(5), Span::secs(60));
 
 /// The time and the output list of one call of [`Recipe::step`](super::Recipe::step).
 pub(super) struct StepContext<'a> {
@@ -42,13 +42,20 @@ pub(super) struct Requests {
     superseded: BTreeMap<OperationId, Time>,
     /// Nothing is sent before this time.
     not_before: Time,
+    timeout: Span,
 }
 
 impl Requests {
     /// `parity` is 0 for even request ids and 1 for odd ones. A recipe may have two sequences, and gives them different
     /// parities so that their ids never collide.
     pub fn new(parity: u64) -> Self {
-        Self { last_id: OperationId(parity), pending_since: None, superseded: BTreeMap::new(), not_before: Time::ZERO }
+        Self {
+            last_id: OperationId(parity),
+            pending_since: None,
+            superseded: BTreeMap::new(),
+            not_before: Time::ZERO,
+            timeout: ATTEMPT_TIMEOUTS.0,
+        }
     }
 
     /// When the next request may be sent. `None` while a request is pending.
@@ -76,14 +83,14 @@ impl Requests {
         self.not_before = Time::ZERO;
     }
 
-    /// Sends a request. This attempt times out after `timeout` or [`ATTEMPT_TIMEOUT`], whichever is shorter. It
-    /// supersedes the pending request, if there is one.
+    /// Sends a request. This attempt times out after `timeout` at the latest. It supersedes the pending request, if
+    /// there is one.
     pub fn submit(&mut self, context: &mut StepContext, execution_mode: ExecutionMode, payload: Bytes, timeout: Span) {
         if let Some(sent_at) = self.pending_since.replace(context.now) {
             self.superseded.insert(self.last_id, sent_at);
         }
         self.last_id.0 += 2;
-        let deadline = context.now + timeout.min(ATTEMPT_TIMEOUT);
+        let deadline = context.now + timeout.min(self.timeout);
         context.out.push(RecipeOutput::Submit { request: self.last_id, execution_mode, payload, deadline });
     }
 
@@ -97,6 +104,7 @@ impl Requests {
         let sent_at =
             self.pending_since.take_if(|_| request == self.last_id).or_else(|| self.superseded.remove(&request))?;
         let answer = Answer::of(outcome);
+        self.timeout = context.now.since(sent_at).times(3).clamp(ATTEMPT_TIMEOUTS.0, ATTEMPT_TIMEOUTS.1);
         self.not_before = Time::ZERO;
         if let Answer::Failed { why, .. } = &answer {
             self.not_before = sent_at + RETRY_DELAY;

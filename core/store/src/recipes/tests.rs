@@ -331,7 +331,7 @@ fn lease_is_unconfirmed_if_a_refresh_gets_no_answer_and_is_lost_at_expiry() {
           Retrying { why: "it was sent, but no answer came in time" }
         > a wakes at 11910ms
           Ended(Lost)
-          Write until 16910ms: revoke
+          Write until 20910ms: revoke
         > a gets an answer
         > a gets an answer
           finished
@@ -352,7 +352,7 @@ fn slow_refresh_counts_from_its_own_send_time() {
           held until 11910ms
         > a wakes at 9s
           unconfirmed until 11910ms
-          Write until 14s: refresh
+          Write until 15s: refresh
         > a gets an answer
           held until 14910ms
         > a gets an answer

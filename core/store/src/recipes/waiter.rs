@@ -16,7 +16,7 @@
 
 use super::{
     Report,
-    requests::{ATTEMPT_TIMEOUT, Answer, LINEARIZABLE_READ, Requests, StepContext, Watcher, unexpected_answer},
+    requests::{Answer, LINEARIZABLE_READ, Requests, StepContext, Watcher, unexpected_answer},
 };
 use crate::{
     Compare, Event, ExecutionError, Found, Keys, List, Operation, Order, Pair, Part, Put, PutLease, Range, Relation,
@@ -30,7 +30,7 @@ use alloc::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    LeaseId, Revision, Time,
+    LeaseId, Revision, Span, Time,
     client::{ExecutionMode, OperationId, Outcome, WatchId, WhyNotDone},
     message::Refusal,
 };
@@ -269,7 +269,7 @@ impl Waiter {
         let execution_mode = if kind == RequestKind::Read { LINEARIZABLE_READ } else { ExecutionMode::Write };
         let payload = self.encode_request(kind);
         self.pending = (kind, self.target.value.clone());
-        self.requests.submit(context, execution_mode, payload, ATTEMPT_TIMEOUT);
+        self.requests.submit(context, execution_mode, payload, Span::FOREVER);
     }
 
     fn encode_request(&self, kind: RequestKind) -> Bytes {
