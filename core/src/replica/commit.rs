@@ -186,6 +186,9 @@ impl Replica {
     pub(super) fn after_commit(&mut self, turn: &mut Turn) {
         let commit_index = self.log.commit_index();
         if let Role::Leader(leader) = &mut self.role {
+            if leader.window.at(commit_index).is_some() {
+                leader.clock.advance(turn.now);
+            }
             leader.window.retire(commit_index);
             if !leader.recovery_plan.is_empty() {
                 self.propose_recovered_range(turn);

@@ -5,9 +5,10 @@
 //! monotonic clock. The leader does not start from a stamp that an earlier leader may have issued and lost, so no time
 //! is counted twice (H13).
 //!
-//! Time is added in bounded steps: one for each batch, and one for each heartbeat of an idle leader. So a leader that
-//! was suspended, or could not commit, does not expire every lease before clients can refresh it. Log time may lag
-//! behind real time. It runs ahead of real time only by the drift of the clocks.
+//! Time is added in bounded steps: one for each commit, and one for each heartbeat of an idle leader. So a period in
+//! which nothing can be committed counts as one step, however long it is and however much is proposed in it. Clients
+//! could not refresh their leases in that period. A slow cluster gains a step with each commit, so its leases end.
+//! Log time may lag behind real time, which is always safe. It runs ahead of real time only by the drift of the clocks.
 //!
 //! A stamp also records the leader's view and the index from which the leader counted time, because the batch may be
 //! committed after batches of another leader ([`StampFilter`](crate::service::session::StampFilter)).
@@ -68,19 +69,18 @@ impl LogClock {
 
     /// Issues log time for a batch proposed now.
     pub(super) fn stamp(&mut self, now: Time) -> Time {
-        self.advance(now);
-        self.last_stamp = self.reading.0;
+        self.last_stamp = self.read(now);
         self.last_stamp
     }
 
-    /// The local time of the next tick; `None` if none is needed, or if a batch in flight already does its job.
+    /// The local time of the next tick; `None` if none is needed in this step, or if a batch in flight does its job.
     #[inline]
     pub(super) fn tick_at(&self, &Expiries { log_time, session, service }: &Expiries) -> Option<Time> {
         let time_in_office = log_time.since(self.start).max(FIRST_INTERVAL);
         let service = service.map(|end| log_time + tick_interval(end.since(log_time)).min(time_in_office));
         let target = Time::earlier(session, service)?.max(log_time + TICK_MIN);
         let (last, at) = self.reading;
-        (self.last_stamp < target).then(|| at + target.since(last))
+        (self.last_stamp < target).then(|| at + target.since(last)).filter(|_| target <= last + self.step_max)
     }
 }
 
@@ -99,7 +99,7 @@ mod tests {
         let mut expiries = Expiries { log_time: Time::ZERO, session: session.map(at), service: service.map(at) };
         let is_tick = |second: &u64| {
             clock.advance(at(*second));
-            let is_due = clock.tick_at(&expiries).unwrap() <= at(*second);
+            let is_due = clock.tick_at(&expiries).is_some_and(|tick| tick <= at(*second));
             if is_due {
                 let stamp = clock.stamp(at(*second));
                 assert_eq!((stamp, clock.tick_at(&expiries)), (at(*second), None));
@@ -129,7 +129,11 @@ mod tests {
     }
 
     #[test]
-    fn suspension_counts_as_one_step() {
-        assert_eq!(LogClock::new(at(7), Time::ZERO, &Options::default()).stamp(at(100)), at(8));
+    fn time_without_a_commit_counts_as_one_step() {
+        let mut clock = LogClock::new(at(7), Time::ZERO, &Options::default());
+        assert_eq!([100, 101, 102].map(|second| clock.stamp(at(second))), [at(8); 3]);
+        assert_eq!(clock.tick_at(&Expiries { log_time: at(7), session: Some(at(9)), service: None }), None);
+        clock.advance(at(103));
+        assert_eq!(clock.stamp(at(108)), at(9));
     }
 }

@@ -71,7 +71,8 @@ oracles! {
     /// A request of a session takes effect once, and every answer to it carries the result of that execution.
     /// A closed session stays closed.
     Once = "once",
-    /// Log time never decreases, and never runs further ahead of real time than clock drift allows.
+    /// Log time never decreases, and never runs further ahead of real time than clock drift allows. It stands still
+    /// while nothing can be committed.
     LogTime = "log-time",
     /// Queues, batches and chunks stay within their bounds.
     Bounds = "bounds",

@@ -2,9 +2,16 @@
 
 use super::{Effect, ExecutedRequest, Finding, Ghost, Outcome};
 use crate::oracle::Oracle;
-use iosdb_core::{Incarnation, Index, NodeId, NodeSet, Note, Sequence, SessionId, Time, View};
+use iosdb_core::{Digest, Incarnation, Index, NodeId, NodeSet, Note, Sequence, SessionId, Time, View};
 
 impl Ghost {
+    fn check_committed(&mut self, node: NodeId, index: Index, digest: Digest) -> Result<(), Finding> {
+        if let Some(view) = self.member(node).volatile.last_led_view {
+            self.record_work(view);
+        }
+        self.check_chosen(node, "commits", index, digest)
+    }
+
     pub(super) fn check_note(&mut self, now: Time, node: NodeId, note: &Note) -> Result<(), Finding> {
         match *note {
             Note::Opened { incarnation, promised, loss, .. } => self.check_opened(node, promised, incarnation, loss),
@@ -33,6 +40,7 @@ impl Ghost {
             }
             Note::Proposed { view, index, digest, .. } => {
                 self.check_leader(node, view, "proposes in")?;
+                self.stamps.record_proposal(view, index);
                 self.checks.count(Oracle::Window);
                 self.checks.count(Oracle::Proposal);
                 self.checks.count(Oracle::Agreement);
@@ -47,7 +55,7 @@ impl Ghost {
                 self.check_acceptance_durable(node, "counts", view, index, digest)
             }
             Note::Chosen { index, digest, .. } => self.check_chosen(node, "counts as chosen", index, digest),
-            Note::Committed { index, digest, .. } => self.check_chosen(node, "commits", index, digest),
+            Note::Committed { index, digest, .. } => self.check_committed(node, index, digest),
             Note::Applied { index, digest, log_time, state_hash } => {
                 self.check_applied(now, node, index, Outcome { digest, log_time, state_hash })
             }

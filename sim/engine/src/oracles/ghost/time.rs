@@ -21,11 +21,7 @@ pub(super) struct Stamps {
     /// The real time and log time of the batch at which log time lagged most behind real time. From that batch to any
     /// later one, log time must not advance by more than the real time that passed.
     baseline: Option<TimeSample>,
-    /// The index and time of the latest stamp in each view. Until a view has a stamp, its entry holds the commit index
-    /// and log time at which its leader took over.
-    last_stamp: BTreeMap<View, (Index, Time)>,
-    /// For each view: when its leader last sent a heartbeat, and for how long it has been awake since its latest stamp.
-    awake: BTreeMap<View, (Time, Span)>,
+    views: BTreeMap<View, ViewStamps>,
     /// The index of the latest request of each session.
     last_activity: BTreeMap<SessionId, Index>,
     /// The sessions that each member has expired while executing its current batch.
@@ -33,6 +29,22 @@ pub(super) struct Stamps {
     /// For a cluster restored from a backup: the log index of the entry that started the cluster, and the
     /// `SessionId::index` of a session registered at that log index. The two numbers may differ.
     pub(super) restored_start: Option<(Index, u64)>,
+}
+
+/// The log time that the leader of one view may issue.
+#[derive(Debug, Default)]
+struct ViewStamps {
+    /// The index and time of the latest stamp. At first, those at which the leader took over.
+    last: (Index, Time),
+    /// When the leader last committed something, or was awake with nothing to commit.
+    worked_at: Time,
+    /// The sum of the times between those moments, each cut to one step.
+    working_time: Span,
+    last_proposed: Index,
+    /// The working time at each proposal that has not been sent.
+    proposals: BTreeMap<Index, Span>,
+    /// The stamp that lagged most behind the working time, and the working time at its proposal.
+    baseline: (Time, Span),
 }
 
 /// The real time at which a batch was proposed, and log time after its execution.
@@ -60,6 +72,13 @@ impl Stamps {
         *last = index.max(*last);
     }
 
+    pub(super) fn record_proposal(&mut self, view: View, index: Index) {
+        if let Some(stamps) = self.views.get_mut(&view) {
+            stamps.last_proposed = index;
+            stamps.proposals.insert(index, stamps.working_time);
+        }
+    }
+
     /// Records that `node` has expired a session.
     pub(super) fn record_expiry(&mut self, node: NodeId, session: SessionId) -> Result<(), Finding> {
         self.expired.push((node, session));
@@ -83,33 +102,43 @@ impl Ghost {
             self.log.outcome(commit_index).map(|it| it.log_time)
         };
         if let Some(start_time) = start_time {
-            self.stamps.last_stamp.insert(view, (commit_index, start_time));
+            let (last, baseline) = ((commit_index, start_time), (start_time, Span::ZERO));
+            self.stamps.views.insert(view, ViewStamps { last, baseline, worked_at: self.now, ..ViewStamps::default() });
         }
     }
 
-    /// How much of a leader's silence may count as log time.
+    /// How much of a period without commits may count as log time.
     fn step_max(&self) -> Span {
         STAMP_STEP_MAX.max(self.options.heartbeat.times(2))
     }
 
     pub(super) fn record_heartbeat(&mut self, view: View) {
-        let (last, awake) = self.stamps.awake.get(&view).copied().unwrap_or((self.now, Span::ZERO));
-        let step = self.max_clock_advance(self.now.since(last)).min(self.step_max());
-        self.stamps.awake.insert(view, (self.now, awake + step));
+        if self.stamps.views.get(&view).is_some_and(|stamps| stamps.last_proposed <= self.chosen_prefix()) {
+            self.record_work(view);
+        }
     }
 
-    /// Checks the stamp of a batch that is sent for the first time in `view`. The stamp must not be below the previous
-    /// stamp, and may exceed it by the time in which the leader was awake, and one step per index.
+    pub(super) fn record_work(&mut self, view: View) {
+        let Some(stamps) = self.stamps.views.get(&view) else { return };
+        let total = stamps.working_time + self.max_clock_advance(self.now.since(stamps.worked_at)).min(self.step_max());
+        self.stamps.views.entry(view).and_modify(|stamps| (stamps.worked_at, stamps.working_time) = (self.now, total));
+    }
+
+    /// Checks the stamp of a batch that is sent for the first time in `view`. The stamp must not be below an earlier
+    /// stamp, and may exceed it by the working time between them, and one step.
     pub(super) fn check_stamp(&mut self, view: View, index: Index, batch: &Batch) -> Result<(), Finding> {
-        let (Some(stamp), Some(last)) = (batch.stamp(), self.stamps.last_stamp.get_mut(&view)) else { return Ok(()) };
-        let (stamp, (last_index, last_time)) = (stamp.time, *last);
+        let step = self.step_max();
+        let (Some(stamp), Some(stamps)) = (batch.stamp(), self.stamps.views.get_mut(&view)) else { return Ok(()) };
+        let (stamp, (last_index, last_time)) = (stamp.time, stamps.last);
         if index <= last_index {
             return Ok(());
         }
-        *last = (index, stamp);
+        stamps.last = (index, stamp);
         self.checks.count(Oracle::LogTime);
-        let awake = self.stamps.awake.get_mut(&view).map_or(Span::ZERO, |(_, awake)| std::mem::take(awake));
-        let limit = last_time + awake + self.step_max().times(index.0 - last_index.0);
+        let working_time = stamps.proposals.remove(&index).unwrap_or(stamps.working_time);
+        let earned = stamps.baseline.0 + Span(working_time.0.saturating_sub(stamps.baseline.1.0));
+        stamps.baseline = (earned.min(stamp), working_time);
+        let limit = earned + step;
         if (last_time..=limit).contains(&stamp) {
             return Ok(());
         }

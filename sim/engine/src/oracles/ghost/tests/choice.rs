@@ -500,6 +500,17 @@ fn detects_lease_read_once_the_lease_may_have_expired() {
 }
 
 #[test]
+fn detects_log_time_that_passes_without_commits() {
+    let mut test = Fixture::with_leader(N0, N1, 1);
+    for (index, stamp) in [(1, 500), (2, 1_000), (3, 1_500)] {
+        test.assert_ok();
+        test.now = test.now + Span::millis(500);
+        test.sends_accept(view(1, N0), index, stamp, 0);
+    }
+    test.assert_violation(Oracle::LogTime, "is stamped");
+}
+
+#[test]
 fn each_stamp_exceeds_the_previous_one_by_at_most_stamp_step_max() {
     for (stamp, valid) in [(100, true), (1_100, true), (99, false), (1_101, false)] {
         // The number of a batch is also its stamp, in milliseconds of log time.
