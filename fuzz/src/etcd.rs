@@ -100,6 +100,7 @@ fn member_status(revision: Revision) -> MemberStatus {
         time_of_day: Default::default(),
         unknown: 0,
         log_incomplete: false,
+        timeout: Span::millis(500),
     };
     MemberStatus {
         auth: Default::default(),

@@ -206,6 +206,7 @@ pub fn client_samples() -> Vec<(&'static str, Vec<u8>)> {
         time_of_day: Default::default(),
         unknown: 4,
         log_incomplete: true,
+        timeout: Span::millis(500),
     };
     let written = ClientResponse::Written { session: SESSION, sequence: Sequence(1), revision: Revision(1), payload };
     let registered = ClientResponse::Registered { tag, session: SESSION, ttl: Span::secs(60) };

@@ -93,11 +93,14 @@ pub struct Status {
     pub unknown: u64,
     /// Whether the log is incomplete: recovery could not identify every lost record, and repair is not finished.
     pub log_incomplete: bool,
+    /// How long the node waits for a peer or a disk: `election_timeout`, or longer while they are slow.
+    pub timeout: Span,
 }
 
 tagged!(Status {
     1 node, 2 incarnation, 3 cluster, 4 role, 5 view, 6 leader, 7 members, 8 reachable, 9 commit_index, 10 applied,
     11 last, 12 revision, 13 state_hash, 14 sessions, 15 log_time, 16 unknown, 17 log_incomplete, 18 time_of_day,
+    19 timeout,
 });
 
 /// A node's status and load, and the state of its process, disk and machine.
@@ -115,6 +118,8 @@ pub struct Report {
     /// Number of committed entries that are not executed yet; `None` while the node waits for a snapshot or repairs its
     /// log.
     pub lag: Option<u64>,
+    /// For how long the node has lagged by more than [`Status::timeout`], after which it refuses a linearizable read.
+    pub behind_for: Span,
     pub usage: Usage,
     /// How members were started: this member, and every peer to which this member has connected during its current run.
     pub launches: BTreeMap<NodeId, Launch>,
@@ -127,7 +132,7 @@ pub struct Report {
 
 tagged!(Report {
     1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 launches, 9 host, 10 quotas,
-    15 scrub,
+    15 scrub, 16 behind_for,
 });
 
 /// The results of the scrubber since the node started.

@@ -1,4 +1,4 @@
-//! Decides whether a node's local state is fresh enough to authorize reads.
+//! Decides whether a node's local state is fresh enough to authorize reads, and measures its lag.
 //!
 //! Stale reads, watches and backups need no leader, so they are authorized with the member's local copy of the access
 //! rights. That copy may be outdated in two cases:
@@ -14,7 +14,7 @@ use crate::{
     ids::Index,
     rights::{Action, Right},
     service::Service,
-    time::Time,
+    time::{Span, Time},
 };
 
 #[derive(Clone, Copy, Default, Debug)]
@@ -22,6 +22,33 @@ pub(super) struct Freshness {
     has_caught_up_as_learner: bool,
     /// When this node became leaderless. Tracked only while authentication is enabled.
     leaderless_since: Option<Time>,
+    pub lag: Lag,
+}
+
+/// Measures lag in time, as a read would see it: from learning a commit index to executing it.
+#[derive(Clone, Copy, Default, Debug)]
+pub(super) struct Lag {
+    /// A commit index that is not executed yet, and when a read of it would time out.
+    awaited: Option<(Index, Time)>,
+    /// Since when every such read would have timed out.
+    late_since: Option<Time>,
+}
+
+impl Lag {
+    #[inline]
+    fn record(&mut self, now: Time, applied: Index, committed: Index, timeout: impl Fn() -> Span) {
+        if applied >= committed {
+            return *self = Self::default();
+        }
+        if let Some((_, due)) = self.awaited.take_if(|(index, _)| *index <= applied) {
+            self.late_since = (now > due).then(|| self.late_since.unwrap_or(due));
+        }
+        self.awaited.get_or_insert_with(|| (committed, now + timeout()));
+    }
+
+    pub fn behind_for(&self, now: Time) -> Span {
+        self.late_since.or(self.awaited.map(|(_, due)| due)).map_or(Span::ZERO, |since| now.since(since))
+    }
 }
 
 impl<S: Service> Node<S> {
@@ -32,6 +59,7 @@ impl<S: Service> Node<S> {
 
     #[inline]
     pub(super) fn record_freshness(&mut self) {
+        self.freshness.lag.record(self.now, self.applied, self.replica.known_commit_index(), || self.replica.timeout());
         let has_leader = self.replica.leader().is_some();
         if has_leader && self.is_catching_up() && !self.replica.lacks_batches() {
             self.freshness.has_caught_up_as_learner = self.applied >= self.replica.known_commit_index().max(Index(1));
@@ -57,5 +85,20 @@ impl<S: Service> Node<S> {
         self.freshness.leaderless_since.is_some_and(|since| self.now.since(since) > timeout)
             && caller.principal() != Principal::Member
             && service.authorize(caller, Action::Use(Right::Monitor)).is_err()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_that_keeps_executing_is_behind_while_its_lag_exceeds_the_timeout() {
+        let mut lag = Lag::default();
+        // One entry is committed in each unit of time.
+        for (times, delay, expected) in [(100..200, 9, 0), (200..300, 12, 91), (300..400, 9, 0)] {
+            times.clone().for_each(|now| lag.record(Time(now), Index(now - delay), Index(now), || Span(10)));
+            assert_eq!(lag.behind_for(Time(times.end)), Span(expected));
+        }
     }
 }

@@ -471,6 +471,7 @@ impl<S: Service> Node<S> {
             time_of_day: self.clocks.median(self.id(), self.replica.members()).time,
             unknown: self.replica.log().unknown_count(),
             log_incomplete: self.replica.is_incomplete(),
+            timeout: self.replica.timeout(),
         }
     }
 
@@ -546,6 +547,7 @@ impl<S: Service> Node<S> {
             kept: Utilization { used: self.replica.log().len(), limit: options.length },
             kept_bytes: Utilization { used: self.replica.log().bytes(), limit: options.length_bytes },
             lag: self.lag(),
+            behind_for: self.freshness.lag.behind_for(self.now),
             usage: self.machine.service().usage(),
             launches: self.replica.launches(),
             quotas: self.machine.capacities().0.iter().map(|(id, capacity)| (*id, capacity.quota_bytes)).collect(),

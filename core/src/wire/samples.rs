@@ -343,6 +343,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         time_of_day: crate::UnixTime(4),
         unknown: 4,
         log_incomplete: true,
+        timeout: Span::millis(500),
     };
     all.push(ClientResponse::Status { tag, status: Box::new(status.clone()) });
     let members = [(NodeId(0), "127.0.0.1:8080".into()), (NodeId(63), "n63.example:80".into())];
@@ -357,6 +358,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         kept: Utilization { used: 300, limit: 1_000_000 },
         kept_bytes: Utilization { used: 9000, limit: 1 << 30 },
         lag: Some(2),
+        behind_for: Span::secs(3),
         usage: Usage { alarms: [Alarm { member: 1, kind: AlarmKind::NoSpace }].into(), ..Usage::default() },
         launches: [(NodeId(2), Launch::default())].into(),
         quotas: [(NodeId(2), 1000)].into(),

@@ -46,6 +46,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         time_of_day: Default::default(),
         unknown: 0,
         log_incomplete: false,
+        timeout: Span::millis(500),
     };
     let host = Host {
         version: "0.1.0".to_owned(),
@@ -66,6 +67,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         kept: Utilization::default(),
         kept_bytes: Utilization::default(),
         lag: Some(0),
+        behind_for: Span::ZERO,
         usage: Default::default(),
         launches,
         host,

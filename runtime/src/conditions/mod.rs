@@ -14,8 +14,8 @@ use iosdb_core::{
     message::{Certificate, Host, Report, Role, Status, Storage, Utilization},
 };
 
-/// Maximum number of log entries by which a member may lag. This equals the largest possible window.
-pub const LAG_MAX: u64 = 4096;
+/// A member is reported once it has been behind for this long, so that a burst does not take it out of service.
+const BEHIND_GRACE: Span = Span::secs(2);
 /// A disk slows all clients down if its p99 sync latency exceeds this.
 pub(crate) const SLOW_SYNC: Span = Span::millis(25);
 /// A disk without progress for this long has stalled.
@@ -222,7 +222,9 @@ fn repairing(Report { status, .. }: &Report) -> Option<String> {
 
 fn behind(report: &Report) -> Option<String> {
     match report.lag {
-        Some(lag) => (lag > LAG_MAX).then(|| format!("it is {lag} entries behind")),
+        Some(_) => (report.behind_for > BEHIND_GRACE).then(|| {
+            format!("it has been too far behind to answer reads for {}s", report.behind_for.0 / Span::secs(1).0)
+        }),
         None => describe_if(repairing(report).is_none(), "it is behind, and waits for a snapshot"),
     }
 }
@@ -234,7 +236,7 @@ fn peer_unreachable(Report { status, .. }: &Report) -> Option<String> {
 
 fn commits_stalled(report: &Report) -> Option<String> {
     let sentence = || format!("writes are waiting, and it has executed none for {STALL_TIMEOUT}");
-    (report.host.commit_wait >= STALL_TIMEOUT).then(sentence)
+    (report.host.commit_wait >= STALL_TIMEOUT.max(report.status.timeout.times(2))).then(sentence)
 }
 
 fn many_elections(report: &Report) -> Option<String> {

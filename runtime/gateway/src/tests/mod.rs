@@ -131,6 +131,7 @@ impl World {
             time_of_day: Default::default(),
             unknown: 0,
             log_incomplete: false,
+            timeout: Span::millis(500),
         };
         MemberStatus {
             status,

@@ -20,10 +20,12 @@ use iosdb_core::{
     Incarnation, NodeId, Span,
     message::{Refusal, Report, Role, Status, Storage},
 };
-use iosdb_server::conditions::{self, Condition, LAG_MAX, names, unreachable_peers};
+use iosdb_server::conditions::{self, Condition, names, unreachable_peers};
 
 /// Clock skew above this value causes a warning. More skew makes it hard to correlate the logs of several members.
 const CLOCK_SKEW_MAX: Span = Span::secs(1);
+/// By how many entries the reports of two members may differ. This equals the largest possible window.
+const LAG_MAX: u64 = 4096;
 /// The name of the finding about a member that does not answer.
 pub const MEMBER_DOWN: &str = "member-down";
 

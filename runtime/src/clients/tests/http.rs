@@ -191,14 +191,17 @@ fn readiness_reports_the_failed_check() {
     );
     check(|fixture| fixture.status.role = Role::Stopping, "[-]running failed: the node is stopping\n");
     check(|fixture| fixture.status.role = Role::Learner, "[-]running failed: the node is learner\n");
-    check(|fixture| fixture.lag = Some(4097), "[-]caught-up failed: it is 4097 entries behind\n");
+    check(
+        |fixture| fixture.behind_for = Span::secs(3),
+        "[-]caught-up failed: it has been too far behind to answer reads for 3s\n",
+    );
     check(|fixture| fixture.lag = None, "[-]caught-up failed: it is behind, and waits for a snapshot\n");
     check(
         |fixture| fixture.storage = Storage::Full,
         "[-]writable failed: its disk is full, so it stores nothing new\n",
     );
     let mut fixture = Fixture::new(CONNECTIONS);
-    fixture.lag = Some(4096);
+    fixture.lag = Some(5000);
     let verbose = "[+]running ok\n[+]leader-known ok\n[+]leader-heard ok\n[+]caught-up ok\n[+]writable ok\n\
                    [+]committing ok\nok\n";
     let etcd_checks = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n[+]non_learner ok\n";

@@ -35,6 +35,7 @@ struct Fixture {
     inputs: VecDeque<Input>,
     status: Status,
     lag: Option<u64>,
+    behind_for: Span,
     storage: Storage,
 }
 
@@ -58,6 +59,7 @@ fn status() -> Status {
         time_of_day: Default::default(),
         unknown: 0,
         log_incomplete: false,
+        timeout: Span::millis(500),
     }
 }
 
@@ -111,6 +113,7 @@ impl Fixture {
             inputs: VecDeque::new(),
             status: status(),
             lag: Some(0),
+            behind_for: Span::ZERO,
             storage: Storage::Writable,
         };
         fixture.clients.open();
@@ -170,6 +173,7 @@ impl Fixture {
             launches: BTreeMap::new(),
             kept_bytes: Utilization::default(),
             lag: self.lag,
+            behind_for: self.behind_for,
             usage: Default::default(),
             host: Host {
                 clients: connections,
