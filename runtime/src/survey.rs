@@ -7,7 +7,7 @@
 use iosdb_core::{Caller, ConnectionId, NodeId, Span, Time, fair::FairQueue, message::Topic};
 use std::collections::BTreeMap;
 
-/// How long a survey waits for the members.
+/// How long a survey waits for the members, unless the node itself waits longer.
 const TIMEOUT: Span = Span::secs(2);
 /// The shortest time between the starts of two surveys. Any user may ask, and each survey costs all members some work.
 const INTERVAL: Span = Span::millis(50);
@@ -98,11 +98,14 @@ impl Surveys {
     }
 
     /// Starts the next survey of `members` if one is due, and returns it with its number.
-    pub(crate) fn start(&mut self, now: Time, members: &[NodeId]) -> Option<(u64, SurveyRequest)> {
+    pub(crate) fn start(&mut self, now: Time, members: &[NodeId], timeout: Span) -> Option<(u64, SurveyRequest)> {
         let request = self.waiting.pop_front_if(|_| self.next_start <= now)?;
         (self.next_start, self.last_number) = (now + INTERVAL, self.last_number.wrapping_add(1));
         let parts = members.iter().map(|member| (*member, NO_ANSWER)).collect();
-        self.running.insert(self.last_number, Running { request: request.clone(), deadline: now + TIMEOUT, parts });
+        self.running.insert(
+            self.last_number,
+            Running { request: request.clone(), deadline: now + timeout.max(TIMEOUT), parts },
+        );
         Some((self.last_number, request))
     }
 
@@ -136,12 +139,12 @@ mod tests {
     fn a_silent_member_is_reported_and_its_late_answer_reaches_no_other_client() {
         let (mut surveys, later) = (Surveys::new(0), Time::ZERO + TIMEOUT);
         assert!(surveys.push(request("root")));
-        let (first, _) = surveys.start(Time::ZERO, &MEMBERS).unwrap();
+        let (first, _) = surveys.start(Time::ZERO, &MEMBERS, TIMEOUT).unwrap();
         surveys.record(first, NodeId(0), Ok(vec![1]));
         assert_eq!((surveys.take_finished(Time(1)), surveys.deadline()), (None, Some(later)));
         assert_eq!(Vec::from_iter(surveys.take_finished(later).unwrap().1.into_values()), [Ok(vec![1]), NO_ANSWER]);
         assert!(surveys.push(request("eve")));
-        let (second, _) = surveys.start(later, &MEMBERS).unwrap();
+        let (second, _) = surveys.start(later, &MEMBERS, TIMEOUT).unwrap();
         surveys.record(first, NodeId(1), Ok(vec![2]));
         surveys.record(second, NodeId(0), Ok(vec![3]));
         assert_eq!(surveys.take_finished(later), None);
@@ -154,7 +157,7 @@ mod tests {
         let mut surveys = Surveys::new(0);
         assert_eq!((0..1000).filter(|_| surveys.push(request("eve"))).count(), WAITING_PER_TENANT_MAX);
         assert!(surveys.push(request("root")));
-        let started = (0..200).filter_map(|ms| surveys.start(Time::ZERO + Span::millis(ms), &MEMBERS));
+        let started = (0..200).filter_map(|ms| surveys.start(Time::ZERO + Span::millis(ms), &MEMBERS, TIMEOUT));
         let started: Vec<_> = started.map(|(_, request)| request).collect();
         assert!(started.len() == 4 && started.contains(&request("root")), "{started:?}");
     }

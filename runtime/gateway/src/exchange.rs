@@ -7,6 +7,7 @@ use crate::{
     browsers::{self, AllowedHosts},
     calls::credentials_of,
     error::{self, Code, Error},
+    grpc::CallOptions,
     json::{self, Encoder, Method},
     limits::{STRANGER_BYTES_MAX, pop_and_shrink},
     refusals::Limit,
@@ -123,12 +124,11 @@ impl Exchange {
             Ok((method, messages)) => {
                 self.method = Some(method);
                 // etcd's gateway forwards headers with the prefix `grpc-metadata-` as gRPC metadata.
-                let needs_leader =
-                    request.headers().get("grpc-metadata-hasleader").is_some_and(|value| value == "true");
+                let options = CallOptions::new(request.headers(), "grpc-metadata-hasleader");
                 let user_agent = request.headers().get(http::header::USER_AGENT).cloned();
                 let credentials = credentials_of(request.headers());
                 let (path, undecoded) = (method.path.clone(), messages.is_none().then_some(method));
-                events.push(Event::Open { stream, path, user_agent, credentials, needs_leader, undecoded });
+                events.push(Event::Open { stream, path, user_agent, credentials, options, undecoded });
                 let messages = messages.unwrap_or_else(|| vec![request.into_body()]);
                 events.extend(messages.into_iter().map(|message| Event::Message { stream, message }));
                 events.push(Event::End { stream });

@@ -9,6 +9,7 @@ use crate::{
     connection::{Connection, Scope},
     error,
     exchange::refusal_of_stranger,
+    grpc::CallOptions,
     http2::STREAM_OVERHEAD_BYTES,
     ids::{CallId, HttpOrigin, HttpRequestId, StreamId},
     json,
@@ -422,7 +423,7 @@ impl Gateway {
     }
 
     /// Executes a request to the replicated service, so that the driver can answer the HTTP request `id`.
-    /// [`Gateway::take_outcomes`] returns its outcome after a later turn, at `deadline` at the latest.
+    /// [`Gateway::take_outcomes`] returns its outcome after a later turn, within the timeout of a request.
     pub fn execute(
         &mut self,
         now: Time,
@@ -430,8 +431,8 @@ impl Gateway {
         caller: Caller,
         execution_mode: ExecutionMode,
         payload: Bytes,
-        deadline: Time,
     ) {
+        let deadline = now + self.calls.request_timeout();
         self.calls.execute(now, id, StoreRequest { execution_mode, caller, payload, deadline, is_urgent: false });
     }
 
@@ -503,7 +504,7 @@ impl Gateway {
             return self.finish_identification(waiting, Err(error::TOO_MANY_REQUESTS));
         }
         let serve = async |mut call: Call| identify(&mut call).await.map(|caller| call.report_caller(caller));
-        let call = self.calls.start(client, false, |call| Box::pin(serve(call)));
+        let call = self.calls.start(client, CallOptions::default(), |call| Box::pin(serve(call)));
         if let Some(stream) = waiting.stream() {
             self.begin_check(stream.connection, call);
         }
@@ -735,9 +736,9 @@ impl Gateway {
     fn handle(&mut self, connection: ConnectionId, event: Event) {
         let stream_id = |number| StreamId { connection, number };
         match event {
-            Event::Open { stream, path, user_agent, credentials, needs_leader, undecoded } => {
+            Event::Open { stream, path, user_agent, credentials, options, undecoded } => {
                 let caller = self.caller_of(connection, user_agent.as_ref());
-                self.open(stream_id(stream), &path, caller, credentials, needs_leader, undecoded);
+                self.open(stream_id(stream), &path, caller, credentials, options, undecoded);
             }
             Event::Message { stream, message } => {
                 self.call_counts.received_bytes += message.len() as u64;
@@ -786,7 +787,7 @@ impl Gateway {
         path: &str,
         caller: Caller,
         credentials: Option<HeaderValue>,
-        needs_leader: bool,
+        options: CallOptions,
         undecoded_json: Option<&'static json::Method>,
     ) {
         let is_probe = || matches!(path, "/grpc.health.v1.Health/Check" | "/grpc.health.v1.Health/List");
@@ -800,7 +801,7 @@ impl Gateway {
             error::TOO_MANY_REQUESTS.at(Limit::CallsMax)
         } else if scope == Scope::Surplus && !is_probe() {
             error::TOO_MANY_REQUESTS.at(Limit::ClientsMax)
-        } else if !self.calls.has_member_started() || (needs_leader && !self.calls.has_leader()) {
+        } else if !self.calls.has_member_started() || (options.needs_leader && !self.calls.has_leader()) {
             error::NO_LEADER
         } else if let Some((need, serve)) = services::find(path) {
             let needs_auth_check = need != Need::Nothing && (credentials.is_some() || self.is_auth_enabled());
@@ -816,9 +817,9 @@ impl Gateway {
             };
             let client = (caller, self.is_confidential(stream.connection));
             let can_serve_at_once = !needs_auth_check && undecoded_json.is_none();
-            let call = self.calls.start(client, needs_leader, |call| {
-                if can_serve_at_once { serve(call) } else { Box::pin(admit(call)) }
-            });
+            let call = self
+                .calls
+                .start(client, options, |call| if can_serve_at_once { serve(call) } else { Box::pin(admit(call)) });
             if needs_auth_check {
                 self.allow_decompression(stream, false);
                 self.begin_check(stream.connection, call);

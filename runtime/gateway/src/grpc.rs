@@ -5,6 +5,8 @@ use crate::{
     refusals::Limit,
 };
 use flate2::bufread::GzDecoder;
+use http::HeaderMap;
+use iosdb_core::Span;
 use miniz_oxide::inflate::{
     TINFLStatus,
     core::{
@@ -18,6 +20,37 @@ pub(crate) const PREFIX_LENGTH: usize = 5;
 
 /// The longest message that gRPC libraries accept.
 pub(crate) const LENGTH_MAX: usize = i32::MAX as usize;
+
+/// What a client asks for in the headers of a call.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct CallOptions {
+    /// The client wants an error if this member has no leader.
+    pub needs_leader: bool,
+    /// How long the client waits; zero without a valid `grpc-timeout`.
+    pub timeout: Span,
+}
+
+impl CallOptions {
+    pub fn new(headers: &HeaderMap, leader_header: &str) -> Self {
+        let timeout = headers.get("grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
+        let needs_leader = headers.get(leader_header).is_some_and(|value| value == "true");
+        Self { needs_leader, timeout: timeout.unwrap_or_default() }
+    }
+}
+
+fn parse_timeout(text: &[u8]) -> Option<Span> {
+    let (unit, digits) = text.split_last().filter(|(_, digits)| digits.len() <= 8)?;
+    let unit = match unit {
+        b'H' => Span::secs(3600),
+        b'M' => Span::secs(60),
+        b'S' => Span::secs(1),
+        b'm' => Span::millis(1),
+        b'u' => Span::micros(1),
+        b'n' => Span::nanos(1),
+        _ => return None,
+    };
+    Some(unit.times(str::from_utf8(digits).ok()?.parse().ok()?))
+}
 
 /// The prefix of a message with `length` bytes.
 pub(crate) fn prefix(length: usize) -> [u8; PREFIX_LENGTH] {

@@ -4,7 +4,7 @@
 //! replies are queued, or the socket accepts data, [`Protocol::advance`] polls the library until it makes no more
 //! progress.
 
-use crate::{error::Error, refusals::Limit, shared_replies::SharedReplies};
+use crate::{error::Error, grpc::CallOptions, refusals::Limit, shared_replies::SharedReplies};
 use bytes::{Buf, Bytes, BytesMut};
 use http::{Request, Response, StatusCode};
 use hyper::rt::{Read, ReadBufCursor, Write};
@@ -49,8 +49,7 @@ pub(crate) enum Event {
         user_agent: Option<http::HeaderValue>,
         /// The header with a token or a password.
         credentials: Option<http::HeaderValue>,
-        /// The client wants an error if this member has no leader.
-        needs_leader: bool,
+        options: CallOptions,
         /// The call's method, if the request is in JSON and has yet to be decoded. The only message of such a call is
         /// the request's body, which the call itself decodes.
         undecoded: Option<&'static crate::json::Method>,

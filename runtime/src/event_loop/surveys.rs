@@ -98,7 +98,9 @@ impl<S: Service> EventLoop<S> {
             self.surveys.push_overview();
         }
         let (me, members) = (self.node.id(), self.node.configuration().members().to_vec());
-        if let Some((number, SurveyRequest { topic, caller, .. })) = self.surveys.start(now, &members) {
+        if let Some((number, SurveyRequest { topic, caller, .. })) =
+            self.surveys.start(now, &members, self.node.status().timeout)
+        {
             for member in members {
                 if member == me || self.node.is_linked(member) {
                     self.send_survey(member, SurveyMessage::Question { number, topic, caller: caller.clone() });

@@ -8,7 +8,7 @@ use super::{
 use crate::{metrics::GatewayMetrics, seam::Diagnostics};
 use http::Uri;
 use iosdb_core::{
-    Span, Time,
+    Time,
     client::{ExecutionMode, Outcome},
     message::ReadMode,
     service::Access,
@@ -16,9 +16,6 @@ use iosdb_core::{
 use iosdb_gateway::{Gateway, HttpRequest, HttpRequestId, Version};
 use iosdb_store::auth::AuthRequest;
 use std::collections::BTreeMap;
-
-/// If a command gets no response within this time, its outcome is reported as unknown.
-const COMMAND_TIMEOUT: Span = Span::secs(5);
 
 pub(crate) struct Router {
     /// Whether a follower executes reads as quorum reads ([`ReadMode::Participant`]), which put less load on the
@@ -70,7 +67,7 @@ impl Router {
                 Route::Render(Some(right)) if gateway.is_auth_enabled() => {
                     self.unchecked_pages.insert(id, request.uri().clone());
                     let (mode, check) = (ExecutionMode::Read(ReadMode::Stale), AuthRequest::Check(right).to_bytes());
-                    gateway.execute(now, id, caller, mode, check, now + COMMAND_TIMEOUT);
+                    gateway.execute(now, id, caller, mode, check);
                 }
                 Route::Render(_) => self.pending_pages.push((id, request.uri().clone())),
                 Route::Execute(command) => {
@@ -81,7 +78,7 @@ impl Router {
                         access => access.into(),
                     };
                     self.pending_commands.insert(id, command.reply_format);
-                    gateway.execute(now, id, caller, execution_mode, command.payload, now + COMMAND_TIMEOUT);
+                    gateway.execute(now, id, caller, execution_mode, command.payload);
                 }
             }
         }

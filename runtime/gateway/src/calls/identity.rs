@@ -233,7 +233,7 @@ impl Call {
         // The cache entry lasts until log time moves, which it may not do for a whole interval between two ticks.
         let left = end.since(now + cache_ttl);
         if left < Span(ttl.0 / 2) + tick_interval(left) {
-            let deadline = self.now() + super::REQUEST_TIMEOUT;
+            let deadline = self.request_deadline();
             self.as_member().execute_detached(AuthRequest::RenewToken { hash }.to_bytes(), deadline);
         }
         let (caller, tokens) = (self.caller_as(Some((&user, version))), &mut self.shared.borrow_mut().tokens);

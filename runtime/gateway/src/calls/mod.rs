@@ -27,6 +27,7 @@ pub(crate) use state::CallOutput;
 use crate::{
     compaction::Compactor,
     error::{self, Error},
+    grpc::CallOptions,
     ids::{CallId, HttpRequestId, RequestId},
     limits::{Limits, ReachedLimits},
     passwords::{PasswordJob, PasswordResult},
@@ -153,6 +154,10 @@ impl Calls {
         self.shared.borrow_mut().passwords.finish(now, result);
     }
 
+    pub fn request_timeout(&self) -> Span {
+        self.shared.borrow().request_timeout(Span::ZERO)
+    }
+
     pub fn has_leader(&self) -> bool {
         self.shared.borrow().member.as_ref().is_some_and(|member| member.status.leader.is_some())
     }
@@ -167,7 +172,8 @@ impl Calls {
         let mut shared = self.shared.borrow_mut();
         (shared.now, shared.member) = (now, Some(member));
         if let Some(revision) = compaction {
-            let (payload, deadline) = (encode_list(&[Operation::Compact { revision }]).into(), now + REQUEST_TIMEOUT);
+            let (payload, deadline) =
+                (encode_list(&[Operation::Compact { revision }]).into(), now + shared.request_timeout(Span::ZERO));
             let id = shared.new_request(Recipient::Compactor);
             let caller = if is_auth_enabled { Caller::member() } else { Caller::ANONYMOUS };
             let request =
@@ -257,7 +263,7 @@ impl Calls {
     pub fn start(
         &mut self,
         (caller, is_confidential): (Caller, bool),
-        needs_leader: bool,
+        CallOptions { needs_leader, timeout }: CallOptions,
         serve: impl FnOnce(Call) -> CallFuture,
     ) -> CallId {
         self.last_call.0 += 1;
@@ -265,7 +271,9 @@ impl Calls {
         inbox.tenant = caller.borrowed().tenant();
         self.shared.borrow_mut().calls.add(inbox.tenant, 1);
         let (id, inbox) = (self.last_call, Rc::new(RefCell::new(inbox)));
-        let future = serve(Call { id, caller, is_confidential, inbox: inbox.clone(), shared: self.shared.clone() });
+        let deadline = self.shared.borrow().now + timeout;
+        let future =
+            serve(Call { id, caller, deadline, is_confidential, inbox: inbox.clone(), shared: self.shared.clone() });
         self.tasks.insert(id, Task { future, inbox, needs_leader, is_ready: false, has_yielded: false });
         self.leader_required_count += usize::from(needs_leader);
         self.wake(id);

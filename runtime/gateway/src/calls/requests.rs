@@ -25,8 +25,25 @@ use std::{
 
 /// How long the cluster may take to execute a request, as in etcd with its default settings.
 pub const REQUEST_TIMEOUT: Span = Span::secs(7);
+/// The limit for a slow cluster or a patient caller. A request stays in its session after its caller has gone.
+const REQUEST_TIMEOUT_MAX: Span = Span::secs(60);
+
+impl Shared {
+    /// How long a request may take whose caller waits for `patience`. That counts only at a member with a leader, so
+    /// that the caller of a member that is cut off has time left for another one.
+    pub(super) fn request_timeout(&self, patience: Span) -> Span {
+        let Some(MemberStatus { status, .. }) = &self.member else { return REQUEST_TIMEOUT };
+        let patience = if status.leader.is_some() { patience } else { Span::ZERO };
+        status.timeout.times(3).max(patience).clamp(REQUEST_TIMEOUT, REQUEST_TIMEOUT_MAX)
+    }
+}
 
 impl Call {
+    /// When a request that begins now times out.
+    pub fn request_deadline(&self) -> Time {
+        self.now() + self.shared.borrow().request_timeout(self.deadline.since(self.now()))
+    }
+
     /// Executes a store request. Returns the current revision and the store's reply.
     pub async fn execute(&self, execution_mode: ExecutionMode, payload: Bytes) -> Result<(Revision, Bytes), Error> {
         error::result_of(self.submit(execution_mode, payload, false).await?)
@@ -85,8 +102,8 @@ impl Call {
         if execution_mode != ExecutionMode::Read(ReadMode::Stale) && self.with_member(MemberStatus::is_learner) {
             return Err(error::NOT_SUPPORTED_FOR_LEARNER);
         }
+        let deadline = self.request_deadline();
         let request = self.start_request(|shared, id| {
-            let deadline = shared.now + REQUEST_TIMEOUT;
             shared.sessions.submit(
                 shared.now,
                 id,

@@ -72,7 +72,7 @@ impl Stream {
         message_max: usize,
         events: &mut Vec<Event>,
     ) -> Self {
-        let needs_leader = request.headers().get("hasleader").is_some_and(|value| value == "true");
+        let options = grpc::CallOptions::new(request.headers(), "hasleader");
         let encoding = request.headers().get("grpc-encoding").filter(|encoding| *encoding != "identity");
         let uses_gzip = encoding.is_some_and(|encoding| encoding == "gzip");
         let end = encoding.filter(|_| !uses_gzip).map(|encoding| {
@@ -90,7 +90,7 @@ impl Stream {
                 path: request.uri().path().to_owned(),
                 user_agent,
                 credentials,
-                needs_leader,
+                options,
             });
         }
         let is_public = services::is_public(request.uri().path());

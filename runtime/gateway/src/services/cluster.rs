@@ -15,11 +15,9 @@ use iosdb_core::{
     message::{Admin, ClientRequest, ClientResponse, Refusal, check_address, is_wildcard},
 };
 
-/// The timeout of a membership change. It is shorter than the 5 s timeout of `etcdctl`, so that the reason for a
+/// How long a refused change is retried. It is shorter than the 5 s timeout of `etcdctl`, so that the reason for a
 /// refusal arrives before the client gives up.
 const CHANGE_TIMEOUT: Span = Span::secs(3);
-/// The minimum time to wait for a change to take effect, even if it was accepted just before the timeout.
-const EPOCH_TIMEOUT_MIN: Span = Span::secs(1);
 const POLL_INTERVAL: Span = Span::millis(20);
 /// Until a change takes effect, it is proposed again at this interval.
 const PROPOSAL_INTERVAL: Span = Span::millis(250);
@@ -111,7 +109,7 @@ async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
                     ClientResponse::Refused { refusal, .. } if refusal.rules_out_execution() => {
                         Refusal::NotLeader { leader: None }.into()
                     }
-                    _ => return await_epoch(call, &change, force, deadline.max(call.now() + EPOCH_TIMEOUT_MIN)).await,
+                    _ => return await_epoch(call, &change, force, call.request_deadline()).await,
                 }
             }
             Err(error @ EditError::NotJoined(_)) => change_refused(error),

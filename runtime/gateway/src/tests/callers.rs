@@ -4,7 +4,7 @@ use super::{CONNECTION, World, bytes};
 use crate::messages::etcdserverpb::{
     MemberListRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, watch_request::RequestUnion,
 };
-use iosdb_core::{Caller, ConnectionId, Span, client::ExecutionMode, message::Body};
+use iosdb_core::{Caller, ConnectionId, client::ExecutionMode, message::Body};
 use iosdb_store::{Operation, encode_list};
 use prost::Message;
 
@@ -40,8 +40,8 @@ fn writes_of_one_session_keep_their_callers() {
     call(&mut world, "/etcdserverpb.KV/Put", &[], &put);
     post(&mut world, "/request", "wget");
     let request = world.gateway.take_requests().remove(0);
-    let (payload, deadline) = (encode_list(&[Operation::put(b"a", b"")]).into(), world.now + Span::secs(1));
-    world.gateway.execute(world.now, request.id, request.caller, ExecutionMode::Write, payload, deadline);
+    let payload = encode_list(&[Operation::put(b"a", b"")]).into();
+    world.gateway.execute(world.now, request.id, request.caller, ExecutionMode::Write, payload);
     world.run();
     assert_eq!(world.gateway.take_outcomes().len(), 1);
 

@@ -112,6 +112,25 @@ fn write_that_was_sent_never_gets_the_no_leader_error() {
 }
 
 #[test]
+fn request_waits_as_long_as_its_caller_up_to_a_minute() {
+    for (timeout, seconds) in [("20S", 20), ("30000000u", 30), ("99999999H", 60), ("1m", 7), ("soon", 7)] {
+        let mut world = World::new();
+        world.stalled_requests = Some(Vec::new());
+        let mut call = world.open("/etcdserverpb.KV/Put", &[("grpc-timeout", timeout)]);
+        call.send(&PutRequest { key: bytes("a"), ..Default::default() });
+        world.run();
+        for (wait, has_failed) in [(seconds - 1, false), (2, true)] {
+            world.wait(Span::secs(wait));
+            assert_eq!(
+                (call.next::<PutResponse>(&mut world), call.failure().is_some()),
+                (None, has_failed),
+                "{timeout}"
+            );
+        }
+    }
+}
+
+#[test]
 fn move_leader_transfers_to_a_member_id() {
     let mut world = World::new();
     let status = |world: &mut World| {
