@@ -107,7 +107,6 @@ impl Display for Note {
             Note::Slow { index, requests, queue, sync, consensus, .. } => {
                 write!(f, "Slow {index} requests={requests} queue={queue} sync={sync} consensus={consensus}")
             }
-            Note::Suggested { heeded } => f.write_str("Suggested").and_then(|()| flag(f, "heeded", *heeded)),
         }
     }
 }
@@ -339,7 +338,6 @@ impl Display for ClientRequest {
             }
             Body::Inquire { request } => write!(f, "Inquire {request}"),
             Body::Login(credentials) => write!(f, "Login user={:?}", credentials.user),
-            Body::Suggest => write!(f, "Suggest tag={tag}"),
             Body::Watch { from, credit, payload } => {
                 write!(f, "Watch tag={tag} from={from} credit={credit} bytes={}", payload.len())
             }

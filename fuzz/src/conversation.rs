@@ -182,7 +182,6 @@ fn client_requests() -> Vec<u8> {
         ClientRequest::new(5, Body::Close { session }),
         ClientRequest::new(6, Admin::Status),
         ClientRequest::new(7, Body::Members),
-        ClientRequest::new(10, Body::Suggest),
         ClientRequest::new(11, Admin::Transfer { to: None }),
         ClientRequest::new(12, Admin::Report),
         ClientRequest::new(18, Admin::Roster),

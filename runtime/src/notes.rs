@@ -71,7 +71,6 @@ kinds! {
     Installed "installed",
     TransferAborted "transfer_given_up",
     StateDiffers "state_differs",
-    Suggested "suggested",
     Entered "epoch_entered",
     ReadIndexAnswered "read_index_answered",
     Slow "slow",
@@ -171,7 +170,6 @@ fn log_if_verbose(note: &Note) -> bool {
         | Note::ForwardQueued { .. }
         | Note::ForwardProposed { .. }
         | Note::Widened { .. }
-        | Note::Suggested { .. }
         | Note::LimitReached(_)
         | Note::Expired { .. }
         | Note::Reassigned { .. } => tracing::debug!(?note),

@@ -150,7 +150,6 @@ fn messages(scene: &Scene) -> Rows<Body> {
         ("", Body::Close { session }),
         ("stale", read(ReadMode::Stale)),
         ("", Body::Inquire { request: RequestKey::Tag(1) }),
-        ("", Body::Suggest),
         ("new", watch(scene.last, all)),
         ("old", watch(scene.first, all)),
         ("filtered", watch(scene.first, Watch { no_puts: true, no_deletes: true, ..all })),

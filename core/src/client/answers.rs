@@ -101,8 +101,6 @@ impl Client {
                 }
                 _ => turn.ignore(IgnoredAnswer::Unasked),
             },
-            // The client has suggested that the node start an election. The answer only shows that the node is alive.
-            ClientResponse::Done { tag } if Tag(tag) == connection && self.has_suggested_on(connection) => {}
             ClientResponse::Done { tag } if self.confirm_unwatch((endpoint, connection), Tag(tag)) => {}
             ClientResponse::Done { tag } => self.handle_session_request_done(turn, (endpoint, connection), Tag(tag)),
             ClientResponse::Events { tag, from, next, payload } => {
@@ -303,7 +301,6 @@ impl Client {
             return;
         }
         self.record_success(turn, source, tag);
-        self.lost_session_requests = 0;
         let sent_at = self.end_session_request().expect("an answered session request was sent");
         self.session = Some(Session::new(id, ttl, sent_at, turn.now));
         turn.note(ClientNote::Registered { session: id });
@@ -312,7 +309,6 @@ impl Client {
     fn handle_session_request_done(&mut self, turn: &mut Turn, source: AnswerSource, tag: Tag) {
         let pending = self.pending_operation(RequestKey::Tag(tag.0)).and_then(|tag| self.session_request_of(tag));
         if matches!(pending, Some(SessionRequest::KeepAlive | SessionRequest::Close)) {
-            self.lost_session_requests = 0;
             self.record_success(turn, source, tag);
         }
         match pending {
@@ -509,7 +505,6 @@ impl Client {
     /// the cluster saw activity in the session after that attempt was sent.
     fn lose_attempt(&mut self, turn: &mut Turn, tag: Tag) {
         if self.session_request_of(tag).is_some() {
-            self.lost_session_requests = self.lost_session_requests.saturating_add(1);
             self.end_session_request();
             return;
         }

@@ -249,8 +249,6 @@ pub enum ClientNote {
         /// Number of attempts so far.
         attempt: u32,
     },
-    /// The client has suggested that a node start an election.
-    Suggested { endpoint: EndpointId },
     /// A session is open, or the client has taken the offer of one.
     Registered { session: SessionId },
     /// The client has stopped using a session. Either the session has expired, or the cluster last answered in it so
@@ -309,9 +307,6 @@ pub struct ClientOptions {
     /// Whether the first write opens the session that a member has offered. Otherwise it waits for a registration,
     /// which takes a commit of its own.
     pub takes_offers: bool,
-    /// Whenever the number of failed attempts of an operation reaches a multiple of this value, the client suggests
-    /// that the next node start an election. Zero turns the suggestions off.
-    pub suggest_election_after: u32,
     /// The name of the program, which members show to operators. At most [`Caller::PROGRAM_MAX`] bytes of it are sent.
     /// If it is empty, the crate `iosdb-client` sends the name of the executable.
     pub program: String,
@@ -332,7 +327,6 @@ impl Default for ClientOptions {
             watch_credit: 1 << 20,
             keep_alive_percent: 33,
             takes_offers: true,
-            suggest_election_after: 4,
             program: String::new(),
             credentials: None,
         }

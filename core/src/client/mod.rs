@@ -29,11 +29,6 @@
 //! tag. That is safe because a tag is used for one read only, and all attempts with that tag were sent after the read
 //! was submitted. An answer that matches no request is ignored and reported as a trace event.
 //!
-//! After `suggest_election_after` failed attempts of one operation, the client suggests an election. It sends the
-//! suggestion just before the next attempt, and to the same node. The reason is that this node might have lost contact
-//! with the leader too, but not have started an election yet. The suggestion is not an attempt, and nothing waits for
-//! its answer. No matter how many operations fail, suggestions are sent one at a time, at least `backoff_max` apart.
-//!
 //! # Overload
 //! A timeout alone never causes a retry. After half of the timeout, the client asks whether the node is still working
 //! on the request (`Inquire`). The attempt is lost only if the node says no, or if the connection is silent. A write
@@ -142,15 +137,10 @@ pub struct Client {
     /// If so, the next session is registered: all offers of a member that lags may be turned down.
     was_offer_turned_down: bool,
     session_request: Option<(Tag, SessionRequest)>,
-    /// Number of consecutive session requests whose attempt was lost. A request cannot keep this count itself, because
-    /// each retry of a session request is a new request.
-    lost_session_requests: u32,
     retry_budget: RetryBudget,
     /// Whether a lease refresh was ever submitted. From then on some sequence numbers are reserved for refreshes.
     has_refreshed_lease: bool,
     close_stage: CloseStage,
-    /// When an election was last suggested to a node, and the tag of the connection that carried the suggestion.
-    last_suggestion: Option<(Time, Tag)>,
     /// The tag that was handed out last.
     last_tag: Tag,
     rng: ChaCha8Rng,
@@ -206,11 +196,9 @@ impl Client {
             offer: None,
             was_offer_turned_down: false,
             session_request: None,
-            lost_session_requests: 0,
             retry_budget: RetryBudget::default(),
             has_refreshed_lease: false,
             close_stage: CloseStage::Open,
-            last_suggestion: None,
             last_tag: Tag(0),
             rng,
             options,

@@ -161,35 +161,7 @@ impl Client {
         self.options.in_flight_max.min(IN_FLIGHT_LIMIT - reserved)
     }
 
-    /// Whether the client's latest suggestion to hold an election ([`Body::Suggest`]) was sent on this connection.
-    pub(super) fn has_suggested_on(&self, connection: Tag) -> bool {
-        self.last_suggestion.is_some_and(|(_, suggested_on)| suggested_on == connection)
-    }
-
-    /// If the operation `tag` has failed often enough, the leader may be dead. The client then suggests an election to
-    /// the node that is about to get `attempt`.
-    fn suggest_election_if_due(&mut self, turn: &mut Turn, tag: Tag, attempt: &Attempt) {
-        let operation = self.operations.get(tag).expect("only an outstanding operation is sent");
-        let failures = match operation.kind {
-            OperationKind::SessionRequest(_) => operation.attempts.saturating_add(self.lost_session_requests),
-            OperationKind::Read { .. } | OperationKind::Write { .. } => operation.attempts,
-        };
-        let is_due = self.options.suggest_election_after > 0
-            && failures > 0
-            && !operation.was_refused_for_overload()
-            && failures.is_multiple_of(self.options.suggest_election_after);
-        let suggested_recently =
-            self.last_suggestion.is_some_and(|(at, _)| turn.now.since(at) < self.options.backoff_max);
-        if is_due && !suggested_recently {
-            self.last_suggestion = Some((turn.now, attempt.connection));
-            turn.note(ClientNote::Suggested { endpoint: attempt.endpoint });
-            let request = ClientRequest::new(attempt.connection.0, Body::Suggest);
-            turn.out.push(ClientOutput::Send { endpoint: attempt.endpoint, request });
-        }
-    }
-
     fn send(&mut self, turn: &mut Turn, tag: Tag, attempt: Attempt) {
-        self.suggest_election_if_due(turn, tag, &attempt);
         let session = self.session.as_ref();
         self.operations.change(tag, |operation| {
             let request = build_request(turn.now, tag, operation, session);

@@ -209,11 +209,6 @@ pub enum Note {
         /// The index that the follower must apply first.
         index: Index,
     },
-    /// A client suggested that this node start an election.
-    Suggested {
-        /// Whether the node started a pre-vote.
-        heeded: bool,
-    },
     /// The disk has no space for this file. The node continues without the file and retries later.
     DiskFull { file: FileId },
     /// A batch or a group of reads was slow: its first request waited for [`crate::options::Options::slow_request`] or

@@ -88,9 +88,6 @@ pub enum Body<P = Bytes> {
     Inquire {
         request: RequestKey,
     },
-    /// Suggests an election, because the client's requests fail. If the node has not heard from its leader recently,
-    /// the node starts a pre-vote now. The response is [`ClientResponse::Done`] in any case.
-    Suggest,
     /// Watches keys. The member answers with [`ClientResponse::Events`], now and after each change, until the watch
     /// ends or is refused. The tag identifies the watch in all further messages, and must be unique among the watches
     /// of this connection.
@@ -170,7 +167,6 @@ impl Body {
             Body::Inquire { .. } | Body::WatchCredit { .. } | Body::Unwatch => Need::Nothing,
             Body::Register | Body::AskOffer | Body::KeepAlive { .. } | Body::Close { .. } => Need::OnExecution,
             Body::Write { .. } | Body::Read { .. } | Body::Watch { .. } => Need::OnExecution,
-            Body::Suggest => Need::Right(Right::User),
             Body::Admin(request) => Need::Right(request.right()),
             Body::Relay { request, .. } => Need::Right(request.right()),
         }
@@ -269,7 +265,7 @@ pub enum ClientResponse<P = Bytes> {
         /// The service's reply.
         payload: P,
     },
-    /// A session was kept alive or closed, a suggestion was received, or a leadership transfer has succeeded.
+    /// A session was kept alive or closed, or a leadership transfer has succeeded.
     Done {
         /// From the request.
         tag: u64,

@@ -75,12 +75,6 @@ impl<S: Service> Node<S> {
             Body::Inquire { request } => {
                 Ok(Some(ClientResponse::Progress { request, is_pending: self.replica.is_pending(connection, request) }))
             }
-            Body::Suggest => {
-                if self.phase == Phase::Running {
-                    self.with_turn(out, Replica::election_suggested);
-                }
-                Ok(Some(ClientResponse::Done { tag }))
-            }
             // A watch's responses are sent at the end of the loop iteration.
             Body::Watch { from, credit, payload } => self.check_watch(out, &caller, &payload).and_then(|()| {
                 self.watches
@@ -149,9 +143,7 @@ impl<S: Service> Node<S> {
     fn local_caller(&self, caller: Caller, body: &Body) -> Caller {
         match body {
             _ if !self.machine.service().auth_status().is_enabled => caller,
-            Body::Register | Body::AskOffer | Body::KeepAlive { .. } | Body::Close { .. } | Body::Suggest => {
-                Caller::member()
-            }
+            Body::Register | Body::AskOffer | Body::KeepAlive { .. } | Body::Close { .. } => Caller::member(),
             Body::Write { .. } => caller.relayed(),
             _ => caller,
         }

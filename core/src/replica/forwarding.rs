@@ -247,9 +247,7 @@ impl Replica {
     pub(super) fn forwards_to(&self) -> Option<NodeId> {
         let may_forward = self.is_running() && (self.links.votes() || self.forwards_as_learner());
         let leader = self.followed_leader.filter(|leader| *leader != self.me && may_forward);
-        // A pre-candidate keeps forwarding, because its leader may still be alive: a client's mere suggestion of an
-        // election can start a pre-vote.
-        let leader = leader.filter(|_| matches!(self.role, Role::Follower | Role::PreCandidate(_)));
+        let leader = leader.filter(|_| matches!(self.role, Role::Follower));
         leader.filter(|leader| self.links.is_verified(*leader))
     }
 

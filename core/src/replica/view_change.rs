@@ -50,21 +50,6 @@
 //! starts the pre-vote itself. The follower answers no heartbeat until the batch is committed or the retransmissions
 //! end. With leases, such a pre-vote makes the other followers stop renewing as well. So the pre-vote can stop a leader
 //! from answering reads even if no other member can be elected.
-//!
-//! # When a client suggests an election
-//! A client whose requests fail may suggest an election. The suggestion starts a pre-vote before the election timer
-//! does. A suggestion is harmless, whoever sends it and however often:
-//! - A follower acts on a suggestion only if its leader has been silent for [`MISSED_HEARTBEATS`] heartbeats. If the
-//!   follower knows no leader, an election timeout must have passed since its last promise, so that a running candidate
-//!   is left alone.
-//! - As in every pre-vote, a phase 1 quorum must count the leader as missing. A member that heard the leader recently
-//!   counts the leader as missing only if that member has also acted on a suggestion, under the rule above. So even
-//!   many clients cannot depose a leader whose heartbeats arrive. A dead leader is replaced sooner: the suggestion
-//!   saves the random part of the election timeout, or most of the whole timeout if clients try all members.
-//! - Only a follower acts on a suggestion, and then stays a pre-candidate until it hears a leader or its own timer
-//!   fires. So each period of silence causes at most one such pre-vote, at the cost of one message to each peer.
-//! - A suggestion does not touch the election timer and does not overrule a lease. Clients are still referred to the
-//!   last known leader, because a suggestion proves nothing.
 
 use super::{
     Replica, Role,
@@ -87,9 +72,6 @@ use alloc::{
     vec::Vec,
 };
 use core::mem;
-
-/// A follower ignores a client's suggestion until its leader has been silent for this many heartbeats.
-const MISSED_HEARTBEATS: u64 = 3;
 
 /// A follower counts its leader as missing if the leader commits nothing for this many election timeouts.
 const STALL_TIMEOUTS: u64 = 2;
@@ -201,24 +183,6 @@ impl Replica {
             && self.followed_leader.is_none()
             && self.promised.node == peer
             && now.since(self.election.election_reset_at) >= self.election.reconnect_timeout()
-    }
-
-    /// A client suggests an election because its requests fail.
-    pub fn election_suggested(&mut self, turn: &mut Turn) {
-        let timeout = match self.followed_leader {
-            Some(_) => self.options.heartbeat.times(MISSED_HEARTBEATS),
-            None => self.options.election_timeout + self.election.backoff(),
-        };
-        let heeded = self.is_running()
-            && matches!(self.role, Role::Follower)
-            && turn.now.since(self.election.election_reset_at) >= timeout
-            && turn.now >= self.promise_blocked_until(self.me)
-            && !self.is_disk_stalled(turn)
-            && self.may_campaign();
-        turn.note(Note::Suggested { heeded });
-        if heeded {
-            self.start_pre_vote(turn);
-        }
     }
 
     fn start_pre_vote(&mut self, turn: &mut Turn) {

@@ -225,7 +225,6 @@ impl<P> Body<P> {
             }
             Body::Read { mode, ref payload } => Body::Read { mode, payload: convert(payload)? },
             Body::Inquire { request } => Body::Inquire { request },
-            Body::Suggest => Body::Suggest,
             Body::Watch { from, credit, ref payload } => Body::Watch { from, credit, payload: convert(payload)? },
             Body::WatchCredit { credit } => Body::WatchCredit { credit },
             Body::Unwatch => Body::Unwatch,

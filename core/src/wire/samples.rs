@@ -221,7 +221,6 @@ pub(super) fn requests() -> Vec<ClientRequest> {
         ClientRequest::new(tag, Body::Members).by(Caller::ANONYMOUS.with_program("ios")),
         ClientRequest::new(tag, Body::Read { mode: ReadMode::Participant, payload: Bytes::from_static(b"get A") }),
         ClientRequest::new(tag, Body::Read { mode: ReadMode::Stale, payload: Bytes::from_static(b"get A") }),
-        ClientRequest::new(tag, Body::Suggest),
         ClientRequest::new(tag, Admin::Transfer { to: None }),
         ClientRequest::new(tag, Admin::Transfer { to: Some(NodeId(2)) }),
         ClientRequest::new(tag, Admin::Report),

@@ -19,7 +19,6 @@
 //! again n0 [acked=N]                             repeats the last write, and acknowledges replies up to N
 //! fill n0 2000                                   one write that creates that many keys
 //! burst n0 130                                   sends that many writes
-//! suggest n1                                     the client suggests an election
 //! transfer n0 [n1]                               the client requests a leadership transfer
 //! change n0 window=2 quorum=all-in lease=off     the client requests a configuration change
 //! change n0 disk=n1                              a change that gives n1's vote to the new disk that is connected as n1
@@ -92,7 +91,6 @@ fn run_command(cluster: &mut Cluster, words: &[&str]) -> Result<(), String> {
     match name {
         "elect" => elect(cluster, node()?),
         "register" | "keep-alive" | "close" => send_session_request(cluster, name, node()?),
-        "suggest" => suggest(cluster, node()?),
         "change" if words.get(2) == Some(&"again") => send_last_change(cluster, node()?),
         "change" => change(cluster, node()?, &words[2..]),
         "transfer" => transfer_leadership(cluster, node()?, words.get(2).copied()),
@@ -332,14 +330,6 @@ fn send_last_change(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     let change = cluster.last_change.clone().ok_or("there was no change")?;
     cluster.last_tag += 1;
     cluster.ask(id, ClientRequest::new(cluster.last_tag, change));
-    Ok(())
-}
-
-fn suggest(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
-    cluster.node(id)?;
-    cluster.last_tag += 1;
-    let tag = cluster.last_tag;
-    cluster.ask(id, ClientRequest::new(tag, Body::Suggest));
     Ok(())
 }
 

@@ -22,7 +22,7 @@ names!(NOTES, Note {
     SnapshotBegun { .. }, SnapshotTaken { .. }, SnapshotLost { .. }, BatchUnreadable { .. },
     Restored { .. }, Receiving { .. },
     Installed { .. }, TransferAborted { .. }, StateDiffers { .. }, LeaseRead { .. }, LeaseExpired { .. },
-    Suggested { .. }, Entered { .. }, ReadIndexAnswered { .. }, DiskFull { .. }, Slow { .. }, Shed {},
+    Entered { .. }, ReadIndexAnswered { .. }, DiskFull { .. }, Slow { .. }, Shed {},
     Admin { .. }, LimitReached(..), Timed { .. }
 } except {
     // Golden scripts have no users. The integration tests check these events in a member's log.

@@ -119,7 +119,7 @@ impl Meter {
             Body::Read { payload, .. } | Body::Watch { payload, .. } => (false, payload.len()),
             // These messages are not counted, because they only set up a connection or refer to an earlier request.
             // `ios top` does not count its own surveys either.
-            Body::Hello | Body::Members | Body::Login(_) | Body::Inquire { .. } | Body::Suggest => return,
+            Body::Hello | Body::Members | Body::Login(_) | Body::Inquire { .. } => return,
             Body::WatchCredit { .. } | Body::Unwatch | Body::Admin(Admin::Survey(_)) => return,
             Body::Register
             | Body::AskOffer

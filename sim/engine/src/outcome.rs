@@ -188,8 +188,6 @@ counters! {
     OldCopiesRejected: Protocol = "copies_turned_away",
     /// Pre-votes that members started.
     PreVotes: Protocol = "pre_votes",
-    /// Client hints that made a node look for another leader.
-    HintsFollowed: Protocol = "hints_heeded",
     /// Candidacies after a successful pre-vote.
     Candidacies: Protocol = "candidacies",
     /// Candidates that became leaders.
@@ -313,8 +311,6 @@ counters! {
     Retries: Client = "retries",
     /// Refusals that named another leader, or said that no leader is known.
     Redirects: Client = "redirects",
-    /// Hints in which a client suggested that a node start an election.
-    HintsSent: Client = "hints_sent",
     /// Addresses of members that clients learned from other members.
     AddressesLearned: Client = "addresses_learned",
     /// Operations that failed and are known to have had no effect.

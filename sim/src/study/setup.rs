@@ -212,8 +212,6 @@ impl Setup {
             client_retry: options.election_timeout,
             // Longer than any run.
             client_deadline: Span::secs(3600),
-            // The study measures the members' own failover time.
-            suggest_election_after: 0,
             options,
             ..Cluster::default()
         }

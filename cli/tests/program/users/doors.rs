@@ -234,7 +234,6 @@ fn every_native_request_checks_its_caller() {
         Admin::Survey(Topic::Top).into(),
         Admin::Survey(Topic::Clients).into(),
         Admin::Roster.into(),
-        Body::Suggest,
         Body::Register,
         Body::AskOffer,
         Body::KeepAlive { session },

@@ -250,10 +250,6 @@ impl World {
     }
 
     fn serve(&mut self, endpoint: usize, connection_id: u64, request: ClientRequest) {
-        if let ClientRequest { tag, body: Body::Suggest, .. } = request {
-            self.answer(endpoint, connection_id, ClientResponse::Done { tag });
-            return;
-        }
         if let ClientRequest { body: Body::Inquire { request }, .. } = request {
             let is_pending = self.log.iter().any(|pending| pending.request.key() == request);
             self.answer(endpoint, connection_id, ClientResponse::Progress { request, is_pending });
@@ -315,8 +311,7 @@ impl World {
     fn execute(&mut self) {
         let now = self.now;
         for pending in self.in_transit.extract_if(.., |pending| pending.at <= now).collect::<Vec<_>>() {
-            let is_answered_at_once =
-                matches!(pending.request.body, Body::Members | Body::Suggest | Body::Inquire { .. });
+            let is_answered_at_once = matches!(pending.request.body, Body::Members | Body::Inquire { .. });
             if self.node_at_endpoint[pending.endpoint] == self.leader && !is_answered_at_once {
                 self.log.push(pending);
             }
@@ -413,7 +408,6 @@ fn outcomes_are_correct_under_random_faults() {
         for note in &world.notes {
             let kind = match note {
                 ClientNote::Retried { .. } => "retries",
-                ClientNote::Suggested { .. } => "suggestions",
                 ClientNote::GaveUpSession { expired: true, .. } => "sessions expired",
                 ClientNote::GaveUpSession { expired: false, .. } => "sessions given up",
                 ClientNote::Moved { redirected: true, .. } => "redirects",
@@ -432,7 +426,6 @@ fn outcomes_are_correct_under_random_faults() {
         "unknown and executed",
         "unknown and not executed",
         "retries",
-        "suggestions",
         "sessions expired",
         "sessions given up",
         "redirects",

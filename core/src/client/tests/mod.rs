@@ -378,7 +378,6 @@ fn script_line(output: &ClientOutput) -> String {
             Body::KeepAlive { session } => format!("{endpoint} <- keep alive {session} ({tag})"),
             Body::Close { session } => format!("{endpoint} <- close {session} ({tag})"),
             Body::Members => format!("{endpoint} <- members ({tag})"),
-            Body::Suggest => format!("{endpoint} <- suggest ({tag})"),
             Body::Watch { from, credit, payload } => {
                 format!("{endpoint} <- watch ({tag}) from {from}, credit {credit}: {}", as_text(payload))
             }

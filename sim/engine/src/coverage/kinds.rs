@@ -64,7 +64,7 @@ kinds! {
     LinkRefusal { Incarnation } never { Version Genesis Cluster Stranger Disk Taken OldCopy InUse Clone };
     // `Login` and `Relay` are not goals: they are for the real driver.
     Body {
-        Hello Members Register AskOffer KeepAlive Close Write Read Inquire Suggest Watch WatchCredit Unwatch Admin
+        Hello Members Register AskOffer KeepAlive Close Write Read Inquire Watch WatchCredit Unwatch Admin
     } never { Login Relay };
     Admin { Status Report Roster Transfer ChangeMembers Snapshot SnapshotBlock Survey };
     ClientResponse {

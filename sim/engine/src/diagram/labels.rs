@@ -66,7 +66,6 @@ pub fn client_note_label(note: &ClientNote) -> Option<Label> {
         ClientNote::GaveUpSession { session, expired } => {
             ("session over", 1, format!("{session}{}", if *expired { " has expired" } else { "" }))
         }
-        ClientNote::Suggested { .. } => ("suggests", 2, "asks a member to look for another leader".to_string()),
         ClientNote::Registered { session } => ("session", 3, format!("{session} is open")),
         ClientNote::Moved { redirected: true, .. } => {
             ("redirected", 3, "a member redirected the client to the leader".to_string())

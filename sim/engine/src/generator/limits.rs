@@ -86,7 +86,6 @@ mod tests {
         "session_ttl",
         "client_retry",
         "client_deadline",
-        "before_force",
         "heartbeat",
         "election_timeout",
         "batch_interval",

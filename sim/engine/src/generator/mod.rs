@@ -250,9 +250,6 @@ fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
         lease(draw, &mut scenario);
     }
     scenario.liveness = liveness(draw, &scenario.cluster);
-    if draw.coin() {
-        scenario.cluster.suggest_election_after = draw.log_uniform(1, 8) as u32;
-    }
     corrupt_messages(draw, &kinds, &mut scenario);
     let mut substream = Draw::substream(seed, Substream::NonStableMember);
     if !calm {
@@ -529,7 +526,6 @@ pub(super) mod tests {
         "/transposed",
         "quorum=explicit:",
         "participant_read=on",
-        "before_force=",
         "participant=forward",
         "delegate=",
         "delegate=forwarder",

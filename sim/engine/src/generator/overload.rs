@@ -122,7 +122,6 @@ fn cluster_for_overload(draw: &mut Draw, seed: u64) -> Cluster {
         session_ttl: election_timeout.times(draw.range(12, 24)),
         client_retry: election_timeout.times(draw.range(1, 2)),
         client_deadline: election_timeout.times(draw.range(8, 12)),
-        suggest_election_after: if draw.coin() { 4 } else { 0 },
         ..Cluster::default()
     };
     if draw.one_in(8) {

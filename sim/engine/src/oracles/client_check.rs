@@ -12,7 +12,6 @@
 //! - After the current endpoint fails, the next connection waits for a backoff, unless a member answers meanwhile.
 //! - A refused request waits for a backoff and for `retry_after`, unless the refusal names a leader. After a write
 //!   succeeds, the oldest pending write of the session may skip that wait once.
-//! - A client whose requests fail may suggest an election. Two such suggestions are at least `backoff_max` apart.
 //! - A keep-alive is not sent before it is due.
 //! - The client abandons a session only if the session may have expired, or if a member has denied the user access.
 //!   The client closes a session only after the last operation.
@@ -88,7 +87,6 @@ struct ClientCheck {
     waiting_since: Time,
     raced_at: Option<Time>,
     retry_not_before: BTreeMap<RequestKey, Time>,
-    suggest_not_before: Time,
     /// The tag of the last registration or keep-alive, and when that request was first sent.
     session_request: (u64, Time),
     /// When the last successful registration or keep-alive was first sent.
@@ -131,7 +129,6 @@ impl ClientCheck {
             waiting_since: Time::ZERO,
             raced_at: None,
             retry_not_before: BTreeMap::new(),
-            suggest_not_before: Time::ZERO,
             session_request: (0, Time::ZERO),
             session_active_at: Time::ZERO,
             session_ttl: Span::ZERO,
@@ -258,11 +255,6 @@ impl ClientCheck {
         require(is_identified || request.body == Body::Members, "sends a request to an unidentified member")?;
         match request.body {
             Body::Members | Body::Inquire { .. } | Body::WatchCredit { .. } | Body::Unwatch => return Ok(()),
-            Body::Suggest => {
-                require(now >= self.suggest_not_before, "suggests elections too often")?;
-                self.suggest_not_before = now + self.options.backoff_max;
-                return self.check_is_current(endpoint);
-            }
             Body::KeepAlive { .. } => {
                 let is_due = self.is_session_idle_for(now, self.options.keep_alive_percent);
                 require(is_due, "sends a keep-alive before it is due")?;

@@ -4,8 +4,7 @@
 //! Once a member has acknowledged a heartbeat, it may suspect that the leader has failed only after one of these
 //! delays:
 //! - normally, an election timeout;
-//! - the reconnect timeout, if its link to the leader breaks;
-//! - three heartbeat intervals, if a client suggests an election.
+//! - the reconnect timeout, if its link to the leader breaks.
 //!
 //! All times are read from the member's own clock, so wrong clocks and pauses cause no false alarm. A heartbeat no
 //! longer binds the member once the member promises another view, begins a pre-vote, or stops.
@@ -39,7 +38,7 @@ impl LeaderContacts {
                 self.0[usize::from(id.0)].on_input(local_time, options, node, input);
             }
             Kind::Stepped { id, local_time, outputs, .. } => {
-                let checked = self.0[usize::from(id.0)].check(local_time, options, outputs);
+                let checked = self.0[usize::from(id.0)].check(local_time, outputs);
                 checked.or_else(|problem| event.violation(Oracle::Stability, format!("{id} {problem}")))?;
             }
             _ => {}
@@ -110,7 +109,7 @@ impl LeaderContact {
 
     /// Called after the step. The error describes an election that comes too early.
     #[inline]
-    fn check(&mut self, now: Time, options: &Options, outputs: &[Output]) -> Result<(), String> {
+    fn check(&mut self, now: Time, outputs: &[Output]) -> Result<(), String> {
         for output in outputs {
             let (last, action) = match output {
                 Output::Send { message: PeerMessage::HeartbeatAck { .. }, .. } => {
@@ -119,10 +118,6 @@ impl LeaderContact {
                 }
                 Output::Note(Note::Promised { .. }) => {
                     self.acknowledged = None;
-                    continue;
-                }
-                Output::Note(Note::Suggested { heeded: true }) => {
-                    self.acknowledged.take_if(|last| now.since(last.arrived_at) >= options.heartbeat.times(3));
                     continue;
                 }
                 Output::Note(Note::PreVoteStarted { .. }) => (self.acknowledged.take(), "starts"),

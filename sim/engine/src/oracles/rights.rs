@@ -42,9 +42,7 @@ fn action_of(body: &Body) -> Option<Action<'_>> {
     Some(match body {
         Body::Write { payload, .. } | Body::Read { payload, .. } => Action::Request(payload),
         Body::Watch { payload, .. } => Action::Watch(payload),
-        Body::Register | Body::AskOffer | Body::KeepAlive { .. } | Body::Close { .. } | Body::Suggest => {
-            Action::Use(Right::User)
-        }
+        Body::Register | Body::AskOffer | Body::KeepAlive { .. } | Body::Close { .. } => Action::Use(Right::User),
         Body::Admin(Admin::Status | Admin::Roster | Admin::Survey(_)) => Action::Use(Right::User),
         Body::Admin(Admin::Report) => Action::Use(Right::Monitor),
         Body::Admin(Admin::Snapshot { .. } | Admin::SnapshotBlock { .. }) => Action::Use(Right::Backup),

@@ -337,7 +337,6 @@ impl EventKind {
             | Note::Restored { .. }
             | Note::TransferAborted { .. }
             | Note::StateDiffers { .. }
-            | Note::Suggested { .. }
             | Note::Slow { .. }
             | Note::ReadIndexAnswered { .. }
             | Note::DiskFull { .. }

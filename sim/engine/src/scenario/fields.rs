@@ -227,7 +227,6 @@ record! { Cluster {
     "capacities" => capacities;
     "client_retry" => client_retry;
     "client_deadline" => client_deadline;
-    "before_force" => suggest_election_after;
     "heartbeat" => options.heartbeat;
     "election_timeout" => options.election_timeout;
     "max_batch" => options.max_batch;

@@ -184,8 +184,6 @@ pub struct Cluster {
     pub client_retry: Span,
     /// The deadline of an operation. After it, the client ends the operation with the outcome "not done" or "unknown".
     pub client_deadline: Span,
-    /// The number of failed attempts after which a client suggests a view change; 0 disables suggestions.
-    pub suggest_election_after: u32,
     /// [`ClientOptions::in_flight_max`] of every client.
     pub client_in_flight: usize,
     /// [`ClientOptions::operations_max`] of every client.
@@ -211,7 +209,6 @@ impl Cluster {
             try_timeout: self.client_retry,
             takes_offers: self.quick_start,
             race_after: if self.quick_start { Span(self.client_retry.0.div_ceil(20)) } else { Span::FOREVER },
-            suggest_election_after: self.suggest_election_after,
             in_flight_max: self.client_in_flight,
             operations_max: self.client_operations,
             watch_credit: self.watch_credit,
@@ -266,7 +263,6 @@ impl Default for Cluster {
             quick_start: false,
             client_retry: Span::millis(300),
             client_deadline: Span::secs(5),
-            suggest_election_after: 0,
             client_in_flight: client.in_flight_max,
             client_operations: client.operations_max,
             watch_credit: client.watch_credit,

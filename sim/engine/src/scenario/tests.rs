@@ -161,7 +161,7 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
          implicit_commit, clients, known_members, reach, quick_start, lease, session_ttl, history_bytes, \
          quota_bytes, spares, restored, \
          upgrades, wall_clocks, capacities, \
-         client_retry, client_deadline, before_force, heartbeat, election_timeout, max_batch, \
+         client_retry, client_deadline, heartbeat, election_timeout, max_batch, \
          max_batch_bytes, batch_interval, elect_at_bootstrap, explicit_commit, \
          thrifty, delegate, participant, participant_read, \
          queue_max, reads_max, snapshot_interval, snapshot_growth, length, length_bytes, snapshot_block, \

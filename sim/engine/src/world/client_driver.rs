@@ -750,7 +750,6 @@ impl World {
     fn count_client_note(&mut self, note: &ClientNote) {
         match note {
             ClientNote::Retried { .. } => self.outcome.counters.count(Counter::Retries),
-            ClientNote::Suggested { .. } => self.outcome.counters.count(Counter::HintsSent),
             ClientNote::Moved { redirected: true, .. } => self.outcome.counters.count(Counter::Redirects),
             _ => {}
         }

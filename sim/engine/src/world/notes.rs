@@ -25,7 +25,6 @@ impl World {
             }
             Note::SteppedDown { why: StepDown::Transferred, .. } => self.outcome.counters.count(Counter::Transfers),
             Note::Committed { how: Learned::Implied, .. } => self.outcome.counters.count(Counter::ImplicitCommits),
-            Note::Suggested { heeded: true } => self.outcome.counters.count(Counter::HintsFollowed),
             Note::QuorumReadConfirmed { high, commit_index } if high > commit_index => {
                 self.outcome.counters.count(Counter::QuorumReadsWaited);
             }
@@ -44,7 +43,6 @@ fn counter_of(note: &Note) -> Option<Counter> {
         | Note::Verified { .. }
         | Note::Promised { .. }
         | Note::SnapshotBegun { .. }
-        | Note::Suggested { .. }
         | Note::Slow { .. }
         | Note::LimitReached(_)
         | Note::BatchUnreadable { .. }
