@@ -340,7 +340,10 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
             match output {
                 Output::Send { to, message } => {
                     let is_instant = !self.queues_hellos && matches!(message, PeerMessage::Hello(_))
-                        || matches!(message, PeerMessage::Progress(_));
+                        || matches!(
+                            message,
+                            PeerMessage::Progress(_) | PeerMessage::Ping(_) | PeerMessage::Pong { .. }
+                        );
                     let queue = if is_instant { &mut hellos } else { &mut *network };
                     let receivers: NodeSet = to.iter().filter(|peer| reaches(members, *peer)).collect();
                     // The last receiver gets the message itself, which saves a copy.

@@ -119,10 +119,11 @@ impl<P: Display> Display for PeerMessage<P> {
             PeerMessage::Refused { nonce, incarnation, why } => {
                 write!(f, "Refused nonce={nonce} incarnation={incarnation} {why:?}")
             }
-            PeerMessage::PreVote { view } => write!(f, "PreVote {view}"),
-            PeerMessage::PreVoteReply { view, missing_leader, promised } => {
+            PeerMessage::PreVote { view, .. } => write!(f, "PreVote {view}"),
+            PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised } => {
                 write!(f, "PreVoteReply {view} promised={promised}")?;
-                flag(f, "missing_leader", *missing_leader)
+                flag(f, "missing_leader", *missing_leader)?;
+                flag(f, "far_ahead", *is_far_ahead)
             }
             PeerMessage::Prepare { view, from, .. } => write!(f, "Prepare {view} from={from}"),
             PeerMessage::Promise(promise) => Display::fmt(promise, f),
@@ -169,6 +170,8 @@ impl<P: Display> Display for PeerMessage<P> {
             PeerMessage::Challenge(start) => write!(f, "Challenge incarnation={}", start.incarnation),
             PeerMessage::ChallengeAck(start) => write!(f, "ChallengeAck incarnation={}", start.incarnation),
             PeerMessage::Clock(reading) => write!(f, "Clock {}", reading.unix_ns),
+            PeerMessage::Ping(_) => f.write_str("Ping"),
+            PeerMessage::Pong { .. } => f.write_str("Pong"),
             PeerMessage::Survey(_) => f.write_str("Survey"),
             PeerMessage::Forwarded { nonce, outcome } => write!(f, "Forwarded {} {outcome}", Nonce(nonce)),
             PeerMessage::HighWaterAsk { nonce, .. } => write!(f, "HighWaterAsk {}", Nonce(nonce)),

@@ -299,7 +299,13 @@ fn garbage_on_the_peer_or_client_port_closes_only_the_connection_that_sent_it() 
         for address in [cluster.peer_address(id), cluster.client_address(id)] {
             assert_closes(address, &noise);
             assert_closes(address, &noise[1..]);
-            assert_closes(address, &oversized_frame(&PeerMessage::PreVote { view: iosdb_core::View::ZERO }));
+            assert_closes(
+                address,
+                &oversized_frame(&PeerMessage::PreVote {
+                    view: iosdb_core::View::ZERO,
+                    commit_index: Default::default(),
+                }),
+            );
             assert_closes(address, &oversized_frame(&ClientRequest::new(1, Admin::Status)));
             assert_closes(address, &[0xb5; 64]);
         }

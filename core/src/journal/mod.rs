@@ -362,6 +362,8 @@ pub struct Journal {
     disk_full: Option<DiskFull>,
     /// Whether the driver has reported that nothing can be written.
     is_disk_blocked: bool,
+    /// How long the last write to the log or to the identity took.
+    last_sync: Span,
 
     /// Records that wait for a round. Callers limit their total size by checking [`Journal::backlog`].
     staged: Vec<Record>,
@@ -455,6 +457,7 @@ impl Journal {
             next_segment: None,
             disk_full: None,
             is_disk_blocked: false,
+            last_sync: Span::ZERO,
             staged: Vec::new(),
             staged_bytes: 0,
             round: None,
@@ -656,6 +659,7 @@ impl Journal {
             return Err(Fault::Disk { file, error });
         }
         if self.identity.awaits(op) {
+            self.last_sync = now.since(self.identity.waiting_since().unwrap_or(now));
             let next_op = self.next_op();
             self.identity.advance(now, next_op, out);
         } else if self.creation.as_ref().is_some_and(|creation| creation.op == op) {
@@ -732,6 +736,15 @@ impl Journal {
         });
         let round = self.round.as_ref().map(|round| round.since);
         Time::earlier(self.identity.waiting_since(), Time::earlier(creation, round))
+    }
+
+    /// The duration of the last sync, or of the one in progress if that is longer. `None` if the disk takes no writes, or
+    /// has not answered for more than `limit`. Such an outage says nothing about the syncs after it.
+    pub fn sync_time(&self, now: Time, limit: Span) -> Option<Span> {
+        let lacks_space = self.disk_full.is_some() && matches!(self.stage, WriterStage::Rolling { .. });
+        let waited = now.since(self.waiting_since().unwrap_or(now));
+        let last = if self.last_sync <= limit { self.last_sync } else { Span::ZERO };
+        (!self.is_blocked() && !lacks_space && waited <= limit).then(|| waited.max(last))
     }
 
     /// The time that a slow but working disk may need to write both the current group commit and one snapshot block,

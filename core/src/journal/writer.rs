@@ -363,6 +363,7 @@ impl Journal {
     /// Handles the completion of a round: its records are durable.
     pub(super) fn complete_round(&mut self, now: Time) {
         let round = self.round.take().expect("a round is under way");
+        self.last_sync = now.since(round.since);
         self.sealed = round.sealed_records;
         self.synced += round.records;
         round.slots.iter().for_each(|header| self.segment_mut().push(header));

@@ -22,7 +22,7 @@ pub use client::{
 };
 pub use peer::{
     AcceptDigest, ClockReading, ForwardOptions, ForwardOutcome, ForwardedChange, Hello, LinkRefusal, PeerMessage,
-    PeerStatus, Prefix, Probe, Promise, PromiseEntry, Unknown,
+    PeerStatus, Ping, Prefix, Probe, Promise, PromiseEntry, Unknown,
 };
 pub use report::{
     Alarm, AlarmKind, Certificate, Host, LastBackup, Launch, Refusals, Report, Role, ScrubStatus, Status, Storage,

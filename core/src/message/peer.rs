@@ -28,6 +28,7 @@ pub enum PeerMessage<P = Batch> {
     PreVote {
         /// The view for which the sender will be a candidate if the pre-vote succeeds.
         view: View,
+        commit_index: Index,
     },
     /// The answer to `PreVote`.
     PreVoteReply {
@@ -35,6 +36,8 @@ pub enum PeerMessage<P = Batch> {
         view: View,
         /// Whether the sender of this reply also believes that the leader has failed.
         missing_leader: bool,
+        /// Whether the sender can lead, and has committed much that the receiver lacks.
+        is_far_ahead: bool,
         /// The highest view that the sender has promised.
         promised: View,
     },
@@ -253,6 +256,18 @@ pub enum PeerMessage<P = Batch> {
     Forked(Prefix),
     /// One message of a comparison of two members' clocks.
     Clock(Box<ClockReading>),
+    /// Measures a round trip.
+    Ping(Ping),
+    /// Echoes a `Ping` at once, with the duration of the sender's recent syncs: `None` if its disk has failed.
+    Pong { ping: Ping, sync: Option<Span> },
+}
+
+/// The sender's state at the time of a ping.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Ping {
+    pub incarnation: Incarnation,
+    pub sent: Time,
+    pub is_candidate: bool,
 }
 
 /// The sender's time of day.
@@ -422,6 +437,8 @@ impl<P> PeerMessage<P> {
                 | PeerMessage::Launched(_)
                 | PeerMessage::Progress(_)
                 | PeerMessage::Clock(_)
+                | PeerMessage::Ping(_)
+                | PeerMessage::Pong { .. }
                 | PeerMessage::Standing(_)
                 | PeerMessage::Forward { .. }
                 | PeerMessage::Forwarded { .. }
@@ -455,7 +472,7 @@ impl<P> PeerMessage<P> {
             PeerMessage::PreVoteReply { view, promised, .. } | PeerMessage::Reject { view, promised } => {
                 *view.max(promised)
             }
-            PeerMessage::PreVote { view }
+            PeerMessage::PreVote { view, .. }
             | PeerMessage::Prepare { view, .. }
             | PeerMessage::Accept { view, .. }
             | PeerMessage::Delegate { view, .. }
@@ -490,6 +507,8 @@ impl<P> PeerMessage<P> {
             | PeerMessage::ChallengeAck(_)
             | PeerMessage::Forked(_)
             | PeerMessage::Clock(_)
+            | PeerMessage::Ping(_)
+            | PeerMessage::Pong { .. }
             | PeerMessage::Survey(_)
             | PeerMessage::ReadIndexAsk { .. }
             | PeerMessage::ReadIndex { .. }

@@ -412,10 +412,10 @@ impl<S: Service> Node<S> {
             return Some((self.now, Timer::Turn));
         }
         let replica_due = participates.then(|| self.replica.deadline(self.now, expiries));
-        let watches_due = if participates { self.watches.deadline(self.config.options.election_timeout) } else { None };
+        let watches_due = if participates { self.watches.deadline(self.replica.timeout()) } else { None };
         // A node that shuts down waits for its disk for one election timeout at most.
         let disk_wait_start = if self.phase == Phase::Stopping { self.journal.waiting_since() } else { None };
-        let disk_due = disk_wait_start.map(|start| start + self.config.options.election_timeout);
+        let disk_due = disk_wait_start.map(|start| start + self.replica.timeout());
         let first =
             Time::earlier(Time::earlier(replica_due, self.journal.deadline()), Time::earlier(watches_due, disk_due));
         Time::earlier(first, self.scrub_due()).map(|time| (time, Timer::Clock))
@@ -479,6 +479,11 @@ impl<S: Service> Node<S> {
     /// snapshot or for the repair of its log.
     pub fn lag(&self) -> Option<u64> {
         (!self.replica.is_repairing()).then(|| self.replica.known_commit_index().0.saturating_sub(self.applied.0))
+    }
+
+    /// How long this member waits for its peers: `election_timeout`, or more while links or disks are slow.
+    pub fn timeout(&self) -> Span {
+        self.replica.timeout()
     }
 
     /// The heartbeat interval in effect, if the lease duration forces it below the configured interval.
@@ -847,7 +852,7 @@ impl<S: Service> Node<S> {
     /// Whether nothing is left to write, or the disk has not completed the remaining writes within an election timeout.
     /// Abandoning those writes is safe, because their records were never acknowledged.
     fn is_ready_to_stop(&mut self, out: &mut Vec<Output>) -> bool {
-        let timeout = self.config.options.election_timeout;
+        let timeout = self.replica.timeout();
         self.replica.is_settled()
             && !self.journal.wants_flush()
             && !self.journal.is_writing()

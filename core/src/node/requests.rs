@@ -10,7 +10,6 @@ use crate::{
     limits::Limit,
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, RequestKey, Role, Status},
     replica::{
-        Replica,
         admission::{Request, Waiter},
         reads::{Purpose, Read},
         turn::Turn,
@@ -372,7 +371,7 @@ impl<S: Service> Node<S> {
         if self.participates() && !self.watches.is_empty() {
             let is_progressing = !self.replica.lacks_batches() || self.watches.has_applied_more(self.applied);
             let (is_following_log, timeout) =
-                (self.replica.leader().is_some() && is_progressing, self.config.options.election_timeout);
+                (self.replica.leader().is_some() && is_progressing, self.replica.timeout());
             self.watches.maintain(self.machine.service(), self.now, is_following_log, timeout, out);
             self.watches.serve(self.machine.service(), &self.config.options.limits, out);
         }

@@ -212,7 +212,7 @@ impl Replica {
     /// Whether a learner is waiting to become a voter, and has every entry that was committed one to two election
     /// timeouts ago. The leader samples its commit index regularly, and this check uses the older of its two samples.
     fn is_up_to_date(&self, now: Time, leader: &Leader, id: NodeId) -> bool {
-        let recent_since = now - self.options.election_timeout;
+        let recent_since = now - self.timeout();
         self.links.status(id).is_some_and(|(status, at)| {
             let is_nearly_current = leader.has_samples() && !leader.committed_a_timeout_ago(status.commit_index.next());
             let has_all_entries = status.commit_index >= self.log.commit_index();

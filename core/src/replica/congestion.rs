@@ -77,19 +77,11 @@ impl Replica {
         self.election.bulk_grace_period()
     }
 
-    /// The state of the link to `peer`, if bulk data has moved on it within an election timeout.
+    /// The state of the link to `peer`, if bulk data has moved on it within the answer timeout.
     fn active_transfer(&self, now: Time, peer: NodeId) -> Option<&BulkTransfer> {
         self.bulk_transfers
             .get(&peer)
-            .filter(|transfer| now.since(transfer.last_activity_at) < self.options.election_timeout)
-    }
-
-    /// Whether this replica lacks chosen batches, and bulk data has moved within the last three election timeouts. This
-    /// function is called when the election timer fires, normally one to two election timeouts after the last message
-    /// from the leader. So the period of three timeouts reaches back to before the leader fell silent.
-    pub(super) fn is_far_behind(&self, now: Time) -> bool {
-        let period = self.options.election_timeout.times(3);
-        self.lacks_batches() && self.bulk_activity_at.is_some_and(|at| now.since(at) < period)
+            .filter(|transfer| now.since(transfer.last_activity_at) < self.election.answer_timeout())
     }
 
     /// Whether the answer to a request sent at `requested_at` may be in flight. If so, sends a probe to find out.

@@ -1,6 +1,14 @@
-//! The election deadline. The replica reports evidence, and [`ElectionTimer`] answers when to start an election.
+//! The election deadline. The replica reports evidence, and [`ElectionTimer`] answers when to start an election,
+//! and when to step down.
+//!
+//! `election_timeout` is the lower bound of two timeouts, which follow the [pace](super::pace) of the quickest quorum.
+//! The *answer timeout* limits silence. It needs no disk, so slow disks do not delay the detection of a dead leader. The
+//! *vote timeout* limits each step of a candidacy, and doubles after a candidacy that was too slow. A deadline is
+//! computed when it is asked for, so a new measurement lengthens or shortens a wait in progress.
+//!
+//! No timeout is needed for safety. [Leases](super::lease) have their own fixed times.
 
-use super::turn::Turn;
+use super::{pace::Pace, turn::Turn};
 use crate::{
     options::Options,
     time::{Span, Time},
@@ -14,13 +22,24 @@ const EXECUTION_TIME_MAX: Span = Span::secs(60);
 /// How long bulk data counts as contact with a peer, in election timeouts.
 const BULK_GRACE_TIMEOUTS: u64 = 16;
 
+/// Decides which timeout applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Awaited {
+    Nothing,
+    Answer,
+    Votes,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct ElectionTimer {
     heartbeat: Span,
     election_timeout: Span,
+    pace: Pace,
+    /// The deadline in a quick cluster.
     deadline: Time,
+    awaited: Awaited,
     /// When the current wait began.
-    pub(super) election_reset_at: Time,
+    restarted_at: Time,
     /// When this member last heard from its leader.
     last_contact: Time,
     /// When the link to the leader broke, unless the leader has been heard since.
@@ -42,7 +61,9 @@ impl ElectionTimer {
             heartbeat,
             election_timeout,
             deadline: now + election_timeout + jitter(rng, election_timeout),
-            election_reset_at: now,
+            pace: Pace::default(),
+            awaited: Awaited::Answer,
+            restarted_at: now,
             last_contact: Time::ZERO,
             disconnected_at: None,
             bulk_contact_until: Time::ZERO,
@@ -56,26 +77,36 @@ impl ElectionTimer {
 
     /// Begins to wait for a message: of a leader, or an answer to a pre-vote.
     pub(super) fn restart(&mut self, turn: &mut Turn) {
-        self.election_reset_at = turn.now;
+        (self.awaited, self.restarted_at) = (Awaited::Answer, turn.now);
         self.deadline = turn.now + self.election_timeout + jitter(turn.rng, self.election_timeout);
     }
 
     /// A candidacy has begun or made progress: this member's own, or the one that it has promised.
     pub(super) fn candidacy_advanced(&mut self, turn: &mut Turn) {
         self.restart(turn);
-        self.deadline = self.deadline + self.backoff();
+        self.awaited = Awaited::Votes;
+    }
+
+    /// A candidate may still be syncing its own promise, before its first `Prepare`.
+    pub(super) fn candidate_heard(&mut self) {
+        self.awaited = Awaited::Votes;
+    }
+
+    pub(super) fn pace_measured(&mut self, pace: Pace) {
+        self.pace = pace;
     }
 
     /// A quick failure is no sign of slow links or disks, and jitter resolves it. So it does not count.
     pub(super) fn candidacy_failed(&mut self, lasted: Span) {
-        if lasted.times(2) >= self.election_timeout {
+        if lasted >= self.vote_timeout() {
             self.slow_candidacies = (self.slow_candidacies + 1).min(BACKOFF_DOUBLINGS_MAX);
         }
     }
 
     /// The next attempt comes soon, but not at once: the holder of the higher promise may be about to lead.
     pub(super) fn candidacy_rejected(&mut self, turn: &mut Turn) {
-        self.deadline = turn.now + self.heartbeat + jitter(turn.rng, self.election_timeout) + self.backoff();
+        self.deadline = turn.now + self.heartbeat + jitter(turn.rng, self.election_timeout);
+        self.awaited = Awaited::Votes;
     }
 
     pub(super) fn leader_heard(&mut self, now: Time) {
@@ -103,7 +134,7 @@ impl ElectionTimer {
     pub(super) fn link_broke(&mut self, turn: &mut Turn) {
         if self.disconnected_at.is_none() {
             self.disconnected_at = Some(turn.now);
-            self.deadline = self.deadline.min(turn.now + self.reconnect_timeout() + jitter(turn.rng, self.heartbeat));
+            self.expire(self.deadline.min(turn.now + self.reconnect_timeout() + jitter(turn.rng, self.heartbeat)));
         }
     }
 
@@ -114,12 +145,12 @@ impl ElectionTimer {
 
     /// A lease forbids a candidacy before `until`. All grants end at about the same time, hence the jitter.
     pub(super) fn blocked_by_lease(&mut self, turn: &mut Turn, until: Time) {
-        self.deadline = until + jitter(turn.rng, self.heartbeat);
+        self.expire(until + jitter(turn.rng, self.heartbeat));
     }
 
     /// There is nobody to wait for.
-    pub(super) fn expire(&mut self, now: Time) {
-        self.deadline = now;
+    pub(super) fn expire(&mut self, at: Time) {
+        (self.awaited, self.deadline) = (Awaited::Nothing, at);
     }
 
     /// Whether to leave this election to a member with a longer log. That member may fail, so it gets one chance.
@@ -132,20 +163,45 @@ impl ElectionTimer {
     /// When to start a pre-vote, or to end a candidacy.
     #[inline(always)]
     pub(super) fn deadline(&self, has_leader: bool) -> Time {
-        if has_leader && self.disconnected_at.is_none() { self.deadline.max(self.busy_until) } else { self.deadline }
+        let timeout = match self.awaited {
+            Awaited::Nothing => self.election_timeout,
+            Awaited::Answer => self.answer_timeout(),
+            Awaited::Votes => self.vote_timeout().times(1 << self.slow_candidacies),
+        };
+        let deadline = self.deadline + Span(timeout.0 - self.election_timeout.0);
+        if has_leader && self.disconnected_at.is_none() { deadline.max(self.busy_until) } else { deadline }
+    }
+
+    /// Whether a slow candidacy is within its time. A rival would be just as slow, so it gets no support.
+    pub(super) fn awaits_candidate(&self, now: Time) -> bool {
+        self.awaited == Awaited::Votes && now + self.election_timeout < self.restarted_at + self.vote_timeout()
+    }
+
+    /// Whether a leader may go on although no quorum answers: the followers sync their promises, or execute a batch.
+    pub(super) fn excuses_followers(&self, now: Time, elected_at: Time) -> bool {
+        now.since(elected_at) < self.vote_timeout() || now < self.busy_until
+    }
+
+    /// Whether a batch that has been uncommitted `since` then shows that its leader cannot commit.
+    pub(super) fn is_leader_stalled(&self, now: Time, since: Time) -> bool {
+        now.since(since.max(self.busy_until)) >= self.vote_timeout().times(2)
     }
 
     /// Whether a follower counts its leader as failed.
     pub(super) fn is_leader_silent(&self, now: Time) -> bool {
-        let is_silent = now.since(self.last_contact) >= self.election_timeout;
+        let is_silent = now.since(self.last_contact) >= self.answer_timeout();
         match self.disconnected_at {
             Some(at) => is_silent || now.since(at) >= self.reconnect_timeout(),
             None => is_silent && now >= self.busy_until,
         }
     }
 
-    pub(super) fn busy_until(&self) -> Time {
-        self.busy_until
+    pub(super) fn answer_timeout(&self) -> Span {
+        self.election_timeout.max(self.pace.answer_timeout())
+    }
+
+    pub(super) fn vote_timeout(&self) -> Span {
+        self.election_timeout.max(self.pace.vote_timeout())
     }
 
     pub(super) fn bulk_grace_period(&self) -> Span {
@@ -153,12 +209,8 @@ impl ElectionTimer {
     }
 
     /// Enough for a reconnect, if only the link failed.
-    pub(super) fn reconnect_timeout(&self) -> Span {
+    fn reconnect_timeout(&self) -> Span {
         self.heartbeat.times(2).max(Span(self.election_timeout.0 / 4))
-    }
-
-    pub(super) fn backoff(&self) -> Span {
-        self.election_timeout.times((1 << self.slow_candidacies) - 1)
     }
 }
 

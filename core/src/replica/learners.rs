@@ -123,7 +123,7 @@ impl Replica {
     /// delay the member refers its clients to the leader, and answers the client that asked for the removal.
     pub(super) fn leave_if_removed(&mut self, turn: &Turn) {
         if self.epochs.is_removed && self.commits.known_commit_index(&self.log) >= self.epochs.first {
-            let at = *self.epochs.leaves_at.get_or_insert(turn.now + self.options.election_timeout);
+            let at = *self.epochs.leaves_at.get_or_insert(turn.now + self.election.answer_timeout());
             if turn.now >= at && !self.epochs.is_entering {
                 self.stop_with_fault(Fault::Removed { epoch: self.epoch() });
             }

@@ -428,6 +428,7 @@ impl Replica {
         self.reset_witness(turn, peer);
         self.links.unlink(peer, turn.now);
         self.bulk_transfers.remove(&peer);
+        self.paces.forget(peer);
         self.forks.remove(&peer);
         self.unverified_forks.remove(&peer);
         if up {

@@ -10,6 +10,7 @@
 //! | `links` | `Hello`, `Refused`, `Launched` | identify the peer and its disk; bootstrap the cluster |
 //! | `copies` | `Progress`, `Challenge`, `ChallengeAck` | tell a restart from an old copy or a clone of a disk |
 //! | `view_change` | `PreVote`, `Prepare`, `Promise`, `Reject` | leader election: pre-vote and phase 1 |
+//! | `pace` | `Ping`, `Pong` | measure round trips and syncs for `election_timer` |
 //! | `omitted` | `BatchesAsk`, `Batches` | a candidate fetches the batches for which promises carry only a digest |
 //! | `admission`, `request_queue`, `proposing` | client requests | admit and batch commands, propose them within the window |
 //! | `forwarding` | `Forward`, `Forwarded` | pass commands from a follower's clients to the leader |
@@ -73,6 +74,7 @@ mod links;
 pub mod log;
 pub mod log_clock;
 mod omitted;
+mod pace;
 mod pending_reads;
 mod proposing;
 mod quorum_read;
@@ -114,6 +116,7 @@ use leader::Leader;
 use lease::Grants;
 use links::Links;
 use log::{Log, LogEntry};
+use pace::Paces;
 use quorum_read::QuorumReads;
 use rand_chacha::ChaCha8Rng;
 use read_index::ReadIndexRequests;
@@ -170,6 +173,7 @@ pub struct Replica {
     /// That leader's log time at the last linearizable read. An idle leader rarely writes it to the log.
     leader_time: Time,
     election: ElectionTimer,
+    paces: Paces,
     bulk_transfers: BulkTransfers,
     /// When bulk data last moved on any link, or a large batch was executed.
     bulk_activity_at: Option<Time>,
@@ -250,6 +254,7 @@ impl Replica {
             followed_leader: None,
             leader_time: Time::ZERO,
             election: ElectionTimer::new(&options, now, rng),
+            paces: Paces::default(),
             bulk_transfers: BulkTransfers::new(),
             bulk_activity_at: None,
             fetched_batches: BTreeMap::new(),
@@ -314,9 +319,11 @@ impl Replica {
             PeerMessage::Progress(seen) => self.progress_received(turn, from, *seen),
             PeerMessage::Launched(launch) => self.launch_received(turn, from, launch),
             PeerMessage::Standing(status) => self.status_received(turn, from, status),
-            PeerMessage::PreVote { view } => self.pre_vote_received(turn, from, view),
-            PeerMessage::PreVoteReply { view, missing_leader, promised } => {
-                self.pre_vote_reply_received(turn, from, view, missing_leader, promised);
+            PeerMessage::Ping(ping) => self.ping_received(turn, from, ping),
+            PeerMessage::Pong { ping, sync } => self.pong_received(turn, from, ping, sync),
+            PeerMessage::PreVote { view, commit_index } => self.pre_vote_received(turn, from, view, commit_index),
+            PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised } => {
+                self.pre_vote_reply_received(turn, from, view, (missing_leader, is_far_ahead), promised);
             }
             PeerMessage::Prepare { view, from: first, .. } => self.prepare_received(turn, from, view, first),
             PeerMessage::Promise(promise) => self.promise_received(turn, from, *promise),
@@ -625,11 +632,6 @@ impl Replica {
         self.members().without(self.me)
     }
 
-    /// How long to wait for work that needs peers and their disks. At least `election_timeout`.
-    pub fn timeout(&self) -> Span {
-        self.options.election_timeout
-    }
-
     fn retry_interval(&self) -> Span {
         retry_interval(&self.options)
     }
@@ -659,8 +661,7 @@ impl Replica {
             if !matches!(self.role, Role::Follower) {
                 self.become_follower(turn, StepDown::HigherView);
             }
-            // With a known leader, there is no backoff.
-            self.extend_candidacy(turn);
+            if leader.is_some() { self.election.restart(turn) } else { self.extend_candidacy(turn) }
         }
     }
 

@@ -222,7 +222,7 @@ impl Replica {
     /// epochs all reads time out at once, because no request is sent then, and a slow disk may delay the next epoch for
     /// a long time.
     pub(super) fn reads_late_before(&self, now: Time) -> Time {
-        if self.is_between_epochs() { Time::NEVER } else { now - self.options.election_timeout }
+        if self.is_between_epochs() { Time::NEVER } else { now - self.timeout() }
     }
 
     /// Retries an unanswered request, and refuses reads that have timed out.

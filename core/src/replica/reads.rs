@@ -23,8 +23,9 @@
 //! members that acknowledge its rounds. A member that restarts after losing its disk does not vote (H12), so every
 //! phase 1 quorum still includes a member that remembers its promise.
 //!
-//! A slow disk must not count as stalled. So the time allowed for a write grows with its size. Within that time, the
-//! leader steps down only if its own disk lags an election timeout behind the disks of the other members.
+//! A slow disk must not count as stalled. So the time allowed for a write grows with its size, and with the
+//! [pace](super::pace) of the quickest quorum. Within that time, the leader steps down only if its own disk lags a vote
+//! timeout behind the disks of the other members.
 
 use super::{
     Replica, Role,
@@ -237,7 +238,7 @@ impl Replica {
         let is_alone = self.others().is_empty();
         let Role::Leader(leader) = &mut self.role else { return };
         self.timers[Timer::Heartbeat] = turn.now + self.options.heartbeat_for(&self.configuration);
-        leader.sample(self.log.commit_index(), turn.now, self.options.election_timeout);
+        leader.sample(self.log.commit_index(), turn.now, self.election.vote_timeout());
         leader.is_disk_stalled = is_stalled;
         let is_idle = leader.is_window_open && leader.window.last() <= self.log.commit_index();
         if is_idle && !is_stalled {
@@ -376,15 +377,12 @@ impl Replica {
 
     /// Whether a phase 2 quorum follows this leader, as far as it can tell.
     pub(super) fn has_followers(&self, leader: &Leader, now: Time) -> bool {
-        // In a new view, the followers have not had time to acknowledge a heartbeat yet.
-        now.since(leader.elected_at) < self.options.election_timeout
-            || now < self.election.busy_until()
-            || self.is_acknowledged(leader, now)
+        self.election.excuses_followers(now, leader.elected_at) || self.is_acknowledged(leader, now)
     }
 
-    /// Whether a phase 2 quorum has acknowledged a heartbeat of this leader within an election timeout.
+    /// Whether a phase 2 quorum has acknowledged a heartbeat of this leader within the answer timeout.
     pub(super) fn is_acknowledged(&self, leader: &Leader, now: Time) -> bool {
-        let recent = leader.acks.iter().filter(|(_, ack)| now.since(ack.heard_at) < self.options.election_timeout);
+        let recent = leader.acks.iter().filter(|(_, ack)| now.since(ack.heard_at) < self.election.answer_timeout());
         let acked: NodeSet = recent.map(|(node, _)| *node).collect();
         self.configuration.quorums().has_phase2_quorum(acked.with(self.me))
     }
@@ -396,8 +394,8 @@ impl Replica {
 
     /// Whether the disk is stalled, which means one of the following:
     /// - It accepts no writes.
-    /// - A write has taken an election timeout longer than expected for its size.
-    /// - The log is full, and for an election timeout the disk has had no room for a snapshot.
+    /// - A write has taken a vote timeout longer than expected for its size.
+    /// - The log is full, and for a vote timeout the disk has had no room for a snapshot.
     pub fn is_disk_stalled(&self, turn: &Turn) -> bool {
         if turn.journal.is_blocked() {
             return true;
@@ -408,11 +406,11 @@ impl Replica {
             .waiting_since()
             .map(|since| since + turn.journal.transfer_time().min(self.bulk_grace_period()));
         Time::earlier(write_expected_at, full_since)
-            .is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
+            .is_some_and(|since| turn.now.since(since) >= self.election.vote_timeout())
     }
 
-    /// Whether this leader's disk has not answered for an election timeout, and every entry of the pending disk write
-    /// (the journal's "round", or group commit) was already committed an election timeout ago. Then the other members'
+    /// Whether this leader's disk has not answered for a vote timeout, and every entry of the pending disk write
+    /// (the journal's "round", or group commit) was already committed a vote timeout ago. Then the other members'
     /// disks are faster, whatever the size of the write. It is not enough that some of those entries were committed,
     /// because members group their records into writes differently.
     fn is_disk_lagging(&self, turn: &Turn) -> bool {
@@ -421,7 +419,7 @@ impl Replica {
         // its delegate is accepted a second time, and that acceptance waits for the disk although the proposal is
         // already durable.
         let is_unsynced = |index| index > self.requests.durable() && self.withheld.holds_acceptance(index);
-        turn.journal.waiting_since().is_some_and(|since| turn.now.since(since) >= self.options.election_timeout)
+        turn.journal.waiting_since().is_some_and(|since| turn.now.since(since) >= self.election.vote_timeout())
             && leader
                 .earlier_commit_index()
                 .is_some_and(|index| is_unsynced(index) && index >= turn.journal.last_index_in_round())

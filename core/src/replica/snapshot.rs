@@ -352,10 +352,6 @@ impl Replica {
         if self.snapshots.pending_block_reads.iter().any(|(to, _, _)| *to == from) {
             return turn.ignore(Ignored::Duplicate);
         }
-        if seal.blocks().saturating_sub(next) > 1 && self.is_candidate_overdue(from, turn.now) {
-            // This member can lead without waiting for the transfer.
-            self.election.expire(turn.now);
-        }
         if turn.journal.read_block(next, self.options.limits.snapshot_reads, turn.out) {
             self.snapshots.pending_block_reads.push((from, seal, next));
         }

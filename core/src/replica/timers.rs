@@ -89,6 +89,7 @@ impl Replica {
         self.retry_challenges(turn);
         self.report_forks(turn);
         if self.is_running() {
+            self.measure_pace(turn);
             self.retry_promises(turn);
             self.retry_late(turn);
             self.requests.backlog.expire(turn);

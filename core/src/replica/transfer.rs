@@ -62,7 +62,8 @@ impl Replica {
         self.end_requested_transfer(turn, Err(Refusal::Deposed { leader: None }));
         let leader = self.role.leader_mut();
         leader.successor = Some(to);
-        let until = turn.now + self.options.election_timeout;
+        // The last commit, the promise of the successor and those of the others may each be slow.
+        let until = turn.now + self.election.vote_timeout().times(3) - self.options.election_timeout.times(2);
         self.handover = Some(Handover { view: leader.view, until, waiter });
         self.requests.backlog.refuse_all(turn, Some(to));
     }
@@ -187,7 +188,7 @@ impl Replica {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
-        let eligible = matches!(self.role, Role::Follower) && !self.is_disk_stalled(turn) && self.may_campaign();
+        let eligible = matches!(self.role, Role::Follower) && self.can_lead(turn);
         if view != self.promised || !eligible {
             return turn.ignore(Ignored::OldView);
         }

@@ -30,18 +30,16 @@
 //! pre-vote. Like an election timeout, a broken link does not prove that the leader has failed: the leader remains
 //! in place until a phase 1 quorum counts it as missing. If the leader is heard again, the follower resumes following.
 //!
-//! # When a candidate needs a snapshot
-//! Unlike in Raft, a member with a short log can collect promises. If it lacks compacted entries, it must install a
-//! snapshot before it leads, and that time grows with the state. The sender of the snapshot has those entries. So the
-//! sender starts a pre-vote if the candidate still lacks several blocks after the reconnect timeout. A short transfer
-//! is left alone, because the sender's disk or links may be the slow part. A pre-vote that fails does not disturb the
-//! candidate. The transfer continues in any role and view, so these pre-votes end with it.
+//! # When a member is far behind
+//! Unlike in Raft, a member with a short log can collect promises. But it must catch up before it leads, and that time
+//! grows with the data. So a pre-vote carries the commit index. A member that is far ahead and can lead says so, and
+//! starts its own pre-vote. The asker yields, but only once until there is a leader, because the other may fail.
 //!
 //! # When a leader cannot commit
 //! A leader keeps leading while a phase 2 quorum answers its heartbeats, even if some disks of that quorum accept no
 //! writes. Another leader could perhaps commit, but followers that receive heartbeats have no reason to count this
 //! leader as missing. So a follower also counts its leader as missing once a batch that it has accepted stays
-//! uncommitted for [`STALL_TIMEOUTS`] election timeouts. Such a leader is called *stalled*. A stall has no effect until
+//! uncommitted for two vote timeouts. Such a leader is called *stalled*. A stall has no effect until
 //! another member starts a pre-vote. Until then, the leader continues to answer reads. If the lease that the follower
 //! has granted to the leader keeps the follower from supporting the pre-vote, the follower stops renewing the lease.
 //!
@@ -62,7 +60,7 @@ use crate::{
     ids::{Index, NodeId, NodeSet, View},
     interface::{Ignored, Learned, Note, StepDown},
     journal::Record,
-    limits::Limit,
+    limits::{Limit, Limits},
     message::{PeerMessage, Promise},
     time::Time,
 };
@@ -72,9 +70,6 @@ use alloc::{
     vec::Vec,
 };
 use core::mem;
-
-/// A follower counts its leader as missing if the leader commits nothing for this many election timeouts.
-const STALL_TIMEOUTS: u64 = 2;
 
 /// Maximum number of recovered batches in flight while the leader does not yet know that a phase 2 quorum follows it.
 const UNFOLLOWED_WINDOW: u64 = 16;
@@ -144,9 +139,7 @@ impl Candidate {
 impl Replica {
     // ---- Pre-vote.
 
-    /// Handles the election timer. It fires when this node has not heard from a leader for an election timeout, when
-    /// the link to the leader broke, when a candidate waits for this node's snapshot, or when the last election attempt
-    /// failed.
+    /// Handles the election timer: the leader seems to be gone, or the last attempt has failed.
     pub(super) fn election_due(&mut self, turn: &mut Turn) {
         if let Role::Candidate(_) = self.role {
             self.count_failed_candidacy(turn.now);
@@ -159,13 +152,7 @@ impl Replica {
         if turn.now < blocked_until {
             return self.election.blocked_by_lease(turn, blocked_until);
         }
-        if self.is_far_behind(turn.now) && self.election.yields() {
-            // Skip one election: this node would have to catch up before it leads, and another member may lag less.
-            return;
-        }
-        // A candidate needs a working disk to make its view durable. It also needs the service state to
-        // execute batches.
-        if !self.is_disk_stalled(turn) && self.may_campaign() {
+        if self.can_lead(turn) {
             self.start_pre_vote(turn);
         }
     }
@@ -177,12 +164,17 @@ impl Replica {
         }
     }
 
-    /// Whether this follower has promised a view of `peer`, and has waited for the reconnect timeout without a leader.
-    pub(super) fn is_candidate_overdue(&self, peer: NodeId, now: Time) -> bool {
-        matches!(self.role, Role::Follower)
-            && self.followed_leader.is_none()
-            && self.promised.node == peer
-            && now.since(self.election.election_reset_at) >= self.election.reconnect_timeout()
+    /// A candidate needs a working disk to make its view durable, and the state to execute batches.
+    pub(super) fn can_lead(&self, turn: &Turn) -> bool {
+        !self.is_disk_stalled(turn) && self.may_campaign()
+    }
+
+    /// Whether a member with this commit index needs a snapshot, or more than one promise carries, to catch up.
+    fn is_far_ahead_of(&self, commit_index: Index) -> bool {
+        let (Limits { promise_entries, promise_bytes, .. }, own) = (self.options.limits, self.log.commit_index());
+        let bytes = |index| Some(self.log.committed(Index(index).next())?.bytes().len());
+        commit_index < own.minus(promise_entries as u64).max(self.log.base())
+            || (commit_index.0..own.0).map(bytes).sum::<Option<usize>>().is_none_or(|bytes| bytes > promise_bytes)
     }
 
     fn start_pre_vote(&mut self, turn: &mut Turn) {
@@ -190,11 +182,11 @@ impl Replica {
         let me = NodeSet::only(self.me);
         self.become_pre_candidate(PreCandidate { view, missing: me, replied: me });
         turn.note(Note::PreVoteStarted { view });
-        turn.send(self.others(), PeerMessage::PreVote { view });
+        turn.send(self.others(), PeerMessage::PreVote { view, commit_index: self.log.commit_index() });
         self.conclude_pre_vote(turn);
     }
 
-    pub(super) fn pre_vote_received(&mut self, turn: &mut Turn, from: NodeId, view: View) {
+    pub(super) fn pre_vote_received(&mut self, turn: &mut Turn, from: NodeId, view: View, commit_index: Index) {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
@@ -202,8 +194,17 @@ impl Replica {
             // The sender no longer leads, so bulk data from it no longer counts as contact with a leader.
             self.election.leader_resigned();
         }
-        let missing_leader = self.misses_leader(turn.now) && turn.now >= self.promise_blocked_until(from);
-        let reply = PeerMessage::PreVoteReply { view, missing_leader, promised: self.promised };
+        let missing_leader = self.misses_leader(turn.now)
+            && turn.now >= self.promise_blocked_until(from)
+            && !self.election.awaits_candidate(turn.now);
+        let is_far_ahead = missing_leader && self.can_lead(turn) && self.is_far_ahead_of(commit_index);
+        if is_far_ahead
+            && self.followed_leader.is_none_or(|_| self.election.is_leader_silent(turn.now))
+            && !self.is_leader_or_candidate()
+        {
+            self.election.expire(turn.now);
+        }
+        let reply = PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised: self.promised };
         turn.send(NodeSet::only(from), reply);
         let is_blocked_by_lease = turn.now < self.promise_blocked_until(from);
         self.progress.has_stopped_renewing |=
@@ -247,7 +248,7 @@ impl Replica {
         {
             // Retransmissions are about one election timeout apart. So each one extends this deadline before it passes,
             // and the leader stays ignored until the retransmissions stop.
-            self.progress.ignores_leader_until = turn.now + self.options.election_timeout.times(STALL_TIMEOUTS);
+            self.progress.ignores_leader_until = turn.now + self.options.election_timeout.times(2);
             self.election.expire(turn.now);
         }
     }
@@ -260,8 +261,7 @@ impl Replica {
 
     /// Whether the leader's next batch has stayed uncommitted for too long.
     fn is_leader_stalled(&self, now: Time) -> bool {
-        now.since(self.progress.since.max(self.election.busy_until()))
-            >= self.options.election_timeout.times(STALL_TIMEOUTS)
+        self.election.is_leader_stalled(now, self.progress.since)
     }
 
     pub(super) fn pre_vote_reply_received(
@@ -269,7 +269,7 @@ impl Replica {
         turn: &mut Turn,
         from: NodeId,
         view: View,
-        missing_leader: bool,
+        (missing_leader, is_far_ahead): (bool, bool),
         promised: View,
     ) {
         self.highest_round = self.highest_round.max(promised.round);
@@ -278,6 +278,9 @@ impl Replica {
         };
         if pre_vote.view != view {
             return turn.ignore(Ignored::Unasked);
+        }
+        if is_far_ahead && self.election.yields() {
+            return self.become_follower(turn, StepDown::Overtaken);
         }
         if promised > view {
             // The peer has promised a higher view, so ask again with a view above it. The round grows each time, so
@@ -358,6 +361,7 @@ impl Replica {
         }
         candidate.is_durable = true;
         let from = candidate.from;
+        self.extend_candidacy(turn);
         turn.note(Note::Candidate { view });
         turn.send(self.others(), PeerMessage::Prepare { view, from, prefix: self.log.prefix() });
         self.conclude_promises(turn);
@@ -640,7 +644,7 @@ impl Replica {
     pub(super) fn higher_promise_seen(&mut self, turn: &mut Turn, promised: View) {
         self.highest_round = self.highest_round.max(promised.round);
         let Role::Leader(leader) = &self.role else { return };
-        let renewed_recently = self.renewed_at.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
+        let renewed_recently = self.renewed_at.is_some_and(|at| turn.now.since(at) < self.timeout());
         // With a stalled disk the leader cannot make a new view durable. If it tried, it would only stop leading.
         if renewed_recently || !self.is_acknowledged(leader, turn.now) || self.is_disk_stalled(turn) || !self.may_vote()
         {

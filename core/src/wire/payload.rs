@@ -114,9 +114,9 @@ impl<P> PeerMessage<P> {
         Ok(match *self {
             PeerMessage::Hello(ref hello) => PeerMessage::Hello(hello.clone()),
             PeerMessage::Refused { nonce, incarnation, why } => PeerMessage::Refused { nonce, incarnation, why },
-            PeerMessage::PreVote { view } => PeerMessage::PreVote { view },
-            PeerMessage::PreVoteReply { view, missing_leader, promised } => {
-                PeerMessage::PreVoteReply { view, missing_leader, promised }
+            PeerMessage::PreVote { view, commit_index } => PeerMessage::PreVote { view, commit_index },
+            PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised } => {
+                PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised }
             }
             PeerMessage::Prepare { view, from, prefix } => PeerMessage::Prepare { view, from, prefix },
             PeerMessage::Promise(ref promise) => PeerMessage::Promise(Box::new(promise.try_map_payloads(convert)?)),
@@ -179,6 +179,8 @@ impl<P> PeerMessage<P> {
             PeerMessage::Probe(probe) => PeerMessage::Probe(probe),
             PeerMessage::ProbeAck(probe) => PeerMessage::ProbeAck(probe),
             PeerMessage::Clock(ref reading) => PeerMessage::Clock(reading.clone()),
+            PeerMessage::Ping(ping) => PeerMessage::Ping(ping),
+            PeerMessage::Pong { ping, sync } => PeerMessage::Pong { ping, sync },
             PeerMessage::Survey(ref message) => PeerMessage::Survey(message.clone()),
             PeerMessage::ForwardChange(ref request) => PeerMessage::ForwardChange(request.clone()),
             PeerMessage::ChangeAnswer { nonce, ref refusal } => {

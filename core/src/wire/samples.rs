@@ -55,6 +55,7 @@ fn promise() -> Promise {
 }
 
 const PREFIX: Prefix = Prefix { index: Index(4), hash: 0x5eed };
+const PING: Ping = Ping { incarnation: Incarnation(2), sent: Time(7), is_candidate: true };
 
 fn sighting() -> crate::Sighting {
     let start = crate::Start { incarnation: Incarnation(3), token: 9 };
@@ -99,8 +100,8 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         PeerMessage::Hello(Box::new(hello)),
         PeerMessage::Hello(Box::new(hello_before_bootstrap)),
         PeerMessage::Refused { nonce, incarnation, why: LinkRefusal::Disk },
-        PeerMessage::PreVote { view: VIEW },
-        PeerMessage::PreVoteReply { view: VIEW, missing_leader: true, promised: View::ZERO },
+        PeerMessage::PreVote { view: VIEW, commit_index: Index(4) },
+        PeerMessage::PreVoteReply { view: VIEW, missing_leader: true, is_far_ahead: false, promised: View::ZERO },
         PeerMessage::Prepare { view: VIEW, from: Index(5), prefix: PREFIX },
         PeerMessage::Promise(Box::new(promise())),
         PeerMessage::Reject { view: View::ZERO, promised: VIEW },
@@ -188,6 +189,8 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::ChallengeAck(sighting().start),
         PeerMessage::Forked(PREFIX),
         PeerMessage::Clock(ClockReading { unix_ns: 9, steady_for: Span(8), sent: Some(Time(7)), echo: None }.into()),
+        PeerMessage::Ping(PING),
+        PeerMessage::Pong { ping: PING, sync: Some(Span(5)) },
     ]
 }
 

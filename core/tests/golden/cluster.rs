@@ -236,7 +236,10 @@ impl StepObserver for Transcript {
                     }
                 }
                 Output::Send { message: PeerMessage::Hello(_), .. } if !self.shows_hellos => {}
-                Output::Send { message: PeerMessage::Progress(_), .. } => {}
+                Output::Send {
+                    message: PeerMessage::Progress(_) | PeerMessage::Ping(_) | PeerMessage::Pong { .. },
+                    ..
+                } => {}
                 Output::Send { .. } if self.hide_sends => {}
                 Output::Send { to, .. } => {
                     let lost: NodeSet = to.iter().filter(|to| !(step.reaches)(*to)).collect();

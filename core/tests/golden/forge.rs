@@ -47,8 +47,13 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
     let view = words.view();
     let seal = SnapshotSeal { index, state_hash: 0, log_hash: 0, block: 64, length: 128, checksum: 0 };
     Ok(match words.0.first().copied().unwrap_or("") {
-        "PreVote" => PeerMessage::PreVote { view: view? },
-        "PreVoteReply" => PeerMessage::PreVoteReply { view: view?, missing_leader: true, promised: words.promised() },
+        "PreVote" => PeerMessage::PreVote { view: view?, commit_index: Default::default() },
+        "PreVoteReply" => PeerMessage::PreVoteReply {
+            view: view?,
+            missing_leader: true,
+            is_far_ahead: false,
+            promised: words.promised(),
+        },
         "Prepare" => PeerMessage::Prepare { view: view?, from: words.index("from"), prefix: Default::default() },
         "Promise" => PeerMessage::Promise(Box::new(Promise {
             view: view?,

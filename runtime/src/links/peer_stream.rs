@@ -59,7 +59,7 @@ impl PeerStream {
     /// connection were closed silently, the port would look to the client like a proxy whose member is down.
     /// In the same way, a member with another version of the frames learns this version.
     pub(super) fn reject(&mut self) {
-        let message = PeerMessage::PreVote { view: View::ZERO };
+        let message = PeerMessage::PreVote { view: View::ZERO, commit_index: Default::default() };
         if let Ok(chunks) = Encoder::default().encode(&message) {
             self.pipe.push_chunks(chunks);
             // If this fails, the client only sees the end of the connection.

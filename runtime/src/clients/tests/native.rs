@@ -19,7 +19,7 @@ fn invalid_requests_close_only_their_own_connection() {
     huge[8..12].copy_from_slice(&(100u32 << 20).to_le_bytes());
     let head_checksum = checksum(&[&huge[..16]]).to_le_bytes();
     huge[16..20].copy_from_slice(&head_checksum);
-    let peer_frame = frame(&PeerMessage::PreVote { view: View::ZERO });
+    let peer_frame = frame(&PeerMessage::PreVote { view: View::ZERO, commit_index: Default::default() });
     let noise: Vec<u8> = (0..4096u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
     for bad in [&huge[..], &peer_frame, &noise, b" {}\n", b"\x00"] {
         let mut socket = fixture.connect();

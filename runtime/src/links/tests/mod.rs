@@ -174,7 +174,7 @@ fn two_members_have_one_link_that_carries_messages_both_ways() {
     run(&mut [&mut low, &mut high], &mut now, |sides| {
         sides[0].has_received(1, &hello(NodeId(1))) && sides[1].has_received(0, &hello(NodeId(0)))
     });
-    let pre_vote = PeerMessage::PreVote { view: View { round: 3, node: NodeId(0) } };
+    let pre_vote = PeerMessage::PreVote { view: View { round: 3, node: NodeId(0) }, commit_index: Default::default() };
     low.send(NodeId(1), &pre_vote);
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[1].has_received(0, &pre_vote));
     assert_eq!((low.link_events(1, true), high.link_events(0, true)), (1, 1), "one link, reported once at each end");
@@ -186,7 +186,8 @@ fn messages_to_several_peers_reach_each_peer_in_order_and_without_loss() {
     let [mut leader, mut staying, mut leaving] = members();
     let mut now = Time(1);
     run(&mut [&mut leader, &mut staying, &mut leaving], &mut now, |sides| sides[0].peers.links_up() == 2);
-    let pre_vote = |round| PeerMessage::PreVote { view: View { round, node: NodeId(0) } };
+    let pre_vote =
+        |round| PeerMessage::PreVote { view: View { round, node: NodeId(0) }, commit_index: Default::default() };
     let mut encoder = Encoder::default();
     let mut broadcast = |leader: &mut PeerSide, rounds: std::ops::Range<u64>| {
         for round in rounds {
@@ -285,7 +286,7 @@ fn invalid_connections_to_the_peer_port_are_closed() {
     let mut now = Time(1);
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_events(1, true) == 1);
     let noise = [0x5a; 300];
-    let no_hello = frame(&PeerMessage::PreVote { view: View::ZERO });
+    let no_hello = frame(&PeerMessage::PreVote { view: View::ZERO, commit_index: Default::default() });
     let (own_id, id_out_of_range) = (frame(&hello(NodeId(0))), frame(&hello(NodeId(200))));
     let request = frame(&ClientRequest::new(1, Body::Hello));
     for bad in [&noise[..], &no_hello, &own_id, &id_out_of_range, &request] {

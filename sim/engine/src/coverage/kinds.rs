@@ -55,7 +55,7 @@ kinds! {
         Hello Refused PreVote PreVoteReply Prepare Promise Reject Accept Accepted Chosen Heartbeat HeartbeatAck Fetch
         Entries Delegate Forward Forwarded HighWaterAsk HighWater Transfer SnapshotAsk SnapshotOffer SnapshotAck
         SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing AcceptDigest Missing BatchesAsk Batches
-        Probe ProbeAck ForwardChange ChangeAnswer Progress Clock Challenge ChallengeAck
+        Probe ProbeAck ForwardChange ChangeAnswer Progress Clock Ping Pong Challenge ChallengeAck
     } never { Survey Forked };
     ForwardOutcome { Proposed Refused Overloaded Received };
     // The `never` variants are not expected: simulated members have the same configuration and compatible software, and

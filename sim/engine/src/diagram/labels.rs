@@ -108,6 +108,8 @@ pub fn family(kind: MessageKind) -> &'static str {
         | MessageKind::Refused
         | MessageKind::Launched
         | MessageKind::Clock
+        | MessageKind::Ping
+        | MessageKind::Pong
         | MessageKind::Standing
         | MessageKind::Probe
         | MessageKind::Progress

@@ -516,7 +516,12 @@ impl ExploredMember {
             if let Some(pre_vote_view) =
                 self.pre_vote.filter(|pre_vote_view| *pre_vote_view <= view && self.candidate_view < view)
             {
-                let message = PeerMessage::PreVoteReply { view: pre_vote_view, missing_leader: true, promised };
+                let message = PeerMessage::PreVoteReply {
+                    view: pre_vote_view,
+                    missing_leader: true,
+                    is_far_ahead: false,
+                    promised,
+                };
                 self.feed(Input::Peer { from: peer, message }, sent);
             }
         }

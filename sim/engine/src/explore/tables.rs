@@ -390,6 +390,7 @@ impl Message {
             PeerMessage::Heartbeat { .. } | PeerMessage::HeartbeatAck { .. } if sender.has_readers => true,
             PeerMessage::Hello(_)
             | PeerMessage::Launched(_)
+            | PeerMessage::Ping(_)
             | PeerMessage::PreVote { .. }
             | PeerMessage::PreVoteReply { .. }
             | PeerMessage::HeartbeatAck { .. }

@@ -42,7 +42,7 @@ impl Ghost {
         }
         match message {
             PeerMessage::Hello(hello) => self.check_hello(node, hello),
-            PeerMessage::PreVote { view } => self.check_view_owner(node, *view, "starts a pre-vote for"),
+            PeerMessage::PreVote { view, .. } => self.check_view_owner(node, *view, "starts a pre-vote for"),
             PeerMessage::Transfer { view } | PeerMessage::Released { view } => {
                 self.check_view_owner(node, *view, "hands over")
             }
@@ -130,6 +130,8 @@ impl Ghost {
             | PeerMessage::ChallengeAck(_)
             | PeerMessage::Survey(_)
             | PeerMessage::Clock(_)
+            | PeerMessage::Ping(_)
+            | PeerMessage::Pong { .. }
             | PeerMessage::Launched(_) => Ok(()),
         }
     }

@@ -58,7 +58,12 @@ impl Fault for Outbid {
             let process = &world.processes[usize::from(node.0)];
             if process.is_running() && !process.paused {
                 let promised = View { round: self.round.0, node: from };
-                let message = PeerMessage::PreVoteReply { view: View::ZERO, missing_leader: false, promised };
+                let message = PeerMessage::PreVoteReply {
+                    view: View::ZERO,
+                    missing_leader: false,
+                    is_far_ahead: false,
+                    promised,
+                };
                 world.step_node(node, Input::Peer { from, message }, None);
             }
         }

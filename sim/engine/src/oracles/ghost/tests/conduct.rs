@@ -94,7 +94,7 @@ fn heartbeat(view: View, round: u64) -> PeerMessage {
 }
 
 fn vote(view: View, missing_leader: bool) -> PeerMessage {
-    PeerMessage::PreVoteReply { view, missing_leader, promised: OLD }
+    PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead: false, promised: OLD }
 }
 
 /// A part of a promise that ends at 10.
