@@ -54,7 +54,8 @@ pub struct RunArgs {
     #[arg(long, value_name = "A..B", value_parser = seeds)]
     seeds: Option<Range<u64>>,
     /// The kind of scenario to generate: swarm (all faults), beyond (more damage than can be survived, checks
-    /// safety only), calm (no faults), perf (no faults, large workload), overload (tight resources only)
+    /// safety only), calm (no faults), perf (no faults, large workload), overload (tight resources only),
+    /// slow (all members are slow)
     #[arg(long, default_value = "swarm", value_parser = profile)]
     profile: Profile,
     /// Check that the proved model of the protocol allows each run: off, on, or only (turns all other oracles off)

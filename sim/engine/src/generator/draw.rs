@@ -67,6 +67,10 @@ pub(crate) enum Substream {
     Users,
     /// Which addresses work for clients.
     Reach,
+    /// Whether all members are slow for the whole run.
+    SlowCluster,
+    /// Whether all members are slow for a while.
+    SlowPeriod,
 }
 
 /// Draws integers from one random sequence.

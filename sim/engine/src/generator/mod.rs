@@ -27,6 +27,7 @@ mod points;
 mod rare;
 mod repairs;
 mod single_faults;
+mod slow;
 mod spared_core;
 mod users;
 
@@ -63,16 +64,19 @@ pub enum Profile {
     Perf,
     /// Only scenarios with tight resources and a load that exceeds them.
     Overload,
+    /// Only scenarios in which all links, disks or processors are slow.
+    Slow,
 }
 
 impl Profile {
     /// All profiles with their names.
-    pub const NAMES: [(Profile, &'static str); 5] = [
+    pub const NAMES: [(Profile, &'static str); 6] = [
         (Profile::Swarm, "swarm"),
         (Profile::Beyond, "beyond"),
         (Profile::Calm, "calm"),
         (Profile::Perf, "perf"),
         (Profile::Overload, "overload"),
+        (Profile::Slow, "slow"),
     ];
 
     /// The name on the command line.
@@ -87,11 +91,17 @@ const VARIATION_ONE_IN: u64 = 12;
 const DEFAULT_SETTINGS_ONE_IN: u64 = 16;
 /// One seed out of this many has tight resources.
 const OVERLOAD_ONE_IN: u64 = 6;
+/// One seed out of this many is slow for its whole run.
+const SLOW_ONE_IN: u64 = 40;
 
 pub fn generate(profile: Profile, seed: u64) -> Scenario {
     let mut draw = Draw::new(seed);
     let scenario = match profile {
         Profile::Swarm if is_variation(seed) => corpus::variation(&mut draw, seed),
+        Profile::Swarm if Draw::substream(seed, Substream::SlowCluster).one_in(SLOW_ONE_IN) => {
+            slow::slow_cluster(&mut draw, seed)
+        }
+        Profile::Slow => slow::slow_cluster(&mut draw, seed),
         Profile::Swarm => {
             let mut scenario = swarm_or_overload(&mut draw, seed, false);
             // A calm stretch ends a run with timed failovers and a long period without faults. A run with a `load`
@@ -318,6 +328,7 @@ fn targeted_faults(rare_draw: &mut Draw, seed: u64, scenario: &mut Scenario) {
         (Substream::Repairs, 12, repairs as fn(&mut Draw, &mut Scenario)),
         (Substream::Handovers, 6, handovers),
         (Substream::ContestedIndex, 40, contested_index),
+        (Substream::SlowPeriod, 20, slow::add_slow_period),
         (Substream::Buggify, 4, buggify::buggify),
     ] {
         let mut draw = Draw::substream(seed, substream);

@@ -30,7 +30,7 @@ use crate::{
     coverage::sometimes,
     oracle::{Oracle, Violation},
     rate::limits_resources,
-    scenario::Scenario,
+    scenario::{Action, Scenario, faults::Component},
     subject::AnyService,
 };
 use iosdb_core::{
@@ -55,9 +55,51 @@ const BULK_WAIT_TIMEOUTS: u64 = 32;
 /// The cluster is checked this many times in each election timeout.
 const CHECKS_PER_TIMEOUT: u64 = 4;
 
+/// The delays that do not count as disturbances: `d` and `s` of the promise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tolerance {
+    message: Span,
+    sync: Span,
+    /// A pause of a process adds to both.
+    pause: Span,
+    /// The unit of all bounds: `t` of the promise.
+    pub step: Span,
+}
+
+impl Tolerance {
+    fn new(scenario: &Scenario, message: Span, sync: Span, pause: Span) -> Self {
+        let timeout = scenario.cluster.options.election_timeout;
+        // The promise ends a little above these delays.
+        let clamp = |delay: Span, timeouts| delay.clamp(Span(timeout.0 / TIMELY_DIVISOR), timeout.times(timeouts));
+        let (message, sync, pause) = (clamp(message, 3), clamp(sync, 11), pause.min(timeout.times(2)));
+        Self { message, sync, pause, step: timeout.max((message + pause + sync + pause).times(4)) }
+    }
+
+    fn quick(scenario: &Scenario) -> Self {
+        Self::new(scenario, Span::ZERO, Span::ZERO, Span::ZERO)
+    }
+
+    /// Tolerates the lasting delays of a scenario.
+    pub fn slow(scenario: &Scenario) -> Self {
+        let [mut links, mut disk, mut pause] = [Span::ZERO; 3];
+        for line in &scenario.plan {
+            match &line.action {
+                Action::SlowDown(slow) if slow.what == Component::Links => links = links.max(slow.by),
+                Action::SlowDown(slow) => disk = disk.max(slow.by),
+                Action::Pause(it) if it.fault_duration.flap.is_some() => {
+                    pause = pause.max(it.fault_duration.time.unwrap_or_default())
+                }
+                _ => {}
+            }
+        }
+        Self::new(scenario, scenario.network.delay.1 + links.times(2), scenario.disk.latency.1 + disk, pause)
+    }
+}
+
 /// The disturbances of a run, and the requests that wait for an answer.
 #[derive(Debug)]
 pub struct Availability {
+    tolerance: Tolerance,
     /// When the cluster is checked next.
     next_check_at: Time,
     has_limited_resources: bool,
@@ -88,6 +130,9 @@ struct MemberActivity {
     last_followed_at: Time,
     /// When the member last led.
     last_led_at: Time,
+    paused_at: Time,
+    /// The longest timeout that the member has reported while requests were waiting.
+    timeout: Span,
     /// When the member last sent or received bulk data.
     last_transfer_at: Time,
     /// Whether the member is writing a snapshot of its own state.
@@ -146,6 +191,7 @@ impl Availability {
     pub fn new(scenario: &Scenario) -> Self {
         let nodes = usize::from(scenario.cluster.nodes);
         Self {
+            tolerance: Tolerance::quick(scenario),
             next_check_at: Time::ZERO,
             has_limited_resources: limits_resources(scenario),
             large_batches: BTreeSet::new(),
@@ -159,6 +205,12 @@ impl Availability {
         }
     }
 
+    /// `None` if the scenario has no slow links, disks or processors.
+    pub fn slow(scenario: &Scenario) -> Option<Self> {
+        let tolerance = Tolerance::slow(scenario);
+        (tolerance != Tolerance::quick(scenario)).then(|| Self { tolerance, ..Self::new(scenario) })
+    }
+
     #[inline]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
@@ -167,7 +219,13 @@ impl Availability {
                 self.members[usize::from(id.0)].disk_retry_at = None;
                 self.disturb(id, event.now);
             }
-            Kind::Pauses(id) => self.observe_halt(event, id),
+            Kind::Pauses(id) => {
+                self.members[usize::from(id.0)].paused_at = event.now;
+                if self.tolerance.pause == Span::ZERO {
+                    self.observe_halt(event, id);
+                }
+            }
+            Kind::Slowed(id) if self.tolerance.pause == Span::ZERO => self.disturb(id, event.now),
             Kind::Stops(id) => {
                 self.observe_halt(event, id);
                 self.on_stop(id, event.now);
@@ -333,7 +391,7 @@ impl Availability {
             _ => {}
         }
         match arrives_at {
-            Some(at) if is_timely(event, at) => {}
+            Some(at) if at <= now + self.tolerance.message => {}
             late => self.disturb_link(from, to, late.unwrap_or(now)),
         }
     }
@@ -353,7 +411,7 @@ impl Availability {
     /// Marks a member as disturbed if a disk operation is slow.
     #[inline]
     fn observe_disk_latency(&mut self, event: &Event<'_>, id: NodeId, latency: Span) {
-        if latency.0 > event.scenario.cluster.options.election_timeout.0 / TIMELY_DIVISOR {
+        if latency > self.tolerance.sync {
             let until = event.now + latency;
             self.disturb(id, until);
         }
@@ -440,12 +498,11 @@ impl Availability {
     pub fn election_bound(&self, scenario: &Scenario) -> Span {
         let configuration = self.latest_configuration();
         let lease = configuration.lease().map_or(Span::ZERO, |lease| lease.duration);
-        let options = &scenario.cluster.options;
         let majority = configuration.members().len() / 2 + 1;
         let extra_attempts = configuration.quorums().smallest_phase2_quorum().saturating_sub(majority);
         let network = &scenario.network;
         let duplicate_delay = if network.late > 0 { network.late_by.1 } else { Span::ZERO };
-        options.election_timeout.times((4 + extra_attempts as u64) * 2)
+        self.tolerance.step.times((4 + extra_attempts as u64) * 2)
             + lease
             + self.resend_time(scenario, configuration.window())
             + duplicate_delay
@@ -472,16 +529,16 @@ impl Availability {
     ///
     /// Finally, the no-ops that end an epoch or repair an incomplete log are all sent together. If they are lost,
     /// requests wait until the last no-op is resent.
-    fn answer_bound(&self, event: &Event<'_>) -> Span {
-        let Options { election_timeout, heartbeat, delegate, .. } = &event.scenario.cluster.options;
+    fn answer_bound(&self, event: &Event<'_>, step: Span) -> Span {
+        let Options { heartbeat, delegate, .. } = &event.scenario.cluster.options;
         let requests = self.members.iter().flat_map(|activity| &activity.waiting);
         let waiting = requests.map(|pending| pending.requests_ahead).fold(self.queue_length(), usize::max);
         let window = self.latest_configuration().window();
-        let queue = Span(election_timeout.0 / 2).times(waiting as u64 / window.min(event.scenario.cluster.window));
+        let queue = Span(step.0 / 2).times(waiting as u64 / window.min(event.scenario.cluster.window));
         let retry = heartbeat.times(2);
         let delegates = if let Delegate::Rotate(count) = delegate { u64::from(*count) } else { 1 };
         let resend_time = if self.may_fill_window { self.resend_time(event.scenario, window) } else { Span::ZERO };
-        (*election_timeout + retry).times(4).max(*election_timeout + retry.times(delegates + 1)) + resend_time + queue
+        (step + retry).times(4).max(step + retry.times(delegates + 1)) + resend_time + queue
     }
 
     // ---- Rules.
@@ -496,13 +553,16 @@ impl Availability {
         self.next_check_at = now + Span(event.scenario.cluster.options.election_timeout.0 / CHECKS_PER_TIMEOUT);
         let mut running = Vec::with_capacity(self.nodes);
         for process in event.members() {
-            let status = process.node.filter(|_| !process.paused).map(|node| node.status());
+            let paused_for = now.since(self.members[usize::from(process.id.0)].paused_at);
+            let is_halted = process.paused && paused_for > self.tolerance.pause;
+            let status = process.node.filter(|_| !is_halted).map(|node| node.status());
             // Nobody is elected before the cluster is bootstrapped.
             let is_bootstrapped = |status: &Status| status.view > View::ZERO && status.role != Role::Bootstrapping;
             let is_complete =
                 |status: &Status| !status.log_incomplete && status.unknown == 0 && !has_lost_state(status);
             let is_healthy = status.as_ref().is_some_and(|status| is_bootstrapped(status) && is_complete(status))
                 && !process.is_impaired
+                && process.disk_delay < self.tolerance.sync
                 && !event.cluster.is_clock_frozen(process.id)
                 && !has_backlog;
             if !is_healthy {
@@ -560,7 +620,7 @@ impl Availability {
 
     /// Checks that no request has waited too long for its answer.
     fn check_unanswered_requests(&mut self, event: &Event<'_>, now: Time) -> Verdict {
-        let timeout = self.answer_bound(event);
+        let timeout = self.answer_bound(event, self.tolerance.step);
         let failover = timeout + self.election_bound(event.scenario);
         let healthy = self.healthy_set(now - timeout);
         self.mark_served_during_faults(event, healthy, now - timeout);
@@ -575,6 +635,10 @@ impl Availability {
             if event.member(id).leading.is_some() {
                 activity.last_led_at = now;
             }
+            let own_timeout = event.member(id).node.map_or(Span::ZERO, Node::timeout);
+            activity.timeout =
+                if activity.waiting.is_empty() { own_timeout } else { activity.timeout.max(own_timeout) };
+            let activity = &self.members[position];
             let checked = activity.waiting.iter().filter(|pending| !may_stay_overloaded || pending.kind.is_none());
             let since = |pending: &PendingRequest| match pending.may_use_log {
                 true => activity.last_transfer_at.clamp(pending.since, pending.since + bulk_wait_max),
@@ -582,11 +646,16 @@ impl Availability {
             };
             let Some(oldest) = checked.min_by_key(|pending| since(pending)) else { continue };
             let has_waited_longer_than = |bound| now.since(since(oldest)) > bound;
-            let text = if now.since(since(oldest).max(activity.last_led_at)) > timeout {
-                format!("{id} does not lead, but has not answered a request for {timeout}: {oldest:?}")
-            } else if healthy.contains(id) && has_waited_longer_than(timeout) {
+            if !has_waited_longer_than(timeout) {
+                continue;
+            }
+            // A member outside the healthy set may have slower links, and then waits longer.
+            let own_bound = self.answer_bound(event, activity.timeout.max(self.tolerance.step));
+            let text = if now.since(since(oldest).max(activity.last_led_at)) > own_bound {
+                format!("{id} does not lead, but has not answered a request for {own_bound}: {oldest:?}")
+            } else if healthy.contains(id) {
                 format!("{healthy} was healthy, but {id} has not answered a request for {timeout}: {oldest:?}")
-            } else if has_healthy_set && has_waited_longer_than(failover) {
+            } else if has_healthy_set && has_waited_longer_than(failover.max(own_bound)) {
                 format!(
                     "{id} cannot serve, but others can, and it has not answered a request for \
                      {failover}: {oldest:?}"
@@ -669,7 +738,7 @@ impl Availability {
             ClientResponse::Refused { refusal, .. } if is_outage(refusal) => {
                 let streak = refusals.get_or_insert(RefusalStreak { first: now, last: now });
                 // Neither a long pause without requests nor a busy leader is an outage, so the streak starts again.
-                let has_paused = now.since(streak.last) > event.scenario.cluster.options.election_timeout;
+                let has_paused = now.since(streak.last) > self.tolerance.step;
                 let leader_node = leader.and_then(|leader| event.member(leader).node);
                 let has_served = self.command_served_at > streak.first;
                 let is_leader_busy = kind == RequestKind::Command

@@ -95,6 +95,8 @@ pub enum Kind<'a> {
     Stops(NodeId),
     /// A fault hits the member, or has just ended.
     Disturbed(NodeId),
+/// A pause or a slowdown of the member begins or ends.
+Slowed(NodeId),
     /// A clone of the member `id` greets `peer`.
     CloneGreets { id: NodeId, peer: NodeId, started_at: Time, is_admitted: bool },
     CapacityAnnounced { id: NodeId, capacity: &'a Capacity },

@@ -89,6 +89,7 @@ impl ClusterView for Fixture {
             has_flipped_bit: false,
             awaits_vote: false,
             is_impaired: false,
+            disk_delay: Default::default(),
             link_throttle: 0,
             disk_throttle: 0,
         }

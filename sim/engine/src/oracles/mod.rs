@@ -58,6 +58,8 @@ pub struct Oracles {
     pub etcd: etcd::EtcdCheck,
     history: history_check::HistoryCheck,
     pub availability: availability::Availability,
+    /// The same promise for the slowest delays of the scenario, if it has slow ones.
+    slow_availability: Option<availability::Availability>,
     waiters: waiters::Waiters,
     pub overload: overload::Overload,
     scrubbers: scrub::Scrubbers,
@@ -89,6 +91,7 @@ impl Oracles {
             etcd: etcd::EtcdCheck::new(scenario),
             history: history_check::HistoryCheck { subject },
             availability: availability::Availability::new(scenario),
+            slow_availability: availability::Availability::slow(scenario),
             waiters: waiters::Waiters::new(scenario),
             overload: overload::Overload::new(scenario),
             scrubbers: scrub::Scrubbers::new(scenario),
@@ -124,6 +127,7 @@ impl Oracles {
         keep(self.etcd.observe(&event));
         keep(self.history.observe(&event));
         keep(self.availability.observe(&event));
+        keep(self.slow_availability.as_mut().map_or(Ok(()), |oracle| oracle.observe(&event)));
         event.earlier.availability = Some(&self.availability);
         keep(clones::Clones.observe(&event));
         keep(self.waiters.observe(&event));

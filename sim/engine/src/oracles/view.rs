@@ -55,8 +55,10 @@ pub struct Member<'a> {
     pub has_flipped_bit: bool,
     /// Whether the member has a new disk that is to get the vote of the old one automatically.
     pub awaits_vote: bool,
-    /// Whether a fault affects the member's machine.
+    /// Whether a fault affects the member's machine, other than by `disk_delay`.
     pub is_impaired: bool,
+    /// What a fault adds to each disk operation.
+    pub disk_delay: iosdb_core::Span,
     /// The rate to which a fault limits the member's links, or 0.
     pub link_throttle: u64,
     /// The rate to which a fault limits the member's disk, or 0.

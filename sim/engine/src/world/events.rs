@@ -101,7 +101,9 @@ impl ClusterView for Parts<'_> {
             is_stopping: process.restart_after_stop.is_some(),
             has_flipped_bit: process.has_flipped_bit,
             awaits_vote: process.new_disk.is_some(),
-            is_impaired: process.impairment != Impairment::default(),
+            disk_delay: process.impairment.slow_disk,
+            is_impaired: Impairment { slow_disk: iosdb_core::Span::ZERO, ..process.impairment }
+                != Impairment::default(),
             link_throttle: process.impairment.bandwidth,
             disk_throttle: process.impairment.throughput,
         }

@@ -272,7 +272,7 @@ impl World {
         }
         self.mark_resume(id);
         self.wake_gateway(id);
-        self.emit(Kind::Disturbed(id));
+        self.emit(Kind::Slowed(id));
         if self.listener.is_some() {
             self.trace(TraceEvent::Resumed { endpoint: Endpoint::Node(id) });
         }

@@ -154,7 +154,7 @@ impl World {
     fn begin_fault(&mut self, action: &Action, occurrence: Occurrence) -> bool {
         let target = occurrence.target.map(|(node, _)| (node, self.processes[usize::from(node.0)].incarnation));
         let occurrence = Occurrence { target, ..occurrence };
-        self.disturb_target(occurrence);
+        self.disturb_target(action, occurrence);
         let Some(fault) = behaviour(action) else { return false };
         self.emit(Kind::FaultActed(action));
         let had_effect = fault.begin(self, occurrence);
@@ -176,7 +176,7 @@ impl World {
             self.begin_fault(&action, occurrence);
             return;
         }
-        self.disturb_target(occurrence);
+        self.disturb_target(&action, occurrence);
         let Some(fault) = behaviour(&action) else { return };
         self.emit(Kind::FaultActed(&action));
         let flap = action.fault_duration().and_then(|fault_duration| fault_duration.flap);
@@ -192,9 +192,10 @@ impl World {
     }
 
     /// Tells the oracle `availability` that the fault's target, if any, is disturbed now.
-    fn disturb_target(&mut self, occurrence: Occurrence) {
+    fn disturb_target(&mut self, action: &Action, occurrence: Occurrence) {
         if let Some((node, _)) = occurrence.target {
-            self.emit(Kind::Disturbed(node));
+            let only_delays = matches!(action, Action::Pause(_) | Action::SlowDown(_));
+            self.emit(if only_delays { Kind::Slowed(node) } else { Kind::Disturbed(node) });
         }
     }
 

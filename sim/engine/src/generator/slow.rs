@@ -1,0 +1,82 @@
+//! Clusters in which all links, disks or processors are slow, from the start or suddenly.
+
+use super::{
+    cluster::{cluster, workload},
+    combinations::add,
+    draw::{Draw, Substream},
+    extend_timeouts,
+};
+use crate::{
+    oracles::availability::Tolerance,
+    scenario::{
+        Cluster, FaultDuration, Flap, Liveness, Scenario, Target,
+        faults::{Component, Crash, Isolate, Pause, Power, SlowDown, Stop, Transfer},
+    },
+};
+use iosdb_core::Span;
+
+/// A cluster that stays slow for longer than the promised bounds, and loses its leader meanwhile.
+pub(super) fn slow_cluster(draw: &mut Draw, seed: u64) -> Scenario {
+    let mut cluster = cluster(draw, &mut Draw::substream(seed, Substream::ByteLimits));
+    if draw.coin() {
+        cluster = Cluster { nodes: *draw.pick(&[3, 5]), ..Cluster::default() }.with_default_settings();
+    }
+    let timeout = cluster.options.election_timeout;
+    let mut scenario = Scenario { seed, cluster, run: Span::FOREVER, ..Scenario::default() };
+    let start = if draw.coin() { 0 } else { draw.uniform_nanos(timeout.0, timeout.0 * 4) };
+    for _ in 0..draw.range(1, 2) {
+        if draw.one_in(4) {
+            slow_processors(draw, &mut scenario, start);
+            break;
+        }
+        slow_members(draw, &mut scenario, start, None);
+    }
+    let step = Tolerance::slow(&scenario).step;
+    scenario.run = Span(start) + step.times(16);
+    let at = start + draw.uniform_nanos(step.0 * 3, step.0 * 6);
+    let (node, after) = (Target::Leader, draw.coin().then(|| Span(draw.uniform_nanos(timeout.0, step.0 * 2))));
+    match draw.range(0, 4) {
+        0 => add(&mut scenario, at, Transfer { node, to: None }),
+        1 => add(&mut scenario, at, Stop { node, restart_after: after }),
+        2 => add(&mut scenario, at, Isolate { node, fault_duration: after.into() }),
+        _ => add(&mut scenario, at, Crash { node, power: Power(draw.coin()), restart_after: after }),
+    }
+    let cluster = &mut scenario.cluster;
+    (cluster.client_retry, cluster.client_deadline, cluster.session_ttl) = (step, step.times(8), step.times(16));
+    scenario.workload = workload(draw, &scenario.cluster, scenario.run);
+    scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Span::secs(30) + step.times(8) };
+    extend_timeouts(&mut scenario, true);
+    scenario
+}
+
+/// Makes all members slow for a while, among the other faults and features of a scenario.
+pub(super) fn add_slow_period(draw: &mut Draw, scenario: &mut Scenario) {
+    let half = scenario.run.0 / 2;
+    let (start, duration) = (draw.uniform_nanos(half / 8, half), draw.uniform_nanos(half / 4, half * 3 / 4));
+    slow_members(draw, scenario, start, Some(Span(duration)));
+}
+
+/// Draws up to the limits of the promise, which are a round trip of 2 s and a sync of 5 s with default settings.
+fn slow_members(draw: &mut Draw, scenario: &mut Scenario, start: u64, duration: Option<Span>) {
+    let timeout = scenario.cluster.options.election_timeout.0;
+    // A round trip passes each of its two members twice.
+    let (what, longest) = *draw.pick(&[(Component::Links, timeout), (Component::Disk, timeout * 10)]);
+    let slowest = draw.log_uniform_nanos(timeout / 6, longest).min(duration.map_or(u64::MAX, |duration| duration.0));
+    let quickest = slowest / draw.pick(&[1, 1, 2, 20]);
+    for node in scenario.cluster.members() {
+        let by = Span(draw.range(quickest, slowest));
+        add(scenario, start, SlowDown { node: Target::Node(node), what, by, fault_duration: duration.into() });
+    }
+}
+
+/// Each process runs for only a part of each period, as in a container that has used up its quota.
+fn slow_processors(draw: &mut Draw, scenario: &mut Scenario, start: u64) {
+    let timeout = scenario.cluster.options.election_timeout.0;
+    let pause = draw.log_uniform_nanos(timeout / 6, timeout * 3 / 2);
+    let flap = Flap { times: 200, gap: Span(draw.uniform_nanos(pause / 8, pause)) };
+    let (fault_duration, spread) = (FaultDuration { time: Some(Span(pause)), flap: Some(flap) }, draw.range(0, 1));
+    for node in scenario.cluster.members() {
+        let at = start + draw.range(1, pause) * spread;
+        add(scenario, at, Pause { node: Target::Node(node), fault_duration });
+    }
+}
