@@ -258,8 +258,14 @@ pub enum PeerMessage<P = Batch> {
     Clock(Box<ClockReading>),
     /// Measures a round trip.
     Ping(Ping),
-    /// Echoes a `Ping` at once, with the duration of the sender's recent syncs: `None` if its disk has failed.
-    Pong { ping: Ping, sync: Option<Span> },
+    /// Echoes a `Ping` at once.
+    Pong {
+        ping: Ping,
+        /// The longest recent time in which the sender's process did not run.
+        pause: Span,
+        /// The sender's longest recent sync; `None` if its disk has failed.
+        sync: Option<Span>,
+    },
 }
 
 /// The sender's state at the time of a ping.

@@ -103,10 +103,9 @@ impl ElectionTimer {
         }
     }
 
-    /// The next attempt comes soon, but not at once: the holder of the higher promise may be about to lead.
-    pub(super) fn candidacy_rejected(&mut self, turn: &mut Turn) {
-        self.deadline = turn.now + self.heartbeat + jitter(turn.rng, self.election_timeout);
-        self.awaited = Awaited::Votes;
+    /// The candidate's own promise is durable. The others get the whole timeout for theirs.
+    pub(super) fn promise_synced(&mut self, now: Time) {
+        (self.deadline, self.restarted_at) = (self.deadline + now.since(self.restarted_at), now);
     }
 
     pub(super) fn leader_heard(&mut self, now: Time) {

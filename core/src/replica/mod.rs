@@ -320,7 +320,7 @@ impl Replica {
             PeerMessage::Launched(launch) => self.launch_received(turn, from, launch),
             PeerMessage::Standing(status) => self.status_received(turn, from, status),
             PeerMessage::Ping(ping) => self.ping_received(turn, from, ping),
-            PeerMessage::Pong { ping, sync } => self.pong_received(turn, from, ping, sync),
+            PeerMessage::Pong { ping, pause, sync } => self.pong_received(turn, from, ping, pause, sync),
             PeerMessage::PreVote { view, commit_index } => self.pre_vote_received(turn, from, view, commit_index),
             PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised } => {
                 self.pre_vote_reply_received(turn, from, view, (missing_leader, is_far_ahead), promised);

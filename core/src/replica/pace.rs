@@ -81,6 +81,8 @@ pub(super) struct Paces {
     peers: BTreeMap<NodeId, Peer>,
     /// `None` if the disk has failed.
     own_sync: Option<RecentMax>,
+    /// How long this process did not run.
+    own_pause: RecentMax,
     pinged_at: Time,
     /// The first uncommitted index at the previous retry, if the log had one.
     uncommitted: Option<Index>,
@@ -93,7 +95,7 @@ impl Paces {
 
     /// The members that answer and have a working disk.
     fn working(&self, me: NodeId) -> impl Iterator<Item = (NodeId, Pace)> {
-        let own = self.own_sync.map(|sync| (me, Pace { round_trip: Span::ZERO, sync: sync.get() }));
+        let own = self.own_sync.map(|sync| (me, Pace { round_trip: self.own_pause.get(), sync: sync.get() }));
         let pace = |peer: &Peer| Some(Pace { round_trip: peer.round_trip.get(), sync: peer.sync? });
         self.peers.iter().filter_map(move |(id, peer)| Some((*id, pace(peer)?))).chain(own)
     }
@@ -122,16 +124,21 @@ impl Replica {
         self.election.vote_timeout().max(leader.map_or(Span::ZERO, |leader| leader.round_trip.get().times(2)))
     }
 
-    /// Updates the timeouts, and pings the members if that is due. Called once in each retry interval.
-    pub(super) fn measure_pace(&mut self, turn: &mut Turn) {
+    /// Updates the timeouts, and pings the members if that is due. Called once in each retry interval, `late` after its end.
+    pub(super) fn measure_pace(&mut self, turn: &mut Turn, late: Span) {
+        let timeout = self.options.election_timeout;
+        // Processes that are throttled together answer quickly whenever they run. A longer pause is an outage.
+        let is_throttled = (self.options.heartbeat..timeout.times(2)).contains(&late);
+        let pause = if is_throttled { late + self.retry_interval() } else { Span::ZERO };
+        self.paces.own_pause.record(turn.now, timeout.times(2), pause);
         self.measure_own_sync(turn);
         let is_slow = self.update_timeouts(turn.now);
         let uncommitted = Some(self.log.commit_index().next()).filter(|index| *index <= self.log.last());
         let is_unchanged = core::mem::replace(&mut self.paces.uncommitted, uncommitted) == uncommitted;
         let is_stuck = self.followed_leader.is_none() || uncommitted.is_some() && is_unchanged;
-        let (pause, timeout) = (turn.now.since(self.paces.pinged_at), self.options.election_timeout);
-        if (is_slow || is_stuck) && pause.times(PING_FACTOR) >= timeout
-            || pause >= timeout.times(PING_FACTOR) && self.waiting_connections().next().is_some()
+        let interval = turn.now.since(self.paces.pinged_at);
+        if (is_slow || is_stuck) && interval.times(PING_FACTOR) >= timeout
+            || interval >= timeout.times(PING_FACTOR) && self.waiting_connections().next().is_some()
         {
             self.paces.pinged_at = turn.now;
             let is_candidate = matches!(self.role, Role::Candidate(_));
@@ -164,11 +171,18 @@ impl Replica {
             self.election.candidate_heard();
         }
         self.measure_own_sync(turn);
-        turn.send(NodeSet::only(from), PeerMessage::Pong { ping, sync: self.paces.own_sync.map(|sync| sync.get()) });
+        turn.send(
+            NodeSet::only(from),
+            PeerMessage::Pong {
+                ping,
+                pause: self.paces.own_pause.get(),
+                sync: self.paces.own_sync.map(|sync| sync.get()),
+            },
+        );
     }
 
-    pub(super) fn pong_received(&mut self, turn: &mut Turn, from: NodeId, ping: Ping, sync: Option<Span>) {
-        let (round_trip, timeout) = (turn.now.since(ping.sent), self.options.election_timeout);
+    pub(super) fn pong_received(&mut self, turn: &mut Turn, from: NodeId, ping: Ping, pause: Span, sync: Option<Span>) {
+        let (round_trip, timeout) = (turn.now.since(ping.sent).max(pause), self.options.election_timeout);
         let is_new = self.paces.peers.get(&from).is_none_or(|peer| peer.answered < ping.sent);
         let is_own = ping.incarnation == self.incarnation && ping.sent <= self.paces.pinged_at;
         if !is_new || !is_own || round_trip.max(sync.unwrap_or_default()) > timeout.times(SLOWNESS_MAX) {

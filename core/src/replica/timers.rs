@@ -84,12 +84,13 @@ impl Replica {
 
     /// Retries every kind of unanswered request.
     fn retry(&mut self, turn: &mut Turn) {
+        let late = turn.now.since(self.timers[Timer::Retry]);
         self.timers[Timer::Retry] = turn.now + self.retry_interval();
         self.retry_hello(turn);
         self.retry_challenges(turn);
         self.report_forks(turn);
         if self.is_running() {
-            self.measure_pace(turn);
+            self.measure_pace(turn, late);
             self.retry_promises(turn);
             self.retry_late(turn);
             self.requests.backlog.expire(turn);

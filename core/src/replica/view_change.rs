@@ -361,7 +361,7 @@ impl Replica {
         }
         candidate.is_durable = true;
         let from = candidate.from;
-        self.extend_candidacy(turn);
+        self.election.promise_synced(turn.now);
         turn.note(Note::Candidate { view });
         turn.send(self.others(), PeerMessage::Prepare { view, from, prefix: self.log.prefix() });
         self.conclude_promises(turn);
@@ -631,7 +631,8 @@ impl Replica {
             Role::Candidate(_) => {
                 self.count_failed_candidacy(turn.now);
                 self.become_follower(turn, StepDown::HigherPromise);
-                self.election.candidacy_rejected(turn);
+                // The holder of the higher promise may be about to lead.
+                self.extend_candidacy(turn);
             }
             Role::Follower | Role::PreCandidate(_) => turn.ignore(Ignored::Unasked),
         }

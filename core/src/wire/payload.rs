@@ -180,7 +180,7 @@ impl<P> PeerMessage<P> {
             PeerMessage::ProbeAck(probe) => PeerMessage::ProbeAck(probe),
             PeerMessage::Clock(ref reading) => PeerMessage::Clock(reading.clone()),
             PeerMessage::Ping(ping) => PeerMessage::Ping(ping),
-            PeerMessage::Pong { ping, sync } => PeerMessage::Pong { ping, sync },
+            PeerMessage::Pong { ping, pause, sync } => PeerMessage::Pong { ping, pause, sync },
             PeerMessage::Survey(ref message) => PeerMessage::Survey(message.clone()),
             PeerMessage::ForwardChange(ref request) => PeerMessage::ForwardChange(request.clone()),
             PeerMessage::ChangeAnswer { nonce, ref refusal } => {

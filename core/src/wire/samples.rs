@@ -190,7 +190,7 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         PeerMessage::Forked(PREFIX),
         PeerMessage::Clock(ClockReading { unix_ns: 9, steady_for: Span(8), sent: Some(Time(7)), echo: None }.into()),
         PeerMessage::Ping(PING),
-        PeerMessage::Pong { ping: PING, sync: Some(Span(5)) },
+        PeerMessage::Pong { ping: PING, pause: Span(4), sync: Some(Span(5)) },
     ]
 }
 
