@@ -351,11 +351,6 @@ impl Availability {
         self.members.iter().map(|activity| activity.waiting.len()).sum()
     }
 
-    /// When a periodic check last saw the member lead.
-    pub fn last_led_at(&self, id: NodeId) -> Time {
-        self.members[usize::from(id.0)].last_led_at
-    }
-
     /// When the latest disturbance of the member itself has ended, or will end.
     pub fn undisturbed_since(&self, id: NodeId) -> Time {
         self.disturbed_until[usize::from(id.0) * (self.nodes + 1)]

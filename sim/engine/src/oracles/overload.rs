@@ -6,7 +6,7 @@
 //! | `goodput` | under steady overload, the goodput is at least half of the bottleneck's rate |
 //! | `resumption` | service resumes within [`RESUME_TIMEOUTS`] election timeouts plus twice the backlog's drain time |
 //! | `amplification` | a leader logs a large request once, and no link carries more than a few copies of the requests |
-//! | `memory` | no send buffer overflows, and under steady overload a leader's queue has a bounded drain time |
+//! | `memory` | no send buffer overflows, and under steady overload a leader adds no writes to a long queue |
 //!
 //! Goodput counts only the writes that are executed before their clients time out. The *bottleneck* is the link, disk
 //! or processor that limits a leader's writes. Every *rate* is in bytes per second.
@@ -35,18 +35,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster is sampled this many times in each election timeout.
 const SAMPLES_PER_TIMEOUT: u64 = 4;
-/// The number of election timeouts that a leader may take to estimate the rate of the bottleneck.
-const RAMP_TIMEOUTS: u64 = 2;
-/// After a fault, a quorum must work for this many election timeouts before the cluster counts as settled.
+/// After a fault, a change of capacity or the start of a load, the cluster has this many election timeouts to settle.
 const SETTLE_TIMEOUTS: u64 = 2;
-/// Election timeouts over which goodput is measured.
+/// Election timeouts over which goodput is measured. A queue with more work than that must not grow.
 const MEASURED_TIMEOUTS: u64 = 8;
 /// Without a backlog, service must resume within this many election timeouts: enough for a few election attempts.
 const RESUME_TIMEOUTS: u64 = 10;
-/// Under steady overload, a leader's queue may hold at most this many election timeouts of work. This is twice
-/// `DELAY_MAX` in `core/src/replica/admission.rs`, because the leader can overestimate the bottleneck's rate by a
-/// factor of two: the leader measures whole batches, and as few as two batches may be in flight.
-const QUEUED_TIMEOUTS: u64 = 8;
 /// While a learner catches up, writes get the rate of the bottleneck divided by this number. See `Throttle` in
 /// `core/src/replica/request_queue.rs`.
 const CATCH_UP_RATE_DIVISOR: u64 = 3;
@@ -85,7 +79,8 @@ pub struct Overload {
     /// The bytes of the offered writes that a leader executed while their client still waited.
     goodput_bytes: u64,
     measurement: Option<Measurement>,
-    bursts: Bursts,
+    /// The size of the leader's queue at the last two samples. A burst may span both.
+    queued_bytes: [u64; 2],
     backlog: Backlog,
     /// The start time of the pending probe, if there is one. A probe is a write that tests whether service has resumed.
     probe_started_at: Option<Time>,
@@ -133,23 +128,8 @@ struct Measurement {
     capacity: u64,
     /// Bytes of snapshots that each disk has read or written since `from`.
     snapshots: BTreeMap<NodeId, u64>,
-    /// The minimum size of the leader's queue during the second half of the measurement. The minimum is used so that
-    /// short bursts do not count.
-    min_queued_bytes: u64,
-}
-
-/// The bursts that a leader has admitted. If a client moves from a follower to the leader, all pending writes of that
-/// client arrive at once. If the leader's queue is not congested yet, the leader admits all these writes. So the
-/// `memory` oracle allows the queue to be larger by the size of the bursts.
-#[derive(Debug, Default)]
-struct Bursts {
-    /// The size of the leader's queue at the previous sample.
-    queued_bytes: u64,
-    /// When the queue was last so short that it might not have been congested.
-    short_queue_at: Time,
-    /// The total size of the bursts. While the queue is not congested, any growth that exceeds the offered load counts
-    /// as a burst.
-    bytes: u64,
+    /// The largest standing queue to which the leader has added more writes, in bytes.
+    growing_queue_bytes: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -410,8 +390,9 @@ impl Overload {
     /// unfinished snapshot.
     fn is_disk_behind(&self, event: &Event<'_>, id: NodeId) -> bool {
         let Overload { capacity_changed_at, snapshots, .. } = self;
-        let has_leftover_work =
-            |at| event.now < at + event.timeouts(RAMP_TIMEOUTS) || snapshots.get(&id).is_some_and(|began| *began < at);
+        let has_leftover_work = |at| {
+            event.now < at + event.timeouts(SETTLE_TIMEOUTS) || snapshots.get(&id).is_some_and(|began| *began < at)
+        };
         event.member(id).disk_throttle > 0 || capacity_changed_at.is_some_and(has_leftover_work)
     }
 
@@ -449,7 +430,7 @@ impl Overload {
             }
             // These forwards do not count, because clients repeat their requests until the follower notices that its
             // leader is gone. `check_request` makes the same exception.
-            PeerMessage::Forward { .. } if self.has_just_stepped_down(event, to) => return Ok(()),
+            PeerMessage::Forward { .. } if event.member(to).leading.is_none() => return Ok(()),
             PeerMessage::Forward { batch, .. } => self.observe_requests(batch),
             // A thrifty leader sends a batch only to a phase 2 quorum. If the leader is such a quorum by itself, it
             // sends no `Accept`, and the requests first appear in `Entries`.
@@ -495,12 +476,6 @@ impl Overload {
         Ok(())
     }
 
-    /// Whether a member has stopped leading so recently that its followers may still forward to it.
-    fn has_just_stepped_down(&self, event: &Event<'_>, id: NodeId) -> bool {
-        let is_recent = event.now.since(event.availability().last_led_at(id)) <= event.timeouts(3);
-        is_recent && event.member(id).leading.is_none()
-    }
-
     /// Whether a member knows of a leader, and that leader has not stepped down.
     fn has_leader(&self, event: &Event<'_>, id: NodeId) -> bool {
         let leader = event.member(id).node.and_then(|node| node.status().leader);
@@ -520,27 +495,11 @@ impl Overload {
         Ok(())
     }
 
-    /// Records a sample of the leader's queue. The load offers at most `offered_bytes` between two samples.
-    fn observe_queue(&mut self, event: &Event<'_>, queued_bytes: u64, offered_bytes: u64) {
-        let (now, timeout) = (event.now, event.timeouts(1));
-        let Overload { bursts, measurement, .. } = self;
-        // If no measurement is in progress, the previous sample may come from another leader.
-        let previous_bytes = if measurement.is_some() { bursts.queued_bytes } else { 0 };
-        bursts.queued_bytes = queued_bytes;
-        if previous_bytes <= offered_bytes {
-            bursts.short_queue_at = now;
-        }
-        // A queue becomes congested within a quarter of an election timeout, so a burst may span two samples.
-        if now.since(bursts.short_queue_at) < Span(timeout.0 / 2) {
-            bursts.bytes += queued_bytes.saturating_sub(previous_bytes + offered_bytes);
-        }
-    }
-
     fn check_queue(&mut self, event: &Event<'_>, leader: NodeId, queued_bytes: u64, rate: u64) -> Verdict {
         event.count(Oracle::Memory);
-        let budget = bytes_in(event.timeouts(QUEUED_TIMEOUTS), rate) + self.load.value_bytes + self.bursts.bytes;
+        let budget = bytes_in(event.timeouts(MEASURED_TIMEOUTS), rate) + self.load.value_bytes;
         if queued_bytes > budget {
-            let text = format!("{leader} queues {queued_bytes} bytes under steady overload; its budget is {budget}");
+            let text = format!("{leader} admits writes to a queue of {queued_bytes} bytes; its budget is {budget}");
             return event.violation(Oracle::Memory, text);
         }
         Ok(())
@@ -616,24 +575,20 @@ impl Overload {
         let node = event.member(leader).node;
         let queued_bytes = node.map_or(0, |node| node.queued_bytes() as u64);
         let has_learner = node.is_some_and(|node| !node.roster().learners.is_empty());
-        self.observe_queue(event, queued_bytes, bytes_in(interval, load_rate) + value_bytes);
+        let [older, previous] = self.queued_bytes;
+        self.queued_bytes = [previous, queued_bytes];
         let (ramp_time, measured_time, disk_rate) =
-            (event.timeouts(RAMP_TIMEOUTS), event.timeouts(MEASURED_TIMEOUTS), throughput(event, leader));
-        let starting_at = |from| Measurement {
-            from,
-            goodput_bytes,
-            capacity: 0,
-            snapshots: BTreeMap::new(),
-            min_queued_bytes: u64::MAX,
-        };
+            (event.timeouts(SETTLE_TIMEOUTS), event.timeouts(MEASURED_TIMEOUTS), throughput(event, leader));
+        let starting_at =
+            |from| Measurement { from, goodput_bytes, capacity: 0, snapshots: BTreeMap::new(), growing_queue_bytes: 0 };
         let measurement = self.measurement.get_or_insert_with(|| starting_at(now + ramp_time));
         if now <= measurement.from {
             *measurement = starting_at(measurement.from);
             return Ok(());
         }
         measurement.capacity += bytes_in(interval, rate) / if has_learner { CATCH_UP_RATE_DIVISOR } else { 1 };
-        if now >= measurement.from + Span(measured_time.0 / 2) {
-            measurement.min_queued_bytes = measurement.min_queued_bytes.min(queued_bytes);
+        if queued_bytes > previous + value_bytes {
+            measurement.growing_queue_bytes = measurement.growing_queue_bytes.max(older.min(previous));
         }
         if now < measurement.from + measured_time {
             return Ok(());
@@ -642,10 +597,10 @@ impl Overload {
         let snapshot_bytes = measurement.snapshots.values().max().copied().unwrap_or(0);
         let disk_capacity =
             if disk_rate == 0 { u64::MAX } else { bytes_in(measured_time, disk_rate).saturating_sub(snapshot_bytes) };
-        let (capacity, executed_bytes, min_queued_bytes) = (
+        let (capacity, executed_bytes, growing_queue_bytes) = (
             measurement.capacity.min(disk_capacity),
             goodput_bytes - measurement.goodput_bytes,
-            measurement.min_queued_bytes,
+            measurement.growing_queue_bytes,
         );
         *measurement = starting_at(now);
         event.count(Oracle::Goodput);
@@ -656,7 +611,7 @@ impl Overload {
             return event.violation(Oracle::Goodput, text);
         }
         // With delegates, a leader uses several links, so its measured rate may exceed the bottleneck.
-        self.check_queue(event, leader, min_queued_bytes, rate.max(executed_bytes * 1_000_000_000 / measured_time.0))
+        self.check_queue(event, leader, growing_queue_bytes, rate.max(executed_bytes * 1_000_000_000 / measured_time.0))
     }
 
     fn check_resumption(&mut self, event: &Event<'_>) -> Verdict {

@@ -68,7 +68,7 @@ fn goodput_under_overload_must_reach_half_of_the_bottleneck_rate() {
     for (goodput_bytes, verdict) in [(7000, None), (5000, Some(Oracle::Goodput))] {
         let mut run = loaded();
         run.emit(Kind::LoadBegan(Writes { writes: 1000, value: 2000, over: Span::secs(10) }));
-        run.advance(RAMP_TIMEOUTS + MEASURED_TIMEOUTS + 1, goodput_bytes);
+        run.advance(SETTLE_TIMEOUTS + MEASURED_TIMEOUTS + 1, goodput_bytes);
         assert_eq!(run.violated, verdict);
     }
 }
@@ -80,7 +80,7 @@ fn goodput_is_checked_again_once_a_fault_has_settled() {
     run.fixture = Fixture::new("cluster nodes=1\ndisk throughput=100000");
     run.emit(Kind::LoadBegan(Writes { writes: 2000, value: 2000, over: Span::secs(20) }));
     run.emit(Kind::LoadSample { has_fault: true });
-    run.advance(RAMP_TIMEOUTS + MEASURED_TIMEOUTS + 1, 0);
+    run.advance(SETTLE_TIMEOUTS + MEASURED_TIMEOUTS + 1, 0);
     assert_eq!(run.violated, None);
     run.advance(SETTLE_TIMEOUTS, 0);
     assert_eq!(run.violated, Some(Oracle::Goodput));
