@@ -1,30 +1,23 @@
-//! Flow control in bytes: a send window that adapts to the measured rate of a bottleneck.
+//! Flow control in bytes: a send window that keeps a bottleneck busy and its queue short.
 //!
-//! The sender reports each transmission (a *flight*) and its acknowledgement. The delay between the two is a *sample*.
-//! From the samples, the send window estimates how many bytes in flight keep the bottleneck busy and its queue short,
-//! as BBR does for TCP. The send window does not know what the bottleneck is, so the same code serves a link, a
-//! follower, and the whole path of a commit.
+//! The sender reports each transmission (a *flight*) and its acknowledgement. The send window does not know what the
+//! bottleneck is, so the same code serves a link and the whole path of a commit.
 //!
-//! - The *rate* is the number of bytes that were in flight, divided by the delay until the last of them was
-//!   acknowledged. A sender that uses less than half of the send window does not load the bottleneck, so its samples
-//!   can lower the rate only if their delay exceeds the permitted delay (see below).
-//! - The *base delay* is the smallest delay seen. The send window is the rate multiplied by the *permitted delay*: the
-//!   base delay plus the target queueing delay. Because a write might just miss a group commit, the permitted delay
-//!   includes the base delay a second time; this extra part is at most two target delays.
+//! - A flight has *queued* for as long as it took more than the quickest flight to arrive. The rest of its round trip
+//!   is the *base delay*. The receiver's clock dates the arrival, as in LEDBAT. So an acknowledgement that waits behind
+//!   the data of the opposite direction does not shrink this window.
+//! - The send window is what the bottleneck moves in the *permitted delay*: a multiple of the base delay, plus a
+//!   target. So it reaches the bandwidth-delay product of a path, however slow that path is.
 //! - The send window at most doubles with each round trip (slow start), because a token bucket lets a short burst pass
 //!   at any rate.
-//! - The base delay expires at the end of each *period* of a few election timeouts. The send window then shrinks to
-//!   [`WINDOW_MIN`] for one round trip, so that the next sample sees an empty queue. Periods are aligned to the clock,
-//!   so all send windows of a member drain together.
-//! - When both directions of a link are busy, the acknowledgements of each direction wait in the queue of the other:
-//!   the two *share* one round trip. Both send windows then permit the same delay, because otherwise the one with the
-//!   larger delay would starve the other. The base delay of a shared round trip does not expire, because a new sample
-//!   would include the other direction's queue. Its other samples are noisy too: see [`SendWindow::update_rates`].
+//! - A path that has become slower looks like a queue. So while flights queue, the window *drains* now and then, as in
+//!   BBR, and a flight that travels alone measures the path again. These times are aligned to the clock, so that the
+//!   windows of a member drain together.
 //! - One user's request cannot overtake another user's bytes in flight. So while several users write, the send window
 //!   is *short*: it permits only a fraction of the target delay. A flood of requests then waits in the fair queue,
 //!   where other users can overtake it.
 //!
-//! A send window only delays sending. Safety does not depend on it.
+//! A send window only delays sending. Safety depends neither on it nor on the receiver's clock.
 
 use crate::{
     audit::{self, AuditResult},
@@ -35,15 +28,14 @@ use alloc::collections::VecDeque;
 /// The smallest send window in bytes. This amount is also added to the window size that is derived from the rate, so
 /// that senders with a common bottleneck converge to equal shares.
 pub const WINDOW_MIN: u64 = 4 << 10;
-/// The send window before the first sample, in bytes.
+/// The send window before the first acknowledgement, in bytes.
 const INITIAL_WINDOW: u64 = 32 << 10;
-/// The length of a period, in election timeouts.
+/// A send window drains at most once in a *period* of this many election timeouts.
 const PERIOD_TIMEOUTS: u64 = 4;
-/// One sample raises the estimated bottleneck rate by at most `rate / RATE_GROWTH_DIVISOR`.
+/// At least this many base delays lie between two drains, because each leaves the bottleneck idle for two.
+const DRAIN_DISTANCE: u64 = 16;
+/// One flight raises the estimated bottleneck rate by at most `rate / RATE_GROWTH_DIVISOR`.
 const RATE_GROWTH_DIVISOR: u64 = 4;
-/// The permitted delay of a shared round trip is the election timeout divided by this number, but from two to four
-/// target delays. A longer delay suits distant peers, but every acceptance waits that long.
-const SHARED_DELAY_DIVISOR: u64 = 5;
 /// A short send window permits only the target delay divided by this number.
 const SHORT_DELAY_DIVISOR: u64 = 32;
 /// A send window is not shortened below this many bytes. The jitter of a disk may exceed the delay that a short send
@@ -51,20 +43,29 @@ const SHORT_DELAY_DIVISOR: u64 = 32;
 const SHORT_WINDOW_MIN: u64 = 64 << 10;
 const NANOS_PER_SECOND: u64 = Span::secs(1).0;
 
+/// What the flights of a send window pass through.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Path {
+    /// One direction of a link. Its queue may add half of the base delay. That delay includes the queue of the other
+    /// direction, so with a whole one the two queues would raise each other without end.
+    Link,
+    /// Links and disks. A flight that just misses a sync takes two base delays. A slow path gets up to a third, or the
+    /// window would hardly grow. Its window also has at least [`WINDOW_MIN`] for each target delay in the base delay.
+    Commit,
+}
+
 /// The bytes in flight through one bottleneck, and their limit.
 #[derive(Clone, Debug)]
 pub(crate) struct SendWindow {
+    path: Path,
     /// The target queueing delay.
     target: Span,
-    /// The permitted delay of a shared round trip, unless the base delay needs more.
-    shared_delay: Span,
-    period: Span,
+    election_timeout: Span,
     /// The largest send window in bytes.
     limit_max: u64,
     /// The current send window in bytes.
     limit: u64,
-    /// The rate from which the send window is derived, in bytes per second; zero before the first sample.
-    rate: u64,
+    capacity: u64,
     /// The estimated bandwidth of the bottleneck in bytes per second; `None` until a flight saturates the bottleneck.
     /// Admission control computes the queueing delay from this estimate.
     ///
@@ -72,14 +73,18 @@ pub(crate) struct SendWindow {
     /// by a small step, because a single sample can be several times too high. A sample is too high if the bytes ahead
     /// of the flight had almost passed the bottleneck when the flight was sent.
     bottleneck_rate: Option<u64>,
-    /// The base delay, and when it expires.
-    base: Option<(Span, Time)>,
-    /// The last sample of a flight that did not wait behind this sender's other flights.
-    unqueued_delay: Span,
-    /// Whether the round trip has been shared with the opposite direction since the base delay last expired.
-    is_shared: bool,
-    /// The send window is short until the first sample after this time.
-    short_until: Option<Time>,
+    /// The shortest time from sending to arrival since `measured_at`, in nanoseconds. It includes the offset between
+    /// the two clocks.
+    transit_min: i64,
+    /// The shortest round trip since then.
+    delay_min: Span,
+    measured_at: Time,
+    /// The base delay of the last acknowledged flight.
+    base: Span,
+    /// Whether that flight has queued for more than two thirds of the permitted time.
+    has_queue: bool,
+    /// The send window is short until this time.
+    short_until: Time,
     flights: VecDeque<Flight>,
     in_flight: u64,
 }
@@ -94,19 +99,21 @@ struct Flight {
 }
 
 impl SendWindow {
-    pub fn new(target: Span, election_timeout: Span, limit_max: u64) -> Self {
+    pub fn new(path: Path, target: Span, election_timeout: Span, limit_max: u64) -> Self {
         Self {
-            target,
-            shared_delay: Span(election_timeout.0 / SHARED_DELAY_DIVISOR).clamp(target.times(2), target.times(4)),
-            period: election_timeout.times(PERIOD_TIMEOUTS),
+            path,
+            target: target.max(Span::nanos(1)),
+            election_timeout,
             limit_max,
             limit: INITIAL_WINDOW,
-            rate: 0,
+            capacity: INITIAL_WINDOW,
             bottleneck_rate: None,
-            base: None,
-            unqueued_delay: Span::ZERO,
-            is_shared: false,
-            short_until: None,
+            transit_min: i64::MAX,
+            delay_min: Span(u64::MAX),
+            measured_at: Time::ZERO,
+            base: Span::ZERO,
+            has_queue: false,
+            short_until: Time::ZERO,
             flights: VecDeque::new(),
             in_flight: 0,
         }
@@ -114,6 +121,10 @@ impl SendWindow {
 
     pub fn target(&self) -> Span {
         self.target
+    }
+
+    pub fn base(&self) -> Span {
+        self.base
     }
 
     pub fn in_flight(&self) -> u64 {
@@ -125,21 +136,33 @@ impl SendWindow {
         self.flights.front().map(|flight| flight.number)
     }
 
+    /// How long that flight has been under way.
+    pub fn oldest_age(&self, now: Time) -> Span {
+        self.flights.front().map_or(Span::ZERO, |flight| now.since(flight.at))
+    }
+
+    /// The time that the path takes without a queue. If it has just become slow, only the newest flight's age shows it.
+    pub fn latency(&self, now: Time) -> Span {
+        self.flights.back().map_or(self.base, |flight| self.base.max(now.since(flight.at)))
+    }
+
     /// The bytes that may be in flight now.
     #[inline]
     pub fn limit(&self, now: Time) -> u64 {
-        if self.base.is_some_and(|(_, expires)| now >= expires) { WINDOW_MIN } else { self.limit }
+        if self.is_draining(now) { WINDOW_MIN } else { self.limit }
+    }
+
+    /// Whether `bytes` may be sent in one flight. Two flights of any size fit, so that a link carries the second while
+    /// a disk syncs the first.
+    #[inline]
+    pub fn fits(&self, now: Time, bytes: u64) -> bool {
+        self.in_flight + bytes <= self.limit(now) || self.flights.len() < if self.is_draining(now) { 1 } else { 2 }
     }
 
     /// The bytes that the bottleneck moves within the permitted delay. Slow start may hold the limit below that.
     #[inline]
     pub fn capacity(&self) -> u64 {
-        if self.rate == 0 {
-            return INITIAL_WINDOW;
-        }
-        let bytes_in = |delay: Span| scale(self.rate, delay.0, NANOS_PER_SECOND).saturating_add(WINDOW_MIN);
-        let full_capacity = bytes_in(self.permitted_delay()).min(self.limit_max);
-        self.short_delay().map_or(full_capacity, |delay| full_capacity.min(bytes_in(delay).max(SHORT_WINDOW_MIN)))
+        self.capacity
     }
 
     /// The time that the bottleneck needs for `bytes`; `None` until the sender first saturates the bottleneck.
@@ -147,29 +170,9 @@ impl SendWindow {
         self.bottleneck_rate.map(|rate| Span(scale(bytes, NANOS_PER_SECOND, rate)))
     }
 
-    /// Records that the round trip is shared: another send window fills a queue in which this sender's acknowledgements
-    /// wait.
-    pub fn share(&mut self, now: Time) {
-        self.is_shared = true;
-        if let Some((_, expires)) = &mut self.base {
-            *expires = now + self.period;
-        }
-    }
-
     /// Keeps the send window short for one period.
     pub fn shorten(&mut self, now: Time) {
-        self.short_until = Some(now + self.period);
-    }
-
-    /// Raises the base delay to two target delays, because acknowledgements now wait in another sender's queue. The
-    /// next sample lowers it again if they do not wait that long.
-    ///
-    /// If a flight takes longer even without a queue, the base delay rises to that sample, up to four target delays.
-    /// Otherwise a large flight would always be alone, and the link would idle while its acknowledgement waits.
-    pub fn raise_base_delay(&mut self) {
-        if let Some((base, _)) = &mut self.base {
-            *base = (*base).max(self.unqueued_delay.clamp(self.target.times(2), self.target.times(4)));
-        }
+        self.short_until = now + self.period();
     }
 
     /// Shrinks the send window to [`WINDOW_MIN`], from where it doubles again with each round trip.
@@ -192,12 +195,22 @@ impl SendWindow {
         }
     }
 
-    /// Acknowledges all flights up to `number`.
+    /// Acknowledges all flights up to `number`. They have `arrived` by the receiver's clock, which may have any offset.
+    /// Without such a clock, they arrive `now`.
     #[inline]
-    pub fn acknowledge(&mut self, now: Time, number: u64) {
+    pub fn acknowledge(&mut self, now: Time, number: u64, arrived: Time) {
         while let Some(flight) = self.flights.pop_front_if(|flight| flight.number <= number) {
             self.in_flight -= flight.bytes;
-            self.sample(now, flight);
+            let (delay, transit) = (now.since(flight.at), arrived.0.wrapping_sub(flight.at.0).cast_signed());
+            let was_alone = flight.bytes_ahead.max(self.in_flight) < WINDOW_MIN;
+            if was_alone && self.is_base_outdated(now) {
+                (self.transit_min, self.delay_min, self.measured_at) = (transit, delay, now);
+            }
+            (self.transit_min, self.delay_min) = (self.transit_min.min(transit), self.delay_min.min(delay));
+            // Acknowledgements leave a queue in bursts. Without a bound, each burst would cause a larger one.
+            let base_max = self.delay_min.times(2) + self.target;
+            self.base = Span(delay.0.saturating_sub(transit.abs_diff(self.transit_min))).min(base_max);
+            self.resize(now, flight.bytes_ahead + flight.bytes, delay.max(Span::nanos(1)));
         }
     }
 
@@ -205,58 +218,51 @@ impl SendWindow {
         audit::compare("bytes in a send window", self.in_flight, self.flights.iter().map(|flight| flight.bytes).sum())
     }
 
-    fn sample(&mut self, now: Time, Flight { at, bytes, bytes_ahead, .. }: Flight) {
-        let delay = now.since(at).max(Span::nanos(1));
-        self.short_until.take_if(|until| *until <= now);
-        self.base = match self.base {
-            Some((base, expires)) if now < expires || bytes_ahead >= WINDOW_MIN => Some((base.min(delay), expires)),
-            _ => {
-                self.is_shared &= self.base.is_none();
-                Some((delay, Time(now.0 - now.0 % self.period.0) + self.period))
-            }
-        };
-        if bytes_ahead < WINDOW_MIN {
-            self.unqueued_delay = delay;
-        }
-        let total = bytes_ahead + bytes;
-        self.update_rates(total, delay);
-        self.limit = self.limit.max(2 * total).min(self.capacity());
+    #[inline]
+    fn is_draining(&self, now: Time) -> bool {
+        self.has_queue && self.is_base_outdated(now)
+    }
+
+    fn period(&self) -> Span {
+        self.election_timeout.times(PERIOD_TIMEOUTS)
+    }
+
+    fn is_base_outdated(&self, now: Time) -> bool {
+        Time(now.0 - now.0 % self.period().0) > self.measured_at + self.base.times(DRAIN_DISTANCE)
     }
 
     /// Records that `total` bytes were in flight, and that the last of them was acknowledged after `delay`.
-    ///
-    /// A shared round trip lasts a little longer than permitted whenever the other direction is full. So a small flight
-    /// counts as late only at twice that delay. Otherwise it would shrink this send window to [`WINDOW_MIN`], and the
-    /// other direction would let it grow by only that much in each round trip. Acknowledgements also leave the other
-    /// queue in bursts, which inflates samples. So the rate of a shared round trip stays within the bottleneck rate.
-    fn update_rates(&mut self, total: u64, delay: Span) {
-        let rate = scale(total, NANOS_PER_SECOND, delay.0).max(1);
-        let loads_bottleneck = 2 * total >= self.limit;
-        let is_late = delay > self.permitted_delay().times(if self.is_shared { 2 } else { 1 });
-        self.rate = if loads_bottleneck || is_late { rate } else { self.rate.max(rate) };
-        let is_saturated = loads_bottleneck && delay.times(3) >= self.short_delay().unwrap_or(self.permitted_delay());
-        self.bottleneck_rate = match self.bottleneck_rate {
-            Some(old_rate) if rate > old_rate => {
-                Some(rate.min(old_rate.saturating_add(old_rate.div_ceil(RATE_GROWTH_DIVISOR))))
-            }
-            old_rate => is_saturated.then_some(rate).or(old_rate),
+    fn resize(&mut self, now: Time, total: u64, delay: Span) {
+        let (slack, floor) = match self.path {
+            Path::Link => (Span(self.base.0 / 2), 0),
+            Path::Commit => (
+                self.base + Span(self.base.0.saturating_sub(2 * self.target.0)),
+                scale(WINDOW_MIN, self.base.0, self.target.0),
+            ),
         };
-        if let Some(bottleneck_rate) = self.bottleneck_rate.filter(|_| self.is_shared) {
-            self.rate = self.rate.min(bottleneck_rate);
+        let bytes_in = |permitted: Span| scale(total, permitted.0, delay.0).saturating_add(WINDOW_MIN);
+        let mut permitted = self.base + slack + self.target;
+        let mut capacity = bytes_in(permitted);
+        if now < self.short_until {
+            permitted = self.base + slack + Span(self.target.0 / SHORT_DELAY_DIVISOR);
+            capacity = capacity.min(bytes_in(permitted).max(SHORT_WINDOW_MIN));
         }
-    }
-
-    /// The permitted delay while the send window is short.
-    fn short_delay(&self) -> Option<Span> {
-        self.short_until.map(|_| Span(self.permitted_delay().0 - self.target.0 + self.target.0 / SHORT_DELAY_DIVISOR))
-    }
-
-    fn permitted_delay(&self) -> Span {
-        let base = self.base.map_or(Span::ZERO, |(base, _)| base);
-        if self.is_shared {
-            return self.shared_delay.max(base + self.target);
+        // A sender that uses little of the window learns nothing about the bottleneck, unless its flight is late.
+        let loads_bottleneck = 2 * total >= self.limit;
+        if !loads_bottleneck && delay <= permitted {
+            capacity = capacity.max(self.capacity);
         }
-        base + base.min(self.target.times(2)) + self.target
+        self.capacity = capacity.max(floor).min(self.limit_max);
+        self.limit = self.limit.max(2 * total).max(floor).min(self.capacity);
+        self.has_queue = delay.times(3) > self.base + permitted.times(2);
+        // A large flight may fill the bottleneck alone. But if it takes very long, the path may be merely slow.
+        let is_saturated =
+            loads_bottleneck && (self.has_queue || (self.target..self.election_timeout).contains(&delay));
+        let rate = scale(total, NANOS_PER_SECOND, delay.0).max(1);
+        self.bottleneck_rate = match self.bottleneck_rate {
+            Some(old) if rate > old => Some(rate.min(old.saturating_add(old.div_ceil(RATE_GROWTH_DIVISOR)))),
+            old => is_saturated.then_some(rate).or(old),
+        };
     }
 }
 
@@ -276,7 +282,7 @@ mod tests {
     const TARGET: Span = Span::millis(25);
 
     /// A sender that always has data, and a bottleneck with a queue.
-    struct Path {
+    struct Sender {
         window: SendWindow,
         now: Time,
         /// When the bottleneck will have transmitted everything sent so far.
@@ -287,9 +293,9 @@ mod tests {
         sent: u64,
     }
 
-    impl Path {
+    impl Sender {
         fn new() -> Self {
-            let window = SendWindow::new(TARGET, Span::millis(500), 4 << 20);
+            let window = SendWindow::new(Path::Commit, TARGET, Span::millis(500), 4 << 20);
             Self { window, now: Time::ZERO, idle_at: Time::ZERO, flights: VecDeque::new(), sent: 0 }
         }
 
@@ -306,7 +312,7 @@ mod tests {
                 }
                 let (sent_at, acknowledged_at) = self.flights.pop_front().unwrap();
                 self.now = self.now.max(acknowledged_at);
-                self.window.acknowledge(self.now, self.window.oldest().unwrap());
+                self.window.acknowledge(self.now, self.window.oldest().unwrap(), self.now);
                 (moved, longest) = (moved + BYTES, longest.max(self.now.since(sent_at)));
             }
             (100 * moved / (4 * rate), longest)
@@ -315,110 +321,68 @@ mod tests {
 
     #[test]
     fn the_bottleneck_stays_busy_and_its_queue_short_when_rate_and_delay_change() {
-        let mut path = Path::new();
+        let mut sender = Sender::new();
         for (rate, base) in [(2_500_000, 1), (100_000_000, 1), (200_000, 1), (10_000_000, 100), (2_500_000, 10)] {
             let base = Span::millis(base);
             // The old send window drains first, at the new rate.
-            path.run(rate, base);
-            let drained_at = path.idle_at;
-            while path.now < drained_at {
-                path.run(rate, base);
+            sender.run(rate, base);
+            let drained_at = sender.idle_at;
+            while sender.now < drained_at {
+                sender.run(rate, base);
             }
-            let (used, longest) = path.run(rate, base);
+            let (used, longest) = sender.run(rate, base);
             assert!(used >= 85, "{used} % of {rate} bytes per second");
-            assert!(longest <= base.times(2) + TARGET.times(4), "{longest} at {rate} bytes per second");
-            let estimate = path.window.time_for(rate).unwrap();
+            assert!(longest <= base.times(3) + TARGET.times(4), "{longest} at {rate} bytes per second");
+            let estimate = sender.window.time_for(rate).unwrap();
             assert!((Span::millis(800)..Span::millis(1250)).contains(&estimate), "{estimate} at {rate}");
         }
     }
 
     #[test]
     fn a_short_send_window_keeps_the_bottleneck_busy_with_a_fraction_of_the_delay() {
-        let (mut path, rate, base) = (Path::new(), 50_000_000, Span::millis(2));
-        path.window.shorten(Time::ZERO + Span::secs(3));
-        let (used, longest) = path.run(rate, base);
+        let (mut sender, rate, base) = (Sender::new(), 50_000_000, Span::millis(2));
+        sender.window.shorten(Time::ZERO + Span::secs(3));
+        let (used, longest) = sender.run(rate, base);
         assert!(used >= 95 && longest.times(3) < TARGET, "{used} % with {longest}");
-        assert!(path.run(rate, base).1 > TARGET, "the send window grows again");
+        assert!(sender.run(rate, base).1 > TARGET, "the send window grows again");
+    }
+
+    /// A send window after one flight at a time, each with its bytes and its milliseconds.
+    fn after_flights(flights: &[(u64, u64)]) -> SendWindow {
+        let Sender { mut window, mut now, .. } = Sender::new();
+        for (number, (bytes, millis)) in (1..).zip(flights) {
+            window.send(now, number, *bytes);
+            now = now + Span::millis(*millis);
+            window.acknowledge(now, number, now);
+        }
+        window
     }
 
     #[test]
     fn small_slow_flight_shrinks_the_send_window_but_keeps_the_bottleneck_rate() {
-        let mut window = SendWindow::new(TARGET, Span::secs(1), 4 << 20);
-        let at = |millis| Time::ZERO + Span::millis(millis);
-        window.send(at(0), 1, INITIAL_WINDOW);
-        window.acknowledge(at(50), 1);
-        window.send(at(50), 2, 100);
-        window.acknowledge(at(250), 2);
+        let window = after_flights(&[(100, 1), (INITIAL_WINDOW, 50), (100, 200)]);
         assert!(window.capacity() < 2 * WINDOW_MIN);
         assert_eq!(window.time_for(INITIAL_WINDOW), Some(Span::millis(50)));
     }
 
     #[test]
     fn one_fast_flight_raises_the_bottleneck_rate_by_a_quarter() {
-        let mut window = SendWindow::new(TARGET, Span::secs(1), 4 << 20);
-        let at = |millis| Time::ZERO + Span::millis(millis);
-        window.send(at(0), 1, INITIAL_WINDOW);
-        window.acknowledge(at(50), 1);
-        window.send(at(50), 2, INITIAL_WINDOW);
-        window.acknowledge(at(55), 2);
+        let window = after_flights(&[(100, 1), (INITIAL_WINDOW, 50), (INITIAL_WINDOW, 5)]);
         assert_eq!(window.time_for(INITIAL_WINDOW), Some(Span::millis(40)));
     }
 
-    /// A send window with a shared round trip, after one flight that filled it for 100 ms.
-    fn shared_window(election_timeout: Span) -> SendWindow {
-        let mut window = SendWindow::new(TARGET, election_timeout, 4 << 20);
-        window.send(Time::ZERO, 1, 100);
-        window.acknowledge(Time(1_000_000), 1);
-        window.share(Time(1_000_000));
-        window.send(Time(1_000_000), 2, INITIAL_WINDOW);
-        window.acknowledge(Time(101_000_000), 2);
-        window
-    }
-
     #[test]
-    fn shared_round_trip_lasts_a_fifth_of_the_election_timeout_within_bounds() {
-        for (timeout, permitted) in [(100, 50), (300, 60), (500, 100), (5000, 100)] {
-            assert_eq!(shared_window(Span::millis(timeout)).permitted_delay(), Span::millis(permitted));
-        }
-    }
-
-    #[test]
-    fn shared_send_window_shrinks_only_if_a_small_flight_is_very_late() {
-        for (delay, capacity) in [(110, INITIAL_WINDOW + WINDOW_MIN), (250, 40 + WINDOW_MIN)] {
-            let (mut window, now) = (shared_window(Span::millis(500)), Time(101_000_000));
-            window.send(now, 3, 100);
-            window.acknowledge(now + Span::millis(delay), 3);
-            assert_eq!(window.capacity(), capacity, "after {delay} ms");
-        }
-    }
-
-    #[test]
-    fn one_fast_flight_raises_a_shared_send_window_by_a_quarter() {
-        let (mut window, now) = (shared_window(Span::millis(500)), Time(101_000_000));
-        window.send(now, 3, INITIAL_WINDOW);
-        window.acknowledge(now + Span::millis(10), 3);
-        assert_eq!(window.capacity(), INITIAL_WINDOW * 5 / 4 + WINDOW_MIN);
-    }
-
-    #[test]
-    fn two_large_flights_fit_if_delayed_acknowledgements_make_one_slow() {
-        let mut window = SendWindow::new(TARGET, Span::secs(1), 4 << 20);
-        window.send(Time::ZERO, 1, 100);
-        window.acknowledge(Time(1_000_000), 1);
-        window.send(Time(1_000_000), 2, 1 << 20);
-        window.acknowledge(Time(1_000_000) + TARGET.times(3), 2);
-        assert!(window.capacity() < 1 << 20);
-        window.raise_base_delay();
-        assert_eq!(window.capacity() >> 20, 2);
+    fn a_slow_commit_widens_the_send_window_at_once() {
+        let mut window = after_flights(&[(100, 1), (100, 5000)]);
+        let now = Time::ZERO + Span::millis(5001);
+        assert_eq!((window.limit(now), window.time_for(1)), (200 * WINDOW_MIN, None));
+        window.send(now, 3, 100);
+        assert_eq!([1, 7].map(|secs| window.latency(now + Span::secs(secs))), [5, 7].map(Span::secs));
     }
 
     #[test]
     fn application_limited_sender_keeps_its_send_window() {
-        let mut window = SendWindow::new(TARGET, Span::secs(1), 4 << 20);
-        window.send(Time::ZERO, 1, INITIAL_WINDOW);
-        window.acknowledge(Time(1_000_000), 1);
-        window.send(Time(1_000_000), 2, 100);
-        window.acknowledge(Time(2_000_000), 2);
-        assert_eq!((window.limit(Time(2_000_000)), window.time_for(1)), (2 * INITIAL_WINDOW, None));
+        let window = after_flights(&[(INITIAL_WINDOW, 1), (100, 1)]);
+        assert_eq!((window.limit(Time::ZERO + Span::secs(60)), window.time_for(1)), (2 * INITIAL_WINDOW, None));
     }
 }

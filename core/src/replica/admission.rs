@@ -36,7 +36,7 @@ use crate::{
     limits::Limit,
     message::{ClientResponse, Refusal, RequestKey},
     options::Options,
-    send_window::{SendWindow, WINDOW_MIN},
+    send_window::{Path, SendWindow, WINDOW_MIN},
     time::{Span, Time},
 };
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -50,7 +50,8 @@ const WINDOW_MAX: u64 = 8 << 20;
 /// The send window's target delay is a quarter of the election timeout, but at most this long. The delay is bounded
 /// because a lease refresh waits behind the commands in the send window.
 const TARGET_DELAY_MAX: Span = Span::millis(125);
-/// The longest expected queueing delay at which a command is still admitted, in election timeouts.
+/// The longest expected queueing delay at which a command is still admitted, in election timeouts. If a commit
+/// takes longer than one even without a queue, the unit is that time.
 const DELAY_MAX: u64 = 4;
 /// A command bypasses a congested queue only if the average queued command is at least this many times its size, and
 /// fewer than [`BYPASS_MAX`] urgent commands are waiting.
@@ -145,8 +146,8 @@ impl Request {
     }
 
     /// The longest expected queueing delay at which this request is still admitted.
-    pub(super) fn delay_max(&self, now: Time, options: &Options) -> Span {
-        Span(self.deadline.since(now).0 / 2).min(options.election_timeout.times(DELAY_MAX))
+    pub(super) fn delay_max(&self, now: Time, unit: Span) -> Span {
+        Span(self.deadline.since(now).0 / 2).min(unit.times(DELAY_MAX))
     }
 }
 
@@ -291,7 +292,12 @@ impl Backlog {
             session_requests: BTreeSet::new(),
             overloaded_until: Time::ZERO,
             urgent_bytes_by_connection: BTreeMap::new(),
-            window: SendWindow::new(target, options.election_timeout, WINDOW_MAX.min(options.link_bytes as u64 / 2)),
+            window: SendWindow::new(
+                Path::Commit,
+                target,
+                options.election_timeout,
+                WINDOW_MAX.min(options.link_bytes as u64 / 2),
+            ),
             last_user: None,
             costly_send: None,
             urgent_sends: VecDeque::new(),
@@ -424,8 +430,8 @@ impl Backlog {
         if request.is_urgent || !is_overloaded {
             return is_full.then_some(Span::ZERO);
         }
-        let (global_delay_max, request_delay_max) =
-            (options.election_timeout.times(DELAY_MAX), request.delay_max(now, options));
+        let unit = options.election_timeout.max(self.window.latency(now));
+        let (global_delay_max, request_delay_max) = (unit.times(DELAY_MAX), request.delay_max(now, unit));
         // Until throughput is measured, estimate the delay from how long the tenant's oldest command has waited.
         let waited = self.ordinary.front_of(tenant).map_or(Span::ZERO, |first| now.since(first.arrived));
         let bytes_ahead = self.urgent.bytes() + self.ordinary.bytes_until_dequeued(tenant, request.size());
@@ -467,11 +473,10 @@ impl Backlog {
         (self.window.capacity() / 2).max(WINDOW_MIN)
     }
 
-    /// Whether the send window has room for the next ordinary command. An empty send window accepts any size.
+    /// Whether the send window has room for the next ordinary command.
     #[inline]
     pub(super) fn may_send_ordinary(&self, now: Time) -> bool {
-        let in_flight = self.window.in_flight();
-        let fits = |size| in_flight == 0 || in_flight + size as u64 <= self.window.limit(now);
+        let fits = |size| self.window.fits(now, size as u64);
         self.costly_send.is_none() && self.ordinary.front().is_some_and(|first| fits(first.request.size()))
     }
 
@@ -563,7 +568,7 @@ impl Backlog {
     /// Records that the commands with send numbers up to `number` are no longer in flight.
     #[inline]
     pub(super) fn acknowledge(&mut self, now: Time, number: u64) {
-        self.window.acknowledge(now, number);
+        self.window.acknowledge(now, number, now);
         self.costly_send.take_if(|costly| *costly <= number);
         self.acknowledge_urgent(number);
     }
@@ -574,11 +579,6 @@ impl Backlog {
         while let Some((_, bytes)) = self.urgent_sends.pop_front_if(|(sent, _)| *sent <= number) {
             self.urgent_bytes_in_flight -= bytes;
         }
-    }
-
-    /// Records that acknowledgements are delayed, because they wait behind bulk data on their way to this node.
-    pub(super) fn expect_delayed_acks(&mut self) {
-        self.window.raise_base_delay();
     }
 
     /// Shrinks the send window, because the receiver is overloaded and has refused commands.

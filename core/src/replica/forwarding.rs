@@ -258,20 +258,19 @@ impl Replica {
             return Some(request);
         }
         // This replica answers only after it has executed the command itself, so its own lag counts as queueing delay.
-        let lag = self.forwards.proposed.first_key_value().map_or(Span::ZERO, |(_, first)| turn.now.since(first.at));
-        let has_bulk_traffic =
-            self.bulk_activity_at.is_some_and(|at| turn.now.since(at) < self.options.election_timeout);
-        if has_bulk_traffic
-            && request.is_urgent
+        // A slow commit is no lag.
+        let first = self.forwards.proposed.range(..=self.known_commit_index()).next();
+        let lag = first.map_or(Span::ZERO, |(_, first)| turn.now.since(first.at));
+        if request.is_urgent
             && self.redirects_while_lagging()
             && request.waiter.can_change_member()
-            && lag > self.options.election_timeout
+            && lag > self.timeout()
         {
             // This replica lags, so its answer might come too late to keep a session or a lease alive. The client is
             // referred to the leader, which answers sooner.
             return Some(request);
         }
-        if has_bulk_traffic && !request.is_urgent && lag > request.delay_max(turn.now, &self.options) {
+        if !request.is_urgent && lag > request.delay_max(turn.now, self.timeout()) {
             shed(turn, request.waiter, self.options.election_timeout);
         } else {
             self.forwards.backlog.admit(turn, &self.options, self.forwards.waiting, request);
@@ -333,13 +332,13 @@ impl Replica {
         if self.forwards.is_idle() {
             return;
         }
-        let (now, timeout, grace) = (turn.now, self.options.election_timeout.times(2), self.bulk_grace_period());
+        let (now, timeout, grace) = (turn.now, self.timeout().times(2), self.bulk_grace_period());
         let last_bulk_activity = self.bulk_activity_at.unwrap_or(Time::ZERO);
         let is_late = |at: Time| now.since(at.max(last_bulk_activity)) >= timeout || now.since(at) >= grace;
         let leader = self.followed_leader.filter(|leader| *leader != self.me);
         // A committed urgent command waits only because this replica lags in executing the log. Its client gets an
         // answer sooner by retrying at the leader.
-        let (commit_index, lag_max) = (self.known_commit_index(), self.options.election_timeout);
+        let (commit_index, lag_max) = (self.known_commit_index(), self.timeout());
         let redirects = self.redirects_while_lagging();
         let should_redirect = |command: &InFlight| {
             redirects
@@ -470,13 +469,8 @@ impl Replica {
         };
         *latest_nonce = nonce;
         turn.note(Note::ForwardQueued { from, commands: batch.len() as u32 });
-        let is_congested = self.requests.backlog.is_congested(turn.now);
-        if batch.is_large() && is_congested {
-            // The follower's acceptances wait behind the commands that it forwards. The leader's send window must not
-            // mistake that delay for queueing of the leader's own batches. Otherwise the window would shrink, and the
-            // follower would fill the link with commands that are then refused.
-            self.requests.backlog.expect_delayed_acks();
-        }
+        let backlog = &self.requests.backlog;
+        let will_wait = backlog.is_congested(turn.now) || backlog.window().base() > backlog.window().target();
         for ((position, (caller, command)), timeout) in
             (0..).zip(batch.owned_commands_with_callers()).zip(&forward_options.timeouts)
         {
@@ -485,7 +479,7 @@ impl Replica {
             self.submit(turn, Request { waiter, caller, command, deadline, is_urgent: forward_options.is_urgent });
         }
         // `Received` is sent after any refusal, so that the follower shrinks its send window before it sends more.
-        if batch.is_large() || is_congested {
+        if batch.is_large() || will_wait {
             reply(turn, ForwardOutcome::Received);
         }
     }

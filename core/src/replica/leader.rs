@@ -153,7 +153,7 @@ impl Leader {
     #[inline]
     pub(super) fn acknowledge(&mut self, now: Time, peer: NodeId, index: Index) {
         if let Some(Inflights { window, .. }) = self.inflights.get_mut(&peer) {
-            window.acknowledge(now, index.0);
+            window.acknowledge(now, index.0, now);
         }
     }
 

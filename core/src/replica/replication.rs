@@ -38,7 +38,7 @@ use crate::{
     limits::Limit,
     message::{AcceptDigest, PeerMessage},
     options::Options,
-    send_window::SendWindow,
+    send_window::{Path, SendWindow},
     time::{Span, Time},
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -159,15 +159,19 @@ impl Replica {
     #[inline]
     fn reserve_inflight(&mut self, now: Time, acceptors: NodeSet, index: Index, batch: &Batch) -> (NodeSet, NodeSet) {
         let Options { heartbeat, election_timeout: timeout, link_bytes, .. } = self.options;
+        // A follower that has merely missed the sync which the quorum caught is not behind.
+        let lag_min = self.requests.backlog.window().base().times(3);
         let (commit_index, Leader { inflights, acks, .. }) = (self.log.commit_index(), self.role.leader_mut());
         let (mut with_batch, mut with_digest) = (NodeSet::EMPTY, NodeSet::EMPTY);
         for peer in acceptors.iter() {
             let Inflights { window, retransmitted } = inflights.entry(peer).or_insert_with(|| Inflights {
-                window: SendWindow::new(Span(timeout.0 / 2), timeout, link_bytes as u64 / 2),
+                window: SendWindow::new(Path::Commit, Span(timeout.0 / 2), timeout, link_bytes as u64 / 2),
                 retransmitted: Time::ZERO,
             });
             let is_full = window.in_flight() >= INFLIGHT_BYTES_MIN && window.in_flight() >= window.capacity();
-            let is_behind = is_full && window.oldest().is_some_and(|oldest| oldest <= commit_index.0);
+            let is_behind = is_full
+                && window.oldest_age(now) >= lag_min
+                && window.oldest().is_some_and(|oldest| oldest <= commit_index.0);
             // A follower that waits for a snapshot cannot execute batches yet, so skip large batches, to keep the
             // follower's link free for the snapshot.
             let lacks_state = batch.is_large() && acks.get(&peer).is_some_and(|ack| ack.lacks_state);

@@ -2,14 +2,14 @@
 //!
 //! A control frame goes to the socket at once. Bulk frames wait in an [`Outbox`], and leave in order, in *pieces*,
 //! within a [send window](crate::send_window). So a heartbeat waits behind at most one send window of data. Sending
-//! that much takes about half the heartbeat interval. This bound holds no matter how many batches are queued and how
-//! large the network's buffers are.
+//! that much takes about half a heartbeat interval and half a round trip. This bound holds no matter how many batches
+//! are queued and how large the network's buffers are.
 //!
 //! A piece has this layout:
 //! ```text
 //! byte  0     0xb6, which distinguishes a piece from a control frame
 //!       1     flags: 1 = asks for an ack, 2 = more bulk data waits at the sender, 4 = is an ack
-//!       2..6  length, little-endian; zero in an ack
+//!       2..6  length, little-endian; in an ack, the low bits of its sender's clock in microseconds
 //!       6..   the next bytes of the stream of bulk frames
 //! ```
 //! A piece has no checksum. Damage to a piece is detected by the checksum of the frame in it.
@@ -18,7 +18,7 @@ use super::{FrameError, FrameReader, SmallPayloads};
 use crate::{
     message::PeerMessage,
     options::Options,
-    send_window::SendWindow,
+    send_window::{Path, SendWindow},
     time::{Span, Time},
 };
 use alloc::collections::VecDeque;
@@ -29,8 +29,6 @@ const WANTS_ACK: u8 = 1;
 const HAS_BACKLOG: u8 = 2;
 const IS_ACK: u8 = 4;
 const PIECE_HEAD_LEN: usize = 6;
-/// The answer to a piece that asks for an ack. It goes to the socket at once.
-pub const PIECE_ACK: [u8; PIECE_HEAD_LEN] = [PIECE_MAGIC, IS_ACK, 0, 0, 0, 0];
 
 /// The maximum size of a piece. The sender also asks for an ack whenever it has sent this many bytes since its last
 /// ack request.
@@ -38,6 +36,23 @@ const PIECE_MAX: usize = 64 << 10;
 /// The largest send window in bytes. If a link suddenly slows down, the next heartbeat may wait behind this many
 /// bytes.
 const WINDOW_MAX: u64 = 4 << 20;
+
+/// The answer to a piece that asks for an ack. It goes to the socket at once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PieceAck {
+    micros: u32,
+}
+
+impl PieceAck {
+    pub fn new(arrived: Time) -> Self {
+        Self { micros: (arrived.0 / Span::micros(1).0) as u32 }
+    }
+
+    pub fn bytes(self) -> [u8; PIECE_HEAD_LEN] {
+        let [a, b, c, d] = self.micros.to_le_bytes();
+        [PIECE_MAGIC, IS_ACK, a, b, c, d]
+    }
+}
 
 /// The bulk frames that wait for one link. `T` is the driver's handle of a frame.
 #[derive(Clone, Debug)]
@@ -53,6 +68,8 @@ pub struct Outbox<T> {
     bytes_since_ack_request: u64,
     ack_requested_at: Time,
     ack_requests: u64,
+    /// The peer's clock in its last ack, extended to 64 bits.
+    peer_micros: u64,
 }
 
 /// The next bulk bytes to send.
@@ -83,7 +100,7 @@ impl<T: Clone> Outbox<T> {
     /// The outbox of a new connection.
     pub fn new(options: &Options) -> Self {
         let window_max = WINDOW_MAX.min(options.link_bytes as u64 / 4);
-        let window = SendWindow::new(Span(options.heartbeat.0 / 2), options.election_timeout, window_max);
+        let window = SendWindow::new(Path::Link, Span(options.heartbeat.0 / 2), options.election_timeout, window_max);
         Self {
             frames: VecDeque::new(),
             offset: 0,
@@ -93,6 +110,7 @@ impl<T: Clone> Outbox<T> {
             bytes_since_ack_request: 0,
             ack_requested_at: Time::ZERO,
             ack_requests: 0,
+            peer_micros: 0,
         }
     }
 
@@ -142,17 +160,13 @@ impl<T: Clone> Outbox<T> {
         Some(Piece { frame, range, is_last, wants_ack, has_backlog })
     }
 
-    /// Records that the peer has a backlog of bulk data. The peer's acks then wait behind the bulk data that the peer
-    /// has in flight, so they take longer to arrive.
-    pub fn on_peer_backlog(&mut self, now: Time) {
-        self.window.share(now);
-    }
-
     /// Handles an ack. Returns whether bulk data is still queued or in flight. If so, the driver reports
     /// [`Input::Transferring`](crate::interface::Input::Transferring).
-    pub fn on_ack(&mut self, now: Time) -> bool {
+    pub fn on_ack(&mut self, now: Time, ack: PieceAck) -> bool {
+        let elapsed = ack.micros.wrapping_sub(self.peer_micros as u32).cast_signed();
+        self.peer_micros = self.peer_micros.wrapping_add_signed(elapsed.into());
         if let Some(oldest_flight) = self.window.oldest() {
-            self.window.acknowledge(now, oldest_flight);
+            self.window.acknowledge(now, oldest_flight, Time(self.peer_micros.wrapping_mul(Span::micros(1).0)));
         }
         self.queued_bytes > 0 || self.window.in_flight() > 0
     }
@@ -162,14 +176,14 @@ impl<T: Clone> Outbox<T> {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Received {
     Message(PeerMessage),
-    /// A piece has fully arrived. Reported only if one of the flags below is set. The driver sends [`PIECE_ACK`] if the
-    /// piece asks for an ack.
+    /// A piece has fully arrived. Reported only if one of the flags below is set. The driver sends a [`PieceAck`] if
+    /// the piece asks for an ack.
     Piece {
         wants_ack: bool,
         has_backlog: bool,
     },
     /// The peer has acknowledged a piece. The driver calls [`Outbox::on_ack`].
-    Ack,
+    Ack(PieceAck),
 }
 
 /// Separates control frames from bulk frames in the bytes of one link. It holds at most one unfinished frame of each
@@ -217,10 +231,10 @@ impl LinkReader {
         self.head[self.head_len..][..part.len()].copy_from_slice(part);
         self.head_len += part.len();
         *bytes = rest;
-        if self.head_len == PIECE_HEAD_LEN {
+        if self.head_len == PIECE_HEAD_LEN && self.head[1] != IS_ACK {
             let [_, flags, length @ ..] = self.head;
             self.piece_bytes_left = u32::from_le_bytes(length) as usize;
-            if self.head != PIECE_ACK && (flags > (WANTS_ACK | HAS_BACKLOG) || self.piece_bytes_left > PIECE_MAX) {
+            if flags > (WANTS_ACK | HAS_BACKLOG) || self.piece_bytes_left > PIECE_MAX {
                 return Err(FrameError::Piece);
             }
         }
@@ -229,9 +243,10 @@ impl LinkReader {
 
     fn end_piece(&mut self) -> Option<Received> {
         self.head_len = 0;
-        match self.head[1] {
+        let [_, flags, micros @ ..] = self.head;
+        match flags {
             0 => None,
-            IS_ACK => Some(Received::Ack),
+            IS_ACK => Some(Received::Ack(PieceAck { micros: u32::from_le_bytes(micros) })),
             flags => Some(Received::Piece { wants_ack: flags & WANTS_ACK != 0, has_backlog: flags & HAS_BACKLOG != 0 }),
         }
     }
@@ -281,14 +296,12 @@ mod tests {
             let mut stream = [drain(&mut outbox, now), frame(&heartbeat)].concat();
             assert!(stream.len() < 40_000, "{} bytes before the first ack", stream.len());
             while !stream.is_empty() {
-                // These steps are long enough that the send window's base delay (its minimum round-trip time) expires
-                // several times during the test.
                 now = now + Span::millis(300);
                 for mut bytes in stream.chunks(chunk_len) {
                     while let Some(received) = reader.read(&mut bytes, &mut SmallPayloads::default()).unwrap() {
                         match received {
                             Received::Message(message) => messages.push(message),
-                            Received::Piece { wants_ack: true, .. } => _ = outbox.on_ack(now),
+                            Received::Piece { wants_ack: true, .. } => _ = outbox.on_ack(now, PieceAck::new(now)),
                             _ => {}
                         }
                     }
@@ -299,16 +312,67 @@ mod tests {
         }
     }
 
+    /// Runs a link whose first `senders` ends always have data. Its round trip changes from `millis[0]` to `millis[1]`.
+    /// Returns, for the time after the windows have adapted, the lowest use of a direction in percent, and the longest
+    /// wait of a control frame.
+    fn saturate(senders: usize, rate: u64, millis: [u64; 2]) -> (u64, Span) {
+        let phase = Span::millis(40 * millis[0].max(millis[1]).max(100));
+        let [changed, adapted, end] = [1, 2, 4].map(|phases| Time::ZERO + phase.times(phases));
+        let mut outboxes = [(); 2].map(|()| Outbox::new(&Options::default()));
+        // What each end has sent, with its time of arrival: an ack, or else a piece that asks for one.
+        let mut wires = [(); 2].map(|()| VecDeque::<(Time, Option<PieceAck>)>::new());
+        let (mut now, mut idle_at, mut moved, mut longest) = (Time::ZERO, [Time::ZERO; 2], [0; 2], Span::ZERO);
+        assert!(outboxes.iter_mut().take(senders).all(|outbox| outbox.push((), usize::MAX / 2)));
+        while now < end {
+            let one_way = Span::micros(500 * millis[usize::from(now >= changed)]);
+            for side in 0..2 {
+                match wires[1 - side].pop_front_if(|(at, _)| *at <= now) {
+                    Some((_, Some(ack))) => _ = outboxes[side].on_ack(now, ack),
+                    // The clock in the acks wraps around during the run.
+                    Some((_, None)) => wires[side]
+                        .push_back((idle_at[side].max(now) + one_way, Some(PieceAck::new(now + Span::secs(4283))))),
+                    None => {}
+                }
+                while let Some(Piece { range, wants_ack, .. }) = outboxes[side].next(now) {
+                    idle_at[side] = idle_at[side].max(now) + Span(Span::secs(range.len() as u64).0 / rate);
+                    wires[side].extend(wants_ack.then_some((idle_at[side] + one_way, None)));
+                    if now >= adapted {
+                        moved[side] += range.len() as u64;
+                        longest = longest.max(idle_at[side].since(now));
+                    }
+                }
+            }
+            now = now.max(wires.iter().filter_map(|wire| Some(wire.front()?.0)).min().unwrap());
+        }
+        (100 * moved[0].min(moved[senders - 1]) / (rate * end.since(adapted).0 / Span::secs(1).0), longest)
+    }
+
+    #[test]
+    fn a_link_is_filled_in_both_directions_at_any_round_trip() {
+        for (rate, millis) in [(200_000, [1, 1]), (10_000_000, [150, 1]), (10_000_000, [1, 150]), (500_000, [1, 2000])]
+        {
+            for senders in [1, 2] {
+                let (used, wait) = saturate(senders, rate, millis);
+                assert!(
+                    used >= [80, 55][senders - 1] && wait <= Span::millis(150 + 3 * millis[1]),
+                    "{senders} at {millis:?}: {used} %, {wait}"
+                );
+            }
+        }
+    }
+
     #[test]
     fn outbox_is_bounded_and_ignores_unsolicited_ack() {
         let mut outbox = Outbox::new(&Options::default());
-        assert!(!outbox.on_ack(Time::ZERO));
+        assert!(!outbox.on_ack(Time::ZERO, PieceAck::new(Time::ZERO)));
         assert!(outbox.push((), Options::default().link_bytes) && !outbox.push((), 1));
     }
 
     #[test]
     fn invalid_piece_is_rejected() {
-        for head in [[PIECE_MAGIC, 8, 0, 0, 0, 0], [PIECE_MAGIC, IS_ACK, 1, 0, 0, 0], [PIECE_MAGIC, 0, 1, 0, 1, 0]] {
+        for head in
+            [[PIECE_MAGIC, 8, 0, 0, 0, 0], [PIECE_MAGIC, IS_ACK | WANTS_ACK, 0, 0, 0, 0], [PIECE_MAGIC, 0, 1, 0, 1, 0]]
+        {
             let read = LinkReader::default().read(&mut &head[..], &mut SmallPayloads::default());
             assert_eq!(read, Err(FrameError::Piece));
         }

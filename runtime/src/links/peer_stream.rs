@@ -5,7 +5,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Options, Time, View,
     message::PeerMessage,
-    wire::{Encoded, Encoder, FrameError, LinkReader, Outbox, PIECE_ACK, Received},
+    wire::{Encoded, Encoder, FrameError, LinkReader, Outbox, PieceAck, Received},
 };
 use iosdb_net::{Pipe, ReadBuffer, StreamError};
 use std::sync::Arc;
@@ -117,12 +117,9 @@ impl PeerStream {
                     _ if !is_identified => return Err(StreamError::Frame(FrameError::Piece)),
                     Received::Piece { wants_ack, has_backlog } => {
                         acks_owed += usize::from(wants_ack);
-                        if has_backlog {
-                            outbox.on_peer_backlog(now);
-                        }
                         has_backlog
                     }
-                    Received::Ack => outbox.on_ack(now),
+                    Received::Ack(ack) => outbox.on_ack(now, ack),
                 };
                 if is_transferring && !std::mem::replace(&mut transfer_reported, true) {
                     events.push(LinkEvent::Transferring);
@@ -139,7 +136,7 @@ impl PeerStream {
         // A correct peer waits for the acknowledgements of its pieces, so the send queue can exceed this limit only if
         // the peer reads nothing.
         if self.pipe.queued() < 4 * self.unsent_bytes_max {
-            (0..acks_owed).for_each(|_| self.pipe.push(Encoded::Contiguous(&PIECE_ACK)));
+            (0..acks_owed).for_each(|_| self.pipe.push(Encoded::Contiguous(&PieceAck::new(now).bytes())));
             self.release_bulk(now);
         }
         read

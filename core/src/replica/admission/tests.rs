@@ -219,11 +219,12 @@ fn four_batches_fill_the_send_window() {
     assert_eq!([1, 2, 3, 4, 5].map(|number| test.send(0, number)), [2, 2, 2, 2, 0]);
     test.backlog.acknowledge(at(1), 4);
     test.backlog.back_off();
-    assert_eq!([5, 6].map(|number| test.send(1, number)), [1, 0]);
+    assert_eq!([5, 6].map(|number| test.send(1, number)), [1, 1]);
 
     let mut test = Fixture::new([write(1, 64 * KIB)]);
     assert!(!test.backlog.fills_a_batch(&test.options));
-    assert_eq!(test.send(0, 1), 1, "an empty send window accepts any size");
+    (2..=3).for_each(|sequence| _ = test.admit(0, write(sequence, 64 * KIB)));
+    assert_eq!([1, 2, 3].map(|number| test.send(0, number)), [1, 1, 0], "two flights of any size fit");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use crate::scenario::{
     Target, Workload,
     faults::{Component, Crash, CrashAll, Disconnect, Load, Members, Power, Rate, Throttle, Writes},
 };
-use iosdb_core::{NodeId, Options, Participant, QuorumSpec, Span, Time};
+use iosdb_core::{NodeId, Options, QuorumSpec, Span, Time};
 
 /// A steady load has more writes only if its values cannot be larger.
 const WRITES_MAX: u64 = 250;
@@ -81,11 +81,6 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
         scenario.workload.lease = timeout.times(draw.range(8, 12));
     }
     resources(draw, scale, &mut scenario);
-    if scenario.cluster.options.participant != Participant::Redirect || scenario.workload.etcd.clients > 1 {
-        // If a value is larger than a third of `capacity_bytes`, a leader has only one value in flight. The leader's
-        // link then idles while the follower's `Accepted` waits behind forwarded writes, and goodput falls to a third.
-        scale.value_bytes = scale.value_bytes.min(round_to_two_digits(scale.capacity_bytes / 3));
-    }
     let begin = timeout.times(draw.range(5, 6));
     if draw.one_in(3) {
         scenario.run = begin + timeout.times(4);
@@ -100,7 +95,7 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
     } else {
         let (timeouts, excess) = if scenario.plan.is_empty() { (11, draw.log_uniform(2, 10)) } else { (22, 2) };
         // The cost of a run grows with the number of writes.
-        let value_min = (scale.capacity_bytes * timeouts * excess / WRITES_MAX).min(scale.capacity_bytes / 3);
+        let value_min = (scale.capacity_bytes * timeouts * excess / WRITES_MAX).min(scale.capacity_bytes / 2);
         scale.value_bytes = scale.value_bytes.max(round_to_two_digits(value_min));
         (scale.load(timeouts * excess, timeout.times(timeouts)), timeouts)
     };

@@ -10,7 +10,7 @@ use crate::oracles::Kind;
 use iosdb_core::{
     Input, NodeId, Options, Time,
     message::PeerMessage,
-    wire::{Outbox, PIECE_ACK},
+    wire::{Outbox, PieceAck},
 };
 use std::rc::Rc;
 
@@ -41,7 +41,7 @@ pub struct LaneSignal {
 #[derive(Clone, Copy, Debug)]
 enum SignalKind {
     Piece { wants_ack: bool, has_backlog: bool },
-    Ack,
+    Ack(PieceAck),
 }
 
 impl LaneSignal {
@@ -49,7 +49,7 @@ impl LaneSignal {
     fn link(self) -> (NodeId, NodeId) {
         match self.kind {
             SignalKind::Piece { .. } => self.lane,
-            SignalKind::Ack => (self.lane.1, self.lane.0),
+            SignalKind::Ack(_) => (self.lane.1, self.lane.0),
         }
     }
 }
@@ -126,16 +126,14 @@ impl World {
         let is_transferring = match signal.kind {
             SignalKind::Piece { wants_ack, has_backlog } => {
                 if wants_ack {
-                    let departs_at = self.reserve_link_time((id.0, peer.0), PIECE_ACK.len() as u64);
-                    self.send_signal(departs_at, LaneSignal { kind: SignalKind::Ack, ..signal });
-                }
-                if has_backlog {
-                    self.lane((id, peer)).outbox.on_peer_backlog(now);
+                    let ack = PieceAck::new(now);
+                    let departs_at = self.reserve_link_time((id.0, peer.0), ack.bytes().len() as u64);
+                    self.send_signal(departs_at, LaneSignal { kind: SignalKind::Ack(ack), ..signal });
                 }
                 has_backlog
             }
-            SignalKind::Ack => {
-                let is_transferring = self.lane(signal.lane).outbox.on_ack(now);
+            SignalKind::Ack(ack) => {
+                let is_transferring = self.lane(signal.lane).outbox.on_ack(now, ack);
                 self.release_pieces(signal.lane);
                 is_transferring
             }
