@@ -98,10 +98,46 @@ pub fn source_files(root: &Path, folders: &[&str]) -> Result<Vec<String>, String
     Ok(files)
 }
 
+/// Visits the functions of a file, except tests. Constant functions cannot read a switch or count, and `fmt` only makes
+/// text for people, so they are left out too.
+pub fn for_each_function(
+    file: &str,
+    text: &str,
+    visit: impl FnMut(&syn::Signature, &syn::Block),
+) -> Result<(), String> {
+    Functions(visit).visit_file(&syn::parse_file(text).map_err(|error| format!("{file}: {error}"))?);
+    Ok(())
+}
+
+struct Functions<F>(F);
+
+impl<F: FnMut(&syn::Signature, &syn::Block)> Functions<F> {
+    fn function(&mut self, attributes: &[syn::Attribute], signature: &syn::Signature, body: &syn::Block) {
+        if !has_cfg_attribute(attributes) && signature.constness.is_none() && signature.ident != "fmt" {
+            self.0(signature, body);
+            self.visit_block(body);
+        }
+    }
+}
+
+impl<'ast, F: FnMut(&syn::Signature, &syn::Block)> Visit<'ast> for Functions<F> {
+    fn visit_item(&mut self, item: &'ast syn::Item) {
+        match item {
+            syn::Item::Fn(item) => self.function(&item.attrs, &item.sig, &item.block),
+            syn::Item::Impl(item) if !has_cfg_attribute(&item.attrs) => visit::visit_item_impl(self, item),
+            syn::Item::Mod(item) if !has_cfg_attribute(&item.attrs) => visit::visit_item_mod(self, item),
+            _ => {}
+        }
+    }
+
+    fn visit_impl_item_fn(&mut self, item: &'ast syn::ImplItemFn) {
+        self.function(&item.attrs, &item.sig, &item.block);
+    }
+}
+
 fn find(file: &str, text: &str) -> Result<Vec<Mutant>, String> {
-    let syntax = syn::parse_file(text).map_err(|error| format!("{file}: {error}"))?;
-    let mut finder = Finder { file, text, function: None, ordinals: BTreeMap::new(), mutants: Vec::new() };
-    finder.visit_file(&syntax);
+    let mut finder = Finder { file, text, function: String::new(), ordinals: BTreeMap::new(), mutants: Vec::new() };
+    for_each_function(file, text, |signature, body| finder.function(signature, body))?;
     Ok(finder.mutants)
 }
 
@@ -133,14 +169,14 @@ struct Finder<'a> {
     file: &'a str,
     text: &'a str,
     /// The function that is being visited.
-    function: Option<String>,
+    function: String,
     ordinals: BTreeMap<String, usize>,
     mutants: Vec<Mutant>,
 }
 
 impl Finder<'_> {
     fn add(&mut self, node: &dyn Spanned, mutation: &'static str, switch: Switch) {
-        let Some(function) = self.function.clone() else { return };
+        let function = self.function.clone();
         let span = node.span();
         let words: Vec<&str> = self.text[span.byte_range()].split_whitespace().collect();
         let key = format!("{} {function} {mutation} {}", self.file, words.concat());
@@ -222,35 +258,20 @@ impl Finder<'_> {
         self.add(call, mutation, Switch { prefix, operator: Some((operator, ", ")), suffix: "" });
     }
 
-    fn function(&mut self, attributes: &[syn::Attribute], signature: &syn::Signature, body: &syn::Block) {
-        // Constant functions cannot read a switch, and `fmt` only makes text for people.
-        if has_cfg_attribute(attributes) || signature.constness.is_some() || signature.ident == "fmt" {
-            return;
-        }
-        let outer = self.function.replace(signature.ident.to_string());
+    fn function(&mut self, signature: &syn::Signature, body: &syn::Block) {
+        self.function = signature.ident.to_string();
         if let (syn::ReturnType::Type(_, result), Some(Stmt::Expr(tail, None))) = (&signature.output, body.stmts.last())
             && &self.text[result.span().byte_range()] == "bool"
         {
             self.force(tail, &[true, false]);
         }
         self.visit_block(body);
-        self.function = outer;
     }
 }
 
 impl<'ast> Visit<'ast> for Finder<'_> {
-    fn visit_item(&mut self, item: &'ast syn::Item) {
-        match item {
-            syn::Item::Fn(item) => self.function(&item.attrs, &item.sig, &item.block),
-            syn::Item::Impl(item) if !has_cfg_attribute(&item.attrs) => visit::visit_item_impl(self, item),
-            syn::Item::Mod(item) if !has_cfg_attribute(&item.attrs) => visit::visit_item_mod(self, item),
-            _ => {}
-        }
-    }
-
-    fn visit_impl_item_fn(&mut self, item: &'ast syn::ImplItemFn) {
-        self.function(&item.attrs, &item.sig, &item.block);
-    }
+    // `for_each_function` finds nested functions.
+    fn visit_item(&mut self, _: &'ast syn::Item) {}
 
     fn visit_stmt(&mut self, statement: &'ast Stmt) {
         if let Stmt::Expr(
@@ -291,7 +312,7 @@ impl<'ast> Visit<'ast> for Finder<'_> {
     fn visit_type(&mut self, _: &'ast syn::Type) {}
 }
 
-pub fn has_cfg_attribute(attributes: &[syn::Attribute]) -> bool {
+fn has_cfg_attribute(attributes: &[syn::Attribute]) -> bool {
     attributes.iter().any(|attribute| attribute.path().is_ident("cfg"))
 }
 

@@ -1,6 +1,6 @@
 //! Finds the sides of the conditions in a source file, and inserts a *probe* that counts each.
 
-use crate::mutant::{PREDICATE_METHODS, has_cfg_attribute};
+use crate::mutant::{PREDICATE_METHODS, for_each_function};
 use syn::{BinOp, Block, Expr, Stmt, UnOp, spanned::Spanned, visit, visit::Visit};
 
 /// A function is a decoder if a word of its name or its result type is in this list.
@@ -29,9 +29,8 @@ pub struct Side {
 
 /// Appends the sides of a file to `sides`, and returns the text with probes. A probe's number is its side's position.
 pub fn insert(file: &str, text: &str, sides: &mut Vec<Side>) -> Result<String, String> {
-    let syntax = syn::parse_file(text).map_err(|error| format!("{file}: {error}"))?;
-    let mut finder = Finder { file, text, function: None, sides, insertions: Vec::new() };
-    finder.visit_file(&syntax);
+    let mut finder = Finder { file, text, function: (String::new(), Kind::Ordinary), sides, insertions: Vec::new() };
+    for_each_function(file, text, |signature, body| finder.function(signature, body))?;
     finder.insertions.sort();
     let (mut result, mut copied) = (String::new(), 0);
     for (position, _, insertion) in finder.insertions {
@@ -45,7 +44,7 @@ struct Finder<'a> {
     file: &'a str,
     text: &'a str,
     /// The function that is being visited, and the kind of the sides on which it fails.
-    function: Option<(String, Kind)>,
+    function: (String, Kind),
     sides: &'a mut Vec<Side>,
     /// The byte position, the rank among insertions at that position, and the text.
     insertions: Vec<(usize, isize, String)>,
@@ -57,7 +56,7 @@ impl Finder<'_> {
     }
 
     fn add(&mut self, node: &dyn Spanned, value: &'static str, kind: Kind) {
-        let (function, _) = self.function.clone().expect("only the bodies of functions are visited");
+        let (function, _) = self.function.clone();
         let source = self.source(node).split_whitespace().collect::<Vec<_>>().join(" ");
         self.sides.push(Side { file: self.file.into(), line: node.span().start().line, function, value, source, kind });
     }
@@ -75,7 +74,7 @@ impl Finder<'_> {
         let begins_with = |words: &[&str]| words.iter().any(|word| code.starts_with(word));
         match &self.function {
             _ if begins_with(&["panic!", "unreachable!"]) => Kind::Assertion,
-            Some((_, kind)) if begins_with(&["Err(", "return Err(", "return None"]) => *kind,
+            (_, kind) if begins_with(&["Err(", "return Err(", "return None"]) => *kind,
             _ => Kind::Ordinary,
         }
     }
@@ -107,11 +106,7 @@ impl Finder<'_> {
         self.visit_expr(condition);
     }
 
-    fn function(&mut self, attributes: &[syn::Attribute], signature: &syn::Signature, body: &Block) {
-        // Constant functions cannot count, and `fmt` only makes text for people.
-        if has_cfg_attribute(attributes) || signature.constness.is_some() || signature.ident == "fmt" {
-            return;
-        }
+    fn function(&mut self, signature: &syn::Signature, body: &Block) {
         let head = format!("{} {}", signature.ident, self.source(&signature.output));
         let has = |words: &[&str]| head.split(|letter: char| !letter.is_alphabetic()).any(|word| words.contains(&word));
         let kind = match (has(&["AuditResult"]), has(&DECODER_WORDS)) {
@@ -119,27 +114,14 @@ impl Finder<'_> {
             (_, true) => Kind::Forged,
             _ => Kind::Ordinary,
         };
-        let outer = self.function.replace((signature.ident.to_string(), kind));
+        self.function = (signature.ident.to_string(), kind);
         self.visit_block(body);
-        self.function = outer;
     }
 }
 
 impl<'ast> Visit<'ast> for Finder<'_> {
-    fn visit_item(&mut self, item: &'ast syn::Item) {
-        match item {
-            syn::Item::Fn(item) => self.function(&item.attrs, &item.sig, &item.block),
-            syn::Item::Impl(item) if !has_cfg_attribute(&item.attrs) => visit::visit_item_impl(self, item),
-            syn::Item::Mod(item) if !has_cfg_attribute(&item.attrs) => visit::visit_item_mod(self, item),
-            _ => {}
-        }
-    }
-
-    fn visit_impl_item(&mut self, item: &'ast syn::ImplItem) {
-        if let syn::ImplItem::Fn(item) = item {
-            self.function(&item.attrs, &item.sig, &item.block);
-        }
-    }
+    // `for_each_function` finds nested functions.
+    fn visit_item(&mut self, _: &'ast syn::Item) {}
 
     fn visit_stmt(&mut self, statement: &'ast Stmt) {
         if let Stmt::Local(syn::Local { init: Some(syn::LocalInit { diverge: Some((_, other)), .. }), .. }) = statement
