@@ -17,6 +17,7 @@ static CALLERS: LazyLock<[Caller; 4]> = LazyLock::new(|| {
 });
 
 pub const TENANTS: [&str; 2] = ["ada", "bob"];
+pub const ROLES: [&str; 2] = ["a", "b"];
 
 pub fn user_of(client_id: u8) -> &'static str {
     if client_id == 0 { ROOT } else { TENANTS[usize::from(client_id - 1) % TENANTS.len()] }

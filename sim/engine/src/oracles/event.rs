@@ -19,6 +19,7 @@ use crate::{
     oracles::ghost::Ghost,
     outcome::Counters,
     scenario::{Action, Scenario, faults::Writes},
+    subject::AnyService,
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -26,7 +27,8 @@ use iosdb_core::{
     Revision, Span, Time,
     client::{self, ClientInput, ClientOutput, WatchEnd, WatchId},
     journal::Recovered,
-    message::{ClientRequest, ClientResponse, PeerMessage},
+    message::{ClientRequest, ClientResponse, DurableSnapshot, PeerMessage},
+    service::Machine,
 };
 use iosdb_gateway::messages::etcdserverpb::WatchCreateRequest;
 use iosdb_store::{
@@ -153,6 +155,10 @@ Slowed(NodeId),
     WatchAnswered { client: u8, watch: WatchId, next: Revision, payload: &'a Bytes },
     WatchEnded { client: u8, watch: WatchId, why: &'a WatchEnd, may_be_denied: bool },
     WatchCancelled { client: u8, watch: WatchId },
+    /// The first offer of a snapshot for a backup, which began when everything up to `required` was chosen.
+    BackupOffered { id: NodeId, index: Index, required: Index },
+    /// `blank` is the state before the first entry.
+    BackupCopied { id: NodeId, snapshot: &'a DurableSnapshot, stream: &'a [u8], blank: &'a Machine<AnyService> },
     Archive { archive: &'a Archive, what: ArchiveEvent<'a> },
     UndoSent { request: &'a Bytes, scope: Scope },
     UndoReported { step: &'a Step<'a>, scope: Scope },

@@ -10,6 +10,7 @@ pub mod archive;
 mod audit;
 mod allowances;
 pub mod availability;
+pub mod backup;
 pub mod callers;
 pub mod claims;
 mod client_check;
@@ -52,6 +53,7 @@ pub struct Oracles {
     retention: retention::Retention,
     undos: undo::Undos,
     archive: archive::ArchiveCheck,
+    pub backups: backup::Backups,
     clients: client_check::ClientChecks,
     pub watches: watches::Watches,
     pub claims: claims::ClaimLog,
@@ -85,6 +87,7 @@ impl Oracles {
             retention: Default::default(),
             undos: Default::default(),
             archive: Default::default(),
+            backups: Default::default(),
             clients: client_check::ClientChecks::new(scenario),
             watches: watches::Watches::new(scenario),
             claims: Default::default(),
@@ -118,6 +121,7 @@ impl Oracles {
         keep(self.retention.observe(&event));
         keep(self.undos.observe(&event));
         keep(self.archive.observe(&event));
+        keep(self.backups.observe(&event));
         keep(callers::Callers.observe(&event));
         keep(self.clients.observe(&event));
         keep(self.watches.observe(&event));

@@ -6,9 +6,10 @@
 //!
 //! In the liveness phase the archive must catch up, and the follower must report that. It is then stopped.
 
-use super::{Phase, World, drills::Backup, scheduled::Scheduled, trace_event::TraceEvent};
+use super::{Phase, World, scheduled::Scheduled, trace_event::TraceEvent};
 use crate::{
     coverage::{Mark, sometimes},
+    oracles::backup::Backup,
     oracles::{
         Kind,
         archive::{Archive, ArchiveEvent},

@@ -1,19 +1,10 @@
-//! A simulated operator takes a backup by copying a member's snapshot, block by block. Two properties are checked,
-//! whatever happens to the member during the copy: the snapshot must cover the requested index, and a complete copy
-//! must contain the state that the members had at the snapshot's index.
+//! A simulated operator takes a backup by copying a member's snapshot, block by block.
 
-use super::{
-    World,
-    drills::{Backup, filter_backup},
-    event_queue::Class,
-    scheduled::Scheduled,
-};
-use crate::{coverage::Mark, oracle::Oracle};
+use super::{World, event_queue::Class, scheduled::Scheduled};
+use crate::{coverage::Mark, oracles::Kind};
 use iosdb_core::{
     Index, NodeId, Span, Time,
-    audit::{self, AuditResult, Inconsistency},
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, Refusal, RequestKey},
-    service::Restorer,
 };
 
 /// The lowest tag of a backup request. A tag is a number that matches a response to its request.
@@ -71,10 +62,10 @@ impl World {
         self.backup.active_at = self.now();
         match response {
             ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
-                // The member offers a snapshot. Only the first offer is checked against the required index. A later
-                // offer means that the first snapshot is gone, and the copy starts again.
-                if self.backup.source.is_none() && snapshot.seal.index < self.backup.required_index {
-                    self.report_violation(Oracle::Restore, format!("{node} offers a backup that lacks chosen writes"));
+                // A later offer means that the first snapshot is gone, and the copy starts again.
+                if self.backup.source.is_none() {
+                    let (index, required) = (snapshot.seal.index, self.backup.required_index);
+                    self.emit(Kind::BackupOffered { id: node, index, required });
                 }
                 (self.backup.source, self.backup.blocks_received) = (Some((node, **snapshot)), 0);
                 self.backup.stream.clear();
@@ -110,29 +101,12 @@ impl World {
             return self.schedule_backup_request(from, Span::millis(1), request);
         }
         self.outcome.marks.insert(Mark::BackupCopied);
-        self.outcome.checks.count(Oracle::Restore);
-        if let Err(problem) = self.check_backup(snapshot) {
-            self.report_violation(Oracle::Restore, format!("{node} at {}: {problem}", seal.index));
+        let stream = &std::mem::take(&mut self.backup.stream);
+        let blank = &self.initial_state(&self.config.as_ref().expect("set before any node starts").configuration);
+        if self.passes(Kind::BackupCopied { id: node, snapshot: &snapshot, stream, blank }) {
+            self.offer_base(stream, seal.index);
+            self.latest_backup = self.oracles.backups.latest.take();
         }
-    }
-
-    /// Checks the complete copy. `seal` describes the snapshot, including its index and its block size.
-    fn check_backup(&mut self, DurableSnapshot { seal, revision }: DurableSnapshot) -> AuditResult {
-        let stream = std::mem::take(&mut self.backup.stream);
-        let blank = self.initial_state(&self.config.as_ref().expect("set before any node starts").configuration);
-        let executed = self
-            .ghost()
-            .outcome(seal.index)
-            .ok_or(Inconsistency("no member has executed the backup's index".into()))?;
-        let mut restorer = Restorer::begin_foreign(blank.clone());
-        let restored = restorer.feed(&stream).and_then(|()| restorer.finish(seal.index, executed.state_hash));
-        let (original, _) = restored.map_err(|_| Inconsistency("a backup is damaged".into()))?;
-        // `ios restore` refuses a file whose header and state disagree on the revision.
-        audit::compare("announced revision of a backup", revision, original.revision())?;
-        let state = filter_backup(stream.chunks(seal.block as usize), seal.index, blank)?;
-        self.offer_base(&stream, seal.index);
-        self.latest_backup = Backup::new(state, &original);
-        self.latest_backup.as_ref().map_or(Ok(()), Backup::check)
     }
 
     fn schedule_backup_request(&mut self, node: NodeId, delay: Span, request: ClientRequest) {

@@ -94,6 +94,7 @@ use crate::{
     choice::{Chooser, Stream, mix},
     guard::run_catching_panics,
     oracle::{Oracle, Violation},
+    oracles::backup::Backup,
     oracles::{Kind, Oracles, Tally, ghost::Ghost},
     outcome::{Counter, Outcome},
     scenario::{Action, Condition, Order, Refinement, Scenario},
@@ -102,7 +103,6 @@ use crate::{
 use backups::BackupCopy;
 use calm::Calm;
 use client::{OperationRecord, SimClient, SimConnection};
-use drills::Backup;
 use event_queue::{Class, EventQueue};
 use fault_budget::FaultBudget;
 use iosdb_checker::history::History;

@@ -18,10 +18,14 @@
 use super::{
     Phase, World,
     disk::{Persistence, SimDisk},
-    drills::Backup,
 };
 use crate::{
-    choice::Stream, coverage::Mark, oracle::Oracle, oracles::ghost::Outcome, scenario::Action, subject::AnyService,
+    choice::Stream,
+    coverage::Mark,
+    oracle::Oracle,
+    oracles::{backup::Backup, ghost::Outcome},
+    scenario::Action,
+    subject::AnyService,
 };
 use iosdb_core::{
     Index, Node, NodeConfig, NodeId, NodeSet, Time,

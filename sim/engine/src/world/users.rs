@@ -25,9 +25,8 @@ use iosdb_core::{
 use iosdb_store::auth::{Allow, AuthRequest, ROOT, Subject};
 use std::num::NonZeroU32;
 
-pub use crate::oracles::callers::{TENANTS, certified, stranger, user_of};
+pub use crate::oracles::callers::{ROLES, TENANTS, certified, stranger, user_of};
 
-pub(super) const ROLES: [&str; 2] = ["a", "b"];
 const GRANTED_ROLES: [&str; 8] = ["a", "b", "a", "b", "ios:monitor", "ios:backup", "ios:operator", ROOT];
 /// The key ranges of permissions. Some overlap or adjoin each other. Some end just before or just after a key that
 /// random requests use.

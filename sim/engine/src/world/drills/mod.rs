@@ -21,8 +21,6 @@ mod restore;
 mod scrub;
 mod space;
 
-pub(super) use restore::{Backup, filter_backup};
-
 use super::{World, addresses_of, users};
 use crate::{
     choice::Stream,

@@ -14,8 +14,9 @@
 
 use super::{Drill, POLL_INTERVAL, configuration_of, durable_options, encode};
 use crate::{
+    oracles::backup::{Backup, Contents, filter_backup, first_outcome, lease_times, query},
     subject::{AnyService, Random},
-    world::users::{ROLES, TENANTS, certified},
+    world::users::certified,
 };
 use iosdb_core::{
     ClusterId, Index, LeaseId, NodeId, QuorumSpec, Revision, Sequence, SessionId, Span, Time,
@@ -23,13 +24,9 @@ use iosdb_core::{
     backup::{Restoration, RestoredLeases},
     message::{Alarm, AlarmKind, Body, ClientRequest, ClientResponse, ReadMode, Refusal},
     rights::Action,
-    service::{ApplyContext, Machine, Restorer, Service, StampFilter},
+    service::{ApplyContext, Machine, Service, StampFilter},
 };
-use iosdb_store::{
-    BackupFilter, ExecutionError, Keys, Metadata, Operation, OperationReply, Range, Reply, Store, TTL_MIN, Watch,
-    auth::AuthRequest,
-};
-use std::collections::BTreeMap;
+use iosdb_store::{ExecutionError, Keys, Metadata, Operation, OperationReply, Range, Reply, Store, TTL_MIN, Watch};
 
 /// The time of the first restore, in microseconds since 1970: later than any clock of the run.
 const FIRST_RESTORE_MICROS: u64 = 1_900_000_000_000_000;
@@ -37,22 +34,6 @@ const MICROS_BETWEEN_RESTORES: u64 = 60_000_000;
 /// Two wrong times for a restore: an implausible one, and a plausible one that is earlier than the first restore.
 const WRONG_CLOCK_MICROS: [u64; 2] = [0, FIRST_RESTORE_MICROS - MICROS_BETWEEN_RESTORES];
 const LONG_TTL: Span = Span::secs(3600);
-
-/// The state in a backup, and the contents that it must have.
-#[derive(Clone, Debug)]
-pub struct Backup {
-    state: Machine<AnyService>,
-    contents: Contents,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct Contents {
-    entries: BTreeMap<Vec<u8>, (Vec<u8>, Metadata)>,
-    /// The time to live of each lease.
-    leases: BTreeMap<LeaseId, Span>,
-    /// The replies to all queries about users and roles.
-    auth_replies: Vec<Vec<u8>>,
-}
 
 /// What the client knows of earlier clusters.
 #[derive(Default)]
@@ -62,86 +43,6 @@ struct OldClient {
     revision: Revision,
     /// The highest number that those clusters have issued as a revision, a lease id or a session id.
     highest_number: u64,
-}
-
-impl Backup {
-    /// Creates a backup from `state`, which is expected to have the keys and leases of `original`. Returns `None` if
-    /// the service is not the store.
-    pub fn new(state: Machine<AnyService>, original: &Machine<AnyService>) -> Option<Self> {
-        Some(Self { state, contents: Contents::of(original.service().store()?) })
-    }
-
-    pub fn check(&self) -> AuditResult {
-        let contents = self.state.service().store().map(Contents::of);
-        audit::require(
-            contents.as_ref() == Some(&self.contents),
-            "the keys, leases or users of a backup differ from those of its cluster",
-        )
-    }
-}
-
-/// Reduces the blocks of a snapshot to a backup, as `ios backup` does, and reads the backup into the state `blank`.
-pub fn filter_backup<'b>(
-    blocks: impl Iterator<Item = &'b [u8]>,
-    index: Index,
-    blank: Machine<AnyService>,
-) -> Result<Machine<AnyService>, Inconsistency> {
-    let invalid = |_| Inconsistency("a backup cannot be read".into());
-    let (mut filter, mut restorer) = (BackupFilter::default(), Restorer::begin_foreign(blank));
-    for block in blocks {
-        filter.feed(block).and_then(|kept| restorer.feed(&kept)).map_err(invalid)?;
-    }
-    let state = filter.finish().and_then(|_| restorer.finish_backup(index)).map_err(invalid)?;
-    let history_bytes = state.service().store().map_or(0, Store::history_size);
-    audit::compare("sessions and bytes of history in a backup", (state.sessions(), history_bytes), (0, 0))?;
-    Ok(state)
-}
-
-impl Contents {
-    /// The unexpired leases of a store, and the keys that do not belong to an expired one.
-    fn of(store: &Store) -> Self {
-        let ttl = |lease| Some((lease, lease_times(store, lease)?.0));
-        let entries = store.iter().map(|pair| (pair.key.to_vec(), (pair.value.to_vec(), pair.metadata)));
-        let leases = store.leases().filter_map(ttl).collect();
-        let user_questions = TENANTS.map(|name| [AuthRequest::ShowUser { name }, AuthRequest::PasswordOf { name }]);
-        let questions = user_questions.into_iter().flatten().chain(ROLES.map(|name| AuthRequest::ShowRole { name }));
-        let auth_replies = questions.chain([AuthRequest::Status]).map(|it| query(store, Operation::Auth(it))).collect();
-        let mut contents = Self { entries: entries.collect(), leases, auth_replies };
-        contents.remove_keys_of_missing_leases();
-        contents
-    }
-
-    fn remove_keys_of_missing_leases(&mut self) {
-        self.entries.retain(|_, (_, it)| it.lease == LeaseId::NONE || self.leases.contains_key(&it.lease));
-    }
-
-    /// Renumbers the leases with the ids from `other`, in order.
-    fn with_lease_ids_of(mut self, other: &Self) -> Self {
-        let new_ids: BTreeMap<_, _> = self.leases.keys().copied().zip(other.leases.keys().copied()).collect();
-        let new_id = |id: LeaseId| new_ids.get(&id).copied().unwrap_or(id);
-        self.entries.values_mut().for_each(|(_, metadata)| metadata.lease = new_id(metadata.lease));
-        self.leases = self.leases.into_iter().map(|(id, ttl)| (new_id(id), ttl)).collect();
-        self
-    }
-}
-
-fn query(store: &Store, operation: Operation<'_>) -> Vec<u8> {
-    let mut reply = Vec::new();
-    store.query(&encode(&[operation]), &mut reply);
-    reply
-}
-
-fn first_outcome(reply: &[u8]) -> Option<OperationReply<'_>> {
-    let Ok(Reply::Outcomes(outcomes)) = Reply::decode(reply) else { return None };
-    outcomes.into_iter().next()
-}
-
-/// The time to live of a lease, and the time that is left.
-fn lease_times(store: &Store, lease: LeaseId) -> Option<(Span, Span)> {
-    match first_outcome(&query(store, Operation::ShowLease { lease, keys: false }))? {
-        OperationReply::Lease { ttl, left, .. } => Some((ttl, left)),
-        _ => None,
-    }
 }
 
 /// One pair of flags per lease, in order. The flags say which of the two users in `TENANTS` may use that lease.

@@ -1,0 +1,172 @@
+//! The part of the oracle `restore` that judges a backup. Whatever happens to the member during the copy, the backup
+//! covers all that was chosen when it began, and has the state that the members had at its index.
+
+use super::{
+    Event, Kind,
+    callers::{ROLES, TENANTS},
+};
+use crate::{
+    oracle::{Oracle, Violation},
+    subject::AnyService,
+};
+use iosdb_core::{
+    Index, LeaseId, Span,
+    audit::{self, AuditResult, Inconsistency},
+    message::DurableSnapshot,
+    service::{Machine, Restorer, Service},
+};
+use iosdb_store::{BackupFilter, Metadata, Operation, OperationReply, Reply, Store, auth::AuthRequest, encode_list};
+use std::collections::BTreeMap;
+
+#[derive(Default)]
+pub struct Backups {
+    pub latest: Option<Backup>,
+}
+
+impl Backups {
+    #[inline]
+    pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
+        match event.kind {
+            Kind::BackupOffered { id, index, required } if index < required => {
+                event.violation(Oracle::Restore, format!("{id} offers a backup that lacks chosen writes"))
+            }
+            Kind::BackupCopied { id, snapshot, stream, blank } => {
+                event.count(Oracle::Restore);
+                self.check_copy(event, *snapshot, stream, blank).or_else(|problem| {
+                    event.violation(Oracle::Restore, format!("{id} at {}: {problem}", snapshot.seal.index))
+                })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_copy(
+        &mut self,
+        event: &Event<'_>,
+        DurableSnapshot { seal, revision }: DurableSnapshot,
+        stream: &[u8],
+        blank: &Machine<AnyService>,
+    ) -> AuditResult {
+        let executed =
+            event.ghost.outcome(seal.index).ok_or(Inconsistency("no member has executed the backup's index".into()))?;
+        let mut restorer = Restorer::begin_foreign(blank.clone());
+        let restored = restorer.feed(stream).and_then(|()| restorer.finish(seal.index, executed.state_hash));
+        let (original, _) = restored.map_err(|_| Inconsistency("a backup is damaged".into()))?;
+        // `ios restore` refuses a file whose header and state disagree on the revision.
+        audit::compare("announced revision of a backup", revision, original.revision())?;
+        let state = filter_backup(stream.chunks(seal.block as usize), seal.index, blank.clone())?;
+        self.latest = Backup::new(state, &original);
+        self.latest.as_ref().map_or(Ok(()), Backup::check)
+    }
+}
+
+/// The state in a backup, and the contents that it must have.
+#[derive(Clone, Debug)]
+pub struct Backup {
+    pub state: Machine<AnyService>,
+    pub contents: Contents,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Contents {
+    pub entries: BTreeMap<Vec<u8>, (Vec<u8>, Metadata)>,
+    /// The time to live of each lease.
+    pub leases: BTreeMap<LeaseId, Span>,
+    /// The replies to all queries about users and roles.
+    auth_replies: Vec<Vec<u8>>,
+}
+
+impl Backup {
+    /// Creates a backup from `state`, which is expected to have the keys and leases of `original`. Returns `None` if
+    /// the service is not the store.
+    pub fn new(state: Machine<AnyService>, original: &Machine<AnyService>) -> Option<Self> {
+        Some(Self { state, contents: Contents::of(original.service().store()?) })
+    }
+
+    pub fn check(&self) -> AuditResult {
+        let contents = self.state.service().store().map(Contents::of);
+        audit::require(
+            contents.as_ref() == Some(&self.contents),
+            "the keys, leases or users of a backup differ from those of its cluster",
+        )
+    }
+}
+
+/// Reduces the blocks of a snapshot to a backup, as `ios backup` does, and reads the backup into the state `blank`.
+pub fn filter_backup<'b>(
+    blocks: impl Iterator<Item = &'b [u8]>,
+    index: Index,
+    blank: Machine<AnyService>,
+) -> Result<Machine<AnyService>, Inconsistency> {
+    let invalid = |_| Inconsistency("a backup cannot be read".into());
+    let (mut filter, mut restorer) = (BackupFilter::default(), Restorer::begin_foreign(blank));
+    for block in blocks {
+        filter.feed(block).and_then(|kept| restorer.feed(&kept)).map_err(invalid)?;
+    }
+    let state = filter.finish().and_then(|_| restorer.finish_backup(index)).map_err(invalid)?;
+    let history_bytes = state.service().store().map_or(0, Store::history_size);
+    audit::compare("sessions and bytes of history in a backup", (state.sessions(), history_bytes), (0, 0))?;
+    Ok(state)
+}
+
+impl Contents {
+    /// The unexpired leases of a store, and the keys that do not belong to an expired one.
+    pub fn of(store: &Store) -> Self {
+        let ttl = |lease| Some((lease, lease_times(store, lease)?.0));
+        let entries = store.iter().map(|pair| (pair.key.to_vec(), (pair.value.to_vec(), pair.metadata)));
+        let leases = store.leases().filter_map(ttl).collect();
+        let user_questions = TENANTS.map(|name| [AuthRequest::ShowUser { name }, AuthRequest::PasswordOf { name }]);
+        let questions = user_questions.into_iter().flatten().chain(ROLES.map(|name| AuthRequest::ShowRole { name }));
+        let auth_replies = questions.chain([AuthRequest::Status]).map(|it| query(store, Operation::Auth(it))).collect();
+        let mut contents = Self { entries: entries.collect(), leases, auth_replies };
+        contents.remove_keys_of_missing_leases();
+        contents
+    }
+
+    pub fn remove_keys_of_missing_leases(&mut self) {
+        self.entries.retain(|_, (_, it)| it.lease == LeaseId::NONE || self.leases.contains_key(&it.lease));
+    }
+
+    /// Renumbers the leases with the ids from `other`, in order.
+    pub fn with_lease_ids_of(mut self, other: &Self) -> Self {
+        let new_ids: BTreeMap<_, _> = self.leases.keys().copied().zip(other.leases.keys().copied()).collect();
+        let new_id = |id: LeaseId| new_ids.get(&id).copied().unwrap_or(id);
+        self.entries.values_mut().for_each(|(_, metadata)| metadata.lease = new_id(metadata.lease));
+        self.leases = self.leases.into_iter().map(|(id, ttl)| (new_id(id), ttl)).collect();
+        self
+    }
+}
+
+pub fn query(store: &Store, operation: Operation<'_>) -> Vec<u8> {
+    let mut reply = Vec::new();
+    store.query(&encode_list(&[operation]), &mut reply);
+    reply
+}
+
+pub fn first_outcome(reply: &[u8]) -> Option<OperationReply<'_>> {
+    let Ok(Reply::Outcomes(outcomes)) = Reply::decode(reply) else { return None };
+    outcomes.into_iter().next()
+}
+
+/// The time to live of a lease, and the time that is left.
+pub fn lease_times(store: &Store, lease: LeaseId) -> Option<(Span, Span)> {
+    match first_outcome(&query(store, Operation::ShowLease { lease, keys: false }))? {
+        OperationReply::Lease { ttl, left, .. } => Some((ttl, left)),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::oracles::fixture::{Fixture, violated};
+    use iosdb_core::NodeId;
+
+    #[test]
+    fn a_backup_must_cover_what_was_chosen() {
+        let fixture = Fixture::new("");
+        let offer = |index| fixture.event(Kind::BackupOffered { id: NodeId(0), index, required: Index(5) });
+        let verdicts = [4, 5].map(|index| violated(Backups::default().observe(&offer(Index(index)))));
+        assert_eq!(verdicts, [Some(Oracle::Restore), None]);
+    }
+}
