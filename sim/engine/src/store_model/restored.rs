@@ -6,7 +6,11 @@ use iosdb_core::{
     rights::Action,
     service::{ApplyContext, Service},
 };
-use iosdb_store::{Operation, OperationReply, Reply, Store, auth::AuthRequest, encode_list};
+use iosdb_store::{
+    Operation, OperationReply, Reply, Store,
+    auth::{AuthRequest, Subject},
+    encode_list,
+};
 use std::{collections::BTreeMap, rc::Rc};
 
 fn query(store: &Store, operation: Operation<'_>) -> Vec<u8> {
@@ -45,7 +49,7 @@ impl StoreModel {
         } else if !state.has_same_leases(store) {
             "leases"
         } else if !self.has_same_users(state, store) {
-            "users"
+            "users, limits or quotas"
         } else if !state.has_same_owners(store) {
             "owners of leases"
         } else {
@@ -61,7 +65,12 @@ impl StoreModel {
             .keys()
             .flat_map(|name| [AuthRequest::ShowUser { name }, AuthRequest::PasswordOf { name }]);
         let roles = state.users.roles.keys().map(|name| AuthRequest::ShowRole { name });
-        let questions = users.chain(roles).chain([AuthRequest::Status, AuthRequest::Users, AuthRequest::Roles]);
+        let subjects = state.users.users.keys().map(|name| (Subject::User, name));
+        let subjects = subjects.chain(state.users.roles.keys().map(|name| (Subject::Role, name)));
+        let limits = subjects.map(|(subject, name)| AuthRequest::ShowLimits { subject, name });
+        let lists = [AuthRequest::Users, AuthRequest::Roles, AuthRequest::Quotas];
+        let questions =
+            users.chain(roles).chain(limits).chain(lists).chain([AuthRequest::Status, AuthRequest::TokenTtl]);
         questions.map(Operation::Auth).all(|it| query(store, it) == self.read(state, &encode_list(&[it])))
     }
 }
