@@ -48,3 +48,28 @@ impl Retention {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::oracles::fixture::{Fixture, violated};
+    use iosdb_core::{ConnectionId, Index, NodeId, Sequence, SessionId, message::ClientRequest};
+    use iosdb_store::{Pair, encode_list};
+
+    #[test]
+    fn a_gateway_must_not_compact_a_young_revision() {
+        let (mut fixture, mut oracle) = (Fixture::new("cluster retention_time=1s"), Retention::default());
+        let (revision, pair) = (Revision(2), Pair { key: b"k", value: b"", metadata: Default::default() });
+        let change = iosdb_store::Event { revision, pair, deleted: false, previous: None };
+        oracle.observe(&fixture.event(Kind::Changed(&change))).unwrap();
+        let (session, sequence) = (SessionId { index: Index(1), position: 0 }, Sequence(1));
+        let payload = encode_list(&[Operation::Compact { revision }]).into();
+        let write = Body::Write { session, sequence, acked: Sequence(0), timeout: Span::FOREVER, payload };
+        let (connection, request) = (ConnectionId(ConnectionId::FIRST_LOCAL), &ClientRequest::new(0, write));
+        for (millis, expected) in [(900, Some(Oracle::Etcd)), (1000, None)] {
+            fixture.now = Time::ZERO + Span::millis(millis);
+            let event = fixture.event(Kind::Requested { id: NodeId(0), connection, request });
+            assert_eq!(violated(oracle.observe(&event)), expected);
+        }
+    }
+}

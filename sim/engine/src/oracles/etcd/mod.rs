@@ -276,39 +276,4 @@ macro_rules! or_check_failure {
 use or_check_failure;
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::oracles::fixture::{Fixture, violated};
-    use iosdb_core::Index;
-    use iosdb_gateway::messages::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, request_op::Request};
-
-    #[test]
-    fn a_range_must_be_fresh_and_agree_with_the_store() {
-        let mut fixture = Fixture::new("");
-        fixture.scenario.workload.etcd.clients = 1;
-        let context = &Context {
-            client: 0,
-            id: 1,
-            oracle: Oracle::Etcd,
-            is_tenant: false,
-            node: NodeId(0),
-            path: "/etcdserverpb.KV/Range",
-            began_at: Time::ZERO,
-            executed: 1,
-            executed_index: Index::ZERO,
-            compacted: 0,
-            applied: Index::ZERO,
-            token: None,
-            number: None,
-        };
-        let question = &Question::Kv(Request::RequestRange(RangeRequest { key: "k".into(), ..Default::default() }));
-        let wrong = Some(Oracle::Etcd);
-        for (revision, count, expected) in [(1, 0, None), (0, 0, wrong), (2, 0, wrong), (1, 1, wrong)] {
-            let mut oracle = EtcdCheck::new(&fixture.scenario);
-            oracle.observe(&fixture.event(Kind::EtcdCalled { context, question })).unwrap();
-            let header = Some(ResponseHeader { member_id: 1, revision, ..Default::default() });
-            let reply = &Ok(RangeResponse { header, count, ..Default::default() }.encode_to_vec().into());
-            assert_eq!(violated(oracle.observe(&fixture.event(Kind::EtcdReplied { context, reply }))), expected);
-        }
-    }
-}
+mod tests;

@@ -1,0 +1,83 @@
+//! Right and wrong replies to single calls.
+
+use super::*;
+use crate::oracles::fixture::Fixture;
+use iosdb_core::Index;
+use iosdb_gateway::messages::{
+    etcdserverpb::{self as pb, request_op::Request},
+    iospb,
+};
+use iosdb_store::{
+    Measure, Operation, SizeQuery,
+    auth::{AuthRequest, ROOT},
+    encode_list,
+};
+
+/// Whether the oracle accepts this reply from a store without keys, whose only user is `root`.
+fn accepts(path: &'static str, question: &Question, reply: impl Message) -> bool {
+    let mut fixture = Fixture::new("");
+    fixture.scenario.workload.etcd.clients = 1;
+    let requests = [
+        AuthRequest::AddUser { name: ROOT, password: None },
+        AuthRequest::GrantRole { user: ROOT, role: ROOT },
+        AuthRequest::Enable,
+    ];
+    fixture.restore(Index(1), &requests.map(|it| encode_list(&[Operation::Auth(it)]).into()));
+    let context = &Context {
+        client: 0,
+        id: 1,
+        oracle: Oracle::Etcd,
+        is_tenant: false,
+        node: NodeId(0),
+        path,
+        began_at: Time::ZERO,
+        executed: 1,
+        executed_index: Index(1),
+        compacted: 0,
+        applied: Index(1),
+        token: None,
+        number: None,
+    };
+    let mut oracle = EtcdCheck::new(&fixture.scenario);
+    oracle.observe(&fixture.event(Kind::EtcdCalled { context, question })).unwrap();
+    oracle.observe(&fixture.event(Kind::EtcdReplied { context, reply: &Ok(reply.encode_to_vec().into()) })).is_ok()
+}
+
+#[test]
+fn a_range_must_be_fresh_and_agree_with_the_store() {
+    let question = &Question::Kv(Request::RequestRange(pb::RangeRequest { key: "k".into(), ..Default::default() }));
+    for (revision, count, is_right) in [(1, 0, true), (0, 0, false), (2, 0, false), (1, 1, false)] {
+        let header = Some(pb::ResponseHeader { member_id: 1, revision, ..Default::default() });
+        let reply = pb::RangeResponse { header, count, ..Default::default() };
+        assert_eq!(accepts("/etcdserverpb.KV/Range", question, reply), is_right);
+    }
+}
+
+#[test]
+fn users_and_passwords_must_agree_with_the_model() {
+    let (path, manage) = ("/etcdserverpb.Auth", |it| Question::Manage(encode_list(&[Operation::Auth(it)]).into()));
+    for (name, is_right) in [(ROOT, true), ("ada", false)] {
+        let reply = pb::AuthUserListResponse { header: None, users: vec![name.into()] };
+        assert_eq!(accepts(path, &manage(AuthRequest::Users), reply), is_right);
+        assert_eq!(accepts(path, &Question::WithPassword { is_wrong: !is_right }, ()), is_right);
+    }
+    assert!(!accepts(path, &manage(AuthRequest::AddRole { name: "never added" }), ()));
+}
+
+#[test]
+fn the_console_must_not_be_told_of_what_does_not_exist() {
+    let query = SizeQuery { prefix: b"", measure: Measure::Children, cursor: b"", limit: 9 };
+    let sizes = Question::Read { operation: encode_list(&[Operation::Sizes(query)]), rows_max: 9 };
+    let undo = Question::Undo(console::Undo { prefix: "", first: 1, last: 1, is_dry_run: false });
+    for (count, is_right) in [(0, true), (1, false)] {
+        let reply = iospb::SizesResponse { rows: vec![Default::default(); count], ..Default::default() };
+        assert_eq!(accepts("/iospb", &sizes, reply), is_right);
+        let reply = iospb::UndoResponse { last_revision: 1, restored: count as i64, ..Default::default() };
+        assert_eq!(accepts("/iospb", &undo, reply), is_right);
+        let mut reply = iospb::LocksResponse { locks: vec![Default::default()], ..Default::default() };
+        (reply.locks[0].permits, reply.locks[0].holders) = (1, vec![Default::default(); count]);
+        assert_eq!(accepts("/iospb", &Question::ListLocks, reply), is_right);
+        let reply = iospb::WhoAmIResponse { member: format!("n{count}"), ..Default::default() };
+        assert_eq!(accepts("/iospb", &Question::WhoAmI, reply), is_right);
+    }
+}
