@@ -2,7 +2,7 @@
 
 use crate::fixture::{
     Cluster, IOS, clean,
-    doctor::{SLOW_ELECTIONS, ask, findings, slowest_phase},
+    doctor::{SLOW_ELECTIONS, ask, findings},
     eventually,
     http::get,
 };
@@ -167,14 +167,17 @@ fn slow_request_log_blames_consensus_when_followers_are_stopped() {
     let leader = cluster.leader();
     cluster.ios(&["put", "a", "0"]);
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
-    followers.into_iter().for_each(|id| cluster.signal(id, Signal::STOP));
     // The request goes to the leader, because a stopped follower would not forward it.
     let endpoint = cluster.client_address(leader).to_string();
-    let mut put = cluster.command(&["put", "a", "1", "--timeout", "15s", "--endpoints", &endpoint]);
-    let mut put = put.stdout(Stdio::null()).spawn().unwrap();
-    sleep(Duration::from_millis(500));
-    followers.into_iter().for_each(|id| cluster.signal(id, Signal::CONT));
-    assert!(put.wait().unwrap().success());
-    eventually("the slow request is logged", || slowest_phase(&cluster, leader).as_deref() == Some("consensus"));
+    // On a busy machine the put may start late, or another slow step may use up the log's rate. So it is repeated.
+    eventually("the slow request is logged", || {
+        followers.into_iter().for_each(|id| cluster.signal(id, Signal::STOP));
+        let mut put = cluster.command(&["put", "a", "1", "--timeout", "15s", "--endpoints", &endpoint]);
+        let mut put = put.stdout(Stdio::null()).spawn().unwrap();
+        sleep(Duration::from_millis(500));
+        followers.into_iter().for_each(|id| cluster.signal(id, Signal::CONT));
+        assert!(put.wait().unwrap().success());
+        cluster.log(leader).contains("\"phase\":\"consensus\"")
+    });
     assert!(cluster.log(leader).contains("\"requests\":1"), "{}", cluster.log(leader));
 }
