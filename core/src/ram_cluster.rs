@@ -44,6 +44,8 @@ pub struct RamCluster<S, O = (), D = RamDisk> {
     /// Whether a `Hello`, the first message on a link, waits in `network` like other messages. If not, it is delivered
     /// immediately, as `Progress` always is.
     pub queues_hellos: bool,
+    /// Keeps timeouts fixed, for a script that wakes each member by hand. Otherwise that looks like a slow processor.
+    pub loses_pings: bool,
     /// Whether [`RamCluster::step`] leaves the turn open, so that further inputs can join the same turn. A *turn* is
     /// one iteration of a driver's loop: it feeds the inputs that are ready, and ends with `Input::Wake`.
     pub defers_end_of_turn: bool,
@@ -123,6 +125,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
             network: VecDeque::new(),
             cuts: BTreeSet::new(),
             queues_hellos: false,
+            loses_pings: false,
             defers_end_of_turn: false,
             last_response: None,
             observer,
@@ -338,6 +341,7 @@ impl<S: Service, O: StepObserver, D: InstantDisk> RamCluster<S, O, D> {
         let (mut hellos, mut has_stopped) = (VecDeque::new(), false);
         for output in outputs.drain(..) {
             match output {
+                Output::Send { message: PeerMessage::Ping(_), .. } if self.loses_pings => {}
                 Output::Send { to, message } => {
                     let is_instant = !self.queues_hellos && matches!(message, PeerMessage::Hello(_))
                         || matches!(

@@ -738,8 +738,8 @@ impl Journal {
         Time::earlier(self.identity.waiting_since(), Time::earlier(creation, round))
     }
 
-    /// The duration of the last sync, or of the one in progress if that is longer. `None` if the disk takes no writes, or
-    /// has not answered for more than `limit`. Such an outage says nothing about the syncs after it.
+    /// The duration of the last sync, or of the one in progress if that is longer. `None` if the disk takes no writes,
+    /// or has not answered for more than `limit`. Such an outage says nothing about the syncs after it.
     pub fn sync_time(&self, now: Time, limit: Span) -> Option<Span> {
         let lacks_space = self.disk_full.is_some() && matches!(self.stage, WriterStage::Rolling { .. });
         let waited = now.since(self.waiting_since().unwrap_or(now));

@@ -2,8 +2,8 @@
 //! and when to step down.
 //!
 //! `election_timeout` is the lower bound of two timeouts, which follow the [pace](super::pace) of the quickest quorum.
-//! The *answer timeout* limits silence. It needs no disk, so slow disks do not delay the detection of a dead leader. The
-//! *vote timeout* limits each step of a candidacy, and doubles after a candidacy that was too slow. A deadline is
+//! The *answer timeout* limits silence. It needs no disk, so slow disks do not delay the detection of a dead leader.
+//! The *vote timeout* limits each step of a candidacy, and doubles after a candidacy that was too slow. A deadline is
 //! computed when it is asked for, so a new measurement lengthens or shortens a wait in progress.
 //!
 //! No timeout is needed for safety. [Leases](super::lease) have their own fixed times.

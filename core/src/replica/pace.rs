@@ -124,7 +124,7 @@ impl Replica {
         self.election.vote_timeout().max(leader.map_or(Span::ZERO, |leader| leader.round_trip.get().times(2)))
     }
 
-    /// Updates the timeouts, and pings the members if that is due. Called once in each retry interval, `late` after its end.
+    /// Updates the timeouts, and pings the members if that is due. The retry timer has fired `late`.
     pub(super) fn measure_pace(&mut self, turn: &mut Turn, late: Span) {
         let timeout = self.options.election_timeout;
         // Processes that are throttled together answer quickly whenever they run. A longer pause is an outage.

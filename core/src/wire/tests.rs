@@ -253,10 +253,10 @@ fn oversized_frame_is_rejected_by_reader_and_encoder() {
 #[test]
 fn invalid_node_id_and_batch_are_rejected() {
     // A node id has only 64 values, and sets of nodes rely on that.
-    // The header of a `PreVote` holds its variant number, and the round and the node id of its view.
-    let pre_vote = [2, 1, 63];
+    // The header of a `PreVote` holds its variant number, the round and the node id of its view, and an index.
+    let pre_vote = [2, 1, 63, 0];
     assert!(decode_frame::<PeerMessage>(&forge::<PeerMessage>(&pre_vote, &[])).is_ok());
-    let error = decode_frame::<PeerMessage>(&forge::<PeerMessage>(&[2, 1, 64], &[])).unwrap_err();
+    let error = decode_frame::<PeerMessage>(&forge::<PeerMessage>(&[2, 1, 64, 0], &[])).unwrap_err();
     assert_eq!(error, FrameError::Header(Kind::Peer));
     let bytes = encode(&PeerMessage::Accept {
         view: VIEW,

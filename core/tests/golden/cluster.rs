@@ -125,7 +125,7 @@ impl Cluster {
         let configuration = Configuration::new(draft).map_err(|error| error.to_string())?;
         let transcript = Transcript { shows_hellos: manual_hello, ..Transcript::default() };
         let mut ram = RamCluster::formatted(configuration, options, Store::default(), transcript);
-        ram.queues_hellos = manual_hello;
+        (ram.queues_hellos, ram.loses_pings) = (manual_hello, true);
         let mut cluster = Self {
             ram,
             held_messages: Vec::new(),
@@ -236,10 +236,7 @@ impl StepObserver for Transcript {
                     }
                 }
                 Output::Send { message: PeerMessage::Hello(_), .. } if !self.shows_hellos => {}
-                Output::Send {
-                    message: PeerMessage::Progress(_) | PeerMessage::Ping(_) | PeerMessage::Pong { .. },
-                    ..
-                } => {}
+                Output::Send { message: PeerMessage::Progress(_) | PeerMessage::Ping(_), .. } => {}
                 Output::Send { .. } if self.hide_sends => {}
                 Output::Send { to, .. } => {
                     let lost: NodeSet = to.iter().filter(|to| !(step.reaches)(*to)).collect();
