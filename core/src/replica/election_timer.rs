@@ -171,11 +171,6 @@ impl ElectionTimer {
         if has_leader && self.disconnected_at.is_none() { deadline.max(self.busy_until) } else { deadline }
     }
 
-    /// Whether a slow candidacy is within its time. A rival would be just as slow, so it gets no support.
-    pub(super) fn awaits_candidate(&self, now: Time) -> bool {
-        self.awaited == Awaited::Votes && now + self.election_timeout < self.restarted_at + self.vote_timeout()
-    }
-
     /// Whether a leader may go on although no quorum answers: the followers sync their promises, or execute a batch.
     pub(super) fn excuses_followers(&self, now: Time, elected_at: Time) -> bool {
         now.since(elected_at) < self.vote_timeout() || now < self.busy_until

@@ -194,9 +194,7 @@ impl Replica {
             // The sender no longer leads, so bulk data from it no longer counts as contact with a leader.
             self.election.leader_resigned();
         }
-        let missing_leader = self.misses_leader(turn.now)
-            && turn.now >= self.promise_blocked_until(from)
-            && !self.election.awaits_candidate(turn.now);
+        let missing_leader = self.misses_leader(turn.now) && turn.now >= self.promise_blocked_until(from);
         let is_far_ahead = missing_leader && self.can_lead(turn) && self.is_far_ahead_of(commit_index);
         if is_far_ahead
             && self.followed_leader.is_none_or(|_| self.election.is_leader_silent(turn.now))

@@ -29,7 +29,7 @@ pub const IGNORED_FIELDS: &[(&str, &str)] = &[
     ("last_contact", "only for pre-votes, which always succeed"),
     ("disconnected_at", "only for pre-votes"),
     ("progress", "only for pre-votes"),
-    ("restarted_at", "only for pre-votes"),
+    ("restarted_at", "only varies timeouts"),
     ("paces", "only vary timeouts"),
     ("awaited", "only varies timeouts"),
     ("grants", "only for leases, which are not explored"),
