@@ -38,7 +38,7 @@ pub struct Options {
     pub heartbeat: Span,
     /// How long a follower waits for a silent leader before it starts an election. A random delay of up to the same
     /// length is added. If the link to the leader broke, the follower waits only for a quarter of this timeout or two
-    /// heartbeats, whichever is longer.
+    /// heartbeats, whichever is longer. Members wait longer by themselves while links or disks are slow.
     pub election_timeout: Span,
     /// Whether the first member of a new cluster campaigns as soon as the bootstrap is complete. Only simulations turn
     /// it off, so that any member may be the first leader.

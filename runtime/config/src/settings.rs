@@ -248,7 +248,7 @@ settings! {
     promised heartbeat: duration() => file.options.heartbeat;
     /// How long a follower waits for a silent leader before it starts an election. A random jitter of up to the same
     /// length is added. If the connection to the leader broke, it waits only for a quarter of this or two heartbeats,
-    /// whichever is longer.
+    /// whichever is longer. Members wait longer by themselves while links or disks are slow.
     promised election_timeout: duration() => file.options.election_timeout;
 
     ["journal"]

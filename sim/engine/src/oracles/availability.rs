@@ -18,12 +18,8 @@
 //! healthy set: every member except a leader answers or refuses each request within the answer bound. Only a
 //! leader may wait for other members. A command may also wait behind a bulk transfer, for a bounded time.
 //!
-//! There are four exceptions. First, a member executes nothing while it receives a snapshot, so it may refuse requests.
-//! Second, a leader with a full log refuses commands while it writes the snapshot that makes room, however long that
-//! takes. Third, a busy leader, which is executing commands and has more queued, may refuse the commands of any member
-//! as overloaded, because the leader's queue is not fair between members. Fourth, if a cluster commits only one request
-//! at a time, client retries can overload it indefinitely. In such a cluster, the rules about answers cover only
-//! requests that need no leader.
+//! `docs/reference/faults.md` states these bounds and their conditions as the promise "Slow is not dead". A run checks
+//! it for quick members, and also for the slowest delays of its scenario ([`Tolerance`]).
 
 use super::{Event, Kind, Verdict};
 use crate::{
@@ -49,9 +45,8 @@ use std::collections::BTreeSet;
 const TIMELY_DIVISOR: u64 = 8;
 /// By default, a leader resends at most this many proposals per retry interval, which lasts two heartbeats.
 const RESEND_MAX: u64 = 16;
-/// The number of election timeouts that a forwarded command may wait behind bulk data. It may wait once to get an index
-/// and once to be executed, so this is twice `BULK_GRACE_TIMEOUTS` in `core/`.
-const BULK_WAIT_TIMEOUTS: u64 = 32;
+/// Bulk data excuses an unanswered command for this many steps after its client's deadline.
+const BULK_WAIT_STEPS: u64 = 32;
 /// The cluster is checked this many times in each election timeout.
 const CHECKS_PER_TIMEOUT: u64 = 4;
 
@@ -557,7 +552,7 @@ impl Availability {
                 |status: &Status| !status.log_incomplete && status.unknown == 0 && !has_lost_state(status);
             let is_healthy = status.as_ref().is_some_and(|status| is_bootstrapped(status) && is_complete(status))
                 && !process.is_impaired
-                && process.disk_delay < self.tolerance.sync
+                && event.scenario.disk.latency.0 + process.disk_delay <= self.tolerance.sync
                 && !event.cluster.is_clock_frozen(process.id)
                 && !has_backlog;
             if !is_healthy {
@@ -620,7 +615,7 @@ impl Availability {
         let healthy = self.healthy_set(now - timeout);
         self.mark_served_during_faults(event, healthy, now - timeout);
         let cluster = &event.scenario.cluster;
-        let bulk_wait_max = cluster.client_deadline + cluster.options.election_timeout.times(BULK_WAIT_TIMEOUTS);
+        let bulk_wait_max = cluster.client_deadline + self.tolerance.step.times(BULK_WAIT_STEPS);
         let may_stay_overloaded = self.commits_one_by_one(event.scenario);
         let has_healthy_set = !self.healthy_set(now - failover).is_empty();
         for position in 0..self.nodes {

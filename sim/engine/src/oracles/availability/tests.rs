@@ -76,3 +76,16 @@ fn unresponsive_leader_must_be_replaced() {
     let text = violation_text(&[0], |oracle, event| never_answer(oracle, event, LEADER)).unwrap();
     assert!(text.contains("cannot serve, but others can"), "{text}");
 }
+
+#[test]
+fn slow_members_get_more_time_but_no_excuse() {
+    let mut fixture = Fixture::new("disk latency=5s");
+    for (seconds, is_violated) in [(160, false), (170, true)] {
+        fixture.now = Time::ZERO + Span::secs(seconds);
+        let mut oracle = Availability::slow(&fixture.scenario).unwrap();
+        for id in (0..3).map(NodeId) {
+            oracle.observe(&fixture.event(Kind::DiskSubmitted { id, latency: Span::secs(5) })).unwrap();
+        }
+        assert_eq!(follow(&mut oracle, &fixture.event(Kind::Sample { has_backlog: false }), 0).is_err(), is_violated);
+    }
+}
