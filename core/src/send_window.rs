@@ -175,24 +175,11 @@ impl SendWindow {
         self.short_until = now + self.period();
     }
 
-    /// Shrinks the send window to [`WINDOW_MIN`], from where it doubles again with each round trip.
-    pub fn restart_slow_start(&mut self) {
-        self.limit = WINDOW_MIN;
-    }
-
     /// Records that `bytes` are sent as flight `number`.
     #[inline]
     pub fn send(&mut self, now: Time, number: u64, bytes: u64) {
         self.flights.push_back(Flight { number, at: now, bytes, bytes_ahead: self.in_flight });
         self.in_flight += bytes;
-    }
-
-    /// Records that the last flight is `bytes` smaller than was reported.
-    pub fn shrink_last_flight(&mut self, bytes: u64) {
-        if let Some(flight) = self.flights.back_mut() {
-            flight.bytes -= bytes;
-            self.in_flight -= bytes;
-        }
     }
 
     /// Acknowledges all flights up to `number`. They have `arrived` by the receiver's clock, which may have any offset.

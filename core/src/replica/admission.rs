@@ -262,9 +262,6 @@ pub(super) struct Backlog {
     /// Without this set, each retry of a registration would open another session, and a slow keep-alive would never be
     /// answered.
     session_requests: BTreeSet<(ConnectionId, RequestKey)>,
-    /// Until this time, admission by delay applies even if the queue is no longer congested. The clients of refused
-    /// commands retry at about the same time, and would congest the queue again.
-    overloaded_until: Time,
     /// Bytes in `urgent`, by connection. Forwarded commands are not counted; the follower limits them.
     urgent_bytes_by_connection: BTreeMap<ConnectionId, usize>,
     window: SendWindow,
@@ -290,7 +287,6 @@ impl Backlog {
             last_number: 0,
             writes: RequestNumbers::default(),
             session_requests: BTreeSet::new(),
-            overloaded_until: Time::ZERO,
             urgent_bytes_by_connection: BTreeMap::new(),
             window: SendWindow::new(
                 Path::Commit,
@@ -374,9 +370,6 @@ impl Backlog {
                 .and_then(|connection| self.urgent_bytes_by_connection.get(&connection))
                 .is_none_or(|used| !turn.at_limit(Limit::UrgentBytes, *used >= options.limits.urgent_bytes));
         if let Some(retry_after) = self.retry_after_if_overloaded(turn.now, options, other_commands, tenant, &request) {
-            if self.is_congested(turn.now) {
-                self.overloaded_until = turn.now + options.election_timeout.times(DELAY_MAX);
-            }
             turn.at_limit(Limit::QueueBytes, self.bytes() >= options.limits.queue_bytes);
             return shed(turn, request.waiter, retry_after);
         }
@@ -426,17 +419,15 @@ impl Backlog {
         request: &Request,
     ) -> Option<Span> {
         let is_full = !self.has_room(options, other_commands, tenant, request.is_urgent);
-        let is_overloaded = self.is_congested(now) || now < self.overloaded_until && !self.ordinary.is_empty();
-        if request.is_urgent || !is_overloaded {
+        if request.is_urgent || !self.is_congested(now) {
             return is_full.then_some(Span::ZERO);
         }
         let unit = options.election_timeout.max(self.window.latency(now));
-        let (global_delay_max, request_delay_max) = (unit.times(DELAY_MAX), request.delay_max(now, unit));
+        let request_delay_max = request.delay_max(now, unit);
         // Until throughput is measured, estimate the delay from how long the tenant's oldest command has waited.
         let waited = self.ordinary.front_of(tenant).map_or(Span::ZERO, |first| now.since(first.arrived));
         let bytes_ahead = self.urgent.bytes() + self.ordinary.bytes_until_dequeued(tenant, request.size());
-        let estimated_delay = self.window.time_for(bytes_ahead as u64);
-        let delay = estimated_delay.filter(|_| waited <= global_delay_max.times(2)).unwrap_or(waited);
+        let delay = self.window.time_for(bytes_ahead as u64).unwrap_or(waited);
         (is_full || delay > request_delay_max).then(|| Span(delay.0 / 2).min(options.election_timeout))
     }
 
@@ -559,12 +550,6 @@ impl Backlog {
         bytes as u64
     }
 
-    /// Records that the commands of the last [`Backlog::take_ordinary`] became `bytes` smaller before they were sent.
-    /// If the send window counted those bytes, it would overestimate the throughput.
-    pub(super) fn shrink_last_send(&mut self, bytes: u64) {
-        self.window.shrink_last_flight(bytes);
-    }
-
     /// Records that the commands with send numbers up to `number` are no longer in flight.
     #[inline]
     pub(super) fn acknowledge(&mut self, now: Time, number: u64) {
@@ -579,11 +564,6 @@ impl Backlog {
         while let Some((_, bytes)) = self.urgent_sends.pop_front_if(|(sent, _)| *sent <= number) {
             self.urgent_bytes_in_flight -= bytes;
         }
-    }
-
-    /// Shrinks the send window, because the receiver is overloaded and has refused commands.
-    pub(super) fn back_off(&mut self) {
-        self.window.restart_slow_start();
     }
 
     /// Forgets a command that has left the queue, once its client is answered or has disconnected.

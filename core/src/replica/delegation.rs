@@ -38,7 +38,7 @@ use crate::{
     ids::{Digest, Index, NodeId, NodeSet, View},
     interface::{Ignored, Learned, Note},
     message::PeerMessage,
-    options::{Delegate, Participant},
+    options::Delegate,
     quorum::MEMBERS_MAX,
     time::Time,
 };
@@ -91,11 +91,10 @@ impl Delegations {
 impl Replica {
     // ---- The leader: the choice of a delegate.
 
-    /// The replica that runs phase 2 for `batch`. `origin` is the follower that forwarded the batch's commands.
-    pub(super) fn next_coordinator(&mut self, now: Time, batch: &Batch, origin: Option<NodeId>) -> NodeId {
+    /// The replica that runs phase 2 for the next batch. `origin` is the follower that forwarded its commands.
+    pub(super) fn next_coordinator(&mut self, now: Time, origin: Option<NodeId>) -> NodeId {
         let next = match self.options.delegate {
             Delegate::None => None,
-            _ if self.is_overloaded_by_forwards(now) || self.is_too_large_to_delegate(batch) => None,
             Delegate::Forwarder => origin.filter(|origin| self.delegates(now).any(|node| node == *origin)),
             // A delegate's copy of the batch could reach `origin` before the leader has told `origin` the batch's
             // index. So the leader does not delegate.
@@ -110,13 +109,6 @@ impl Replica {
             }
         };
         next.unwrap_or(self.me)
-    }
-
-    /// Whether this batch is so large that every delegate would be late with it. A delegated batch crosses two links,
-    /// one after the other, and the leader takes the batch back after a retry interval at the latest.
-    fn is_too_large_to_delegate(&self, batch: &Batch) -> bool {
-        let transfer_time = || self.requests.backlog.window().time_for(2 * batch.bytes().len() as u64);
-        batch.is_large() && transfer_time().is_some_and(|time| time > retry_interval(&self.options))
     }
 
     /// The replica that takes over a proposal. The delegates in `tried` have failed to finish it. The leader itself is
@@ -209,16 +201,8 @@ impl Replica {
     #[inline]
     pub(super) fn initial_acceptors(&self, now: Time, holders: NodeSet) -> Option<NodeSet> {
         // While the configuration changes, all members are asked, so that they enter the next epoch together.
-        let is_thrifty =
-            self.options.thrifty && self.epoch_boundary().is_none() && !self.is_overloaded_by_forwards(now);
+        let is_thrifty = self.options.thrifty && self.epoch_boundary().is_none();
         is_thrifty.then(|| self.sufficient_acceptors(now, holders))
-    }
-
-    /// Whether followers forward more than this leader can commit. The followers' acceptances then queue behind their
-    /// forwarded commands and seem late. If the leader then relied on a delegate or on a few acceptors, most batches
-    /// would time out and be sent to the other members anyway.
-    fn is_overloaded_by_forwards(&self, now: Time) -> bool {
-        self.options.participant == Participant::Forward && self.requests.backlog.is_congested(now)
     }
 
     /// The fastest members that form a phase 2 quorum together with `holders`. If too few members are healthy, the

@@ -301,9 +301,8 @@ impl Replica {
         *counter += 1;
         let (now, number, is_urgent) = (turn.now, *counter, backlog.may_send_urgent());
         let (mut batch, mut waiters, mut timeouts) = (BatchBuilder::default(), Vec::new(), Vec::new());
-        let mut omitted_bytes = 0;
         let take = |Queued { mut request, .. }| {
-            omitted_bytes += omit_executed_payload(&mut request.command, has_executed);
+            omit_executed_payload(&mut request.command, has_executed);
             batch.push_with_caller(request.caller.borrowed(), &request.command);
             waiters.push(Some(request.waiter));
             timeouts.push(u32::try_from(request.deadline.since(now).0 / Span::millis(1).0).unwrap_or(u32::MAX));
@@ -313,7 +312,6 @@ impl Replica {
             backlog.take_urgent(options, number, &mut room, take);
         } else {
             backlog.take_ordinary(turn, options, number, &mut room, &|_, _| Span::ZERO, take);
-            backlog.shrink_last_send(omitted_bytes);
         }
         self.forwards.waiting += waiters.len();
         self.forwards.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
@@ -385,11 +383,6 @@ impl Replica {
             forwards.sent.remove(&nonce.1);
         }
         forwards.acknowledge(turn.now, nonce.1, is_urgent);
-        if matches!(outcome, ForwardOutcome::Overloaded { retry_after, .. } if retry_after > Span::ZERO) {
-            // If this replica did not back off, it would fill the link's queue with commands that the leader refuses.
-            // This replica's acceptances would wait in that queue, so the leader would commit less and refuse more.
-            forwards.backlog.back_off();
-        }
         if let ForwardOutcome::Proposed { index, digest, at, .. } = outcome
             && index > forwards.applied
         {
@@ -478,7 +471,6 @@ impl Replica {
             let deadline = turn.now + Span::millis(u64::from(*timeout));
             self.submit(turn, Request { waiter, caller, command, deadline, is_urgent: forward_options.is_urgent });
         }
-        // `Received` is sent after any refusal, so that the follower shrinks its send window before it sends more.
         if batch.is_large() || will_wait {
             reply(turn, ForwardOutcome::Received);
         }

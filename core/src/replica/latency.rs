@@ -12,8 +12,7 @@
 //!   of two, or below a small fraction of the heartbeat interval, are ignored. A delay that hits all members alike,
 //!   such as a pause of the leader, favours none of them.
 //! - *Suspicion* covers delays that heartbeats do not show, such as a slow disk. A member that answered a request late
-//!   is ranked last for a while. That period doubles each time the member is late again soon after the period ends.
-//!   After the period, the member's answer to its next batch shows whether it is still slow.
+//!   is ranked last for a while. After that, its answer to its next batch shows whether it is still slow.
 //! - *Retry timeout*: how long a batch may take before other members are asked. It is twice the recent latency of
 //!   batches, clamped to between one and two heartbeat intervals. A late batch is recorded with the time it has taken
 //!   so far. If only batches chosen in time were recorded, a cluster that became slower as a whole would permanently
@@ -38,10 +37,8 @@ pub(super) const SUSPECTED: u32 = u32::MAX;
 const DECAY_DIVISOR: u64 = 8;
 /// Round trips that differ by less than `1 / NOISE_DIVISOR` of a heartbeat interval count as equal.
 const NOISE_DIVISOR: u64 = 32;
-/// Duration of a first suspicion, in election timeouts.
+/// Duration of a suspicion, in election timeouts.
 const SUSPICION_TIMEOUTS: u64 = 2;
-/// Maximum number of doublings of that duration.
-const DOUBLINGS_MAX: u32 = 4;
 
 /// The measurements of one leader or delegate in one view.
 #[derive(Clone, Debug, Default)]
@@ -57,14 +54,7 @@ struct PeerStats {
     unacked: Option<(u64, Time)>,
     /// Estimated round trip of a heartbeat.
     round_trip: Option<Span>,
-    suspicion: Option<Suspicion>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Suspicion {
-    until: Time,
-    /// How many times in a row the member was suspected again soon after a suspicion ended.
-    doublings: u32,
+    suspected_until: Time,
 }
 
 impl PeerLatency {
@@ -92,7 +82,7 @@ impl PeerLatency {
     /// suspected.
     pub(super) fn lag(&self, node: NodeId, now: Time, options: &Options) -> u32 {
         let Some(member) = self.members.get(&node) else { return 0 };
-        if member.suspicion.is_some_and(|suspicion| now < suspicion.until) {
+        if now < member.suspected_until {
             return SUSPECTED;
         }
         let Some(fastest) = self.members.values().filter_map(|member| member.round_trip).min() else { return 0 };
@@ -106,17 +96,8 @@ impl PeerLatency {
 
     /// Suspects `node`, because it has not answered a request in time.
     pub(super) fn suspect(&mut self, node: NodeId, now: Time, options: &Options) {
-        let member = self.members.entry(node).or_default();
-        let duration = |doublings: u32| options.election_timeout.times(SUSPICION_TIMEOUTS << doublings);
-        let doublings = match member.suspicion {
-            // Already suspected. Late answers during this period do not extend it.
-            Some(suspicion) if now < suspicion.until => return,
-            Some(Suspicion { until, doublings }) if now < until + duration(doublings) => {
-                (doublings + 1).min(DOUBLINGS_MAX)
-            }
-            _ => 0,
-        };
-        member.suspicion = Some(Suspicion { until: now + duration(doublings), doublings });
+        self.members.entry(node).or_default().suspected_until =
+            now + options.election_timeout.times(SUSPICION_TIMEOUTS);
     }
 
     // ---- Retry timeout.
@@ -194,19 +175,6 @@ mod tests {
         // The answer to a later heartbeat ends the wait, but does not measure a round trip.
         latency.heartbeat_acked(N2, 4, at(800));
         assert_eq!(lags(&latency, 2000), [1, 0]);
-    }
-
-    #[test]
-    fn repeated_suspicion_backs_off() {
-        let (mut latency, options) = (PeerLatency::default(), Options::default());
-        let suspected = |latency: &PeerLatency, millis| latency.lag(N2, at(millis), &options) == SUSPECTED;
-        latency.suspect(N2, at(0), &options);
-        latency.suspect(N2, at(500), &options);
-        assert!(suspected(&latency, 999) && !suspected(&latency, 1000));
-        latency.suspect(N2, at(1100), &options);
-        assert!(suspected(&latency, 3099) && !suspected(&latency, 3100));
-        latency.suspect(N2, at(5100), &options);
-        assert!(suspected(&latency, 6099) && !suspected(&latency, 6100));
     }
 
     #[test]

@@ -46,9 +46,6 @@ use alloc::{boxed::Box, vec::Vec};
 /// The retry interval doubles up to this many times, but not beyond an election timeout: a follower that hears
 /// heartbeats must not wait longer than that for the entries.
 const BACKOFF_DOUBLINGS_MAX: u32 = 4;
-/// The smallest send window of a follower, in bytes. A follower that is behind the quorum is skipped while its send
-/// window is full.
-const INFLIGHT_BYTES_MIN: u64 = 32 << 10;
 
 /// The batches in flight to one follower.
 #[derive(Clone, Debug)]
@@ -119,7 +116,7 @@ impl Replica {
     /// the follower that forwarded the batch's commands.
     pub(super) fn propose(&mut self, turn: &mut Turn, batch: Batch, recovered: bool, origin: Option<NodeId>) {
         let commit_index = self.proposal_commit_index();
-        let coordinator = if recovered { self.me } else { self.next_coordinator(turn.now, &batch, origin) };
+        let coordinator = if recovered { self.me } else { self.next_coordinator(turn.now, origin) };
         let leader = self.role.leader();
         let (view, index) = (leader.view, leader.window.next());
         let digest = batch.digest();
@@ -168,7 +165,7 @@ impl Replica {
                 window: SendWindow::new(Path::Commit, Span(timeout.0 / 2), timeout, link_bytes as u64 / 2),
                 retransmitted: Time::ZERO,
             });
-            let is_full = window.in_flight() >= INFLIGHT_BYTES_MIN && window.in_flight() >= window.capacity();
+            let is_full = window.in_flight() >= window.capacity();
             let is_behind = is_full
                 && window.oldest_age(now) >= lag_min
                 && window.oldest().is_some_and(|oldest| oldest <= commit_index.0);

@@ -36,6 +36,7 @@ use crate::{
     time::Time,
 };
 use alloc::collections::{VecDeque, vec_deque};
+use bytes::Bytes;
 
 /// The longest pause for a lagging learner, as a multiple of the send window's target delay.
 const PAUSE_FACTOR_MAX: u64 = 8;
@@ -358,16 +359,15 @@ impl RequestQueue {
     }
 }
 
-/// Removes the payload of a large write that has been executed here. Returns the number of bytes removed.
+/// Removes the payload of a large write that has been executed here.
 #[inline]
-pub(super) fn omit_executed_payload(command: &mut Command, has_executed: HasExecuted) -> u64 {
+pub(super) fn omit_executed_payload(command: &mut Command, has_executed: HasExecuted) {
     if let Command::Request { session, sequence, payload, .. } = command
         && payload.len() >= LARGE_PAYLOAD_BYTES
         && has_executed(*session, *sequence)
     {
-        return core::mem::take(payload).len() as u64;
+        *payload = Bytes::new();
     }
-    0
 }
 
 /// Whether the follower that forwarded a command must learn the command's index before it gets the `Accept`.

@@ -160,17 +160,6 @@ fn command_is_refused_if_the_delay_exceeds_half_its_timeout() {
 }
 
 #[test]
-fn commands_are_still_refused_for_delay_for_a_while_after_congestion_ends() {
-    for (millis, is_refused) in [(2299, true), (2300, false)] {
-        let mut test = Fixture::new([write(1, KIB)]);
-        assert!(test.admit(300, with_deadline(301, write(2, KIB))).is_some());
-        test.send(300, 1);
-        assert_eq!(test.admit(millis - 100, write(3, KIB)), None);
-        assert_eq!(test.admit(millis, with_deadline(millis + 1, write(4, KIB))).is_some(), is_refused);
-    }
-}
-
-#[test]
 fn full_queue_refuses_and_urgent_commands_have_their_own_limit() {
     let mut test = Fixture::new([]);
     test.options.queue_max = 2;
@@ -217,9 +206,6 @@ fn four_batches_fill_the_send_window() {
     (3..=10).for_each(|sequence| _ = test.admit(0, write(sequence, 4 * KIB)));
     assert!(test.backlog.fills_a_batch(&test.options));
     assert_eq!([1, 2, 3, 4, 5].map(|number| test.send(0, number)), [2, 2, 2, 2, 0]);
-    test.backlog.acknowledge(at(1), 4);
-    test.backlog.back_off();
-    assert_eq!([5, 6].map(|number| test.send(1, number)), [1, 1]);
 
     let mut test = Fixture::new([write(1, 64 * KIB)]);
     assert!(!test.backlog.fills_a_batch(&test.options));
