@@ -66,7 +66,8 @@ impl Replica {
         if self.requests.take_over(turn, self.me, &request) {
             return;
         }
-        if leader.successor.is_some() {
+        // A forwarded command waits for the end of a handover. Its follower would only send it here again.
+        if leader.successor.is_some() && waiter.connection().is_some() {
             return refuse(turn, waiter, Refusal::NotLeader { leader: leader.successor });
         }
         if leader.is_disk_stalled {
