@@ -83,6 +83,8 @@ pub(crate) struct SendWindow {
     base: Span,
     /// Whether that flight has queued for more than two thirds of the permitted time.
     has_queue: bool,
+    /// Its delay, if that exceeds a period and the next drain has yet to show whether a queue is the cause. Else zero.
+    unexplained_delay: Span,
     /// The send window is short until this time.
     short_until: Time,
     flights: VecDeque<Flight>,
@@ -113,6 +115,7 @@ impl SendWindow {
             measured_at: Time::ZERO,
             base: Span::ZERO,
             has_queue: false,
+            unexplained_delay: Span::ZERO,
             short_until: Time::ZERO,
             flights: VecDeque::new(),
             in_flight: 0,
@@ -141,9 +144,10 @@ impl SendWindow {
         self.flights.front().map_or(Span::ZERO, |flight| now.since(flight.at))
     }
 
-    /// The time that the path takes without a queue. If it has just become slow, only the newest flight's age shows it.
+    /// The time that the path takes without a queue. If it has just become slow, only the latest flights show that.
     pub fn latency(&self, now: Time) -> Span {
-        self.flights.back().map_or(self.base, |flight| self.base.max(now.since(flight.at)))
+        let newest_age = self.flights.back().map_or(Span::ZERO, |flight| now.since(flight.at));
+        self.base.max(newest_age).max(self.unexplained_delay)
     }
 
     /// The bytes that may be in flight now.
@@ -242,9 +246,11 @@ impl SendWindow {
         self.capacity = capacity.max(floor).min(self.limit_max);
         self.limit = self.limit.max(2 * total).max(floor).min(self.capacity);
         self.has_queue = delay.times(3) > self.base + permitted.times(2);
+        self.unexplained_delay = if delay > self.period() && self.is_draining(now) { delay } else { Span::ZERO };
         // A large flight may fill the bottleneck alone. But if it takes very long, the path may be merely slow.
-        let is_saturated =
-            loads_bottleneck && (self.has_queue || (self.target..self.election_timeout).contains(&delay));
+        let is_saturated = loads_bottleneck
+            && self.unexplained_delay == Span::ZERO
+            && (self.has_queue || (self.target..self.election_timeout).contains(&delay));
         let rate = scale(total, NANOS_PER_SECOND, delay.0).max(1);
         self.bottleneck_rate = match self.bottleneck_rate {
             Some(old) if rate > old => Some(rate.min(old.saturating_add(old.div_ceil(RATE_GROWTH_DIVISOR)))),
@@ -365,6 +371,15 @@ mod tests {
         assert_eq!((window.limit(now), window.time_for(1)), (200 * WINDOW_MIN, None));
         window.send(now, 3, 100);
         assert_eq!([1, 7].map(|secs| window.latency(now + Span::secs(secs))), [5, 7].map(Span::secs));
+    }
+
+    #[test]
+    fn flights_that_meet_a_suddenly_slow_path_show_no_bottleneck() {
+        let (mut window, sent) = (after_flights(&[(100, 1)]), Time::ZERO + Span::secs(1));
+        (2..=5).for_each(|number| window.send(sent, number, INITIAL_WINDOW / 4));
+        let now = sent + Span::secs(5);
+        window.acknowledge(now, 5, now);
+        assert_eq!((window.latency(now), window.time_for(1)), (Span::secs(5), None));
     }
 
     #[test]
