@@ -164,13 +164,18 @@ impl Replica {
         !self.has_lost_state() && self.log.commit_index().next() >= self.epochs.first && self.may_vote()
     }
 
-    /// The peers to ask for committed entries.
+    /// The peers to ask for committed entries or a snapshot.
     pub(super) fn fetch_sources(&self) -> NodeSet {
         // If this replica is behind, all voters that it knows may have been replaced. It then mistakes the current
         // voters for learners, so it must ask learners too.
         let may_be_behind = !self.links.votes() || self.epochs.latest_view.epoch() > self.epoch();
         let voters = self.links.verified();
-        if may_be_behind || voters.is_empty() { self.links.known() } else { voters }
+        if may_be_behind || voters.is_empty() {
+            return self.links.known();
+        }
+        let needed = if self.has_lost_state() { self.log.last_evicted() } else { self.log.commit_index().next() };
+        let has_needed = |id: &NodeId| self.links.status(*id).is_some_and(|(status, _)| status.commit_index >= needed);
+        voters.union(self.links.learner_ids().iter().filter(has_needed).collect())
     }
 
     // ---- Entering the next epoch.

@@ -101,6 +101,9 @@ impl Replica {
             if status.commit_index > self.log.commit_index() {
                 self.fetch_if_missing(turn, from);
             }
+        } else if self.leader().is_none() && status.commit_index > self.log.commit_index() {
+            // The election may wait for a batch that no reachable voter has.
+            self.fetch_up_to(turn, from, status.commit_index);
         }
         // A learner may fetch from another member. The leader then sees only the learner's status, not its requests.
         let has_advanced = self.links.status(from).is_some_and(|(last, _)| last.commit_index < status.commit_index);
