@@ -62,6 +62,7 @@ pub mod service;
 pub mod silence;
 mod text;
 mod time;
+mod transfer_window;
 pub mod units;
 mod unix_time;
 pub mod wire;

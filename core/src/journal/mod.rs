@@ -747,11 +747,12 @@ impl Journal {
         (!self.is_blocked() && !lacks_space && waited <= limit).then(|| waited.max(last))
     }
 
-    /// The time that a slow but working disk may need to write both the current group commit and one snapshot block,
-    /// which may be queued ahead of the group commit.
+    /// The time that a slow but working disk may need to write both the current group commit and the snapshot's
+    /// blocks that may be queued ahead of the group commit.
     pub fn transfer_time(&self) -> Span {
-        let block = self.snapshots.draft.as_ref().map_or(0, |draft| draft.seal().block);
-        TIME_PER_KIB.times((self.round_bytes() as u64 + u64::from(block)) >> 10)
+        let blocks =
+            self.snapshots.draft.as_ref().map_or(0, |it| it.blocks_in_write().max(1) * it.seal().block as usize);
+        TIME_PER_KIB.times((self.round_bytes() + blocks) as u64 >> 10)
     }
 
     /// Bytes appended and not durable yet.

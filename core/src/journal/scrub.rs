@@ -96,8 +96,7 @@ impl Part {
         match self {
             Part::Identity(_) => (FileId::Identity, 0..identity::FILE_BYTES),
             Part::Snapshot { seal, first, .. } => {
-                let last = blocks_from(seal, *first).end - 1;
-                (snapshot::file_of(seal), snapshot::extent_of(seal, *first).start..snapshot::extent_of(seal, last).end)
+                (snapshot::file_of(seal), snapshot::extent_of_all(seal, &blocks_from(seal, *first)))
             }
             Part::SegmentHeader(entry) => (entry.file(), 0..TABLE_OFFSET),
             Part::Slots { entry, first, .. } => {
@@ -339,20 +338,20 @@ impl Journal {
         Ok(Part::of_segment(entry, headers, next, hash))
     }
 
-    /// Follows the write of a snapshot's block by a read, and judges that read. Returns false if `op` is neither.
+    /// Follows the write of a snapshot's blocks by a read, and judges that read. Returns false if `op` is neither.
     fn read_back(&mut self, now: Time, op: OpId, result: &DiskResult, out: &mut Vec<Output>) -> bool {
         let attempts = self.scrub.read_backs.extract_if(.., |(read, _)| *read == op).next().map_or(0, |read| read.1);
         let draft = self.snapshots.draft.as_ref().filter(|draft| draft.op == Some(op));
-        let block = draft.and_then(|draft| Some((draft.seal(), draft.seal().blocks().checked_sub(1)?)));
-        if attempts == 0 && (block.is_none() || *result != DiskResult::Done) {
+        let written = draft.and_then(|draft| Some((draft.seal(), draft.writing.clone()?.0)));
+        if attempts == 0 && (written.is_none() || *result != DiskResult::Done) {
             return false;
         }
         self.snapshots.complete_op(op);
-        if let Some((seal, number)) = block
-            && !matches!(result, DiskResult::Read(bytes) if snapshot::unframe(&seal, number, bytes).is_some())
+        if let Some((seal, blocks)) = written
+            && !matches!(result, DiskResult::Read(bytes) if snapshot::are_frames(&seal, &blocks, bytes))
         {
             if attempts < ATTEMPTS {
-                let read = self.read_device(snapshot::file_of(&seal), &snapshot::extent_of(&seal, number), out);
+                let read = self.read_device(snapshot::file_of(&seal), &snapshot::extent_of_all(&seal, &blocks), out);
                 self.scrub.read_backs.push((read, attempts + 1));
                 self.snapshots.draft.as_mut().expect("checked above").op = Some(read);
             } else {

@@ -20,7 +20,7 @@
 //! the promises in its headers, because the identity has those promises too. A segment with a lost tail stays until
 //! the snapshot covers that loss.
 //!
-//! The blocks of a snapshot are written one at a time, each with its own sync, so that concurrent group commits still
+//! One write and one sync store a [window](crate::transfer_window) of blocks, so that concurrent group commits still
 //! complete quickly. While the node runs, a snapshot is read block by block, to be sent to a peer.
 //!
 //! A damaged snapshot is replaced by a new one. If the state has not changed, the new one overwrites the same file, so
@@ -38,12 +38,15 @@ use crate::{
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
     limits::Limit,
     message::{SNAPSHOT_BLOCK_MAX, SnapshotSeal},
+    time::{Span, Time},
+    transfer_window::TransferWindow,
 };
 use alloc::{
     collections::{BTreeMap, VecDeque},
     vec::Vec,
 };
 use bytes::Bytes;
+use core::ops::Range;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -87,10 +90,15 @@ struct Header {
 /// A snapshot that is being written.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Draft {
-    /// The seal for the blocks written so far.
+    /// The seal for the blocks added so far.
     seal: SnapshotSeal,
-    /// Number of blocks submitted.
+    /// Number of blocks added.
     blocks: u64,
+    /// The blocks that wait for a write, with their offsets.
+    staged: Vec<(u64, Bytes)>,
+    /// The blocks of `op`, and when their write began.
+    pub(super) writing: Option<(Range<u64>, Time)>,
+    window: TransferWindow,
     /// The write in progress, or the read that checks it.
     pub(super) op: Option<OpId>,
     /// The sequence number of the change that adds the seal to the identity file. `None` until sealing starts.
@@ -114,24 +122,37 @@ impl Draft {
             Header { node: identity.node, nonce: identity.nonce, index, hashes: (state_hash, log_hash), block };
         let head = Bytes::from(super::block::encode(MAGIC, &header));
         let create = DiskAction::Create { file: file_of(&seal), size: BLOCK_BYTES as u64, head };
-        (Self { seal, blocks: 0, op, seal_change: None, replaced_file: None }, create)
+        let (staged, window) = (Vec::new(), TransferWindow::default());
+        (Self { seal, blocks: 0, staged, writing: None, window, op, seal_change: None, replaced_file: None }, create)
     }
 
     /// Adds a block to the seal, and returns the operation that writes it.
     pub(super) fn append(&mut self, data: &[u8]) -> DiskAction {
+        self.stage(data);
+        self.write(1)
+    }
+
+    fn stage(&mut self, data: &[u8]) {
         let full_blocks_bytes = self.blocks * u64::from(self.seal.block);
         assert!(
             self.seal.length == full_blocks_bytes && data.len() <= self.seal.block as usize,
             "only the last block may be shorter than the block size, and none may be longer"
         );
-        let (offset, bytes) = (offset_of(&self.seal, self.blocks), frame(&self.seal, self.blocks, data));
+        self.staged.push((offset_of(&self.seal, self.blocks), frame(&self.seal, self.blocks, data)));
         self.seal.length += data.len() as u64;
         self.seal.checksum = checksum(self.seal.checksum, data);
         self.blocks += 1;
-        DiskAction::Write { file: file_of(&self.seal), writes: Vec::from([(offset, bytes)]) }
     }
 
-    /// The seal for the blocks written so far.
+    fn write(&mut self, count: usize) -> DiskAction {
+        DiskAction::Write { file: file_of(&self.seal), writes: self.staged.drain(..count).collect() }
+    }
+
+    pub(super) fn blocks_in_write(&self) -> usize {
+        self.writing.as_ref().map_or(0, |(blocks, _)| (blocks.end - blocks.start) as usize)
+    }
+
+    /// The seal for the blocks added so far.
     pub(super) fn seal(&self) -> SnapshotSeal {
         self.seal
     }
@@ -310,7 +331,7 @@ impl Journal {
         self.remove_obsolete(out);
     }
 
-    /// Whether the snapshot being written is ready for its next block, or for its seal.
+    /// Whether the snapshot being written is ready for its next write, or for its seal.
     pub fn wants_block(&self) -> bool {
         self.snapshots.draft.as_ref().is_some_and(|draft| draft.op.is_none() && draft.seal_change.is_none())
     }
@@ -320,19 +341,36 @@ impl Journal {
         self.snapshots.draft.as_ref().map(|draft| &draft.seal)
     }
 
-    /// Writes the next block. [`Journal::wants_block`] must be true.
-    pub fn write_block(&mut self, data: &[u8], out: &mut Vec<Output>) {
-        assert!(self.wants_block(), "one block at a time");
+    /// Adds the next block. It waits in memory for [`Journal::write_blocks`].
+    pub fn add_block(&mut self, data: &[u8]) {
+        self.snapshots.draft.as_mut().expect("a snapshot is being written").stage(data);
+    }
+
+    /// How many of the added blocks are not durable yet.
+    pub fn pending_blocks(&self) -> usize {
+        self.snapshots.draft.as_ref().map_or(0, |draft| draft.staged.len() + draft.blocks_in_write())
+    }
+
+    /// Whether the next write has room for another block, and a single block takes longer than `quick`.
+    pub fn should_gather_blocks(&self, quick: Span) -> bool {
+        let draft = self.snapshots.draft.as_ref();
+        draft.is_some_and(|it| it.staged.len() < it.window.pieces() && it.window.base_delay() > Some(quick))
+    }
+
+    /// Writes a window of the added blocks. [`Journal::wants_block`] must be true.
+    pub fn write_blocks(&mut self, now: Time, out: &mut Vec<Output>) {
+        assert!(self.wants_block() && self.pending_blocks() > 0, "one write at a time, and none is empty");
         let op = self.next_op();
         let draft = self.snapshots.draft.as_mut().expect("checked above");
-        out.push(Output::Disk { op, action: draft.append(data) });
-        draft.op = Some(op);
+        let (first, count) = (draft.blocks - draft.staged.len() as u64, draft.staged.len().min(draft.window.pieces()));
+        out.push(Output::Disk { op, action: draft.write(count) });
+        (draft.op, draft.writing) = (Some(op), Some((first..first + count as u64, now)));
     }
 
     /// Seals the snapshot: it becomes valid once the identity that lists it is durable. All blocks of the snapshot must
     /// be durable already.
     pub fn seal_snapshot(&mut self) {
-        assert!(self.wants_block(), "a snapshot is sealed when all of it is durable");
+        assert!(self.wants_block() && self.pending_blocks() == 0, "a snapshot is sealed when all of it is durable");
         let draft = self.snapshots.draft.as_mut().expect("checked above");
         let seal = draft.seal;
         let old_seal = self.identity.stored.snapshot.replace(seal);
@@ -376,7 +414,12 @@ impl Journal {
     }
 
     /// Makes the draft the current snapshot once its seal is durable, and removes obsolete files.
-    pub(super) fn proceed_with_snapshot(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn proceed_with_snapshot(&mut self, now: Time, out: &mut Vec<Output>) {
+        if let Some(draft) = self.snapshots.draft.as_mut().filter(|draft| draft.op.is_none())
+            && let Some((blocks, since)) = draft.writing.take()
+        {
+            draft.window.observe(blocks.count(), now.since(since), Span::ZERO);
+        }
         let seal_change = self.snapshots.draft.as_ref().and_then(|draft| draft.seal_change);
         if seal_change.is_some_and(|change| self.identity.is_durable(change)) {
             let draft = self.snapshots.draft.take().expect("checked above");
@@ -480,9 +523,21 @@ fn offset_of(seal: &SnapshotSeal, number: u64) -> u64 {
 }
 
 /// Where a block lies in the file, with its header.
-pub(super) fn extent_of(seal: &SnapshotSeal, number: u64) -> core::ops::Range<u64> {
+pub(super) fn extent_of(seal: &SnapshotSeal, number: u64) -> Range<u64> {
     let offset = offset_of(seal, number);
     offset..offset + (FRAME_HEADER_BYTES + seal.bytes_of(number)) as u64
+}
+
+/// Where consecutive blocks lie in the file.
+pub(super) fn extent_of_all(seal: &SnapshotSeal, blocks: &Range<u64>) -> Range<u64> {
+    offset_of(seal, blocks.start)..extent_of(seal, blocks.end - 1).end
+}
+
+/// Whether `bytes` are exactly these blocks, undamaged.
+pub(super) fn are_frames(seal: &SnapshotSeal, blocks: &Range<u64>, bytes: &Bytes) -> bool {
+    let frames = bytes.chunks(FRAME_HEADER_BYTES + seal.block as usize).map(|frame| bytes.slice_ref(frame));
+    frames.len() == blocks.clone().count()
+        && blocks.clone().zip(frames).all(|(number, frame)| unframe(seal, number, &frame).is_some())
 }
 
 /// Adds the header that identifies a block.

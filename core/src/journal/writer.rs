@@ -154,7 +154,7 @@ impl Journal {
         if let WriterStage::Rolling { .. } = self.stage {
             self.roll(now, out);
         }
-        self.proceed_with_snapshot(out);
+        self.proceed_with_snapshot(now, out);
         if self.may_write_identity() && self.identity.wants_update() {
             self.identity.stored.segments = manifest::listed(&self.manifest).to_vec();
             let op = self.next_op();

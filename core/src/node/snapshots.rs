@@ -1,6 +1,6 @@
 //! The node's part in snapshots: it encodes its own state, and restores a state received from a peer.
 //!
-//! A snapshot is taken in small steps: each time the disk has written a block, the next one is encoded from a bounded
+//! A snapshot is taken in small steps: while the disk waits for blocks, the next one is encoded from a bounded
 //! part of the state. A received snapshot is restored alongside the current state. Once the snapshot is durable, the
 //! restored state replaces the current one all at once.
 //!
@@ -135,11 +135,18 @@ impl<S: Service> Node<S> {
             return;
         }
         let size = self.config.options.snapshot_block as usize;
-        let written = snapshotter.block(&mut self.machine, size, |block| self.journal.write_block(block, out));
-        if written.is_none() && snapshotter.is_finished() {
+        let added = snapshotter.block(&mut self.machine, size, |block| self.journal.add_block(block));
+        let pending_bytes = self.journal.pending_blocks() * size;
+        // Nobody waits for this snapshot, so a quick disk gets single blocks, which delay group commits least.
+        let gathers = !snapshotter.is_finished()
+            && self.journal.should_gather_blocks(self.config.options.heartbeat)
+            && pending_bytes < self.config.options.limits.disk_backlog_bytes / 2;
+        if pending_bytes > 0 && !gathers {
+            self.journal.write_blocks(self.now, out);
+        } else if snapshotter.is_finished() {
             self.snapshotter = None;
             self.journal.seal_snapshot();
-        } else if written.is_none() {
+        } else if added.is_none() {
             Output::put_limit(out, Limit::SnapshotKeysPerStep);
         }
     }

@@ -234,7 +234,8 @@ impl Replica {
         }
         (receiving.progress_at, receiving.stalls, receiving.is_requested) = (turn.now, 0, false);
         receiving.next += 1;
-        turn.journal.write_block(&data, turn.out);
+        turn.journal.add_block(&data);
+        turn.journal.write_blocks(turn.now, turn.out);
         self.snapshots.pending_events.push_back(SnapshotEvent::Block(data));
     }
 

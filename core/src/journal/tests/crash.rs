@@ -215,10 +215,11 @@ pub(super) fn half_seal_interval(options: &JournalOptions) -> Span {
 /// Writes the next of the snapshot's three blocks, or completes (seals) the snapshot after the last block.
 pub(super) fn continue_snapshot(journal: &mut Journal, out: &mut Vec<Output>) {
     match journal.draft().expect("a snapshot is being written").length {
-        length @ (0 | 64) => journal.write_block(&[length as u8; 64], out),
-        128 => journal.write_block(b"end", out),
-        _ => journal.seal_snapshot(),
+        length @ (0 | 64) => journal.add_block(&[length as u8; 64]),
+        128 => journal.add_block(b"end"),
+        _ => return journal.seal_snapshot(),
     }
+    journal.write_blocks(Time::ZERO, out);
 }
 
 /// The writes of all incarnations so far. They determine the states that recovery may return.

@@ -105,7 +105,8 @@ fn snapshot_is_abandoned_on_full_disk_and_retried() {
         for _ in 0..written_blocks {
             harness.step();
             let mut out = Vec::new();
-            harness.journal.write_block(b"state", &mut out);
+            harness.journal.add_block(b"state");
+            harness.journal.write_blocks(Time::ZERO, &mut out);
             harness.pending.extend(out);
         }
         let mut out = harness.fail(DiskError::Full).unwrap();

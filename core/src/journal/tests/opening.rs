@@ -452,7 +452,8 @@ fn a_start_with_an_outdated_identity_keeps_the_only_snapshot() {
         harness.draft_snapshot(index);
         harness.settle();
         let mut out = Vec::new();
-        harness.journal.write_block(b"state", &mut out);
+        harness.journal.add_block(b"state");
+        harness.journal.write_blocks(Time::ZERO, &mut out);
         harness.pending.extend(out);
         harness.settle();
         assert!(!is_snapshot_superseded(&mut harness.disk));

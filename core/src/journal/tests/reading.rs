@@ -13,7 +13,8 @@ fn a_snapshot_is_recovered_only_if_it_is_intact_and_its_state_is_restored() {
     for block in [&[7; 64][..], b"end"] {
         harness.settle();
         let mut out = Vec::new();
-        harness.journal.write_block(block, &mut out);
+        harness.journal.add_block(block);
+        harness.journal.write_blocks(Time::ZERO, &mut out);
         harness.pending.extend(out);
     }
     harness.settle();

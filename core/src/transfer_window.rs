@@ -1,0 +1,62 @@
+//! How many pieces of a transfer move at once: blocks over a link, blocks in one sync, or the parts of a fetch.
+//!
+//! Latency is paid once for a whole window, so a distant peer or a slow sync needs a large one. But votes wait behind
+//! the window, so a thin link or a slow disk needs a small one. The window is therefore what moves in twice the time of
+//! a single piece. It at most doubles with each sample.
+
+use crate::time::Span;
+
+/// The largest window. An answer to `Fetch` of this size still fits into a frame.
+pub(crate) const PIECES_MAX: usize = 128;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct TransferWindow {
+    pieces: usize,
+    /// The shortest delay since a piece last moved alone.
+    base_delay: Option<Span>,
+}
+
+impl Default for TransferWindow {
+    fn default() -> Self {
+        Self { pieces: 1, base_delay: None }
+    }
+}
+
+impl TransferWindow {
+    pub fn pieces(&self) -> usize {
+        self.pieces
+    }
+
+    pub fn base_delay(&self) -> Option<Span> {
+        self.base_delay
+    }
+
+    /// Records that `pieces` have moved within `delay`. The next window may take `slack` longer than the rule says.
+    pub fn observe(&mut self, pieces: usize, delay: Span, slack: Span) {
+        let delay = delay.max(Span::nanos(1));
+        let base_delay = self.base_delay.filter(|_| pieces > 1).map_or(delay, |base| base.min(delay));
+        let permitted = (base_delay.times(2) + slack).min(delay.times(2));
+        self.pieces = ((permitted.times(pieces as u64).0 / delay.0) as usize).clamp(1, PIECES_MAX);
+        self.base_delay = Some(base_delay);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_window_hides_latency_and_keeps_the_queue_short() {
+        let mut window = TransferWindow::default();
+        let mut settle = |latency: u64, per_piece: u64| {
+            for _ in 0..20 {
+                let pieces = window.pieces();
+                window.observe(pieces, Span::millis(latency + per_piece * pieces as u64), Span::ZERO);
+            }
+            window.pieces()
+        };
+        assert_eq!(settle(100, 10), 10);
+        assert_eq!(settle(0, 1000), 2);
+        assert_eq!(settle(5000, 1), PIECES_MAX);
+    }
+}
