@@ -41,10 +41,10 @@ macro_rules! limits {
 }
 
 limits! {
-    /// Entries in one answer to `Fetch`.
+    /// Entries in one answer to `Fetch`, for each piece of its window.
     FetchEntries fetch_entries = 256;
-    /// Payload bytes in one answer to `Fetch`; the last entry may exceed the limit. The limit is small so that answers
-    /// do not delay new commits on the same link. Catching up costs one round trip for each answer.
+    /// The same for payload bytes; the last entry may exceed the limit. The limit is small so that answers do not delay
+    /// new commits on a thin link.
     FetchBytes fetch_bytes = 32 << 10;
     /// Entries in one chunk of a promise, and in one request for the batches that a promise has omitted.
     PromiseEntries promise_entries = 128;

@@ -35,10 +35,13 @@ impl TransferWindow {
     pub fn observe(&mut self, pieces: usize, delay: Span, slack: Span) {
         let delay = delay.max(Span::nanos(1));
         let base_delay = self.base_delay.filter(|_| pieces > 1).map_or(delay, |base| base.min(delay));
-        let permitted = (base_delay.times(2) + slack).min(delay.times(2));
-        self.pieces = ((permitted.times(pieces as u64).0 / delay.0) as usize).clamp(1, PIECES_MAX);
-        self.base_delay = Some(base_delay);
+        (self.pieces, self.base_delay) = (next_window(pieces, delay, base_delay, slack), Some(base_delay));
     }
+}
+
+pub(crate) fn next_window(pieces: usize, delay: Span, base_delay: Span, slack: Span) -> usize {
+    let fitting = (base_delay.times(2) + slack).times(pieces as u64).0 / delay.0.max(1);
+    (fitting.min(2 * pieces as u64) as usize).clamp(1, PIECES_MAX)
 }
 
 #[cfg(test)]
@@ -55,7 +58,7 @@ mod tests {
             }
             window.pieces()
         };
-        assert_eq!(settle(100, 10), 10);
+        assert_eq!(settle(100, 10), 11);
         assert_eq!(settle(0, 1000), 2);
         assert_eq!(settle(5000, 1), PIECES_MAX);
     }

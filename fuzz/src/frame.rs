@@ -167,7 +167,16 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
         ("promise", encode(&[PeerMessage::Promise(Box::new(promise))])),
         ("accept", encode(std::slice::from_ref(&accept))),
         ("entries", encode(&[entries])),
-        ("fetch", encode(&[PeerMessage::Fetch { nonce, from: Index(1), to: Index(9), prefix: Default::default() }])),
+        (
+            "fetch",
+            encode(&[PeerMessage::Fetch {
+                nonce,
+                from: Index(1),
+                to: Index(9),
+                window: 1,
+                prefix: Default::default(),
+            }]),
+        ),
         ("accept_accepted", encode(&[accept, accepted])),
     ]
 }

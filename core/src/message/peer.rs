@@ -109,6 +109,8 @@ pub enum PeerMessage<P = Batch> {
         from: Index,
         /// The last missing index.
         to: Index,
+        /// The answer may have this many times the entries and bytes that the [`Limits`](crate::Limits) name.
+        window: u8,
         prefix: Prefix,
     },
     /// The answer to `Fetch`: the entries that the sender knows to be committed, in order, possibly with gaps.
@@ -174,7 +176,7 @@ pub enum PeerMessage<P = Batch> {
     /// Offers the sender's newest snapshot, because the entries that the receiver asked for have been compacted away.
     /// The *seal* is the metadata that identifies the snapshot.
     SnapshotOffer { seal: SnapshotSeal },
-    /// Asks for block `next` of a snapshot. All blocks before it are durable at the member that asks.
+    /// Asks for block `next` of a snapshot. Several such requests may be in flight.
     SnapshotAck { seal: SnapshotSeal, next: u64 },
     /// One block of a snapshot.
     SnapshotChunk { seal: Box<SnapshotSeal>, number: u64, data: Bytes },

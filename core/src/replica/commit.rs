@@ -18,6 +18,11 @@
 //! equals the leader's proposal, the leader's commit index stays correct no matter which view chose the batch: a
 //! replica that accepted anything at that index in this leader's view accepted the same batch.
 //! With index exclusivity, the leader steps down in more cases: see [`super::proposing`].
+//!
+//! # Fetching
+//! An answer has the size of a [window](crate::transfer_window). If it is overdue, the replica asks another peer, and
+//! takes whichever answer comes. Committed batches are valid however late they arrive. The same peer is asked again
+//! only once a [probe](super::congestion) has shown that its answer is lost, so no link carries an answer twice.
 
 use super::{
     Replica, Role,
@@ -33,11 +38,12 @@ use crate::{
     limits::Limit,
     message::PeerMessage,
     time::{Span, Time},
+    transfer_window::{PIECES_MAX, next_window},
 };
-use alloc::{boxed::Box, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 
-/// How long fetches skip a silent member, in election timeouts.
-const SILENT_TIMEOUTS: u64 = 16;
+/// How long the ring skips a member that was slow to report that it has nothing, in election timeouts.
+const SKIP_TIMEOUTS: u64 = 16;
 /// The maximum fetch timeout, in election timeouts.
 const FETCH_TIMEOUT_MAX: u64 = 4;
 
@@ -50,31 +56,32 @@ pub(super) struct CommitTracker {
     highest_chosen: Index,
     /// A view, and the highest commit index seen in messages of that view.
     view_commit_index: (View, Index),
-    fetch: Option<Fetch>,
+    /// The unanswered request to each peer.
+    fetches: BTreeMap<NodeId, Fetch>,
+    /// The peer whose answer is not overdue yet.
+    awaited: Option<NodeId>,
+    /// The window of the next request; `None` unless the last answer had at least one full piece.
+    window: Option<usize>,
     /// The sequence number of the last `Fetch` sent.
     counter: u64,
     /// The [`ring_step`] of the last member that returned no entries. Reset to zero when a fetch advances the commit
     /// index. See [`Replica::next_in_ring`].
     ring_position: u8,
-    /// Members that a fetch skips if possible: they did not answer, or were slow to report that they have nothing.
-    silent: NodeSet,
-    /// When the first member was added to `silent`.
-    silent_since: Time,
-    /// A fetch times out after this time or after the retry interval, whichever is longer. The value is twice the time
-    /// that the last answer took, and doubles whenever an answer comes too late.
-    ///
-    /// The timeout adapts because answers may be large and links slow. If the timeout were shorter than a round trip,
-    /// a replica would always ask another member before the answer arrives, and discard the late answer. The links
-    /// would then carry the same data for ever.
-    fetch_timeout: Span,
+    /// Until when the ring skips each slow member. Otherwise the missing batches pile up during each wait for it, and
+    /// the member that finally sends them all at once overloads its link. `sim study --parts followers` shows that.
+    skipped: BTreeMap<NodeId, Time>,
+    /// An answer is overdue after this time or after the retry interval, whichever is longer. The value is twice the
+    /// time that the last answer took.
+    pub(super) fetch_timeout: Span,
 }
 
 #[derive(Clone, Debug)]
 struct Fetch {
     /// The sequence number of this request.
     counter: u64,
-    peer: NodeId,
     at: Time,
+    /// The round trip of a probe that left just before the request.
+    latency: Option<Span>,
 }
 
 /// The log is incomplete: recovery could not tell which records up to `lost_through` are lost. Repair ends when
@@ -103,11 +110,12 @@ impl CommitTracker {
             commit_index,
             highest_chosen: commit_index,
             view_commit_index: (View::ZERO, Index::ZERO),
-            fetch: None,
+            fetches: BTreeMap::new(),
+            awaited: None,
+            window: None,
             counter: 0,
             ring_position: 0,
-            silent: NodeSet::EMPTY,
-            silent_since: Time::ZERO,
+            skipped: BTreeMap::new(),
             fetch_timeout: Span::ZERO,
         }
     }
@@ -139,17 +147,17 @@ impl CommitTracker {
         self.note_chosen(commit_index);
     }
 
-    /// Ends the pending fetch from `peer`, which has answered with a message other than `Entries`.
-    pub(super) fn forget_fetch_from(&mut self, peer: NodeId) {
-        self.fetch.take_if(|fetch| fetch.peer == peer);
+    /// Records the echo of a probe that was sent to `peer` at `sent`.
+    pub(super) fn note_latency(&mut self, peer: NodeId, sent: Time, now: Time) {
+        if let Some(fetch) = self.fetches.get_mut(&peer).filter(|fetch| fetch.at == sent) {
+            fetch.latency.get_or_insert(now.since(sent));
+        }
     }
 
-    /// The members that are skipped as silent. After a while they are tried again.
-    fn silent_at(&mut self, now: Time, election_timeout: Span) -> NodeSet {
-        if now.since(self.silent_since) >= election_timeout.times(SILENT_TIMEOUTS) {
-            self.silent = NodeSet::EMPTY;
-        }
-        self.silent
+    /// Ends the pending fetch from `peer`. Returns when it was sent.
+    pub(super) fn forget_fetch_from(&mut self, peer: NodeId) -> Option<Time> {
+        self.awaited.take_if(|awaited| *awaited == peer);
+        self.fetches.remove(&peer).map(|fetch| fetch.at)
     }
 
     /// Everything up to this index is known to be chosen, whether or not this replica has the batches.
@@ -314,7 +322,7 @@ impl Replica {
             self.incomplete_log.as_ref().is_some_and(|incomplete| incomplete.repair_target.is_none());
         let needs_fetch = last > self.log.commit_index() || needs_repair_target;
         // Fetched batches are journalled, so a replica postpones the fetch while its disk has a backlog.
-        if self.commits.fetch.is_some() || !needs_fetch || self.is_snapshot_arriving() || self.is_backlogged(turn) {
+        if self.commits.awaited.is_some() || !needs_fetch || self.is_snapshot_arriving() || self.is_backlogged(turn) {
             return;
         }
         if matches!(&self.role, Role::Candidate(candidate) if candidate.is_fetching()) {
@@ -327,40 +335,61 @@ impl Replica {
         }
         // The range ends before the first large batch that is already committed here, to avoid fetching it again.
         let has_large_batch = |at: &u64| self.log.committed(Index(*at)).is_some_and(Batch::is_large);
-        let to = (from.0..=to.0)
-            .take(self.options.limits.fetch_entries)
-            .find(has_large_batch)
-            .map_or(to, |at| Index(at - 1));
+        let window =
+            self.commits.window.unwrap_or(1).min(self.transfer_bytes_max().div_ceil(self.options.limits.fetch_bytes))
+                as u8;
+        let to =
+            (from.0..=to.0).take(self.answer_limits(window).0).find(has_large_batch).map_or(to, |at| Index(at - 1));
         // A learner does not use the ring, because the leader judges from the learner's fetch requests whether the
         // learner is up to date.
         let uses_ring = self.options.thrifty && !needs_repair_target && self.links.votes();
         let peer = if uses_ring { self.next_in_ring(turn.now).unwrap_or(peer) } else { peer };
-        if peer == self.me {
+        if peer == self.me || self.commits.fetches.contains_key(&peer) {
             return;
         }
+        if self.commits.window.is_some() {
+            // Shows how much of the answer's delay is distance. Only that part calls for a larger window.
+            self.send_probe(turn, peer);
+        }
         self.commits.counter += 1;
-        self.commits.fetch = Some(Fetch { counter: self.commits.counter, peer, at: turn.now });
+        self.commits.fetches.insert(peer, Fetch { counter: self.commits.counter, at: turn.now, latency: None });
+        self.commits.awaited = Some(peer);
         turn.note(Note::Fetching { from, to });
         let nonce = (self.incarnation, self.commits.counter);
-        turn.send(NodeSet::only(peer), PeerMessage::Fetch { nonce, from, to, prefix: self.log.prefix() });
+        turn.send(NodeSet::only(peer), PeerMessage::Fetch { nonce, from, to, window, prefix: self.log.prefix() });
+    }
+
+    /// The most bytes of a transfer that are in flight. Proposals may need the other half of the link's queue.
+    pub(super) fn transfer_bytes_max(&self) -> usize {
+        self.options.link_bytes / 2
+    }
+
+    /// The entries and the bytes at which an answer ends.
+    pub(super) fn answer_limits(&self, window: u8) -> (usize, usize) {
+        let (pieces, limits) = (usize::from(window).clamp(1, PIECES_MAX), &self.options.limits);
+        (pieces * limits.fetch_entries, (pieces * limits.fetch_bytes).min(self.transfer_bytes_max()))
+    }
+
+    /// The peers to ask that owe no answer.
+    fn idle_sources(&self) -> NodeSet {
+        self.fetch_sources().difference(self.commits.fetches.keys().copied().collect())
     }
 
     /// The next member to ask. The reachable members form a ring, walked backwards from this member's predecessor.
-    /// Members that did not answer, or were slow to report that they have nothing, are skipped for a while. If a whole
-    /// walk around the ring finds nothing, the next walk includes them again.
+    /// If a whole walk finds nothing, the next one includes the skipped members.
     ///
     /// In thrifty mode all members that the leader leaves out lack the same batches. If they all fetched from the
     /// leader, the leader would send every batch as often as without thrifty mode. Instead they ask each other: the
     /// leader sends a batch to one of them, and the batch travels on around the ring. A member that gets nothing from
     /// the others eventually asks the leader.
     fn next_in_ring(&mut self, now: Time) -> Option<NodeId> {
-        let reachable = self.fetch_sources();
-        let answering = reachable.difference(self.commits.silent_at(now, self.options.election_timeout));
-        let step = |node: &NodeId| ring_step(self.me, *node);
-        let next_member = answering.iter().filter(|node| step(node) > self.commits.ring_position).min_by_key(step);
-        next_member.or_else(|| {
-            (self.commits.silent, self.commits.ring_position) = (NodeSet::EMPTY, 0);
-            reachable.iter().min_by_key(step)
+        let (sources, step) = (self.idle_sources(), |node: &NodeId| ring_step(self.me, *node));
+        let CommitTracker { skipped, ring_position, .. } = &mut self.commits;
+        skipped.retain(|_, until| now < *until);
+        let ahead = sources.iter().filter(|node| step(node) > *ring_position && !skipped.contains_key(node));
+        ahead.min_by_key(step).or_else(|| {
+            skipped.clear();
+            sources.iter().min_by_key(step)
         })
     }
 
@@ -369,44 +398,43 @@ impl Replica {
         self.commits.ring_position = ring_step(self.me, node);
     }
 
-    /// Skips `node` for [`SILENT_TIMEOUTS`] election timeouts. Otherwise the missing batches pile up during each
-    /// wait for `node`, and the member that finally sends them all at once overloads its link.
-    fn mark_silent(&mut self, node: NodeId, now: Time) {
-        if self.commits.silent == NodeSet::EMPTY {
-            self.commits.silent_since = now;
-        }
-        self.commits.silent.insert(node);
+    /// Ends the fetch from `peer` if a probe has shown that its answer is lost. Returns whether it did.
+    pub(super) fn forget_lost_fetch(&mut self, peer: NodeId) -> bool {
+        let is_lost = self.commits.fetches.get(&peer).is_some_and(|fetch| fetch.at < self.drained_before(peer));
+        is_lost && self.commits.awaited != Some(peer) && self.commits.forget_fetch_from(peer).is_some()
     }
 
-    /// Retries a fetch that has timed out, by asking another member.
+    /// Ends the fetch that `peer` has answered. Returns how long that took.
+    pub(super) fn fetch_answered(&mut self, now: Time, peer: NodeId) -> Option<Span> {
+        let round_trip = now.since(self.commits.forget_fetch_from(peer)?);
+        self.commits.fetch_timeout = round_trip.times(2).min(self.timeout().times(FETCH_TIMEOUT_MAX));
+        Some(round_trip)
+    }
+
+    /// Asks another member if an answer is overdue, and probes the members that owe one.
     pub(super) fn retry_fetch(&mut self, turn: &mut Turn) {
-        let last_asked = self.commits.fetch.as_ref().map(|fetch| fetch.peer);
-        let fetch_timeout = self.commits.fetch_timeout.max(self.retry_interval());
-        let timed_out_fetch = self.commits.fetch.as_ref().filter(|fetch| turn.now.since(fetch.at) >= fetch_timeout);
-        if timed_out_fetch
-            .map(|fetch| (fetch.peer, fetch.at))
-            .is_some_and(|(peer, at)| !self.may_be_in_flight(turn, peer, at))
+        if let Some(peer) = self.commits.awaited
+            && let at = self.commits.fetches[&peer].at
+            && turn.now.since(at) >= self.commits.fetch_timeout.max(self.retry_interval())
+            && !self.may_be_in_flight(turn, peer, at)
         {
-            self.commits.fetch = None;
-            if let Some(silent) = last_asked {
-                self.mark_silent(silent, turn.now);
-                self.advance_ring(silent);
+            (self.commits.awaited, self.commits.window) = (None, None);
+            self.advance_ring(peer);
+        }
+        for peer in self.links.known().iter() {
+            if self.commits.fetches.contains_key(&peer) && self.commits.awaited != Some(peer) {
+                self.probe(turn, peer);
             }
         }
         // Only the leader can say when an incomplete log is repaired. Any member can send entries.
         let needs_repair_target =
             self.incomplete_log.as_ref().is_some_and(|incomplete| incomplete.repair_target.is_none());
-        let reachable = self.fetch_sources();
-        let answering = reachable.difference(self.commits.silent_at(turn.now, self.options.election_timeout));
         let leader = self
             .followed_leader
-            .filter(|leader| *leader != self.me && (needs_repair_target || answering.contains(*leader)));
-        // After an empty answer another member is asked too, or a member that lags would be asked for ever.
-        let has_answered_empty = |node: &NodeId| ring_step(self.me, *node) == self.commits.ring_position;
-        let last_asked = last_asked.or_else(|| reachable.iter().find(has_answered_empty));
-        let answering = last_asked.map_or(answering, |node| answering.without(node));
-        let next = || next_after(answering, last_asked).or_else(|| next_after(reachable, last_asked));
-        if let Some(peer) = leader.or_else(next) {
+            .filter(|leader| *leader != self.me && (needs_repair_target || self.idle_sources().contains(*leader)));
+        if self.commits.awaited.is_none()
+            && let Some(peer) = leader.or_else(|| self.next_in_ring(turn.now))
+        {
             self.fetch_if_missing(turn, peer);
         }
         self.set_own_repair_target(turn);
@@ -417,8 +445,8 @@ impl Replica {
         turn: &mut Turn,
         from: NodeId,
         nonce: (Incarnation, u64),
-        first: Index,
-        last: Index,
+        (first, last): (Index, Index),
+        window: u8,
     ) {
         if first == Index::ZERO || last < first {
             return turn.ignore(Ignored::OutOfRange);
@@ -431,14 +459,14 @@ impl Replica {
             return self.offer_snapshot(turn, from);
         }
         if first <= self.log.last_evicted() {
-            return self.read_evicted(turn, from, (first, last), BatchRequest::Fetch(nonce));
+            return self.read_evicted(turn, from, (first, last), BatchRequest::Fetch(nonce, window));
         }
         let mut entries: Vec<(Index, Batch)> = Vec::new();
         let mut bytes = 0;
-        let (end, limits) = (last.0.min(self.log.last().0), &self.options.limits);
+        let (end, (entries_max, bytes_max)) = (last.0.min(self.log.last().0), self.answer_limits(window));
         for (position, at) in (first.0..=end).enumerate() {
-            if turn.at_limit(Limit::FetchEntries, position >= limits.fetch_entries)
-                || turn.at_limit(Limit::FetchBytes, bytes >= limits.fetch_bytes)
+            if turn.at_limit(Limit::FetchEntries, position >= entries_max)
+                || turn.at_limit(Limit::FetchBytes, bytes >= bytes_max)
             {
                 break;
             }
@@ -472,20 +500,12 @@ impl Replica {
         leading: Option<Box<(View, Index)>>,
         entries: Vec<(Index, Batch)>,
     ) {
-        self.commits.silent = self.commits.silent.without(from);
-        let timeout_max = self.options.election_timeout.times(FETCH_TIMEOUT_MAX);
-        let fetch = self.commits.fetch.as_ref();
-        let pending = fetch.filter(|fetch| nonce == (self.incarnation, fetch.counter) && fetch.peer == from);
-        let Some(round_trip) = pending.map(|fetch| turn.now.since(fetch.at)) else {
-            if nonce.0 == self.incarnation {
-                self.commits.fetch_timeout =
-                    self.commits.fetch_timeout.max(self.retry_interval()).times(2).min(timeout_max);
-            }
+        if self.commits.fetches.get(&from).is_none_or(|fetch| nonce != (self.incarnation, fetch.counter)) {
             return turn.ignore(Ignored::Unasked);
-        };
-        self.commits.fetch = None;
-        let was_slow = round_trip > self.commits.fetch_timeout.max(self.options.heartbeat);
-        self.commits.fetch_timeout = round_trip.times(2).min(timeout_max);
+        }
+        let (was_awaited, expected) = (self.commits.awaited == Some(from), self.commits.fetch_timeout);
+        let latency = self.commits.fetches[&from].latency.unwrap_or(Span::ZERO);
+        let round_trip = self.fetch_answered(turn.now, from).expect("checked above");
         if let Role::Leader(leader) = &self.role
             && entries.iter().any(|(index, batch)| {
                 leader.is_overtaken_by(*index, batch) || self.may_break_exclusivity(leader, *index)
@@ -507,16 +527,26 @@ impl Replica {
         }
         self.after_commit(turn);
         if self.log.commit_index() > old_commit_index {
-            self.commits.ring_position = 0;
+            (self.commits.awaited, self.commits.ring_position) = (None, 0);
+            self.adapt_fetch_window(&entries, round_trip, latency);
             self.catch_up(turn, from);
             self.fetch_if_missing(turn, from);
             self.conclude_promises(turn);
         } else {
-            self.advance_ring(from);
-            if was_slow {
-                self.mark_silent(from, turn.now);
+            if was_awaited {
+                self.advance_ring(from);
+            }
+            if round_trip > expected.max(self.options.heartbeat) {
+                self.commits.skipped.insert(from, turn.now + self.timeout().times(SKIP_TIMEOUTS));
             }
         }
+    }
+
+    fn adapt_fetch_window(&mut self, entries: &[(Index, Batch)], round_trip: Span, latency: Span) {
+        let bytes: usize = entries.iter().map(|(_, batch)| batch.bytes().len()).sum();
+        let pieces = (entries.len() / self.options.limits.fetch_entries).max(bytes / self.options.limits.fetch_bytes);
+        self.commits.window =
+            (pieces > 0).then(|| next_window(pieces, round_trip, latency, Span(self.options.heartbeat.0 / 2)));
     }
 
     // ---- Incomplete logs.

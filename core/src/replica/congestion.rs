@@ -29,13 +29,13 @@ use crate::{
 };
 use alloc::collections::BTreeMap;
 
-/// The state of each link that has carried bulk data since the link came up, by peer.
+/// The state of each link that has carried bulk data or a probe since the link came up, by peer.
 pub(super) type BulkTransfers = BTreeMap<NodeId, BulkTransfer>;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct BulkTransfer {
     /// When bulk data last moved.
-    last_activity_at: Time,
+    last_activity_at: Option<Time>,
     /// When the last probe was sent; `None` once it is answered.
     probed_at: Option<Time>,
     /// Answers to requests that were sent before this time have either arrived or been lost.
@@ -51,7 +51,7 @@ impl Replica {
             return turn.ignore(Ignored::Unverified);
         }
         let (now, grace) = (turn.now, self.bulk_grace_period());
-        self.bulk_transfers.entry(peer).or_default().last_activity_at = now;
+        self.bulk_transfers.entry(peer).or_default().last_activity_at = Some(now);
         self.bulk_activity_at = Some(now);
         match &mut self.role {
             Role::Leader(leader) => {
@@ -79,9 +79,9 @@ impl Replica {
 
     /// The state of the link to `peer`, if bulk data has moved on it within the answer timeout.
     fn active_transfer(&self, now: Time, peer: NodeId) -> Option<&BulkTransfer> {
-        self.bulk_transfers
-            .get(&peer)
-            .filter(|transfer| now.since(transfer.last_activity_at) < self.election.answer_timeout())
+        self.bulk_transfers.get(&peer).filter(|transfer| {
+            transfer.last_activity_at.is_some_and(|at| now.since(at) < self.election.answer_timeout())
+        })
     }
 
     /// Whether the answer to a request sent at `requested_at` may be in flight. If so, sends a probe to find out.
@@ -114,13 +114,29 @@ impl Replica {
         drained_until
     }
 
-    fn probe(&mut self, turn: &mut Turn, peer: NodeId) {
+    /// The answers of `peer` to requests from before this time have either arrived or been lost.
+    pub(super) fn drained_before(&self, peer: NodeId) -> Time {
+        self.bulk_transfers.get(&peer).map_or(Time::ZERO, |transfer| transfer.drained_before)
+    }
+
+    pub(super) fn probe(&mut self, turn: &mut Turn, peer: NodeId) {
         let interval = self.retry_interval();
         let transfer = self.bulk_transfers.entry(peer).or_default();
         if transfer.probed_at.is_none_or(|at| turn.now.since(at) >= interval) {
-            transfer.probed_at = Some(turn.now);
-            let probe = Probe { incarnation: self.incarnation, sent: turn.now, chosen: self.commits.highest_chosen() };
-            turn.send(NodeSet::only(peer), PeerMessage::Probe(probe));
+            self.send_probe(turn, peer);
+        }
+    }
+
+    pub(super) fn send_probe(&mut self, turn: &mut Turn, peer: NodeId) {
+        self.bulk_transfers.entry(peer).or_default().probed_at = Some(turn.now);
+        let probe = Probe { incarnation: self.incarnation, sent: turn.now, chosen: self.commits.highest_chosen() };
+        turn.send(NodeSet::only(peer), PeerMessage::Probe(probe));
+    }
+
+    pub(super) fn probe_received(&mut self, turn: &mut Turn, from: NodeId, probe: Probe) {
+        // The echo must not overtake an answer that the disk is still reading. The peer probes again.
+        if !self.is_reading_blocks_for(from) && !self.is_reading_batches_for(from) {
+            turn.send(NodeSet::only(from), PeerMessage::ProbeAck(probe));
         }
     }
 
@@ -130,7 +146,8 @@ impl Replica {
         transfer.probed_at.take_if(|at| *at <= probe.sent);
         transfer.drained_before = transfer.drained_before.max(probe.sent.min(turn.now));
         transfer.drained_until = transfer.drained_until.max(probe.chosen.min(self.commits.highest_chosen()));
-        if self.followed_leader == Some(from) {
+        self.commits.note_latency(from, probe.sent, turn.now);
+        if self.forget_lost_fetch(from) || self.followed_leader == Some(from) {
             self.fetch_if_missing(turn, from);
         }
     }

@@ -47,8 +47,8 @@ pub(super) struct PendingRead {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum BatchRequest {
-    /// `Fetch`, with its nonce.
-    Fetch((Incarnation, u64)),
+    /// `Fetch`, with its nonce and its window.
+    Fetch((Incarnation, u64), u8),
     /// A candidate's `BatchesAsk`, which asks for batches that were omitted from promises.
     Omitted,
 }
@@ -78,6 +78,10 @@ impl Replica {
             || self.is_gap_too_large(index)
     }
 
+    pub(super) fn is_reading_batches_for(&self, peer: NodeId) -> bool {
+        self.evicted_reads.iter().any(|read| read.peer == peer)
+    }
+
     /// Starts to read evicted batches from `first` to at most `last`, to answer a request of `peer`.
     pub(super) fn read_evicted(
         &mut self,
@@ -87,12 +91,13 @@ impl Replica {
         request: BatchRequest,
     ) {
         self.snapshots.evicted_served_at = Some(turn.now);
-        if self.evicted_reads.iter().any(|read| read.peer == peer) {
+        if self.is_reading_batches_for(peer) {
             return turn.ignore(Ignored::Duplicate);
         }
-        let limits = &self.options.limits;
-        let evicted = (first.0..=last.0).take(limits.fetch_entries).map_while(|index| self.log.evicted(Index(index)));
-        match turn.journal.read_batches(evicted.map(|evicted| evicted.location), limits.fetch_bytes, turn.out) {
+        let (entries_max, bytes_max) =
+            self.answer_limits(if let BatchRequest::Fetch(_, window) = request { window } else { 1 });
+        let evicted = (first.0..=last.0).take(entries_max).map_while(|index| self.log.evicted(Index(index)));
+        match turn.journal.read_batches(evicted.map(|evicted| evicted.location), bytes_max, turn.out) {
             Some(op) => self.evicted_reads.push(PendingRead { op, peer, first, request }),
             // A snapshot that is just being completed has replaced these batches in the journal. The peer asks again.
             None => turn.ignore(Ignored::NotRunning),
@@ -111,7 +116,7 @@ impl Replica {
                 self.request_snapshot(first);
             }
             match request {
-                BatchRequest::Fetch(nonce) => self.send_entries(turn, peer, nonce, batches),
+                BatchRequest::Fetch(nonce, _) => self.send_entries(turn, peer, nonce, batches),
                 BatchRequest::Omitted if batches.is_empty() => {}
                 BatchRequest::Omitted => turn.send(NodeSet::only(peer), PeerMessage::Batches { batches }),
             }

@@ -429,6 +429,7 @@ impl Replica {
         self.links.unlink(peer, turn.now);
         self.bulk_transfers.remove(&peer);
         self.paces.forget(peer);
+        self.commits.forget_fetch_from(peer);
         self.forks.remove(&peer);
         self.unverified_forks.remove(&peer);
         if up {

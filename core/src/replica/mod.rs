@@ -351,14 +351,16 @@ impl Replica {
                 self.heartbeat_acked(turn, from, view, round, incomplete_until, checkpoint.as_deref().copied());
             }
             PeerMessage::Diverged { index, state_hash } => self.divergence_reported(turn, from, index, state_hash),
-            PeerMessage::Fetch { nonce, from: first, to, .. } => self.fetch_received(turn, from, nonce, first, to),
+            PeerMessage::Fetch { nonce, from: first, to, window, .. } => {
+                self.fetch_received(turn, from, nonce, (first, to), window)
+            }
             PeerMessage::Entries { nonce, leading, entries } => {
                 self.entries_received(turn, from, nonce, leading, entries);
             }
             PeerMessage::Delegate { view, index, batch, commit_index } => {
                 self.delegation_received(turn, from, delegation::Proposal { view, index, batch, commit_index });
             }
-            PeerMessage::Probe(probe) => turn.send(NodeSet::only(from), PeerMessage::ProbeAck(probe)),
+            PeerMessage::Probe(probe) => self.probe_received(turn, from, probe),
             PeerMessage::ProbeAck(probe) => self.probe_acked(turn, from, probe),
             PeerMessage::Forward { nonce, batch, forward_options } => {
                 self.forward_received(turn, from, nonce, &batch, &forward_options)

@@ -5,7 +5,7 @@
 //!   Fetch (of compacted entries), Accept ...
 //!   or SnapshotAsk (its own state is lost) ──>
 //!                                          <── SnapshotOffer: identifies its newest snapshot by the `SnapshotSeal`
-//!   SnapshotAck (blocks below `next` are durable here: send block `next`) ──>
+//!   SnapshotAck (send block `next`), for a window of blocks ──>
 //!                                          <── SnapshotChunk
 //!   ... and so on; then the receiver seals the snapshot and installs it
 //! ```
@@ -33,9 +33,10 @@
 //! again, and learns which batches are chosen there ([`super::choice`]). A replica that has lost its state never leads.
 //!
 //! # Why it is live
-//! The receiver asks for one block at a time and retries the request until the block arrives. Any member that offers an
-//! identical snapshot can continue at the missing block. A sender does not replace its snapshot by a newer one during a
-//! transfer, unless its log grows too long.
+//! The receiver asks for a [window](crate::transfer_window) of blocks, while its disk writes the earlier ones. It asks
+//! for a block again only once a [probe](super::congestion) has shown that the block is lost. If the transfer *stalls*,
+//! the receiver asks other peers too. One that offers an identical snapshot continues at the missing block.
+//! A sender does not replace its snapshot by a newer one during a transfer, unless its log grows too long.
 
 use super::{Replica, Role, commit::next_after, turn::Turn};
 use crate::{
@@ -47,12 +48,14 @@ use crate::{
     message::PeerMessage,
     options::{Options, Persistence, SNAPSHOT_BLOCK_MAX},
     time::{Span, Time},
+    transfer_window::{PIECES_MAX, TransferWindow},
 };
-use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
+use alloc::{
+    boxed::Box,
+    collections::{BTreeMap, VecDeque},
+};
 use bytes::Bytes;
 
-/// After this many retries without an answer, another member is asked.
-const STALLS_MAX: u32 = 2;
 /// A snapshot of more bytes than this is *large*: it takes long to write and to send.
 const LARGE_SNAPSHOT_BYTES: u64 = 32 << 20;
 
@@ -67,8 +70,8 @@ pub(super) struct Snapshots {
     has_lost_state: bool,
     /// The member that was last asked for a snapshot.
     last_source: Option<NodeId>,
-    /// Blocks that peers have requested and that the disk is still reading.
-    pending_block_reads: Vec<(NodeId, SnapshotSeal, u64)>,
+    /// The blocks that each peer has requested. The disk is reading the first one.
+    block_requests: BTreeMap<NodeId, VecDeque<(SnapshotSeal, u64)>>,
     /// When a peer last asked for a block.
     peer_served_at: Option<Time>,
     /// When a client last asked for a block.
@@ -93,16 +96,28 @@ pub(super) struct Snapshots {
 struct Receiving {
     seal: SnapshotSeal,
     from: NodeId,
-    /// The next block to receive, which is also the count of blocks received.
+    /// The first missing block.
     next: u64,
-    /// Whether the next block has been requested.
-    is_requested: bool,
-    /// When a block was last requested.
-    requested_at: Time,
-    /// When the transfer last made progress: a block arrived, or the sender's offer was accepted.
-    progress_at: Time,
-    /// How many requests have been retried since `progress_at`.
-    stalls: u32,
+    /// The blocks from `next` on that were requested.
+    requested: VecDeque<Block>,
+    window: TransferWindow,
+    /// Since when the receiver has waited for the sender, and not for its own disk.
+    waiting_since: Time,
+    is_stalled: bool,
+}
+
+#[derive(Clone, Debug)]
+enum Block {
+    /// With the time of the request, and the number of blocks that were then in flight.
+    InFlight(Time, usize),
+    Arrived(Bytes),
+}
+
+impl Receiving {
+    fn new(seal: SnapshotSeal, from: NodeId, next: u64, now: Time) -> Self {
+        let (requested, window) = (VecDeque::new(), TransferWindow::default());
+        Self { seal, from, next, requested, window, waiting_since: now, is_stalled: false }
+    }
 }
 
 /// An event of a snapshot transfer. The replica passes it to its node, which restores the state.
@@ -133,26 +148,17 @@ impl Replica {
 
     /// Whether a snapshot is arriving and its transfer has not stalled. If so, the missing entries need not be fetched.
     pub(super) fn is_snapshot_arriving(&self) -> bool {
-        self.snapshots.receiving.as_ref().is_some_and(|receiving| receiving.stalls < STALLS_MAX)
+        self.snapshots.receiving.as_ref().is_some_and(|receiving| !receiving.is_stalled)
     }
 
-    /// Retries the request for the next block, or for a snapshot.
+    /// Looks for lost blocks and for a stall, and repeats the request for a snapshot.
     pub(super) fn retry_snapshot(&mut self, turn: &mut Turn) {
-        let interval = self.retry_interval();
-        if let Some(Receiving { from, is_requested, requested_at, progress_at, .. }) = self.snapshots.receiving
-            && (turn.now.since(progress_at.max(requested_at)) < interval
-                || is_requested && self.may_be_in_flight(turn, from, requested_at))
-        {
-            return;
-        }
-        if let Some(receiving) = &mut self.snapshots.receiving {
-            // Only an unanswered request counts as a stall. While a received block is still being written, the local
-            // disk causes the delay, not the sender.
-            if receiving.is_requested {
-                (receiving.stalls, receiving.requested_at) = (receiving.stalls.saturating_add(1), turn.now);
-                let (seal, next) = (receiving.seal, receiving.next);
-                turn.send(NodeSet::only(receiving.from), PeerMessage::SnapshotAck { seal, next });
-            }
+        if let Some(Receiving { from, waiting_since, ref requested, .. }) = self.snapshots.receiving {
+            let is_overdue = turn.now.since(waiting_since) >= self.timeout().max(self.commits.fetch_timeout);
+            let is_stalled = !requested.is_empty()
+                && (!self.links.is_known(from) || is_overdue && !self.may_be_in_flight(turn, from, waiting_since));
+            self.snapshots.receiving.iter_mut().for_each(|receiving| receiving.is_stalled |= is_stalled);
+            self.probe(turn, from);
         }
         if self.snapshots.has_lost_state && !self.is_snapshot_arriving() {
             let last = self.snapshots.last_source.or(self.followed_leader);
@@ -169,7 +175,7 @@ impl Replica {
             return turn.ignore(Ignored::OutOfRange);
         }
         self.commits.note_commit_index(seal.index);
-        self.commits.forget_fetch_from(from);
+        self.fetch_answered(turn.now, from);
         let overtaken = match &self.role {
             Role::Leader(leader) => seal.index > self.log.commit_index() && leader.is_stalled_up_to(seal.index),
             _ => false,
@@ -185,23 +191,17 @@ impl Replica {
             return turn.ignore(Ignored::Duplicate);
         }
         match &mut self.snapshots.receiving {
-            Some(receiving) if receiving.seal == seal => {
-                if receiving.from != from && receiving.stalls == 0 {
-                    return turn.ignore(Ignored::Duplicate);
-                }
-                (receiving.from, receiving.progress_at, receiving.stalls) = (from, turn.now, 0);
-                receiving.is_requested = false;
-            }
-            Some(receiving) if receiving.from != from && receiving.stalls < STALLS_MAX => {
+            // Only a newer snapshot of the sender interrupts a transfer that makes progress.
+            Some(it) if !it.is_stalled && (it.from != from || it.seal == seal || it.seal.index > seal.index) => {
                 return turn.ignore(Ignored::Duplicate);
             }
+            Some(it) if (it.seal, it.from) == (seal, from) => (it.waiting_since, it.is_stalled) = (turn.now, false),
+            Some(it) if it.seal == seal => *it = Receiving::new(seal, from, it.next, turn.now),
             _ => {
                 turn.journal.draft_snapshot(seal.index, (seal.state_hash, seal.log_hash), seal.block, turn.out);
                 self.begin_snapshot();
                 self.snapshots.pending_events = VecDeque::from([SnapshotEvent::Begin]);
-                let (requested_at, progress_at) = (turn.now, turn.now);
-                self.snapshots.receiving =
-                    Some(Receiving { seal, from, next: 0, is_requested: false, requested_at, progress_at, stalls: 0 });
+                self.snapshots.receiving = Some(Receiving::new(seal, from, 0, turn.now));
             }
         }
         let number = self.snapshots.receiving.as_ref().map_or(0, |receiving| receiving.next);
@@ -226,36 +226,61 @@ impl Replica {
         if receiving.seal != seal || receiving.from != from {
             return turn.ignore(Ignored::Unasked);
         }
-        if receiving.next != number || !receiving.is_requested || number >= seal.blocks() {
+        let position = usize::try_from(number.wrapping_sub(receiving.next)).unwrap_or(usize::MAX);
+        let Some(&Block::InFlight(requested_at, in_flight)) = receiving.requested.get(position) else {
             return turn.ignore(Ignored::Duplicate);
-        }
+        };
         if data.len() != seal.bytes_of(number) {
             return turn.ignore(Ignored::OutOfRange);
         }
-        (receiving.progress_at, receiving.stalls, receiving.is_requested) = (turn.now, 0, false);
-        receiving.next += 1;
-        turn.journal.add_block(&data);
-        turn.journal.write_blocks(turn.now, turn.out);
-        self.snapshots.pending_events.push_back(SnapshotEvent::Block(data));
-    }
-
-    /// Requests the next block once the previous block is durable. Aborts a transfer that is no longer needed.
-    #[inline]
-    pub fn continue_receiving(&mut self, turn: &mut Turn) {
-        if let Some(Receiving { seal, .. }) = self.snapshots.receiving {
-            self.request_next_block(turn, seal);
+        receiving.window.observe(in_flight, turn.now.since(requested_at), self.options.heartbeat);
+        receiving.requested[position] = Block::Arrived(data);
+        (receiving.waiting_since, receiving.is_stalled) = (turn.now, false);
+        while let Some(Block::Arrived(data)) = receiving.requested.pop_front_if(|it| matches!(it, Block::Arrived(_))) {
+            receiving.next += 1;
+            turn.journal.add_block(&data);
+            self.snapshots.pending_events.push_back(SnapshotEvent::Block(data));
+        }
+        if matches!(self.role, Role::Candidate(_)) {
+            self.extend_candidacy(turn);
         }
     }
 
-    fn request_next_block(&mut self, turn: &mut Turn, seal: SnapshotSeal) {
+    /// Keeps the disk and the link busy. Aborts a transfer that is no longer needed.
+    #[inline]
+    pub fn continue_receiving(&mut self, turn: &mut Turn) {
+        let Some(Receiving { seal, from, .. }) = self.snapshots.receiving else { return };
         if !self.can_use(&seal) && !turn.journal.is_sealing() {
             return self.abort_snapshot_transfer(turn);
         }
-        let Some(receiving) = &mut self.snapshots.receiving else { return };
-        if turn.journal.wants_block() && !receiving.is_requested && receiving.next < seal.blocks() {
-            (receiving.is_requested, receiving.requested_at) = (true, turn.now);
-            let next = receiving.next;
-            turn.send(NodeSet::only(receiving.from), PeerMessage::SnapshotAck { seal, next });
+        if turn.journal.wants_block() && turn.journal.pending_blocks() > 0 {
+            turn.journal.write_blocks(turn.now, turn.out);
+        }
+        self.request_blocks(turn, from, seal);
+    }
+
+    /// Requests the lost blocks again, and as many new ones as the window and the memory allow. The blocks that wait
+    /// for the disk use the memory of one link's queue, which a member that is so far behind does not fill.
+    fn request_blocks(&mut self, turn: &mut Turn, from: NodeId, seal: SnapshotSeal) {
+        let (lost_before, blocks_max) = (self.drained_before(from), self.transfer_bytes_max() / seal.block as usize);
+        let Some(Receiving { next, requested, window, waiting_since, .. }) = &mut self.snapshots.receiving else {
+            return;
+        };
+        for (number, block) in (*next..).zip(requested.iter_mut()) {
+            if let Block::InFlight(at, _) = block
+                && *at < lost_before
+            {
+                *at = turn.now;
+                turn.send(NodeSet::only(from), PeerMessage::SnapshotAck { seal, next: number });
+            }
+        }
+        if requested.is_empty() {
+            *waiting_since = turn.now;
+        }
+        let room = (2 * blocks_max).saturating_sub(turn.journal.pending_blocks()).min(blocks_max);
+        for number in *next + requested.len() as u64..seal.blocks().min(*next + window.pieces().min(room) as u64) {
+            requested.push_back(Block::InFlight(turn.now, requested.len() + 1));
+            turn.send(NodeSet::only(from), PeerMessage::SnapshotAck { seal, next: number });
         }
     }
 
@@ -272,7 +297,9 @@ impl Replica {
     /// The received snapshot, once every block is durable. The snapshot can then be sealed.
     pub fn received_snapshot(&self, turn: &Turn) -> Option<SnapshotSeal> {
         let receiving = self.snapshots.receiving.as_ref()?;
-        let is_complete = receiving.next == receiving.seal.blocks() && turn.journal.wants_block();
+        let is_complete = receiving.next == receiving.seal.blocks()
+            && turn.journal.wants_block()
+            && turn.journal.pending_blocks() == 0;
         is_complete.then_some(receiving.seal)
     }
 
@@ -343,30 +370,46 @@ impl Replica {
         }
     }
 
-    /// Handles a request for block `next`. The peer has all earlier blocks.
+    /// Handles a request for block `next`.
     pub(super) fn snapshot_acked(&mut self, turn: &mut Turn, from: NodeId, seal: SnapshotSeal, next: u64) {
         self.links.record_lag(from, turn.now);
         if turn.journal.snapshot() != Some(&seal) {
             return self.offer_snapshot(turn, from);
         }
         self.snapshots.peer_served_at = Some(turn.now);
-        if self.snapshots.pending_block_reads.iter().any(|(to, _, _)| *to == from) {
+        let requests = self.snapshots.block_requests.entry(from).or_default();
+        if requests.len() >= PIECES_MAX || requests.contains(&(seal, next)) {
             return turn.ignore(Ignored::Duplicate);
         }
-        if turn.journal.read_block(next, self.options.limits.snapshot_reads, turn.out) {
-            self.snapshots.pending_block_reads.push((from, seal, next));
+        requests.push_back((seal, next));
+        if requests.len() == 1 {
+            self.read_requested_block(turn, from);
+        }
+    }
+
+    pub(super) fn is_reading_blocks_for(&self, peer: NodeId) -> bool {
+        self.snapshots.block_requests.contains_key(&peer)
+    }
+
+    /// Starts to read the next block for `peer`. If that is impossible, its requests are lost.
+    fn read_requested_block(&mut self, turn: &mut Turn, peer: NodeId) {
+        let requests = self.snapshots.block_requests.entry(peer).or_default();
+        requests.retain(|(seal, _)| turn.journal.snapshot() == Some(seal));
+        let reads_max = self.options.limits.snapshot_reads;
+        if !requests.front().is_some_and(|(_, number)| turn.journal.read_block(*number, reads_max, turn.out)) {
+            self.snapshots.block_requests.remove(&peer);
         }
     }
 
     /// Sends a block that the disk has read to the peer that requested it. After a failed read the peer asks again.
     pub fn send_block(&mut self, turn: &mut Turn, seal: SnapshotSeal, number: u64, read: BlockRead) {
-        let is_requested = |(_, wanted_seal, wanted_number): &mut (NodeId, SnapshotSeal, u64)| {
-            *wanted_seal == seal && *wanted_number == number
-        };
-        let Some((to, _, _)) = self.snapshots.pending_block_reads.extract_if(.., is_requested).next() else { return };
+        let mut requests = self.snapshots.block_requests.iter_mut();
+        let Some((&to, requests)) = requests.find(|(_, it)| it.front() == Some(&(seal, number))) else { return };
+        requests.pop_front();
         if let BlockRead::Done(data) = read {
             turn.send(NodeSet::only(to), PeerMessage::SnapshotChunk { seal: Box::new(seal), number, data });
         }
+        self.read_requested_block(turn, to);
     }
 
     /// Records the need for a snapshot whose index is at least `min_index`.

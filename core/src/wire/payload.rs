@@ -135,7 +135,9 @@ impl<P> PeerMessage<P> {
                 PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint: checkpoint.clone(), prefix }
             }
             PeerMessage::Diverged { index, state_hash } => PeerMessage::Diverged { index, state_hash },
-            PeerMessage::Fetch { nonce, from, to, prefix } => PeerMessage::Fetch { nonce, from, to, prefix },
+            PeerMessage::Fetch { nonce, from, to, window, prefix } => {
+                PeerMessage::Fetch { nonce, from, to, window, prefix }
+            }
             PeerMessage::Entries { nonce, ref leading, ref entries } => {
                 PeerMessage::Entries { nonce, leading: leading.clone(), entries: try_map_batches(entries, convert)? }
             }

@@ -118,7 +118,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
             checkpoint: Some(Box::new((Index(64), 0x5eed))),
             prefix: PREFIX,
         },
-        PeerMessage::Fetch { nonce: request_id, from: Index(5), to: Index(6), prefix: PREFIX },
+        PeerMessage::Fetch { nonce: request_id, from: Index(5), to: Index(6), window: 2, prefix: PREFIX },
         PeerMessage::Entries {
             nonce: request_id,
             leading: Some(Box::new((VIEW, Index(4)))),

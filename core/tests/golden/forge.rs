@@ -118,7 +118,8 @@ fn message_with_nonce(kind: &str, words: &Words) -> Result<PeerMessage, String> 
     let (view, index) = (words.view(), words.index("index"));
     Ok(match kind {
         "Fetch" => {
-            PeerMessage::Fetch { nonce, from: words.index("from"), to: words.index("to"), prefix: Default::default() }
+            let (from, to, window) = (words.index("from"), words.index("to"), words.number("window").max(1) as u8);
+            PeerMessage::Fetch { nonce, from, to, window, prefix: Default::default() }
         }
         "Entries" => PeerMessage::Entries { nonce, leading: None, entries: Vec::new() },
         "HighWaterAsk" => PeerMessage::HighWaterAsk { nonce, prefix: Default::default() },

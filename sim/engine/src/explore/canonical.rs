@@ -25,6 +25,8 @@ pub const IGNORED_FIELDS: &[(&str, &str)] = &[
     ("rng", "only varies timeouts"),
     ("latencies", "statistics"),
     ("batch_delay", "statistics: how long batches wait for more requests"),
+    ("base_delay", "statistics: how large a transfer's window may be"),
+    ("bulk_transfers", "probes are answered at once"),
     ("connections", "clients read every answer at once"),
     ("last_contact", "only for pre-votes, which always succeed"),
     ("disconnected_at", "only for pre-votes"),
@@ -47,9 +49,6 @@ const ROUND_FIELD: &str = "round";
 
 /// The retransmission backoff stops growing after this many retries.
 const RETRANSMISSIONS_MAX: u64 = 4;
-/// A snapshot transfer *stalls* each time it has to retry a request. After this many stalls, the transfer can be
-/// replaced by another transfer. Further stalls have no effect.
-const STALLS_MAX: u64 = 2;
 
 /// Reduces a node's `Debug` text to its canonical form. `now` is the node's time, and `crash_free` means that no
 /// further crash is possible.
@@ -109,7 +108,6 @@ impl Canonicalizer<'_> {
             // The state of the service is opaque and is copied verbatim.
             "service" if is_field => Some(rest[..value_len(rest)].to_string()),
             "resent" if is_field => Some(capped_count(RETRANSMISSIONS_MAX, &rest[2..value_len(rest)])),
-            "stalls" if is_field => Some(capped_count(STALLS_MAX, &rest[2..value_len(rest)])),
             // The sequence number of the latest request for missing entries.
             "counter" if is_field => Some(capped_count(FETCHES_MAX, &rest[2..value_len(rest)])),
             "withheld" if is_field => Some(self.withheld(&rest[..value_len(rest)])),

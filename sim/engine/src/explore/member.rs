@@ -238,8 +238,13 @@ impl ExploredMember {
         let (mut out, mut applied) = (Vec::new(), self.applied());
         self.node.step(self.now, input, &mut out);
         let has_opened_window = out.iter().any(|output| matches!(output, Output::Note(Note::WindowOpened { .. })));
+        let mut echoes = Vec::new();
         for output in out {
             match output {
+                // An echo that overtakes everything causes the most repeated requests.
+                Output::Send { to, message: PeerMessage::Probe(probe) } => {
+                    echoes.extend(to.iter().map(|from| Input::Peer { from, message: PeerMessage::ProbeAck(probe) }));
+                }
                 Output::Send { to, message } => {
                     self.record_promise(&message);
                     sent.extend(to.iter().map(|to| (to, message.clone())));
@@ -262,6 +267,7 @@ impl ExploredMember {
                 Output::Close { .. } | Output::Stopped | Output::Newcomer { .. } => {}
             }
         }
+        echoes.into_iter().for_each(|echo| self.feed(echo, sent));
         if has_opened_window && self.last_index() == Index::ZERO {
             self.request_replacement(sent);
         }

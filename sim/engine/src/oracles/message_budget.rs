@@ -9,13 +9,16 @@
 //! - a no-op that a new leader proposes because of `index_exclusivity`
 //! - an entry that is still in flight
 //!
+//! Each block of a snapshot that a member receives for the first time adds its request and itself.
+//!
 //! Over 20,000 seeds the busiest run needed 1.1 messages per member for each heartbeat or unit of work, and half of all
 //! runs needed 0.3 or fewer. The budget catches a member that replies to every reply or keeps retrying an unanswerable
 //! request, even if everything gets done in the end.
 
 use super::{Event, Kind, Verdict};
 use crate::oracle::{Oracle, Violation};
-use iosdb_core::{Index, Time};
+use iosdb_core::{Index, NodeId, Time, message::PeerMessage};
+use std::collections::BTreeSet;
 
 /// Messages allowed per member for each heartbeat and for each unit of work.
 const MESSAGES_PER_UNIT: u64 = 4;
@@ -47,13 +50,18 @@ pub struct Progress {
 pub struct MessageBudget {
     /// The counters when the current part of the liveness phase began.
     phase_start: Progress,
+    /// The blocks received since then: by whom, of which snapshot, and their numbers.
+    blocks: BTreeSet<(NodeId, Index, u64)>,
 }
 
 impl MessageBudget {
     #[inline]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
-            Kind::WorkBegan(progress) => self.phase_start = *progress,
+            Kind::WorkBegan(progress) => *self = Self { phase_start: *progress, blocks: BTreeSet::new() },
+            Kind::Received { to, message: PeerMessage::SnapshotChunk { seal, number, .. }, .. } => {
+                self.blocks.insert((to, seal.index, *number));
+            }
             Kind::WorkDone(progress) => self.check_message_budget(event, *progress)?,
             _ => {}
         }
@@ -86,7 +94,9 @@ impl MessageBudget {
         let gap_proposals = now.gap_proposals.saturating_sub(before.gap_proposals);
         let in_flight = now.last_index.0.saturating_sub(now.highest_applied.0);
         let work = catch_up_work + 2 * new_work + gap_proposals + in_flight;
-        MESSAGES_PER_UNIT * nodes * (EXTRA_UNITS + nodes * heartbeats + work) + before.clogged_messages
+        MESSAGES_PER_UNIT * nodes * (EXTRA_UNITS + nodes * heartbeats + work)
+            + before.clogged_messages
+            + 2 * self.blocks.len() as u64
     }
 }
 
