@@ -86,9 +86,8 @@ pub struct Options {
     /// - A compaction has discarded this many bytes of history, and at least half as many bytes as remain in the state.
     pub snapshot_growth: u64,
     /// Maximum number of batches in the log. At half the limit, a snapshot is taken regardless of the interval. At
-    /// the limit, the leader refuses new commands as overloaded until a snapshot is done. The limit must allow for all
-    /// batches written during the transfer of a snapshot to a peer. Otherwise a newer snapshot replaces the one being
-    /// sent, and the transfer starts again.
+    /// the limit, the leader refuses new commands as overloaded until a snapshot is done. Batches that are kept for
+    /// a peer that receives a snapshot do not count.
     pub length: u64,
     /// Maximum bytes of batches in the log, enforced in the same way as `length`. The default is so high that only the
     /// disk limits the log. The log grows to the size of the state between two snapshots, so a lower default would not

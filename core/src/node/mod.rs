@@ -545,12 +545,13 @@ impl<S: Service> Node<S> {
     /// The status, together with the utilization of the queue and the log.
     pub fn report(&self) -> Report {
         let options = &self.config.options;
+        let (entries, bytes) = self.replica.log_usage();
         Report {
             status: self.status(),
             client_addresses: self.client_addresses(),
             queued: Utilization { used: self.replica.queued() as u64, limit: options.queue_max as u64 },
-            kept: Utilization { used: self.replica.log().len(), limit: options.length },
-            kept_bytes: Utilization { used: self.replica.log().bytes(), limit: options.length_bytes },
+            kept: Utilization { used: entries, limit: options.length },
+            kept_bytes: Utilization { used: bytes, limit: options.length_bytes },
             lag: self.lag(),
             behind_for: self.freshness.lag.behind_for(self.now),
             usage: self.machine.service().usage(),

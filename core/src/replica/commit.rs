@@ -454,6 +454,7 @@ impl Replica {
         if matches!(&self.role, Role::Leader(leader) if leader.committed_a_timeout_ago(first)) {
             self.links.record_lag(from, turn.now);
         }
+        self.retention.batches_requested(turn.now, from, first, &self.log);
         if first <= self.log.base() {
             // This replica has compacted the first requested index away, so it can only offer a snapshot.
             return self.offer_snapshot(turn, from);

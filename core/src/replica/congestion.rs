@@ -134,6 +134,7 @@ impl Replica {
     }
 
     pub(super) fn probe_received(&mut self, turn: &mut Turn, from: NodeId, probe: Probe) {
+        self.retention.probed(turn.now, from);
         // The echo must not overtake an answer that the disk is still reading. The peer probes again.
         if !self.is_reading_blocks_for(from) && !self.is_reading_batches_for(from) {
             turn.send(NodeSet::only(from), PeerMessage::ProbeAck(probe));

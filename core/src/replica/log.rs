@@ -31,6 +31,9 @@ use core::mem;
 /// The largest gap that a replica leaves in its log. Options can only lower this limit.
 const GAP_MAX: u64 = Limits::DEFAULT.log_gap_entries as u64;
 
+/// The memory for an entry whose batch is on the disk only.
+pub(super) const ENTRY_BYTES: u64 = 128;
+
 /// The additional gap allowed between recovered entries when the lost records cannot be identified. The value is the
 /// number of records in the largest segment. A data directory that has lost more records is of no use to its cluster.
 const LOST_RECORDS_MAX: u64 = 1 << 24;

@@ -35,7 +35,7 @@
 //! The other files send nothing: `leader` (a leader's state), `log_clock`, `timers`, `choice` (what a new leader must
 //! propose), `log` (the log in memory), `window` (proposals in flight), `latency` (latency estimates for peers),
 //! `batch_delay` (adaptive batching delay), `pending_reads` (reads that wait for an answer from peers), `turn` (the
-//! context of one step, and messages held back until the disk has synced).
+//! context of one step, and messages held back until the disk has synced), `retention` (what is kept for peers).
 //!
 //! ```text
 //!              leader silent                  no leader is heard by a      phase 1 quorum promised,
@@ -82,6 +82,7 @@ mod read_index;
 pub mod reads;
 mod replication;
 pub mod request_queue;
+mod retention;
 pub mod snapshot;
 mod timers;
 mod transfer;
@@ -159,6 +160,7 @@ pub struct Replica {
     quorum_reads: QuorumReads,
     index_requests: ReadIndexRequests,
     snapshots: Snapshots,
+    retention: retention::Retention,
     /// Disk reads in progress for peers that have asked for evicted batches.
     evicted_reads: Vec<eviction::PendingRead>,
     checkpoints: Checkpoints,
@@ -246,6 +248,7 @@ impl Replica {
             quorum_reads: QuorumReads::default(),
             index_requests: ReadIndexRequests::default(),
             snapshots: Snapshots::default(),
+            retention: retention::Retention::default(),
             evicted_reads: Vec::new(),
             checkpoints: Checkpoints::default(),
             forks: BTreeMap::new(),

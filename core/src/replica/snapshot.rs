@@ -36,9 +36,9 @@
 //! The receiver asks for a [window](crate::transfer_window) of blocks, while its disk writes the earlier ones. It asks
 //! for a block again only once a [probe](super::congestion) has shown that the block is lost. If the transfer *stalls*,
 //! the receiver asks other peers too. One that offers an identical snapshot continues at the missing block.
-//! A sender does not replace its snapshot by a newer one during a transfer, unless its log grows too long.
+//! The sender [keeps](super::retention) its snapshot and its log meanwhile.
 
-use super::{Replica, Role, commit::next_after, turn::Turn};
+use super::{Replica, Role, commit::next_after, log::ENTRY_BYTES, retention::SILENCE_TIMEOUTS, turn::Turn};
 use crate::{
     history::ConfigurationHistory,
     ids::{Index, NodeId, NodeSet},
@@ -46,8 +46,8 @@ use crate::{
     journal::{BlockRead, SnapshotSeal},
     limits::Limit,
     message::PeerMessage,
-    options::{Options, Persistence, SNAPSHOT_BLOCK_MAX},
-    time::{Span, Time},
+    options::{Persistence, SNAPSHOT_BLOCK_MAX},
+    time::Time,
     transfer_window::{PIECES_MAX, TransferWindow},
 };
 use alloc::{
@@ -72,8 +72,8 @@ pub(super) struct Snapshots {
     last_source: Option<NodeId>,
     /// The blocks that each peer has requested. The disk is reading the first one.
     block_requests: BTreeMap<NodeId, VecDeque<(SnapshotSeal, u64)>>,
-    /// When a peer last asked for a block.
-    peer_served_at: Option<Time>,
+    /// The sender of the snapshot that was installed, until this replica has caught up.
+    installed_from: Option<NodeId>,
     /// When a client last asked for a block.
     client_served_at: Option<Time>,
     /// The copies that clients have begun and not finished. A miscount only delays a backup, or restarts one.
@@ -159,7 +159,13 @@ impl Replica {
                 && (!self.links.is_known(from) || is_overdue && !self.may_be_in_flight(turn, from, waiting_since));
             self.snapshots.receiving.iter_mut().for_each(|receiving| receiving.is_stalled |= is_stalled);
             self.probe(turn, from);
+        } else if let Some(from) = self.snapshots.installed_from.filter(|_| self.lacks_batches()) {
+            // Keeps the sender's log pinned.
+            self.probe(turn, from);
+        } else {
+            self.snapshots.installed_from = None;
         }
+        self.retention.expire(turn.now, self.timeout());
         if self.snapshots.has_lost_state && !self.is_snapshot_arriving() {
             let last = self.snapshots.last_source.or(self.followed_leader);
             self.snapshots.last_source = next_after(self.fetch_sources(), last);
@@ -319,10 +325,11 @@ impl Replica {
             self.become_follower(turn, StepDown::Overtaken);
         }
         let from = self.snapshots.receiving.take().map(|receiving| receiving.from);
-        self.snapshots.has_lost_state = false;
+        (self.snapshots.has_lost_state, self.snapshots.installed_from) = (false, from);
         turn.note(Note::Installed { index, state_hash });
         if index > self.log.commit_index() {
             self.log.install(index, seal.log_hash, history);
+            self.retention.exempt = (0, 0);
         } else {
             self.log.restore_history(index, history);
         }
@@ -373,10 +380,12 @@ impl Replica {
     /// Handles a request for block `next`.
     pub(super) fn snapshot_acked(&mut self, turn: &mut Turn, from: NodeId, seal: SnapshotSeal, next: u64) {
         self.links.record_lag(from, turn.now);
-        if turn.journal.snapshot() != Some(&seal) {
+        let Some(&newest) = turn.journal.snapshot() else { return };
+        // An outdated request pins too, or snapshots could follow each other faster than an offer is answered.
+        self.retention.block_requested(turn.now, from, newest.index, if newest == seal { next } else { 0 });
+        if newest != seal {
             return self.offer_snapshot(turn, from);
         }
-        self.snapshots.peer_served_at = Some(turn.now);
         let requests = self.snapshots.block_requests.entry(from).or_default();
         if requests.len() >= PIECES_MAX || requests.contains(&(seal, next)) {
             return turn.ignore(Ignored::Duplicate);
@@ -448,7 +457,7 @@ impl Replica {
     /// Whether the log has used half of its disk space, or all of it while the current snapshot is being copied.
     fn needs_disk_space(&self, turn: &Turn, applied: Index) -> bool {
         let Some(limit) = self.options.journal.log_bytes else { return false };
-        let is_copied = self.is_recent(self.snapshots.peer_served_at, turn.now) || self.is_client_copying(turn.now);
+        let is_copied = self.is_pinned() || self.is_client_copying(turn.now);
         turn.journal.log_bytes() >= if is_copied { limit } else { limit / 2 } && turn.journal.can_shorten_log(applied)
     }
 
@@ -466,6 +475,17 @@ impl Replica {
 
     pub(crate) fn has_stalled_transfer(&self) -> bool {
         self.has_snapshot_transfer() && !self.is_snapshot_arriving()
+    }
+
+    /// The memory for a second copy of the state. It is free while no snapshot is taken or received.
+    pub(super) fn spare_bytes(&self) -> u64 {
+        self.options.capacity.map_or(u64::MAX, |capacity| capacity.service_bytes)
+    }
+
+    /// Whether the snapshot and the log are kept for a peer.
+    fn is_pinned(&self) -> bool {
+        self.retention.has_pin()
+            && self.log.len().saturating_sub(self.options.length) < self.spare_bytes() / ENTRY_BYTES
     }
 
     fn is_client_copying(&self, now: Time) -> bool {
@@ -498,16 +518,16 @@ impl Replica {
         let by_growth = growth_threshold > 0
             && log_growth >= growth_threshold.max(snapshot_bytes)
             && log_growth >= self.deferred_growth(now, next_snapshot_bytes);
-        let is_peer_copying = self.is_recent(self.snapshots.peer_served_at, now);
+        let by_request = snapshot_index < self.snapshots.requested_index && self.snapshots.requested_index <= applied;
+        let is_needed = by_request || snapshot_index < self.log.base();
+        // Repairs and backups wait for the blocks of an intact snapshot, but not for the log.
+        if snapshot_bytes > 0 && self.is_pinned() && (self.retention.is_sending_blocks() || !is_needed) {
+            return false;
+        }
         // If the log is too long, a new snapshot is taken even while a client copies the old one for a backup: a slow
         // client must not cause the log to fill up.
-        let is_client_copying = self.is_client_copying(now);
-        let by_log_length = self.is_log_filled(if is_peer_copying { 1 } else { 2 }) && !self.wants_compaction();
-        let by_request = snapshot_index < self.snapshots.requested_index && self.snapshots.requested_index <= applied;
-        by_log_length
-            || !is_peer_copying
-                && !is_client_copying
-                && (by_count || by_growth || by_request || snapshot_index < self.log.base())
+        self.is_log_half_full() && !self.wants_compaction()
+            || !self.is_client_copying(now) && (by_count || by_growth || is_needed)
     }
 
     /// How many bytes the log may grow by before a large snapshot of `length` bytes is taken.
@@ -528,29 +548,34 @@ impl Replica {
 
     /// Whether a transfer still counts as in progress. `at` is the time of its latest request for a block.
     fn is_recent(&self, at: Option<Time>, now: Time) -> bool {
-        let timeout = Span(self.options.election_timeout.0.saturating_mul(2));
-        at.is_some_and(|at| now.since(at) < timeout)
+        at.is_some_and(|at| now.since(at) < self.timeout().times(SILENCE_TIMEOUTS))
     }
 
     /// Whether the log has reached its maximum length, so that no new commands are accepted.
     pub(super) fn is_log_full(&self) -> bool {
-        self.options.journal.persistence != Persistence::None && self.is_log_filled(1)
+        let (entries, bytes) = self.log_usage();
+        self.options.journal.persistence != Persistence::None
+            && (entries >= self.options.length || bytes >= self.options.length_bytes)
     }
 
-    /// Whether the log has reached `1 / divisor` of its maximum length, in entries or in bytes.
-    fn is_log_filled(&self, divisor: u64) -> bool {
-        let Options { length, length_bytes, .. } = &self.options;
-        self.log.len() * divisor >= *length || self.log.bytes() * divisor >= *length_bytes
+    /// The entries and bytes of the log, without those that were kept only for a peer.
+    pub fn log_usage(&self) -> (u64, u64) {
+        let (entries, bytes) = self.retention.exempt;
+        (self.log.len().saturating_sub(entries), self.log.bytes().saturating_sub(bytes))
+    }
+
+    fn is_log_half_full(&self) -> bool {
+        self.log.len() * 2 >= self.options.length || self.log.bytes() * 2 >= self.options.length_bytes
     }
 
     /// Records that everything up to `index` is in a durable snapshot. The entries since the previous snapshot are kept
-    /// if there is room, so that a peer slightly behind can fetch batches instead of a whole state. Evicted batches are
-    /// not kept, because the snapshot has replaced the journal segments that held them.
+    /// if there is room, and so are those that a peer is about to fetch. A peer slightly behind then needs no whole
+    /// state. Evicted batches are not kept, because the snapshot has replaced the journal segments that held them.
     pub fn compact_to(&mut self, index: Index) {
         self.snapshots.bytes_added_at_durable = self.snapshots.bytes_added_at_latest;
         let previous_snapshot_index = core::mem::replace(&mut self.snapshots.durable_index, index);
-        let to =
-            if self.is_log_filled(2) { index } else { previous_snapshot_index.max(self.log.last_evicted().min(index)) };
+        let unneeded = previous_snapshot_index.min(self.retention.fetched_through());
+        let to = if self.is_log_half_full() { index } else { unneeded.max(self.log.last_evicted().min(index)) };
         self.snapshots.compact_to = self.snapshots.compact_to.max(to);
     }
 
@@ -571,9 +596,17 @@ impl Replica {
 
     /// Removes a bounded number of entries that are in a durable snapshot.
     pub fn compact(&mut self, turn: &mut Turn) {
+        let (entries, bytes) = (self.log.len(), self.log.bytes());
+        if self.is_pinned() {
+            self.retention.exempt =
+                (entries.saturating_sub(self.options.length / 2), bytes.saturating_sub(self.options.length_bytes / 2));
+        }
         if self.wants_compaction() {
             self.log.compact(self.snapshots.compact_to, self.options.limits.compact_entries as u64);
             turn.at_limit(Limit::CompactEntries, self.wants_compaction());
+            let exempt = &mut self.retention.exempt;
+            exempt.0 = exempt.0.saturating_sub(entries - self.log.len());
+            exempt.1 = exempt.1.saturating_sub(bytes - self.log.bytes());
         }
     }
 }

@@ -15,7 +15,7 @@
 //! and compares the results ([`super::search::Search::check`]).
 
 use super::tables::FETCHES_MAX;
-use iosdb_core::{Span, Time};
+use iosdb_core::{Options, Span, Time};
 
 /// Fields that do not affect a node's behaviour, each with the reason why.
 pub const IGNORED_FIELDS: &[(&str, &str)] = &[
@@ -55,11 +55,13 @@ const RETRANSMISSIONS_MAX: u64 = 4;
 pub fn canonical_form(text: &str, now: Time, crash_free: bool, has_readers: bool) -> String {
     let journal = text.find("journal: Journal {").map_or("", |start| &text[start..start + value_len(&text[start..])]);
     let durable = (numeric_field(journal, "synced"), numeric_field(journal, "durable_changes"));
-    Canonicalizer { now, crash_free, has_readers, journal, durable }.reduce(text)
+    let has_snapshots = (1..Options::default().snapshot_interval).contains(&numeric_field(text, "snapshot_interval"));
+    Canonicalizer { now, has_snapshots, crash_free, has_readers, journal, durable }.reduce(text)
 }
 
 struct Canonicalizer<'a> {
     now: Time,
+    has_snapshots: bool,
     crash_free: bool,
     has_readers: bool,
     journal: &'a str,
@@ -116,6 +118,7 @@ impl Canonicalizer<'_> {
                 let ahead = |name, durable| numeric_field(ticket, name).saturating_sub(durable);
                 Some(format!("+{}+{}", ahead("records", self.durable.0), ahead("identity", self.durable.1)))
             }
+            "retention" if is_field && !self.has_snapshots => Some(String::new()),
             ROUND_FIELD if is_field && !self.has_readers => Some(String::new()),
             _ if is_field && is_ignored(word, self.crash_free) => Some(String::new()),
             _ if is_field => None,

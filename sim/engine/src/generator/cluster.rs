@@ -5,7 +5,7 @@ use crate::{
     choice::round_to_two_digits,
     scenario::{Cluster, Disk, Links, NODES_MAX, Percent, Workload},
 };
-use iosdb_core::{Delegate, NodeId, NodeSet, Options, Participant, QuorumSpec, Seal, Span, journal::segment_bytes_min};
+use iosdb_core::{Delegate, NodeId, NodeSet, Participant, QuorumSpec, Seal, Span, journal::segment_bytes_min};
 
 /// Draws the cluster's size and settings. `substream` is a second, independent random sequence of the same seed, so
 /// drawing from it does not change the values that `draw` yields.
@@ -64,7 +64,6 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
     options.length_bytes =
         if substream.one_in(4) { substream.log_uniform(1 << 10, 1 << 14) } else { options.length_bytes };
     options.snapshot_block = draw.log_uniform(64, 1024) as u32;
-    enlarge_blocks_for_short_log(options);
     let journal = &mut options.journal;
     journal.segment_records = draw.log_uniform(16, 128) as u32;
     journal.segment_bytes = segment_bytes_min(journal.segment_records) + draw.log_uniform(1 << 12, 1 << 16);
@@ -79,14 +78,6 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
         cluster.options.scrub_pause = Span(substream.log_uniform_nanos(Span::millis(2).0, Span::millis(20).0));
     }
     cluster
-}
-
-/// With a very short log, a snapshot of many blocks would be outdated before it arrives, so the transfer would restart
-/// for ever (`docs/testing/sweeps.md`).
-pub(super) fn enlarge_blocks_for_short_log(options: &mut Options) {
-    if options.length < 64 || options.length_bytes < 4096 {
-        options.snapshot_block = options.snapshot_block.max(512);
-    }
 }
 
 /// Draws weighted quorums. The two thresholds add up to more than the total weight. With equal weights this can yield

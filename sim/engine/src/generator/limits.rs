@@ -1,6 +1,6 @@
 //! Gives a few settings a boundary value, in half of all generated scenarios ([`crate::coverage::limits`]).
 
-use super::{cluster::enlarge_blocks_for_short_log, draw::Draw};
+use super::draw::Draw;
 use crate::{
     coverage::limits::{CLUSTER, WORKLOAD},
     scenario::{Cluster, Scenario, Workload, fields::Record},
@@ -43,13 +43,12 @@ fn relax_blocking_limits(cluster: &mut Cluster, workload: &Workload) {
     let journal = &mut options.journal;
     journal.segment_bytes = journal.segment_bytes.max(segment_bytes_min(journal.segment_records) + (4 << 10));
     options.length_bytes = options.length_bytes.max(u64::from(workload.value) * 4);
-    enlarge_blocks_for_short_log(options);
 }
 
 /// The bytes that an etcd call adds to the history, on average.
 const ETCD_CALL_BYTES: u64 = 100;
 
-/// Enlarges the blocks of snapshots, so that a snapshot has at most 64 blocks. A snapshot must be written and sent
+/// Enlarges the blocks of snapshots, so that a snapshot has at most 64 blocks. A snapshot must be written
 /// before the log is full, or the leader refuses all requests until the snapshot is done.
 ///
 /// A snapshot holds the keys and the history of changes. That history grows with the workload's operations, and with

@@ -307,9 +307,8 @@ impl Availability {
         self.members[usize::from(id.0)].last_transfer_at = now;
     }
 
-    /// Forgets a member's streaks of refusals when it receives a block of a snapshot. A transfer takes a round trip for
-    /// each block, and starts again if the sender's log fills up meanwhile. The liveness oracle checks that the
-    /// transfer ends.
+    /// Forgets a member's streaks of refusals when it receives a block of a snapshot. The liveness oracle checks that
+    /// the transfer ends.
     #[inline]
     fn observe_catch_up(&mut self, id: NodeId, message: &PeerMessage) {
         if matches!(message, PeerMessage::SnapshotChunk { .. }) {
