@@ -56,7 +56,7 @@ limits! {
     /// Proposals in one retransmission. The oldest proposals go first.
     ResendProposals resend_proposals = 16;
     /// The largest distance, in indexes, between a replica's last entry and a new batch that it stores. A replica that
-    /// is further behind fetches the missing entries first.
+    /// is further behind fetches the missing entries first, unless it receives a snapshot.
     LogGapEntries log_gap_entries = 1 << 16;
     /// Effects, such as messages, that are held back until a record is durable. At this limit the replica accepts
     /// nothing more until the disk catches up, and peers retry their requests.

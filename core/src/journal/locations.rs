@@ -43,7 +43,7 @@ impl Location {
     }
 }
 
-/// A committed and executed batch that is no longer in memory, only on disk.
+/// A batch that is no longer in memory, only on disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EvictedBatch {
     /// The view of the newest acceptance.
@@ -51,7 +51,7 @@ pub struct EvictedBatch {
     pub location: Location,
 }
 
-/// For each index whose batch is still in memory: where the newest durable record of that index stores the batch.
+/// For each index whose batch is not evicted: where the newest durable record of that index stores the batch.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Locations(BTreeMap<Index, Location>);
 
@@ -114,6 +114,11 @@ impl Journal {
     /// Takes the location of the batch with this digest at `index`, if that batch is durable.
     pub fn take_location(&mut self, index: Index, digest: Digest) -> Option<Location> {
         self.locations.take(index, digest)
+    }
+
+    /// The locations of the durable batches from `first` on.
+    pub fn locations_from(&self, first: Index) -> impl Iterator<Item = (Index, Location)> {
+        self.locations.0.range(first..).map(|(index, location)| (*index, *location))
     }
 
     /// Starts one disk read. It covers the first batch, and the following batches as long as they are in the same

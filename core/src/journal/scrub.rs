@@ -4,7 +4,8 @@
 //! Each block of a new snapshot is read back too, so the log is never dropped for a snapshot that was not stored.
 //!
 //! # Why it is safe
-//! A running node has in memory all that it has promised, and all that it has accepted and not yet executed. So a
+//! A running node has in memory all that it has promised, and all that it has accepted and not yet executed. Of a
+//! spilled batch it has only the digest, but that index is chosen, and is fetched if it is unreadable. So a
 //! repair needs only steps that the journal may take at any time, and a crash in between is an ordinary one:
 //! - The identity is updated without a change.
 //! - A snapshot is replaced by a new one.

@@ -13,6 +13,11 @@ impl Journal {
         self.manifest.iter().fold(0, |sum, entry| sum.saturating_add(entry.size))
     }
 
+    /// Whether the log has used up its space, if the records that wait are counted.
+    pub(crate) fn is_log_at_limit(&self) -> bool {
+        self.options.log_bytes.is_some_and(|limit| self.log_bytes().saturating_add(self.backlog() as u64) >= limit)
+    }
+
     /// How many obsolete segments fit beside those in use.
     pub(super) fn room_for_spares(&self) -> usize {
         let room = |limit: u64| limit.saturating_sub(self.log_bytes()) / self.options.segment_bytes;

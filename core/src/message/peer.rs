@@ -110,6 +110,7 @@ pub enum PeerMessage<P = Batch> {
         /// The last missing index.
         to: Index,
         /// The answer may have this many times the entries and bytes that the [`Limits`](crate::Limits) name.
+        /// Zero asks for a snapshot instead.
         window: u8,
         prefix: Prefix,
     },

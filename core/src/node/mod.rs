@@ -721,6 +721,9 @@ impl<S: Service> Node<S> {
         }
         let applied = self.applied;
         self.with_turn(out, |replica, turn| replica.evict(turn, applied));
+        if self.phase == Phase::Running {
+            self.with_turn(out, |replica, turn| replica.reload(turn, applied));
+        }
         self.journal.limit_log(self.now, self.phase == Phase::Running && !self.replica.has_stalled_transfer(), out);
         self.record_freshness();
         self.collect_reads(out);

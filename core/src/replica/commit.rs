@@ -31,7 +31,7 @@ use super::{
     turn::Turn,
 };
 use crate::{
-    batch::Batch,
+    batch::{Batch, LARGE_PAYLOAD_BYTES},
     ids::{Digest, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Learned, Note, StepDown},
     journal::Record,
@@ -62,6 +62,8 @@ pub(super) struct CommitTracker {
     awaited: Option<NodeId>,
     /// The window of the next request; `None` unless the last answer had at least one full piece.
     window: Option<usize>,
+    /// Whether a spilled batch was unreadable since the last retry.
+    pub(super) has_reload_failed: bool,
     /// The sequence number of the last `Fetch` sent.
     counter: u64,
     /// The [`ring_step`] of the last member that returned no entries. Reset to zero when a fetch advances the commit
@@ -113,6 +115,7 @@ impl CommitTracker {
             fetches: BTreeMap::new(),
             awaited: None,
             window: None,
+            has_reload_failed: false,
             counter: 0,
             ring_position: 0,
             skipped: BTreeMap::new(),
@@ -181,6 +184,9 @@ impl Replica {
     }
 
     fn mark_committed(&mut self, turn: &mut Turn, index: Index, how: Learned) {
+        if self.holds_commit_index() && index == self.log.commit_index().next() {
+            return;
+        }
         let Some((batch, was_certain)) = self.log.commit(index) else { return };
         turn.note(Note::Committed { index, digest: batch.digest(), how });
         if !was_certain {
@@ -325,7 +331,7 @@ impl Replica {
         if self.commits.awaited.is_some() || !needs_fetch || self.is_snapshot_arriving() || self.is_backlogged(turn) {
             return;
         }
-        if matches!(&self.role, Role::Candidate(candidate) if candidate.is_fetching()) {
+        if matches!(&self.role, Role::Candidate(candidate) if candidate.is_fetching()) || self.can_reload() {
             return;
         }
         let from = self.log.commit_index().next();
@@ -334,10 +340,17 @@ impl Replica {
             return;
         }
         // The range ends before the first large batch that is already committed here, to avoid fetching it again.
-        let has_large_batch = |at: &u64| self.log.committed(Index(*at)).is_some_and(Batch::is_large);
+        let has_large_batch = |at: &u64| match self.log.on_disk(Index(*at)) {
+            Some(spilled) => {
+                *at > from.0
+                    && spilled.location.bytes() >= LARGE_PAYLOAD_BYTES as u64
+                    && self.is_committed_on_disk(Index(*at))
+            }
+            None => self.log.committed(Index(*at)).is_some_and(Batch::is_large),
+        };
+        let pieces_max = self.transfer_bytes_max().div_ceil(self.options.limits.fetch_bytes);
         let window =
-            self.commits.window.unwrap_or(1).min(self.transfer_bytes_max().div_ceil(self.options.limits.fetch_bytes))
-                as u8;
+            if self.lacks_space_for_gap(turn) { 0 } else { self.commits.window.unwrap_or(1).min(pieces_max) as u8 };
         let to =
             (from.0..=to.0).take(self.answer_limits(window).0).find(has_large_batch).map_or(to, |at| Index(at - 1));
         // A learner does not use the ring, because the leader judges from the learner's fetch requests whether the
@@ -437,6 +450,7 @@ impl Replica {
         {
             self.fetch_if_missing(turn, peer);
         }
+        self.commits.has_reload_failed = false;
         self.set_own_repair_target(turn);
     }
 
@@ -459,7 +473,11 @@ impl Replica {
             // This replica has compacted the first requested index away, so it can only offer a snapshot.
             return self.offer_snapshot(turn, from);
         }
-        if first <= self.log.last_evicted() {
+        if window == 0 && first <= self.log.commit_index() && !turn.journal.lacks_storage() && !self.has_lost_state() {
+            self.request_snapshot(first);
+            return self.offer_snapshot(turn, from);
+        }
+        if self.log.on_disk(first).is_some() && self.log.at(first).committed {
             return self.read_evicted(turn, from, (first, last), BatchRequest::Fetch(nonce, window));
         }
         let mut entries: Vec<(Index, Batch)> = Vec::new();

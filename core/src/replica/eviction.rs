@@ -5,8 +5,9 @@
 //! their digests and their locations in the journal.
 //!
 //! While a follower waits for older batches or for a snapshot, it cannot execute the batches that it accepts, and so
-//! cannot evict them. When its log's memory reaches twice the limit, the follower stops accepting new batches, and
-//! fetches them later.
+//! cannot evict them. It goes on voting, and *spills* them: they stay in the journal only, and are read back when they
+//! can be executed. A start reads all of them into memory, so they must fit into the memory that is reserved for a
+//! second copy of the state. Beyond that, the follower stops accepting new batches, and fetches them later.
 //!
 //! # Why it is safe
 //! A batch is evicted only if it is committed, executed and durable, so only peers still need it. Every decision about
@@ -17,22 +18,28 @@
 //! There is one exception: a node that starts with a damaged snapshot evicts batches without executing them. That node
 //! then installs a snapshot only if the snapshot covers the evicted batches.
 //!
+//! A batch is spilled only if it is durable and its index is chosen. Promises report it as before, and a candidate gets
+//! its bytes from the disk. A leader spills nothing, and has every batch in memory before it proposes it.
+//!
 //! It is also safe for a follower to stop accepting, because a proposal that it drops is like a lost message.
 //!
 //! # Why it is live
 //! A peer retries a request that gets no answer. If an evicted batch is unreadable, this replica takes a snapshot that
-//! covers the batch, and compacts the log. The peer's next request then gets that snapshot.
+//! covers the batch, and compacts the log. The peer's next request then gets that snapshot. An unreadable spilled batch
+//! is fetched, and read again with each retry.
 //!
 //! A follower that stops accepting proposals still fetches committed entries. If the leader needs that follower's vote,
 //! the leader's commit index stops advancing. So the follower can catch up, and then accepts the retransmitted
 //! proposal.
 
-use super::{Replica, turn::Turn};
+use super::{Replica, Role, log::GAP_MAX, turn::Turn};
 use crate::{
+    batch::Batch,
     ids::{Incarnation, Index, NodeId, NodeSet, OpId},
     interface::{Ignored, Note},
     limits::Limit,
     message::PeerMessage,
+    options::Persistence,
 };
 use alloc::vec::Vec;
 
@@ -51,13 +58,16 @@ pub(super) enum BatchRequest {
     Fetch((Incarnation, u64), u8),
     /// A candidate's `BatchesAsk`, which asks for batches that were omitted from promises.
     Omitted,
+    /// This replica reads its spilled batches back.
+    Reload,
 }
 
 impl Replica {
-    /// Evicts the oldest batches up to `applied` until the log is within its memory limit.
+    /// Evicts the oldest batches up to `applied` until the log is within its memory limit. If that is not enough,
+    /// spills the batches that cannot be executed yet.
     #[inline]
     pub fn evict(&mut self, turn: &mut Turn, applied: Index) {
-        while self.log.memory_bytes() > self.options.limits.log_memory_bytes as u64
+        while self.is_log_memory_full()
             && let index = self.log.last_evicted().next()
             && index <= applied
             && !self.compact_if_in_snapshot(index)
@@ -66,16 +76,82 @@ impl Replica {
             turn.at_limit(Limit::LogMemoryBytes, true);
             self.log.evict(location);
         }
+        let chosen = self.known_commit_index();
+        if self.is_log_memory_full() && !self.wants_compaction() && !self.is_leader_or_candidate() {
+            let durable = turn.journal.locations_from(self.log.last_spilled().next());
+            durable.take_while(|(index, _)| *index <= chosen).for_each(|(index, at)| self.log.spill(index, at));
+        }
     }
 
-    /// Whether the log uses more than twice its memory limit, and a batch at `index` could not be executed soon. The
-    /// check allows a distance of two windows from the commit index to `index`, because with `implicit_commit` even an
-    /// up-to-date follower can be that far behind. The disk sets a limit too.
+    fn is_log_memory_full(&self) -> bool {
+        self.log.memory_bytes() > self.options.limits.log_memory_bytes as u64
+    }
+
+    /// Whether the commit index waits until a lost state is replaced. Batches below it could not be spilled.
+    pub(super) fn holds_commit_index(&self) -> bool {
+        self.has_lost_state() && self.is_snapshot_arriving() && self.is_log_memory_full()
+    }
+
+    /// Whether the batch at `index` is on the disk only, and known to be the committed one.
+    pub(super) fn is_committed_on_disk(&self, index: Index) -> bool {
+        let stored = self.log.on_disk(index);
+        stored.is_some_and(|it| self.log.at(index).committed || index <= self.commits.commit_index_of(it.view))
+    }
+
+    /// Whether the batch after the commit index comes from this replica's own disk.
+    pub(super) fn can_reload(&self) -> bool {
+        self.is_committed_on_disk(self.log.commit_index().next())
+            && !self.has_lost_state()
+            && !self.commits.has_reload_failed
+            && !matches!(self.role, Role::Leader(_))
+    }
+
+    /// Starts to read the next spilled batches, once all earlier batches are executed.
     #[inline]
-    pub(super) fn is_too_far_behind(&self, index: Index) -> bool {
-        self.log.memory_bytes() > 2 * self.options.limits.log_memory_bytes as u64
-            && (self.is_snapshot_arriving() || index > self.log.commit_index().plus(2 * self.configuration.window()))
-            || self.is_gap_too_large(index)
+    pub fn reload(&mut self, turn: &mut Turn, applied: Index) {
+        if applied == self.log.commit_index() && self.can_reload() && !self.is_reading_batches_for(self.me) {
+            self.read_evicted(turn, self.me, (applied.next(), self.log.last()), BatchRequest::Reload);
+        }
+    }
+
+    fn reloaded(&mut self, turn: &mut Turn, batches: &[(Index, Batch)]) {
+        self.commits.has_reload_failed = batches.is_empty();
+        if matches!(self.role, Role::Leader(_)) {
+            return;
+        }
+        for (index, batch) in batches {
+            if let Some(&stored) = self.log.on_disk(*index).filter(|it| it.location.digest() == batch.digest()) {
+                self.log.unspill(*index, batch).expect("the digests are equal");
+                self.commit_if_covered(turn, stored.view, *index);
+            }
+        }
+        self.conclude_promises(turn);
+        if let Some(leader) = self.followed_leader {
+            self.fetch_if_missing(turn, leader);
+        }
+        // Reads that were confirmed in an epoch must not be answered after its end.
+        self.end_epoch(turn);
+    }
+
+    /// How far above the last entry a proposal may be. A snapshot closes even a long gap, whose blank entries use the
+    /// memory that `length` reserves.
+    #[inline]
+    pub(super) fn gap_max(&self) -> usize {
+        let room = if self.is_snapshot_arriving() { self.options.length.saturating_sub(self.log.len()) } else { 0 };
+        self.options.limits.log_gap_entries.max(room.min(GAP_MAX) as usize)
+    }
+
+    /// Whether a batch at `index` could neither be held nor be executed soon. The check allows a distance of two
+    /// windows from the commit index to `index`, because with `implicit_commit` even an up-to-date follower can be that
+    /// far behind. The disk sets a limit too.
+    #[inline]
+    pub(super) fn is_too_far_behind(&self, turn: &Turn, index: Index) -> bool {
+        let is_full = match self.options.journal.persistence {
+            Persistence::None => self.log.memory_bytes() > 2 * self.options.limits.log_memory_bytes as u64,
+            _ => self.log.spilled_bytes() >= self.spare_bytes(),
+        };
+        is_full && index > self.log.commit_index().plus(2 * self.configuration.window())
+            || self.is_gap_too_large(index) && (!self.is_catching_up_by_snapshot() || turn.journal.is_log_at_limit())
     }
 
     pub(super) fn is_reading_batches_for(&self, peer: NodeId) -> bool {
@@ -90,13 +166,20 @@ impl Replica {
         (first, last): (Index, Index),
         request: BatchRequest,
     ) {
-        self.snapshots.evicted_served_at = Some(turn.now);
+        if peer != self.me {
+            self.snapshots.evicted_served_at = Some(turn.now);
+        }
         if self.is_reading_batches_for(peer) {
             return turn.ignore(Ignored::Duplicate);
         }
-        let (entries_max, bytes_max) =
-            self.answer_limits(if let BatchRequest::Fetch(_, window) = request { window } else { 1 });
-        let evicted = (first.0..=last.0).take(entries_max).map_while(|index| self.log.evicted(Index(index)));
+        let (entries_max, bytes_max) = self.answer_limits(match request {
+            BatchRequest::Fetch(_, window) => window,
+            BatchRequest::Omitted => 1,
+            BatchRequest::Reload => u8::MAX,
+        });
+        let may_send = |index: &Index| !matches!(request, BatchRequest::Fetch(..)) || self.log.at(*index).committed;
+        let indexes = (first.0..=last.0).take(entries_max).map(Index).take_while(may_send);
+        let evicted = indexes.map_while(|index| self.log.on_disk(index));
         match turn.journal.read_batches(evicted.map(|evicted| evicted.location), bytes_max, turn.out) {
             Some(op) => self.evicted_reads.push(PendingRead { op, peer, first, request }),
             // A snapshot that is just being completed has replaced these batches in the journal. The peer asks again.
@@ -117,7 +200,9 @@ impl Replica {
             }
             match request {
                 BatchRequest::Fetch(nonce, _) => self.send_entries(turn, peer, nonce, batches),
+                BatchRequest::Reload => self.reloaded(turn, &batches),
                 BatchRequest::Omitted if batches.is_empty() => {}
+                BatchRequest::Omitted if peer == self.me => self.batches_received(turn, peer, batches),
                 BatchRequest::Omitted => turn.send(NodeSet::only(peer), PeerMessage::Batches { batches }),
             }
         }

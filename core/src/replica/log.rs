@@ -4,7 +4,8 @@
 //! caller must compare an index with the base before it concludes that nothing was accepted there.
 //!
 //! The oldest entries above the base may be [evicted](super::eviction). [`Log::at`] shows such an entry as committed,
-//! without a batch.
+//! without a batch. An entry above the commit index may be *spilled*: it has no batch either, but keeps its flags, and
+//! a promise reports its view and digest.
 //!
 //! Invariants:
 //! - the base is not above the commit index;
@@ -22,14 +23,17 @@ use crate::{
     history::ConfigurationHistory,
     ids::{Digest, Index, View},
     journal::{EvictedBatch, Location},
-    limits::Limits,
     message::{Prefix, PromiseEntry, Unknown},
 };
-use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
+use alloc::{
+    boxed::Box,
+    collections::{BTreeMap, VecDeque},
+    vec::Vec,
+};
 use core::mem;
 
 /// The largest gap that a replica leaves in its log. Options can only lower this limit.
-const GAP_MAX: u64 = Limits::DEFAULT.log_gap_entries as u64;
+pub(super) const GAP_MAX: u64 = 1 << 22;
 
 /// The memory for an entry whose batch is on the disk only.
 pub(super) const ENTRY_BYTES: u64 = 128;
@@ -114,6 +118,9 @@ pub struct Log {
     evicted: VecDeque<EvictedBatch>,
     /// The entries after the evicted ones.
     entries: VecDeque<LogEntry>,
+    /// The acceptances in `entries` whose batches are on the disk only. All are above the commit index.
+    spilled: BTreeMap<Index, EvictedBatch>,
+    spilled_bytes: u64,
     commit_index: Index,
     /// The [log hash](Digest::chain) after each index from the base to the commit index.
     hashes: VecDeque<u64>,
@@ -151,6 +158,8 @@ impl Log {
             commit_index: base.plus(evicted.len() as u64),
             evicted: evicted.into(),
             entries: VecDeque::new(),
+            spilled: BTreeMap::new(),
+            spilled_bytes: 0,
             history,
             unknown_count: 0,
             memory_bytes: 0,
@@ -171,7 +180,7 @@ impl Log {
 
     /// Bytes of all batches above the base.
     pub fn bytes(&self) -> u64 {
-        self.memory_bytes + self.evicted_bytes
+        self.memory_bytes + self.evicted_bytes + self.spilled_bytes
     }
 
     /// Bytes of the batches that are not evicted.
@@ -197,6 +206,50 @@ impl Log {
         self.memory_bytes -= location.bytes();
         self.evicted_bytes += location.bytes();
         self.evicted.push_back(EvictedBatch { view, location });
+    }
+
+    /// The entry at `index`, if it is evicted or spilled.
+    pub fn on_disk(&self, index: Index) -> Option<&EvictedBatch> {
+        self.evicted(index).or_else(|| self.spilled.get(&index))
+    }
+
+    /// The last spilled index, or the commit index if there is none.
+    pub fn last_spilled(&self) -> Index {
+        self.spilled.last_key_value().map_or(self.commit_index, |(index, _)| *index)
+    }
+
+    /// The memory that the spilled entries would take with their batches.
+    pub fn spilled_bytes(&self) -> u64 {
+        self.spilled_bytes + self.spilled.len() as u64 * ENTRY_BYTES
+    }
+
+    /// Drops the batch at `index` from memory, if that is the batch at `location`.
+    pub fn spill(&mut self, index: Index, location: Location) {
+        assert!(index > self.commit_index, "a batch that can be executed stays in memory");
+        let entry = self.entry_mut(index);
+        if entry.unknown.is_none()
+            && let Some((view, _)) = entry.accepted.take_if(|(_, batch)| batch.digest() == location.digest())
+        {
+            self.memory_bytes -= location.bytes();
+            self.spilled_bytes += location.bytes();
+            self.spilled.insert(index, EvictedBatch { view, location });
+        }
+    }
+
+    /// Puts a spilled batch back into memory. If `batch` is another one, the caller must store it at `index`.
+    #[inline]
+    pub fn unspill(&mut self, index: Index, batch: &Batch) -> Result<(), Diverged> {
+        let Some(&EvictedBatch { view, location }) = self.spilled.get(&index) else { return Ok(()) };
+        if location.digest() == batch.digest() {
+            self.entry_mut(index).accepted = Some((view, batch.clone()));
+            self.memory_bytes += location.bytes();
+            self.advance_commit_index();
+        } else if self.at(index).committed {
+            return Err(Diverged(index));
+        }
+        self.spilled.remove(&index);
+        self.spilled_bytes -= location.bytes();
+        Ok(())
     }
 
     /// Bytes of all batches ever added. A caller measures the log's growth by comparing this with an earlier value.
@@ -246,6 +299,8 @@ impl Log {
             self.unknown_count -= u64::from(removed.unknown.is_some());
             self.memory_bytes -= removed.bytes();
         }
+        self.spilled = self.spilled.split_off(&base.next());
+        self.spilled_bytes = self.spilled.values().map(|spilled| spilled.location.bytes()).sum();
         (self.evicted, self.evicted_bytes) = (VecDeque::new(), 0);
         (self.first, self.commit_index, self.history) = (base.next(), base, history);
         self.compacted_digests.clear();
@@ -348,6 +403,7 @@ impl Log {
         if index <= self.last_evicted() {
             return self.accept_evicted(view, index, &batch);
         }
+        self.unspill(index, &batch)?;
         let entry = self.entry_mut(index);
         let bytes_before = entry.bytes();
         let lost_commit = entry.unknown.as_ref().filter(|unknown| unknown.committed);
@@ -421,6 +477,7 @@ impl Log {
             let differs = self.evicted(index).is_some_and(|evicted| evicted.location.digest() != batch.digest());
             return if differs { Err(Diverged(index)) } else { Ok((false, false)) };
         }
+        self.unspill(index, batch)?;
         let entry = self.entry_mut(index);
         let has_batch = entry.accepted.as_ref().is_some_and(|(_, stored)| stored.digest() == batch.digest());
         if entry.committed {
@@ -446,7 +503,7 @@ impl Log {
     }
 
     /// The entry at `index` as a promise reports it; `None` if the index holds nothing. For a batch that is compacted
-    /// away or evicted, the entry has only the digest.
+    /// away, evicted or spilled, the entry has only the digest.
     pub fn promise_entry(&self, index: Index) -> Option<PromiseEntry> {
         if let Some(position) = index.0.checked_sub(self.first_reported().0)
             && let Some(digest) = self.compacted_digests.get(position as usize)
@@ -462,7 +519,7 @@ impl Log {
             });
         }
         let LogEntry { accepted, committed, unknown, certain } = self.at(index).clone();
-        let omitted = self.evicted(index).map(|evicted| (evicted.view, evicted.location.digest()));
+        let omitted = self.on_disk(index).map(|evicted| (evicted.view, evicted.location.digest()));
         if accepted.is_none() && omitted.is_none() && unknown.is_none() {
             return None;
         }
@@ -481,6 +538,7 @@ impl Log {
         let committed = self.entries.iter().take_while(|entry| entry.committed && entry.accepted.is_some()).count();
         audit::compare("bytes of the log", self.memory_bytes, self.entries.iter().map(LogEntry::bytes).sum())?;
         audit::compare("evicted bytes", self.evicted_bytes, self.evicted.iter().map(|it| it.location.bytes()).sum())?;
+        audit::compare("spilled bytes", self.spilled_bytes, self.spilled.values().map(|it| it.location.bytes()).sum())?;
         audit::compare("unreadable records", self.unknown_count(), unknown_count)?;
         audit::compare("commit index", self.commit_index, self.last_evicted().plus(committed as u64))?;
         audit::require(self.compacted_digests.len() as u64 <= WINDOW_MAX, "too many compacted digests are kept")

@@ -90,10 +90,15 @@ impl Replica {
         };
         let first_wanted = omitted.wanted.iter().take(self.options.limits.promise_entries);
         let held_by_peer = first_wanted.filter(|(_, (_, holders))| holders.contains(peer));
-        let wanted = held_by_peer.map(|(index, (digest, _))| (*index, *digest)).collect();
+        let wanted: Vec<_> = held_by_peer.map(|(index, (digest, _))| (*index, *digest)).collect();
         omitted.pending = Some((peer, turn.now));
         omitted.last_requests.insert(peer, Request::SentAt(turn.now));
-        turn.send(NodeSet::only(peer), PeerMessage::BatchesAsk { view: *view, wanted });
+        let view = *view;
+        if peer == self.me {
+            // The batch is spilled.
+            return self.read_evicted(turn, peer, (wanted[0].0, wanted[wanted.len() - 1].0), BatchRequest::Omitted);
+        }
+        turn.send(NodeSet::only(peer), PeerMessage::BatchesAsk { view, wanted });
     }
 
     /// Retries a request whose answer is lost. Until the retry is due, the candidate sends all members an empty
@@ -148,7 +153,7 @@ impl Replica {
         }
         self.extend_candidacy(turn);
         if let (Some(&(first, _)), Some(&(last, _))) = (wanted.first(), wanted.last())
-            && self.log.evicted(first).is_some()
+            && self.log.on_disk(first).is_some()
         {
             return self.read_evicted(turn, from, (first, last), BatchRequest::Omitted);
         }

@@ -361,8 +361,8 @@ impl Replica {
         // A higher view is refused if this node is its leader: a delegate's message must never make a node promise one
         // of the node's own views.
         let is_view_acceptable = view == self.promised || view > self.promised && view.node != self.me;
-        let is_within_gap = self.log.is_within_gap(index, self.options.limits.log_gap_entries);
-        let is_in_range = is_within_gap && index > self.log.base() && !self.is_too_far_behind(index);
+        let is_within_gap = self.log.is_within_gap(index, self.gap_max());
+        let is_in_range = is_within_gap && index > self.log.base() && !self.is_too_far_behind(turn, index);
         if !is_view_acceptable || !is_in_range || self.is_disk_behind(turn, view, index, commit_index) {
             self.decline_proposal(turn, from, view, index, commit_index);
             return false;
@@ -408,8 +408,8 @@ impl Replica {
         if view > self.promised && view.node == self.me {
             return turn.ignore(Ignored::Impostor);
         }
-        let gap = self.options.limits.log_gap_entries;
-        let is_too_far_behind = index > self.log.base() && self.is_too_far_behind(index);
+        let gap = self.gap_max();
+        let is_too_far_behind = index > self.log.base() && self.is_too_far_behind(turn, index);
         if turn.at_limit(Limit::LogGapEntries, !self.log.is_within_gap(index, gap)) || is_too_far_behind {
             self.observe_view(turn, from, view);
             self.learn_commit_index(turn, view, commit_index);
@@ -466,8 +466,9 @@ impl Replica {
             if acceptance.committed {
                 turn.note(Note::Committed { index, digest, how: Learned::Journal });
             }
-            self.commit_if_covered(turn, view, index);
         }
+        // Even a repeated proposal may bring back a spilled batch.
+        self.commit_if_covered(turn, view, index);
         self.withheld.push(turn.journal, || Effect::Accepted { view, index, digest, coordinator });
     }
 

@@ -473,6 +473,18 @@ impl Replica {
         self.options.journal.log_bytes.is_some_and(|limit| bytes > limit / 2)
     }
 
+    pub(super) fn is_catching_up_by_snapshot(&self) -> bool {
+        self.is_snapshot_arriving() || self.snapshots.installed_from.is_some()
+    }
+
+    /// Whether only a peer's snapshot can free the disk. That happens if this replica has voted beyond a large gap
+    /// during a transfer, and the batches of the gap do not fit.
+    pub(super) fn lacks_space_for_gap(&self, turn: &Turn) -> bool {
+        self.is_gap_too_large(self.log.last())
+            && turn.journal.is_log_at_limit()
+            && !turn.journal.can_shorten_log(self.log.commit_index())
+    }
+
     pub(crate) fn has_stalled_transfer(&self) -> bool {
         self.has_snapshot_transfer() && !self.is_snapshot_arriving()
     }
