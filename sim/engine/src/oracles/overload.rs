@@ -67,8 +67,8 @@ pub struct Overload {
     capacity_changed_at: Option<Time>,
     /// Until this time, heartbeats that waited on a throttled link may cause an election.
     heartbeats_late_until: Time,
-    /// Until this time, members may repeat what a partition, a pause or a stalled disk has left unanswered.
-    repeats_until: Time,
+    /// Until this time, send buffers may be full because a partition or a pause has kept them from draining.
+    undrained_until: Time,
     /// The start time of each snapshot in progress.
     snapshots: BTreeMap<NodeId, Time>,
     load: LatestLoad,
@@ -439,7 +439,7 @@ impl Overload {
             }
             _ => {}
         }
-        if bytes < LARGE_BYTES || event.now < self.repeats_until {
+        if bytes < LARGE_BYTES {
             return Ok(());
         }
         event.count(Oracle::Amplification);
@@ -487,7 +487,9 @@ impl Overload {
     /// Checks a frame that does not fit into the send buffer of a link. On a link between members, such an
     /// overflow violates the `memory` oracle, unless a fault keeps the buffer from draining.
     fn observe_overflow(&mut self, event: &Event<'_>, (from, to): (u8, u8), queued_bytes: u64, budget: u64) -> Verdict {
-        if self.checks_overload(event) && event.now >= self.repeats_until && from.max(to) < event.scenario.cluster.nodes
+        if self.checks_overload(event)
+            && event.now >= self.undrained_until
+            && from.max(to) < event.scenario.cluster.nodes
         {
             let text = format!("n{from} buffers {queued_bytes} bytes for n{to}; the limit is {budget}");
             return event.violation(Oracle::Memory, text);
@@ -524,7 +526,7 @@ impl Overload {
             None => event.scenario.cluster.reach != Reach::All,
         };
         if has_fault {
-            self.repeats_until = event.now + event.timeouts(1);
+            self.undrained_until = event.now + event.timeouts(1);
         }
         if has_fault || event.members().any(is_hindered) {
             self.observe_disturbance(event);
