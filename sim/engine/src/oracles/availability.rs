@@ -233,7 +233,9 @@ impl Availability {
                 input: Input::Disk { result: DiskResult::Failed(DiskError::Full), .. },
             } => self.members[usize::from(id.0)].disk_retry_at = Some(local_time + DISK_FULL_RETRY_INTERVAL),
             Kind::Note { id, note } => self.on_note(id, note, event.now),
-            Kind::DiskSubmitted { id, latency } => self.observe_disk_latency(event, id, latency),
+            Kind::DiskSubmitted { id, latency } | Kind::DiskQueued { id, delay: latency } => {
+                self.observe_disk_latency(event, id, latency)
+            }
             Kind::Routed { from, to, message, arrives_at, is_link_full } => {
                 self.observe_delay(event, (from, to), message, arrives_at, is_link_full)
             }

@@ -97,8 +97,10 @@ pub enum Kind<'a> {
     Stops(NodeId),
     /// A fault hits the member, or has just ended.
     Disturbed(NodeId),
-/// A pause or a slowdown of the member begins or ends.
-Slowed(NodeId),
+    /// A pause or a slowdown of the member begins or ends.
+    Slowed(NodeId),
+    /// The bytes of a disk operation take this long, even if the fault that limits the disk ends meanwhile.
+    DiskQueued { id: NodeId, delay: Span },
     /// A clone of the member `id` greets `peer`.
     CloneGreets { id: NodeId, peer: NodeId, started_at: Time, is_admitted: bool },
     CapacityAnnounced { id: NodeId, capacity: &'a Capacity },

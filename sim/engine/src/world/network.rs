@@ -459,7 +459,7 @@ impl Network {
         arrivals
     }
 
-    fn slowdown_of(&self, end: u8) -> Span {
+    pub fn slowdown_of(&self, end: u8) -> Span {
         self.slowdowns.get(usize::from(end)).copied().unwrap_or(Span::ZERO)
     }
 }

@@ -135,6 +135,7 @@ impl World {
                 transferred_at =
                     transferred_at.max(self.resources.disks[position]) + time_for(bytes, self.throughput(id));
                 self.resources.disks[position] = transferred_at;
+                self.emit(Kind::DiskQueued { id, delay: transferred_at.since(self.now()) });
             }
             if is_snapshot {
                 self.emit(Kind::SnapshotOnDisk { id, bytes });
