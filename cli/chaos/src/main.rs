@@ -21,7 +21,8 @@
 //! faults but not the run. Only the simulator reproduces a run exactly.
 //!
 //! Three subcommands run benchmarks instead of injecting faults: [`abuse`] adds badly behaved clients, [`costly`] sends
-//! the most costly requests, and [`overload`] sends more writes than the cluster can handle.
+//! the most costly requests, and [`overload`] sends more writes than the cluster can handle. A fourth, [`slow`],
+//! delays all links or all disks.
 
 mod arguments;
 mod plan;
@@ -55,6 +56,7 @@ mod abuse;
 mod cgroup;
 mod costly;
 mod overload;
+mod slow;
 
 use abuse::AbuseOptions;
 use arguments::ChaosOptions;
@@ -114,6 +116,11 @@ enum Command {
     #[command(before_help = "Examples:\n  ios-chaos overload --plot overload.svg\n  \
                              ios-chaos overload --bottleneck disk --mbits 40 --timeout 2s")]
     Overload(OverloadOptions),
+    /// Check that clusters of 3 and 5 start, take writes and fail over with round trips of 2 s, and with syncs of 5 s
+    ///
+    /// A minute after the delays have ended, a failover must be quick again. The exit code is 8 if a step fails.
+    #[command(before_help = "Examples:\n  ios-chaos slow")]
+    Slow,
 }
 
 fn main() -> ExitCode {
@@ -147,5 +154,6 @@ fn run(Arguments { chaos, mut global, json, command }: Arguments) -> Result<Exit
         Some(Command::Abuse(bench)) => abuse::abuse(&global, &bench),
         Some(Command::Costly(bench)) => costly::costly(&global, &bench),
         Some(Command::Overload(bench)) => overload::overload(&global, &bench),
+        Some(Command::Slow) => slow::run(),
     }
 }

@@ -289,6 +289,11 @@ impl Relay {
         self.links().for_each(|link| link.set(LinkConditions { bytes_per_second, ..LinkConditions::default() }));
     }
 
+    /// Delays every link, and removes all other faults.
+    pub fn delay(&self, delay: Span) {
+        self.links().for_each(|link| link.set(LinkConditions { delay, ..LinkConditions::default() }));
+    }
+
     /// Removes all faults and bandwidth limits from the links.
     pub fn heal(&self) {
         self.limit(None);

@@ -1,4 +1,5 @@
-// Limits the bytes per second that a process writes to files. slow_disk.rs compiles it, and loads it with LD_PRELOAD.
+// Limits the bytes per second that a process writes to files, and delays its syncs. slow_disk.rs compiles it, and loads
+// it with LD_PRELOAD.
 
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -9,6 +10,7 @@
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
+#include <sys/syscall.h>
 #include <sys/uio.h>
 #include <time.h>
 #include <unistd.h>
@@ -16,7 +18,7 @@
 #define SECOND 1000000000ull
 
 // The file that IOS_SLOW_DISK names. A rate of 0 means no limit.
-static volatile struct { uint64_t bytes_per_second, throttled; } *control;
+static volatile struct { uint64_t bytes_per_second, throttled, sync_nanoseconds; } *control;
 static ssize_t (*real_write)(int, const void *, size_t);
 static ssize_t (*real_writev)(int, const struct iovec *, int);
 static ssize_t (*real_pwrite64)(int, const void *, size_t, off64_t);
@@ -64,3 +66,14 @@ ssize_t writev(int file, const struct iovec *pieces, int count) {
 ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t offset) {
     return throttle(file, real_pwrite64(file, bytes, count, offset));
 }
+
+static int sync_late(long call, int file) {
+    uint64_t delay = control->sync_nanoseconds;
+    struct timespec left = {delay / SECOND, delay % SECOND};
+    while (delay > 0 && nanosleep(&left, &left) != 0) {}
+    return syscall(call, file);
+}
+
+int fsync(int file) { return sync_late(SYS_fsync, file); }
+
+int fdatasync(int file) { return sync_late(SYS_fdatasync, file); }

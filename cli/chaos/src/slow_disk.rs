@@ -4,9 +4,11 @@
 //! writes equally, whatever their size.
 //!
 //! The library, `slow_disk.c`, is compiled for each run. Each member shares a control file with this process. The file
-//! holds two 8-byte numbers: the limit in bytes per second, and the number of bytes written while a limit was set.
+//! holds three 8-byte numbers: the limit in bytes per second, the number of bytes written while a limit was set, and
+//! the delay of each sync in nanoseconds.
 
 use iosdb::{exit::CommandError, temp_dir};
+use iosdb_core::Span;
 use std::{
     ffi::OsString,
     fs::{self, File},
@@ -43,7 +45,7 @@ impl SlowDisks {
         }
         let create_control_file = |id| {
             let path = root.join(format!("n{id}.disk"));
-            fs::write(&path, [0; 16])?;
+            fs::write(&path, [0; 24])?;
             File::options().read(true).write(true).open(&path).map(|file| (path, file))
         };
         Ok(Self {
@@ -62,8 +64,16 @@ impl SlowDisks {
 
     /// Sets the throughput of each disk; `None` for no limit.
     pub fn limit(&self, bytes_per_second: Option<u64>) -> Result<(), CommandError> {
-        let limit = bytes_per_second.unwrap_or(0).to_ne_bytes();
-        let written = self.control_files.iter().try_for_each(|(_, file)| file.write_all_at(&limit, 0));
+        self.set(0, bytes_per_second.unwrap_or(0))
+    }
+
+    pub fn delay_syncs(&self, delay: Span) -> Result<(), CommandError> {
+        self.set(16, delay.0)
+    }
+
+    fn set(&self, offset: u64, value: u64) -> Result<(), CommandError> {
+        let written =
+            self.control_files.iter().try_for_each(|(_, file)| file.write_all_at(&value.to_ne_bytes(), offset));
         written.map_err(|error| CommandError::system("limit a disk", error))
     }
 

@@ -1,0 +1,89 @@
+//! `ios-chaos slow`: clusters with default settings work although all their links, or all their disks, are slow.
+
+use crate::{access::Access, members, slow_disk::SlowDisks};
+use iosdb::{
+    bench::local::TempDir,
+    exit::{CommandError, Exit},
+    output::line,
+};
+use iosdb_core::Span;
+use iosdb_gateway::messages::etcdserverpb::{PutRequest, PutResponse};
+use iosdb_harness::LocalCluster;
+use iosdb_net::clock::Clock;
+use rustix::process::Signal;
+use std::{fmt::Display, ops::RangeInclusive, time::Duration};
+
+/// The limit for each step while the cluster is slow. A first start needs the most syncs.
+const SLOW_STEP_MAX: Span = Span::secs(240);
+const QUICK_FAILOVER_MAX: Span = Span::secs(4);
+
+/// The clusters mostly wait, so they run side by side.
+pub fn run() -> Result<Exit, CommandError> {
+    let cases = [(3, 2, 0), (5, 2, 0), (3, 0, 5), (5, 0, 5)];
+    std::thread::scope(|scope| {
+        let runs =
+            cases.map(|(nodes, trip, sync)| scope.spawn(move || check(nodes, Span::secs(trip), Span::secs(sync))));
+        runs.into_iter().try_for_each(|run| run.join().expect("a check does not panic"))
+    })?;
+    Ok(Exit::Ok)
+}
+
+fn check(nodes: u8, round_trip: Span, sync: Span) -> Result<(), CommandError> {
+    let name = |step| format!("{nodes} members, round trips of {round_trip}, syncs of {sync}: {step}");
+    // A quicker step shows that the delay has no effect.
+    let slow = round_trip + sync..=SLOW_STEP_MAX;
+    let directory = TempDir::create(&std::env::temp_dir())?;
+    let (mut members, relay) = members::prepare(directory.path(), nodes, "", 0)?;
+    let disks =
+        SlowDisks::prepare(directory.path(), members.ids()).map_err(|why| CommandError::new(Exit::Error, why))?;
+    relay.delay(Span(round_trip.0 / 2));
+    disks.delay_syncs(sync)?;
+    members.ids().try_for_each(|id| members.get_mut(id).start(&[], &disks.environment(id)))?;
+    let leader = timed(&name("start"), &slow, || members.await_leader(SLOW_STEP_MAX))?;
+    for id in [leader, (leader + 1) % nodes] {
+        let access = access_to(&members, id);
+        let store = access.store(SLOW_STEP_MAX)?;
+        timed(&name("write"), &slow, || store.put("key", ""))?;
+        timed(&name("write of etcd"), &slow, || -> Result<PutResponse, _> {
+            let mut connection = access.etcd()?;
+            connection.set_timeout(SLOW_STEP_MAX);
+            connection.call("/etcdserverpb.KV/Put", &PutRequest { key: "key".into(), ..Default::default() })
+        })?;
+    }
+    fail_over(&name("failover"), &slow, &mut members)?;
+    relay.heal();
+    disks.delay_syncs(Span::ZERO)?;
+    #[expect(clippy::disallowed_methods, reason = "this thread has nothing else to do")]
+    std::thread::sleep(Duration::from_secs(60));
+    fail_over(&name("failover after a quick minute"), &(Span::ZERO..=QUICK_FAILOVER_MAX), &mut members)
+}
+
+/// Pauses the leader until a write succeeds. Its connections stay open, so only a timeout reveals the failure.
+fn fail_over(name: &str, allowed: &RangeInclusive<Span>, members: &mut LocalCluster) -> Result<(), CommandError> {
+    let leader = members.await_leader(*allowed.end())?;
+    let store = access_to(members, (leader + 1) % members.ids().end).store(SLOW_STEP_MAX)?;
+    members.get(leader).signal(Signal::STOP)?;
+    timed(name, allowed, || store.put("key", ""))?;
+    Ok(members.get(leader).signal(Signal::CONT)?)
+}
+
+fn access_to(members: &LocalCluster, id: u8) -> Access {
+    Access::new(vec![members.get(id).client.to_string()], None)
+}
+
+fn timed<T, E: Display>(
+    name: &str,
+    allowed: &RangeInclusive<Span>,
+    step: impl FnOnce() -> Result<T, E>,
+) -> Result<T, CommandError> {
+    let mut clock = Clock::default();
+    let (started, result) = (clock.now(), step());
+    let took = clock.now().since(started);
+    line(format!("{name}: {:.1?}", Duration::from(took)))?;
+    let why = match result {
+        Ok(value) if allowed.contains(&took) => return Ok(value),
+        Ok(_) => format!("it must take from {} to {}", allowed.start(), allowed.end()),
+        Err(error) => error.to_string(),
+    };
+    Err(CommandError::new(Exit::Unhealthy, format!("{name}: {why}")))
+}
