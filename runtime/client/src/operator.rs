@@ -97,14 +97,15 @@ impl Operator {
     ) -> Result<Self, ChangeError> {
         let tls = tls.into();
         let endpoints = parse_addresses(addresses, tls.is_some()).map_err(ChangeError::Invalid)?;
-        let (clock, timeout) = (Clock::default(), Span::from(timeout));
+        let (mut clock, timeout) = (Clock::default(), Span::from(timeout));
+        let started = clock.now();
         let cluster = find_cluster(&endpoints, tls.as_ref(), timeout).map_err(ChangeError::Unreachable)?;
         Ok(Self {
             cluster,
             tls,
             endpoints: endpoints.into(),
             errors: MemberErrors::default(),
-            patience: PATIENCE_MIN,
+            patience: clock.now().since(started).times(2).max(PATIENCE_MIN),
             clock,
             timeout,
             deadline: Time::ZERO,
