@@ -45,8 +45,8 @@ pub(super) struct Copies {
     pub(super) accepted: Index,
     /// The votes in the latest `Progress`, and the peers that it was sent to.
     reported: ((View, Index), NodeSet),
-    /// When to store the sightings, if they have changed.
-    store_at: Option<Time>,
+    /// Since when the sightings have differed from the stored ones.
+    unstored_since: Option<Time>,
     /// For each link that owes an echo: the latest newcomer, and how long the link has been silent. The retry timer
     /// counts that time, so a pause of this process is not held against the peer.
     challenges: BTreeMap<NodeId, (Start, Span)>,
@@ -55,7 +55,7 @@ pub(super) struct Copies {
 impl Copies {
     pub(super) fn new(recovered: RecoveredVotes) -> Self {
         let reported = ((View::ZERO, Index::ZERO), NodeSet::EMPTY);
-        Self { recovered, accepted: Index::ZERO, reported, store_at: None, challenges: BTreeMap::new() }
+        Self { recovered, accepted: Index::ZERO, reported, unstored_since: None, challenges: BTreeMap::new() }
     }
 }
 
@@ -165,13 +165,13 @@ impl Replica {
                 .contains(&Sighting { accepted: seen.accepted.minus(1), ..seen });
         if turn.journal.lineage_mut().record_sighting(seen, |it| self.links.voter(it.node) == Some(it.disk)) && !is_tick
         {
-            self.copies.store_at.get_or_insert(turn.now + self.options.election_timeout.times(STORE_TIMEOUTS));
+            self.copies.unstored_since.get_or_insert(turn.now);
         }
     }
 
     fn store_sightings(&mut self, turn: &mut Turn) {
         // On a copy-on-write file system that is full, the write would fail and stop the node.
-        if turn.journal.full_since().is_none() && self.copies.store_at.take().is_some() {
+        if turn.journal.full_since().is_none() && self.copies.unstored_since.take().is_some() {
             turn.journal.store_lineage(turn.now, turn.out);
         }
     }
@@ -189,7 +189,9 @@ impl Replica {
 
     /// Reports new votes to the witnesses, and stores theirs when that is due. An idle member does neither.
     pub(super) fn exchange_progress(&mut self, turn: &mut Turn) {
-        if self.copies.store_at.is_some_and(|at| at <= turn.now) {
+        // A slow disk needs its time for the log.
+        let delay = || self.options.election_timeout.times(STORE_TIMEOUTS).max(self.timeout().times(4));
+        if self.copies.unstored_since.is_some_and(|since| since + delay() <= turn.now) {
             self.store_sightings(turn);
         }
         if self.has_syncs() && self.may_vote() && turn.journal.covers(self.promise_ticket) {

@@ -22,8 +22,9 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 
-/// A round trip or a sync of more than this many election timeouts is a failure, not slowness.
-const SLOWNESS_MAX: u64 = 20;
+/// A round trip or a sync of more than this many election timeouts is a failure, not slowness. The log and the
+/// identity share a disk, so a sync of 5 s may first wait for another one.
+const SLOWNESS_MAX: u64 = 24;
 /// Pings are this much more frequent than election timeouts if something is slow, and this much rarer otherwise.
 const PING_FACTOR: u64 = 4;
 
