@@ -332,7 +332,8 @@ impl Replica {
         }
         let (now, timeout, grace) = (turn.now, self.timeout().times(2), self.bulk_grace_period());
         let last_bulk_activity = self.bulk_activity_at.unwrap_or(Time::ZERO);
-        let is_late = |at: Time| now.since(at.max(last_bulk_activity)) >= timeout || now.since(at) >= grace;
+        let is_late =
+            |at: Time| now.since(at.max(last_bulk_activity)) >= timeout || now.since(at) >= grace.max(timeout);
         let leader = self.followed_leader.filter(|leader| *leader != self.me);
         // A committed urgent command waits only because this replica lags in executing the log. Its client gets an
         // answer sooner by retrying at the leader.
