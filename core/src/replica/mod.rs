@@ -565,9 +565,14 @@ impl Replica {
     }
 
     /// Whether this node has queued, proposed or forwarded `request`, which is a write or a session request. If so, an
-    /// answer will follow.
+    /// answer will follow. In a slow cluster the oldest reads count too, because no other member would be quicker.
     pub fn is_pending(&self, connection: ConnectionId, request: RequestKey) -> bool {
+        // Anybody may ask, so the search is short.
+        const READS_SEARCHED: usize = 256;
+        let mut reads = self.reads.iter().chain(self.index_requests.reads.iter()).take(READS_SEARCHED);
         [&self.requests.backlog, &self.forwards.backlog].iter().any(|backlog| backlog.is_pending(connection, request))
+            || self.timeout() > self.options.election_timeout
+                && reads.any(|read| (read.connection, read.key()) == (connection, request))
     }
 
     /// Whether the log is incomplete: recovery could not identify every lost record, and repair is not finished.
