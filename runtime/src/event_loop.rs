@@ -62,6 +62,8 @@ const REQUEST_TIME_PER_ITERATION: Span = Span::millis(10);
 const INPUTS_PER_READING: usize = 8;
 /// Time budget for waking the node in one loop iteration, so that messages from peers are not starved.
 const WAKE_TIME_PER_ITERATION: Span = Span::millis(5);
+/// How long a leader that shuts down waits for its successor. A service manager does not wait for a slow election.
+const HANDOVER_TIMEOUT: Span = Span::secs(8);
 /// After this many bytes of answers, the loop stops feeding the node and sends the answers. One read from a socket
 /// can contain many short requests that have long answers, and the loop learns that a client reads slowly only by
 /// sending to that client.
@@ -139,8 +141,8 @@ struct LoopState {
     /// When the node began to compute the outputs in `out`.
     step_started_at: Time,
     oversized_message_log: LogLimiter,
-    /// The node has received `Input::Shutdown`.
-    is_stopping: bool,
+    /// When to repeat `Input::Shutdown`; `None` before the first one.
+    shutdown_due: Option<Time>,
     /// The node has been told that its disk refuses writes.
     is_disk_blocked: bool,
 }
@@ -163,7 +165,7 @@ impl<S: Service> EventLoop<S> {
             read_buffer: ReadBuffer::default(),
             step_started_at: Time::ZERO,
             oversized_message_log: LogLimiter::default(),
-            is_stopping: false,
+            shutdown_due: None,
             is_disk_blocked: false,
         };
         let Resources { mut clock, poll, timer, disk, stop, note_log, slow_log, host_info, overview } = resources;
@@ -278,7 +280,7 @@ impl<S: Service> EventLoop<S> {
     fn collect_inputs(&mut self) {
         let now = self.clock.now();
         self.state.has_skipped_clients = self.state.has_backlog;
-        let LoopState { inputs, has_backlog, read_buffer, is_stopping, is_disk_blocked, .. } = &mut self.state;
+        let LoopState { inputs, has_backlog, read_buffer, shutdown_due, is_disk_blocked, .. } = &mut self.state;
         self.peers.connect_and_receive(now, self.poll.registry(), read_buffer, inputs);
         let workers_need_diagnostics = !*has_backlog && self.workers.receive(inputs);
         self.clients.set_auth_enabled(self.node.service().auth_status().is_enabled);
@@ -296,8 +298,8 @@ impl<S: Service> EventLoop<S> {
             *is_disk_blocked = !*is_disk_blocked;
             inputs.push_back(Input::DiskBlocked { blocked: *is_disk_blocked });
         }
-        if self.stop.load(Ordering::Acquire) && !*is_stopping {
-            *is_stopping = true;
+        if self.stop.load(Ordering::Acquire) && shutdown_due.is_none_or(|due| now >= due) {
+            *shutdown_due = Some(now + HANDOVER_TIMEOUT);
             inputs.push_back(Input::Shutdown);
         }
         if workers_need_diagnostics {

@@ -415,7 +415,7 @@ impl<S: Service> Node<S> {
         let watches_due = if participates { self.watches.deadline(self.replica.timeout()) } else { None };
         // A node that shuts down waits for its disk for one election timeout at most.
         let disk_wait_start = if self.phase == Phase::Stopping { self.journal.waiting_since() } else { None };
-        let disk_due = disk_wait_start.map(|start| start + self.replica.timeout());
+        let disk_due = disk_wait_start.map(|start| start + self.config.options.election_timeout);
         let first =
             Time::earlier(Time::earlier(replica_due, self.journal.deadline()), Time::earlier(watches_due, disk_due));
         Time::earlier(first, self.scrub_due()).map(|time| (time, Timer::Clock))
@@ -856,7 +856,7 @@ impl<S: Service> Node<S> {
     /// Whether nothing is left to write, or the disk has not completed the remaining writes within an election timeout.
     /// Abandoning those writes is safe, because their records were never acknowledged.
     fn is_ready_to_stop(&mut self, out: &mut Vec<Output>) -> bool {
-        let timeout = self.replica.timeout();
+        let timeout = self.config.options.election_timeout;
         self.replica.is_settled()
             && !self.journal.wants_flush()
             && !self.journal.is_writing()
