@@ -8,7 +8,8 @@
 //!
 //! A refresh is due after each third of the TTL, even if the previous one is still pending. Each success counts from
 //! the time at which its own request was sent. So the lease survives commits that take almost two thirds of the
-//! TTL. A slower refresh times out, so pending refreshes cannot pile up.
+//! TTL. A slower refresh times out, so pending refreshes cannot pile up. While refreshes are slow, they are
+//! four times as frequent, which leaves more of the TTL for each.
 
 use super::requests::{Answer, Requests, StepContext, unexpected_answer};
 use crate::{ExecutionError, List, Operation, TTL_MAX, TTL_MIN, codec::encode_list};
@@ -23,6 +24,9 @@ use rand_chacha::{
     rand_core::{RngCore, SeedableRng},
 };
 
+/// A quicker refresh is not slow, whatever the TTL. So short leases add nothing to an overload.
+const SLOW_REFRESH: Span = Span::secs(1);
+
 /// A lease that is refreshed until it is revoked.
 #[derive(Clone, Debug)]
 pub(super) struct LeaseKeeper {
@@ -33,6 +37,8 @@ pub(super) struct LeaseKeeper {
     /// The lease is held until this time. Zero before it is known to exist.
     valid_until: Time,
     unconfirmed_at: Time,
+    /// How long the last successful refresh took.
+    latency: Span,
     rng: ChaCha8Rng,
 }
 
@@ -60,6 +66,7 @@ impl LeaseKeeper {
             requests,
             valid_until: Time::ZERO,
             unconfirmed_at: Time::NEVER,
+            latency: Span::ZERO,
             rng,
         }
     }
@@ -87,9 +94,14 @@ impl LeaseKeeper {
     pub fn deadline(&self) -> Option<Time> {
         match (self.stage, self.requests.pending_since()) {
             (LeaseStage::Finished, _) => None,
-            (LeaseStage::Refresh, Some(sent_at)) => Some(sent_at + self.refresh_interval()),
+            (LeaseStage::Refresh, Some(sent_at)) => Some(self.next_refresh_at(sent_at)),
             _ => self.requests.ready_at(),
         }
+    }
+
+    fn next_refresh_at(&self, sent_at: Time) -> Time {
+        let short = Span(self.refresh_interval().0 / 4);
+        sent_at + if self.latency > short.max(SLOW_REFRESH) { short } else { self.refresh_interval() }
     }
 
     /// Starts again with a new lease id, because the current lease does not exist or its id is already taken.
@@ -157,7 +169,10 @@ impl LeaseKeeper {
             }
             (LeaseStage::Refresh, Answer::Done(_, crate::OperationReply::Refreshed(ttls))) => match ttls.items().next()
             {
-                Some(ttl) if ttl > Span::ZERO => self.confirm(sent_at, ttl),
+                Some(ttl) if ttl > Span::ZERO => {
+                    self.latency = context.now.since(sent_at);
+                    self.confirm(sent_at, ttl)
+                }
                 _ => self.replace(),
             },
             (LeaseStage::Refresh, Answer::Failed { .. }) => {}
@@ -175,7 +190,7 @@ impl LeaseKeeper {
         self.stage = LeaseStage::Refresh;
         self.valid_until = sent_at + Span(ttl.0 / 100).times(99);
         self.unconfirmed_at = sent_at + self.refresh_interval().times(2);
-        self.requests.wait_until(sent_at + self.refresh_interval());
+        self.requests.wait_until(self.next_refresh_at(sent_at));
     }
 
     fn refresh_interval(&self) -> Span {

@@ -350,13 +350,12 @@ fn slow_refresh_counts_from_its_own_send_time() {
           Write until 11s: refresh
         > a gets an answer
           held until 11910ms
-        > a wakes at 9s
-          unconfirmed until 11910ms
-          Write until 15s: refresh
+        > a wakes at 6750ms
+          Write until 12750ms: refresh
         > a gets an answer
           held until 14910ms
         > a gets an answer
-          held until 17910ms
+          held until 15660ms
     "#]]);
 }
 
