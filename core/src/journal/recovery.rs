@@ -50,9 +50,11 @@ pub(super) fn read_log(
     let mut manifest = manifest::assemble(stored.oldest_segment, &stored.segments, &headers);
     let mut is_outdated = false;
     for SegmentHeader { entry, .. } in headers.range(stored.newest_segment() + 1..).filter_map(|(_, it)| it.as_ref()) {
-        if entry.created > stored.generation || SegmentReader::new(disk, nonce, *entry, length_of(entry)).was_used() {
+        let was_used = SegmentReader::new(disk, nonce, *entry, length_of(entry)).was_used();
+        if entry.created > stored.generation || was_used {
             is_outdated = true;
-            manifest.push(*entry);
+            // The last segment may have been created ahead of its use. The tail is then in the one before it.
+            manifest.extend((was_used || headers.contains_key(&(entry.number + 1))).then_some(*entry));
         }
     }
     let (newest, mut tail) = (manifest.last().map_or(0, |entry| entry.number), Tail::default());
