@@ -23,7 +23,7 @@ use crate::{
     choice::Stream,
     oracles::{Kind, health::Injected},
     outcome::Counter,
-    scenario::{EventKind, MessageKind, Override, SyncEffect, event::Subject},
+    scenario::{Delivery, EventKind, MessageKind, Override, SyncEffect, event::Subject},
 };
 use iosdb_core::{
     CloseReason, ConnectionId, DiskAction, DiskError, DiskResult, Fault, Input, NodeId, Note, OpId, Output, ReadDisk,
@@ -140,6 +140,9 @@ impl World {
 
     /// Passes an input to a member, or queues the input while the member is paused. A member that is down gets nothing.
     pub(super) fn deliver_to_member(&mut self, to: NodeId, item: Scheduled) {
+        if self.is_hello_of_closed_connection(&item) {
+            return;
+        }
         if self.listener.is_some() {
             self.trace_arrival(to, &item);
         }
@@ -179,6 +182,20 @@ impl World {
             Some((subject, from)) => self.receive(to, subject, from, input),
             None => self.step_node(to, input, None),
         }
+    }
+
+    /// A `Hello` says which process is at the other end of a connection, so no network can move it to the connection of
+    /// another process. Only a scenario that asks for duplicates of `Hello` does that.
+    fn is_hello_of_closed_connection(&self, item: &Scheduled) -> bool {
+        let &Scheduled::Deliver { from, to, message_id, message: PeerMessage::Hello(_) } = item else { return false };
+        let [sender, receiver] = [from, to].map(|id| &self.processes[usize::from(id.0)]);
+        let sent_by = sender.incarnation_at(message_id);
+        let is_open = receiver.incarnation_at(message_id) == receiver.incarnation
+            && (sent_by == sender.incarnation || receiver.links[usize::from(from.0)] == Some(sent_by));
+        let asks_for_it = |it: &Override| {
+            matches!(it, Override::Message { kind: Some(MessageKind::Hello), effect: Delivery::Duplicate(_), .. })
+        };
+        !is_open && !self.scenario.overrides.iter().any(asks_for_it)
     }
 
     /// Runs the plan lines that the arrival of a message triggers, and then delivers the message.

@@ -170,6 +170,7 @@ impl World {
         }
         let process = &mut self.processes[position];
         process.incarnation += 1;
+        process.starts.push(self.last_message_id);
         process.peer_incarnations.fill(Incarnation::default());
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
         if mem::replace(&mut process.is_powered_off, false) {

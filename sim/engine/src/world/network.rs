@@ -4,7 +4,7 @@
 //! decision is derived from the message's link, kind, view and index, and from the number of equal messages before it.
 //! So removing one message does not affect the others. Messages on one link arrive in the order sent, as on a stream,
 //! except those that are randomly delayed out of order or duplicated. A message arrives even if its sender has died
-//! since, and it reaches whichever incarnation of the receiver is running.
+//! since, and it reaches whichever incarnation of the receiver is running. Only a `Hello` ends with its connection.
 //!
 //! A client's connection is a stream, which neither duplicates nor reorders. On a connection, a late message delays
 //! everything behind it, and a lost message stays lost.

@@ -7,6 +7,7 @@ use super::{
     faults::{LiveClone, NewDisk},
     lying_disk::DiskVersion,
     scheduled::{IncarnationNumber, Scheduled},
+    trace_event::MessageId,
 };
 use crate::subject::AnyService;
 use iosdb_core::{DiskResult, FileId, Incarnation, Node, NodeId, OpId, ReadDisk, Span, Time, Timer, View};
@@ -26,6 +27,8 @@ pub struct Process {
     pub clock: Clock,
     /// The number of times that the member has been started.
     pub incarnation: IncarnationNumber,
+    /// For each start, the last message that was sent before it.
+    pub starts: Vec<MessageId>,
     /// The highest feature level that the member's binary supports (see `core/src/level.rs`).
     pub level: u32,
     /// Whether the process is paused.
@@ -105,6 +108,7 @@ impl Process {
             disk: SimDisk::default(),
             clock: Clock::new(Time::ZERO, Time::ZERO, 0),
             incarnation: 0,
+            starts: Vec::new(),
             paused: false,
             has_flipped_bit: false,
             device_reads: Vec::new(),
@@ -148,6 +152,11 @@ impl Process {
         let (_, file, offset, length) = self.device_reads.extract_if(.., |read| read.0 == op).next()?;
         let read = self.disk.read(file, offset, length as usize);
         Some(read.map_or_else(DiskResult::Failed, |bytes| DiskResult::Read(bytes.into())))
+    }
+
+    /// The latest incarnation at the time when a message was sent, by whomever.
+    pub fn incarnation_at(&self, message: MessageId) -> IncarnationNumber {
+        self.starts.partition_point(|last| last.0 < message.0) as IncarnationNumber
     }
 
     /// Whether a node runs here, paused or not.
