@@ -19,8 +19,7 @@ pub enum Cost {
     SessionExpiry,
     /// More round trips between a watching client and its member.
     WatchRoundTrips,
-    /// Replies of the store are shortened or refused. Only the workloads of random requests and of random etcd calls
-    /// tolerate such replies.
+    /// Replies of the store are shortened or refused. Only random requests, random etcd calls and locks tolerate that.
     ShortReplies,
     /// Etcd calls are refused.
     RefusedCalls,

@@ -182,20 +182,18 @@ fn remove_snapshots(options: &mut Options) {
     (options.length, options.length_bytes) = (length, length_bytes);
 }
 
-/// Changes the workload so that only random requests or random etcd calls reach the limits of the store. Only these two
-/// kinds of load tolerate shortened replies and refusals. Every other operation writes one short value.
+/// Changes the workload so that only random requests, random etcd calls and locks reach the limits of the store. Only
+/// they tolerate shortened replies and refusals. Every other operation writes one short value.
 fn use_random_requests(scenario: &mut Scenario) {
     let Scenario { cluster, workload, .. } = scenario;
     if workload.etcd.clients == 0 || workload.random_clients > 0 {
         workload.random_clients = cluster.clients.min(4);
     }
     if workload.etcd.clients > 0 {
-        (workload.etcd.calls, workload.etcd.lease_calls) = (workload.etcd.calls.max(160), 0);
+        workload.etcd.calls = workload.etcd.calls.max(160);
         cluster.store_limits.range_keys = 1;
     }
     cluster.quota_bytes = u64::MAX;
-    // A lock needs its whole queue in one reply.
-    (workload.lockers, workload.observers) = (0, 0);
     (workload.reads, workload.multi, workload.value) = (Percent(0), Percent(0), workload.value.min(16));
     workload.watches = workload.watches.max(3);
     super::limits::keep_snapshots_short(scenario);

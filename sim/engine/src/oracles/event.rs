@@ -168,7 +168,7 @@ pub enum Kind<'a> {
     // ---- Locks, elections and semaphores.
     /// `holding.until` is in simulated time.
     ClaimHeld { client: u8, holding: &'a Holding },
-    /// `is_refused`: the recipe has just met a denial or an alarm. The oracles `rights` and `model` check those.
+    /// `is_refused`: the recipe has just met a denial, an alarm or a limit. `rights` and `model` check those.
     RecipeEnded { client: u8, end: &'a End, is_refused: bool },
     /// The client knows that it holds nothing, or has died.
     ClaimDropped(u8),

@@ -30,7 +30,7 @@ use iosdb_core::{
     message::Refusal,
 };
 use iosdb_store::{
-    List, Operation, Transaction, encode_list,
+    ExecutionError, List, Operation, Reply, Transaction, encode_list,
     recipes::{Claim, ClaimOptions, End, Fence, Holding, Observer, Recipe, RecipeInput, RecipeOutput, Report, Target},
 };
 use std::fmt::Debug;
@@ -234,7 +234,7 @@ impl World {
         };
         self.outcome.marks.record_variant(&input);
         let is_store_reply = matches!(input, RecipeInput::Outcome { outcome: Outcome::Done { .. }, .. });
-        let is_refused = matches!(&input, RecipeInput::Outcome { outcome, .. } if is_denial_or_alarm(outcome));
+        let is_refused = matches!(&input, RecipeInput::Outcome { outcome, .. } if is_final_refusal(outcome));
         let now = self.now();
         let ((outputs, timer), clock) = match self.recipes(client_id) {
             Recipes { observer: Some(running), .. } if id == OBSERVER_ID => (running.step(now, input), running.clock),
@@ -549,8 +549,11 @@ impl World {
     }
 }
 
-fn is_denial_or_alarm(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Denied(_) | Refusal::Alarm(_)) })
+fn is_final_refusal(outcome: &Outcome) -> bool {
+    match outcome {
+        Outcome::Done { reply, .. } => matches!(Reply::decode(reply), Ok(Reply::Refused(ExecutionError::TooLarge))),
+        _ => matches!(outcome, Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Denied(_) | Refusal::Alarm(_)) }),
+    }
 }
 
 /// Whether a request proclaims a new value for a leader. Such a request is recognized by its comparison of a key's
