@@ -69,8 +69,8 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("cached_reply_bytes", 1..=256, Cost::Refusals),
     limit("client_in_flight", 1..=4, Cost::Refusals),
     limit("client_operations", 2..=8, Cost::Refusals),
-    // The generator adds an offset, so that the limit equals the number of clients. Each client then has room for one
-    // session, and a restarted client has no room for a second session.
+    // The generator adds an offset, so that there is room for the sessions that clients and gateways keep alive, but
+    // not for those that they have abandoned.
     limit("sessions", 1..=1, Cost::SessionExpiry),
     limit("watch_credit", 1..=2048, Cost::WatchRoundTrips),
     // The lowest values of the next five limits leave room for an operation on one key.

@@ -49,8 +49,8 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
             Cost::RoundTrips => has_fast_links(scenario),
             Cost::Retransmissions => window <= NARROW_WINDOW_MAX,
             Cost::Refusals => operations <= FEW_OPERATIONS_MAX,
-            // A gateway keeps any number of sessions alive, so none might ever be free for another client.
-            Cost::SessionExpiry => workload.etcd.clients == 0 && cluster.session_ttl.max(session_ttl) <= Span::secs(2),
+            Cost::SessionExpiry if workload.etcd.clients > 0 && operations > FEW_OPERATIONS_MAX => false,
+            Cost::SessionExpiry => cluster.session_ttl.max(session_ttl) <= Span::secs(2),
             Cost::WatchRoundTrips => scenario.client_network.delay.1 <= FAST_DELAY_MAX && workload.lockers == 0,
             Cost::ShortReplies => has_short_replies,
             Cost::RefusedCalls => operations <= FEW_OPERATIONS_MAX,
@@ -59,7 +59,7 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
         };
         let offset = match limit.key {
             "log_gap_entries" => window,
-            "sessions" => u64::from(cluster.clients) - 1,
+            "sessions" => u64::from(cluster.clients) + gateway_sessions(scenario) - 1,
             "gateway_calls_max" => 2 * u64::from(workload.etcd.clients.max(1)) - 1,
             "gateway_inbox_bytes_max" if workload.etcd.watch_requests > 0 => RESUME_BYTES_MAX - limit.values.start(),
             _ => 0,
@@ -71,6 +71,11 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
     }
     lower_dependent_limits(&mut scenario.cluster);
     add_faults_that_reach_limits(draw, scenario);
+}
+
+/// The sessions that all gateways may keep alive if `sessions_max` is 1. Each has a second one for urgent requests.
+fn gateway_sessions(Scenario { cluster, workload, .. }: &Scenario) -> u64 {
+    if workload.etcd.clients == 0 { 0 } else { 2 * u64::from(cluster.nodes) }
 }
 
 /// Some limits are reached only if another limit is low too.
@@ -107,7 +112,7 @@ fn add_faults_that_reach_limits(draw: &mut Draw, scenario: &mut Scenario) {
         lagging_minority(draw, scenario);
     }
     if limits.sessions < default.sessions {
-        add(scenario, draw.uniform_nanos(run / 8, run / 2), CrashClient { client: ClientId(0) });
+        abandon_sessions(draw, scenario);
     }
     let may_lose_messages = !rare::has_long_timeouts(scenario);
     if limits.cached_reply_bytes < default.cached_reply_bytes && may_lose_messages {
@@ -122,6 +127,24 @@ fn add_faults_that_reach_limits(draw: &mut Draw, scenario: &mut Scenario) {
         let operation = Operation::by_leader(vec![Verb::Get(b"k0".to_vec())]);
         (0..3).for_each(|_| add(scenario, at, Action::Client { client: 0, operation: operation.clone() }));
         add(scenario, at + 1_000, PauseClient { client: ClientId(0), fault_duration: Some(Span::millis(50)).into() });
+    }
+}
+
+/// Clients crash until their old sessions take the room of other clients and of the gateways.
+fn abandon_sessions(draw: &mut Draw, scenario: &mut Scenario) {
+    let (first, count) = (draw.uniform_nanos(scenario.run.0 / 8, scenario.run.0 / 2), gateway_sessions(scenario));
+    add(scenario, first, CrashClient { client: ClientId(0) });
+    if count > 0 {
+        scenario.cluster.gateway_limits.sessions_max = 1;
+    }
+    let (clients, period) =
+        (u64::from(scenario.cluster.clients), scenario.cluster.session_ttl.0.min(scenario.run.0 / 2));
+    for nth in 0..2 * count {
+        add(
+            scenario,
+            first + draw.uniform_nanos(period / 8, period),
+            CrashClient { client: ClientId((nth % clients) as u8) },
+        );
     }
 }
 
