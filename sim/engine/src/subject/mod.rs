@@ -40,6 +40,10 @@ impl Random {
         self.choose.between(0, limit - 1, Stream::Request, &choice_key)
     }
 
+    pub(crate) fn one_in(&mut self, count: u64) -> bool {
+        self.below(count) == 0
+    }
+
     /// Picks one of `items` at random. Panics if `items` is empty.
     pub fn pick<'i, T>(&mut self, items: &'i [T]) -> &'i T {
         &items[self.below(items.len() as u64) as usize]

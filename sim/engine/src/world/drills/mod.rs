@@ -15,6 +15,7 @@ mod copies;
 mod clocks;
 mod costs;
 mod divergence;
+mod endpoints;
 mod machines;
 mod requests;
 mod restore;
@@ -50,6 +51,7 @@ const SPACE_PPM: u32 = 25_000;
 const COSTS_PPM: u32 = 50_000;
 const SCRUB_PPM: u32 = 50_000;
 const CLOCKS_PPM: u32 = 50_000;
+const ENDPOINTS_PPM: u32 = 25_000;
 
 /// The maximum number of members in a drill's cluster.
 const MEMBERS_MAX: u8 = 5;
@@ -97,6 +99,9 @@ impl World {
         }
         if let Some(mut random) = draw(CLOCKS_PPM, 29) {
             self.record_drill(Oracle::Model, clocks::run(&mut random));
+        }
+        if let Some(mut random) = draw(ENDPOINTS_PPM, 50) {
+            self.record_drill(Oracle::Client, endpoints::run(&mut random));
         }
     }
 

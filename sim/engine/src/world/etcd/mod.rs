@@ -229,9 +229,3 @@ impl World {
         &mut self.etcd.clients[usize::from(client)]
     }
 }
-
-impl Random {
-    fn one_in(&mut self, count: u64) -> bool {
-        self.below(count) == 0
-    }
-}
