@@ -19,6 +19,7 @@ mod endpoints;
 mod machines;
 mod requests;
 mod restore;
+mod salvage;
 mod scrub;
 mod space;
 
@@ -52,6 +53,7 @@ const COSTS_PPM: u32 = 50_000;
 const SCRUB_PPM: u32 = 50_000;
 const CLOCKS_PPM: u32 = 50_000;
 const ENDPOINTS_PPM: u32 = 25_000;
+const SALVAGE_PPM: u32 = 25_000;
 
 /// The maximum number of members in a drill's cluster.
 const MEMBERS_MAX: u8 = 5;
@@ -102,6 +104,9 @@ impl World {
         }
         if let Some(mut random) = draw(ENDPOINTS_PPM, 50) {
             self.record_drill(Oracle::Client, endpoints::run(&mut random));
+        }
+        if let Some(mut random) = draw(SALVAGE_PPM, 51) {
+            self.record_drill(Oracle::Recovery, salvage::run(&mut random));
         }
     }
 
