@@ -4,7 +4,7 @@
 //! - The change alters what the operator has asked for, and nothing else.
 //! - The leader accepts the change if and only if the reachable members contain a phase 1 and a phase 2 quorum of the
 //!   new configuration, and the new disk (if any) is up to date. Without `force`, the new disk does not count towards
-//!   these quorums.
+//!   these quorums. A higher level also needs every member to be upgraded, except one that is stopped and removed.
 //! - A refused change has no effect. Repeating an accepted change succeeds, and has no further effect.
 //! - As soon as an accepted change is reported as done, the cluster works without the removed disks. If the change was
 //!   not forced, the cluster also works without the new disk. No acknowledged write is lost.
@@ -15,10 +15,9 @@ use crate::{
     subject::{AnyService, Random},
 };
 use iosdb_core::{
-    Change, ChangeProgress, Configuration, ConfigurationDraft, ConnectionId, Edit, Epoch, FIRST_LEVEL, Input, NodeId,
-    NodeSet, Options, QuorumSpec, SYNTHETIC_LEVEL, Setting,
+    Change, ChangeProgress, Configuration, ConfigurationDraft, ConnectionId, Edit, Epoch, FIRST_LEVEL, Input,
+    NEWEST_LEVEL, NodeId, NodeSet, Options, QuorumSpec, SYNTHETIC_LEVEL, Setting,
     audit::{self, AuditResult, Inconsistency},
-    journal,
     message::{Admin, ClientRequest, ClientResponse},
 };
 use iosdb_store::Operation;
@@ -35,9 +34,14 @@ struct Situation {
 
 pub(super) fn run(options: Options, random: &mut Random) -> AuditResult {
     let size = 1 + random.below(MEMBERS_MAX.into()) as u8;
-    let mut drill =
-        Drill::new(configuration_of(size, QuorumSpec::Majority), Options { level: SYNTHETIC_LEVEL, ..options });
-    drill.start_all()?;
+    let mut drill = Drill::new(configuration_of(size, QuorumSpec::Majority), options);
+    // An id beyond the members means that all of them are upgraded.
+    let older = NodeId(random.below(3 * u64::from(size)) as u8);
+    for id in drill.cluster.ids().iter() {
+        drill.cluster.options.level = if id == older { NEWEST_LEVEL } else { SYNTHETIC_LEVEL };
+        drill.start(id, AnyService::default())?;
+    }
+    drill.cluster.options.level = SYNTHETIC_LEVEL;
     drill.write(&[Operation::put(b"first", b"value")])?;
     let members = drill.cluster.ids();
     let Situation { leader, healthy, joined, mut edit } = prepare(&mut drill, random)?;
@@ -62,7 +66,10 @@ pub(super) fn run(options: Options, random: &mut Random) -> AuditResult {
     let is_forced = random.below(2) == 0;
     let quorums = Quorums::new(&Configuration::new(draft.clone()).expect("these quorum systems suit any members"));
     let survivors = members.intersection(healthy).difference(if is_forced { NodeSet::EMPTY } else { joined });
-    let is_safe = joined.difference(healthy).is_empty() && quorums.phase1(survivors) && quorums.phase2(survivors);
+    let stays_or_runs = members.contains(older) || drill.cluster.node(older).is_some();
+    let is_too_new = edit.level > NEWEST_LEVEL && older.0 < size && !joined.contains(older) && stays_or_runs;
+    let is_safe =
+        !is_too_new && joined.difference(healthy).is_empty() && quorums.phase1(survivors) && quorums.phase2(survivors);
     let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: is_forced });
     drill.cluster.step(leader, Input::Client { connection: ConnectionId(1), request: request.clone() });
     let response = drill.cluster.last_response.take();
@@ -114,12 +121,9 @@ fn prepare(drill: &mut Drill, random: &mut Random) -> Result<Situation, Inconsis
         }
     }
     let mut healthy = members.difference(failed);
-    if let (Some(id), Some(bootstrap)) = (joined.iter().next(), roster.bootstrapped) {
+    if let Some(id) = joined.iter().next() {
         drill.run_for_timeouts(1);
-        let actions = journal::format_to_join(id, 100, &drill.cluster.configuration, bootstrap);
-        drill.cluster.replace_disk(id, actions.expect("the bootstrap record matches the drill's configuration"));
-        drill.start(id, AnyService::default())?;
-        drill.run_for_timeouts(1);
+        drill.join(id)?;
         match random.below(5) {
             0 => drill.cluster.stop(id),
             // The leader still hears the new member, but that member receives nothing and falls behind.

@@ -37,6 +37,7 @@ use iosdb_core::{
     NodeId, NodeSet, NodeStep, Options, Output, Persistence, QuorumSpec, RamCluster, RamDisk, Revision, Seal, Sequence,
     SessionId, Span, StepObserver,
     audit::{self, AuditResult, Inconsistency},
+    journal,
     message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, PeerMessage, Role},
 };
 use iosdb_store::Operation;
@@ -215,6 +216,16 @@ impl<D: InstantDisk> Drill<D> {
                 cluster.step(peer, Input::Link { peer: id, up: true });
             }
         }
+        Ok(())
+    }
+
+    /// Starts a learner on a new disk, and lets it catch up.
+    fn join(&mut self, id: NodeId) -> AuditResult {
+        let bootstrap = self.leader()?.roster().bootstrapped.expect("a cluster with a leader is bootstrapped");
+        let actions = journal::format_to_join(id, 100, &self.cluster.configuration, bootstrap);
+        self.cluster.replace_disk(id, actions.expect("the bootstrap record matches the drill's configuration"));
+        self.start(id, AnyService::default())?;
+        self.run_for_timeouts(1);
         Ok(())
     }
 

@@ -3,9 +3,10 @@
 //! guarantees:
 //!
 //! - A member that waits for the bootstrap reports the role `Bootstrapping`, and refuses commands.
+//! - After the bootstrap, each member knows how the others were started. A learner forwards requests as a voter does.
 //! - Every request gets exactly one response within a heartbeat interval, even if another connection is closed.
 //! - A follower refers a client to the leader if and only if the follower neither forwards nor serves the request. No
-//!   other request is refused.
+//!   other request is refused, except a quorum read at a learner.
 //! - Every read sees the writes that were acknowledged before it.
 //! - An idle cluster sends only heartbeats, and the messages that replicate log time.
 //! - A follower that shuts down refuses every pending request.
@@ -48,6 +49,7 @@ pub(super) fn run(mut options: Options, random: &mut Random) -> AuditResult {
     options.participant = *random.pick(&[Participant::Redirect, Participant::Forward]);
     options.delegate = *random.pick(&[Delegate::None, Delegate::Rotate(2), Delegate::Forwarder]);
     (options.participant_read, options.explicit_commit) = (true, random.below(2) == 0);
+    options.launch = Some(Box::default());
     let size = 2 + random.below(u64::from(MEMBERS_MAX) - 1) as u8;
     let mut drill = Drill::new(configuration_of(size, QuorumSpec::Majority), options);
     bootstrap(&mut drill)?;
@@ -55,8 +57,15 @@ pub(super) fn run(mut options: Options, random: &mut Random) -> AuditResult {
     let (leader, (session, _)) =
         (drill.leader()?.status().node, drill.session.expect("the write has opened a session"));
 
+    let knows_launches = drill.cluster.nodes().all(|node| node.report().launches.len() == usize::from(size));
+    audit::require(knows_launches, "a member does not know how its peers were started")?;
+    let has_learner = drill.cluster.options.participant != Participant::Redirect && random.one_in(2);
+    if has_learner {
+        drill.join(NodeId(size))?;
+    }
+
     for round in 1..=ROUNDS {
-        let members = [0, 1].map(|_| NodeId(random.below(size.into()) as u8));
+        let members = [0, 1].map(|_| NodeId(random.below(u64::from(size) + u64::from(has_learner)) as u8));
         let mut requests = send_round(&mut drill, random, (session, round), &members);
         let SentRequest { member, connection, .. } = requests.swap_remove(random.below(REQUESTS_PER_ROUND) as usize);
         drill.cluster.step(member, Input::ClientClosed { connection });
@@ -67,6 +76,9 @@ pub(super) fn run(mut options: Options, random: &mut Random) -> AuditResult {
         }
     }
 
+    if has_learner {
+        drill.cluster.stop(NodeId(size));
+    }
     drill.cluster.observer.sent_kinds.clear();
     // Each acceptance is followed by one report to the witnesses.
     drill.run_for_timeouts(1);
@@ -143,7 +155,11 @@ fn check_response(
     let SentRequest { member, connection, read_mode } = *request;
     let forwards = drill.cluster.options.participant != Participant::Redirect || connection.is_local();
     let serves = member == leader || forwards || read_mode == Some(ReadMode::Participant);
+    let lacks_vote =
+        read_mode == Some(ReadMode::Participant) && !drill.cluster.configuration.members().contains(&member);
     match *response_to(drill, request)? {
+        // The client then asks for a leader read.
+        ClientResponse::Refused { refusal: Refusal::NotReady, .. } if lacks_vote => Ok(earlier_revision),
         ClientResponse::Written { revision, .. } if serves && revision > earlier_revision => Ok(revision),
         ClientResponse::Read { revision, .. } if serves && revision >= earlier_revision => Ok(revision),
         ClientResponse::Refused { refusal: Refusal::NotLeader { leader: Some(to) }, .. } if !serves && to == leader => {
