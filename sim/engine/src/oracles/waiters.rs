@@ -4,6 +4,7 @@
 //! | --- | --- | --- | --- |
 //! | a watch | a key of the watch has changed | the client gets the event | 1 |
 //! | a claim with n permits | its key is among the queue's n oldest | the client gets a permit or reads the queue | 1 |
+//! | an elected claim | the application gives it a new value | the client sends that value | 1 |
 //! | an observer | the election has a new leader or a new value | the observer reads the election's leader | 1 |
 //! | the users of a lease | the lease's time is up | the cluster's leader proposes the batch that ends it | 2 |
 //! | an operator | a change of the configuration is committed | the leader takes its next step to end the epoch | 2 |

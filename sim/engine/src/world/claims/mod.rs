@@ -125,6 +125,7 @@ impl RunningRecipe {
         if let RecipeInput::Outcome { request, .. } = &input {
             self.requests.on_outcome(*request);
         }
+        self.requests.has_new_value |= matches!(input, RecipeInput::Proclaim { .. });
         self.recipe.step(local_now, input, &mut outputs);
         outputs.iter().for_each(|output| self.requests.on_output(output));
         let deadline = self.recipe.deadline();

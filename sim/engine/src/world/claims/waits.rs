@@ -2,7 +2,7 @@
 //!
 //! A recipe is a client's state machine: a claim on a lock, a semaphore or leadership, or an observer of an election.
 
-use super::{Recipes, SimClaim};
+use super::{Recipes, SimClaim, is_proclamation};
 use crate::oracles::{
     claims::ClaimLog,
     waiters::{RecipeWait, RecipeWaits},
@@ -25,6 +25,8 @@ pub(super) struct RequestLog {
     attempts_ended: u64,
     /// The key that a claim used in its latest attempt to enter the queue.
     queue_key: Option<Bytes>,
+    /// Whether the application has given a new value, and the recipe has not acted since.
+    pub(super) has_new_value: bool,
 }
 
 impl RequestLog {
@@ -41,6 +43,7 @@ impl RequestLog {
             }
             RecipeOutput::Submit { request, payload, .. } => {
                 self.pending.push(*request);
+                self.has_new_value &= !is_proclamation(payload);
                 self.queue_key = compared_key(payload).or(self.queue_key.take());
             }
             RecipeOutput::Report(Report::Retrying { .. }) => self.attempts_ended += 1,
@@ -62,9 +65,11 @@ fn compared_key(payload: &[u8]) -> Option<Bytes> {
 }
 
 impl Recipes {
-    /// The client's claim, if it has not been granted yet and has not ended.
+    /// The client's claim, if it has not ended, and waits for its turn or has a value to proclaim.
     fn waiting_claim(&self) -> Option<&SimClaim> {
-        self.claim.as_ref().filter(|claim| claim.fence.is_none() && claim.ended_at.is_none())
+        self.claim
+            .as_ref()
+            .filter(|claim| (claim.fence.is_none() || claim.running.requests.has_new_value) && claim.ended_at.is_none())
     }
 
     fn has_waiter(&self) -> bool {
