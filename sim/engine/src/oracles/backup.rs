@@ -1,5 +1,6 @@
 //! The part of the oracle `restore` that judges a backup. Whatever happens to the member during the copy, the backup
-//! covers all that was chosen when it began, and has the state that the members had at its index.
+//! covers all that was chosen when it began, and has the state that the members had at its index. A damaged copy
+//! is refused, or has the same contents.
 
 use super::{
     Event, Kind,
@@ -7,7 +8,7 @@ use super::{
 };
 use crate::{
     oracle::{Oracle, Violation},
-    subject::AnyService,
+    subject::{AnyService, Random},
 };
 use iosdb_core::{
     Index, LeaseId, Span,
@@ -54,10 +55,35 @@ impl Backups {
         let (original, _) = restored.map_err(|_| Inconsistency("a backup is damaged".into()))?;
         // `ios restore` refuses a file whose header and state disagree on the revision.
         audit::compare("announced revision of a backup", revision, original.revision())?;
+        let mut restorer = Restorer::begin_foreign(blank.clone());
+        let fed = restorer.feed(&damage(stream, &mut Random::new(event.choose(), u8::MAX - 3, event.now.0 as u32)));
+        if let Ok((other, _)) = fed.and_then(|()| restorer.finish(seal.index, executed.state_hash)) {
+            Backup::new(other, &original).as_ref().map_or(Ok(()), Backup::check)?;
+        }
         let state = filter_backup(stream.chunks(seal.block as usize), seal.index, blank.clone())?;
         self.latest = Backup::new(state, &original);
         self.latest.as_ref().map_or(Ok(()), Backup::check)
     }
+}
+
+/// Drops, repeats, moves or alters one part of a snapshot.
+fn damage(mut stream: &[u8], random: &mut Random) -> Vec<u8> {
+    let mut parts = Vec::new();
+    while let Some(part) =
+        stream.first_chunk().and_then(|length| stream.get(..4 + u32::from_le_bytes(*length) as usize))
+    {
+        parts.push(part.to_vec());
+        stream = &stream[part.len()..];
+    }
+    let [one, other] = [(); 2].map(|()| random.below(parts.len() as u64) as usize);
+    let offset = random.below(parts[one].len() as u64) as usize;
+    match random.below(6) {
+        0 => _ = parts.remove(one),
+        1 => parts.insert(one, parts[one].clone()),
+        2 => parts.swap(one, other),
+        _ => parts[one][offset] ^= 1 << random.below(8),
+    }
+    parts.concat()
 }
 
 /// The state in a backup, and the contents that it must have.
