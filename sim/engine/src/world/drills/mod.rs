@@ -17,6 +17,7 @@ mod costs;
 mod divergence;
 mod endpoints;
 mod machines;
+mod moves;
 mod requests;
 mod restore;
 mod salvage;
@@ -55,6 +56,7 @@ const SCRUB_PPM: u32 = 50_000;
 const CLOCKS_PPM: u32 = 50_000;
 const ENDPOINTS_PPM: u32 = 25_000;
 const SALVAGE_PPM: u32 = 25_000;
+const MOVES_PPM: u32 = 10_000;
 
 /// The maximum number of members in a drill's cluster.
 const MEMBERS_MAX: u8 = 5;
@@ -108,6 +110,9 @@ impl World {
         }
         if let Some(mut random) = draw(SALVAGE_PPM, 51) {
             self.record_drill(Oracle::Recovery, salvage::run(&mut random));
+        }
+        if let Some(mut random) = draw(MOVES_PPM, 52) {
+            self.record_drill(Oracle::Change, moves::run(&mut random));
         }
     }
 

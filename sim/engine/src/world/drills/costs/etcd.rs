@@ -92,7 +92,7 @@ impl Etcd {
         Ok(call)
     }
 
-    fn call<R: Message + Default>(&self, cluster: &mut Cluster, path: &str, request: impl Message) -> Checked<R> {
+    pub fn call<R: Message + Default>(&self, cluster: &mut Cluster, path: &str, request: impl Message) -> Checked<R> {
         next_reply(&mut self.open(cluster, path, request)?, cluster)
     }
 

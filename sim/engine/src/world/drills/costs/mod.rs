@@ -10,8 +10,8 @@ mod native;
 mod tests;
 
 use crate::subject::Random;
-use cluster::{Checked, Cluster, Delays};
-use etcd::Etcd;
+pub(super) use cluster::{Checked, Cluster, Delays};
+pub(super) use etcd::Etcd;
 use iosdb_core::{
     Configuration, ConfigurationDraft, Lease, NodeId, Options, Span, Time,
     audit::{self, Inconsistency},
@@ -28,7 +28,7 @@ const TTL: Span = Span::secs(7 * 24 * 3600);
 const PASSWORD: &str = "secret";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Kind {
+pub(super) enum Kind {
     Put,
     PutAfterIdling,
     FirstPut,
@@ -80,7 +80,7 @@ const TABLE: [Row; 15] = [
     Row(Kind::Login, "login", LOCAL, Some(WRITE_AND_READ)),
 ];
 
-trait Protocol: Sized {
+pub(super) trait Protocol: Sized {
     const NAME: &str;
 
     /// Connects, and writes a key with a new lease.
