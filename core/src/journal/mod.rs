@@ -702,7 +702,9 @@ impl Journal {
     }
 
     fn seal_due(&self) -> Option<Time> {
-        self.deferred_since.filter(|_| self.has_deferred_writes()).map(|since| since + self.options.seal_idle)
+        // On a slow disk, a batch that just misses this wait would lose a whole sync to the seal.
+        let idle = self.options.seal_idle.max(Span(self.last_sync.0 / 16));
+        self.deferred_since.filter(|_| self.has_deferred_writes()).map(|since| since + idle)
     }
 
     /// Whether files may be created: the disk is not known to be full, or it is time for a retry.

@@ -38,7 +38,7 @@ pub enum Persistence {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Seal {
     /// A record is durable once its data is synced. If the record is corrupted later, its id slot identifies it, but
-    /// only once that slot is durable too. That takes at most `5 * seal_idle` plus the time of three syncs.
+    /// only once that slot is durable too. That takes at most `5 * seal_idle` plus the time of four syncs.
     Lazy,
     /// A record is durable only once its id slot, a second copy of its header, is synced too. Even the newest record
     /// can then be identified if it is corrupt, at the price of a second sync.
