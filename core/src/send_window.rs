@@ -250,7 +250,7 @@ impl SendWindow {
         // A large flight may fill the bottleneck alone. But if it takes very long, the path may be merely slow.
         let is_saturated = loads_bottleneck
             && self.unexplained_delay == Span::ZERO
-            && (self.has_queue || (self.target..self.election_timeout).contains(&delay));
+            && (self.has_queue || (self.target..self.election_timeout.times(2)).contains(&delay));
         let rate = scale(total, NANOS_PER_SECOND, delay.0).max(1);
         self.bottleneck_rate = match self.bottleneck_rate {
             Some(old) if rate > old => Some(rate.min(old.saturating_add(old.div_ceil(RATE_GROWTH_DIVISOR)))),
