@@ -229,7 +229,7 @@ fn every_native_request_checks_its_caller() {
         Admin::Snapshot { above: Index(0) }.into(),
         Admin::SnapshotBlock { seal, number: 0 }.into(),
     ];
-    let for_all_users: [Body; 9] = [
+    let for_all_users: [Body; 8] = [
         Admin::Status.into(),
         Admin::Survey(Topic::Top).into(),
         Admin::Survey(Topic::Clients).into(),

@@ -210,7 +210,6 @@ impl World {
             ClientRequest { body: Body::Inquire { request }, .. } => {
                 ClientResponse::Progress { request, is_pending: true }
             }
-            ClientRequest { tag, body: Body::Suggest, .. } => ClientResponse::Done { tag },
             ClientRequest { body: Body::Write { .. }, .. }
             | ClientRequest { body: Body::Read { mode: ReadMode::Leader, .. }, .. }
                 if self.stalled_requests.is_some() =>

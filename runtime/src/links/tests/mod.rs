@@ -202,7 +202,7 @@ fn messages_to_several_peers_reach_each_peer_in_order_and_without_loss() {
     };
     let received = |side: &PeerSide| {
         let pre_vote_round = |input: &Input| match input {
-            Input::Peer { message: PeerMessage::PreVote { view }, .. } => Some(view.round),
+            Input::Peer { message: PeerMessage::PreVote { view, .. }, .. } => Some(view.round),
             _ => None,
         };
         side.inputs.iter().filter_map(pre_vote_round).collect::<Vec<_>>()
