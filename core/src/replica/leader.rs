@@ -103,6 +103,7 @@ pub(super) struct Ack {
     pub(super) heard_at: Time,
     /// Whether the follower waits for a snapshot, and so cannot lead.
     pub(super) lacks_state: bool,
+    pub(super) reported_commit_index: Index,
 }
 
 impl Leader {

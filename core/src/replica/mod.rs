@@ -302,6 +302,11 @@ impl Replica {
             }
             return turn.ignore(why);
         }
+        if let (PeerMessage::HeartbeatAck { prefix, .. }, Role::Leader(leader)) = (&message, &mut self.role)
+            && let Some(ack) = leader.acks.get_mut(&from)
+        {
+            ack.reported_commit_index = prefix.index;
+        }
         if message.take_prefix().is_some_and(|prefix| self.detect_fork(turn, from, prefix)) {
             return;
         }

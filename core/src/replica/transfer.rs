@@ -89,7 +89,14 @@ impl Replica {
     /// The members that could lead at once, the fastest first.
     fn successors(&self, now: Time) -> impl Iterator<Item = NodeId> {
         let eligible = |node: &NodeId| !self.role.leader().acks.get(node).is_some_and(|ack| ack.lacks_state);
-        self.peers_by_latency(now).map(|(_, node)| node).filter(eligible)
+        self.peers_by_latency(now).map(|(_, node)| node).filter(eligible).filter(|node| !self.is_far_behind(*node))
+    }
+
+    /// Whether the cluster would have no leader for long, while `node` fetches what it lacks.
+    fn is_far_behind(&self, node: NodeId) -> bool {
+        let leader = self.role.leader();
+        let index = leader.acks.get(&node).filter(|ack| !ack.lacks_state).map(|ack| ack.reported_commit_index);
+        index.is_some_and(|index| leader.earlier_commit_index() > Some(index) && self.is_far_ahead_of(index))
     }
 
     fn choose_successor(&self, turn: &Turn, to: Option<NodeId>) -> Result<NodeId, Refusal> {
@@ -110,11 +117,12 @@ impl Replica {
             Some(to) if to == self.me => refuse(format!("{to} leads already")),
             Some(to) if !self.members().contains(to) => refuse(format!("{to} is not a member")),
             Some(to) if !responds(to) => refuse(format!("{to} does not respond to the leader")),
+            Some(to) if self.is_far_behind(to) => refuse(format!("{to} is catching up; try again when it is ready")),
             Some(to) if !eligible.any(|node| node == to) => refuse(format!("{to} waits for a snapshot of the state")),
             Some(to) => Ok(to),
             None => eligible
                 .next()
-                .map_or_else(|| refuse("every other member is unresponsive or waits for a snapshot".to_string()), Ok),
+                .map_or_else(|| refuse("every other member is unresponsive or far behind".to_string()), Ok),
         }
     }
 

@@ -170,7 +170,7 @@ impl Replica {
     }
 
     /// Whether a member with this commit index needs a snapshot, or more than one promise carries, to catch up.
-    fn is_far_ahead_of(&self, commit_index: Index) -> bool {
+    pub(super) fn is_far_ahead_of(&self, commit_index: Index) -> bool {
         let (Limits { promise_entries, promise_bytes, .. }, own) = (self.options.limits, self.log.commit_index());
         let bytes = |index| Some(self.log.committed(Index(index).next())?.bytes().len());
         commit_index < own.minus(promise_entries as u64).max(self.log.base())
