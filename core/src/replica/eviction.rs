@@ -146,9 +146,10 @@ impl Replica {
     /// far behind. The disk sets a limit too.
     #[inline]
     pub(super) fn is_too_far_behind(&self, turn: &Turn, index: Index) -> bool {
+        let excess = self.log.memory_bytes().saturating_sub(2 * self.options.limits.log_memory_bytes as u64);
         let is_full = match self.options.journal.persistence {
-            Persistence::None => self.log.memory_bytes() > 2 * self.options.limits.log_memory_bytes as u64,
-            _ => self.log.spilled_bytes() >= self.spare_bytes(),
+            Persistence::None => excess > 0,
+            _ => self.log.spilled_bytes() + excess >= self.spare_bytes(),
         };
         is_full && index > self.log.commit_index().plus(2 * self.configuration.window())
             || self.is_gap_too_large(index) && (!self.is_catching_up_by_snapshot() || turn.journal.is_log_at_limit())
@@ -172,11 +173,11 @@ impl Replica {
         if self.is_reading_batches_for(peer) {
             return turn.ignore(Ignored::Duplicate);
         }
-        let (entries_max, bytes_max) = self.answer_limits(match request {
-            BatchRequest::Fetch(_, window) => window,
-            BatchRequest::Omitted => 1,
-            BatchRequest::Reload => u8::MAX,
-        });
+        let (entries_max, bytes_max) = match request {
+            BatchRequest::Fetch(_, window) => self.answer_limits(window),
+            BatchRequest::Omitted => (self.options.limits.promise_entries, self.options.limits.omitted_bytes),
+            BatchRequest::Reload => self.answer_limits(u8::MAX),
+        };
         let may_send = |index: &Index| !matches!(request, BatchRequest::Fetch(..)) || self.log.at(*index).committed;
         let indexes = (first.0..=last.0).take(entries_max).map(Index).take_while(may_send);
         let evicted = indexes.map_while(|index| self.log.on_disk(index));

@@ -382,7 +382,12 @@ impl Replica {
         self.links.record_lag(from, turn.now);
         let Some(&newest) = turn.journal.snapshot() else { return };
         // An outdated request pins too, or snapshots could follow each other faster than an offer is answered.
-        self.retention.block_requested(turn.now, from, newest.index, if newest == seal { next } else { 0 });
+        self.retention.block_requested(
+            turn.now,
+            from,
+            newest.index,
+            if newest == seal { next.min(seal.blocks()) } else { 0 },
+        );
         if newest != seal {
             return self.offer_snapshot(turn, from);
         }
@@ -609,7 +614,8 @@ impl Replica {
     /// Removes a bounded number of entries that are in a durable snapshot.
     pub fn compact(&mut self, turn: &mut Turn) {
         let (entries, bytes) = (self.log.len(), self.log.bytes());
-        if self.is_pinned() {
+        // The receiver fetches the same long log, and may lead next.
+        if self.is_pinned() || self.snapshots.installed_from.is_some() {
             self.retention.exempt =
                 (entries.saturating_sub(self.options.length / 2), bytes.saturating_sub(self.options.length_bytes / 2));
         }
