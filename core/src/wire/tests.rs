@@ -204,8 +204,8 @@ fn each_invalid_head_has_its_own_error() {
     check(b"GET / HTTP/1.1\r\n", FrameError::Magic(b'G'));
     check(&[0], FrameError::Magic(0));
     let mut newer = encode_head(1, 0, 0);
-    newer[1] = 9;
-    check(&newer, FrameError::Version(9));
+    newer[1] = VERSION + 1;
+    check(&newer, FrameError::Version(VERSION + 1));
     let mut damaged = encode_head(1, 0, 0);
     damaged[9] ^= 1;
     check(&damaged, FrameError::HeadChecksum);
