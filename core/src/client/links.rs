@@ -484,7 +484,7 @@ impl Links {
         let given_links = &self.links[..self.given_count];
         let is_duplicate = || given_links.iter().any(|given| given.node == link.node && !given.is_unreachable);
         let is_gone = link.is_unlisted && link.is_unreachable && !self.laps.is_multiple_of(UNLISTED_VISIT_LAPS);
-        position >= self.given_count && (is_gone || is_duplicate())
+        position >= self.given_count && (is_gone || link.node == link.reported_node && is_duplicate())
     }
 
     /// The first endpoint that satisfies `matches`, and whose connection is in any state but `Down`.
