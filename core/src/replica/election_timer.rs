@@ -37,7 +37,7 @@ pub(super) struct ElectionTimer {
     pace: Pace,
     /// The deadline in a quick cluster.
     deadline: Time,
-    awaited: Awaited,
+    waits_for: Awaited,
     /// When the current wait began.
     restarted_at: Time,
     /// When this member last heard from its leader.
@@ -62,7 +62,7 @@ impl ElectionTimer {
             election_timeout,
             deadline: now + election_timeout + jitter(rng, election_timeout),
             pace: Pace::default(),
-            awaited: Awaited::Answer,
+            waits_for: Awaited::Answer,
             restarted_at: now,
             last_contact: Time::ZERO,
             disconnected_at: None,
@@ -77,19 +77,19 @@ impl ElectionTimer {
 
     /// Begins to wait for a message: of a leader, or an answer to a pre-vote.
     pub(super) fn restart(&mut self, turn: &mut Turn) {
-        (self.awaited, self.restarted_at) = (Awaited::Answer, turn.now);
+        (self.waits_for, self.restarted_at) = (Awaited::Answer, turn.now);
         self.deadline = turn.now + self.election_timeout + jitter(turn.rng, self.election_timeout);
     }
 
     /// A candidacy has begun or made progress: this member's own, or the one that it has promised.
     pub(super) fn candidacy_advanced(&mut self, turn: &mut Turn) {
         self.restart(turn);
-        self.awaited = Awaited::Votes;
+        self.waits_for = Awaited::Votes;
     }
 
     /// A candidate may still be syncing its own promise, before its first `Prepare`.
     pub(super) fn candidate_heard(&mut self) {
-        self.awaited = Awaited::Votes;
+        self.waits_for = Awaited::Votes;
     }
 
     pub(super) fn pace_measured(&mut self, pace: Pace) {
@@ -149,7 +149,7 @@ impl ElectionTimer {
 
     /// There is nobody to wait for.
     pub(super) fn expire(&mut self, at: Time) {
-        (self.awaited, self.deadline) = (Awaited::Nothing, at);
+        (self.waits_for, self.deadline) = (Awaited::Nothing, at);
     }
 
     /// Whether to leave this election to a member with a longer log. That member may fail, so it gets one chance.
@@ -162,7 +162,7 @@ impl ElectionTimer {
     /// When to start a pre-vote, or to end a candidacy.
     #[inline(always)]
     pub(super) fn deadline(&self, has_leader: bool) -> Time {
-        let timeout = match self.awaited {
+        let timeout = match self.waits_for {
             Awaited::Nothing => self.election_timeout,
             Awaited::Answer => self.answer_timeout(),
             Awaited::Votes => self.vote_timeout().times(1 << self.slow_candidacies),

@@ -25,7 +25,6 @@ pub const IGNORED_FIELDS: &[(&str, &str)] = &[
     ("rng", "only varies timeouts"),
     ("latencies", "statistics"),
     ("batch_delay", "statistics: how long batches wait for more requests"),
-    ("base_delay", "statistics: how large a transfer's window may be"),
     ("bulk_transfers", "probes are answered at once"),
     ("connections", "clients read every answer at once"),
     ("last_contact", "only for pre-votes, which always succeed"),
@@ -33,7 +32,7 @@ pub const IGNORED_FIELDS: &[(&str, &str)] = &[
     ("progress", "only for pre-votes"),
     ("restarted_at", "only varies timeouts"),
     ("paces", "only vary timeouts"),
-    ("awaited", "only varies timeouts"),
+    ("waits_for", "only varies timeouts"),
     ("grants", "only for leases, which are not explored"),
     ("copies", "only for copies of a disk, which are not explored"),
     ("bootstrapped_members", "only for the bootstrap"),
@@ -118,6 +117,8 @@ impl Canonicalizer<'_> {
                 let ahead = |name, durable| numeric_field(ticket, name).saturating_sub(durable);
                 Some(format!("+{}+{}", ahead("records", self.durable.0), ahead("identity", self.durable.1)))
             }
+            // Statistics of a transfer in progress: how large its window may be.
+            "base_delay" if is_field => Some(String::new()),
             "retention" if is_field && !self.has_snapshots => Some(String::new()),
             ROUND_FIELD if is_field && !self.has_readers => Some(String::new()),
             _ if is_field && is_ignored(word, self.crash_free) => Some(String::new()),

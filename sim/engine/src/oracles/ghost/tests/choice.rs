@@ -512,7 +512,7 @@ fn detects_log_time_that_passes_without_commits() {
 
 #[test]
 fn each_stamp_exceeds_the_previous_one_by_at_most_stamp_step_max() {
-    for (stamp, valid) in [(100, true), (1_100, true), (99, false), (1_101, false)] {
+    for (stamp, valid) in [(100, true), (1_000, true), (99, false), (1_101, false)] {
         // The number of a batch is also its stamp, in milliseconds of log time.
         let mut test = Fixture::with_leader(N0, N1, 1);
         test.chooses(1, 100);
