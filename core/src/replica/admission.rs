@@ -51,7 +51,7 @@ const WINDOW_MAX: u64 = 8 << 20;
 /// because a lease refresh waits behind the commands in the send window.
 const TARGET_DELAY_MAX: Span = Span::millis(125);
 /// The longest expected queueing delay at which a command is still admitted, in election timeouts. If a commit
-/// takes longer than one even without a queue, the unit is that time.
+/// takes longer than two even without a queue, the unit is that time.
 const DELAY_MAX: u64 = 4;
 /// A command bypasses a congested queue only if the average queued command is at least this many times its size, and
 /// fewer than [`BYPASS_MAX`] urgent commands are waiting.
@@ -422,7 +422,8 @@ impl Backlog {
         if request.is_urgent || !self.is_congested(now) {
             return is_full.then_some(Span::ZERO);
         }
-        let unit = options.election_timeout.max(self.window.latency(now));
+        let latency = self.window.latency(now);
+        let unit = if latency > options.election_timeout.times(2) { latency } else { options.election_timeout };
         let request_delay_max = request.delay_max(now, unit);
         // Until throughput is measured, estimate the delay from how long the tenant's oldest command has waited.
         let waited = self.ordinary.front_of(tenant).map_or(Span::ZERO, |first| now.since(first.arrived));

@@ -38,7 +38,7 @@ use crate::{
     ids::{Digest, Index, NodeId, NodeSet, View},
     interface::{Ignored, Learned, Note},
     message::PeerMessage,
-    options::Delegate,
+    options::{Delegate, Participant},
     quorum::MEMBERS_MAX,
     time::Time,
 };
@@ -95,6 +95,7 @@ impl Replica {
     pub(super) fn next_coordinator(&mut self, now: Time, origin: Option<NodeId>) -> NodeId {
         let next = match self.options.delegate {
             Delegate::None => None,
+            _ if self.is_overloaded_by_forwards(now) => None,
             Delegate::Forwarder => origin.filter(|origin| self.delegates(now).any(|node| node == *origin)),
             // A delegate's copy of the batch could reach `origin` before the leader has told `origin` the batch's
             // index. So the leader does not delegate.
@@ -201,8 +202,15 @@ impl Replica {
     #[inline]
     pub(super) fn initial_acceptors(&self, now: Time, holders: NodeSet) -> Option<NodeSet> {
         // While the configuration changes, all members are asked, so that they enter the next epoch together.
-        let is_thrifty = self.options.thrifty && self.epoch_boundary().is_none();
+        let is_thrifty =
+            self.options.thrifty && self.epoch_boundary().is_none() && !self.is_overloaded_by_forwards(now);
         is_thrifty.then(|| self.sufficient_acceptors(now, holders))
+    }
+
+    /// Whether followers forward more than this leader can commit. Their acceptances then seem late, so most batches
+    /// would be sent to the other members anyway.
+    fn is_overloaded_by_forwards(&self, now: Time) -> bool {
+        self.options.participant == Participant::Forward && self.requests.backlog.is_congested(now)
     }
 
     /// The fastest members that form a phase 2 quorum together with `holders`. If too few members are healthy, the
