@@ -173,7 +173,8 @@ impl ElectionTimer {
 
     /// Whether a leader may go on although no quorum answers: the followers sync their promises, or execute a batch.
     pub(super) fn excuses_followers(&self, now: Time, elected_at: Time) -> bool {
-        now.since(elected_at) < self.vote_timeout() || now < self.busy_until
+        // On a slow disk, the promise may wait behind that to a rival.
+        now.since(elected_at) + self.election_timeout < self.vote_timeout().times(2) || now < self.busy_until
     }
 
     /// Whether a batch that has been uncommitted `since` then shows that its leader cannot commit.
