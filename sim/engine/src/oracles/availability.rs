@@ -11,7 +11,7 @@
 //! | a member leads, and a phase 2 quorum follows it | [`Availability::election_bound`] |
 //! | if the leader is in the set, the whole set follows it | the same bound |
 //! | if the leader is in the set, no member of the set keeps refusing requests as unavailable | the same bound |
-//! | a member of the set answers every request | [`Availability::answer_bound`] |
+//! | if the leader is in the set, each member of the set answers every request | [`Availability::answer_bound`] |
 //! | a leader outside the set answers every request, or is replaced and refuses it | the sum of both bounds |
 //!
 //! *Unavailable* means that there is no leader, no capacity or no usable disk. One more rule holds even without a
@@ -115,6 +115,8 @@ pub struct Availability {
     /// The most recent leader with a phase 2 quorum of followers, and when a check last saw that leader with such a
     /// quorum, or when a fault last halted a leader.
     last_leader: (Option<NodeId>, Time),
+    /// When a check last found no such leader in the healthy set. The bound on answers counts from then.
+    leaderless_at: Time,
     members: Vec<MemberActivity>,
 }
 
@@ -196,6 +198,7 @@ impl Availability {
             nodes,
             disturbed_until: vec![Time::ZERO; nodes * nodes],
             last_leader: (None, Time::ZERO),
+            leaderless_at: Time::ZERO,
             members: vec![MemberActivity::default(); nodes],
         }
     }
@@ -614,6 +617,10 @@ impl Availability {
         let timeout = self.answer_bound(event, self.tolerance.step);
         let failover = timeout + self.election_bound(event.scenario);
         let healthy = self.healthy_set(now - timeout);
+        let (leader, seen_at) = self.last_leader;
+        if seen_at < now || leader.is_none_or(|leader| !healthy.is_empty() && !healthy.contains(leader)) {
+            self.leaderless_at = now;
+        }
         self.mark_served_during_faults(event, healthy, now - timeout);
         let cluster = &event.scenario.cluster;
         let bulk_wait_max = cluster.client_deadline + self.tolerance.step.times(BULK_WAIT_STEPS);
@@ -644,7 +651,7 @@ impl Availability {
             let own_bound = self.answer_bound(event, activity.timeout.max(self.tolerance.step));
             let text = if now.since(since(oldest).max(activity.last_led_at)) > own_bound {
                 format!("{id} does not lead, but has not answered a request for {own_bound}: {oldest:?}")
-            } else if healthy.contains(id) {
+            } else if healthy.contains(id) && now.since(self.leaderless_at) > timeout {
                 format!("{healthy} was healthy, but {id} has not answered a request for {timeout}: {oldest:?}")
             } else if has_healthy_set && has_waited_longer_than(failover.max(own_bound)) {
                 format!(

@@ -56,7 +56,10 @@ fn healthy_set_must_elect_a_leader_and_respond() {
         ("nobody has led", |oracle, event| follow(oracle, event, 0)),
         ("has not followed its leader", |oracle, event| follow(oracle, event, 2)),
         ("but n0 has refused every Command", keep_refusing),
-        ("has not answered a request", |oracle, event| never_answer(oracle, event, LEADER)),
+        ("healthy, but n0 has not answered", |oracle, event| {
+            follow(oracle, event, 3)?;
+            never_answer(oracle, event, LEADER)
+        }),
     ];
     for (expected, provoke) in rules {
         let text = violation_text(&[], provoke).expect(expected);
