@@ -225,7 +225,7 @@ impl EtcdCheck {
                     if failure.is(Reason::KeyNotFound) && (put.ignore_value || put.ignore_lease) =>
                 {
                     let is_missing = |at| self.revisions.entries(&put.key, b"", at).next().is_none();
-                    if (context.executed..=executed_revision(event)).any(is_missing) {
+                    if self.revisions.distinct(context.executed, executed_revision(event)).any(is_missing) {
                         return Ok(());
                     }
                 }

@@ -330,8 +330,10 @@ impl EtcdCheck {
         match reply {
             Ok(reply) => self.check_leader(event, context, &reply),
             Err(failure) if failure.is(Reason::NobodyElected) => {
-                let was_empty =
-                    (context.executed..=executed_revision(event)).any(|at| self.head_of_queue(event, at).is_none());
+                let was_empty = self
+                    .revisions
+                    .distinct(context.executed, executed_revision(event))
+                    .any(|at| self.head_of_queue(event, at).is_none());
                 if was_empty { Ok(()) } else { failure.check() }
             }
             Err(failure) => failure.check(),

@@ -64,6 +64,11 @@ impl Revisions {
         &events[..events.partition_point(|event| entry_of(event).mod_revision <= last)]
     }
 
+    /// One revision for each state from `first` to `last`. A restore skips far too many revisions to try them all.
+    pub fn distinct(&self, first: i64, last: i64) -> impl Iterator<Item = i64> {
+        std::iter::once(first).chain(self.events(first + 1, last).iter().map(|event| entry_of(event).mod_revision))
+    }
+
     /// The entries of a range at a revision, in the order of their keys.
     pub fn entries(&self, first: &[u8], end: &[u8], revision: i64) -> impl Iterator<Item = &KeyValue> {
         self.positions.iter().filter(move |(key, _)| contains(first, end, key)).filter_map(move |(_, positions)| {
