@@ -28,7 +28,7 @@ use crate::{
 use iosdb_core::{
     Batch, Command, Digest, Index, Limits, NodeId, NodeSet, Note, Sequence, SessionId, Span, StepDown, Time, View,
     client::{ClientNote, ClientOutput},
-    message::{Admin, Body, PeerMessage},
+    message::{Admin, Body, PeerMessage, Role},
 };
 use iosdb_store::recipes::End;
 use std::collections::{BTreeMap, BTreeSet};
@@ -619,8 +619,11 @@ impl Overload {
     fn check_resumption(&mut self, event: &Event<'_>) -> Verdict {
         let now = event.now;
         let is_throttled = event.members().any(|item| item.link_throttle + item.disk_throttle > 0);
-        let running: NodeSet =
-            event.members().filter(|item| item.node.is_some_and(|node| node.votes())).map(|item| item.id).collect();
+        let running: NodeSet = event
+            .members()
+            .filter(|item| item.node.is_some_and(|node| node.votes() && node.status().role != Role::Bootstrapping))
+            .map(|item| item.id)
+            .collect();
         let quorums = event.availability().latest_configuration().quorums();
         let can_serve = quorums.has_phase1_quorum(running) && quorums.has_phase2_quorum(running);
         match self.backlog {

@@ -40,6 +40,8 @@ impl Ghost {
             }
             Note::Proposed { view, index, digest, .. } => {
                 self.check_leader(node, view, "proposes in")?;
+                // The heartbeat of an idle leader may leave after a proposal of the same step.
+                self.record_heartbeat(view);
                 self.stamps.record_proposal(view, index);
                 self.checks.count(Oracle::Window);
                 self.checks.count(Oracle::Proposal);

@@ -144,7 +144,9 @@ impl Setup {
             }
             let Delays { client, member, sync } = self.delays;
             let expected = client.times(cost.0) + member.times(cost.1) + sync.times(cost.2);
-            let limit = expected + sync.times(EXTRA_SYNCS_MAX * cost.2);
+            // A quorum read waits for a tick that has just been proposed.
+            let tick = u64::from(kind == Kind::Read(ReadMode::Participant));
+            let limit = expected + sync.times(EXTRA_SYNCS_MAX * cost.2 + tick);
             audit::require(
                 latencies.iter().min() == Some(&expected) && latencies.iter().all(|latency| *latency <= limit),
                 &format!("at {role} by {} protocol, the latencies are {latencies:?}; {cost:?} is {expected}", P::NAME),
