@@ -27,7 +27,7 @@ use iosdb_core::{
     CallerRef, Capacity, Index, LeaseId, NodeId, Revision, Span, Time, UnixTime, message::Alarm, service::Service,
 };
 use iosdb_store::{
-    Author, Event, ExecutionError, Keys, List, Metadata, Operation, Pair, Range, Store, WorkLimits, encode_list,
+    Author, Event, ExecutionError, Keys, List, Metadata, Operation, Pair, Store, WorkLimits, encode_list,
 };
 use stamps::ModelStamp;
 use std::{
@@ -307,9 +307,15 @@ impl StoreModel {
     /// for any other request. The member may have freed the history of that revision, and then answers as if the range
     /// had no continuation.
     pub fn read_without_compacted_history(&self, state: &State, request: &[u8]) -> Option<Vec<u8>> {
-        let [Operation::Range(range)] = List::new(request).items().collect::<Vec<_>>()[..] else { return None };
-        let request = encode_list(&[Operation::Range(Range { continuation: None, ..range })]);
-        (range.continuation.is_some() && range.at < state.oldest).then(|| self.read(state, &request))
+        let (mut operations, mut is_compacted) = (List::new(request).items().collect::<Vec<_>>(), false);
+        for operation in &mut operations {
+            if let Operation::Range(range) = operation
+                && range.at < state.oldest
+            {
+                is_compacted |= range.continuation.take().is_some();
+            }
+        }
+        is_compacted.then(|| self.read(state, &encode_list(&operations)))
     }
 
     fn commit(&mut self, (state, changes): (State, Vec<Change>)) {
