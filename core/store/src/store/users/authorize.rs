@@ -92,6 +92,8 @@ fn allows_member(action: Action<'_>) -> bool {
     match action {
         Action::Request(request) => {
             List::new(request).into_iter().all(|it| matches!(it, Some(Operation::Compact { .. })))
+// A gateway waits for the leader's state with this read, before it repeats a refused write.
+|| *request == *crate::encode_list(&[crate::Transaction::default().operation()])
         }
         Action::Watch(_) => false,
         Action::Use(right) => right == Right::User,
