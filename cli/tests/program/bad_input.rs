@@ -269,7 +269,7 @@ fn unanswered_transfer_is_not_retried() {
     let addresses: Vec<&str> = endpoints.split(',').collect();
     std::thread::scope(|scope| {
         let fake_member = scope.spawn(|| answer_members_only(&silent, &addresses));
-        assert_refused(&["transfer", "--endpoints", &endpoints, "--timeout", "300ms"], 5, &words);
+        assert_refused(&["transfer", "--endpoints", &endpoints, "--timeout", "900ms"], 5, &words);
         assert_eq!(fake_member.join().unwrap(), 1);
     });
     other.set_nonblocking(true).unwrap();
