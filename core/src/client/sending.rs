@@ -140,13 +140,14 @@ impl Client {
                 self.send(turn, tag, attempt);
             }
         }
-        let ordinary_max = self.ordinary_in_flight_max();
         while let Some(tag) = self.operations.first_queued()
+            && let is_urgent = self.operations.get_mut(tag).is_urgent()
+            && let in_flight_max = if is_urgent { IN_FLIGHT_LIMIT } else { self.ordinary_in_flight_max() }
             && let Some(session) = &mut self.session
             && is_session_usable
-            && session.has_room(if self.operations.get_mut(tag).is_urgent() { IN_FLIGHT_LIMIT } else { ordinary_max })
+            && session.has_room(in_flight_max)
         {
-            let assigned = session.assign(tag);
+            let assigned = session.assign(tag, is_urgent);
             if let OperationKind::Write { sequence, .. } = &mut self.operations.get_mut(tag).kind {
                 *sequence = Some(assigned);
             }
@@ -158,7 +159,9 @@ impl Client {
     /// (`acked`). Every write is ordinary, except for a lease refresh, which is urgent.
     pub(super) fn ordinary_in_flight_max(&self) -> usize {
         let reserved = if self.has_refreshed_lease { RESERVED_URGENT_SEQUENCES } else { 0 };
-        self.options.in_flight_max.min(IN_FLIGHT_LIMIT - reserved)
+        // Slow refreshes overlap. If they counted, they could use up a small `in_flight_max` for ever.
+        let urgent = self.session.as_ref().map_or(0, Session::urgent_count);
+        (self.options.in_flight_max + urgent).min(IN_FLIGHT_LIMIT - reserved)
     }
 
     fn send(&mut self, turn: &mut Turn, tag: Tag, attempt: Attempt) {

@@ -26,6 +26,8 @@ pub(super) struct Session {
     is_tentative: bool,
     acked: Sequence,
     in_flight: VecDeque<Option<Tag>>,
+    /// One bit for each slot of `in_flight`, set for an urgent write.
+    urgent: u64,
 }
 
 impl Session {
@@ -44,6 +46,7 @@ impl Session {
             is_tentative: id.is_offered(),
             acked: Sequence(0),
             in_flight: VecDeque::new(),
+            urgent: 0,
         }
     }
 
@@ -64,9 +67,15 @@ impl Session {
         self.is_tentative
     }
 
+    /// How many of the sequence numbers above `acked` went to urgent writes.
+    pub fn urgent_count(&self) -> usize {
+        self.urgent.count_ones() as usize
+    }
+
     /// Assigns the next sequence number.
-    pub fn assign(&mut self, tag: Tag) -> Sequence {
+    pub fn assign(&mut self, tag: Tag, is_urgent: bool) -> Sequence {
         assert!(self.has_room(IN_FLIGHT_LIMIT), "the caller has checked `has_room`");
+        self.urgent |= u64::from(is_urgent) << self.in_flight.len();
         self.in_flight.push_back(Some(tag));
         Sequence(self.acked.0 + self.in_flight.len() as u64)
     }
@@ -77,6 +86,7 @@ impl Session {
         assert!(pending_operation.is_some(), "a sequence is finished once");
         while let Some(None) = self.in_flight.front() {
             self.in_flight.pop_front();
+            self.urgent >>= 1;
             self.acked.0 += 1;
         }
     }
@@ -149,7 +159,7 @@ mod tests {
     fn acked_advances_only_over_consecutive_finished_sequences() {
         let mut session = session();
         for tag in 1..=64 {
-            session.assign(Tag(tag));
+            session.assign(Tag(tag), false);
         }
         assert!(!session.has_room(64));
         for finished in 2..=64 {
@@ -158,7 +168,7 @@ mod tests {
         }
         session.finish(Sequence(1));
         assert_eq!((session.acked(), session.is_idle()), (Sequence(64), true));
-        assert_eq!(session.assign(Tag(65)), Sequence(65));
+        assert_eq!(session.assign(Tag(65), false), Sequence(65));
     }
 
     #[test]
@@ -166,7 +176,7 @@ mod tests {
         for order in 0..120u64 {
             let (mut session, mut digits, mut pending) = (session(), order, (1..=5).collect::<Vec<u64>>());
             for tag in 1..=5 {
-                session.assign(Tag(tag));
+                session.assign(Tag(tag), false);
             }
             while !pending.is_empty() {
                 let choice = digits % pending.len() as u64;
