@@ -122,6 +122,8 @@ impl Replica {
         let digest = batch.digest();
         let is_coordinator = coordinator == self.me;
         let targets = if is_coordinator { self.initial_acceptors(turn.now, NodeSet::only(self.me)) } else { None };
+        // If the origin had to fetch the batch, it might get a snapshot instead, and could not answer its client.
+        let targets = targets.map(|targets| targets.union(self.others().intersection(origin.into_iter().collect())));
         let leader = self.role.leader_mut();
         leader.window.push(digest, turn.now, coordinator, targets);
         turn.note(Note::Proposed { view, index, digest, recovered });

@@ -202,8 +202,8 @@ impl RequestQueue {
     /// Returns the batch and its *origin*, if any: a forwarding follower that affects how the batch is replicated.
     /// - With [`Delegate::Forwarder`], each follower's commands get batches of their own, and the origin is the
     ///   follower that forwarded the commands of this batch.
-    /// - With [`Delegate::Rotate`], the origin is a follower that must get the `Accept` from the leader, not from a
-    ///   delegate: see [`needs_index_first`].
+    /// - Otherwise the origin is a follower that must get the `Accept` from the leader, even with delegates or in
+    ///   thrifty mode: see [`needs_index_first`].
     pub(super) fn cut(&mut self, turn: &mut Turn, options: &Options, inputs: &BatchInputs) -> (Batch, Option<NodeId>) {
         let is_ordinary_permitted = self.ordinary_permitted_at(turn.now).is_some_and(|at| at <= turn.now);
         let Self { backlog, builder, waiters, .. } = self;
@@ -211,7 +211,12 @@ impl RequestQueue {
         let (first_arrival, is_congested) = (backlog.since().unwrap_or(now), backlog.is_congested(now));
         let mut origin = None;
         let mut take = |Queued { request: Request { waiter, caller, mut command, .. }, .. }| {
-            if let (Delegate::Rotate(_), Some((follower, ..))) = (options.delegate, waiter.forwarded_as())
+            if let Some((follower, ..)) = waiter.forwarded_as()
+                && match options.delegate {
+                    Delegate::None => options.thrifty,
+                    Delegate::Rotate(_) => true,
+                    Delegate::Forwarder => false,
+                }
                 && needs_index_first(&command, inputs.has_executed)
             {
                 origin = Some(follower);
