@@ -40,8 +40,7 @@ use alloc::{
 pub(super) struct Handover {
     /// The view that this node leads until it hands over.
     view: View,
-    /// When the transfer times out.
-    until: Time,
+    since: Time,
     /// The client that requested the transfer and waits for the outcome, and the tag of its request.
     waiter: Option<(ConnectionId, u64)>,
 }
@@ -62,9 +61,7 @@ impl Replica {
         self.end_requested_transfer(turn, Err(Refusal::Deposed { leader: None }));
         let leader = self.role.leader_mut();
         leader.successor = Some(to);
-        // The last commit, the promise of the successor and those of the others may each be slow.
-        let until = turn.now + self.election.vote_timeout().times(3) - self.options.election_timeout.times(2);
-        self.handover = Some(Handover { view: leader.view, until, waiter });
+        self.handover = Some(Handover { view: leader.view, since: turn.now, waiter });
         self.requests.backlog.refuse_all(turn, Some(to));
     }
 
@@ -136,7 +133,8 @@ impl Replica {
     }
 
     fn conclude_requested_transfer(&mut self, turn: &mut Turn, view: View) {
-        if !self.proceed_with_transfer(turn) {
+        let is_elected_again = matches!(&self.role, Role::Leader(leader) if leader.view > view);
+        if !is_elected_again && !self.proceed_with_transfer(turn) {
             return;
         }
         let new_leader = self.followed_leader.filter(|leader| *leader != self.me);
@@ -145,6 +143,7 @@ impl Replica {
                 leader.successor = None;
                 Err(Refusal::NoTransfer("requests under way did not finish in time".to_string()))
             }
+            Role::Leader(_) => Err(Refusal::NoTransfer("the successor did not take over".to_string())),
             Role::Follower if self.promised > view && new_leader.is_some() => Ok(()),
             _ => Err(Refusal::Deposed { leader: new_leader }),
         };
@@ -176,7 +175,7 @@ impl Replica {
     /// whether this node has nothing left to do, because it has heard from another leader or the transfer has timed
     /// out.
     pub fn proceed_with_transfer(&mut self, turn: &mut Turn) -> bool {
-        let Some(Handover { view, until, .. }) = self.handover else { return true };
+        let Some(Handover { view, since, .. }) = self.handover else { return true };
         if let Role::Leader(leader) = &self.role
             && let Some(to) = leader.successor
             && self.log.commit_index() >= leader.window.last()
@@ -189,7 +188,9 @@ impl Replica {
             turn.send(NodeSet::only(to), PeerMessage::Transfer { view });
         }
         let succeeded = self.promised > view && self.followed_leader.is_some_and(|leader| leader != self.me);
-        succeeded || turn.now >= until
+        // The last commit, the promise of the successor and those of the others may each be slow.
+        succeeded
+            || turn.now.since(since) + self.options.election_timeout.times(2) >= self.election.vote_timeout().times(3)
     }
 
     pub(super) fn transfer_received(&mut self, turn: &mut Turn, from: NodeId, view: View) {
