@@ -364,6 +364,8 @@ pub struct Journal {
     is_disk_blocked: bool,
     /// How long the last write to the log or to the identity took.
     last_sync: Span,
+    /// The same for the identity alone. That write is small, so it shows the latency, not the throughput.
+    last_identity_sync: Span,
 
     /// Records that wait for a round. Callers limit their total size by checking [`Journal::backlog`].
     staged: Vec<Record>,
@@ -458,6 +460,7 @@ impl Journal {
             disk_full: None,
             is_disk_blocked: false,
             last_sync: Span::ZERO,
+            last_identity_sync: Span::ZERO,
             staged: Vec::new(),
             staged_bytes: 0,
             round: None,
@@ -660,6 +663,7 @@ impl Journal {
         }
         if self.identity.awaits(op) {
             self.last_sync = now.since(self.identity.waiting_since().unwrap_or(now));
+            self.last_identity_sync = self.last_sync;
             let next_op = self.next_op();
             self.identity.advance(now, next_op, out);
         } else if self.creation.as_ref().is_some_and(|creation| creation.op == op) {

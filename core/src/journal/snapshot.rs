@@ -353,7 +353,9 @@ impl Journal {
 
     /// Whether the next write has room for another block, and a single block takes longer than `quick`.
     pub fn should_gather_blocks(&self, quick: Span) -> bool {
-        let draft = self.snapshots.draft.as_ref();
+        // If blocks are slow only because they wait behind the log, larger writes would take its throughput away.
+        let is_disk_saturated = self.backlog() > 0 && self.last_identity_sync <= quick;
+        let draft = self.snapshots.draft.as_ref().filter(|_| !is_disk_saturated);
         draft.is_some_and(|it| it.staged.len() < it.window.pieces() && it.window.base_delay() > Some(quick))
     }
 
