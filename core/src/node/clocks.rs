@@ -5,8 +5,9 @@
 //! Every member does so, because a new leader needs the median for its first batch. Nothing waits for a comparison, and
 //! no timer wakes a member for one.
 //!
-//! A comparison has three messages, which give each side a round trip. A reading counts only if its round trip was
-//! short. So a message that is delayed, repeated or reordered is ignored or nearly right, and a lost one is repeated.
+//! A comparison has three messages, which give each side a round trip. A reading with a short round trip is nearly
+//! right. A slow one only bounds the offset, and moves the estimate into those bounds, unless a newer reading has
+//! overtaken it. A lost message is repeated.
 //! Nothing is durable, and no view or vote depends on a reading.
 
 use crate::{
@@ -18,10 +19,12 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 
-/// The error of a reading, which is half of the longest round trip that counts.
+/// The error of a quick reading, which is half of its longest round trip.
 const ACCURACY: Span = Span::millis(250);
 /// A member compares its clock again once the clock has moved by this much.
 const MOVEMENT: Span = Span::millis(100);
+/// An older reading may not show the present state of the clock.
+const ROUND_TRIP_MAX: Span = Span::secs(5);
 const RETRY_INTERVAL: Span = Span::secs(1);
 /// A longer time between two readings of the own clock may be a jump of the monotonic clock, which falsifies the
 /// offsets of all peers. The own offset does not show that if the time of day has jumped too.
@@ -33,6 +36,8 @@ struct Clock {
     offset: i128,
     /// When the clock last stepped, or its member started.
     steady_since: i128,
+    /// When this member asked for the reading.
+    asked_at: i128,
 }
 
 fn differ(one: i128, other: i128, by: Span) -> bool {
@@ -74,18 +79,21 @@ impl Clocks {
         }
     }
 
-    /// The next comparison follows `interval` after one that counts.
+    /// The next comparison follows `interval` after a quick one.
     pub fn receive(&mut self, now: Time, from: NodeId, reading: &ClockReading, interval: Span, out: &mut Vec<Output>) {
-        let round_trip = reading.echo.and_then(|sent| now.0.checked_sub(sent.0));
-        let pause = match round_trip.filter(|round_trip| *round_trip <= 2 * ACCURACY.0) {
-            Some(round_trip) => {
-                let read_at = i128::from(now.0 - round_trip / 2);
-                let steady_since = read_at - i128::from(reading.steady_for.0);
-                self.peers.insert(from, Clock { offset: i128::from(reading.unix_ns) - read_at, steady_since });
-                interval
+        let mut pause = RETRY_INTERVAL;
+        if let Some(sent) = reading.echo.filter(|sent| *sent <= now && now.since(*sent) <= ROUND_TRIP_MAX) {
+            let (unix_ns, asked_at, answered_at) = (i128::from(reading.unix_ns), i128::from(sent.0), i128::from(now.0));
+            let read_at = answered_at - (answered_at - asked_at) / 2;
+            let clock = |offset| Clock { offset, steady_since: read_at - i128::from(reading.steady_for.0), asked_at };
+            let known = self.peers.get(&from).unwrap_or(&self.own);
+            if now.since(sent) <= ACCURACY.times(2) {
+                self.peers.insert(from, clock(unix_ns - read_at));
+                pause = interval;
+            } else if known.asked_at <= asked_at {
+                self.peers.insert(from, clock(known.offset.clamp(unix_ns - answered_at, unix_ns - asked_at)));
             }
-            None => RETRY_INTERVAL,
-        };
+        }
         self.next_comparison.insert(from, now + pause);
         if reading.sent.is_some() {
             self.send(now, from, Some(reading), out);
@@ -138,6 +146,20 @@ mod tests {
                 to.iter().for_each(|peer| clocks.receive(now, peer, &answer, Span::secs(30), &mut Vec::new()));
             }
             assert_eq!(clocks.median(NodeId(0), voters).time, UnixTime::from_nanos(unix_ns));
+        }
+    }
+
+    #[test]
+    fn distant_members_outvote_a_wrong_clock_and_leave_a_right_one() {
+        let (now, unix_ns) = (Time::ZERO + Span::secs(2), Span::secs(1_800_000_000).0);
+        for (error, remaining_error) in [(0, 0), (Span::secs(3600).0, Span::secs(1).0)] {
+            let mut clocks = Clocks::default();
+            clocks.set(now, unix_ns + error);
+            let read = unix_ns - Span::secs(1).0;
+            let answer = ClockReading { unix_ns: read, steady_for: Span::ZERO, sent: None, echo: Some(Time::ZERO) };
+            (1..3).for_each(|peer| clocks.receive(now, NodeId(peer), &answer, Span::secs(30), &mut Vec::new()));
+            let median = clocks.median(NodeId(0), (0..3).map(NodeId).collect());
+            assert_eq!(median.time, UnixTime::from_nanos(unix_ns + remaining_error));
         }
     }
 }
