@@ -13,9 +13,11 @@ impl Journal {
         self.manifest.iter().fold(0, |sum, entry| sum.saturating_add(entry.size))
     }
 
-    /// Whether the log has used up its space, if the records that wait are counted.
-    pub(crate) fn is_log_at_limit(&self) -> bool {
-        self.options.log_bytes.is_some_and(|limit| self.log_bytes().saturating_add(self.backlog() as u64) >= limit)
+    /// How many more bytes of records surely fit into the log's space, after those that wait.
+    pub(crate) fn log_room(&self) -> u64 {
+        let free = self.options.log_bytes.map_or(u64::MAX, |limit| limit.saturating_sub(self.log_bytes()));
+        // Large records can leave half of each segment empty, and a segment has a header and an id table.
+        (free / 3).saturating_sub(self.backlog() as u64)
     }
 
     /// How many obsolete segments fit beside those in use.

@@ -348,9 +348,9 @@ impl Replica {
             }
             None => self.log.committed(Index(*at)).is_some_and(Batch::is_large),
         };
-        let pieces_max = self.transfer_bytes_max().div_ceil(self.options.limits.fetch_bytes);
-        let window =
-            if self.lacks_space_for_gap(turn) { 0 } else { self.commits.window.unwrap_or(1).min(pieces_max) as u8 };
+        let pieces_max =
+            self.transfer_bytes_max().min(self.room_for_gap(turn)).div_ceil(self.options.limits.fetch_bytes);
+        let window = self.commits.window.unwrap_or(1).min(pieces_max) as u8;
         let to =
             (from.0..=to.0).take(self.answer_limits(window).0).find(has_large_batch).map_or(to, |at| Index(at - 1));
         // A learner does not use the ring, because the leader judges from the learner's fetch requests whether the

@@ -152,7 +152,7 @@ impl Replica {
             _ => self.log.spilled_bytes() + excess >= self.spare_bytes(),
         };
         is_full && index > self.log.commit_index().plus(2 * self.configuration.window())
-            || self.is_gap_too_large(index) && (!self.is_catching_up_by_snapshot() || turn.journal.is_log_at_limit())
+            || self.is_gap_too_large(index) && (!self.is_catching_up_by_snapshot() || turn.journal.log_room() == 0)
     }
 
     pub(super) fn is_reading_batches_for(&self, peer: NodeId) -> bool {

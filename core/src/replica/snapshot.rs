@@ -482,12 +482,12 @@ impl Replica {
         self.is_snapshot_arriving() || self.snapshots.installed_from.is_some()
     }
 
-    /// Whether only a peer's snapshot can free the disk. That happens if this replica has voted beyond a large gap
-    /// during a transfer, and the batches of the gap do not fit.
-    pub(super) fn lacks_space_for_gap(&self, turn: &Turn) -> bool {
-        self.is_gap_too_large(self.log.last())
-            && turn.journal.is_log_at_limit()
-            && !turn.journal.can_shorten_log(self.log.commit_index())
+    /// How many fetched bytes fit on the disk. Votes beyond a large gap keep all later segments until the gap is
+    /// closed. If no room is left, only a peer's snapshot can free the disk.
+    pub(super) fn room_for_gap(&self, turn: &Turn) -> usize {
+        let room = if self.is_gap_too_large(self.log.last()) { turn.journal.log_room() } else { u64::MAX };
+        let can_make_room = turn.journal.can_shorten_log(self.log.commit_index());
+        usize::try_from(room).unwrap_or(usize::MAX).max(can_make_room.into())
     }
 
     pub(crate) fn has_stalled_transfer(&self) -> bool {
