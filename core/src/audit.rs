@@ -2,7 +2,7 @@
 //!
 //! A counter that misses a decrement has no visible effect until it reaches a limit, which may take weeks. An audit
 //! finds such a leak at once. An audit takes time in proportion to the size of the state, so it is meant for tests of a
-//! service or a driver. See [`Node::audit`](crate::Node::audit) and [`Service::audit`](crate::service::Service::audit).
+//! service or a driver. See [`Node::audit`](crate::Node::audit) and [`crate::service::Integrity::audit`].
 
 use alloc::{format, string::String};
 use core::fmt;

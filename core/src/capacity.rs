@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 /// The limits of the replicated state that fit into one member's memory and [disk](crate::Options::fit_disk).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Capacity {
-    /// Above this [size](crate::service::Service::size), the service refuses to grow.
+    /// Above this [size](crate::service::Costs::size), the service refuses to grow.
     pub quota_bytes: u64,
     /// The service's state and its history together.
     pub service_bytes: u64,

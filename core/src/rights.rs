@@ -1,4 +1,4 @@
-//! Authorization types: required rights and denial reasons. The [service](crate::service::Service::authorize) makes the
+//! Authorization types: required rights and denial reasons. The [service](crate::service::Rights::authorize) makes the
 //! decisions.
 
 use core::num::NonZeroU32;

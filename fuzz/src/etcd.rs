@@ -6,7 +6,7 @@ use http::Response;
 use iosdb_core::{
     ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Revision, SessionId, Span, Time, View,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Role, Status},
-    service::{Access, ApplyContext, Service},
+    service::{Access, ApplyContext, Service, Watchable},
 };
 use iosdb_gateway::{
     Gateway, Limits, MemberStatus,

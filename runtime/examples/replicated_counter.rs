@@ -2,7 +2,7 @@
 //! describes the counter, and says how to run this example.
 
 use iosdb_client::driver::{Driver, DriverOptions};
-use iosdb_core::{Configuration, ConfigurationDraft, NodeId, Revision, Span, client::Outcome, service::*};
+use iosdb_core::{Configuration, ConfigurationDraft, NodeId, Span, client::Outcome, service::*};
 use iosdb_server::{Server, ServerConfig};
 use std::error::Error;
 
@@ -29,9 +29,6 @@ impl Service for Counter {
     fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
         brief.extend(reply);
     }
-    fn revision(&self) -> Revision {
-        Revision(0)
-    }
     fn fingerprint(&self) -> u64 {
         self.total
     }
@@ -55,6 +52,12 @@ impl Service for Counter {
         true
     }
 }
+
+impl Watchable for Counter {}
+impl Rights for Counter {}
+impl Costs for Counter {}
+impl Timed for Counter {}
+impl Integrity for Counter {}
 
 /// The settings of a member. Member 0 runs on the first host, and so on.
 fn member(hosts: &[String], id: &str, data: &str) -> Result<ServerConfig, Box<dyn Error>> {

@@ -15,7 +15,7 @@ use iosdb_backup::{
 use iosdb_config::Listen;
 use iosdb_core::{
     backup::{Origin, RestoredLeases},
-    service::Service,
+    service::Rights,
 };
 use iosdb_net::clock::unix_ns;
 use iosdb_operator::serve_command::ServeCommand;

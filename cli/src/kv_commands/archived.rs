@@ -14,7 +14,10 @@ use crate::{
 };
 use iosdb_backup::{Archive, file::Backup};
 use iosdb_client::{PastChange, Store};
-use iosdb_core::{Revision, UnixTime, service::Service};
+use iosdb_core::{
+    Revision, UnixTime,
+    service::{Costs, Watchable},
+};
 use iosdb_store::{
     ChangeQuery,
     archive::{Catalog, Period, Point, Until},

@@ -7,7 +7,7 @@ use expect_test::{Expect, expect};
 use iosdb_client::Answer;
 use iosdb_core::{
     Index, Time,
-    service::{ApplyContext, Service},
+    service::{ApplyContext, Service, Watchable},
 };
 use iosdb_store::encode_list;
 use lists::Listing;

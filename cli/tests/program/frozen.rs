@@ -7,7 +7,7 @@
 use crate::fixture::{Cluster, IOS, assert_success, backups::blank, clean, code_and_text, http::exchange_bytes};
 use iosdb_core::{
     Caller, FIRST_LEVEL, Index, NEWEST_LEVEL, Revision, Time, UnixTime,
-    service::{Access, ApplyContext, Service},
+    service::{Access, ApplyContext, Service, Timed, Watchable},
     wire,
 };
 use iosdb_store::Store;

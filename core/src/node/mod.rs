@@ -445,6 +445,11 @@ impl<S: Service> Node<S> {
         self.replica.leader_time()
     }
 
+    /// The leader that the node follows, or the node itself if it leads.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.replica.leader()
+    }
+
     /// The status that clients and operators see.
     pub fn status(&self) -> Status {
         let role = match self.phase {

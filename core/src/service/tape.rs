@@ -1,6 +1,6 @@
 //! A small service for tests.
 
-use super::{Access, ApplyContext, Captured, RequestError, Service};
+use super::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Rights, Service, Timed, Watchable};
 use crate::ids::Revision;
 use alloc::vec::Vec;
 use xxhash_rust::xxh3::xxh3_64;
@@ -17,10 +17,6 @@ impl Service for Tape {
         reply.extend_from_slice(&self.0.len().to_le_bytes());
         let padding = request.first().map_or(0, |&units| usize::from(units) * 100);
         reply.resize(start + 8 + padding, b'.');
-    }
-
-    fn revision(&self) -> Revision {
-        Revision(self.0.len() as u64)
     }
 
     fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
@@ -55,3 +51,14 @@ impl Service for Tape {
         false
     }
 }
+
+impl Watchable for Tape {
+    fn revision(&self) -> Revision {
+        Revision(self.0.len() as u64)
+    }
+}
+
+impl Rights for Tape {}
+impl Costs for Tape {}
+impl Timed for Tape {}
+impl Integrity for Tape {}

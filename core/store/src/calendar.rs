@@ -59,7 +59,7 @@ impl Calendar {
         steady.shifted(self.shift_at(steady))
     }
 
-    /// Takes the time of a batch, as in [`Service::set_time_of_day`](iosdb_core::service::Service::set_time_of_day).
+    /// Takes the time of a batch, as in [`Timed::set_time_of_day`](iosdb_core::service::Timed::set_time_of_day).
     pub fn set(&mut self, time: UnixTime, stepped_after: Option<Span>) {
         if !time.is_known() {
             return;

@@ -7,7 +7,9 @@ use iosdb_core::{
     RamCluster, Revision, Sequence, Span,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal},
     rights::{Action, Denial},
-    service::{Access, ApplyContext, Captured, KeyRange, RequestError, Service},
+    service::{
+        Access, ApplyContext, Captured, Costs, Integrity, KeyRange, RequestError, Rights, Service, Timed, Watchable,
+    },
     wire::{Encoder, decode_frame},
 };
 
@@ -18,15 +20,6 @@ struct Recorder(Vec<String>);
 impl Service for Recorder {
     fn apply(&mut self, at: &ApplyContext, _: &[u8], _: &mut Vec<u8>) {
         self.0.push(at.caller.to_string());
-    }
-    fn authorize(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
-        if caller.user().is_some() || action == Action::Request(b"public") { Ok(()) } else { Err(Denial::NoUser) }
-    }
-    fn watched_keys(&self, _: &[u8]) -> Result<KeyRange, RequestError> {
-        Ok(KeyRange { first: Vec::new(), end: None })
-    }
-    fn revision(&self) -> Revision {
-        Revision(0)
     }
     fn write_brief_reply(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
@@ -48,6 +41,22 @@ impl Service for Recorder {
         false
     }
 }
+
+impl Watchable for Recorder {
+    fn watched_keys(&self, _: &[u8]) -> Result<KeyRange, RequestError> {
+        Ok(KeyRange { first: Vec::new(), end: None })
+    }
+}
+
+impl Rights for Recorder {
+    fn authorize(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
+        if caller.user().is_some() || action == Action::Request(b"public") { Ok(()) } else { Err(Denial::NoUser) }
+    }
+}
+
+impl Costs for Recorder {}
+impl Timed for Recorder {}
+impl Integrity for Recorder {}
 
 const FOLLOWER: NodeId = NodeId(1);
 

@@ -4,7 +4,7 @@ use iosdb_core::{
     Capacity, Configuration, ConfigurationDraft, Edit, Fault, NodeId, NodeSet, NodeStep, Note, Options, Output,
     RamCluster, Span, StepObserver, journal,
     message::{Admin, ClientRequest, ClientResponse},
-    service::Service,
+    service::Costs,
 };
 use iosdb_store::{Operation, Store, encode_list};
 

@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use iosdb_core::{
     Configuration, ConfigurationDraft, ConnectionId, Envelope, Input, NodeId, NodeStep, Note, Options, Output,
-    Participant, RamCluster, Revision, Sequence, Span, StepObserver,
+    Participant, RamCluster, Sequence, Span, StepObserver,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, Refusal},
-    service::{Access, ApplyContext, Captured, RequestError, Service},
+    service::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Rights, Service, Timed, Watchable},
 };
 
 /// Answers the request `long` with a reply that uses up the size limit for all replies of one batch.
@@ -19,9 +19,6 @@ impl Service for LongReplyService {
             reply.len() + if request == b"long" { iosdb_core::Limits::DEFAULT.batch_reply_bytes } else { 1 },
             0,
         );
-    }
-    fn revision(&self) -> Revision {
-        Revision(0)
     }
     fn write_brief_reply(&self, _: &[u8], _: &mut Vec<u8>) {}
     fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
@@ -43,6 +40,12 @@ impl Service for LongReplyService {
         false
     }
 }
+
+impl Watchable for LongReplyService {}
+impl Rights for LongReplyService {}
+impl Costs for LongReplyService {}
+impl Timed for LongReplyService {}
+impl Integrity for LongReplyService {}
 
 /// Collects the refusals that the client gets, and panics if the second write is executed.
 struct Refusals(Vec<Refusal>);

@@ -6,7 +6,7 @@ use iosdb_core::{
     backup::{Restoration, RestoredLeases},
     journal::SnapshotSeal,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot},
-    service::{Machine, Restorer, Service, Snapshotter},
+    service::{Costs, Machine, Restorer, Snapshotter},
 };
 use iosdb_store::Store;
 

@@ -6,7 +6,7 @@ use iosdb_core::{
     Output, Participant, RamCluster, Revision, Sequence, SessionId, Span, StepObserver, journal,
     message::{Admin, Alarm, AlarmKind, Body, ClientRequest, ClientResponse, ReadMode, Refusal, Role},
     rights::{Denial, UserLimits},
-    service::Service,
+    service::{Integrity, Rights},
 };
 use iosdb_store::{
     Keys, List, Operation, Store, Watch,

@@ -9,7 +9,10 @@ use crate::{
     series::{Dated, FOLDER_SERIES, date_of},
     timeline::{continues, extent, timelines},
 };
-use iosdb_core::{ClusterId, Configuration, ConfigurationDraft, Span, UnixTime, service::Service};
+use iosdb_core::{
+    ClusterId, Configuration, ConfigurationDraft, Span, UnixTime,
+    service::{Costs, Timed},
+};
 use iosdb_net::clock::unix_ns;
 use iosdb_store::{
     Keys,

@@ -8,7 +8,7 @@ use crate::{
 };
 use iosdb_core::{
     ClusterId, Configuration, ConfigurationDraft, ConfigurationHistory, LeaseId, NodeId,
-    service::{Machine, Restorer, Service, Snapshotter},
+    service::{Costs, Machine, Restorer, Snapshotter},
 };
 use iosdb_net::clock::unix_ns;
 use iosdb_store::{

@@ -1,7 +1,7 @@
 //! A replicated counter with a bug that only a fault reveals. `docs/recipes/your-own-service.md` walks through this
 //! example.
 
-use iosdb_core::{Revision, service::*};
+use iosdb_core::service::*;
 use iosdb_sim::{Bounds, Request, Simulation};
 
 /// Adds the lengths of requests, and remembers the largest.
@@ -27,9 +27,6 @@ impl Service for Counter {
     fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
         brief.extend(reply);
     }
-    fn revision(&self) -> Revision {
-        Revision(0)
-    }
     fn fingerprint(&self) -> u64 {
         self.total
     }
@@ -51,6 +48,12 @@ impl Service for Counter {
         part.try_into().map(|total| self.total = u64::from_le_bytes(total)).is_ok()
     }
 }
+
+impl Watchable for Counter {}
+impl Rights for Counter {}
+impl Costs for Counter {}
+impl Timed for Counter {}
+impl Integrity for Counter {}
 
 pub fn main() -> Result<(), Box<dyn std::error::Error>> {
     let simulation = Simulation::new(Counter::default(), |random| match random.below(4) {

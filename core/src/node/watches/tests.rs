@@ -2,7 +2,9 @@
 //! history is compacted, and snapshots replace the state.
 
 use super::*;
-use crate::service::{Access, ApplyContext, Captured, KeyRange, RequestError};
+use crate::service::{
+    Access, ApplyContext, Captured, Costs, Integrity, KeyRange, RequestError, Rights, Timed, Watchable,
+};
 use alloc::{collections::BTreeSet, vec};
 use core::cell::Cell;
 use rand_chacha::{
@@ -41,6 +43,39 @@ impl HistoryService {
 }
 
 impl Service for HistoryService {
+    // Watches use none of the remaining methods.
+    fn apply(&mut self, _: &ApplyContext, _: &[u8], _: &mut Vec<u8>) {}
+
+    fn write_brief_reply(&self, _: &[u8], _: &mut Vec<u8>) {}
+
+    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
+
+    fn check(&self, _: Access, _: &[u8]) -> Result<(), RequestError> {
+        Ok(())
+    }
+
+    fn fingerprint(&self) -> u64 {
+        0
+    }
+
+    fn snapshot_begin(&mut self) {}
+
+    fn snapshot_next(&mut self, _: &mut Vec<u8>) -> Captured {
+        Captured::End
+    }
+
+    fn snapshot_end(&mut self) {}
+
+    fn blank(&self) -> Self {
+        unreachable!()
+    }
+
+    fn restore(&mut self, _: &[u8]) -> bool {
+        false
+    }
+}
+
+impl Watchable for HistoryService {
     fn revision(&self) -> Revision {
         self.revision
     }
@@ -73,29 +108,12 @@ impl Service for HistoryService {
         }
         from.revision.max(self.revision.next()).into()
     }
-
-    // Watches use none of the remaining methods.
-    fn apply(&mut self, _: &ApplyContext, _: &[u8], _: &mut Vec<u8>) {}
-    fn write_brief_reply(&self, _: &[u8], _: &mut Vec<u8>) {}
-    fn query(&self, _: &[u8], _: &mut Vec<u8>) {}
-    fn check(&self, _: Access, _: &[u8]) -> Result<(), RequestError> {
-        Ok(())
-    }
-    fn fingerprint(&self) -> u64 {
-        0
-    }
-    fn snapshot_begin(&mut self) {}
-    fn snapshot_next(&mut self, _: &mut Vec<u8>) -> Captured {
-        Captured::End
-    }
-    fn snapshot_end(&mut self) {}
-    fn blank(&self) -> Self {
-        unreachable!()
-    }
-    fn restore(&mut self, _: &[u8]) -> bool {
-        false
-    }
 }
+
+impl Rights for HistoryService {}
+impl Costs for HistoryService {}
+impl Timed for HistoryService {}
+impl Integrity for HistoryService {}
 
 struct Client {
     keys: (Vec<u8>, Vec<u8>),

@@ -28,11 +28,11 @@
 //! [`Limits::cached_reply_bytes`]. The replies of one batch take at most [`Limits::batch_reply_bytes`], plus one reply.
 //! The [capacity](crate::capacity) of the cluster may lower all three limits.
 //!
-//! **Owners.** While the service [identifies](Service::identify) callers, a session belongs to the user who registered
-//! it. A session that predates authentication belongs to the first user who uses it. To all other users, the session
-//! appears to have expired. The sessions of a gateway carry the requests of many users, so the cluster's members own
-//! them jointly. A user may open a session only while the table has more free entries than that user has sessions. So
-//! no user can fill the table.
+//! **Owners.** While the service [identifies](super::Rights::identify) callers, a session belongs to the user who
+//! registered it. A session that predates authentication belongs to the first user who uses it. To all other users, the
+//! session appears to have expired. The sessions of a gateway carry the requests of many users, so the cluster's
+//! members own them jointly. A user may open a session only while the table has more free entries than that user has
+//! sessions. So no user can fill the table.
 //!
 //! **Brief replies.** Once the budget for long replies is used up, a long reply is still delivered, but only its
 //! revision and its brief form ([`Service::write_brief_reply`]) are kept. The rule: *every copy of a request gets the
@@ -475,7 +475,7 @@ impl<S: Service> Machine<S> {
         self.is_corrupt || self.service.is_corrupt()
     }
 
-    /// Like [`Service::scrub`], for the rest of the state.
+    /// Like [`super::Integrity::scrub`], for the rest of the state.
     pub(crate) fn scrub_sessions(&mut self, budget: &mut Work) -> Scrubbed {
         if self.has_intact_lists() { self.sessions.scrub(budget) } else { Scrubbed::Corrupt }
     }

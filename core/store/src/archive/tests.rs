@@ -6,7 +6,7 @@ use crate::{Codec, Operation, OperationReply, Reply, Store, auth::AuthRequest, e
 use alloc::vec::Vec;
 use iosdb_core::{
     CallerRef, ClusterId, Index, LeaseId, Revision, Span, Time, UnixTime,
-    service::{ApplyContext, Service},
+    service::{ApplyContext, Service, Timed, Watchable},
 };
 
 const CLUSTER: ClusterId = ClusterId(7);

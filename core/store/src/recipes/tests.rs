@@ -11,7 +11,7 @@ use iosdb_core::{
     Index, LeaseId, Span,
     client::{WhyNotDone, WhyUnknown},
     message::Refusal,
-    service::{ApplyContext, Service},
+    service::{ApplyContext, Service, Timed, Watchable},
 };
 
 const TTL: Span = Span::secs(9);

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use iosdb_core::{LeaseId, Revision, service::EventCursor, work};
 
 impl Store {
-    /// The events of a watch, as [`iosdb_core::service::Service::events`] returns them.
+    /// The events of a watch, as [`iosdb_core::service::Watchable::events`] returns them.
     pub(super) fn collect_events(
         &self,
         watch: &Watch<'_>,

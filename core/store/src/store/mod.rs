@@ -47,7 +47,10 @@ use iosdb_core::{
     backup::RestoredLeases,
     message::{Alarm, Usage, Utilization},
     rights::{Action, AuthStatus, Denial, UserLimits},
-    service::{Access, ApplyContext, Captured, EventCursor, KeyRange, RequestError, Scrubbed, Service, hash_words},
+    service::{
+        Access, ApplyContext, Captured, Costs, EventCursor, Integrity, KeyRange, RequestError, Rights, Scrubbed,
+        Service, Timed, Watchable, hash_words,
+    },
     work::{self, Meter, Work},
 };
 use key::Key;
@@ -313,23 +316,126 @@ impl Store {
 }
 
 impl Service for Store {
-    fn configure(&mut self, configuration: &Configuration) {
-        self.history_bytes = configuration.history_bytes();
+    fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
+        self.stamps.begin(at.caller);
+        self.execute(at, request, reply);
     }
 
-    fn set_capacity(&mut self, capacity: Option<Capacity>) {
-        self.capacity = capacity;
-        self.users.limit_tokens(capacity.map(|_| self.table_bytes_max()));
+    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
+        reply::write_brief_reply(reply, brief);
     }
 
-    fn time_of_day(&self) -> Option<UnixTime> {
-        Some(self.calendar().time_of_day(self.stamps.now()))
+    fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
+        self.query_at(self.log_time, request, reply);
     }
 
-    fn set_time_of_day(&mut self, time: UnixTime, stepped_after: Option<Span>) {
-        self.set_time(time, stepped_after);
+    fn query_at(&self, leader_time: Time, request: &[u8], reply: &mut Vec<u8>) {
+        self.metered(|meter| {
+            meter.charge(work::copying(request.len()));
+            let mut writer = Writer::new(reply, &self.work_limits, meter).for_read();
+            writer.idle_time = leader_time.since(self.log_time);
+            if let Err(error) = self.read_all(List::new(request), &mut writer) {
+                writer.refuse(&error);
+            }
+        });
     }
 
+    fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
+        check_length(self.limits.request_bytes_max, request)?;
+        let required_access = request::check(request).map_err(|error| RequestError::Invalid(error.to_string()))?;
+        if access == Access::Write && Operation::is_size_query(request) {
+            return Err(RequestError::Invalid("a size query must be sent as a read".to_string()));
+        }
+        if access == Access::Read && required_access == Access::Write {
+            return Err(RequestError::Invalid("a read cannot write".to_string()));
+        }
+        self.check_sizes(List::new(request))?;
+        self.check_alarms(List::new(request))
+    }
+
+    fn fingerprint(&self) -> u64 {
+        let (history, leases) = (self.history.fingerprint(), self.leases.fingerprint());
+        let state = hash_words([self.hash_sum, history, leases, self.log_time.0]);
+        let state = self.users.hash_with(state);
+        let state = self.stamps.hash_with(state);
+        let state = self.stream.hash_with(state);
+        self.alarms.iter().fold(state, |hash, alarm| hash_words([hash, alarm.member, alarm.kind as u64]))
+    }
+
+    fn snapshot_begin(&mut self) {
+        self.begin_snapshot();
+    }
+
+    fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured {
+        self.next_part(part)
+    }
+
+    fn snapshot_end(&mut self) {
+        self.end_snapshot();
+    }
+
+    fn blank(&self) -> Self {
+        Self { history_bytes: self.history_bytes, ..Self::with_work_limits(self.limits, self.work_limits) }
+    }
+
+    fn restore(&mut self, part: &[u8]) -> bool {
+        self.restore_part(part).is_some()
+    }
+}
+
+impl Watchable for Store {
+    fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, RequestError> {
+        let Some(Watch { keys, .. }) = Watch::from_bytes(watch) else {
+            return Err(RequestError::Invalid("the bytes are not a watch of the store".to_string()));
+        };
+        check_length(self.limits.key_bytes_max, keys.longest_bound())?;
+        Ok(keys.into())
+    }
+
+    fn is_stale_watch(&self, watch: &[u8]) -> bool {
+        Watch::from_bytes(watch).is_some_and(|watch| watch.stale)
+    }
+
+    fn oldest(&self) -> Revision {
+        self.history.compacted()
+    }
+
+    fn oldest_in_memory(&self) -> Revision {
+        self.history.oldest_in_memory()
+    }
+
+    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
+        let (mut revision, work_before) = (from, self.meter.reading());
+        for (visited, (_, change)) in self.history.range(self.history.first_at(from)..self.history.end()).enumerate() {
+            if change.revision != revision && self.has_scanned_enough(visited, work_before) {
+                return change.revision;
+            }
+            revision = change.revision;
+            self.meter.charge(work::SEARCH + work::copying(change.key.as_slice().len()));
+            visit(revision, change.key.as_slice());
+        }
+        from.max(self.revision.next())
+    }
+
+    fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
+        let watch = Watch::from_bytes(watch).expect("`watched_keys` has validated the watch");
+        self.collect_events(&watch, from, room, events)
+    }
+
+    fn prepare_restore(&mut self, leases: RestoredLeases) -> u64 {
+        self.forget_old_cluster(leases)
+    }
+
+    fn start_restored(&mut self, first: u64) {
+        self.restart_counters_at(first);
+    }
+}
+
+impl Rights for Store {
     #[inline]
     fn authorize(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
         self.check_rights(caller, action)
@@ -359,26 +465,16 @@ impl Service for Store {
     fn summarize(&self, action: Action<'_>) -> alloc::string::String {
         users::summarize(action).unwrap_or_else(|| "a malformed request".to_string())
     }
+}
 
-    fn revision(&self) -> Revision {
-        self.revision
+impl Costs for Store {
+    fn configure(&mut self, configuration: &Configuration) {
+        self.history_bytes = configuration.history_bytes();
     }
 
-    fn advance(&mut self, at: &ApplyContext) {
-        self.log_time = at.log_time;
-        self.expire_leases();
-        self.users.expire_tokens(at.log_time);
-    }
-
-    fn next_expiry(&self) -> Option<Time> {
-        // A lease that has already expired may have to wait for the next batch, because one batch ends only a limited
-        // number of leases.
-        Time::earlier(self.leases.next_expiry(), self.users.next_expiry()).map(|end| end.max(self.log_time))
-    }
-
-    fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
-        self.stamps.begin(at.caller);
-        self.execute(at, request, reply);
+    fn set_capacity(&mut self, capacity: Option<Capacity>) {
+        self.capacity = capacity;
+        self.users.limit_tokens(capacity.map(|_| self.table_bytes_max()));
     }
 
     fn prefetch<'r>(&self, requests: impl Iterator<Item = &'r [u8]>) {
@@ -394,41 +490,9 @@ impl Service for Store {
         Span(self.expiry_time(log_time).0 + times.sum::<u64>())
     }
 
-    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
-        reply::write_brief_reply(reply, brief);
-    }
-
-    fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
-        self.query_at(self.log_time, request, reply);
-    }
-
-    fn query_at(&self, leader_time: Time, request: &[u8], reply: &mut Vec<u8>) {
-        self.metered(|meter| {
-            meter.charge(work::copying(request.len()));
-            let mut writer = Writer::new(reply, &self.work_limits, meter).for_read();
-            writer.idle_time = leader_time.since(self.log_time);
-            if let Err(error) = self.read_all(List::new(request), &mut writer) {
-                writer.refuse(&error);
-            }
-        });
-    }
-
     #[inline]
     fn work(&self) -> Work {
         self.meter.reading()
-    }
-
-    fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
-        check_length(self.limits.request_bytes_max, request)?;
-        let required_access = request::check(request).map_err(|error| RequestError::Invalid(error.to_string()))?;
-        if access == Access::Write && Operation::is_size_query(request) {
-            return Err(RequestError::Invalid("a size query must be sent as a read".to_string()));
-        }
-        if access == Access::Read && required_access == Access::Write {
-            return Err(RequestError::Invalid("a read cannot write".to_string()));
-        }
-        self.check_sizes(List::new(request))?;
-        self.check_alarms(List::new(request))
     }
 
     #[inline]
@@ -443,18 +507,6 @@ impl Service for Store {
 
     fn is_urgent(&self, request: &[u8]) -> bool {
         is_refresh(request)
-    }
-
-    fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, RequestError> {
-        let Some(Watch { keys, .. }) = Watch::from_bytes(watch) else {
-            return Err(RequestError::Invalid("the bytes are not a watch of the store".to_string()));
-        };
-        check_length(self.limits.key_bytes_max, keys.longest_bound())?;
-        Ok(keys.into())
-    }
-
-    fn is_stale_watch(&self, watch: &[u8]) -> bool {
-        Watch::from_bytes(watch).is_some_and(|watch| watch.stale)
     }
 
     fn size(&self) -> u64 {
@@ -477,15 +529,6 @@ impl Service for Store {
         }
     }
 
-    fn scrub(&mut self, budget: &mut Work) -> Scrubbed {
-        self.scrub_next(budget)
-    }
-
-    #[inline]
-    fn is_corrupt(&self) -> bool {
-        self.checks.is_corrupt()
-    }
-
     fn has_garbage(&self) -> bool {
         self.history.can_free(self.compacted_bytes_max())
     }
@@ -493,40 +536,38 @@ impl Service for Store {
     fn free_garbage(&mut self) {
         self.free_compacted(history::FREED_BYTES_PER_STEP);
     }
+}
 
-    fn oldest(&self) -> Revision {
-        self.history.compacted()
+impl Timed for Store {
+    fn time_of_day(&self) -> Option<UnixTime> {
+        Some(self.calendar().time_of_day(self.stamps.now()))
     }
 
-    fn oldest_in_memory(&self) -> Revision {
-        self.history.oldest_in_memory()
+    fn set_time_of_day(&mut self, time: UnixTime, stepped_after: Option<Span>) {
+        self.set_time(time, stepped_after);
     }
 
-    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
-        let (mut revision, work_before) = (from, self.meter.reading());
-        for (visited, (_, change)) in self.history.range(self.history.first_at(from)..self.history.end()).enumerate() {
-            if change.revision != revision && self.has_scanned_enough(visited, work_before) {
-                return change.revision;
-            }
-            revision = change.revision;
-            self.meter.charge(work::SEARCH + work::copying(change.key.as_slice().len()));
-            visit(revision, change.key.as_slice());
-        }
-        from.max(self.revision.next())
+    fn advance(&mut self, at: &ApplyContext) {
+        self.log_time = at.log_time;
+        self.expire_leases();
+        self.users.expire_tokens(at.log_time);
     }
 
-    fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
-        let watch = Watch::from_bytes(watch).expect("`watched_keys` has validated the watch");
-        self.collect_events(&watch, from, room, events)
+    fn next_expiry(&self) -> Option<Time> {
+        // A lease that has already expired may have to wait for the next batch, because one batch ends only a limited
+        // number of leases.
+        Time::earlier(self.leases.next_expiry(), self.users.next_expiry()).map(|end| end.max(self.log_time))
+    }
+}
+
+impl Integrity for Store {
+    fn scrub(&mut self, budget: &mut Work) -> Scrubbed {
+        self.scrub_next(budget)
     }
 
-    fn fingerprint(&self) -> u64 {
-        let (history, leases) = (self.history.fingerprint(), self.leases.fingerprint());
-        let state = hash_words([self.hash_sum, history, leases, self.log_time.0]);
-        let state = self.users.hash_with(state);
-        let state = self.stamps.hash_with(state);
-        let state = self.stream.hash_with(state);
-        self.alarms.iter().fold(state, |hash, alarm| hash_words([hash, alarm.member, alarm.kind as u64]))
+    #[inline]
+    fn is_corrupt(&self) -> bool {
+        self.checks.is_corrupt()
     }
 
     fn audit(&self) -> AuditResult {
@@ -549,34 +590,6 @@ impl Service for Store {
         self.stream.audit(has_snapshot)?;
         self.audit_stamps(has_snapshot)?;
         self.history.audit(has_snapshot)
-    }
-
-    fn snapshot_begin(&mut self) {
-        self.begin_snapshot();
-    }
-
-    fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured {
-        self.next_part(part)
-    }
-
-    fn snapshot_end(&mut self) {
-        self.end_snapshot();
-    }
-
-    fn blank(&self) -> Self {
-        Self { history_bytes: self.history_bytes, ..Self::with_work_limits(self.limits, self.work_limits) }
-    }
-
-    fn restore(&mut self, part: &[u8]) -> bool {
-        self.restore_part(part).is_some()
-    }
-
-    fn prepare_restore(&mut self, leases: RestoredLeases) -> u64 {
-        self.forget_old_cluster(leases)
-    }
-
-    fn start_restored(&mut self, first: u64) {
-        self.restart_counters_at(first);
     }
 }
 

@@ -7,7 +7,7 @@ use crate::{
 };
 use iosdb_core::{
     Index, Time,
-    service::{ApplyContext, Service},
+    service::{ApplyContext, Service, Watchable},
 };
 
 /// Executes lines of text commands against a store, one after the other.

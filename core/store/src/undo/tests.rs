@@ -7,7 +7,7 @@ use alloc::{format, string::String, vec::Vec};
 use bytes::Bytes;
 use iosdb_core::{
     Index, LeaseId, Revision, Span, Time, UnixTime,
-    service::{Access, ApplyContext, RequestError, Service},
+    service::{Access, ApplyContext, RequestError, Service, Timed, Watchable},
 };
 
 #[derive(Clone)]

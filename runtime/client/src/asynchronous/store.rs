@@ -19,7 +19,7 @@ use iosdb_core::{
     LeaseId, Revision, Span,
     client::{ClientOptions, ExecutionMode},
     message::ReadMode,
-    service::{Access, Service},
+    service::{Access, Service, Watchable},
 };
 use iosdb_store as store;
 use iosdb_store::{

@@ -2,7 +2,7 @@
 
 use super::{World, limits::put};
 use crate::{CompactionCause, Gateway, Limits, Retention};
-use iosdb_core::{Span, service::Service};
+use iosdb_core::{Span, service::Watchable};
 
 fn world_with(retention: Retention) -> World {
     let mut world = World::new();

@@ -8,7 +8,7 @@ use h2::{
     client::{self, Connection, ResponseFuture, SendRequest},
 };
 use http::{Request, Response};
-use iosdb_core::{ConnectionId, service::Service};
+use iosdb_core::{ConnectionId, service::Watchable};
 use std::{
     pin::{Pin, pin},
     task::{Context, Poll, Waker},

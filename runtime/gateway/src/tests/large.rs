@@ -17,7 +17,7 @@ use crate::{
 };
 use iosdb_core::{
     Caller, LeaseId, Span,
-    service::{Access, Service},
+    service::{Access, Watchable},
 };
 use iosdb_store::{Keys, Operation, Store, WorkLimits, encode_list};
 

@@ -31,7 +31,7 @@ use iosdb_core::{
         Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal, RequestKey, Role, Status,
         Storage,
     },
-    service::{Access, ApplyContext, EventCursor, Service},
+    service::{Access, ApplyContext, Costs, EventCursor, Rights, Service, Timed, Watchable},
 };
 use iosdb_store::{Limits as StoreLimits, Store};
 use prost::Message;

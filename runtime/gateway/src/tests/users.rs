@@ -13,7 +13,7 @@ use iosdb_core::{
     Caller, Principal, Span,
     message::{Body, ReadMode},
     rights::Right,
-    service::{Access, Service},
+    service::{Access, Rights, Watchable},
 };
 use iosdb_store::{Operation, auth::AuthRequest};
 use prost::Message;

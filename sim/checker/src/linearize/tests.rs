@@ -455,7 +455,7 @@ fn model_matches_real_store() {
     use crate::history::store::{decode_outcome, encode_request};
     use iosdb_core::{
         Index, Time,
-        service::{ApplyContext, Service},
+        service::{ApplyContext, Service, Watchable},
     };
     use iosdb_store as store;
     let mut draw = Random::new(5);

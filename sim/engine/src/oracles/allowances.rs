@@ -13,7 +13,7 @@ use iosdb_core::{
     ConnectionId, Index, Input, NodeId, Output, Span, Time,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal},
     rights::{Action, Right, UserLimits},
-    service::Service,
+    service::Rights as _,
 };
 use std::{collections::BTreeMap, num::NonZeroU32};
 

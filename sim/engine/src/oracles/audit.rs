@@ -15,7 +15,7 @@ use iosdb_core::{
     audit::{self, AuditResult},
     backup::Origin,
     message::{DurableSnapshot, Report},
-    service::Service,
+    service::{Costs, Watchable},
 };
 
 pub struct Audit;

@@ -14,7 +14,7 @@ use iosdb_core::{
     Index, LeaseId, Span,
     audit::{self, AuditResult, Inconsistency},
     message::DurableSnapshot,
-    service::{Machine, Restorer, Service},
+    service::{Costs, Machine, Restorer, Service},
 };
 use iosdb_store::{BackupFilter, Metadata, Operation, OperationReply, Reply, Store, auth::AuthRequest, encode_list};
 use std::collections::BTreeMap;

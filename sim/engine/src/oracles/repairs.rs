@@ -15,7 +15,7 @@ use crate::{
 use iosdb_core::{
     Index, NodeSet, Span,
     message::{Role, Status},
-    service::Service,
+    service::{Costs, Timed},
 };
 
 /// Sessions and leases are required to expire only if the phase lasts at least this many times their time to live.

@@ -43,7 +43,7 @@ use iosdb_core::{
     Index, NodeId, Note, Revision, Span, Time, View,
     client::{ClientInput, ClientOptions, ClientOutput, WatchId},
     message::{ClientResponse, Role, Status},
-    service::Service,
+    service::{Timed, Watchable},
 };
 
 /// How long a leader may stay idle while it has work, in election timeouts.

@@ -2,10 +2,7 @@
 
 use super::*;
 use crate::{oracle::Oracle, subject::ClientOperation};
-use iosdb_core::{
-    Revision,
-    service::{Access, ApplyContext, Captured, RequestError},
-};
+use iosdb_core::service::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Rights, Timed, Watchable};
 
 /// A service that adds the first byte of each write to a total.
 #[derive(Clone, Debug, Default)]
@@ -34,10 +31,6 @@ impl Service for Adder {
         }
         assert!(self.bug != Some(Bug::FailsAssertion) || self.total < 5, "the total is 5");
         self.query(request, reply);
-    }
-
-    fn revision(&self) -> Revision {
-        Revision(0)
     }
 
     fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
@@ -80,6 +73,12 @@ impl Service for Adder {
         total.is_ok()
     }
 }
+
+impl Watchable for Adder {}
+impl Rights for Adder {}
+impl Costs for Adder {}
+impl Timed for Adder {}
+impl Integrity for Adder {}
 
 fn simulation(bug: Option<Bug>) -> Simulation {
     let request = |random: &mut Random| match random.below(4) {

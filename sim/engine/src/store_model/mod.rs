@@ -24,7 +24,9 @@ pub use users::Users;
 
 use execution::Execution;
 use iosdb_core::{
-    CallerRef, Capacity, Index, LeaseId, NodeId, Revision, Span, Time, UnixTime, message::Alarm, service::Service,
+    CallerRef, Capacity, Index, LeaseId, NodeId, Revision, Span, Time, UnixTime,
+    message::Alarm,
+    service::{Costs, Rights, Timed, Watchable},
 };
 use iosdb_store::{
     Author, Event, ExecutionError, Keys, List, Metadata, Operation, Pair, Store, WorkLimits, encode_list,

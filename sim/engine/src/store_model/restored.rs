@@ -4,7 +4,7 @@ use super::{Entries, Entry, State, StoreModel};
 use iosdb_core::{
     Caller, Index, LeaseId, Revision, Time,
     rights::Action,
-    service::{ApplyContext, Service},
+    service::{ApplyContext, Rights, Service, Watchable},
 };
 use iosdb_store::{
     Operation, OperationReply, Reply, Store,

@@ -6,7 +6,7 @@ use crate::{choice::Chooser, subject::Random};
 use iosdb_core::{
     Caller, Configuration, ConfigurationDraft,
     message::Refusal,
-    service::{Access, ApplyContext, Captured, EventCursor, Scrubbed},
+    service::{Access, ApplyContext, Captured, EventCursor, Integrity, Scrubbed, Service},
 };
 use iosdb_store::{Limits, List, Operation, Range, Reply, Watch, encode_list};
 

@@ -1,12 +1,18 @@
 //! Wraps any replicated service in a single type, so that the simulator needs no type parameter.
 
+// A method that is not forwarded would silently get its default.
+#![deny(clippy::missing_trait_methods)]
+
 use iosdb_core::{
     CallerRef, Configuration, Revision, Span, Time, UnixTime,
     audit::AuditResult,
     backup::RestoredLeases,
     message::Usage,
     rights::{Action, AuthStatus, Denial, UserLimits},
-    service::{Access, ApplyContext, Captured, EventCursor, KeyRange, RequestError, SERVICE_METHOD_COUNT, Service},
+    service::{
+        Access, ApplyContext, Captured, Costs, EventCursor, Integrity, KeyRange, RequestError, Rights, Service, Timed,
+        Watchable,
+    },
 };
 use iosdb_store::Store;
 use std::fmt::Debug;
@@ -36,6 +42,7 @@ impl<S: Service + Clone + Debug + Send + Sync + 'static> DynService for S {
     }
 }
 
+#[expect(clippy::missing_trait_methods, reason = "nothing is forwarded here")]
 impl Clone for Box<dyn DynService> {
     fn clone(&self) -> Self {
         (**self).clone_box()
@@ -67,199 +74,199 @@ macro_rules! delegate {
     };
 }
 
-const _: () = assert!(FORWARDED_METHOD_COUNT == SERVICE_METHOD_COUNT, "AnyService must forward every method");
+impl Service for AnyService {
+    fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
+        delegate!(self, service => service.apply(at, request, reply));
+    }
 
-iosdb_core::count_methods! {
-    const FORWARDED_METHOD_COUNT;
+    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
+        delegate!(self, service => service.write_brief_reply(reply, brief));
+    }
 
-    impl Service for AnyService {
-        fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
-            delegate!(self, service => service.apply(at, request, reply));
+    fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
+        delegate!(self, service => service.query(request, reply));
+    }
+
+    fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
+        delegate!(self, service => service.check(access, request))
+    }
+
+    fn query_at(&self, leader_time: Time, request: &[u8], reply: &mut Vec<u8>) {
+        delegate!(self, service => service.query_at(leader_time, request, reply));
+    }
+
+    fn fingerprint(&self) -> u64 {
+        delegate!(self, service => service.fingerprint())
+    }
+
+    fn snapshot_begin(&mut self) {
+        delegate!(self, service => service.snapshot_begin());
+    }
+
+    fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured {
+        delegate!(self, service => service.snapshot_next(part))
+    }
+
+    fn snapshot_end(&mut self) {
+        delegate!(self, service => service.snapshot_end());
+    }
+
+    fn blank(&self) -> Self {
+        match self {
+            AnyService::Store(store) => AnyService::Store(store.blank()),
+            AnyService::Other(service) => AnyService::Other(service.blank_box()),
         }
+    }
 
-        fn configure(&mut self, configuration: &Configuration) {
-            delegate!(self, service => service.configure(configuration));
-        }
+    fn restore(&mut self, part: &[u8]) -> bool {
+        delegate!(self, service => service.restore(part))
+    }
+}
 
-        fn set_capacity(&mut self, capacity: Option<iosdb_core::Capacity>) {
-            delegate!(self, service => service.set_capacity(capacity));
-        }
+impl Watchable for AnyService {
+    fn revision(&self) -> Revision {
+        delegate!(self, service => service.revision())
+    }
 
-        fn revision(&self) -> Revision {
-            delegate!(self, service => service.revision())
-        }
+    fn is_stale_watch(&self, watch: &[u8]) -> bool {
+        delegate!(self, service => service.is_stale_watch(watch))
+    }
 
-        fn time_of_day(&self) -> Option<UnixTime> {
-            delegate!(self, service => service.time_of_day())
-        }
+    fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, RequestError> {
+        delegate!(self, service => service.watched_keys(watch))
+    }
 
-        fn set_time_of_day(&mut self, time: UnixTime, stepped_after: Option<Span>) {
-            delegate!(self, service => service.set_time_of_day(time, stepped_after));
-        }
+    fn oldest(&self) -> Revision {
+        delegate!(self, service => service.oldest())
+    }
 
-        fn advance(&mut self, at: &ApplyContext) {
-            delegate!(self, service => service.advance(at));
-        }
+    fn oldest_in_memory(&self) -> Revision {
+        delegate!(self, service => service.oldest_in_memory())
+    }
 
-        fn next_expiry(&self) -> Option<Time> {
-            delegate!(self, service => service.next_expiry())
-        }
+    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
+        delegate!(self, service => service.scan_changes(from, visit))
+    }
 
-        fn prefetch<'r>(&self, requests: impl Iterator<Item = &'r [u8]>) {
-            if let AnyService::Store(store) = self {
-                store.prefetch(requests);
-            }
-        }
+    fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
+        delegate!(self, service => service.events(watch, from, room, events))
+    }
 
-        fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
-            delegate!(self, service => service.write_brief_reply(reply, brief));
-        }
+    fn prepare_restore(&mut self, leases: RestoredLeases) -> u64 {
+        delegate!(self, service => service.prepare_restore(leases))
+    }
 
-        fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
-            delegate!(self, service => service.query(request, reply));
-        }
+    fn start_restored(&mut self, first: u64) {
+        delegate!(self, service => service.start_restored(first));
+    }
+}
 
-        fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
-            delegate!(self, service => service.check(access, request))
-        }
+impl Rights for AnyService {
+    fn authorize(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
+        delegate!(self, service => service.authorize(caller, action))
+    }
 
-        fn is_urgent(&self, request: &[u8]) -> bool {
-            delegate!(self, service => service.is_urgent(request))
-        }
+    fn identify(&self, caller: CallerRef<'_>) -> Result<Option<std::num::NonZeroU64>, Denial> {
+        delegate!(self, service => service.identify(caller))
+    }
 
-        fn is_stale_watch(&self, watch: &[u8]) -> bool {
-            delegate!(self, service => service.is_stale_watch(watch))
-        }
+    fn limits_of(&self, caller: CallerRef<'_>) -> UserLimits {
+        delegate!(self, service => service.limits_of(caller))
+    }
 
-        fn authorize(&self, caller: CallerRef<'_>, action: Action<'_>) -> Result<(), Denial> {
-            delegate!(self, service => service.authorize(caller, action))
-        }
+    fn auth_status(&self) -> AuthStatus {
+        delegate!(self, service => service.auth_status())
+    }
 
-        fn identify(&self, caller: CallerRef<'_>) -> Result<Option<std::num::NonZeroU64>, Denial> {
-            delegate!(self, service => service.identify(caller))
-        }
+    fn describe(&self, request: &[u8], reply: &[u8]) -> Option<String> {
+        delegate!(self, service => service.describe(request, reply))
+    }
 
-        fn check_quota(&self, caller: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
-            delegate!(self, service => service.check_quota(caller, request))
-        }
+    fn summarize(&self, action: Action<'_>) -> String {
+        delegate!(self, service => service.summarize(action))
+    }
+}
 
-        fn limits_of(&self, caller: CallerRef<'_>) -> UserLimits {
-            delegate!(self, service => service.limits_of(caller))
-        }
+impl Costs for AnyService {
+    fn configure(&mut self, configuration: &Configuration) {
+        delegate!(self, service => service.configure(configuration));
+    }
 
-        fn auth_status(&self) -> AuthStatus {
-            delegate!(self, service => service.auth_status())
-        }
+    fn set_capacity(&mut self, capacity: Option<iosdb_core::Capacity>) {
+        delegate!(self, service => service.set_capacity(capacity));
+    }
 
-        fn describe(&self, request: &[u8], reply: &[u8]) -> Option<String> {
-            delegate!(self, service => service.describe(request, reply))
+    fn prefetch<'r>(&self, requests: impl Iterator<Item = &'r [u8]>) {
+        if let AnyService::Store(store) = self {
+            store.prefetch(requests);
         }
+    }
 
-        fn summarize(&self, action: Action<'_>) -> String {
-            delegate!(self, service => service.summarize(action))
-        }
+    fn is_urgent(&self, request: &[u8]) -> bool {
+        delegate!(self, service => service.is_urgent(request))
+    }
 
-        fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, RequestError> {
-            delegate!(self, service => service.watched_keys(watch))
-        }
+    fn check_quota(&self, caller: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
+        delegate!(self, service => service.check_quota(caller, request))
+    }
 
-        fn size(&self) -> u64 {
-            delegate!(self, service => service.size())
-        }
+    fn size(&self) -> u64 {
+        delegate!(self, service => service.size())
+    }
 
-        fn history_size(&self) -> u64 {
-            delegate!(self, service => service.history_size())
-        }
+    fn history_size(&self) -> u64 {
+        delegate!(self, service => service.history_size())
+    }
 
-        fn usage(&self) -> Usage {
-            delegate!(self, service => service.usage())
-        }
+    fn usage(&self) -> Usage {
+        delegate!(self, service => service.usage())
+    }
 
-        fn oldest(&self) -> Revision {
-            delegate!(self, service => service.oldest())
-        }
+    fn execution_time(&self, log_time: Time, requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>) -> Span {
+        delegate!(self, service => service.execution_time(log_time, requests))
+    }
 
-        fn execution_time(
-            &self,
-            log_time: Time,
-            requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>,
-        ) -> Span {
-            delegate!(self, service => service.execution_time(log_time, requests))
-        }
+    fn work(&self) -> iosdb_core::work::Work {
+        delegate!(self, service => service.work())
+    }
 
-        fn query_at(&self, leader_time: Time, request: &[u8], reply: &mut Vec<u8>) {
-            delegate!(self, service => service.query_at(leader_time, request, reply));
-        }
+    fn has_garbage(&self) -> bool {
+        delegate!(self, service => service.has_garbage())
+    }
 
-        fn work(&self) -> iosdb_core::work::Work {
-            delegate!(self, service => service.work())
-        }
+    fn free_garbage(&mut self) {
+        delegate!(self, service => service.free_garbage());
+    }
+}
 
-        fn scrub(&mut self, budget: &mut iosdb_core::work::Work) -> iosdb_core::service::Scrubbed {
-            delegate!(self, service => service.scrub(budget))
-        }
+impl Timed for AnyService {
+    fn time_of_day(&self) -> Option<UnixTime> {
+        delegate!(self, service => service.time_of_day())
+    }
 
-        fn is_corrupt(&self) -> bool {
-            delegate!(self, service => service.is_corrupt())
-        }
+    fn set_time_of_day(&mut self, time: UnixTime, stepped_after: Option<Span>) {
+        delegate!(self, service => service.set_time_of_day(time, stepped_after));
+    }
 
-        fn has_garbage(&self) -> bool {
-            delegate!(self, service => service.has_garbage())
-        }
+    fn advance(&mut self, at: &ApplyContext) {
+        delegate!(self, service => service.advance(at));
+    }
 
-        fn free_garbage(&mut self) {
-            delegate!(self, service => service.free_garbage());
-        }
+    fn next_expiry(&self) -> Option<Time> {
+        delegate!(self, service => service.next_expiry())
+    }
+}
 
-        fn oldest_in_memory(&self) -> Revision {
-            delegate!(self, service => service.oldest_in_memory())
-        }
+impl Integrity for AnyService {
+    fn scrub(&mut self, budget: &mut iosdb_core::work::Work) -> iosdb_core::service::Scrubbed {
+        delegate!(self, service => service.scrub(budget))
+    }
 
-        fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
-            delegate!(self, service => service.scan_changes(from, visit))
-        }
+    fn is_corrupt(&self) -> bool {
+        delegate!(self, service => service.is_corrupt())
+    }
 
-        fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
-            delegate!(self, service => service.events(watch, from, room, events))
-        }
-
-        fn fingerprint(&self) -> u64 {
-            delegate!(self, service => service.fingerprint())
-        }
-
-        fn audit(&self) -> AuditResult {
-            delegate!(self, service => service.audit())
-        }
-
-        fn snapshot_begin(&mut self) {
-            delegate!(self, service => service.snapshot_begin());
-        }
-
-        fn snapshot_next(&mut self, part: &mut Vec<u8>) -> Captured {
-            delegate!(self, service => service.snapshot_next(part))
-        }
-
-        fn snapshot_end(&mut self) {
-            delegate!(self, service => service.snapshot_end());
-        }
-
-        fn blank(&self) -> Self {
-            match self {
-                AnyService::Store(store) => AnyService::Store(store.blank()),
-                AnyService::Other(service) => AnyService::Other(service.blank_box()),
-            }
-        }
-
-        fn restore(&mut self, part: &[u8]) -> bool {
-            delegate!(self, service => service.restore(part))
-        }
-
-        fn prepare_restore(&mut self, leases: RestoredLeases) -> u64 {
-            delegate!(self, service => service.prepare_restore(leases))
-        }
-
-        fn start_restored(&mut self, first: u64) {
-            delegate!(self, service => service.start_restored(first));
-        }
+    fn audit(&self) -> AuditResult {
+        delegate!(self, service => service.audit())
     }
 }

@@ -9,7 +9,7 @@ use iosdb_core::{
     CallerRef, Configuration, DiskAction, DiskNonce, Index, LeaseId, NodeId, Revision, Span, Time,
     backup::{Origin, RESTORE_GAP, Restoration, RestoredLeases},
     journal,
-    service::{ApplyContext, Machine, Service},
+    service::{ApplyContext, Costs, Machine, Service},
 };
 use iosdb_store::{Operation, archive::BackupRequest, encode_list};
 

@@ -14,7 +14,7 @@ use crate::{
 use iosdb_core::{
     Capacity, ConnectionId, Limit, Limits, NodeId,
     message::{Body, ClientRequest, ClientResponse},
-    service::Service,
+    service::Watchable,
 };
 use iosdb_store::Store;
 

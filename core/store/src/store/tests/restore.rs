@@ -7,7 +7,7 @@ use iosdb_core::{
     Batch, BatchBuilder, Command, Configuration, ConfigurationDraft, ConfigurationHistory, Index, LeaseId, Node,
     NodeConfig, NodeId, Options, RamDisk, Revision, Sequence, SessionId, Span, Stamp, Time,
     backup::*,
-    service::{CommandResult, Machine, Restorer, Service, Snapshotter},
+    service::{CommandResult, Machine, Restorer, Snapshotter, Timed, Watchable},
 };
 
 /// A Unix time in 2026.

@@ -14,7 +14,7 @@ use iosdb_core::{
     Caller, Index, LeaseId, Revision, Span, Time, UnixTime,
     backup::RestoredLeases,
     rights::{Action, Denial, Right, UserLimits},
-    service::{Access, ApplyContext, Captured, Service},
+    service::{Access, ApplyContext, Captured, Costs, Integrity, Rights, Service, Timed, Watchable},
 };
 use rand_chacha::{
     ChaCha8Rng,

@@ -13,7 +13,7 @@ use iosdb_core::{
     Input, NodeId, QuorumSpec, Revision, Span, UnixTime,
     audit::{self, AuditResult, Inconsistency},
     message::Role,
-    service::Service,
+    service::{Costs, Service},
 };
 use iosdb_store::{ExecutionError, Operation, OperationReply, Reply, archive::BackupRequest};
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Fault, LeaseId, NodeId, Options, QuorumSpec, Revision, Span,
     audit::{self, AuditResult},
-    service::{Access, ApplyContext, Captured, RequestError, Service},
+    service::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Rights, Service, Timed, Watchable},
 };
 use iosdb_store::{Operation, Store};
 
@@ -105,14 +105,6 @@ impl Service for FaultyStore {
         self.store.apply(at, &self.wrong_request, &mut Vec::new());
     }
 
-    fn advance(&mut self, at: &ApplyContext) {
-        self.store.advance(at);
-    }
-
-    fn revision(&self) -> Revision {
-        self.store.revision()
-    }
-
     fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
         self.store.write_brief_reply(reply, brief);
     }
@@ -123,10 +115,6 @@ impl Service for FaultyStore {
 
     fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
         self.store.check(access, request)
-    }
-
-    fn check_quota(&self, caller: iosdb_core::CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
-        self.store.check_quota(caller, request)
     }
 
     fn fingerprint(&self) -> u64 {
@@ -153,3 +141,24 @@ impl Service for FaultyStore {
         self.store.restore(part)
     }
 }
+
+impl Watchable for FaultyStore {
+    fn revision(&self) -> Revision {
+        self.store.revision()
+    }
+}
+
+impl Costs for FaultyStore {
+    fn check_quota(&self, caller: iosdb_core::CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
+        self.store.check_quota(caller, request)
+    }
+}
+
+impl Timed for FaultyStore {
+    fn advance(&mut self, at: &ApplyContext) {
+        self.store.advance(at);
+    }
+}
+
+impl Rights for FaultyStore {}
+impl Integrity for FaultyStore {}

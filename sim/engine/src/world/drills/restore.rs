@@ -24,7 +24,7 @@ use iosdb_core::{
     backup::{Restoration, RestoredLeases},
     message::{Alarm, AlarmKind, Body, ClientRequest, ClientResponse, ReadMode, Refusal},
     rights::Action,
-    service::{ApplyContext, Machine, Service, StampFilter},
+    service::{ApplyContext, Machine, Rights, Service, StampFilter, Watchable},
 };
 use iosdb_store::{ExecutionError, Keys, Metadata, Operation, OperationReply, Range, Reply, Store, TTL_MIN, Watch};
 

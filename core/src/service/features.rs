@@ -1,0 +1,228 @@
+//! The optional features of a [`Service`]. Every method has a default that does without the feature.
+
+use super::{ApplyContext, EventCursor, KeyRange, RequestError, Scrubbed, origin::RestoredLeases};
+#[cfg(doc)]
+use super::{PREFETCH_MAX, Service};
+use crate::{
+    audit::AuditResult,
+    caller::CallerRef,
+    capacity::Capacity,
+    configuration::Configuration,
+    ids::Revision,
+    message::{Usage, Utilization},
+    rights::{Action, AuthStatus, Denial, UserLimits},
+    time::{Span, Time},
+    unix_time::UnixTime,
+    work::Work,
+};
+use alloc::{
+    string::{String, ToString},
+    vec::Vec,
+};
+use core::num::NonZeroU64;
+
+/// Revisions, and watches of the changes between them.
+pub trait Watchable {
+    /// The revision of the current state. It never decreases, and grows with every request that changes what
+    /// clients can read. A service without revisions returns `Revision(0)`.
+    fn revision(&self) -> Revision {
+        Revision(0)
+    }
+
+    /// The keys that a watch covers, or the reason why it is refused. A service without events refuses all watches.
+    fn watched_keys(&self, _watch: &[u8]) -> Result<KeyRange, RequestError> {
+        Err(RequestError::Invalid("this service has nothing to watch".to_string()))
+    }
+
+    /// Whether a watch tolerates stale events. Such a watch stays open on a member that is partitioned from the
+    /// leader, which helps a client that cannot switch to another member.
+    fn is_stale_watch(&self, _watch: &[u8]) -> bool {
+        false
+    }
+
+    /// The oldest revision whose events can still be read.
+    fn oldest(&self) -> Revision {
+        self.revision()
+    }
+
+    /// The oldest revision at which a watch in progress can continue. It is below [`Watchable::oldest`] while this
+    /// member still has compacted changes in memory.
+    fn oldest_in_memory(&self) -> Revision {
+        self.oldest()
+    }
+
+    /// Calls `visit` for each change at revision `from` or later, in order, with the change's revision and its
+    /// key. `from` is at least [`Watchable::oldest_in_memory`]. Stops between two revisions once its work budget is
+    /// spent. Returns the revision to resume at. That revision is above [`Watchable::revision`] if no change is left.
+    fn scan_changes(&self, from: Revision, _visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
+        from.max(self.revision().next())
+    }
+
+    /// Appends the events of a watch, starting at `from`. The revision of `from` is at least
+    /// [`Watchable::oldest_in_memory`]. The call adds whole revisions, and stops once it has added `room` bytes or
+    /// has spent its work budget. Returns the position to resume at. That position is above [`Watchable::revision`]
+    /// if no event is left.
+    ///
+    /// A revision of several megabytes may take several calls. A call that ends inside such a revision adds no
+    /// other events.
+    fn events(&self, _watch: &[u8], from: EventCursor, _room: usize, _events: &mut Vec<u8>) -> EventCursor {
+        from.revision.max(self.revision().next()).into()
+    }
+
+    /// Prepares the state of a backup for a new cluster. Returns the highest revision or id in that state.
+    fn prepare_restore(&mut self, _leases: RestoredLeases) -> u64 {
+        self.revision().0
+    }
+
+    /// Called when the restored cluster starts. Revisions and ids continue at `first`, and no earlier revision can
+    /// be read or watched.
+    fn start_restored(&mut self, _first: u64) {}
+}
+
+/// Users, their rights, and the audit log. By default everybody may do everything.
+pub trait Rights {
+    /// Checks that `caller` may perform `action`. Called just before a write is executed or a read is answered, and
+    /// before each response to a watch. For a write, all replicas must make the same decision.
+    fn authorize(&self, _caller: CallerRef<'_>, _action: Action<'_>) -> Result<(), Denial> {
+        Ok(())
+    }
+
+    /// The id of the caller's user, recorded as the owner of the caller's sessions. Ids are never reused, and are
+    /// below `u64::MAX`. `None` while authentication is disabled.
+    fn identify(&self, _caller: CallerRef<'_>) -> Result<Option<NonZeroU64>, Denial> {
+        Ok(None)
+    }
+
+    /// The per-user limits that apply to `caller`.
+    fn limits_of(&self, _caller: CallerRef<'_>) -> UserLimits {
+        UserLimits::default()
+    }
+
+    /// The status of authentication. The status must change whenever any caller may have lost a right.
+    fn auth_status(&self) -> AuthStatus {
+        AuthStatus::default()
+    }
+
+    /// The audit log line for a request, if it is audited. A read has no reply yet. Must not contain secrets.
+    fn describe(&self, _request: &[u8], _reply: &[u8]) -> Option<String> {
+        None
+    }
+
+    /// A short description of a refused action, for the audit log. Must not contain secrets. The action's bytes may
+    /// be malformed.
+    fn summarize(&self, _action: Action<'_>) -> String {
+        "a request".to_string()
+    }
+}
+
+/// The time and memory that a service needs, and its limits. By default nothing is counted.
+pub trait Costs {
+    /// Passes the settings that all members share. Called before any other method, and again between two batches
+    /// when the settings change.
+    fn configure(&mut self, _configuration: &Configuration) {}
+
+    /// Passes the capacity of the cluster, between two batches and before a snapshot's parts are restored. It comes
+    /// from the log, so [`Service::apply`] may depend on it. A [blank](Service::blank) service has none.
+    fn set_capacity(&mut self, _capacity: Option<Capacity>) {}
+
+    /// Announces the next requests, at most [`PREFETCH_MAX`]. A service may prefetch the memory they need, because
+    /// most of the cost of a small change is waiting for memory. This call must have no other effect.
+    fn prefetch<'r>(&self, _requests: impl Iterator<Item = &'r [u8]>)
+    where
+        Self: Sized,
+    {
+    }
+
+    /// An upper bound on how long it takes to execute a batch with this log time and these requests, or zero if the
+    /// execution is quick. A member sends nothing while it executes a batch, so its peers do not count silence of
+    /// this length as a failure.
+    fn execution_time(&self, _log_time: Time, _requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>) -> Span {
+        Span::ZERO
+    }
+
+    /// The reading of the service's [meter](crate::work): all work of its methods so far. For a write,
+    /// [`Rights::authorize`] and [`Service::apply`] must add the same amount on every replica.
+    fn work(&self) -> Work {
+        0
+    }
+
+    /// Checks that there is room for a write that has passed [`Service::check`]. The caller is not authorized yet:
+    /// neither the result nor the timing may leak state to an unauthorized caller.
+    fn check_quota(&self, _caller: CallerRef<'_>, _request: &[u8]) -> Result<(), RequestError> {
+        Ok(())
+    }
+
+    /// Whether a write prevents an expiry, as the refresh of a lease does. Such a write has priority under
+    /// overload.
+    fn is_urgent(&self, _request: &[u8]) -> bool {
+        false
+    }
+
+    /// Bytes of memory that the state needs, approximately. A service that does not count them returns 0.
+    fn size(&self) -> u64 {
+        0
+    }
+
+    /// Bytes of memory that the history needs, approximately, in addition to [`Costs::size`]. After a large
+    /// decrease, the node takes a snapshot.
+    fn history_size(&self) -> u64 {
+        0
+    }
+
+    /// Resource usage and quotas, for metrics and `ios doctor`.
+    fn usage(&self) -> Usage {
+        Usage { state: Utilization { used: self.size(), limit: 0 }, ..Usage::default() }
+    }
+
+    /// Whether [`Costs::free_garbage`] has something to do.
+    fn has_garbage(&self) -> bool {
+        false
+    }
+
+    /// Frees a bounded amount of memory that the state no longer needs. This must not change the replicated state.
+    fn free_garbage(&mut self) {}
+}
+
+/// Log time and the time of day, for a state in which things expire.
+pub trait Timed {
+    /// The latest time of day in the state; [`UnixTime::UNKNOWN`] until one is set. `None` means that the service
+    /// has no use for the time of day, so batches carry none.
+    fn time_of_day(&self) -> Option<UnixTime> {
+        None
+    }
+
+    /// Called before [`Timed::advance`] if the batch has a time of day. The time may be wrong, and may go back.
+    /// If the clocks may have stepped, `stepped_after` is the log time since the previous batch.
+    fn set_time_of_day(&mut self, _time: UnixTime, _stepped_after: Option<Span>) {}
+
+    /// Called before each batch of requests, with its log time. A service expires its leases here, for example.
+    /// `at.position` is 0, and `at.caller` is anonymous.
+    fn advance(&mut self, _at: &ApplyContext) {}
+
+    /// The earliest log time at which something could expire; `None` if nothing can. The leader proposes empty
+    /// batches until log time reaches that value.
+    fn next_expiry(&self) -> Option<Time> {
+        None
+    }
+}
+
+/// Checks of the state in memory against its own hashes and indexes.
+pub trait Integrity {
+    /// Computes the fingerprint, the sizes and every lookup index from scratch, and compares them with the stored
+    /// values. The simulator calls this method between batches. A server never calls it.
+    fn audit(&self) -> AuditResult {
+        Ok(())
+    }
+
+    /// Checks the next part of the state against its hashes, and subtracts that work from `budget`. This must not
+    /// change the replicated state. The node stops if the result is [`Scrubbed::Corrupt`].
+    fn scrub(&mut self, _budget: &mut Work) -> Scrubbed {
+        Scrubbed::Intact
+    }
+
+    /// Whether a request or a snapshot has met data that does not match its hash. The node then stops without a
+    /// reply, and keeps its log and its previous snapshot.
+    fn is_corrupt(&self) -> bool {
+        false
+    }
+}
