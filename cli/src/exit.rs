@@ -132,7 +132,7 @@ impl CommandError {
             ServerError::Open { error: OpenError::Journal(JournalError::Forked), .. } => Exit::Divergence,
             ServerError::Open { error: OpenError::Journal(_), .. } => Exit::Disk,
             ServerError::Open { error: OpenError::Diverged(_), .. } => Exit::Divergence,
-            ServerError::Open { .. } | ServerError::Insecure { .. } => Exit::Usage,
+            ServerError::Open { .. } | ServerError::Insecure { .. } | ServerError::Configuration(_) => Exit::Usage,
             // This is not `Exit::Usage`, because trying again can help, for example once a host name resolves.
             ServerError::Listen(_) | ServerError::System { .. } => Exit::Error,
         };

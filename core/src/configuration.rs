@@ -207,6 +207,13 @@ impl Configuration {
         Ok(Self { draft, system })
     }
 
+    /// The same configuration with quorums that need not intersect. **Such a cluster loses writes.** The simulator
+    /// shows how, and a server refuses to start with it.
+    pub fn with_unsafe_quorums(self, quorum: QuorumSpec) -> Result<Self, ConfigurationError> {
+        let system = QuorumSystem::unchecked(&quorum, self.system.members()).map_err(ConfigurationError::Quorum)?;
+        Ok(Self { draft: ConfigurationDraft { quorum, ..self.draft }, system })
+    }
+
     /// The configuration that results from applying `change` to this one.
     pub fn with_change(&self, change: &Change) -> Result<Self, ConfigurationError> {
         let Change { level, draft, disks, addresses, .. } = change;

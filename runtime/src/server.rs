@@ -125,6 +125,9 @@ pub struct ClientPorts {
 /// Why a server cannot start. The messages say what to do.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
+    /// The quorums do not intersect.
+    #[error(transparent)]
+    Configuration(iosdb_core::ConfigurationError),
     /// The data directory cannot be used.
     #[error(transparent)]
     Directory(DirectoryError),
@@ -241,6 +244,7 @@ fn open<S: Service + Send>(
     doctor: Doctor,
     stop: &Arc<AtomicBool>,
 ) -> Result<(EventLoop<S>, Directory, Arc<Waker>), ServerError> {
+    Configuration::new(config.configuration.draft().clone()).map_err(ServerError::Configuration)?;
     let limits = open_files::fit_client_limits(config.limits);
     Directory::check_owner(&config.data).map_err(ServerError::Directory)?;
     let certificates = watch_certificates(config)?;

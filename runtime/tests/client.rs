@@ -141,3 +141,13 @@ fn a_turn_does_not_return_before_its_deadline() {
     // in the past, and must return too.
     driver.turn(Some(until)).unwrap();
 }
+
+#[test]
+fn a_server_refuses_quorums_that_do_not_intersect() {
+    let safe = Configuration::new(ConfigurationDraft { members: vec![NodeId(0), NodeId(1)], ..Default::default() });
+    let disjoint = safe.unwrap().with_unsafe_quorums("explicit:q2=0/q1=1".parse().unwrap()).unwrap();
+    let root = tempfile::tempdir().unwrap();
+    let config = ServerConfig::new(NodeId(0), disjoint, BTreeMap::new(), "127.0.0.1:0".into(), root.path().join("n0"));
+    let error = Server::start(config, Store::default()).map(drop).unwrap_err();
+    assert!(error.to_string().contains("have no member in common"), "{error}");
+}

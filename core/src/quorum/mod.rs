@@ -2,7 +2,7 @@
 //! quorum, Q1).
 //!
 //! Flexible Paxos (Howard, Malkhi, Spiegelman 2016) has one requirement: *every Q1 intersects every Q2*. Two quorums of
-//! the same phase need not intersect. A [`QuorumSystem`] can only be built if it meets the requirement. Where possible,
+//! the same phase need not intersect. [`QuorumSystem::new`] fails unless the requirement is met. Where possible,
 //! the check is arithmetic: the size of a Q1 plus the size of a Q2 must exceed the number of members, and likewise for
 //! weights. Otherwise every pair of a Q1 and a Q2 is tested. A grid always passes, because each row crosses each
 //! column.
@@ -121,16 +121,21 @@ fn size_problem(spec: &QuorumSpec, members: usize) -> String {
 impl QuorumSystem {
     /// Builds the quorum system `spec` for `members`. Fails unless every Q1 intersects every Q2.
     pub fn new(spec: &QuorumSpec, members: NodeSet) -> Result<Self, QuorumError> {
+        let system = Self::unchecked(spec, members)?;
+        match system.disjoint_pair() {
+            None => Ok(system),
+            Some((phase2, phase1)) => Err(QuorumError::Disjoint { spec: spec.clone(), phase2, phase1 }),
+        }
+    }
+
+    /// Like [`Self::new`], but the quorums need not intersect.
+    pub(crate) fn unchecked(spec: &QuorumSpec, members: NodeSet) -> Result<Self, QuorumError> {
         let n = members.len();
         if n == 0 || n > MEMBERS_MAX {
             return Err(QuorumError::Members(n));
         }
         let (phase2, phase1) = quorum_rules(spec, members)?;
-        let system = Self { members, phase2, phase1 };
-        match system.disjoint_pair() {
-            None => Ok(system),
-            Some((phase2, phase1)) => Err(QuorumError::Disjoint { spec: spec.clone(), phase2, phase1 }),
-        }
+        Ok(Self { members, phase2, phase1 })
     }
 
     /// The members. Votes of other nodes do not count.
