@@ -27,6 +27,8 @@ fn floor_percent(oracle: Oracle) -> f64 {
         Oracle::Restore | Oracle::Requests | Oracle::Costs | Oracle::Copies => 3.0,
         Oracle::Change => 30.0,
         Oracle::Divergence | Oracle::Space => 1.2,
+        // Only people write assertions.
+        Oracle::Assertion => 0.0,
         _ => 70.0,
     }
 }

@@ -50,7 +50,11 @@ pub fn run_catching_panics(run: &mut impl FnMut(&Scenario) -> Outcome, scenario:
     match result {
         Some(mut outcome) => {
             // The simulator already detects that a node panicked, but only the panic hook knows the source location.
-            if let Some(violation) = outcome.violation.as_mut().filter(|_| !message.is_empty()) {
+            if let Some(violation) = outcome
+                .violation
+                .as_mut()
+                .filter(|it| !message.is_empty() && (it.oracle == Oracle::Health || !scenario.cluster.is_unsafe))
+            {
                 violation.text = text;
             }
             outcome

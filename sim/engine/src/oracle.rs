@@ -157,6 +157,8 @@ oracles! {
     Encoding = "encoding",
     /// The same scenario produces the same run.
     Determinism = "determinism",
+    /// Every `expect` of a scenario holds, and every line of a script takes effect.
+    Assertion = "assertion",
 }
 
 impl Oracle {
@@ -208,6 +210,11 @@ impl Violation {
     pub fn property(&self) -> String {
         if self.oracle.needs_a_whole_run() {
             return String::new();
+        }
+        if self.oracle == Oracle::Assertion {
+            // Keys and values tell one assertion from another. Only the numbers of members and clients may change.
+            let is_name = |word: &&str| word.strip_prefix(['n', 'c']).is_some_and(|id| id.parse::<u8>().is_ok());
+            return self.text.split([' ', '"']).filter(|word| !is_name(word)).collect::<Vec<_>>().join(" ");
         }
         let is_run_specific = |char: char| char.is_ascii_digit() || "{}[]()\"".contains(char);
         let words = self.text.split_whitespace().filter(|word| !word.contains(is_run_specific));

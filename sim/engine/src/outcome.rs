@@ -435,6 +435,8 @@ pub struct Outcome {
     pub failovers: Vec<Sample>,
     /// For each line of the plan, whether its action was performed.
     pub fired: Vec<bool>,
+    /// The lines of the plan that were due but had no effect, each with the reason.
+    pub skipped: BTreeMap<usize, &'static str>,
     /// For each override, whether it was ever applied.
     pub overrides_used: Vec<bool>,
     /// A hash over every event; equal runs have equal digests.
@@ -459,9 +461,12 @@ pub fn first_ineffective_line(scenario: &Scenario, outcome: &Outcome) -> Option<
     if outcome.violation.is_some() {
         return None;
     }
-    let lines = scenario.plan.iter().zip(&outcome.fired).filter(|(_, fired)| !**fired);
+    let lines = scenario.plan.iter().enumerate().zip(&outcome.fired).filter(|(_, fired)| !**fired);
     let overrides = scenario.overrides.iter().zip(&outcome.overrides_used).filter(|(_, used)| !**used);
-    let lines = lines.map(|(line, _)| format!("never happened: {line}"));
+    let lines = lines.map(|((position, line), _)| match outcome.skipped.get(&position) {
+        Some(why) => format!("had no effect: {line} ({why})"),
+        None => format!("never happened: {line} (the run ended before its turn)"),
+    });
     lines.chain(overrides.map(|(entry, _)| format!("had no effect: {entry}"))).next()
 }
 

@@ -53,7 +53,7 @@ pub fn draw(history: &History, operations: &[usize]) -> String {
 }
 
 /// The request and its answer in short form.
-fn label(operation: &Operation) -> String {
+pub fn label(operation: &Operation) -> String {
     let answers = match &operation.outcome {
         Outcome::Done { answers, .. } => &answers[..],
         _ => &[],

@@ -427,7 +427,7 @@ impl Builder {
                 self.latest_action = truncated(&action.to_string());
                 let lane = match action {
                     // Client operations are drawn separately.
-                    Action::Client { .. } => return,
+                    Action::Client { .. } | Action::Lock { .. } => return,
                     action => target(action, *it).map(|node| node.0),
                 };
                 self.add_mark(at, lane, "plan", 1, self.latest_action.clone());
@@ -536,7 +536,7 @@ fn target(action: &Action, it: Option<NodeId>) -> Option<NodeId> {
     match action.target().filter(|_| !matches!(action, Action::Isolate(_)))? {
         Target::Node(node) => Some(node),
         Target::It => it,
-        Target::Leader => None,
+        Target::Leader | Target::Follower => None,
     }
 }
 

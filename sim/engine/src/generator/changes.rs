@@ -130,7 +130,7 @@ fn replies_to_old_disk(draw: &mut Draw, scenario: &mut Scenario, node: NodeId, l
     let (to, kind) = (Some(Endpoint::Node(node)), Some(MessageKind::ReadIndex));
     overrides.push(Override::Message { from: None, to, kind, view: None, index: None, nth: None, effect });
     let others = cluster.members().into_iter().filter(|other| *other != node).map(Endpoint::Node);
-    let sides = Sides { groups: vec![vec![Endpoint::Node(node)], others.collect()], oneway: true };
+    let sides = Sides::new(vec![vec![Endpoint::Node(node)], others.collect()], true);
     for nth in 1..=3 {
         let condition = when(NodeSelector::Node(node), EventKind::Enters, nth, Span::ZERO);
         let fault_duration = Some(timeout.times(3)).into();

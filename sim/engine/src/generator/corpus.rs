@@ -40,7 +40,7 @@ fn change_fault(draw: &mut Draw, Scenario { plan, run, cluster, .. }: &mut Scena
         Condition::At(Time(at)) if *at + distance < run.0 && draw.coin() => *at += distance,
         Condition::At(Time(at)) => *at -= distance.min(*at / 2),
         Condition::Event(trigger) => trigger.nth = draw.range(1, u64::from(trigger.nth) * 2) as u32,
-        Condition::After { .. } => {}
+        Condition::Next | Condition::After { .. } => {}
     }
     match draw.range(0, 4) {
         0 => drop(plan.remove(position)),

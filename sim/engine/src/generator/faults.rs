@@ -76,7 +76,7 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
             let groups = vec![vec![Endpoint::Node(*leader)], vec![Endpoint::Node(successor)]];
             add_line(
                 at - at / 2,
-                Partition { sides: Sides { groups, oneway: false }, fault_duration: duration.into() }.into(),
+                Partition { sides: Sides::new(groups, false), fault_duration: duration.into() }.into(),
             );
             let power = draw.coin();
             for other in others {
@@ -84,7 +84,7 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
                 add_line(at, Crash { node: Target::Node(other), power: Power(power), restart_after: downtime }.into());
             }
         }
-        let sides = Sides { groups: sides.into(), oneway: draw.one_in(4) };
+        let sides = Sides::new(sides.into(), draw.one_in(4));
         add_line(at, Partition { sides, fault_duration: duration.into() }.into());
     }
     workload.reads = Percent(*draw.pick(&[50, 90, 98]));

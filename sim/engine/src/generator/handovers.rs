@@ -111,8 +111,7 @@ fn unreachable_old_leaders(draw: &mut Draw, scenario: &mut Scenario) {
         let action = match draw.one_in(3) {
             true => Pause { node: Target::It, fault_duration: fault_duration.into() }.into(),
             false => {
-                Partition { sides: Sides { groups, oneway: draw.one_in(4) }, fault_duration: fault_duration.into() }
-                    .into()
+                Partition { sides: Sides::new(groups, draw.one_in(4)), fault_duration: fault_duration.into() }.into()
             }
         };
         let delay = if draw.coin() { Span::ZERO } else { Span(draw.log_uniform_nanos(10_000, Span::millis(8).0)) };

@@ -25,13 +25,13 @@ pub(crate) fn partition(draw: &mut Draw, nodes: u8, duration: Span) -> Action {
             let middle = endpoints.len() / 2;
             endpoints.pop();
             let right = endpoints.split_off(middle);
-            Partition { sides: Sides { groups: vec![endpoints, right], oneway: false }, fault_duration }.into()
+            Partition { sides: Sides::new(vec![endpoints, right], false), fault_duration }.into()
         }
         3 if nodes >= 4 => Cut { links: links_outside_ring(draw, &endpoints), fault_duration }.into(),
         4..=5 => Cut { links: any_links(draw, &endpoints), fault_duration }.into(),
         shape => {
             let right = endpoints.split_off(draw.range(1, u64::from(nodes) - 1) as usize);
-            Partition { sides: Sides { groups: vec![endpoints, right], oneway: shape == 8 }, fault_duration }.into()
+            Partition { sides: Sides::new(vec![endpoints, right], shape == 8), fault_duration }.into()
         }
     }
 }

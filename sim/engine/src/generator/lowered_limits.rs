@@ -125,7 +125,8 @@ fn add_faults_that_reach_limits(draw: &mut Draw, scenario: &mut Scenario) {
         // The client stops reading responses while its read requests are in flight.
         let at = draw.uniform_nanos(run / 4, run * 3 / 4);
         let operation = Operation::by_leader(vec![Verb::Get(b"k0".to_vec())]);
-        (0..3).for_each(|_| add(scenario, at, Action::Client { client: 0, operation: operation.clone() }));
+        (0..3)
+            .for_each(|_| add(scenario, at, Action::Client { client: 0, operation: operation.clone(), expect: None }));
         add(scenario, at + 1_000, PauseClient { client: ClientId(0), fault_duration: Some(Span::millis(50)).into() });
     }
 }
@@ -157,7 +158,7 @@ fn lagging_minority(draw: &mut Draw, scenario: &mut Scenario) {
     let (minority, majority) = members.split_at((members.len() - 1) / 2);
     let groups = [minority, majority].map(|group| group.iter().copied().map(Endpoint::Node).collect()).to_vec();
     let partition = |oneway, duration| Partition {
-        sides: Sides { groups: groups.clone(), oneway },
+        sides: Sides::new(groups.clone(), oneway),
         fault_duration: Some(Span(duration)).into(),
     };
     let (at, lag) = (draw.uniform_nanos(run / 20, run / 3), draw.uniform_nanos(run / 8, run / 3));
@@ -186,7 +187,7 @@ fn concurrent_backups(draw: &mut Draw, scenario: &mut Scenario) {
 fn lose_responses(draw: &mut Draw, scenario: &mut Scenario) {
     let members = scenario.cluster.members().into_iter().map(Endpoint::Node).collect();
     let clients = (0..scenario.cluster.clients).map(Endpoint::Client).collect();
-    let (sides, run) = (Sides { groups: vec![members, clients], oneway: true }, scenario.run.0);
+    let (sides, run) = (Sides::new(vec![members, clients], true), scenario.run.0);
     let fault_duration = Some(Span(run / 16)).into();
     add(scenario, draw.uniform_nanos(run / 8, run * 3 / 4), Partition { sides, fault_duration });
 }

@@ -173,8 +173,7 @@ fn returning_candidate(draw: &mut Draw, scenario: &mut Scenario) {
     let mut others = scenario.cluster.members();
     let node = others.pop().expect("a cluster has members");
     let groups = vec![vec![Endpoint::Node(node)], others.into_iter().map(Endpoint::Node).collect()];
-    let cut =
-        faults::Partition { sides: Sides { groups, oneway: false }, fault_duration: Some(timeout.times(8)).into() };
+    let cut = faults::Partition { sides: Sides::new(groups, false), fault_duration: Some(timeout.times(8)).into() };
     scenario
         .plan
         .push(Line { condition: when(NodeSelector::Node(node), EventKind::Stands, None, 1, 0), action: cut.into() });
@@ -199,7 +198,9 @@ pub(super) fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
     *client_network = Links { delay: client_network.delay, ..Links::default() };
     overrides.clear();
     let keeps_connections_intact = |action: &Action| match action {
-        Partition(partition) => !partition.sides.groups.iter().flatten().any(|end| matches!(end, Endpoint::Client(_))),
+        Partition(partition) => {
+            !partition.sides.groups.iter().flatten().any(|end| matches!(end, faults::Party::Named(Endpoint::Client(_))))
+        }
         Pause(_) | PauseClient(_) | Transfer(_) | SlowDown(_) | Skew(_) => true,
         _ => false,
     };

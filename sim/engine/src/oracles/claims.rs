@@ -124,6 +124,8 @@ impl ClaimLog {
     #[inline]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
+            // The plan may use the same keys for something else.
+            Kind::Changed(change) if event.scenario.planned_keys().any(|key| key == change.pair.key) => {}
             Kind::Changed(change) => self.check_claim_change(event, change)?,
             Kind::ClaimHeld { client, holding } => self.check_holder(event, client, holding)?,
             Kind::ClaimDropped(client) => _ = self.holders.remove(&client),

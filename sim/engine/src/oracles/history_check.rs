@@ -13,8 +13,9 @@ use crate::{
     subject::{ClientOperation, ServiceUnderTest},
 };
 use iosdb_checker::{
-    Verdict as Checked, check, check_with_witness,
+    Illegal, Verdict as Checked, check, check_with_witness,
     history::{self, Answer},
+    picture,
 };
 use iosdb_core::client::ExecutionMode;
 use std::{collections::BTreeMap, sync::Arc};
@@ -56,7 +57,10 @@ impl HistoryCheck {
         match verdict {
             Checked::Ok { .. } => {}
             Checked::Illegal(illegal) => {
-                let text = illegal.describe(event.cluster.history());
+                let text = match event.scenario.is_handwritten() {
+                    true => describe_briefly(event, &illegal),
+                    false => illegal.describe(event.cluster.history()),
+                };
                 return event.violation(Oracle::Linearizability, text);
             }
             Checked::Unknown { .. } => event.tally().counters.count(Counter::Undecided),
@@ -107,6 +111,17 @@ impl HistoryCheck {
         });
         all
     }
+}
+
+/// Names the operations as the story does.
+fn describe_briefly(event: &Event<'_>, illegal: &Illegal) -> String {
+    let describe = |position: &usize| {
+        let (record, operation) =
+            (&event.cluster.records()[*position], &event.cluster.history().operations()[*position]);
+        format!("c{}.{} ({})", record.client, record.number, picture::label(operation))
+    };
+    let operations: Vec<String> = illegal.operations.iter().map(describe).collect();
+    format!("no single store could have given these answers: {}", operations.join(", "))
 }
 
 fn reply_of(answer: &Answer) -> &[u8] {

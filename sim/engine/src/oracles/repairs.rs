@@ -54,7 +54,11 @@ fn pending_repair(event: &Event<'_>, stable: NodeSet) -> Option<String> {
     let leader = event.leader();
     let is_leader_stable = leader.is_none_or(|leader| stable.contains(leader));
     let last_epoch = event.ghost.last_epoch();
-    let longest_lease = LEASE_MAX.max(event.scenario.workload.lease);
+    let longest_lease = event
+        .scenario
+        .planned_locks()
+        .map(|(_, ttl)| ttl)
+        .fold(LEASE_MAX.max(event.scenario.workload.lease), Span::max);
     let mut first_commit_index: Option<Index> = None;
     for id in stable.iter() {
         let Some(node) = event.member(id).node else { return Some(format!("{id} is down")) };

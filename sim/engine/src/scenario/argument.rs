@@ -29,6 +29,13 @@ pub(crate) trait Argument {
         None
     }
 
+    /// The time until the fault has ended for the last time, if this argument sets it.
+    fn length(&self) -> Span {
+        let FaultDuration { time, flap } = self.fault_duration().unwrap_or_default();
+        let (times, gap) = flap.map_or((1, 0), |flap| (flap.times.into(), flap.gap.0));
+        Span(time.map_or(0, |time| time.0.saturating_add(gap).saturating_mul(times)))
+    }
+
     /// The duration of the fault, if this argument sets it.
     fn fault_duration(&self) -> Option<FaultDuration> {
         None
@@ -42,6 +49,8 @@ pub enum Target {
     /// The leader with the highest view at the time when the plan line runs. If there is no leader, the line has no
     /// effect and does not count as fired.
     Leader,
+    /// The running member with the lowest id that does not lead. Like `Leader`, it needs a leader.
+    Follower,
     /// The member whose event triggered the line.
     It,
 }
@@ -51,6 +60,7 @@ impl fmt::Display for Target {
         match self {
             Target::Node(node) => node.fmt(f),
             Target::Leader => f.write_str("leader"),
+            Target::Follower => f.write_str("follower"),
             Target::It => f.write_str("it"),
         }
     }
@@ -60,6 +70,7 @@ impl Argument for Target {
     fn read(rest: &mut Words<'_>) -> Result<Self, String> {
         match rest.next("a node")? {
             "leader" => Ok(Target::Leader),
+            "follower" => Ok(Target::Follower),
             "it" => Ok(Target::It),
             name => node(name).map(Target::Node),
         }
@@ -75,7 +86,7 @@ impl Argument for Target {
             Target::It if !has_trigger => {
                 Err("\"it\" names the node of a triggering event, so it needs \"when\" or \"before\"".into())
             }
-            Target::It | Target::Leader => Ok(()),
+            Target::It | Target::Leader | Target::Follower => Ok(()),
         }
     }
 
@@ -328,5 +339,9 @@ impl Argument for Option<Span> {
 
     fn check(&self, _: &Scenario, _: bool) -> Result<(), String> {
         self.map_or(Ok(()), check::time)
+    }
+
+    fn length(&self) -> Span {
+        self.unwrap_or(Span::ZERO)
     }
 }

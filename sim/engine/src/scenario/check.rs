@@ -4,7 +4,10 @@ use super::{
     CLIENTS_MAX, Cluster, Condition, Endpoint, EventKind, Line, Links, Liveness, MessageKind, NODES_MAX, NodeSelector,
     Operation, Override, QUEUE_MAX, Scenario, Trigger,
 };
-use iosdb_core::{Configuration, ConfigurationDraft, NodeId, NodeSet, Span, Time, message::ReadMode};
+use iosdb_core::{
+    Configuration, ConfigurationDraft, ConfigurationError, NodeId, NodeSet, QuorumError, QuorumSpec, Span, Time,
+    message::ReadMode,
+};
 
 /// The location of a validation error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,6 +33,9 @@ pub const REPETITIONS_MAX: u32 = 1000;
 const RATES: std::ops::RangeInclusive<u64> = 1000..=1 << 40;
 /// The largest rate error of a clock (how much it runs fast or slow), in parts per million.
 pub const SKEW_PPM_MAX: i32 = 100_000;
+/// The same with `unsafe`. A clock must still advance.
+const UNSAFE_SKEW_PPM_MAX: i32 = 999_000;
+pub(crate) const ADD_UNSAFE: &str = "add the line \"unsafe\" to see what happens";
 
 impl Cluster {
     /// The machines that bootstrap the cluster.
@@ -55,7 +61,21 @@ impl Cluster {
             history_bytes: self.history_bytes,
             ..ConfigurationDraft::default()
         };
-        Configuration::new(draft).map_err(|error| error.to_string())
+        match Configuration::new(draft.clone()) {
+            Err(ConfigurationError::Quorum(QuorumError::Disjoint { phase1, phase2, .. }))
+                if !phase1.is_empty() && !phase2.is_empty() =>
+            {
+                require(self.is_unsafe, || {
+                    format!(
+                        "the phase 1 quorum {phase1} and the phase 2 quorum {phase2} do not intersect; {ADD_UNSAFE}"
+                    )
+                })?;
+                Configuration::new(ConfigurationDraft { quorum: QuorumSpec::Majority, ..draft })
+                    .and_then(|safe| safe.with_unsafe_quorums(self.quorum.clone()))
+            }
+            checked => checked,
+        }
+        .map_err(|error| error.to_string())
     }
 }
 
@@ -73,6 +93,7 @@ pub fn first_error(scenario: &Scenario) -> Option<(Location, String)> {
                 override_line(scenario, entry).map_err(|message| (Location::Override(position), message))
             })
         })
+        .and_then(|()| liveness(scenario).map_err(|message| (Location::Directive("liveness"), message)))
         .err()
 }
 
@@ -92,7 +113,7 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
     workload(scenario).map_err(in_directive("workload"))?;
     require(scenario.run > Span::ZERO, || "a run must be longer than zero".into()).map_err(in_directive("run"))?;
     time(scenario.run).map_err(in_directive("run"))?;
-    liveness(scenario).map_err(in_directive("liveness"))
+    Ok(())
 }
 
 fn etcd_clients(scenario: &Scenario) -> Result<(), String> {
@@ -178,6 +199,7 @@ fn disk(scenario: &Scenario) -> Result<(), String> {
     per_million("torn", disk.torn)?;
     per_million("slow", disk.slow)?;
     rate(disk.throughput)?;
+    require(disk.has_syncs || scenario.cluster.is_unsafe, || format!("sync=off can lose writes; {ADD_UNSAFE}"))?;
     require(!disk.has_unlimited_damage || scenario.liveness == Liveness::Off, || {
         "beyond=on allows more disk damage than the protocol survives, so it needs \"liveness off\"".into()
     })
@@ -186,16 +208,17 @@ fn disk(scenario: &Scenario) -> Result<(), String> {
 fn clocks(scenario: &Scenario) -> Result<(), String> {
     for (position, (node, ppm)) in scenario.clocks.iter().enumerate() {
         member(scenario, *node)?;
-        skew(*ppm)?;
+        skew(scenario, *ppm)?;
         let previous = position.checked_sub(1).map(|previous| scenario.clocks[previous].0);
         require(previous.is_none_or(|previous| previous < *node), || format!("the clock of {node} is set twice"))?;
     }
     Ok(())
 }
 
-pub(crate) fn skew(ppm: i32) -> Result<(), String> {
-    require((-SKEW_PPM_MAX..=SKEW_PPM_MAX).contains(&ppm), || {
-        format!("a clock's rate error {ppm} exceeds {SKEW_PPM_MAX} ppm")
+pub(crate) fn skew(scenario: &Scenario, ppm: i32) -> Result<(), String> {
+    let max = if scenario.cluster.is_unsafe { UNSAFE_SKEW_PPM_MAX } else { SKEW_PPM_MAX };
+    require((-max..=max).contains(&ppm), || {
+        format!("a clock's rate error is at most {SKEW_PPM_MAX} ppm, or {UNSAFE_SKEW_PPM_MAX} with \"unsafe\"")
     })
 }
 
@@ -224,6 +247,7 @@ fn workload(scenario: &Scenario) -> Result<(), String> {
 fn liveness(scenario: &Scenario) -> Result<(), String> {
     let Liveness::Core { nodes, within } = &scenario.liveness else { return Ok(()) };
     time(*within)?;
+    require(!scenario.cluster.is_unsafe, || "with \"unsafe\", no member has to recover: remove this line".into())?;
     require(nodes.is_sorted_by(|a, b| a < b), || "a node of the core is listed twice".into())?;
     nodes.iter().try_for_each(|node| member(scenario, *node))?;
     let core: NodeSet = scenario.stable_members().into_iter().collect();
@@ -247,6 +271,7 @@ impl Scenario {
 
 fn plan_line(scenario: &Scenario, line: &Line) -> Result<(), String> {
     match &line.condition {
+        Condition::Next => {}
         Condition::At(at) => {
             require(*at <= Time(scenario.run.0), || format!("{at} is after the end of the run, {}", scenario.run))?;
         }
@@ -284,7 +309,9 @@ pub(crate) fn verbs(operation: &Operation) -> Result<(), String> {
     require((1..=Operation::VERBS_MAX).contains(&operation.verbs.len()), || {
         format!("a request has 1 to {} verbs", Operation::VERBS_MAX)
     })?;
+    let verbs: Vec<_> = operation.verbs.iter().map(super::Verb::to_history).collect();
     require(!operation.writes_twice(), || format!("\"{operation}\" writes a key twice, which the store refuses"))?;
+    iosdb_checker::history::store::encode_request(&verbs).map_err(|error| error.to_string())?;
     require(operation.mode == ReadMode::Leader || operation.is_read(), || {
         format!("\"{operation}\" writes, so it cannot be a {} read", operation.mode)
     })

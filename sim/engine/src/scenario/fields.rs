@@ -319,6 +319,7 @@ record! { Links {
 } }
 
 record! { Disk {
+    "sync" => has_syncs;
     "latency" => latency;
     "lost" => lost;
     "torn" => torn;

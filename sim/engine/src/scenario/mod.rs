@@ -26,8 +26,11 @@
 //! The format deliberately has only directives that the simulator implements.
 
 pub(crate) mod argument;
+pub mod assertion;
 pub mod check;
 mod defaults;
+mod directives;
+mod implied;
 pub mod event;
 pub mod faults;
 pub mod fields;
@@ -94,7 +97,7 @@ pub struct Scenario {
     /// Decisions that are set by hand instead of at random. The first override that matches a decision applies.
     pub overrides: Vec<Override>,
     /// The length of the safety phase, the part of the run in which faults are injected. Lines of the plan do not act
-    /// after it.
+    /// after it. A [script](Scenario::is_script) prolongs the phase until it has finished.
     pub run: Span,
     /// The requirements for the time after the safety phase.
     pub liveness: Liveness,
@@ -135,6 +138,8 @@ pub enum Expect {
 /// The settings of the cluster. Members are `n0..`, clients are `c0..`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cluster {
+    /// The directive `unsafe`: settings and faults may exceed what the protocol survives.
+    pub is_unsafe: bool,
     /// The number of machines, 1 to [`NODES_MAX`].
     pub nodes: u8,
     /// The number of spare machines. They have the highest ids, do not bootstrap the cluster, and have no disk until
@@ -221,6 +226,7 @@ impl Default for Cluster {
     fn default() -> Self {
         let client = ClientOptions::default();
         Self {
+            is_unsafe: false,
             nodes: 3,
             quorum: QuorumSpec::Majority,
             window: 8,
@@ -324,6 +330,8 @@ impl Default for Links {
 /// reach the disk), otherwise kept. So any subset of the writes can survive, in any order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Disk {
+    /// False if members never sync, as with `persistence = "none"`.
+    pub has_syncs: bool,
     /// Minimum and maximum duration of an operation, including its sync.
     pub latency: (Span, Span),
     /// Probability that a power loss discards an unsynced write.
@@ -345,6 +353,7 @@ impl Default for Disk {
     fn default() -> Self {
         Self {
             latency: (Span::micros(100), Span::micros(500)),
+            has_syncs: true,
             lost: 500_000,
             torn: 200_000,
             slow: 0,
@@ -387,6 +396,38 @@ pub enum Liveness {
 }
 
 impl Scenario {
+    /// Whether the plan has an assertion, a lock or a line without a condition. Every line must then take effect.
+    /// No seed generates a script.
+    pub fn is_script(&self) -> bool {
+        self.plan.iter().any(|line| {
+            line.condition == Condition::Next
+                || line.action.expectation().is_some()
+                || matches!(line.action, Action::ExpectLeader(_) | Action::Lock { .. })
+        })
+    }
+
+    /// Whether the scenario uses something that no seed generates. If it fails, the cause is most likely in its text.
+    pub fn is_handwritten(&self) -> bool {
+        self.is_script() || self.cluster.is_unsafe || !self.workload.tokens
+    }
+
+    /// The name and the time to live of each lock that the plan takes.
+    pub(crate) fn planned_locks(&self) -> impl Iterator<Item = (&[u8], Span)> {
+        self.plan.iter().filter_map(|line| match &line.action {
+            Action::Lock { request, .. } => Some((request.name.as_slice(), request.ttl?)),
+            _ => None,
+        })
+    }
+
+    /// The keys that the requests of the plan can write.
+    pub(crate) fn planned_keys(&self) -> impl Iterator<Item = &[u8]> {
+        let verbs = self.plan.iter().flat_map(|line| match &line.action {
+            Action::Client { operation, .. } => operation.verbs.as_slice(),
+            _ => &[],
+        });
+        verbs.filter_map(Verb::written_key)
+    }
+
     /// Whether no member's clock jumps, or runs fast by more than `ppm_max` parts per million. The holder of a lease
     /// can rely on its time to live only then.
     pub(crate) fn has_steady_clocks(&self, ppm_max: i32) -> bool {

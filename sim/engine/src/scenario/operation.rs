@@ -1,6 +1,7 @@
 //! Client operations: written by hand, or generated as a workload.
 
 use super::{
+    check,
     fields::{Percent, Value},
     parse::{Words, unknown_word},
     words::word_of,
@@ -14,6 +15,69 @@ use iosdb_checker::history;
 use iosdb_core::{Span, message::ReadMode};
 use iosdb_store::{Keys, Watch};
 use std::fmt;
+
+/// The name of each verb, an example, and the text for `docs/reference/scenarios.md`.
+pub(super) const VERBS: &[(&str, &str, &str)] = &[
+    ("put", "c0 put k a", "Writes a value. Quote one with spaces."),
+    ("update", "c0 update A 1", "The same."),
+    ("get", "c0 get k expect missing", "Returns the value."),
+    ("delete", "c0 delete k expect false", "Returns whether the key existed."),
+    ("exists", "c0 exists k expect false", "Returns `true` or `false`."),
+    ("cas", "c0 cas k a b expect false", "Writes `b` if the value is `a`. Returns whether it did."),
+    ("absent", "c0 absent k a expect true", "Writes if the key does not exist. Returns whether it did."),
+    ("count", "c0 count expect 0", "Returns the number of keys."),
+    ("ls", "c0 ls app/ expect 0", "Reads up to 1000 pairs with a prefix. Returns their number."),
+    ("print", "c0 print", "The same without a prefix."),
+    ("list", "c0 list app/ 10 app/b", "The same with a limit and a first key."),
+    ("keys", "c0 keys app/ 10 app/b", "Like `list`, without values."),
+    (
+        "lock",
+        "c0 lock x ttl=1s",
+        "Waits for [a lock](../recipes/locks.md), and keeps it alive. `ttl` is 3s by default.",
+    ),
+    ("unlock", "c0 lock x\nc0 unlock x", "Releases it. Fails if the client has lost it."),
+];
+const LISTED_KEYS_MAX: u32 = 1000;
+
+/// `lock NAME [ttl=TIME]`, or `unlock NAME`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LockRequest {
+    pub name: Vec<u8>,
+    /// `None` for `unlock`.
+    pub ttl: Option<Span>,
+}
+
+impl LockRequest {
+    const DEFAULT_TTL: Span = Span::secs(3);
+    const TTL_MIN: Span = Span::millis(100);
+
+    /// Returns `None` if the next word is another verb.
+    pub(super) fn read(rest: &mut Words<'_>) -> Result<Option<Self>, String> {
+        let is_lock = rest.take("lock");
+        if !is_lock && !rest.take("unlock") {
+            return Ok(None);
+        }
+        let name = rest.word("the name of a lock")?.bytes.clone();
+        check::require(!name.is_empty() && name != b"lock" && !name.starts_with(b"lock/"), || {
+            "a lock needs a name other than \"lock\", which the workload uses".into()
+        })?;
+        let ttl = match is_lock.then(|| rest.pair()).flatten() {
+            Some(("ttl", time)) => Span::read(time)?,
+            Some((key, _)) => return Err(unknown_word("key", key, ["ttl"])),
+            None => Self::DEFAULT_TTL,
+        };
+        check::time(ttl)?;
+        check::require(ttl >= Self::TTL_MIN, || format!("ttl={ttl} is below {}", Self::TTL_MIN))?;
+        Ok(Some(Self { name, ttl: is_lock.then_some(ttl) }))
+    }
+}
+
+impl fmt::Display for LockRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", if self.ttl.is_some() { "lock" } else { "unlock" }, word_of(&self.name))?;
+        self.ttl.filter(|ttl| *ttl != Self::DEFAULT_TTL).map_or(Ok(()), |ttl| write!(f, " ttl={ttl}"))
+    }
+}
 
 /// One request of a client: a single verb, or several that take effect atomically (`a ; b`). A read may begin with its
 /// mode (`stale get k`, `participant count`).
@@ -71,7 +135,7 @@ impl Operation {
 
 impl Verb {
     /// The key that the verb can write, if any.
-    fn written_key(&self) -> Option<&[u8]> {
+    pub(super) fn written_key(&self) -> Option<&[u8]> {
         match self {
             Verb::Put(key, _) | Verb::Delete(key) | Verb::Absent(key, _) | Verb::Cas(key, ..) => Some(key),
             Verb::Get(_) | Verb::Exists(_) | Verb::Count | Verb::List { .. } => None,
@@ -83,7 +147,7 @@ impl Verb {
         let mut bytes = |what| rest.word(what).map(|word| word.bytes.clone());
         Ok(match name {
             "get" => Verb::Get(bytes("a key")?),
-            "put" => Verb::Put(bytes("a key")?, bytes("a value")?),
+            "put" | "update" => Verb::Put(bytes("a key")?, bytes("a value")?),
             "delete" => Verb::Delete(bytes("a key")?),
             "exists" => Verb::Exists(bytes("a key")?),
             "count" => Verb::Count,
@@ -94,9 +158,14 @@ impl Verb {
                 let from = rest.word("the first key")?.bytes.clone();
                 Verb::List { prefix, limit, from, keys_only: name == "keys" }
             }
+            "ls" | "print" => {
+                let has_prefix = name == "ls" && !rest.is_at_end() && !matches!(rest.peek(), Some(";" | "expect"));
+                let prefix = if has_prefix { rest.word("a prefix")?.bytes.clone() } else { Vec::new() };
+                Verb::List { prefix, limit: LISTED_KEYS_MAX, from: Vec::new(), keys_only: false }
+            }
             "cas" => Verb::Cas(bytes("a key")?, bytes("the expected value")?, bytes("the new value")?),
             other => {
-                let known = ["get", "put", "delete", "exists", "count", "list", "keys", "absent", "cas"];
+                let known = VERBS.iter().map(|(name, ..)| *name);
                 return Err(unknown_word("verb", other, known));
             }
         })

@@ -2,9 +2,11 @@
 //! parsed scenario has passed [`super::check`].
 
 use super::{
-    Condition, Expect, FORMAT_VERSION, Line, Liveness, NodeSelector, Refinement, Scenario, Trigger,
+    ClientId, Condition, Expect, FORMAT_VERSION, Line, Liveness, NodeSelector, Refinement, Scenario, Trigger,
     check::{self, Location},
+    directives::DIRECTIVES,
     event::{EventKind, MessageKind, current_name},
+    faults,
     fields::{Record, Value},
     line, order,
     words::{Word, split},
@@ -22,29 +24,8 @@ pub struct ParseError {
     pub message: String,
 }
 
-/// All directives. A directive is the first word of a line.
-const DIRECTIVES: [&str; 20] = [
-    "ios-scenario",
-    "expect",
-    "cluster",
-    "seed",
-    "network",
-    "client-network",
-    "order",
-    "disk",
-    "processor",
-    "clocks",
-    "workload",
-    "at",
-    "when",
-    "before",
-    "after",
-    "set",
-    "run",
-    "liveness",
-    "calm",
-    "refinement",
-];
+/// An error lists the valid words if there are at most this many.
+const LISTED_WORDS_MAX: usize = 50;
 
 /// The maximum size of a scenario file in bytes.
 pub const TEXT_BYTES_MAX: usize = 1 << 20;
@@ -53,16 +34,22 @@ impl FromStr for Scenario {
     type Err = ParseError;
 
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        if text.len() > TEXT_BYTES_MAX {
-            return Err(ParseError { line: 1, message: format!("the text is longer than {TEXT_BYTES_MAX} bytes") });
-        }
-        let mut reader = Reader::default();
-        for (line_number, line) in (1..).zip(text.lines()) {
-            let words = split(line).map_err(|message| ParseError { line: line_number, message })?;
-            reader.read_line(line_number, &words).map_err(|message| ParseError { line: line_number, message })?;
-        }
-        reader.finish()
+        with_line_numbers(text).map(|(scenario, ..)| scenario)
     }
+}
+
+/// Parses a scenario. Also returns the line numbers, from 1, of its plan and of its overrides.
+pub fn with_line_numbers(text: &str) -> Result<(Scenario, Vec<usize>, Vec<usize>), ParseError> {
+    if text.len() > TEXT_BYTES_MAX {
+        return Err(ParseError { line: 1, message: format!("the text is longer than {TEXT_BYTES_MAX} bytes") });
+    }
+    let mut reader = Reader::default();
+    for (line_number, line) in (1..).zip(text.lines()) {
+        let words = split(line).map_err(|message| ParseError { line: line_number, message })?;
+        reader.read_line(line_number, &words).map_err(|message| ParseError { line: line_number, message })?;
+    }
+    reader.finish()?;
+    Ok((reader.scenario, reader.plan_line_numbers, reader.override_line_numbers))
 }
 
 /// A scenario under construction, with the line numbers of its parts.
@@ -71,6 +58,7 @@ struct Reader {
     scenario: Scenario,
     /// Directives that may occur only once, with their line numbers.
     seen_directives: Vec<(&'static str, usize)>,
+    has_client_count: bool,
     plan_line_numbers: Vec<usize>,
     override_line_numbers: Vec<usize>,
 }
@@ -79,18 +67,22 @@ impl Reader {
     fn read_line(&mut self, line_number: usize, words: &[Word]) -> Result<(), String> {
         let Some(first) = words.first() else { return Ok(()) };
         let name = first.unquoted().ok_or("a directive must not be quoted")?;
-        let Some(directive) = DIRECTIVES.into_iter().find(|directive| *directive == name) else {
-            return Err(unknown_word("directive", name, DIRECTIVES));
+        let mut rest = Words { words: &words[1..] };
+        let directives = DIRECTIVES.iter().map(|(name, ..)| *name);
+        let is_assertion = name == "expect" && rest.peek() == Some("leader");
+        if is_assertion || ClientId::parse(name).is_some() || faults::NAMES.contains(&name) {
+            return self.plan_line(line_number, Condition::Next, Words { words });
+        }
+        let Some(directive) = directives.clone().find(|directive| *directive == name) else {
+            return Err(unknown_word("directive", name, directives.chain(faults::NAMES.iter().copied())));
         };
-        if (directive == "ios-scenario") != self.seen_directives.is_empty() {
+        if directive == "ios-scenario" && !self.is_empty() {
             return Err(format!("\"ios-scenario {FORMAT_VERSION}\" must be the first directive, and occur only once"));
         }
-        let mut rest = Words { words: &words[1..] };
         match directive {
             "at" | "when" | "before" | "after" => {
                 let condition = self.condition(directive, &mut rest)?;
-                self.scenario.plan.push(Line { condition, action: Action::read(&mut rest)? });
-                self.plan_line_numbers.push(line_number);
+                return self.plan_line(line_number, condition, rest);
             }
             "set" => {
                 self.scenario.overrides.push(line::set(&mut rest)?);
@@ -107,6 +99,20 @@ impl Reader {
         rest.expect_end()
     }
 
+    fn is_empty(&self) -> bool {
+        self.seen_directives.is_empty() && self.scenario.plan.is_empty() && self.scenario.overrides.is_empty()
+    }
+
+    fn lacks(&self, directive: &str) -> bool {
+        self.seen_directives.iter().all(|(seen, _)| *seen != directive)
+    }
+
+    fn plan_line(&mut self, line_number: usize, condition: Condition, mut rest: Words<'_>) -> Result<(), String> {
+        self.scenario.plan.push(Line { condition, action: Action::read(&mut rest)? });
+        self.plan_line_numbers.push(line_number);
+        rest.expect_end()
+    }
+
     /// Parses a directive that may occur only once.
     fn unique_directive(&mut self, directive: &str, rest: &mut Words<'_>) -> Result<(), String> {
         let scenario = &mut self.scenario;
@@ -118,7 +124,11 @@ impl Reader {
                 }
             }
             "expect" => scenario.expect = expectation(rest)?,
-            "cluster" => record(&mut scenario.cluster, rest)?,
+            "cluster" => {
+                self.has_client_count = rest.words.iter().any(|word| word.bytes.starts_with(b"clients="));
+                record(&mut scenario.cluster, rest)?;
+            }
+            "unsafe" => scenario.cluster.is_unsafe = true,
             "seed" => scenario.seed = seed(rest.next("a number")?)?,
             "network" => record(&mut scenario.network, rest)?,
             "client-network" => record(&mut scenario.client_network, rest)?,
@@ -157,11 +167,18 @@ impl Reader {
         }
     }
 
-    fn finish(self) -> Result<Scenario, ParseError> {
-        if self.seen_directives.is_empty() {
-            let message =
-                format!("this is not a scenario: its first directive must be \"ios-scenario {FORMAT_VERSION}\"");
-            return Err(ParseError { line: 1, message });
+    fn finish(&mut self) -> Result<(), ParseError> {
+        if self.is_empty() {
+            return Err(ParseError { line: 1, message: "the scenario is empty; try the line: c0 put k a".into() });
+        }
+        if !self.has_client_count {
+            self.scenario.cluster.clients = self.scenario.implied_clients();
+        }
+        if self.lacks("run") {
+            self.scenario.run = self.scenario.implied_run();
+        }
+        if self.lacks("liveness") {
+            self.scenario.liveness = self.scenario.implied_liveness();
         }
         let line_of = |location: &Location| match location {
             Location::Plan(position) => self.plan_line_numbers[*position],
@@ -172,7 +189,7 @@ impl Reader {
         };
         match check::first_error(&self.scenario) {
             Some((location, message)) => Err(ParseError { line: line_of(&location), message }),
-            None => Ok(self.scenario),
+            None => Ok(()),
         }
     }
 }
@@ -220,6 +237,10 @@ impl<'a> Words<'a> {
         pair
     }
 
+    pub fn is_at_end(&self) -> bool {
+        self.words.is_empty()
+    }
+
     fn expect_end(&self) -> Result<(), String> {
         match self.words.first() {
             Some(word) => Err(format!("unexpected word: {}", word.to_text())),
@@ -242,6 +263,9 @@ pub(crate) fn unknown_word<'a>(what: &str, name: &str, known: impl IntoIterator<
         Some((_, suggestion)) => format!("unknown {what} \"{name}\"; did you mean \"{suggestion}\"?"),
         None => {
             let all: Vec<&str> = known.into_iter().collect();
+            if all.len() > LISTED_WORDS_MAX {
+                return format!("unknown {what} \"{name}\"; see docs/reference/scenarios.md");
+            }
             format!("unknown {what} \"{name}\"; there are {}", all.join(", "))
         }
     }
@@ -251,13 +275,20 @@ pub(crate) fn unknown_word<'a>(what: &str, name: &str, known: impl IntoIterator<
 pub(crate) fn record<R: Record>(record: &mut R, rest: &mut Words<'_>) -> Result<(), String> {
     let mut seen: Vec<&str> = Vec::new();
     while let Some((key, value)) = rest.pair() {
+        let key = if key == "members" && R::KEYS.contains(&"nodes") { "nodes" } else { key };
         if seen.contains(&key) {
             return Err(format!("{key} is set twice"));
         }
         seen.push(key);
         match record.set(key, value) {
             Some(result) => result.map_err(|message| format!("{key}: {message}"))?,
-            None => return Err(unknown_word("key", key, R::KEYS.iter().copied())),
+            None => {
+                return Err(unknown_word(
+                    "key",
+                    key,
+                    R::KEYS.iter().copied().chain(R::KEYS.contains(&"nodes").then_some("members")),
+                ));
+            }
         }
     }
     Ok(())
@@ -272,7 +303,7 @@ fn expectation(rest: &mut Words<'_>) -> Result<Expect, String> {
             let names: Vec<&str> = Oracle::ALL.iter().map(|oracle| oracle.name()).collect();
             oracle.copied().map(Expect::Violation).ok_or_else(|| unknown_word("oracle", name, names))
         }
-        other => Err(unknown_word("expectation", other, ["ok", "violation"])),
+        other => Err(unknown_word("expectation", other, ["ok", "violation", "leader"])),
     }
 }
 
@@ -346,7 +377,7 @@ pub(crate) fn span(text: &str) -> Result<Span, String> {
 
 pub(crate) fn node(text: &str) -> Result<NodeId, String> {
     let id = text.strip_prefix('n').and_then(|digits| digits.parse().ok());
-    id.map(NodeId).ok_or_else(|| format!("\"{text}\" is not a node, such as n0"))
+    id.filter(|id| *id < NodeId::LIMIT).map(NodeId).ok_or_else(|| format!("\"{text}\" is not a node, such as n0"))
 }
 
 pub(super) fn kind(text: &str) -> Result<MessageKind, String> {

@@ -15,6 +15,8 @@ pub struct Line {
 /// The condition under which a line acts. Each line acts at most once.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Condition {
+    /// No condition is written: the previous line of the plan has finished.
+    Next,
     /// `at TIME`.
     At(Time),
     /// `when WHO EVENT ...` or `before WHO EVENT ...`.

@@ -37,6 +37,9 @@ impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "ios-scenario {FORMAT_VERSION}")?;
         writeln!(f, "expect {}", self.expect)?;
+        if self.cluster.is_unsafe {
+            writeln!(f, "unsafe")?;
+        }
         write_record(f, "cluster", &self.cluster)?;
         writeln!(f, "seed {}", self.seed)?;
         write_record(f, "network", &self.network)?;
@@ -60,8 +63,10 @@ impl fmt::Display for Scenario {
         for override_line in &self.overrides {
             writeln!(f, "{override_line}")?;
         }
-        writeln!(f, "run {}", self.run)?;
-        if self.liveness != Scenario::default().liveness {
+        if !self.is_script() || self.run != self.implied_run() {
+            writeln!(f, "run {}", self.run)?;
+        }
+        if self.liveness != self.implied_liveness() {
             writeln!(f, "{}", self.liveness)?;
         }
         if self.has_calm_stretch {
@@ -91,13 +96,17 @@ impl fmt::Display for Expect {
 
 impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {}", self.condition, self.action)
+        match &self.condition {
+            Condition::Next => self.action.fmt(f),
+            condition => write!(f, "{condition} {}", self.action),
+        }
     }
 }
 
 impl fmt::Display for Condition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Condition::Next => Ok(()),
             Condition::At(time) => write!(f, "at {time}"),
             Condition::Event(trigger) => trigger.fmt(f),
             Condition::After { client, operation } => write!(f, "after c{client}.{operation}"),

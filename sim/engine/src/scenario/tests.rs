@@ -82,6 +82,14 @@ at 20ms slow leader links 4ms
 at 20ms load writes=20 value=4000 over=1s
 at 20ms narrow leader links 50000 for=1s
 at 80ms heal
+partition leader follower follower c0 | rest
+at 90ms wait 1s
+at 90ms expect leader n0 n1 within=1s
+expect leader new
+c0 get k expect "ok" within=5ms
+c0 get k expect missing
+c0 lock x ttl=1s expect fail
+c0 unlock x
 set delay n1>n4 Accept view=1.n0 index=7 40ms
 set drop any>n2 any nth=3
 set duplicate c0>any Request 1s
@@ -155,30 +163,7 @@ fn refused(lines: &str, problem: &str) {
 fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
     refused("seed 1\nclutser nodes=3", "line 3: unknown directive \"clutser\"; did you mean \"cluster\"?");
     refused("cluster nodse=3", "line 2: unknown key \"nodse\"; did you mean \"nodes\"?");
-    refused(
-        "cluster application=none",
-        "line 2: unknown key \"application\"; there are nodes, quorum, window, index_exclusivity, \
-         implicit_commit, clients, known_members, reach, quick_start, lease, session_ttl, history_bytes, \
-         quota_bytes, spares, restored, \
-         upgrades, wall_clocks, capacities, \
-         client_retry, client_deadline, heartbeat, election_timeout, max_batch, \
-         max_batch_bytes, batch_interval, elect_at_bootstrap, explicit_commit, \
-         thrifty, delegate, participant, participant_read, \
-         queue_max, reads_max, snapshot_interval, snapshot_growth, length, length_bytes, snapshot_block, \
-         scrub_pause, segment_bytes, segment_records, seal, seal_idle, fetch_entries, fetch_bytes, promise_entries, \
-         promise_bytes, omitted_bytes, resend_proposals, log_gap_entries, withheld_effects, disk_backlog_bytes, \
-         compact_entries, lease_rounds, queue_bytes, urgent_bytes, snapshot_reads, snapshot_keys_per_step, \
-         ready_read_bytes, slow_client_bytes, work_per_step, watch_response_bytes, \
-         sessions, log_memory_bytes, \
-         cached_reply_bytes, batch_reply_bytes, reply_bytes, range_keys, request_keys, deletion_bytes, \
-         expired_keys, scanned_changes, authors, client_in_flight, client_operations, watch_credit, \
-         gateway_unread_bytes_max, gateway_watch_credit_bytes, gateway_fragment_bytes, gateway_refresh_batch_max, \
-         gateway_ended_watches_max, gateway_work_per_turn, \
-         gateway_output_bytes_max, gateway_session_requests_max, gateway_sessions_max, \
-         gateway_calls_max, gateway_inbox_bytes_max, gateway_reply_bytes_max, clock_comparison, local_rights, \
-         idle_snapshot, gateway_stall_timeout, gateway_wait_timeout, retention_time, retention_small_bytes, \
-         retention_store_bytes",
-    );
+    refused("cluster application=none", "line 2: unknown key \"application\"; see docs/reference/scenarios.md");
     refused("at 1ms crahs n1 power", "line 2: unknown action \"crahs\"; did you mean \"crash\"?");
     refused("at 1ms crash n1 pwoer", "line 2: unknown kind of crash \"pwoer\"; did you mean \"power\"?");
     refused("when n1 sneds Prepare crash n1 power", "line 2: unknown event \"sneds\"; did you mean \"sends\"?");
@@ -193,12 +178,6 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
     refused("at 1ms c0 pu k v", "line 2: unknown verb \"pu\"; did you mean \"put\"?");
     refused("expect violation agremeent", "line 2: unknown oracle \"agremeent\"; did you mean \"agreement\"?");
     refused("set dlay n0>n1 Accept 4ms", "line 2: unknown decision \"dlay\"; did you mean \"delay\"?");
-    refused(
-        "frobnicate",
-        "line 2: unknown directive \"frobnicate\"; there are ios-scenario, expect, cluster, seed, network, \
-         client-network, order, disk, processor, clocks, workload, at, when, before, after, set, run, liveness, calm, \
-         refinement",
-    );
 }
 
 #[test]
@@ -241,16 +220,12 @@ fn malformed_lines_are_refused() {
     refused("set sync n1 lost", "line 2: expected nth=K after the node, to select its K-th disk operation");
     refused("ios-scenario 1", "line 2: \"ios-scenario 1\" must be the first directive, and occur only once");
     assert_eq!(
-        "seed 1".parse::<Scenario>().unwrap_err().to_string(),
-        "line 1: \"ios-scenario 1\" must be the first directive, and occur only once"
-    );
-    assert_eq!(
         "ios-scenario 2".parse::<Scenario>().unwrap_err().to_string(),
         "line 1: format 2 is unknown; this program reads format 1"
     );
     assert_eq!(
         "# nothing".parse::<Scenario>().unwrap_err().to_string(),
-        "line 1: this is not a scenario: its first directive must be \"ios-scenario 1\""
+        "line 1: the scenario is empty; try the line: c0 put k a"
     );
 }
 
@@ -272,12 +247,12 @@ fn contradictory_settings_are_refused_at_their_line() {
 #[test]
 fn impossible_plans_are_refused_at_their_line() {
     refused("\nat 1ms crash n3 power", "line 3: there is no n3: the cluster has 3 nodes, counted from n0");
-    refused("at 1ms c2 get k", "line 2: there is no c2: the cluster has 2 clients, counted from c0");
+    refused("at 1ms c2 get k\ncluster clients=2", "line 2: there is no c2: the cluster has 2 clients, counted from c0");
     refused(
         "at 1ms crash it power",
         "line 2: \"it\" names the node of a triggering event, so it needs \"when\" or \"before\"",
     );
-    refused("at 3s heal", "line 2: 3s is after the end of the run, 2s");
+    refused("at 3s heal\nrun 2s", "line 2: 3s is after the end of the run, 2s");
     refused("at 1ms partition n0 n1", "line 2: a partition needs at least two groups, as in n0 n1 | n2");
     refused("at 1ms partition n0 n1 | n1 n2", "line 2: n1 is in two groups");
     refused("at 1ms cut n0>n0", "line 2: n0 has no link to itself");
@@ -298,7 +273,7 @@ fn impossible_plans_are_refused_at_their_line() {
     );
     refused(
         "cluster lease=100ms/500ppm\nat 1ms jump n0 2s",
-        "line 3: leases assume that clocks do not jump, so a jump needs lease=off",
+        "line 3: leases assume that clocks do not jump, so a jump needs lease=off or \"unsafe\"",
     );
     refused("at 1ms cut c0>c1", "line 2: clients have no links to each other, so there is no c0>c1");
     refused("when n0 leads nth=0 heal", "line 2: nth is counted from 1");
@@ -308,7 +283,7 @@ fn impossible_plans_are_refused_at_their_line() {
         "line 2: members receive Requests and send Responses, not the other way round",
     );
     refused(
-        "at 1ms wipe n0",
+        "at 1ms wipe n0\nliveness within=9s",
         "line 2: n0 cannot recover from a wipe, so it must not be a stable member (liveness core=...)",
     );
     refused(
@@ -316,7 +291,7 @@ fn impossible_plans_are_refused_at_their_line() {
         "line 2: beyond=on allows more disk damage than the protocol survives, so it needs \"liveness off\"",
     );
     refused("at 1ms rot n0 identity index=1 bit", "line 2: an identity file has no index");
-    refused("at 1ms skew n0 200000", "line 2: a clock's rate error 200000 exceeds 100000 ppm");
+    refused("at 1ms skew n0 200000", "line 2: a clock's rate error is at most 100000 ppm, or 999000 with \"unsafe\"");
     refused(
         "liveness core=n0",
         "line 2: the stable members {n0} (liveness core=...) must contain a phase 1 and a phase 2 quorum",
@@ -324,6 +299,22 @@ fn impossible_plans_are_refused_at_their_line() {
     refused("set drop n0>n9 any", "line 2: there is no n9: the cluster has 3 nodes, counted from n0");
     refused("run 2h", "line 2: \"2h\": a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns");
     refused("run 9999s", "line 2: 9999s exceeds the maximum for a time in a scenario, 3600s");
+}
+
+#[test]
+fn what_a_cluster_cannot_survive_needs_the_line_unsafe() {
+    for lines in ["disk sync=off", "cluster quorum=explicit:q2=0/q1=1", "wipe n0\nwipe n1", "skew n0 -500000"] {
+        assert!(lines.parse::<Scenario>().unwrap_err().message.contains("\"unsafe\""), "{lines}");
+        let scenario: Scenario = format!("{lines}\nunsafe").parse().unwrap();
+        assert_eq!(scenario.to_string().parse(), Ok(scenario));
+    }
+}
+
+#[test]
+fn the_plan_implies_clients_length_and_stable_members() {
+    let plan = "at 5s c3 update A 1\nat 5s crash n1 for=1s\nat 1s wipe n4\ncluster";
+    let explicit = format!("{plan} nodes=5 clients=4\nrun 8s\nliveness core=n0,n1,n2,n3").parse::<Scenario>().unwrap();
+    assert_eq!(format!("{plan} members=5").parse(), Ok(explicit));
 }
 
 #[test]

@@ -140,7 +140,7 @@ fn line_without_endpoint(line: &str, kind: char, removed: u8) -> Option<String> 
                 let rest = word["core=".len()..].split(',').filter_map(|name| renumbered(name, kind, removed));
                 words.push(format!("core={}", rest.collect::<Vec<_>>().join(",")));
             }
-            None if line.contains(" partition ") || line.starts_with("clocks ") => {}
+            None if has_word(line, "partition") || line.starts_with("clocks ") => {}
             // A list of links also loses only that entry. Any other mention, such as one in the condition of a `when`
             // line, drops the whole line.
             None if word.contains('>') && is_link_list(line) => {}
@@ -148,15 +148,19 @@ fn line_without_endpoint(line: &str, kind: char, removed: u8) -> Option<String> 
         }
     }
     let text = words.join(" ");
-    let is_partition = line.contains(" partition ");
+    let is_partition = has_word(line, "partition");
     let has_empty_group = is_partition && (text.contains("| |") || text.contains("partition |") || text.ends_with('|'));
     let has_no_links = is_link_list(line) && !text.contains('>');
-    (!has_empty_group && !has_no_links && words.len() > 1).then_some(text)
+    (!has_empty_group && !has_no_links && (words.len() > 1 || text == line)).then_some(text)
+}
+
+fn has_word(line: &str, word: &str) -> bool {
+    line.split(' ').any(|it| it == word)
 }
 
 /// Whether a line has the fault `cut` or `clog`. Both take a list of links.
 fn is_link_list(line: &str) -> bool {
-    line.contains(" cut ") || line.contains(" clog ")
+    has_word(line, "cut") || has_word(line, "clog")
 }
 
 /// Renumbers the members or clients that a word names; `None` if the word names the removed member or client.

@@ -30,7 +30,11 @@ impl Shrinker<'_> {
     pub(super) fn all_passes(&mut self) {
         self.end_at_the_failure();
         self.drop_unused_lines();
-        self.try_tiny_runs();
+        // A person wants to recognise the result: it keeps their story and their times.
+        let is_handwritten = self.best.scenario.is_handwritten();
+        if !is_handwritten {
+            self.try_tiny_runs();
+        }
         for _ in 0..ROUNDS_MAX {
             let before = self.best.draft.size();
             self.drop_lines();
@@ -45,7 +49,9 @@ impl Shrinker<'_> {
             }
         }
         self.round_values();
-        self.replace_times_with_events();
+        if !is_handwritten {
+            self.replace_times_with_events();
+        }
         self.try_small_seeds();
         self.drop_unused_lines();
         self.drop_lines();
@@ -54,6 +60,9 @@ impl Shrinker<'_> {
     /// Ends the run at the failure.
     fn end_at_the_failure(&mut self) {
         let FailingDraft { scenario, violation, .. } = &self.best;
+        if scenario.is_script() {
+            return;
+        }
         if !violation.oracle.needs_a_whole_run() {
             let mut scenario = scenario.clone();
             end_at(&mut scenario, Span(round_up(violation.time.0)));
@@ -166,7 +175,9 @@ impl Shrinker<'_> {
 
     fn drop_clients(&mut self) {
         let mut client = self.best.scenario.cluster.clients;
-        while client > 0 {
+        // Fewer clients than the default would only add a setting to a script.
+        let fewest = if self.best.scenario.is_script() { Cluster::default().clients } else { 0 };
+        while client > fewest {
             client -= 1;
             let remaining = self.best.scenario.cluster.clients - 1;
             let draft = self.best.draft.without_endpoint('c', client).with_setting(

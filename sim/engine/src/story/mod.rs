@@ -6,12 +6,24 @@
 
 mod narrator;
 
-use crate::{guard::run_catching_panics, outcome::Outcome, scenario::Scenario, shrink::Draft, world::World};
+use crate::{
+    guard::run_catching_panics,
+    outcome::{Outcome, first_ineffective_line},
+    scenario::Scenario,
+    shrink::Draft,
+    world::World,
+};
 use narrator::Narrator;
 
 /// A scenario is tested line by line only if it has at most this many removable lines. A longer scenario must be shrunk
 /// first.
 const TRIED_LINES_MAX: usize = 64;
+
+const LEGEND: &str = "
+What happened
+  \">\" marks a line of the scenario, and \"+\" a request or a fault that the simulator adds.
+  In Raft's words: a view is a term, a promise is a vote, and chosen means committed.
+";
 
 /// The explanation of a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -26,9 +38,12 @@ pub fn narrate(world: &mut World, name: &str, scenario: &Scenario) -> Story {
     let (narrator, outcome) = world.listen(scenario, Narrator::new(scenario), Narrator::on_event);
     let mut text = header(name, scenario);
     text += &necessary_lines(world, scenario, &outcome);
-    text += "\nWhat happened\n";
+    text += LEGEND;
     text += &narrator.end();
     text += &verdict(&outcome);
+    if let Some(line) = first_ineffective_line(scenario, &outcome) {
+        text += &format!("\nBut a line {line}\n");
+    }
     Story { text, outcome }
 }
 
@@ -66,9 +81,11 @@ fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) ->
     let needed: Vec<usize> = lines.into_iter().filter(|line| !still_fails_without(*line)).collect();
     if needed.is_empty() {
         text += "  No single line mattered: whichever line is removed, the same property is still violated.\n";
+    } else {
+        text += "  Without any one of these lines, nothing fails, or something else does:\n";
     }
     for line in needed {
-        text += &format!("  Without this line nothing fails, or something else fails: {}\n", draft.line(line));
+        text += &format!("    {}\n", draft.line(line));
     }
     text
 }

@@ -2,14 +2,14 @@
 
 use super::{count_with_noun, timestamp};
 use crate::{
-    scenario::{Action, Endpoint, Scenario, argument::Keyword},
+    scenario::{Endpoint, Line, Scenario, argument::Keyword},
     world::{
         disk::CrashDamage,
         trace_event::{Loss, Reply, TraceEvent},
     },
 };
 use iosdb_checker::history::Outcome;
-use iosdb_core::{Index, NodeId, Note, Span, StepDown, Time, View, client::ClientNote};
+use iosdb_core::{Index, NodeId, Note, Span, StepDown, Time, View, client::ClientNote, journal::Fact};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     fmt::Write,
@@ -33,6 +33,21 @@ const INDEX_EVENTS_MIN: usize = 4;
 #[derive(Debug)]
 pub(super) struct Narrator {
     text: String,
+    plan: Vec<Line>,
+    is_unsafe: bool,
+    highest_chosen: Index,
+    /// Whether the raw events before a violation are listed. They help to find a bug in the code, not in a set-up.
+    lists_last_steps: bool,
+    /// The client whose next request comes from a line of the plan.
+    instructed_client: Option<u8>,
+    /// The pending operations whose beginning has a sentence, by client and number.
+    described_operations: BTreeSet<(u8, u32)>,
+    /// Whether the plan is over, so that every further fault comes from the simulator.
+    is_plan_over: bool,
+    /// The member that last sent something to each client.
+    responders: BTreeMap<u8, NodeId>,
+    /// The members that have stored each proposal. Empty unless `is_detailed` is set.
+    acceptors: BTreeMap<(View, Index), BTreeSet<NodeId>>,
     /// Whether every operation and every chosen batch is described, because the run has few operations.
     is_detailed: bool,
     summary: Summary,
@@ -70,11 +85,20 @@ struct Summary {
 
 impl Narrator {
     pub(super) fn new(scenario: &Scenario) -> Self {
-        let planned_operations =
-            scenario.plan.iter().filter(|line| matches!(line.action, Action::Client { .. })).count();
+        let planned_operations = scenario.plan.iter().filter(|line| line.action.client().is_some()).count();
         Self {
             text: String::new(),
-            is_detailed: scenario.workload.ops + planned_operations as u32 <= DETAILED_OPERATIONS_MAX,
+            plan: scenario.plan.clone(),
+            is_unsafe: scenario.cluster.is_unsafe,
+            highest_chosen: Index::ZERO,
+            lists_last_steps: !scenario.is_handwritten(),
+            instructed_client: None,
+            is_plan_over: false,
+            described_operations: BTreeSet::new(),
+            responders: BTreeMap::new(),
+            acceptors: BTreeMap::new(),
+            is_detailed: scenario.workload.ops + planned_operations as u32 <= DETAILED_OPERATIONS_MAX
+                || scenario.workload.ops == 0,
             summary: Summary::default(),
             pending_calls: BTreeMap::new(),
             last_chosen_view: None,
@@ -87,9 +111,14 @@ impl Narrator {
     pub(super) fn on_event(&mut self, time: Time, event: &TraceEvent) {
         if let TraceEvent::Violated(violation) = event {
             self.write_summary();
-            return self.write_last_events(&violation.text);
+            if self.lists_last_steps {
+                self.write_last_events(&violation.text);
+            }
+            return;
         }
-        self.remember(time, event);
+        if self.lists_last_steps {
+            self.remember(time, event);
+        }
         if let TraceEvent::Started { node, incarnation: 1 } = event {
             if self.started_members.is_empty() {
                 self.first_start = time;
@@ -110,6 +139,7 @@ impl Narrator {
     fn record_etcd_call(&mut self, time: Time, event: &TraceEvent) -> bool {
         match event {
             TraceEvent::OperationBegan { client, number, request, is_etcd_call: true, .. } => {
+                self.instructed_client = None;
                 self.pending_calls.insert((*client, *number), shortened(request).to_owned());
             }
             TraceEvent::OperationEnded { client, number, outcome, why } => {
@@ -178,8 +208,10 @@ impl Narrator {
         if self.is_detailed && !self.summary.chosen.is_empty() {
             let chosen = std::mem::take(&mut self.summary.chosen);
             let view = self.last_chosen_view.map(|view| format!(" in view {view}")).unwrap_or_default();
-            let pronoun = if chosen.len() == 1 { "it" } else { "each" };
-            let sentence = format!("({}{view}: a quorum holds {pronoun} durably)", format_chosen(&chosen));
+            let acceptors = self.last_chosen_view.and_then(|view| self.acceptors.remove(&(view, *chosen.last()?)));
+            let names: Vec<String> = acceptors.iter().flatten().map(NodeId::to_string).collect();
+            let by = if names.is_empty() { "a quorum".into() } else { join_names(&names) };
+            let sentence = format!("({}{view}, accepted by {by})", format_chosen(&chosen));
             writeln!(self.text, "{:>18}{sentence}", "").expect("writing to a string cannot fail");
         }
         let calls = &mut self.summary.etcd_calls;
@@ -196,6 +228,7 @@ impl Narrator {
             TraceEvent::NodeNote { node, note } => self.describe_note(*node, note),
             TraceEvent::Chosen { view, index, .. } => {
                 self.summary.chosen.push(*index);
+                self.highest_chosen = self.highest_chosen.max(*index);
                 self.last_chosen_view = Some(*view);
                 None
             }
@@ -208,6 +241,30 @@ impl Narrator {
                     Loss::ReceiverDown | Loss::ConnectionClosed | Loss::ReceiverFull => {}
                 }
                 None
+            }
+            TraceEvent::PlanAction { line, action, .. } => {
+                self.instructed_client = action.client();
+                Some(format!("> {}", shortened(&self.plan[*line].to_string())))
+            }
+            TraceEvent::Healed { .. } | TraceEvent::Crashed { .. } => {
+                self.is_plan_over |= matches!(event, TraceEvent::Healed { .. });
+                describe_fault(event).map(|text| if self.is_plan_over { format!("+ {text}") } else { text })
+            }
+            TraceEvent::Sent { from: Endpoint::Node(node), to: Endpoint::Client(client), .. } => {
+                self.responders.insert(*client, *node);
+                None
+            }
+            TraceEvent::Durable { node, facts } if self.is_detailed => {
+                for fact in facts {
+                    if let Fact::Accepted { view, index, .. } = fact {
+                        self.acceptors.entry((*view, *index)).or_default().insert(*node);
+                    }
+                }
+                None
+            }
+            TraceEvent::NoEffect { .. } => {
+                self.instructed_client = None;
+                describe_fault(event)
             }
             TraceEvent::HeldByClog { .. } => {
                 self.summary.stuck += 1;
@@ -225,6 +282,10 @@ impl Narrator {
     fn describe_note(&mut self, node: NodeId, note: &Note) -> Option<String> {
         Some(match note {
             Note::Candidate { view } => format!("{node} campaigns for view {view}."),
+            Note::Leading { view, recovered } if self.is_unsafe && *recovered < self.highest_chosen => format!(
+                "{node} wins the election for view {view}, but none of its voters has index {}, which is chosen.",
+                self.highest_chosen
+            ),
             Note::Leading { view, .. } => {
                 format!("{node} has the promises of a phase 1 quorum and leads view {view}.")
             }
@@ -260,12 +321,26 @@ impl Narrator {
 
     fn describe_client_event(&mut self, event: &TraceEvent) -> Option<String> {
         match event {
-            TraceEvent::OperationBegan { client, number, request, .. } if self.is_detailed => {
-                return Some(format!("c{client} asks: {request} (c{client}.{number})."));
+            TraceEvent::OperationBegan { client, number, request, .. } => {
+                let is_planned = self.instructed_client.take() == Some(*client);
+                if is_planned || self.is_detailed {
+                    self.described_operations.insert((*client, *number));
+                }
+                if is_planned {
+                    // The last sentence is the line itself.
+                    self.text.insert_str(self.text.len() - 1, &format!("   (c{client}.{number})"));
+                } else if self.is_detailed {
+                    return Some(format!("+ c{client} asks: {} (c{client}.{number}).", shortened(request)));
+                }
             }
             TraceEvent::OperationEnded { client, number, outcome, why } => {
-                if self.is_detailed {
-                    return Some(format!("c{client}.{number} ends: {}.", describe_result(outcome, why.as_deref())));
+                if self.described_operations.remove(&(*client, *number)) {
+                    let responder = self.responders.get(client).filter(|_| matches!(outcome, Outcome::Done { .. }));
+                    let from = responder.map(|node| format!(", from {node}")).unwrap_or_default();
+                    return Some(format!(
+                        "c{client}.{number} ends: {}{from}.",
+                        describe_result(outcome, why.as_deref())
+                    ));
                 }
                 match outcome {
                     Outcome::Done { .. } => self.summary.answered += 1,
@@ -337,9 +412,10 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
         TraceEvent::Slowed { node, what, by: Span::ZERO } => format!("{node}'s {} is as fast as before.", what.word()),
         TraceEvent::Slowed { node, what, by } => format!("{node}'s {} becomes slower by {by}.", what.word()),
         TraceEvent::Healed { nodes } => {
-            format!("The faults are over: {nodes} heal permanently, and everything else stays as it is.")
+            format!("The scenario is over. To check that the cluster recovers, the simulator heals {nodes}.")
         }
-        TraceEvent::NoEffect { line } => format!("Line {} of the plan has no effect.", line + 1),
+        TraceEvent::NoEffect { why, .. } => format!("That line has NO EFFECT: {why}."),
+        TraceEvent::Remark(text) => text.clone(),
         _ => return None,
     })
 }

@@ -30,7 +30,7 @@ fn events_are_described_in_order() {
     );
     assert_contains_in_order(
         &story,
-        &["leads view", "c0 asks: put k v (c0.1).", "chosen in view", "c0.1 ends: ok @ revision 1."],
+        &["leads view", "> at 1600ms c0 put k v   (c0.1)", "chosen in view", "c0.1 ends: ok @ revision 1, from n"],
     );
     assert_contains_in_order(
         &story,
@@ -92,10 +92,10 @@ fn story_lists_necessary_lines_before_the_last_steps() {
     assert_eq!(story.outcome.violation.as_ref().unwrap().oracle, Oracle::Liveness);
     assert_contains_in_order(
         &story,
-        &["What went wrong", "liveness at ", "What mattered", "Without this line", "liveness within=1us"],
+        &["What went wrong", "liveness at ", "What mattered", "Without any one", "liveness within=1us"],
     );
     assert_contains_in_order(&story, &["What happened", "The last steps", "VIOLATION of liveness"]);
-    assert!(!story.text.contains("something else fails: at 300ms pause"), "{}", story.text);
+    assert!(!story.text.contains("    at 300ms pause"), "{}", story.text);
 }
 
 #[test]
@@ -114,4 +114,21 @@ fn absence_of_necessary_lines_is_reported() {
 fn a_long_run_shows_the_latest_etcd_calls() {
     let story = story("workload ops=40 etcd_clients=1\nat 1900ms c0 put last v\nrun 2s\nliveness off");
     assert_contains_in_order(&story, &["earlier etcd calls", "c0 has called etcd KV/Put at n", "key:\"last\"", ": ok"]);
+}
+
+#[test]
+fn the_lines_of_the_scenario_differ_from_what_the_simulator_adds() {
+    let story = story("at 1ms crash leader\nat 1s c0 put k v");
+    assert_contains_in_order(
+        &story,
+        &[
+            "> at 1ms crash leader",
+            "NO EFFECT: no member leads",
+            "> at 1s c0 put",
+            "+ The scenario is over",
+            "+ n",
+            "+ c0 asks",
+            "But a line had no effect",
+        ],
+    );
 }

@@ -539,7 +539,7 @@ impl World {
     pub(super) fn submit_operation(&mut self, client_id: u8, operation: Operation, origin: Origin) {
         let rng_key =
             [u64::from(client_id), u64::from(self.clients[usize::from(client_id)].operations_begun) + 1, u64::MAX];
-        let via_log = self.choose.chance(LOGGED_READS_PPM, Stream::Operation, &rng_key);
+        let via_log = !self.script.is_active && self.choose.chance(LOGGED_READS_PPM, Stream::Operation, &rng_key);
         let execution_mode = match operation.mode {
             ReadMode::Leader if !operation.is_read() || via_log => ExecutionMode::Write,
             mode => ExecutionMode::Read(mode),
@@ -656,6 +656,9 @@ impl World {
     pub(super) fn after_operation(&mut self, client_id: u8, number: u32, origin: Origin, is_done: bool) {
         sometimes!(self.outcome, LoadAnswered, is_done && origin == Origin::Load);
         let now = self.now();
+        if self.script.is_active {
+            self.on_awaited_operation_ended(client_id, number, is_done);
+        }
         for line in self.plan.on_operation_end(client_id, number) {
             self.queue.put(now, Class::Ready, Scheduled::Line { line, it: None });
         }

@@ -566,6 +566,9 @@ impl World {
     /// Ends a disk operation. If the operation succeeds, its writes are durable even if the node dies before it learns
     /// the result.
     fn disk_done(&mut self, (id, incarnation): (NodeId, IncarnationNumber), op: OpId) {
+        if !self.scenario.disk.has_syncs {
+            self.skip_syncs(id);
+        }
         let (now, choose) = (self.now(), self.choose);
         let directory_entries_need_space =
             choose.chance(500_000, Stream::DirectorySpace, &[u64::from(id.0), u64::from(incarnation), op.0]);
@@ -642,7 +645,7 @@ impl World {
             rollback: self.is_rolled_back(id),
             miscount: self.leads_after_miscount(id),
         };
-        if !self.passes(Kind::Fenced { id, fault, injected }) {
+        if !self.passes(Kind::Fenced { id, fault, injected }) && !self.scenario.cluster.is_unsafe {
             return;
         }
         match fault {

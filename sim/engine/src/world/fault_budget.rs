@@ -79,6 +79,8 @@
 //! again in a run with a lying disk, because rule 5 needs it: an honest disk that has rotted keeps no data either. If
 //! it held the last copy of a chosen batch, the disks look the same as if that batch had never been chosen.
 //!
+//! A run with the directive `unsafe` obeys only rule 1, and may lose data.
+//!
 //! Rot affects durable bytes only. Data in the page cache is affected only by crashes.
 
 use crate::{
@@ -127,6 +129,7 @@ pub struct FaultBudget {
     has_eager_seals: bool,
     /// Whether the run may exceed the limits on damage (`disk beyond=on`).
     allows_excess_damage: bool,
+    is_unsafe: bool,
 }
 
 /// What the budget knows about one disk.
@@ -196,7 +199,8 @@ impl FaultBudget {
             disks: disks.collect(),
             tracks_records,
             has_eager_seals,
-            allows_excess_damage: scenario.disk.has_unlimited_damage,
+            allows_excess_damage: scenario.disk.has_unlimited_damage || scenario.cluster.is_unsafe,
+            is_unsafe: scenario.cluster.is_unsafe,
             ..Self::default()
         };
     }
@@ -210,9 +214,10 @@ impl FaultBudget {
         }
         let clean =
             if self.needs_clean_quorum() { self.stable_members.difference(self.damaged) } else { self.stable_members };
-        let is_admitted = quorums.has_phase1_quorum(clean)
-            && quorums.has_phase2_quorum(clean)
-            && has_honest_intersection(&configuration, self.lying_disks);
+        let is_admitted = self.is_unsafe
+            || quorums.has_phase1_quorum(clean)
+                && quorums.has_phase2_quorum(clean)
+                && has_honest_intersection(&configuration, self.lying_disks);
         if is_admitted {
             self.configurations.push(configuration);
         }
@@ -363,7 +368,8 @@ impl FaultBudget {
 
     /// Suspends a member, and returns true, if rule 4 allows that.
     pub fn suspend(&mut self, id: NodeId) -> bool {
-        let is_allowed = self.stable_machines.len() == self.disks.len() && self.has_clean_quorum_without(id);
+        let is_allowed =
+            self.is_unsafe || self.stable_machines.len() == self.disks.len() && self.has_clean_quorum_without(id);
         if is_allowed {
             self.stable_members.remove(id);
             self.suspended.insert(id);
@@ -394,6 +400,10 @@ impl FaultBudget {
     pub fn may_lose_data_undetected(&self, id: NodeId) -> bool {
         let is_safe = |configuration| has_honest_intersection(configuration, self.lying_disks.with(id));
         self.configurations.iter().all(is_safe) && (self.damaged.is_empty() || self.has_clean_quorum_without(id))
+    }
+
+    pub(super) fn has_lied(&self, id: NodeId) -> bool {
+        self.lying_disks.contains(id)
     }
 
     /// Records that a disk starts to lie.
@@ -448,7 +458,7 @@ impl FaultBudget {
 
     /// Whether rule 2 applies to this run.
     fn needs_clean_quorum(&self) -> bool {
-        !self.allows_excess_damage || !self.lying_disks.is_empty()
+        !self.allows_excess_damage || !self.lying_disks.is_empty() && !self.is_unsafe
     }
 
     /// Whether rule 2 allows detectable damage to the disk of `id`.

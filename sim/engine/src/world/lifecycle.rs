@@ -24,12 +24,19 @@ impl World {
     pub(super) fn resolve(&self, target: Target, triggering_member: Option<NodeId>) -> Option<NodeId> {
         match target {
             Target::Node(node) => Some(node),
+            Target::Follower => self.followers().next(),
             Target::It => triggering_member,
             Target::Leader => {
                 let leading = self.processes.iter().filter_map(|process| Some((process.leading?, process.id)));
                 leading.max().map(|(_, node)| node)
             }
         }
+    }
+
+    /// The running members that do not lead. There are none without a leader.
+    pub(super) fn followers(&self) -> impl Iterator<Item = NodeId> {
+        let has_leader = self.processes.iter().any(|process| process.leading.is_some());
+        self.processes.iter().filter(move |it| has_leader && it.is_running() && it.leading.is_none()).map(|it| it.id)
     }
 
     /// Schedules an item after a delay. `None` means never.
@@ -142,7 +149,7 @@ impl World {
             self.describe(id, || FaultText {
                 label: "disk forgets",
                 trace: "disk loses all falsely synced writes".into(),
-                story: format!("{id}'s disk is rolled back, undetectably, to the moment when it started to lie."),
+                story: format!("{id} loses all that its disk has not really synced, and cannot notice that."),
             });
         }
         let counters = &mut self.outcome.counters;

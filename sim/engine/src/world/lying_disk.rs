@@ -40,16 +40,13 @@ impl World {
     pub(super) fn start_lying(&mut self, id: NodeId) -> bool {
         let Some(incarnation) = self.incarnation_for_rollback(id) else { return false };
         let has_copy = self.processes[usize::from(id.0)].copied_in.is_some();
-        if has_copy
-            || !self.budget.may_lose_data_undetected(id)
-            || !self.ghost().is_incarnation_durable(id, incarnation)
-        {
+        let is_survivable =
+            self.budget.may_lose_data_undetected(id) && self.ghost().is_incarnation_durable(id, incarnation);
+        if has_copy || !is_survivable && !self.scenario.cluster.is_unsafe {
             self.outcome.counters.count(Counter::LiesRefused);
             return false;
         }
-        self.processes[usize::from(id.0)].disk.start_lying();
-        self.budget.record_lie_start(id);
-        self.ghost().save_rollback_point(id);
+        self.begin_lie(id);
         self.describe(id, || FaultText {
             label: "disk lies",
             trace: "disk begins to lie about its syncs".into(),
@@ -58,13 +55,27 @@ impl World {
         true
     }
 
+    fn begin_lie(&mut self, id: NodeId) {
+        self.processes[usize::from(id.0)].disk.start_lying();
+        self.budget.record_lie_start(id);
+        self.ghost().save_rollback_point(id);
+    }
+
+    /// For `disk sync=off`: nothing becomes durable after the member's start and its first promise. Those reach the
+    /// disk, as if the operating system had flushed its cache then, so that the member can return.
+    pub(super) fn skip_syncs(&mut self, id: NodeId) {
+        if self.incarnation_for_rollback(id).is_some_and(|it| self.ghost().is_incarnation_durable(id, it)) {
+            self.begin_lie(id);
+        }
+    }
+
     /// Ends a lie. Returns whether the writes since the start of the lie are lost. Only a power loss can lose them.
     pub(super) fn end_lie(&mut self, id: NodeId, is_power_loss: bool) -> bool {
         let position = usize::from(id.0);
         if !self.processes[position].disk.is_lying() {
             return false;
         }
-        let is_lost = is_power_loss && !self.ghost().has_campaigned(id);
+        let is_lost = is_power_loss && (self.scenario.cluster.is_unsafe || !self.ghost().has_campaigned(id));
         if !is_lost {
             self.processes[position].disk.stop_lying();
         }
@@ -107,10 +118,11 @@ impl World {
         let position = usize::from(id.0);
         let Process { copied_in, disk_version, .. } = &self.processes[position];
         let Some(copied_in) = copied_in.filter(|_| *disk_version == DiskVersion::Current) else { return false };
-        let undetected = self.ghost().is_incarnation_durable(id, copied_in)
-            && self.budget.may_lose_data_undetected(id)
-            && !self.ghost().has_campaigned(id)
-            && (!self.has_witnesses(id) || self.budget.may_wipe(id, self.is_bootstrapped()));
+        let undetected = self.scenario.cluster.is_unsafe
+            || self.ghost().is_incarnation_durable(id, copied_in)
+                && self.budget.may_lose_data_undetected(id)
+                && !self.ghost().has_campaigned(id)
+                && (!self.has_witnesses(id) || self.budget.may_wipe(id, self.is_bootstrapped()));
         let next = Incarnation(copied_in.0 + 1);
         let will_be_rejected = self.budget.may_restore_outdated_copy(id, self.is_bootstrapped())
             && self.has_witnesses(id)
@@ -170,17 +182,22 @@ impl World {
 
     pub(super) fn is_rolled_back(&self, id: NodeId) -> bool {
         self.processes[usize::from(id.0)].disk_version != DiskVersion::Current
+            || self.scenario.cluster.is_unsafe && self.budget.has_lied(id)
     }
 
     /// Whether peers remember the votes of a member. If its disk will lie, or is rolled back although the liveness
     /// phase needs it, the member declares that it does not sync. That is the worst case: nobody notices the loss.
+    /// An unsafe run shows what a real member would do instead.
     pub(super) fn has_witnesses(&self, id: NodeId) -> bool {
         let may_hit = |target| !matches!(target, Target::Node(other) if other != id);
-        !self.scenario.plan.iter().any(|line| match &line.action {
-            Action::Lie(lie) => may_hit(lie.node),
-            Action::CopyDisk(copy) => may_hit(copy.node) && self.budget.is_stable_machine(id),
-            _ => false,
-        })
+        self.scenario.disk.has_syncs
+            && !self.scenario.plan.iter().any(|line| match &line.action {
+                Action::Lie(lie) => may_hit(lie.node) && !self.scenario.cluster.is_unsafe,
+                Action::CopyDisk(copy) => {
+                    may_hit(copy.node) && !self.scenario.cluster.is_unsafe && self.budget.is_stable_machine(id)
+                }
+                _ => false,
+            })
     }
 
     /// Handles a member that stops itself because its disk is an old copy, and schedules its restart.

@@ -32,6 +32,7 @@
 //! | `notes` | counters of the trace events that nodes report |
 //! | [`trace_event`], `trace` | the trace of a run |
 //! | [`plan`], `faults` | triggers, and the effects of faults |
+//! | `script` | lines that follow each other, and assertions |
 //! | `lifecycle`, `clogged_links` | starts and stops of members; messages that wait on clogged links |
 //! | `bit_rot`, `lying_disk`, [`fault_budget`] | damage to disks, and the limits on that damage |
 //! | `calm` | an optional last part of a run: timed failovers, then a long period without faults |
@@ -80,6 +81,7 @@ pub mod plan;
 pub mod process;
 mod rebuilding;
 mod resources;
+mod script;
 mod silence;
 mod subject;
 mod store_clients;
@@ -157,6 +159,9 @@ pub struct World {
     clogged_items: Vec<((u8, u8), Scheduled)>,
     echoes: faults::echoes::Echoes,
     plan: Plan,
+    script: script::Script,
+    /// The first violation of an unsafe run that no client has seen. The run goes on, to show the harm.
+    unseen_violation: Option<Violation>,
     processes: Vec<Process>,
     clients: Vec<SimClient>,
     connections: Vec<SimConnection>,
@@ -257,7 +262,9 @@ impl World {
                 self.measure_check(World::rebuild);
                 self.measure_check(World::inspect_archive);
                 self.measure_check(World::audit_at_end);
-                self.measure_check(World::run_drills);
+                if !self.scenario.is_handwritten() {
+                    self.measure_check(World::run_drills);
+                }
             }
         }))
         .err();
@@ -294,7 +301,7 @@ impl World {
         self.phase = Phase::Safety;
         self.healed_nodes = NodeSet::EMPTY;
         (self.catch_up_index, self.has_forced_snapshot) = (None, false);
-        self.settles_at = None;
+        (self.settles_at, self.unseen_violation) = (None, None);
         self.queue.clear();
         self.network.reset(scenario);
         self.clogged_items.clear();
@@ -361,6 +368,7 @@ impl World {
         self.create_clients();
         self.create_etcd_clients();
         self.create_archiver();
+        self.begin_script();
         if self.listener.is_some() && self.scenario.order != Order::Independent {
             self.trace_priorities();
         }
@@ -370,7 +378,7 @@ impl World {
     fn run_to_end(&mut self) {
         while self.outcome.violation.is_none() {
             let until = match self.phase {
-                Phase::Safety => Time(self.scenario.run.0),
+                Phase::Safety => self.script.deadline(),
                 Phase::Silence(bound) | Phase::Liveness(bound) => bound,
             };
             match self.queue.take(until) {
@@ -381,13 +389,21 @@ impl World {
                 }
                 None => {
                     self.queue.skip_to(until);
-                    if !self.next_phase() {
+                    let is_prolonged = self.script.is_active && self.on_script_deadline();
+                    if !is_prolonged && !self.next_phase() {
                         break;
                     }
                 }
             }
             if let Some(violation) = self.ghost.as_ref().and_then(Ghost::violation) {
-                self.outcome.violation = Some(violation.clone());
+                if !self.scenario.cluster.is_unsafe {
+                    self.outcome.violation = Some(violation.clone());
+                } else if self.unseen_violation.is_none() {
+                    self.report_violation(violation.oracle, violation.text.clone());
+                }
+            }
+            if self.script.is_active {
+                self.advance_script();
             }
             if self.outcome.events > self.events_max() {
                 self.report_violation(Oracle::Liveness, "too many events per simulated second".to_string());
@@ -424,8 +440,14 @@ impl World {
     /// Records a violation, if it is the first.
     #[cold]
     fn report_violation(&mut self, oracle: Oracle, text: String) {
-        if self.scenario.refinement != Refinement::Only {
-            let time = self.now();
+        let time = self.now();
+        let is_seen_by_clients = matches!(oracle, Oracle::Assertion | Oracle::Linearizability | Oracle::Lock);
+        if self.scenario.cluster.is_unsafe && !is_seen_by_clients {
+            if self.unseen_violation.is_none() {
+                self.trace(TraceEvent::Remark(format!("The first rule breaks ({oracle}): {text}.")));
+                self.unseen_violation = Some(Violation { oracle, time, text });
+            }
+        } else if self.scenario.refinement != Refinement::Only || oracle == Oracle::Assertion {
             self.outcome.violation.get_or_insert(Violation { oracle, time, text });
         }
     }
@@ -441,6 +463,7 @@ impl World {
 
     fn finish(&mut self) -> Outcome {
         let mut outcome = std::mem::take(&mut self.outcome);
+        outcome.violation = outcome.violation.or(self.unseen_violation.take());
         if let Some(violation) = outcome.violation.as_ref().filter(|_| self.listener.is_some()) {
             self.trace(TraceEvent::Violated(violation.clone()));
         }

@@ -49,7 +49,7 @@ impl Plan {
         self.after_operations.clear();
         for (position, line) in lines.iter().enumerate() {
             match &line.condition {
-                Condition::At(_) => {}
+                Condition::Next | Condition::At(_) => {}
                 Condition::Event(trigger) => {
                     self.waiting.push(WaitingLine { line: position, trigger: trigger.clone(), match_count: 0 });
                 }

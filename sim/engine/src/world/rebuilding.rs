@@ -70,6 +70,10 @@ impl World {
     }
 
     pub(super) fn rebuild(&mut self) {
+        // What a recovery promises depends on the fault budget.
+        if self.scenario.cluster.is_unsafe {
+            return;
+        }
         if let Err(problem) = self.check_unsealed_recovery().and_then(|()| self.check_sealed_recovery()) {
             self.report_violation(Oracle::Recovery, problem.0);
         }

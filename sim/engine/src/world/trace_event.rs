@@ -230,6 +230,7 @@ pub enum TraceEvent {
     },
     /// The action of the preceding `PlanAction` had no effect.
     NoEffect {
+        why: &'static str,
         /// The line's position in the plan.
         line: usize,
     },
@@ -334,6 +335,9 @@ pub enum TraceEvent {
     Disconnected {
         client: u8,
     },
+
+    /// A sentence of the simulator about the run, such as the result of an assertion.
+    Remark(String),
 
     // ---- The end.
     /// An oracle was violated. This is the last event of a trace.

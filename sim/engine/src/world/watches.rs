@@ -13,6 +13,7 @@ use crate::{
         watches::CONSUME_DELAY_MAX,
     },
     outcome::Counter,
+    scenario::Scenario,
     store_model::{Change, is_random_key},
 };
 use bytes::Bytes;
@@ -66,8 +67,10 @@ impl ChangeLog {
     }
 }
 
-fn is_history_key(key: &[u8]) -> bool {
-    !(is_claim_key(key) || is_bank_key(key) || is_random_key(key) || is_etcd_key(key))
+fn is_history_key(scenario: &Scenario, key: &[u8]) -> bool {
+    let is_in_queue = |(name, _)| key.strip_prefix(name).is_some_and(|rest: &[u8]| rest.starts_with(b"/"));
+    let is_of_workload = is_claim_key(key) || is_bank_key(key) || is_random_key(key) || is_etcd_key(key);
+    !(is_of_workload || scenario.planned_locks().any(is_in_queue)) || scenario.planned_keys().any(|it| it == key)
 }
 
 impl World {
@@ -93,7 +96,7 @@ impl World {
                 // No change has this revision, because a request made the store skip the revision.
                 self.change_log.left_out.add(change_number, false, false);
             }
-            let is_in_history = changes.iter().any(|change| is_history_key(&change.after.key));
+            let is_in_history = changes.iter().any(|change| is_history_key(&self.scenario, &change.after.key));
             let leave_out = if is_in_history { LeftOut::add_key } else { LeftOut::add };
             // One request may change a key several times, and only its last change decides whether the key exists.
             let mut exists = BTreeMap::new();
@@ -101,7 +104,7 @@ impl World {
                 self.change_log.latest = revision;
                 self.emit(Kind::Changed(&change.event()));
                 let key = &change.after.key;
-                if !is_history_key(key) {
+                if !is_history_key(&self.scenario, key) {
                     let existed = exists.insert(key, !change.deleted).unwrap_or(change.before.is_some());
                     leave_out(&mut self.change_log.left_out, change_number, existed, !change.deleted);
                 }
@@ -122,7 +125,8 @@ impl World {
             (true, key) => (Verb::Delete { key }, Answer::Deleted { found: true }),
             (false, key) => (Verb::Put { key, value: after.value[..].into() }, Answer::Written { modified }),
         };
-        let (verbs, answers) = changes.iter().filter(|it| is_history_key(&it.after.key)).map(convert).unzip();
+        let (verbs, answers) =
+            changes.iter().filter(|it| is_history_key(&self.scenario, &it.after.key)).map(convert).unzip();
         let outcome = self.change_log.without_other_workloads(history::Outcome::Done { revision: modified, answers });
         let (now, client, origin) = (self.now().0, self.scenario.cluster.clients, Origin::Outside(revision));
         let position = self.history.invoke(now, client.into(), verbs);

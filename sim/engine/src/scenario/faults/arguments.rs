@@ -5,7 +5,7 @@ use crate::scenario::{
     argument::{Argument, Keyword},
     check,
     fields::{Record, Value},
-    parse::{Words, node, record, span},
+    parse::{Words, node, record, span, unknown_word},
 };
 use iosdb_core::{NodeId, NodeSet, Span, View};
 use std::fmt;
@@ -15,18 +15,64 @@ use std::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Power(pub bool);
 
-impl Keyword for Power {
-    const WHAT: &'static str = "kind of crash";
-    const WORDS: &'static [(&'static str, Self)] = &[("process", Power(false)), ("power", Power(true))];
+impl Argument for Power {
+    fn read(rest: &mut Words<'_>) -> Result<Self, String> {
+        match rest.peek().filter(|word| !word.contains('=')) {
+            None => Ok(Power(false)),
+            Some(_) if rest.take("process") => Ok(Power(false)),
+            Some(_) if rest.take("power") => Ok(Power(true)),
+            Some(other) => Err(unknown_word("kind of crash", other, ["process", "power"])),
+        }
+    }
+
+    fn write(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.0 { " power" } else { " process" })
+    }
+}
+
+/// A word in a group of a partition. Roles get their members in the order of the variants.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Party {
+    Named(Endpoint),
+    Leader,
+    /// Each mention stands for another follower.
+    Follower,
+    /// All members that no other word stands for.
+    Rest,
+}
+
+impl fmt::Display for Party {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Party::Named(end) => end.fmt(f),
+            Party::Leader => f.write_str("leader"),
+            Party::Follower => f.write_str("follower"),
+            Party::Rest => f.write_str("rest"),
+        }
+    }
+}
+
+impl Party {
+    fn parse(name: &str) -> Result<Self, String> {
+        let role = [Party::Leader, Party::Follower, Party::Rest].into_iter().find(|role| role.to_string() == name);
+        role.or(Endpoint::parse(name).ok().map(Party::Named))
+            .ok_or_else(|| format!("\"{name}\" is not in a partition such as: leader follower c0 | n3 rest"))
+    }
 }
 
 /// The groups of a partition, written as `a b | c d [oneway]`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sides {
     /// At least two disjoint groups.
-    pub groups: Vec<Vec<Endpoint>>,
+    pub groups: Vec<Vec<Party>>,
     /// If set, messages are lost in one direction only: from a group to the groups that are listed after it.
     pub oneway: bool,
+}
+
+impl Sides {
+    pub fn new(groups: Vec<Vec<Endpoint>>, oneway: bool) -> Self {
+        Self { groups: groups.into_iter().map(|group| group.into_iter().map(Party::Named).collect()).collect(), oneway }
+    }
 }
 
 impl Argument for Sides {
@@ -37,7 +83,7 @@ impl Argument for Sides {
             match word {
                 "|" => groups.push(Vec::new()),
                 "oneway" => oneway = true,
-                name => groups.last_mut().expect("there is always a group").push(Endpoint::parse(name)?),
+                name => groups.last_mut().expect("there is always a group").push(Party::parse(name)?),
             }
         }
         Ok(Self { groups, oneway })
@@ -56,12 +102,13 @@ impl Argument for Sides {
         check::require(groups.len() >= 2 && groups.iter().all(|group| !group.is_empty()), || {
             "a partition needs at least two groups, as in n0 n1 | n2".into()
         })?;
-        let mut ends: Vec<Endpoint> = groups.concat();
+        let mut ends = groups.concat();
         ends.sort_unstable();
-        if let Some(duplicate) = ends.windows(2).find(|pair| pair[0] == pair[1]) {
+        if let Some(duplicate) = ends.windows(2).find(|pair| pair[0] == pair[1] && pair[0] != Party::Follower) {
             return Err(format!("{} is in two groups", duplicate[0]));
         }
-        ends.iter().try_for_each(|end| check::endpoint(scenario, *end))
+        ends.iter()
+            .try_for_each(|end| if let Party::Named(end) = end { check::endpoint(scenario, *end) } else { Ok(()) })
     }
 }
 
@@ -160,8 +207,8 @@ impl Argument for Ppm {
         write!(f, " {}", self.0)
     }
 
-    fn check(&self, _: &Scenario, _: bool) -> Result<(), String> {
-        check::skew(self.0)
+    fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
+        check::skew(scenario, self.0)
     }
 }
 

@@ -8,13 +8,15 @@ mod arguments;
 mod changes;
 mod rules;
 
-pub use arguments::{Blocked, Component, Damage, Power, Ppm, Rate, RotPart, Round, Shift, Sides, Writes};
+pub use arguments::{Blocked, Component, Damage, Party, Power, Ppm, Rate, RotPart, Round, Shift, Sides, Writes};
 pub use changes::{Retry, Settings};
 
 use super::{
     ClientId, Endpoint, FaultDuration, MessageKind, Operation, Scenario, Target,
     argument::Argument,
+    assertion::{Expectation, Leaders},
     check, line,
+    operation::LockRequest,
     parse::{Words, unknown_word},
 };
 use iosdb_core::{Index, NodeId, NodeSet, Span};
@@ -38,7 +40,9 @@ macro_rules! faults {
         #[derive(Clone, PartialEq, Eq, Debug)]
         pub enum Action {
             /// `cX OPERATION`: a client begins an operation now, in addition to those it has in flight.
-            Client { client: u8, operation: Operation },
+            Client { client: u8, operation: Operation, expect: Option<Expectation> },
+            /// `cX lock NAME` or `cX unlock NAME`.
+            Lock { client: u8, request: LockRequest, expect: Option<Expectation> },
             $($fault($fault),)*
         }
 
@@ -57,7 +61,7 @@ macro_rules! faults {
             /// The name and arguments of a fault; `None` for a client's operation.
             fn parts(&self) -> Option<(&'static str, Vec<&dyn Argument>)> {
                 match self {
-                    Action::Client { .. } => None,
+                    Action::Client { .. } | Action::Lock { .. } => None,
                     $(Action::$fault($fault { $($field,)* }) => {
                         let arguments: Vec<&dyn Argument> = vec![$($field,)*];
                         Some(($name, arguments))
@@ -70,6 +74,11 @@ macro_rules! faults {
 
 // A second word in a name selects one of several faults with the same first word; `cX` stands for any client.
 faults! {
+    /// Lets time pass before the next line without a condition.
+    "wait" Wait { time: Span }
+    /// Asserts who leads.
+    "expect leader" ExpectLeader { leaders: Leaders }
+
     /// Crashes a node, possibly after the driver has performed only some of its outputs. The fault has no effect on a
     /// node that is down.
     "crash" Crash { node: Target, power: Power, restart_after: Option<Span> }
@@ -201,9 +210,15 @@ impl Action {
     pub(crate) fn read(rest: &mut Words<'_>) -> Result<Self, String> {
         let first = rest.next("an action")?;
         if let Some(ClientId(client)) = ClientId::parse(first) {
-            return Ok(Action::Client { client, operation: line::operation(rest)? });
+            return Ok(match LockRequest::read(rest)? {
+                Some(request) => Action::Lock { client, request, expect: Expectation::read(rest)? },
+                None => Action::Client { client, operation: line::operation(rest)?, expect: Expectation::read(rest)? },
+            });
         }
         let second = rest.peek().unwrap_or_default();
+        check::require(first != "expect" || second == "leader", || {
+            "expected \"expect leader ...\", or a request as in \"c0 get k expect a\"".into()
+        })?;
         let matches_both_words = |name: &&&str| match name.split_once(' ') {
             Some((verb, "cX")) => verb == first && ClientId::parse(second).is_some(),
             Some((verb, object)) => verb == first && object == second,
@@ -221,13 +236,44 @@ impl Action {
     /// Checks that everything the action refers to exists. `has_trigger` says whether the action's line waits for a
     /// protocol event.
     pub(crate) fn check(&self, scenario: &Scenario, has_trigger: bool) -> Result<(), String> {
-        if let Action::Client { client, operation } = self {
-            check::client(scenario, *client)?;
+        self.client().map_or(Ok(()), |client| check::client(scenario, client))?;
+        self.expectation().map_or(Ok(()), |expectation| expectation.check(self))?;
+        if let Action::Client { operation, .. } = self {
             return check::verbs(operation);
         }
         let Some((_, arguments)) = self.parts() else { return Ok(()) };
         arguments.iter().try_for_each(|argument| argument.check(scenario, has_trigger))?;
         rules::check(self, scenario)
+    }
+
+    /// The client that sends a request, if the action is one.
+    pub fn client(&self) -> Option<u8> {
+        match self {
+            Action::Client { client, .. } | Action::Lock { client, .. } => Some(*client),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn expectation(&self) -> Option<&Expectation> {
+        match self {
+            Action::Client { expect, .. } | Action::Lock { expect, .. } => expect.as_ref(),
+            _ => None,
+        }
+    }
+
+    /// Whether the action has the word `leader` or `follower` in place of a member.
+    pub(crate) fn names_role(&self) -> bool {
+        match self {
+            Action::Partition(Partition { sides, .. }) => {
+                sides.groups.iter().flatten().any(|party| matches!(party, Party::Leader | Party::Follower))
+            }
+            other => matches!(other.target(), Some(Target::Leader | Target::Follower)),
+        }
+    }
+
+    /// The time until the fault ends by itself for the last time; zero if it never does.
+    pub(crate) fn length(&self) -> Span {
+        self.parts().and_then(|(_, arguments)| arguments.iter().map(|it| it.length()).max()).unwrap_or(Span::ZERO)
     }
 
     /// The member that the action applies to, if there is one.
@@ -244,12 +290,14 @@ impl Action {
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self, self.parts()) {
-            (Action::Client { client, operation }, _) => write!(f, "c{client} {operation}"),
+            (Action::Lock { client, request, .. }, _) => write!(f, "c{client} {request}"),
+            (Action::Client { client, operation, .. }, _) => write!(f, "c{client} {operation}"),
             (_, Some((name, arguments))) => {
                 f.write_str(name.trim_end_matches(" cX"))?;
                 arguments.iter().try_for_each(|argument| argument.write(f))
             }
             (_, None) => Ok(()),
-        }
+        }?;
+        self.expectation().map_or(Ok(()), |expectation| write!(f, " {expectation}"))
     }
 }

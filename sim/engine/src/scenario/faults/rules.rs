@@ -1,7 +1,7 @@
 //! What each fault requires of its scenario, beyond valid individual arguments.
 
 use super::{Action, Damage, Jump, Replace, Rerank, Rot, RotPart, WipeDisk};
-use crate::scenario::{Order, Scenario, check};
+use crate::scenario::{Liveness, Order, Scenario, check};
 
 pub(super) fn check(action: &Action, scenario: &Scenario) -> Result<(), String> {
     match action {
@@ -39,9 +39,21 @@ impl Rot {
     }
 }
 
+/// Checks that the plan leaves enough disks, unless the scenario says itself who has to recover.
+fn leaves_quorums(scenario: &Scenario) -> Result<(), String> {
+    let implied = scenario.implied_liveness();
+    let Liveness::Core { nodes, .. } = &implied else { return Ok(()) };
+    let (configuration, left) = (scenario.cluster.configuration()?, nodes.iter().copied().collect());
+    let survives = configuration.quorums().has_phase1_quorum(left) && configuration.quorums().has_phase2_quorum(left);
+    check::require(survives || scenario.liveness != implied, || {
+        format!("the disks that are left form no quorum; {}", check::ADD_UNSAFE)
+    })
+}
+
 impl WipeDisk {
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
         let node = self.node;
+        leaves_quorums(scenario)?;
         check::require(!scenario.stable_members().contains(&node), || {
             format!("{node} cannot recover from a wipe, so it must not be a stable member (liveness core=...)")
         })
@@ -51,14 +63,15 @@ impl WipeDisk {
 impl Jump {
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
         // A leader lease assumes that clock drift is bounded, and that clocks do not jump.
-        check::require(scenario.cluster.lease.is_none(), || {
-            "leases assume that clocks do not jump, so a jump needs lease=off".into()
+        check::require(scenario.cluster.lease.is_none() || scenario.cluster.is_unsafe, || {
+            "leases assume that clocks do not jump, so a jump needs lease=off or \"unsafe\"".into()
         })
     }
 }
 
 impl Replace {
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
+        leaves_quorums(scenario)?;
         let node = self.node;
         check::require(!scenario.stable_members().contains(&node), || {
             format!("{node} may never become a voter again, so it must not be a stable member (liveness core=...)")

@@ -8,6 +8,7 @@
 //! violation.
 
 mod contender;
+mod planned;
 mod waits;
 
 use super::{Phase, World, clock::Clock, event_queue::Class, scheduled::Scheduled, trace_event::TraceEvent};
@@ -33,7 +34,7 @@ use iosdb_store::{
     ExecutionError, List, Operation, Reply, Transaction, encode_list,
     recipes::{Claim, ClaimOptions, End, Fence, Holding, Observer, Recipe, RecipeInput, RecipeOutput, Report, Target},
 };
-use std::fmt::Debug;
+use std::{collections::BTreeMap, fmt::Debug};
 use waits::RequestLog;
 
 /// Each recipe has a range of this many ids for its operations and watches. The first id of the range also identifies
@@ -63,6 +64,8 @@ pub struct Recipes {
     /// The number of claims begun, over all incarnations.
     claims_begun: u64,
     observer: Option<RunningRecipe>,
+    /// The locks that lines of the plan have asked for, by id.
+    planned: BTreeMap<u64, planned::PlannedLock>,
 }
 
 trait DebugRecipe: Recipe + Debug {}
@@ -173,6 +176,7 @@ impl World {
 
     /// Drops the recipes of a client whose process ends.
     pub(super) fn end_claims(&mut self, client_id: u8) {
+        self.drop_planned_locks(client_id);
         self.recipes(client_id).claim = None;
         self.recipes(client_id).observer = None;
         self.stop_holding(client_id);
@@ -242,7 +246,10 @@ impl World {
             Recipes { claim: Some(SimClaim { running, id: current, .. }), .. } if id == *current => {
                 (running.step(now, input), running.clock)
             }
-            _ => return Vec::new(),
+            Recipes { planned, .. } => match planned.get_mut(&id) {
+                Some(lock) => (lock.running.step(now, input), lock.running.clock),
+                None => return Vec::new(),
+            },
         };
         if let Some(at) = timer {
             self.schedule_claim_step(client_id, at.since(now), ClaimStep::Input(id, RecipeInput::Wake));
@@ -255,6 +262,10 @@ impl World {
                 Some(ClientInput::Watch { watch: WatchId(id + watch.0), payload, from })
             }
             RecipeOutput::EndWatch { watch } => Some(ClientInput::Unwatch { watch: WatchId(id + watch.0) }),
+            RecipeOutput::Report(_) | RecipeOutput::Finished if id >= planned::FIRST_ID => {
+                self.on_planned_lock_output(client_id, id, output, is_store_reply);
+                None
+            }
             RecipeOutput::Report(report) => {
                 if let Report::Ended(end) = &report {
                     self.emit(Kind::RecipeEnded { client: client_id, end, is_refused });
@@ -508,6 +519,7 @@ impl World {
     pub(super) fn release_claims(&mut self) {
         let do_waiters_give_up = self.scenario.workload.lease > Span::ZERO || self.do_refreshes_exceed_capacity();
         for client_id in 0..self.scenario.cluster.clients {
+            self.drop_planned_locks(client_id);
             let should_release = do_waiters_give_up || self.oracles.claims.holding(client_id).is_some();
             if let Some(id) = self.recipes(client_id).claim.as_ref().map(|claim| claim.id).filter(|_| should_release) {
                 self.schedule_claim_step(client_id, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));

@@ -7,8 +7,8 @@ use super::{Fault, Occurrence};
 use crate::{
     outcome::Counter,
     scenario::{
-        Endpoint,
-        faults::{Clog, Cut, Heal, Isolate, Partition, Rerank, Sides},
+        Endpoint, Target,
+        faults::{Clog, Cut, Heal, Isolate, Partition, Party, Rerank, Sides},
     },
     world::{World, network::BlockId, trace_event::TraceEvent},
 };
@@ -53,6 +53,28 @@ impl World {
         existed
     }
 
+    /// Replaces roles by members. Returns `None` if no member is left for some role.
+    fn resolve_groups(&self, groups: &[Vec<Party>]) -> Option<Vec<Vec<Endpoint>>> {
+        let mut parties: Vec<(Party, usize)> =
+            groups.iter().enumerate().flat_map(|(at, group)| group.iter().map(move |party| (*party, at))).collect();
+        parties.sort_by_key(|(party, _)| Some(*party).filter(|party| !matches!(party, Party::Named(_))));
+        let mut resolved = vec![Vec::new(); groups.len()];
+        for (party, group) in parties {
+            let is_free = |end: &Endpoint| !resolved.iter().flatten().any(|taken| taken == end);
+            let ends: Vec<Endpoint> = match party {
+                Party::Named(end) => vec![end],
+                Party::Leader => vec![self.resolve(Target::Leader, None).map(Endpoint::Node).filter(is_free)?],
+                Party::Follower => vec![self.followers().map(Endpoint::Node).find(is_free)?],
+                Party::Rest => self.processes.iter().map(|it| Endpoint::Node(it.id)).filter(is_free).collect(),
+            };
+            if ends.is_empty() {
+                return None;
+            }
+            resolved[group].extend(ends);
+        }
+        Some(resolved)
+    }
+
     /// Replaces each endpoint of these links with its number in the network.
     fn numbered_links(&self, links: &[(Endpoint, Endpoint)]) -> Vec<(u8, u8)> {
         links
@@ -65,6 +87,9 @@ impl World {
 impl Fault for Partition {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         let Sides { groups, oneway } = &self.sides;
+        // A repetition reactivates the links of the first occurrence, whoever leads by then.
+        let groups = if occurrence.nth == 0 { world.resolve_groups(groups) } else { Some(Vec::new()) };
+        let Some(groups) = groups else { return false };
         let mut links = Vec::new();
         for (position, group) in groups.iter().enumerate() {
             for to in groups[position + 1..].iter().flatten() {

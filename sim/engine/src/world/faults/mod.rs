@@ -26,7 +26,11 @@ use super::{
     scheduled::{IncarnationNumber, Scheduled},
     trace_event::{FaultText, TraceEvent},
 };
-use crate::{oracles::Kind, scenario::Action};
+use crate::{
+    oracles::Kind,
+    outcome::Counter,
+    scenario::{Action, Target},
+};
 use iosdb_core::NodeId;
 use std::fmt;
 
@@ -66,10 +70,10 @@ impl Occurrence {
     }
 }
 
-/// The behaviour of the fault that `action` injects; `None` if the action is a client's operation.
+/// The behaviour of the fault that `action` injects; `None` if the action is no fault.
 fn behaviour(action: &Action) -> Option<&dyn Fault> {
     Some(match action {
-        Action::Client { .. } => return None,
+        Action::Client { .. } | Action::Lock { .. } | Action::Wait(_) | Action::ExpectLeader(_) => return None,
         Action::Crash(fault) => fault,
         Action::CrashAll(fault) => fault,
         Action::Stop(fault) => fault,
@@ -127,10 +131,48 @@ impl World {
         if self.listener.is_some() {
             self.trace(TraceEvent::PlanAction { line, action: action.clone(), it });
         }
+        let (leader, refusals) = (self.resolve(Target::Leader, None), self.budget_refusals());
         if self.perform_action(line, action, it) {
             self.outcome.fired[line] = true;
-        } else if self.listener.is_some() {
-            self.trace(TraceEvent::NoEffect { line });
+        } else {
+            let why = self.why_no_effect(line, it, self.budget_refusals() > refusals);
+            self.outcome.skipped.insert(line, why);
+            self.trace(TraceEvent::NoEffect { line, why });
+        }
+        if self.script.is_active {
+            self.on_line_performed(line, leader);
+        }
+    }
+
+    fn budget_refusals(&self) -> u64 {
+        [Counter::RotRefused, Counter::LiesRefused, Counter::CopiesRefused]
+            .map(|it| self.outcome.counters.get(it))
+            .iter()
+            .sum()
+    }
+
+    fn why_no_effect(&self, line: usize, it: Option<NodeId>, is_refused: bool) -> &'static str {
+        let action = &self.scenario.plan[line].action;
+        let target = action.target().map(|target| Some(&self.processes[usize::from(self.resolve(target, it)?.0)]));
+        match (action, target) {
+            _ if is_refused && !self.scenario.cluster.is_unsafe => {
+                "the cluster might not survive it; add the line \"unsafe\" to see what happens"
+            }
+            _ if action.names_role() && self.resolve(Target::Leader, None).is_none() => "no member leads at that time",
+            (Action::Client { .. } | Action::Lock { .. }, _) if self.subject.is_some() => {
+                "the service is not the store"
+            }
+            (Action::Lock { request, .. }, _) if request.ttl.is_some() => "the client already holds or awaits the lock",
+            (Action::Lock { .. }, _) => "the client has not asked for the lock",
+            (Action::Partition(_), _) | (_, Some(None)) => "no member is left for one of its roles",
+            (Action::Restart(_), _) => "the member is running",
+            (Action::Rot(_) | Action::Mend(_), _) => "the disk has no such bytes at that time",
+            (Action::RestoreDisk(_), _) => "the disk has no copy that can be restored",
+            (_, Some(Some(process))) if !process.is_running() => "the member is down",
+            (_, Some(Some(process))) if process.paused => "the member is paused",
+            (Action::Resume(_), _) => "the member is not paused",
+            _ if !self.is_bootstrapped() => "the cluster has not started",
+            _ => "the state of the cluster does not allow it at that time",
         }
     }
 
@@ -141,14 +183,17 @@ impl World {
             Some(found) => found,
             None => None,
         };
-        if let Action::Client { client, operation } = action {
-            if self.subject.is_some() {
-                return false;
+        match action {
+            Action::Client { .. } | Action::Lock { .. } if self.subject.is_some() => false,
+            Action::Client { client, operation, .. } => {
+                self.await_operation(Some(line), client);
+                self.submit_operation(client, operation, Origin::Plan);
+                true
             }
-            self.submit_operation(client, operation, Origin::Plan);
-            return true;
+            Action::Lock { client, request, .. } => self.request_lock(line, client, &request),
+            Action::Wait(_) | Action::ExpectLeader(_) => true,
+            _ => self.begin_fault(&action, Occurrence { line, target: target.map(|node| (node, 0)), nth: 0 }),
         }
-        self.begin_fault(&action, Occurrence { line, target: target.map(|node| (node, 0)), nth: 0 })
     }
 
     fn begin_fault(&mut self, action: &Action, occurrence: Occurrence) -> bool {

@@ -61,6 +61,7 @@ impl fmt::Display for TraceEvent {
             | TraceEvent::Disconnected { .. } => self.write_client(f),
             TraceEvent::PlanAction { .. }
             | TraceEvent::NoEffect { .. }
+            | TraceEvent::Remark(_)
             | TraceEvent::CutOff { .. }
             | TraceEvent::CutEnded { .. }
             | TraceEvent::Clogged { .. }
@@ -135,7 +136,8 @@ impl TraceEvent {
     fn write_fault(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TraceEvent::PlanAction { action, .. } => write!(f, "  plan: {action}"),
-            TraceEvent::NoEffect { .. } => f.write_str("  plan: that changes nothing"),
+            TraceEvent::NoEffect { why, .. } => write!(f, "  plan: that changes nothing: {why}"),
+            TraceEvent::Remark(text) => f.write_str(text),
             TraceEvent::CutOff { links, .. } => {
                 f.write_str("cut off:")?;
                 links.iter().try_for_each(|(from, to)| write!(f, " {from}>{to}"))

@@ -1,0 +1,41 @@
+//! The settings that follow from the plan if the text leaves them out.
+
+use super::{Action, CLIENTS_MAX, Condition, Liveness, Scenario, check::TIME_MAX};
+use iosdb_core::{NodeId, Span};
+
+impl Scenario {
+    /// Long enough for every line with a time, and for the end of its fault.
+    pub(super) fn implied_run(&self) -> Span {
+        let ends = self.plan.iter().filter_map(|line| match line.condition {
+            Condition::At(at) => Some(Span(at.0.saturating_add(line.action.length().0))),
+            _ => None,
+        });
+        let shortest = Scenario::default().run;
+        ends.max().filter(|end| *end >= shortest).map_or(shortest, |end| (end.min(TIME_MAX) + shortest).min(TIME_MAX))
+    }
+
+    /// Enough for every client that sends a request.
+    pub(super) fn implied_clients(&self) -> u8 {
+        let needed = self.plan.iter().filter_map(|line| Some(line.action.client()?.saturating_add(1)));
+        needed.fold(self.cluster.clients, u8::max).min(CLIENTS_MAX)
+    }
+
+    /// Only members that keep their disks have to recover.
+    pub(super) fn implied_liveness(&self) -> Liveness {
+        let keeps_disk = |id: &NodeId| {
+            self.plan.iter().all(|line| match &line.action {
+                Action::WipeDisk(wipe) => wipe.node != *id,
+                Action::Replace(replace) => replace.node != *id,
+                _ => true,
+            })
+        };
+        let members = self.cluster.members();
+        match Scenario::default().liveness {
+            _ if self.cluster.is_unsafe => Liveness::Off,
+            Liveness::Core { within, .. } if !members.iter().all(keeps_disk) => {
+                Liveness::Core { nodes: members.into_iter().filter(keeps_disk).collect(), within }
+            }
+            default => default,
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The lines `cX lock NAME` and `cX unlock NAME`. Each counts as one operation of its client.
+
+use super::{ClaimStep, ID_RANGE_SIZE, OBSERVER_ID, RunningRecipe};
+use crate::{
+    choice::Stream,
+    oracle::Oracle,
+    scenario::{operation::LockRequest, words::word_of},
+    world::{World, client::Origin, script::lock_outcome, trace_event::TraceEvent},
+};
+use iosdb_core::{Span, Time};
+use iosdb_store::recipes::{Claim, ClaimOptions, End, RecipeInput, RecipeOutput, Report, Target};
+use std::mem;
+
+/// The start of the id range for the first line of the plan.
+pub(super) const FIRST_ID: u64 = 2 * OBSERVER_ID;
+
+#[derive(Debug)]
+pub(super) struct PlannedLock {
+    pub running: RunningRecipe,
+    name: Vec<u8>,
+    state: State,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum State {
+    Acquiring { operation: u32 },
+    Held { until: Time },
+    Releasing { operation: u32 },
+    Ended,
+}
+
+impl World {
+    /// Returns false for a `lock` that the client holds or awaits, and for an `unlock` without a `lock`.
+    pub(in crate::world) fn request_lock(&mut self, line: usize, client: u8, request: &LockRequest) -> bool {
+        let of_name = self.recipes(client).planned.iter().filter(|(_, lock)| lock.name == request.name);
+        let current = of_name.map(|(id, lock)| (*id, lock.state)).min_by_key(|(_, state)| *state == State::Ended);
+        match (request.ttl, current) {
+            (Some(ttl), None | Some((_, State::Ended))) => {
+                let (id, name) = (FIRST_ID + line as u64 * ID_RANGE_SIZE, request.name.clone());
+                let acquire_deadline = self.now() + self.time_limit(Some(line));
+                let options = ClaimOptions { target: Some(Target::lock(name.clone())), ttl, acquire_deadline };
+                let running = RunningRecipe::new(Claim::new(options, self.choose.u64(Stream::Claim, &[id])), 0);
+                let state = State::Acquiring { operation: self.begin_lock_operation(line, client, request) };
+                self.recipes(client).planned.insert(id, PlannedLock { running, name, state });
+                self.schedule_claim_step(client, Span::ZERO, ClaimStep::Input(id, RecipeInput::Wake));
+            }
+            (None, Some((id, State::Held { .. }))) => {
+                let operation = self.begin_lock_operation(line, client, request);
+                self.planned_lock(client, id).state = State::Releasing { operation };
+                self.schedule_claim_step(client, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));
+            }
+            (None, Some(_)) => {
+                let operation = self.begin_lock_operation(line, client, request);
+                self.end_lock_operation(client, operation, Some("the client does not hold the lock"));
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn planned_lock(&mut self, client: u8, id: u64) -> &mut PlannedLock {
+        self.recipes(client).planned.get_mut(&id).expect("a lock stays until its client's process ends")
+    }
+
+    fn begin_lock_operation(&mut self, line: usize, client: u8, request: &LockRequest) -> u32 {
+        self.await_operation(Some(line), client);
+        self.clients[usize::from(client)].operations_begun += 1;
+        let (number, request) = (self.clients[usize::from(client)].operations_begun, request.to_string());
+        self.trace(TraceEvent::OperationBegan { client, number, request, origin: Origin::Plan, is_etcd_call: false });
+        number
+    }
+
+    fn end_lock_operation(&mut self, client: u8, number: u32, failure: Option<&str>) {
+        let (outcome, why) = (lock_outcome(failure.is_none()), failure.map(String::from));
+        self.trace(TraceEvent::OperationEnded { client, number, outcome, why });
+        self.after_operation(client, number, Origin::Plan, failure.is_none());
+    }
+
+    pub(super) fn on_planned_lock_output(&mut self, client: u8, id: u64, output: RecipeOutput, is_store_reply: bool) {
+        let lock = self.planned_lock(client, id);
+        let (before, name) = (lock.state, word_of(&lock.name));
+        match (output, before) {
+            (RecipeOutput::Finished, State::Releasing { operation }) => {
+                lock.state = State::Ended;
+                self.end_lock_operation(client, operation, (!is_store_reply).then_some("its lease has to expire"));
+            }
+            (_, State::Releasing { .. } | State::Ended) => {}
+            (RecipeOutput::Report(Report::Held(holding) | Report::Unconfirmed(holding)), _) => {
+                lock.state = State::Held { until: holding.until };
+                if let (State::Acquiring { operation }, Some(fence)) = (before, holding.fence) {
+                    self.trace_claim(client, "holds", || {
+                        format!("gets the lock {name}, with the token {}", fence.token)
+                    });
+                    self.end_lock_operation(client, operation, None);
+                }
+                self.check_single_holder(&name);
+            }
+            (RecipeOutput::Report(Report::Ended(end)), State::Acquiring { operation }) => {
+                lock.state = State::Ended;
+                let why = if let End::Failed(why) = &end { why } else { "the client gives up waiting" };
+                self.end_lock_operation(client, operation, Some(why));
+            }
+            (RecipeOutput::Report(Report::Ended(_)), _) => {
+                lock.state = State::Ended;
+                self.trace_claim(client, "stops holding", || format!("has lost the lock {name}"));
+            }
+            _ => {}
+        }
+    }
+
+    fn check_single_holder(&mut self, name: &str) {
+        self.outcome.checks.count(Oracle::Lock);
+        let is_held = |lock: &PlannedLock| {
+            word_of(&lock.name) == name && matches!(lock.state, State::Held { until } if until > self.now())
+        };
+        let holders = self.clients.iter().filter(|client| client.recipes.planned.values().any(is_held));
+        if let [one, other, ..] = holders.map(|client| client.id).collect::<Vec<_>>()[..] {
+            self.report_violation(Oracle::Lock, format!("c{one} and c{other} both hold the lock {name}"));
+        }
+    }
+
+    /// The client forgets its locks, so their leases expire.
+    pub(super) fn drop_planned_locks(&mut self, client: u8) {
+        for lock in mem::take(&mut self.recipes(client).planned).into_values() {
+            if let State::Acquiring { operation } | State::Releasing { operation } = lock.state {
+                self.end_lock_operation(client, operation, Some("the client has stopped"));
+            }
+        }
+    }
+}
