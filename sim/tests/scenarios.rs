@@ -7,9 +7,15 @@
 
 use iosdb_sim::{
     Scenario, Trail,
-    internals::{expectation_mismatch, explore::Program, first_ineffective_line, scenario::Expect, world},
+    internals::{
+        SHRINK_BUDGET_EVENTS, expectation_mismatch, explore::Program, first_ineffective_line, narrate,
+        scenario::Expect, shrink, world,
+    },
 };
-use std::{fs, path::PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 /// The files with this extension in the folders of `scenarios/`, except `failing`, which is not committed.
 fn committed(extension: &str) -> Vec<PathBuf> {
@@ -26,6 +32,29 @@ fn committed(extension: &str) -> Vec<PathBuf> {
     files
 }
 
+fn is_failure(file: &Path) -> bool {
+    file.parent().is_some_and(|folder| folder.ends_with("gallery")) && !file.to_string_lossy().ends_with(".fixed.ios")
+}
+
+#[test]
+fn each_failure_of_the_gallery_has_a_twin_and_its_cause_survives_shrinking() {
+    let failures: Vec<PathBuf> = committed("ios").into_iter().filter(|file| is_failure(file)).collect();
+    assert!(failures.len() >= 6);
+    for file in failures {
+        let [failing, twin] = [file.clone(), file.with_extension("fixed.ios")].map(|file| {
+            let text = fs::read_to_string(file).expect("a failure has a twin");
+            // The first line after the comment is the verdict.
+            text.lines().filter(|line| !line.starts_with('#')).skip(1).map(String::from).collect::<Vec<_>>()
+        });
+        let differences: Vec<_> = failing.iter().zip(&twin).filter(|(one, other)| one != other).collect();
+        assert_eq!((differences.len(), failing.len()), (1, twin.len()), "{}", file.display());
+        let world = &mut world::World::default();
+        let shrunk = shrink(&failing.join("\n").parse().unwrap(), SHRINK_BUDGET_EVENTS, world).unwrap();
+        let story = narrate(world, "shrunk", &shrunk.scenario).text;
+        assert!(story.contains(&format!("\n    {}\n", differences[0].0)), "the cause does not matter:\n{story}");
+    }
+}
+
 #[test]
 fn every_committed_scenario_passes_and_every_line_has_an_effect() {
     let files = committed("ios");
@@ -36,9 +65,12 @@ fn every_committed_scenario_passes_and_every_line_has_an_effect() {
         let name = file.file_name().expect("the path has a file name").to_string_lossy().into_owned();
         let text = fs::read_to_string(&file).expect("readable file");
         let scenario: Scenario = text.parse().unwrap_or_else(|error| panic!("{name}: {error}"));
-        let is_open = file.parent().is_some_and(|folder| folder.ends_with("open"));
-        assert_eq!(scenario.expect != Expect::Ok, is_open, "{name}: exactly the scenarios in open/ expect a violation");
-        assert!(text.lines().filter(|line| line.starts_with('#')).count() >= 3, "{name} lacks a description");
+        let is_twin = name.ends_with(".fixed.ios");
+        assert_eq!(scenario.expect != Expect::Ok, is_failure(&file), "{name}: only the gallery expects violations");
+        assert!(
+            is_twin || text.lines().filter(|line| line.starts_with('#')).count() >= 3,
+            "{name} lacks a description"
+        );
         let outcome = world::run(&scenario);
         let mismatch = expectation_mismatch(&scenario, &outcome);
         mismatches.extend(

@@ -282,13 +282,14 @@ fn may_depend(from: &str, to: &str) -> bool {
     to.strip_prefix("iosdb-").is_some_and(|to| allowed.contains(&to))
 }
 
-/// A scenario in `scenarios/` is a regression test, so it must pass. Failing scenarios stay in a folder that is not
-/// checked in.
+/// A scenario in `scenarios/` is a regression test, so it must pass. Only the gallery has failures, each with a
+/// twin that passes.
 pub fn scenarios(tree: &Tree) -> Vec<String> {
     let mut problems = Vec::new();
     for (path, text) in tree.files_with_suffix(".ios").filter(|(path, _)| path.starts_with("scenarios/")) {
         let mut lines = text.lines().map(|line| line.split('#').next().unwrap_or("").trim());
-        if !path.starts_with("scenarios/open/") && !lines.any(|line| line == "expect ok") {
+        let must_fail = path.starts_with("scenarios/gallery/") && !path.ends_with(".fixed.ios");
+        if !must_fail && !lines.any(|line| line == "expect ok") {
             problems.push(format!("{path}: does not say `expect ok`"));
         }
         if !text.lines().any(|line| line.starts_with('#')) {
