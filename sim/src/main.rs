@@ -26,7 +26,7 @@ mod study;
 mod study_command;
 
 use check_command::CheckArgs;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use diagram_command::DiagramArgs;
 use endurance_command::EnduranceArgs;
 use explore_command::ExploreArgs;
@@ -145,8 +145,9 @@ const EXIT_USAGE: u8 = 2;
 const EXIT_INCOMPLETE: u8 = 3;
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
-    if let Some(Command::Shrink(_) | Command::Study(_) | Command::Endurance(_) | Command::Explore(_)) = cli.command {
+    let cli =
+        Cli::from_arg_matches(&with_grouped_help(Cli::command()).get_matches()).unwrap_or_else(|error| error.exit());
+    if let Some(Command::Study(_) | Command::Endurance(_) | Command::Explore(_)) = cli.command {
         warn_if_unoptimised();
     }
     let result = match cli.command {
@@ -182,6 +183,24 @@ fn main() -> ExitCode {
         eprintln!("sim: {error}");
         EXIT_USAGE
     }))
+}
+
+/// `clap` has only one heading for all commands.
+fn with_grouped_help(root: clap::Command) -> clap::Command {
+    const FOR_MAINTAINERS: [&str; 7] = ["merge", "covers", "failover", "study", "endurance", "explore", "planted"];
+    let style = *root.get_styles().get_header();
+    let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
+    for (heading, is_for_maintainers) in [("Commands", false), ("Commands for maintainers of Ios", true)] {
+        let commands =
+            root.get_subcommands().filter(|it| FOR_MAINTAINERS.contains(&it.get_name()) == is_for_maintainers);
+        let group = clap::Command::new("sim").subcommands(commands.cloned()).disable_help_subcommand(true);
+        template +=
+            &format!("\n{style}{heading}:{style:#}\n{}", group.help_template("{subcommands}").render_help().ansi());
+    }
+    root.help_template(format!("{template}\n{style}Options:{style:#}\n{{options}}{{after-help}}")).after_help(
+        "Try `sim --seed 42`, or `sim explain scenarios/gallery/no-sync.ios`.\n\
+         docs/reference/scenarios.md says how to write a scenario.",
+    )
 }
 
 fn warn_if_unoptimised() {
@@ -229,8 +248,13 @@ fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
         if let (Some(violation), None) = (&outcome.violation, &mismatch) {
             print(&format!("  {violation}\n"));
         }
+        if let Some(line) =
+            first_ineffective_line(&scenario, &outcome).filter(|_| mismatch.is_none() && !files.is_empty())
+        {
+            print(&format!("  but with this seed, a line {line}\n"));
+        }
         if mismatch.is_some() {
-            print(&report::run(&name, &scenario, &outcome));
+            print("  `sim explain` with the same arguments tells what happened\n");
             code = EXIT_VIOLATION;
         }
     }
@@ -277,7 +301,8 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, events: bool) -> Result<u8, Str
         print(&story.text);
         story.outcome
     };
-    let as_expected = expectation_mismatch(&scenario, &outcome).is_none();
+    let as_expected = expectation_mismatch(&scenario, &outcome).is_none()
+        && (seed.seed.is_some() || first_ineffective_line(&scenario, &outcome).is_none());
     Ok(if as_expected { EXIT_OK } else { EXIT_VIOLATION })
 }
 
@@ -314,7 +339,7 @@ fn covers(files: &[PathBuf]) -> Result<u8, String> {
 fn list() -> String {
     let mut text = String::from("oracles\n");
     for oracle in Oracle::ALL {
-        text += &format!("  {oracle}\n");
+        text += &format!("  {oracle:<22}{}\n", oracle.about());
     }
     let kinds = [
         (CounterKind::Fault, "faults injected"),

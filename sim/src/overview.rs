@@ -60,44 +60,17 @@ const PROPERTIES: [(Oracle, &str); 4] = [
 /// The summary of a run. It ends with suggested commands. `arguments` is the text that selects this run in a subcommand
 /// like `sim explain`, for example `--seed 42`. `run_arguments` does the same for `sim` without a subcommand.
 pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &str, run_arguments: &str) -> String {
-    let list = |items: &[CounterGroup], if_empty: &str| {
-        let phrases = items.iter().filter_map(|(counters, singular, plural)| {
-            let count = counters.iter().map(|counter| outcome.counters.get(*counter)).sum();
-            (count > 0).then(|| counted(count, singular, plural))
-        });
-        Some(phrases.collect::<Vec<_>>().join(", "))
-            .filter(|list| !list.is_empty())
-            .unwrap_or_else(|| if_empty.to_owned())
-    };
-    let mut lines = vec![format!(
-        "{name}: {} and {}, for {}.{:03} s of simulated time",
+    let mut text = format!(
+        "{name}: {} and {}, for {}.{:03} s of simulated time\n",
         counted(scenario.cluster.nodes.into(), "member", "members"),
         counted(scenario.cluster.clients.into(), "client", "clients"),
         outcome.end_time.0 / 1_000_000_000,
         outcome.end_time.0 / 1_000_000 % 1000,
-    )];
-    let mut faults: Vec<String> = [("members", MEMBERS), ("network", NETWORK), ("disks", DISKS)]
-        .map(|(part, items)| (part, list(items, "")))
-        .iter()
-        .filter(|(_, list)| !list.is_empty())
-        .map(|(part, list)| format!("{part}: {list}"))
-        .collect();
-    if faults.is_empty() {
-        let has_minor_faults =
-            outcome.counters.iter().any(|(counter, count)| counter.kind() == CounterKind::Fault && count > 0);
-        faults.push(if has_minor_faults { "only minor ones, which -v lists" } else { "none" }.to_owned());
-    }
-    let mut section = |title: &str, rows: &[String]| {
-        let titles = [title].into_iter().chain(std::iter::repeat(""));
-        lines.extend(titles.zip(rows).map(|(title, row)| format!("{title:<7} {row}")));
-    };
-    section("faults", &faults);
-    section("cluster", &[list(CLUSTER, "no leader was elected")]);
-    let operations = counted(outcome.operations, "operation", "operations");
-    section("clients", &[format!("{operations}: {}", list(CLIENTS, "none has ended"))]);
-    section("checked", &describe_checks(outcome));
+    );
+    text += &activity(&|counter| outcome.counters.get(counter), outcome.operations);
+    text += &section("checked", &describe_checks(outcome));
     let verdict = outcome.violation.as_ref().map_or("ok".to_owned(), |violation| format!("VIOLATION of {violation}"));
-    section("verdict", &[format!("{verdict} (digest {:016x})", outcome.digest)]);
+    text += &section("verdict", &[format!("{verdict} (digest {:016x})", outcome.digest)]);
     let last_hint = match outcome.violation {
         Some(_) => (format!("sim shrink {arguments}"), "reduces it to a minimal failing scenario"),
         None => (format!("sim {run_arguments} -v"), "lists every fault and counter"),
@@ -108,8 +81,40 @@ pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &
         last_hint,
     ];
     let width = next.iter().map(|(command, _)| command.len()).max().unwrap_or(0);
-    section("next", &next.map(|(command, effect)| format!("{command:<width$}  # {effect}")));
-    lines.join("\n") + "\n"
+    text + &section("next", &next.map(|(command, effect)| format!("{command:<width$}  # {effect}")))
+}
+
+fn section(title: &str, rows: &[String]) -> String {
+    let titles = [title].into_iter().chain(std::iter::repeat(""));
+    titles.zip(rows).map(|(title, row)| format!("{title:<7} {row}\n")).collect()
+}
+
+/// The faults, and what cluster and clients did, in one run or in a sweep.
+pub fn activity(count_of: &dyn Fn(Counter) -> u64, operations: u64) -> String {
+    let list = |items: &[CounterGroup], if_empty: &str| {
+        let phrases = items.iter().filter_map(|(counters, singular, plural)| {
+            let count = counters.iter().map(|counter| count_of(*counter)).sum();
+            (count > 0).then(|| counted(count, singular, plural))
+        });
+        Some(phrases.collect::<Vec<_>>().join(", "))
+            .filter(|list| !list.is_empty())
+            .unwrap_or_else(|| if_empty.to_owned())
+    };
+    let mut faults: Vec<String> = [("members", MEMBERS), ("network", NETWORK), ("disks", DISKS)]
+        .map(|(part, items)| (part, list(items, "")))
+        .iter()
+        .filter(|(_, list)| !list.is_empty())
+        .map(|(part, list)| format!("{part}: {list}"))
+        .collect();
+    if faults.is_empty() {
+        let has_minor_faults =
+            Counter::ALL.iter().any(|counter| counter.kind() == CounterKind::Fault && count_of(*counter) > 0);
+        faults.push(if has_minor_faults { "only minor ones, which -v lists" } else { "none" }.to_owned());
+    }
+    let operations = counted(operations, "operation", "operations");
+    section("faults", &faults)
+        + &section("cluster", &[list(CLUSTER, "no leader was elected")])
+        + &section("clients", &[format!("{operations}: {}", list(CLIENTS, "none has ended"))])
 }
 
 fn describe_checks(outcome: &Outcome) -> Vec<String> {

@@ -1,5 +1,6 @@
 //! Reports: of a single run as text, and of a campaign (the combined runs of a sweep) as text and JSON.
 
+use crate::overview::activity;
 use iosdb_sim::{
     Counter, Oracle, Outcome, Scenario,
     internals::{
@@ -14,6 +15,8 @@ use std::{
     ops::Range,
 };
 
+/// The name of the counter for [`Campaign::runs_with_idle_lines`].
+pub const IDLE_RUNS: &str = "runs_with_idle_lines";
 const ACTION_PREFIX: &str = "action_";
 const OUTSIDE_PREFIX: &str = "outside_";
 
@@ -182,6 +185,7 @@ impl Summary {
         violations: Vec<ViolationRecord>,
     ) -> Self {
         let counters = campaign.counters.iter().map(|(counter, count)| (counter.name().to_string(), count));
+        let counters = counters.chain([(IDLE_RUNS.to_string(), campaign.runs_with_idle_lines)]);
         let sent = campaign.sent.iter().map(|(kind, count)| (sent_name(kind), count));
         let checks = campaign.checks.iter().map(|(oracle, count)| (check_name(oracle), count));
         let checked_runs = campaign.checked_runs.iter().map(|(oracle, runs)| (checked_runs_name(oracle), runs));
@@ -273,13 +277,13 @@ impl Summary {
         100.0 * runs as f64 / self.clusters.max(1) as f64
     }
 
-    /// The report as text.
-    pub fn text(&self) -> String {
-        let count = |name: &str| self.counters.get(name).copied().unwrap_or(0);
-        let mut text = format!(
-            "seeds {}, shard {}: {} clusters, {} events, {} operations\n",
-            self.seeds, self.shard, self.clusters, self.events, self.operations
-        );
+    pub fn count(&self, name: &str) -> u64 {
+        self.counters.get(name).copied().unwrap_or(0)
+    }
+
+    fn tables(&self) -> String {
+        let count = |name: &str| self.count(name);
+        let mut text = String::new();
         let mut table = |title: &str, names: &mut dyn Iterator<Item = (&'static str, String)>| {
             let pairs: Vec<_> = names.map(|(name, key)| (name, count(&key))).collect();
             write_columns(&mut text, title, pairs.into_iter()).expect("writing to a string cannot fail");
@@ -303,6 +307,26 @@ impl Summary {
             let title = if row == 0 { "failover" } else { "" };
             text +=
                 &format!("{title:<9} {name:<24}median {median:.2}, p99 {p99:.2} election timeouts ({samples} runs)\n");
+        }
+        text
+    }
+
+    /// The report as text.
+    pub fn text(&self, is_verbose: bool) -> String {
+        let mut text = format!(
+            "seeds {}, shard {}: {} clusters, {} events, {} operations\n",
+            self.seeds, self.shard, self.clusters, self.events, self.operations
+        );
+        if is_verbose {
+            text += &self.tables();
+        } else {
+            let checks = Oracle::ALL.iter().map(|oracle| self.count(&check_name(*oracle))).filter(|count| *count > 0);
+            text += &activity(&|counter| self.count(counter.name()), self.operations);
+            text += &format!(
+                "checked {} checks of {} properties; -v lists all counters\n",
+                checks.clone().sum::<u64>(),
+                checks.count()
+            );
         }
         for violation in &self.violations {
             let ViolationRecord { seed, oracle, .. } = violation;
@@ -446,7 +470,7 @@ mod tests {
         assert_eq!([Oracle::Commit, Oracle::Lock].map(|oracle| summary.checked_percent(oracle)), [100.0, 0.0]);
         assert_eq!(value["counters"]["crashes_power"], 0);
         assert_eq!(value["events_per_s"], 45.0);
-        let text = summary.text();
+        let text = summary.text(true);
         assert!(text.contains("VIOLATION of window, saved as seed-0.ios") && text.contains("crashes_power"), "{text}");
     }
 

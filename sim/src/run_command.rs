@@ -14,7 +14,7 @@ use indicatif::ProgressBar;
 use iosdb_sim::{
     Scenario,
     internals::{
-        Profile, expectation_mismatch, run_catching_panics,
+        Profile, expectation_mismatch, first_ineffective_line, run_catching_panics,
         scenario::{Refinement, parse},
         sweep::{self, Campaign, ScenarioSource, Shard, Sweep},
         world::{self, World},
@@ -43,8 +43,8 @@ pub struct RunArgs {
     /// Simulate the cluster that this seed generates, and summarise the run
     #[arg(long, value_name = "N", value_parser = parse::seed, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// With --seed, list every fault and counter of the run
-    #[arg(short, long, conflicts_with_all = ["seeds", "json"])]
+    /// List every counter, and with --seed every fault
+    #[arg(short, long, conflicts_with = "json")]
     verbose: bool,
     /// Run this scenario file, with --seed or --seeds replacing the seed in the file. A sweep reports every violation,
     /// even one that the file expects
@@ -151,7 +151,7 @@ fn run_one(args: &RunArgs, seed: u64) -> Result<u8, String> {
         false => overview(&name, &scenario, &outcome, &arguments, &run_arguments),
     });
     if args.scenario.is_some() {
-        let error = expectation_mismatch(&scenario, &outcome);
+        let error = expectation_mismatch(&scenario, &outcome).or_else(|| first_ineffective_line(&scenario, &outcome));
         if let Some(error) = &error {
             print(&format!("{error}\n"));
         }
@@ -180,7 +180,17 @@ fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
         summary.checking_share =
             sweep.time_breakdown(elapsed_nanos).checking_per_mille().map(|share| share as f64 / 1000.0);
     }
-    print(&if args.json { json(&summary) } else { summary.text() });
+    print(&if args.json { json(&summary) } else { summary.text(args.verbose) });
+    let idle_runs = args.scenario.as_ref().map_or(0, |_| summary.count(report::IDLE_RUNS));
+    if idle_runs > 0 {
+        eprintln!(
+            "but in {idle_runs} of {} runs a line had no effect; `sim explain FILE --seed N` names it",
+            summary.clusters
+        );
+        if idle_runs == summary.clusters {
+            return Ok(EXIT_VIOLATION);
+        }
+    }
     Ok(match (summary.violations.is_empty(), is_complete) {
         (false, _) => EXIT_VIOLATION,
         (true, false) => EXIT_INCOMPLETE,

@@ -26,6 +26,9 @@ pub struct ShrinkArgs {
 /// Shrinks the scenario, writes the result, and prints a summary on standard error.
 pub fn run(args: &ShrinkArgs, print: &dyn Fn(&str)) -> Result<(), String> {
     let (name, scenario) = args.seed.load(args.file.as_deref())?;
+    if !scenario.is_handwritten() {
+        crate::warn_if_unoptimised();
+    }
     let shrunk = shrink(&scenario, args.budget, &mut World::default())
         .ok_or_else(|| format!("{name} violates nothing: there is nothing to shrink"))?;
     eprint!("{}", describe(&shrunk));

@@ -198,7 +198,8 @@ fn a_scenario_file_is_swept_over_seeds() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     std::fs::write(folder.join("good.ios"), "ios-scenario 1\nrun 100ms\ncalm\n").unwrap();
-    check(folder, &["--scenario", "good.ios", "--seeds", "0..3"], 0, "election timeouts (3 runs)");
+    check(folder, &["--scenario", "good.ios", "--seeds", "0..3", "-v"], 0, "election timeouts (3 runs)");
+    assert!(check(folder, &["--scenario", "good.ios", "--seeds", "0..1"], 0, "leaders elected").lines().count() < 12);
     std::fs::write(folder.join("late.ios"), "ios-scenario 1\nrun 100ms\nliveness within=1ms\n").unwrap();
     check(folder, &["--scenario", "late.ios", "--seeds", "4..6", "--no-shrink"], 1, "2 VIOLATIONS");
     check(folder, &["replay", "scenarios/failing/late-5-liveness.ios"], 0, "as expected");
@@ -242,7 +243,7 @@ fn commands_accept_a_seed_instead_of_a_file() {
     let scenario = check(folder, &["show", "--seed", "42"], 0, "ios-scenario 1");
     std::fs::write(folder.join("swarm seed 42"), scenario).unwrap();
     let story = check(folder, &["explain", "--seed", "42"], 0, "What happened");
-    assert_eq!(story, check(folder, &["explain", "swarm seed 42"], 0, ""));
+    assert_eq!(story.as_bytes(), sim(folder, &["explain", "swarm seed 42"]).stdout);
     check(folder, &["replay", "--seed", "42"], 0, "swarm seed 42: as expected");
     check(folder, &["check", "--seed", "42"], 0, "swarm seed 42: ok");
     check(folder, &["shrink", "--seed", "42"], 2, "swarm seed 42 violates nothing");
@@ -322,7 +323,9 @@ fn a_replay_checks_the_expectation_and_that_every_line_had_an_effect() {
     check(folder, &["--seed", "9", "--scenario", "good.ios"], 0, "verdict ok");
     write("idle.ios", "when any leads nth=1000 heal");
     check(folder, &["replay", "good.ios", "idle.ios"], 1, "never happened: when any leads nth=1000 heal");
-    check(folder, &["replay", "idle.ios", "--seed", "3"], 0, "as expected");
+    check(folder, &["replay", "idle.ios", "--seed", "3"], 0, "a line never happened");
+    check(folder, &["explain", "idle.ios"], 1, "a line never happened");
+    check(folder, &["--scenario", "idle.ios", "--seeds", "0..1"], 1, "a line had no effect");
     write("wrong.ios", "expect violation agreement\nat 500ms c0 put k v");
     check(folder, &["replay", "wrong.ios"], 1, "expected violation agreement, but nothing was violated");
 }
@@ -381,7 +384,10 @@ fn time_limit_exits_with_3() {
 #[test]
 fn list_command_prints_known_names_and_show_command_prints_a_scenario() {
     let folder = tempfile::tempdir().unwrap();
-    let text = check(folder.path(), &["list"], 0, "linearizability");
+    let text = check(folder.path(), &["list"], 0, "linearizability       A single store");
+    let help = check(folder.path(), &["--help"], 0, "");
+    let (for_users, for_maintainers) = help.split_once("for maintainers").unwrap();
+    assert!(for_users.contains("\n  replay") && for_maintainers.contains("\n  planted"), "{help}");
     assert!(text.contains("crashes_power") && text.contains("view_changes"), "{text}");
     check(folder.path(), &["show", "7"], 0, "ios-scenario 1");
     check(folder.path(), &["show", "7", "--profile", "beyond"], 0, "beyond=on");

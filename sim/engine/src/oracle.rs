@@ -10,16 +10,21 @@ use iosdb_core::Time;
 use std::{fmt, str::FromStr};
 
 macro_rules! oracles {
-    ($($(#[doc = $doc:literal])* $name:ident = $text:literal,)*) => {
+    ($($(#[doc = $doc:literal])* $name:ident = $text:literal, $about:literal,)*) => {
         /// A property that every run must have. Its text form is stable, because scenarios and reports rely on it.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Oracle {
-            $($(#[doc = $doc])* $name,)*
+            $(#[doc = $about] #[doc = ""] $(#[doc = $doc])* $name,)*
         }
 
         impl Oracle {
             /// All oracles, in the order of their discriminants.
             pub const ALL: &'static [Oracle] = &[$(Oracle::$name,)*];
+
+            /// The property in one line.
+            pub fn about(self) -> &'static str {
+                match self { $(Oracle::$name => $about,)* }
+            }
 
             /// The stable name.
             pub fn name(self) -> &'static str {
@@ -30,135 +35,117 @@ macro_rules! oracles {
 }
 
 oracles! {
-    /// At most one batch is proposed for each view and index.
-    Proposal = "proposal",
+    Proposal = "proposal", "A leader proposes at most one batch for an index.",
     /// A node's promises never decrease, even across restarts, and each promise is durable before any message that
     /// relies on it is sent.
-    Promise = "promise",
-    /// Nothing is accepted in a view below a promise already made.
-    Acceptance = "acceptance",
-    /// An acceptance is durable before it is acknowledged or counted.
-    Durability = "durability",
+    Promise = "promise", "A vote is durable before it is sent, and is never taken back.",
+    Acceptance = "acceptance", "A member accepts nothing from a view below the one it has voted for.",
+    Durability = "durability", "An entry is on disk before it is acknowledged.",
     /// Every durable entry is recovered after a restart and reported in every promise, if only as an entry with
     /// unknown content. A cluster rebuilt from the disks of a phase 1 quorum has every chosen batch.
-    Recovery = "recovery",
-    /// If a batch is chosen in one view, or could still be chosen there, every later view proposes the same batch.
-    Agreement = "agreement",
+    Recovery = "recovery", "A restart finds every durable entry.",
+    Agreement = "agreement", "A later leader never replaces a chosen entry.",
     /// A batch that a node treats as committed was really chosen, judging by the durable acceptances.
-    Commit = "commit",
-    /// Every index up to a node's commit index is chosen.
-    Floor = "floor",
+    Commit = "commit", "What a member commits is really on the disks of a quorum.",
+    Floor = "floor", "Every index up to a commit index is chosen.",
     /// A view is led only by its owner, in a single incarnation, and only with the promises of a phase 1 quorum.
     /// A candidacy follows a pre-vote or a handover, unless a leader renews its view. A leader steps down before it
     /// hands over.
-    Leadership = "leadership",
-    /// Batches are applied in order without a gap, and states and snapshots of the same index are equal.
-    Application = "application",
+    Leadership = "leadership", "A view has one leader, elected by a quorum.",
+    Application = "application", "Members apply the log in order, and reach the same state.",
     /// An epoch has one configuration, and decides only its own range of the log. A member enters an epoch only when
     /// all earlier entries are durable on that member and known to be committed. Only the epoch's voters vote, and a
     /// new disk numbers its requests above those of the disk that it replaces.
-    Epoch = "epoch",
+    Epoch = "epoch", "Each configuration decides only its own part of the log.",
     /// No proposal is more than one window ahead of the chosen prefix. A new leader re-proposes nothing beyond its own
     /// window.
-    Window = "window",
-    /// If the setting `index_exclusivity` is on, no index ever carries two different client batches.
-    Exclusivity = "exclusivity",
+    Window = "window", "No proposal is more than a window ahead of the chosen prefix.",
+    Exclusivity = "exclusivity", "With index_exclusivity, no index ever carries two batches of clients.",
     /// A node that answers a linearizable read has executed everything that any member had executed when the read
     /// arrived. The node must be one of these: a leader that a phase 2 quorum confirmed after the read arrived; a
     /// leader with a lease, while no phase 1 quorum has promised a higher view; or, for a quorum read, a member that
     /// has learned where the logs of a phase 1 quorum end. A member honours the leases that it has granted.
-    Read = "read",
+    Read = "read", "A linearizable read sees all that was executed before it.",
     /// A request of a session takes effect once, and every answer to it carries the result of that execution.
     /// A closed session stays closed.
-    Once = "once",
+    Once = "once", "A repeated request takes effect once.",
     /// Log time never decreases, and never runs further ahead of real time than clock drift allows. It stands still
     /// while nothing can be committed.
-    LogTime = "log-time",
-    /// Queues, batches and chunks stay within their bounds.
-    Bounds = "bounds",
+    LogTime = "log-time", "The time in the log neither goes back nor runs ahead.",
+    Bounds = "bounds", "Queues, batches and chunks stay within their limits.",
     /// The proved model (`docs/internals/proof.md`) allows this run: each step of a member is an action whose guards
     /// hold.
     /// Checked only in scenarios with the directive `refinement`.
-    Refinement = "refinement",
+    Refinement = "refinement", "The proved model allows every step of the run.",
     /// A watch gets every event of its keys once and in order, with all events of a revision together. A progress
     /// notification never arrives ahead of the events that it covers. The watch ends only if compaction removes events
     /// that it has not yet received.
-    Watch = "watch",
+    Watch = "watch", "A watch gets each event once and in order.",
     /// A lock, an election or a semaphore never has more holders than it allows. A lease lasts at least as long as its
     /// holder believes. Fencing tokens increase, a release leaves no key behind, and observers see the leaders in
     /// order.
-    Lock = "lock",
+    Lock = "lock", "A lock has one holder, and no write of an earlier holder comes late.",
     /// An undo writes only the earlier state of the keys that it reverts, never overwrites a newer change, and reports
     /// correctly which keys it has written.
-    Undo = "undo",
+    Undo = "undo", "An undo restores the earlier state, and overwrites no newer change.",
     /// The store agrees with a naive model that executes the same log. The oracle compares every reply, every refusal
     /// due to the quota or to an alarm, and the state of every member.
-    Model = "model",
+    Model = "model", "The store agrees with a naive model.",
     /// Nothing is executed, read or delivered unless the caller has the right to it at that point of the log, and a
     /// caller that has the right is never denied. A session and an empty lease serve only their owner, and a token is
     /// valid at every member.
-    Rights = "rights",
+    Rights = "rights", "Callers can do exactly what their rights allow.",
     /// The clients' history is linearizable, including unknown outcomes, and an operation reported as "not done"
     /// never takes effect.
-    Linearizability = "linearizability",
+    Linearizability = "linearizability", "A single store could have given all answers that the clients got.",
     /// A reply through the gateway is what etcd's API specifies for the revision in its header. Unless the call is
     /// serializable, that revision is not older than the revision at the start of the call. A call fails only with an
     /// error that the situation justifies.
-    Etcd = "etcd",
+    Etcd = "etcd", "Replies to etcd's clients follow etcd's API.",
     /// A native client ends each operation by its deadline, sends requests only to members whose identity it has
     /// checked, and backs off after a failure or a refusal. It does not refresh, abandon or close its session early.
-    Client = "client",
+    Client = "client", "A client keeps its deadlines, and backs off after a failure.",
     /// A healthy, undisturbed part of the cluster has a leader and serves its clients, whatever happens to the other
     /// members. Every request on an open connection gets a response.
-    Availability = "availability",
+    Availability = "availability", "A healthy quorum has a leader and answers, whatever the others do.",
     /// Within one or two election timeouts, a waiting client learns of the event that it awaits. This applies to a
     /// watch, a waiter whose turn for a lock, an election or a semaphore has come, an observer of an election, the
     /// users of an expired lease, and an operator who has requested a configuration change.
-    Wakeup = "wakeup",
-    /// After faults have stopped, every accepted operation finishes, provided that its client is still running.
-    Liveness = "liveness",
+    Wakeup = "wakeup", "A waiting client soon learns of the event that it awaits.",
+    Liveness = "liveness", "After the faults have ended, all work finishes.",
     /// Load alone never causes an election, and never makes a session or lease expire while its owner refreshes it.
     /// With or without load, a member that hears its leader neither starts nor supports an election.
-    Stability = "stability",
+    Stability = "stability", "Load alone causes no election, and ends no lease.",
     /// Under steady overload, at least half of the bottleneck's capacity goes to writes that are executed in time.
-    Goodput = "goodput",
+    Goodput = "goodput", "Under overload, half of the capacity does useful work.",
     /// After an overload or a fault, service returns to normal within a small multiple of the time needed to clear the
     /// backlog.
-    Resumption = "resumption",
-    /// Bytes sent, and bytes in the log, stay within a small multiple of the bytes of distinct requests.
-    Amplification = "amplification",
-    /// The memory that a member holds for its peers and clients stays within its budget.
-    Memory = "memory",
+    Resumption = "resumption", "After an overload or a fault, service is soon normal again.",
+    Amplification = "amplification", "Bytes sent and logged stay in proportion to the requests.",
+    Memory = "memory", "Buffers for peers and clients stay within their budget.",
     /// Every counter and table of a member equals the value recomputed from scratch. The member's disk has no leaked
     /// file, and its status report is true. A watch gets no events without flow-control credit.
-    Audit = "audit",
+    Audit = "audit", "A member's counters and tables equal those computed from scratch.",
     /// A backup has the keys and leases of its cluster. A restored cluster has them too, reuses no revision or id of
     /// the old cluster, and refuses the sessions, leases and watches of the old cluster.
-    Restore = "restore",
+    Restore = "restore", "A restored backup has the state of its cluster.",
     /// A leader accepts a configuration change if and only if the cluster would stay available. A refused change has no
     /// effect. Once a change is reported as done, the cluster no longer needs any disk that the change has removed.
-    Change = "change",
-    /// A member with a wrong state stops soon after the next comparison of state hashes, and no other member stops.
-    Divergence = "divergence",
+    Change = "change", "A change of the configuration is accepted exactly if the cluster stays available.",
+    Divergence = "divergence", "A member with a wrong state stops, and no other does.",
     /// A copy of a disk stops if its original answers, or if it meets a witness of what it has forgotten. No other
     /// member stops, and no acknowledged write is lost. If a copy forks the log, reads agree once the sides meet.
-    Copies = "copies",
-    /// A running member repairs its damaged files, stops if its memory is damaged, and reports no other damage.
-    Scrub = "scrub",
-    /// Without faults, every member serves or redirects each request as its options say, without a retry or a timeout.
-    Requests = "requests",
-    /// Without faults, each operation takes the message delays and syncs of the table of costs, and waits for no timer.
-    Costs = "costs",
+    Copies = "copies", "A copy of a disk stops when it can be told from the original.",
+    Scrub = "scrub", "A running member finds and repairs its damaged files.",
+    Requests = "requests", "Without faults, no request needs a retry.",
+    Costs = "costs", "Without faults, an operation takes the documented round trips and syncs.",
     /// A cluster's own data fills no volume. At the quota it restarts, takes backups, and recovers by deletions.
-    Space = "space",
-    /// No node stops itself, refuses to open or fails an assertion unless a fault justifies it.
-    Health = "health",
+    Space = "space", "A cluster's own data never fills a disk.",
+    Health = "health", "No member stops or panics without a fault that justifies it.",
     /// A message is unchanged after encoding and decoding, and a write keeps the identity of its caller.
-    Encoding = "encoding",
-    /// The same scenario produces the same run.
-    Determinism = "determinism",
-    /// Every `expect` of a scenario holds, and every line of a script takes effect.
-    Assertion = "assertion",
+    Encoding = "encoding", "A message is the same after encoding and decoding.",
+    Determinism = "determinism", "The same scenario gives the same run.",
+    Assertion = "assertion", "Each `expect` of a scenario holds, and each line of a script takes effect.",
 }
 
 impl Oracle {

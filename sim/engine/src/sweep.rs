@@ -70,6 +70,8 @@ pub struct FailedRun {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Campaign {
     pub runs: u64,
+    /// Runs without a violation in which some line of the scenario had no effect.
+    pub runs_with_idle_lines: u64,
     pub events: u64,
     pub operations: u64,
     pub counters: Counters,
@@ -93,6 +95,8 @@ pub struct Campaign {
 impl Campaign {
     fn add(&mut self, seed: u64, outcome: &Outcome) {
         self.runs += 1;
+        let has_idle_line = outcome.fired.contains(&false) || outcome.overrides_used.contains(&false);
+        self.runs_with_idle_lines += u64::from(has_idle_line && outcome.violation.is_none());
         self.events += outcome.events;
         self.operations += outcome.operations;
         self.counters.merge(&outcome.counters);
@@ -108,6 +112,7 @@ impl Campaign {
 
     fn join(&mut self, other: Campaign) {
         self.runs += other.runs;
+        self.runs_with_idle_lines += other.runs_with_idle_lines;
         self.events += other.events;
         self.operations += other.operations;
         self.counters.merge(&other.counters);
