@@ -428,11 +428,13 @@ fn an_exploration_is_complete_and_its_steps_are_replayed_and_drawn() {
 }
 
 #[test]
-fn output_in_locks_doc_matches_real_runs() {
+fn output_in_docs_matches_real_runs() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let page = std::fs::read_to_string(root.join("docs/recipes/locks.md")).unwrap();
+    let page = ["docs/recipes/locks.md", "docs/testing/gallery.md"]
+        .map(|page| std::fs::read_to_string(root.join(page)).unwrap())
+        .concat();
     let mut runs = 0;
-    for block in page.split("```console\n$ cargo run --release -p sim -- ").skip(1) {
+    for block in page.split("```console\n$ cargo run -p sim -- ").skip(1) {
         let (command, rest) = block.split_once('\n').unwrap();
         let output = sim(root, &command.split(' ').collect::<Vec<_>>());
         let printed = String::from_utf8(output.stdout).unwrap();
@@ -442,5 +444,5 @@ fn output_in_locks_doc_matches_real_runs() {
         }
         runs += 1;
     }
-    assert_eq!(runs, 2);
+    assert_eq!(runs, 3);
 }

@@ -167,6 +167,9 @@ impl Value for ClaimKind {
 /// A struct whose fields a directive sets by key.
 pub trait Record: Default {
     const KEYS: &'static [&'static str];
+    /// For each key, its text for `docs/reference/scenarios.md`. Empty for a key that few scenarios need.
+    #[cfg(test)]
+    const ABOUT: &'static [&'static str];
     /// Sets one field; `None` if there is no such key.
     fn set(&mut self, key: &str, text: &str) -> Option<Result<(), String>>;
     /// The value of one field; `None` if there is no such key.
@@ -176,9 +179,11 @@ pub trait Record: Default {
 }
 
 macro_rules! record {
-    ($record:ty { $($key:literal => $($path:ident).+;)* }) => {
+    ($record:ty { $($key:literal => $($path:ident).+ $(, $about:literal)?;)* }) => {
         impl Record for $record {
             const KEYS: &'static [&'static str] = &[$($key),*];
+            #[cfg(test)]
+            const ABOUT: &'static [&'static str] = &[$(concat!($($about)?)),*];
 
             fn set(&mut self, key: &str, text: &str) -> Option<Result<(), String>> {
                 Some(match key {
@@ -207,32 +212,32 @@ macro_rules! record {
 }
 
 record! { Cluster {
-    "nodes" => nodes;
-    "quorum" => quorum;
-    "window" => window;
+    "nodes" => nodes, "The number of machines. Also written `members`.";
+    "quorum" => quorum, "[The quorum system](quorums.md).";
+    "window" => window, "How many indexes may be in progress.";
     "index_exclusivity" => index_exclusivity;
     "implicit_commit" => implicit_commit;
-    "clients" => clients;
+    "clients" => clients, "The number of clients. It grows to include all that send a request.";
     "known_members" => known_members;
     "reach" => reach;
     "quick_start" => quick_start;
-    "lease" => lease;
+    "lease" => lease, "A leader lease and the clock error that it assumes, such as `400ms/500ppm`.";
     "session_ttl" => session_ttl;
     "history_bytes" => history_bytes;
     "quota_bytes" => quota_bytes;
-    "spares" => spares;
+    "spares" => spares, "How many of the machines begin outside the cluster.";
     "restored" => restored;
     "upgrades" => upgrades;
     "wall_clocks" => wall_clocks;
     "capacities" => capacities;
-    "client_retry" => client_retry;
-    "client_deadline" => client_deadline;
-    "heartbeat" => options.heartbeat;
-    "election_timeout" => options.election_timeout;
+    "client_retry" => client_retry, "When a client tries another member.";
+    "client_deadline" => client_deadline, "When a client gives up.";
+    "heartbeat" => options.heartbeat, "The interval of heartbeats.";
+    "election_timeout" => options.election_timeout, "The least silence before an election.";
     "max_batch" => options.max_batch;
     "max_batch_bytes" => options.max_batch_bytes;
     "batch_interval" => options.batch_interval;
-    "elect_at_bootstrap" => options.elect_at_bootstrap;
+    "elect_at_bootstrap" => options.elect_at_bootstrap, "Whether the first election starts at once.";
     "explicit_commit" => options.explicit_commit;
     "thrifty" => options.thrifty;
     "delegate" => options.delegate;
@@ -240,7 +245,7 @@ record! { Cluster {
     "participant_read" => options.participant_read;
     "queue_max" => options.queue_max;
     "reads_max" => options.reads_max;
-    "snapshot_interval" => options.snapshot_interval;
+    "snapshot_interval" => options.snapshot_interval, "The number of indexes between snapshots.";
     "snapshot_growth" => options.snapshot_growth;
     "length" => options.length;
     "length_bytes" => options.length_bytes;
@@ -306,32 +311,32 @@ record! { Cluster {
 } }
 
 record! { Links {
-    "delay" => delay;
-    "drop" => drop;
-    "duplicate" => duplicate;
-    "reorder" => reorder;
-    "late" => late;
+    "delay" => delay, "The time that a message takes.";
+    "drop" => drop, "Lost messages, per million.";
+    "duplicate" => duplicate, "Messages that arrive twice, per million.";
+    "reorder" => reorder, "Messages that are overtaken, per million.";
+    "late" => late, "Messages that arrive again after `late_by`, per million.";
     "late_by" => late_by;
-    "damage" => damage;
+    "damage" => damage, "Corrupted messages, per million.";
     "queue" => queue;
-    "bandwidth" => bandwidth;
+    "bandwidth" => bandwidth, "Bytes per second; 0 for no limit.";
     "buffer" => buffer;
 } }
 
 record! { Disk {
-    "sync" => has_syncs;
-    "latency" => latency;
-    "lost" => lost;
-    "torn" => torn;
-    "slow" => slow;
+    "sync" => has_syncs, "With `off`, a power loss undoes all since the member's start or first vote.";
+    "latency" => latency, "The time of a write with its sync.";
+    "lost" => lost, "Unsynced writes that a power loss discards, per million.";
+    "torn" => torn, "Of the others, those that it tears, per million.";
+    "slow" => slow, "Operations that take `slow_by` longer, per million.";
     "slow_by" => slow_by;
-    "beyond" => has_unlimited_damage;
-    "throughput" => throughput;
+    "beyond" => has_unlimited_damage, "Allows any damage that members can detect. Needs `liveness off`.";
+    "throughput" => throughput, "Bytes per second; 0 for no limit.";
 } }
 
 record! { Processor {
-    "message" => message;
-    "throughput" => throughput;
+    "message" => message, "The time for each message.";
+    "throughput" => throughput, "Bytes per second; 0 for no limit.";
 } }
 
 record! { Writes {
@@ -341,24 +346,24 @@ record! { Writes {
 } }
 
 record! { Workload {
-    "ops" => ops;
-    "keys" => keys;
-    "reads" => reads;
+    "ops" => ops, "The number of requests of all clients together.";
+    "keys" => keys, "The number of keys: `k0`, `k1` and so on.";
+    "reads" => reads, "The share of reads.";
     "participant" => participant;
     "stale" => stale;
     "deletes" => deletes;
     "cas" => cas;
     "multi" => multi;
     "value" => value;
-    "think" => think;
+    "think" => think, "A client's pause between requests.";
     "in_flight" => in_flight;
-    "watches" => watches;
-    "lockers" => lockers;
+    "watches" => watches, "The watches of each client.";
+    "lockers" => lockers, "The clients that compete for a lock, and write while they hold it.";
     "claim" => claim;
     "observers" => observers;
     "claim_faults" => claim_faults;
     "lease" => lease;
-    "tokens" => tokens;
+    "tokens" => tokens, "Whether those writes carry fencing tokens.";
     "bank_clients" => bank_clients;
     "random_clients" => random_clients;
     "undo" => undo;
@@ -369,7 +374,7 @@ record! { Workload {
     "users" => users;
     "shared_keys" => shared_keys;
     "user_limits" => user_limits;
-    "etcd_clients" => etcd.clients;
+    "etcd_clients" => etcd.clients, "The clients that speak etcd's protocol.";
     "etcd_calls" => etcd.calls;
     "etcd_watch_requests" => etcd.watch_requests;
     "etcd_lease_calls" => etcd.lease_calls;

@@ -1,5 +1,7 @@
 //! Tests of the text format: round trips, and the messages for invalid input.
 
+mod reference;
+
 use super::*;
 
 /// Contains every directive and every action.

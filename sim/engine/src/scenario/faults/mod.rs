@@ -23,7 +23,10 @@ use iosdb_core::{Index, NodeId, NodeSet, Span};
 use std::fmt;
 
 macro_rules! faults {
-    ($($(#[doc = $doc:literal])+ $name:literal $fault:ident { $($field:ident: $argument:ty),* })*) => {
+    ($(
+        $(#[doc = $doc:literal])+ $name:literal $fault:ident { $($field:ident: $argument:ty),* }
+        example $example:literal
+    )*) => {
         $(
             $(#[doc = $doc])+
             #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,6 +51,10 @@ macro_rules! faults {
 
         /// The names of all faults.
         pub(crate) const NAMES: &[&str] = &[$($name,)*];
+
+        /// The name of each fault, an example, and the text for `docs/reference/scenarios.md`.
+        #[cfg(test)]
+        pub(super) const TABLE: &[(&str, &str, &str)] = &[$(($name, $example, concat!($($doc),+)),)*];
 
         /// Reads the arguments of the fault with this name.
         fn read_fault(name: &str, rest: &mut Words<'_>) -> Result<Action, String> {
@@ -76,69 +83,93 @@ macro_rules! faults {
 faults! {
     /// Lets time pass before the next line without a condition.
     "wait" Wait { time: Span }
+        example "wait 1s"
     /// Asserts who leads.
     "expect leader" ExpectLeader { leaders: Leaders }
+        example "expect leader any within=1s"
 
-    /// Crashes a node, possibly after the driver has performed only some of its outputs. The fault has no effect on a
-    /// node that is down.
+    /// Kills a node's process. With `power`, the machine loses power: unsynced writes may be lost, and no connection is
+    /// closed. The node restarts after `for`.
     "crash" Crash { node: Target, power: Power, restart_after: Option<Span> }
+        example "crash leader power for=1s"
     /// Crashes the whole cluster at once.
     "crash all" CrashAll { power: Power, restart_after: Option<Span> }
-    /// Requests an orderly shutdown. A leader hands over its leadership first. `restart_after` counts from the end of
+        example "crash all power for=100ms"
+    /// Requests an orderly shutdown. A leader hands over its leadership first. `for` counts from the end of
     /// the shutdown.
     "stop" Stop { node: Target, restart_after: Option<Span> }
-    /// An operator tells a node to hand over its leadership. Without `to`, the node chooses its successor.
+        example "stop leader for=1s"
+    /// An operator tells a node to hand over its leadership. Without a second node, it chooses its successor.
     "transfer" Transfer { node: Target, to: Option<NodeId> }
+        example "transfer leader"
     /// Starts a node that is down. The fault has no effect on a running node.
     "restart" Restart { node: Target }
+        example "crash n0\nrestart n0"
     /// The node processes no input. Messages and disk completions wait, and time continues.
     "pause" Pause { node: Target, fault_duration: FaultDuration }
+        example "pause leader for=1s"
     /// Ends a pause.
     "resume" Resume { node: Target }
+        example "pause n0\nresume n0"
 
     /// Messages from one group to another are lost from now on. Endpoints that are not in any group are not affected.
+    /// With `oneway` after the groups, only messages to later groups are lost.
     "partition" Partition { sides: Sides, fault_duration: FaultDuration }
+        example "partition leader follower c0 | rest for=1s"
     /// Cuts a node off from all other members and from clients, in both directions.
     "isolate" Isolate { node: Target, fault_duration: FaultDuration }
+        example "isolate leader for=1s"
     /// Messages sent on these links are lost from now on. Shapes that groups cannot express (a ring, a chain, a random
     /// graph) are written as lists of links.
     "cut" Cut { links: Vec<(Endpoint, Endpoint)>, fault_duration: FaultDuration }
+        example "cut n0>n1 n1>n2 for=100ms times=3 gap=50ms"
     /// Messages on these links wait, including those already in flight, and arrive in order and all at once when the
     /// clog ends. Opening connections and detecting broken ones are not affected.
     "clog" Clog { links: Vec<(Endpoint, Endpoint)>, fault_duration: FaultDuration }
+        example "clog n0>n1 for=1s"
     /// Ends every partition, isolation, cut and clog.
     "heal" Heal {}
+        example "heal"
     /// Draws new priorities, which decide how long messages are delayed. Requires the directive `order priorities`.
     "rerank" Rerank {}
+        example "order priorities links step=20ms\nrerank"
 
-    /// Every disk operation, or every message from and to the node, takes this much longer.
+    /// Every operation of the `disk`, or every message on the `links` of the node, takes this much longer.
     "slow" SlowDown { node: Target, what: Component, by: Span, fault_duration: FaultDuration }
+        example "slow leader disk 40ms for=1s"
     /// The next disk operation that completes on the node fails with an I/O error. That operation's writes are
-    /// readable, but no later sync makes them durable. The node stops itself; `restart_after` counts from then.
+    /// readable, but no later sync makes them durable. The node stops itself; `for` counts from then.
     "fail" FailDisk { node: Target, restart_after: Option<Span> }
+        example "fail leader for=1s"
     /// The node's disk has no space for a new file or a longer one. Creating a file fails and can leave a partial file.
     /// If several such faults overlap, the disk has space again as soon as one of them ends.
     ///
     /// With `blocked`, the disk accepts no writes at all, as after its directory was deleted or unmounted. The driver
     /// notifies the node, and operations in progress wait until the fault ends.
     "full" FillDisk { node: Target, blocked: Blocked, fault_duration: FaultDuration }
+        example "full n0 for=1s"
     /// Damages durable bytes of a node, within the *fault budget*: only where the protocol promises to survive the
-    /// damage. If the disk has no bytes of the kind that `part` names, the fault has no effect and does not count as
+    /// damage. If the disk has no such bytes, the fault has no effect and does not count as
     /// fired. A node notices the damage only at its next start. Without `index`, the record is chosen at random.
     "rot" Rot { node: Target, part: RotPart, index: Option<Index>, damage: Damage }
+        example "c0 put k a\nwait 100ms\nrot n0 body bit"
     /// All unreadable bytes of a node become readable again. The next start may then recover other records than those
     /// that earlier starts relied on, so the fault budget treats this like damage.
     "mend" Mend { node: Target }
+        example "rot n0 identity unreadable\nmend n0"
     /// The machine loses power and its disk loses everything. The node must refuse to start from then on, so it cannot
     /// be a *stable member*: one that must make progress in the liveness phase. Before the cluster is bootstrapped,
     /// this fault has an effect only if the scenario sets `disk beyond=on`.
     "wipe" WipeDisk { node: NodeId }
+        example "wipe n0"
     /// From now on the disk reports syncs that it does not perform, and a power loss in this incarnation of the node
     /// undoes every write made since the fault began. Allowed only if the quorums would still intersect as required
     /// without this member.
     "lie" Lie { node: Target }
+        example "unsafe\nlie n0"
     /// Copies the node's data directory, as a program that reads its files would see it at that moment.
     "copy" CopyDisk { node: Target }
+        example "copy leader"
     /// The machine loses power, the copy made by `copy` replaces the contents of its disk, and the node starts from
     /// that copy. This is allowed in two cases:
     ///
@@ -146,64 +177,86 @@ faults! {
     /// - Every other running member knows a later incarnation of the node. The node then has to stop itself, so it
     ///   cannot be a stable member.
     "restore" RestoreDisk { node: Target }
+        example "unsafe\nat 1s copy n0\nrestore n0"
     /// A second process starts from a copy of the running node's disk. It ends with the node at the latest.
     "clone" CloneMember { node: Target }
-    /// Sets the rate error of the node's clock.
+        example "at 1s clone n0"
+    /// Sets the rate error of the node's clock, in parts per million.
     "skew" Skew { node: Target, ppm: Ppm }
+        example "skew leader -400"
 
     /// A client processes no input.
     "pause cX" PauseClient { client: ClientId, fault_duration: FaultDuration }
+        example "pause c0 for=1s"
     /// All connections of a client break. It opens new ones and continues.
     "disconnect" Disconnect { client: ClientId }
+        example "disconnect c0"
     /// A client's process dies, and its pending operations end with an unknown outcome. A new process with a new
     /// session replaces it.
     "crash cX" CrashClient { client: ClientId }
+        example "crash c0"
     /// A client's process ends in an orderly way: it completes its operations and closes its session. Then a new
     /// process replaces it.
     "close" CloseClient { client: ClientId }
+        example "close c0"
 
     /// The clock of the node's machine jumps, and jumps the other way when the fault ends. The driver never passes a
     /// decreasing time to the node, neither here nor in `runtime`. After a jump backward the node's time stands still,
     /// apart from one nanosecond each time the clock is read, until the machine's clock has caught up.
     "jump" Jump { node: Target, by: Shift, fault_duration: FaultDuration }
+        example "jump leader -2s"
     /// The time of day on these machines is set wrong by this much. It is corrected when the fault ends.
     "date" SetDate { by: Shift, nodes: NodeSet, fault_duration: FaultDuration }
+        example "cluster wall_clocks=on\ndate -45s n0 n1 for=1s"
 
     /// An operator queries the status of a node, and sends it requests that it must refuse.
     "inspect" Inspect { node: Target }
+        example "inspect leader"
     /// The node reports wrong hashes of its state, as if its memory were damaged.
     "miscount" Miscount { node: Target, fault_duration: FaultDuration }
+        example "miscount follower for=1s"
     /// A bit of a current or past value flips in the memory of the node. If the node stops, it is restarted.
     "flip" Flip { node: Target }
+        example "c0 put k a\nflip leader"
     /// All nodes learn of a view with this round, so that the next leaders have views above it.
     "outbid" Outbid { round: Round }
+        example "outbid 100"
     /// A leader is rejected, as by a peer that has promised a higher view in memory. If a quorum follows the leader, it
     /// moves to a view above that one, and keeps its requests.
     "reject" Reject { node: Target }
+        example "reject leader"
     /// From now on, members get old messages of this kind again, once they have restarted or promised another view. The
     /// copies arrive just before new messages of the kind, so when the member is likely to wait for one.
     "echo" Echo { kind: MessageKind }
+        example "echo Promise"
     /// An operator requests a configuration change at a node. Only a leader accepts it, and only if no other change is
     /// in progress.
     "change" Change { node: Target, settings: Settings }
+        example "at 1s change leader quorum=all-in"
     /// The machine loses power and all data on its disk. An empty disk joins the cluster instead. At each repetition of
     /// the fault, an operator asks the leader to promote the new disk to voter.
     "replace" Replace { node: NodeId, fault_duration: FaultDuration }
-    /// Like `replace`, but the new disk asks for the vote itself, once the old disk has been silent for `after`.
+        example "replace n0 for=100ms times=5"
+    /// Like `replace`, but the new disk asks for the vote itself, once the old disk has been silent that long.
     "replace auto" AutoReplace { node: NodeId, after: Span }
+        example "at 1s replace auto n0 200ms"
     /// An operator moves the membership towards this set of machines, by one step at each repetition of the fault:
     /// spare machines join with empty disks, a leader that is to be removed hands over its leadership, and the change
     /// is requested. A change is requested only if the stable members would still form a quorum for each phase.
     "members" Members { nodes: NodeSet, fault_duration: FaultDuration }
+        example "cluster members=4 spares=1\nmembers n1 n2 n3 for=100ms times=5"
     /// Repeats `change leader` until the cluster reaches the given epoch (through this change or any other), or until
     /// the faults end.
     "reconfigure" Reconfigure { retry: Retry, settings: Settings }
+        example "reconfigure until=1 every=50ms window=4"
 
     /// Clients take turns starting large writes, without waiting for earlier writes to finish. `c0` takes part only if
     /// it is the only client.
     "load" Load { writes: Writes }
+        example "load writes=5 value=4000 over=1s"
     /// Throttles the node's disk, or each of its links to other members, to this many bytes per second.
     "narrow" Throttle { node: Target, what: Component, to: Rate, fault_duration: FaultDuration }
+        example "narrow leader links 50000 for=1s"
 }
 
 impl Action {
