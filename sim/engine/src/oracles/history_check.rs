@@ -18,7 +18,10 @@ use iosdb_checker::{
     picture,
 };
 use iosdb_core::client::ExecutionMode;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Probability, per million, that a run is checked without knowledge of the execution order.
 const BLACK_BOX_PPM: u32 = 30_000;
@@ -118,9 +121,13 @@ fn describe_briefly(event: &Event<'_>, illegal: &Illegal) -> String {
     let describe = |position: &usize| {
         let (record, operation) =
             (&event.cluster.records()[*position], &event.cluster.history().operations()[*position]);
-        format!("c{}.{} ({})", record.client, record.number, picture::label(operation))
+        let revision = match operation.outcome {
+            history::Outcome::Done { revision: Some(revision), .. } => format!(" @ revision {revision}"),
+            _ => String::new(),
+        };
+        format!("c{}.{} ({}{revision})", record.client, record.number, picture::label(operation))
     };
-    let operations: Vec<String> = illegal.operations.iter().map(describe).collect();
+    let operations: Vec<String> = BTreeSet::from_iter(&illegal.operations).into_iter().map(describe).collect();
     format!("no single store could have given these answers: {}", operations.join(", "))
 }
 

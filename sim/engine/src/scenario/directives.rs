@@ -28,7 +28,7 @@ pub(super) const DIRECTIVES: &[(&str, &str, &str)] = &[
         "How long the lines act: by default 2s, or 2s past a later `at`. A script takes longer if it must.",
     ),
     ("workload", "workload ops=10 reads=50%", "[Random requests](#workload) beside yours."),
-    ("network", "network delay=5ms..20ms drop=10000", "[The links](#network) between members."),
+    ("network", "network delay=5ms..20ms drop=1%", "[The links](#network) between members."),
     ("client-network", "client-network delay=10ms", "The links of clients, with the same settings."),
     ("disk", "disk latency=1ms..5ms", "[The disks](#disk)."),
     ("processor", "processor message=50us", "[The time](#processor) that a member needs for a message."),

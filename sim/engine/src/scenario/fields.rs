@@ -45,6 +45,11 @@ impl Value for Percent {
 
 impl Value for Span {
     fn read(text: &str) -> Result<Self, String> {
+        if text.contains('.')
+            && let Ok(span) = iosdb_core::units::duration(text)
+        {
+            return Ok(span);
+        }
         text.parse().map_err(|error| format!("\"{text}\": {error}"))
     }
     fn write(&self) -> String {

@@ -7,7 +7,7 @@ use super::{
     directives::DIRECTIVES,
     event::{EventKind, MessageKind, current_name},
     faults,
-    fields::{Record, Value},
+    fields::{Percent, Record, Value},
     line, order,
     words::{Word, split},
 };
@@ -24,6 +24,8 @@ pub struct ParseError {
     pub message: String,
 }
 
+/// The settings in parts per million. They also take a percentage.
+const CHANCES: [&str; 8] = ["drop", "duplicate", "reorder", "late", "damage", "lost", "torn", "slow"];
 /// An error lists the valid words if there are at most this many.
 const LISTED_WORDS_MAX: usize = 50;
 
@@ -237,6 +239,10 @@ impl<'a> Words<'a> {
         pair
     }
 
+    pub fn contains(&self, word: &str) -> bool {
+        self.words.iter().any(|it| it.unquoted() == Some(word))
+    }
+
     pub fn is_at_end(&self) -> bool {
         self.words.is_empty()
     }
@@ -280,7 +286,11 @@ pub(crate) fn record<R: Record>(record: &mut R, rest: &mut Words<'_>) -> Result<
             return Err(format!("{key} is set twice"));
         }
         seen.push(key);
-        match record.set(key, value) {
+        let per_million = Percent::read(value)
+            .ok()
+            .filter(|_| CHANCES.contains(&key))
+            .map(|it| (u32::from(it.0) * 10_000).to_string());
+        match record.set(key, per_million.as_deref().unwrap_or(value)) {
             Some(result) => result.map_err(|message| format!("{key}: {message}"))?,
             None => {
                 return Err(unknown_word(
@@ -376,6 +386,9 @@ pub(crate) fn span(text: &str) -> Result<Span, String> {
 }
 
 pub(crate) fn node(text: &str) -> Result<NodeId, String> {
+    check::require(!["leader", "follower"].contains(&text), || {
+        format!("\"{text}\" does not work here: name a member, such as n0 after \"transfer leader n0\"")
+    })?;
     let id = text.strip_prefix('n').and_then(|digits| digits.parse().ok());
     id.filter(|id| *id < NodeId::LIMIT).map(NodeId).ok_or_else(|| format!("\"{text}\" is not a node, such as n0"))
 }

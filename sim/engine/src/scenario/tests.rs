@@ -19,7 +19,7 @@ at 1ms c0 put k1 a
 at 1ms c2 put "\x00 \"\\\n\xff" ""
 at 1ms c1 participant get k1
 at 1ms c1 stale count ; get k1
-at 1ms c0 list k 5 k1 ; keys "" 0 "" ; absent k1 a
+at 1ms c0 list k 5 k1 ; keys k 0 "" ; absent k1 a
 after c0.1 c1 cas k1 a b ; get k1 ; exists "#" ; count ; delete ";"
 at 12ms partition n0 c0 | n2 n3 n4 oneway for=10ms
 at 13ms partition n0 | n1 | n2

@@ -40,6 +40,8 @@ pub fn split(line: &str) -> Result<Vec<Word>, String> {
 
 fn bare_word(text: &str) -> Result<(Word, &str), String> {
     let end = text.find(char::is_whitespace).unwrap_or(text.len());
+    // As in the interactive client, a semicolon needs no space before it.
+    let end = if end > 1 && text[..end].ends_with(';') { end - 1 } else { end };
     let (word, rest) = text.split_at(end);
     if word.contains('"') {
         return Err(format!("a quote in the middle of {word}; quote the whole word, as in \"a \\\"b\\\"\""));

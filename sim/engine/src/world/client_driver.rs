@@ -582,6 +582,9 @@ impl World {
         let deadline = match (origin, self.phase) {
             // An operation of the liveness phase must succeed, so its deadline is the end of the phase.
             (Origin::Liveness, Phase::Liveness(bound)) => bound,
+            (Origin::Plan, _) => {
+                self.script.deadline_of(client_id, number).max(invoked + self.scenario.cluster.client_deadline)
+            }
             _ => invoked + self.scenario.cluster.client_deadline,
         };
         let operation = OperationId(u64::from(number));

@@ -141,7 +141,7 @@ impl World {
         members.iter().any(|id| is_running(id) && ghost.has_durable_promise(id))
     }
 
-    fn heal_nodes(&mut self, nodes: NodeSet) {
+    pub(super) fn heal_nodes(&mut self, nodes: NodeSet) {
         if self.listener.is_some() {
             self.trace(TraceEvent::Healed { nodes });
         }

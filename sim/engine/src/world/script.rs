@@ -6,7 +6,7 @@
 use super::{World, client::Origin, trace_event::TraceEvent};
 use crate::{
     oracle::Oracle,
-    outcome::first_ineffective_line,
+    outcome::{Counter, first_ineffective_line},
     scenario::{
         Action, Condition, Operation, Target, Verb,
         assertion::{Expected, Leaders},
@@ -35,6 +35,10 @@ pub(super) struct Script {
     /// The member that led when a fault last named a role.
     earlier_leader: Option<NodeId>,
     needs_final_reads: bool,
+    /// The members that faults have hit, each with the word that named it.
+    victims: Vec<(Target, NodeId)>,
+    /// The lines whose effect comes later or never, each with its [`World::effects`] when it acted.
+    late_effects: Vec<(usize, u64)>,
 }
 
 struct Wait {
@@ -59,6 +63,15 @@ enum Awaited {
 }
 
 impl Script {
+    /// Until when a line waits for this operation; zero if none does.
+    pub(super) fn deadline_of(&self, client_id: u8, begun: u32) -> Time {
+        let is_it = |wait: &&Wait| match wait.awaited {
+            Awaited::Operation { client, number, .. } => (client, number) == (client_id, begun),
+            _ => false,
+        };
+        self.waits.iter().find(is_it).map_or(Time::ZERO, |wait| wait.deadline)
+    }
+
     /// The next time at which a wait or the safety phase ends.
     pub(super) fn deadline(&self) -> Time {
         self.waits.iter().map(|wait| wait.deadline).min().unwrap_or(self.ends_at).min(Time(TIME_MAX.0))
@@ -75,6 +88,49 @@ impl World {
             ..Script::default()
         };
         self.give_turn(0);
+    }
+
+    /// Like [`World::resolve`], but `restart leader` means the member that `crash leader` has hit.
+    pub(super) fn resolve_for(&mut self, action: &Action, target: Target, it: Option<NodeId>) -> Option<NodeId> {
+        let is_meant = |(word, id): &&(Target, NodeId)| {
+            let process = &self.processes[usize::from(id.0)];
+            *word == target
+                && match action {
+                    Action::Restart(_) => !process.is_running(),
+                    Action::Resume(_) => process.paused,
+                    _ => false,
+                }
+        };
+        let victim = self.script.victims.iter().rfind(is_meant).map(|(_, id)| *id);
+        let id = victim.or_else(|| self.resolve(target, it))?;
+        self.script.victims.extend(action.names_role().then_some((target, id)));
+        Some(id)
+    }
+
+    /// For an action that only asks for something: a number that changes when it happens.
+    fn effects(&self, action: &Action) -> Option<u64> {
+        match action {
+            Action::Transfer(_) => Some(self.outcome.counters.get(Counter::Transfers)),
+            Action::FailDisk(_) => Some(self.outcome.counters.get(Counter::DiskErrors)),
+            Action::Change(_) | Action::Members(_) | Action::Reconfigure(_) => Some(self.last_epoch().0.into()),
+            _ => None,
+        }
+    }
+
+    pub(super) fn await_effect(&mut self, line: usize) {
+        let (action, leader) = (&self.scenario.plan[line].action, self.resolve(Target::Leader, None));
+        if !matches!(action, Action::Transfer(transfer) if transfer.to == leader) {
+            self.script.late_effects.extend(self.effects(action).map(|count| (line, count)));
+        }
+    }
+
+    fn record_missing_effects(&mut self) {
+        for (line, before) in mem::take(&mut self.script.late_effects) {
+            if self.effects(&self.scenario.plan[line].action) == Some(before) {
+                self.outcome.fired[line] = false;
+                self.outcome.skipped.entry(line).or_insert("it was refused, or had not happened when the run ended");
+            }
+        }
     }
 
     fn wait(&mut self, line: Option<usize>, limit: Span, awaited: Awaited) {
@@ -98,7 +154,10 @@ impl World {
 
     /// How long a line waits for its request.
     pub(super) fn time_limit(&self, line: Option<usize>) -> Span {
-        let within = line.and_then(|line| self.scenario.plan[line].action.expectation()?.within);
+        let Some(line) = line else {
+            return self.timeouts(ELECTION_TIMEOUTS) + self.scenario.cluster.lease.map_or(Span::ZERO, |it| it.duration);
+        };
+        let within = self.scenario.plan[line].action.expectation().and_then(|it| it.within);
         within.unwrap_or(self.scenario.cluster.client_deadline)
     }
 
@@ -160,6 +219,7 @@ impl World {
             self.read_planned_keys();
         } else {
             self.script.is_active = false;
+            self.record_missing_effects();
             if self.scenario.is_script()
                 && let Some(text) = first_ineffective_line(&self.scenario, &self.outcome)
             {
@@ -172,6 +232,11 @@ impl World {
     /// Without these reads, a lost write could pass unnoticed.
     fn read_planned_keys(&mut self) {
         let keys: BTreeSet<Vec<u8>> = self.scenario.planned_keys().map(<[u8]>::to_vec).collect();
+        if !keys.is_empty() {
+            self.plan.clear();
+            self.heal_nodes(self.processes.iter().filter(|it| !it.is_spare).map(|it| it.id).collect());
+            self.resume_client(0);
+        }
         for key in keys.into_iter().take(FINAL_READS_MAX) {
             self.await_operation(None, 0);
             self.submit_operation(0, Operation::by_leader(vec![Verb::Get(key)]), Origin::Plan);
@@ -190,7 +255,16 @@ impl World {
 
     fn end_wait(&mut self, position: usize) {
         self.script.ends_at = self.script.ends_at.max(self.now());
-        let Wait { line: Some(line), awaited, .. } = self.script.waits.remove(position) else { return };
+        let Wait { line, awaited, .. } = self.script.waits.remove(position);
+        let Some(line) = line else {
+            if !matches!(awaited, Awaited::Operation { outcome: Some(Outcome::Done { .. }), .. }) {
+                self.report_violation(
+                    Oracle::Liveness,
+                    "the cluster answers no read, although all machines and links are back".into(),
+                );
+            }
+            return;
+        };
         let action = self.scenario.plan[line].action.clone();
         match (&awaited, action.expectation()) {
             (Awaited::Turn { .. }, _) => return self.run_plan_line(line, None),
@@ -258,54 +332,4 @@ fn describe(outcome: Option<&Outcome>) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use crate::{Oracle, world::run};
-
-    #[test]
-    fn true_assertions_pass() {
-        for text in [
-            "cluster members=5\npartition leader follower c0 | rest\nc0 put k a expect fail\nexpect leader new",
-            "at 1s c0 put k a\nat 1s partition leader | rest for=1s\nat 2s c0 get k expect a",
-            "c0 lock x\nc1 lock x expect fail within=1s\nc1 lock y expect ok\nc0 unlock x\nc1 lock x expect ok",
-            "c0 lock x ttl=1s\ncrash c0\nc1 lock x expect ok\nc1 put k a\nc1 count expect 1",
-            "c0 put account/a 1\nc0 put guarded 2\nc0 put guarded 1\nc1 count expect 2",
-            "unsafe\ndisk sync=off\nc0 put k a\ncrash all for=1s\nc1 get k expect a",
-        ] {
-            let outcome = run(&text.parse().unwrap());
-            assert_eq!(outcome.violation, None, "{text}");
-            assert_eq!(outcome.checks.get(Oracle::Assertion), text.matches("expect").count() as u64, "{text}");
-        }
-    }
-
-    #[test]
-    fn false_assertions_and_idle_lines_are_violations() {
-        for (text, fact) in [
-            ("c0 put k a\nc0 get k expect b", "the answer is \"a\""),
-            ("c0 put k a expect fail", "is acknowledged"),
-            ("c0 put k a within=1ms", "no answer in time"),
-            ("c0 cas k a b expect ok", "the answer is \"false\""),
-            ("pause c0\nc0 get k expect missing", "no answer in time"),
-            ("crash leader power\nexpect leader within=10ms", "no member leads"),
-            ("crash follower\nexpect leader new within=1s", " leads"),
-            ("restart n0", "the member is running"),
-            ("lie n0", "add the line \"unsafe\""),
-            ("c0 unlock x", "has not asked for the lock"),
-            ("after c0.1 c1 get k expect a", "never happened"),
-        ] {
-            let violation = run(&text.parse().unwrap()).violation.expect(text);
-            assert!(violation.oracle == Oracle::Assertion && violation.text.contains(fact), "{text}: {violation}");
-        }
-    }
-
-    #[test]
-    fn an_unsafe_run_fails_without_an_assertion() {
-        for (lines, oracle) in [
-            ("c0 put k a\ncrash all power for=1s", Oracle::Linearizability),
-            ("c0 lock x ttl=60s\ncrash all power for=1s\nc1 lock x", Oracle::Lock),
-            ("c0 lock x ttl=60s\ncrash all power for=1s\nc1 get k", Oracle::Read),
-        ] {
-            let violation = run(&format!("unsafe\ndisk sync=off\n{lines}").parse().unwrap()).violation.expect(lines);
-            assert_eq!(violation.oracle, oracle, "{violation}");
-        }
-    }
-}
+mod tests;

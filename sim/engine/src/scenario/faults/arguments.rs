@@ -80,10 +80,13 @@ impl Argument for Sides {
         let (mut groups, mut oneway) = (vec![Vec::new()], false);
         while let Some(word) = rest.peek().filter(|word| !word.contains('=')) {
             rest.take(word);
-            match word {
-                "|" => groups.push(Vec::new()),
-                "oneway" => oneway = true,
-                name => groups.last_mut().expect("there is always a group").push(Party::parse(name)?),
+            for (position, name) in word.split('|').enumerate() {
+                groups.extend((position > 0).then(Vec::new));
+                match name {
+                    "" => {}
+                    "oneway" => oneway = true,
+                    name => groups.last_mut().expect("there is always a group").push(Party::parse(name)?),
+                }
             }
         }
         Ok(Self { groups, oneway })

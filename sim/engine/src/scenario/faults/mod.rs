@@ -102,15 +102,15 @@ faults! {
     /// An operator tells a node to hand over its leadership. Without a second node, it chooses its successor.
     "transfer" Transfer { node: Target, to: Option<NodeId> }
         example "transfer leader"
-    /// Starts a node that is down. The fault has no effect on a running node.
+    /// Starts a node that is down. A role means the member that had it when it went down.
     "restart" Restart { node: Target }
-        example "crash n0\nrestart n0"
+        example "crash leader\nrestart leader"
     /// The node processes no input. Messages and disk completions wait, and time continues.
     "pause" Pause { node: Target, fault_duration: FaultDuration }
         example "pause leader for=1s"
-    /// Ends a pause.
+    /// Ends a pause. A role means the member that had it then.
     "resume" Resume { node: Target }
-        example "pause n0\nresume n0"
+        example "pause leader\nwait 2s\nresume leader"
 
     /// Messages from one group to another are lost from now on. Endpoints that are not in any group are not affected.
     /// With `oneway` after the groups, only messages to later groups are lost.
@@ -140,7 +140,7 @@ faults! {
     /// The next disk operation that completes on the node fails with an I/O error. That operation's writes are
     /// readable, but no later sync makes them durable. The node stops itself; `for` counts from then.
     "fail" FailDisk { node: Target, restart_after: Option<Span> }
-        example "fail leader for=1s"
+        example "fail leader for=1s\nc0 put k a"
     /// The node's disk has no space for a new file or a longer one. Creating a file fails and can leave a partial file.
     /// If several such faults overlap, the disk has space again as soon as one of them ends.
     ///
@@ -272,6 +272,7 @@ impl Action {
         check::require(first != "expect" || second == "leader", || {
             "expected \"expect leader ...\", or a request as in \"c0 get k expect a\"".into()
         })?;
+        check::require(!rest.contains("for"), || "a duration is written as for=1s".into())?;
         let matches_both_words = |name: &&&str| match name.split_once(' ') {
             Some((verb, "cX")) => verb == first && ClientId::parse(second).is_some(),
             Some((verb, object)) => verb == first && object == second,
@@ -290,8 +291,14 @@ impl Action {
     /// protocol event.
     pub(crate) fn check(&self, scenario: &Scenario, has_trigger: bool) -> Result<(), String> {
         self.client().map_or(Ok(()), |client| check::client(scenario, client))?;
+        if let Action::Lock { request, .. } = self {
+            check::require(scenario.workload.ops == 0 || !request.name.starts_with(b"k"), || {
+                "the workload uses the names that begin with k".into()
+            })?;
+        }
         self.expectation().map_or(Ok(()), |expectation| expectation.check(self))?;
         if let Action::Client { operation, .. } = self {
+            check::listings(scenario, operation)?;
             return check::verbs(operation);
         }
         let Some((_, arguments)) = self.parts() else { return Ok(()) };
@@ -320,6 +327,8 @@ impl Action {
             Action::Partition(Partition { sides, .. }) => {
                 sides.groups.iter().flatten().any(|party| matches!(party, Party::Leader | Party::Follower))
             }
+            // These refer to the member that had the role when it stopped.
+            Action::Restart(_) | Action::Resume(_) => false,
             other => matches!(other.target(), Some(Target::Leader | Target::Follower)),
         }
     }

@@ -132,6 +132,9 @@ impl World {
             self.trace(TraceEvent::PlanAction { line, action: action.clone(), it });
         }
         let (leader, refusals) = (self.resolve(Target::Leader, None), self.budget_refusals());
+        if self.script.is_active {
+            self.await_effect(line);
+        }
         if self.perform_action(line, action, it) {
             self.outcome.fired[line] = true;
         } else {
@@ -165,6 +168,7 @@ impl World {
             (Action::Lock { request, .. }, _) if request.ttl.is_some() => "the client already holds or awaits the lock",
             (Action::Lock { .. }, _) => "the client has not asked for the lock",
             (Action::Partition(_), _) | (_, Some(None)) => "no member is left for one of its roles",
+            (Action::CrashAll(_), _) => "all members are down",
             (Action::Restart(_), _) => "the member is running",
             (Action::Rot(_) | Action::Mend(_), _) => "the disk has no such bytes at that time",
             (Action::RestoreDisk(_), _) => "the disk has no copy that can be restored",
@@ -178,7 +182,7 @@ impl World {
 
     /// Performs the action of a plan line. Returns whether it had an effect.
     fn perform_action(&mut self, line: usize, action: Action, it: Option<NodeId>) -> bool {
-        let target = match action.target().map(|target| self.resolve(target, it)) {
+        let target = match action.target().map(|target| self.resolve_for(&action, target, it)) {
             Some(None) => return false,
             Some(found) => found,
             None => None,

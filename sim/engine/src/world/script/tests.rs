@@ -1,0 +1,56 @@
+//! Tests of scripts, as people write them.
+
+use crate::{Oracle, world::run};
+
+#[test]
+fn true_assertions_pass() {
+    for text in [
+        "cluster members=5\npartition leader follower c0 | rest\nc0 put k a expect fail\nexpect leader new",
+        "at 1s c0 put k a\nat 1s partition leader | rest for=1s\nat 2s c0 get k expect a",
+        "c0 lock x\nc1 lock x expect fail within=1s\nc1 lock y expect ok\nc0 unlock x\nc1 lock x expect ok",
+        "network drop=1%\nat 1.5s c0 update A 1; get A expect 1\npartition leader|rest",
+        "c0 put k a\ncrash all for=7s\nc0 get k expect a within=10s",
+        "unsafe\nc0 put k a\ncrash all power\npartition c0 | rest",
+        "c0 lock x ttl=1s\ncrash c0\nc1 lock x expect ok\nc1 put k a\nc1 count expect 1",
+        "c0 put account/a 1\nc0 put guarded 2\nc0 put guarded 1\nc1 count expect 2",
+        "unsafe\ndisk sync=off\nc0 put k a\ncrash all for=1s\nc1 get k expect a",
+    ] {
+        let outcome = run(&text.parse().unwrap());
+        assert_eq!(outcome.violation, None, "{text}");
+        assert_eq!(outcome.checks.get(Oracle::Assertion), text.matches("expect").count() as u64, "{text}");
+    }
+}
+
+#[test]
+fn false_assertions_and_idle_lines_are_violations() {
+    for (text, fact) in [
+        ("c0 put k a\nc0 get k expect b", "the answer is \"a\""),
+        ("c0 put k a expect fail", "is acknowledged"),
+        ("c0 put k a within=1ms", "no answer in time"),
+        ("c0 cas k a b expect ok", "the answer is \"false\""),
+        ("pause c0\nc0 get k expect missing", "no answer in time"),
+        ("crash leader power\nexpect leader within=10ms", "no member leads"),
+        ("crash follower\nexpect leader new within=1s", " leads"),
+        ("crash n0\nwait 2s\ntransfer leader n0", "it was refused"),
+        ("restart n0", "the member is running"),
+        ("lie n0", "add the line \"unsafe\""),
+        ("c0 unlock x", "has not asked for the lock"),
+        ("after c0.1 c1 get k expect a", "never happened"),
+    ] {
+        let violation = run(&text.parse().unwrap()).violation.expect(text);
+        assert!(violation.oracle == Oracle::Assertion && violation.text.contains(fact), "{text}: {violation}");
+    }
+}
+
+#[test]
+fn an_unsafe_run_fails_without_an_assertion() {
+    for (lines, oracle) in [
+        ("c0 put k a\nwipe n0\nwipe n1", Oracle::Liveness),
+        ("c0 put k a\ncrash all power for=1s", Oracle::Linearizability),
+        ("c0 lock x ttl=60s\ncrash all power for=1s\nc1 lock x", Oracle::Lock),
+        ("c0 lock x ttl=60s\ncrash all power for=1s\nc1 get k", Oracle::Read),
+    ] {
+        let violation = run(&format!("unsafe\ndisk sync=off\n{lines}").parse().unwrap()).violation.expect(lines);
+        assert_eq!(violation.oracle, oracle, "{violation}");
+    }
+}
