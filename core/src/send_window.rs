@@ -146,7 +146,9 @@ impl SendWindow {
 
     /// The time that the path takes without a queue. If it has just become slow, only the latest flights show that.
     pub fn latency(&self, now: Time) -> Span {
-        let newest_age = self.flights.back().map_or(Span::ZERO, |flight| now.since(flight.at));
+        // Behind a known bottleneck, an old flight means a queue.
+        let newest = self.flights.back().filter(|_| self.bottleneck_rate.is_none());
+        let newest_age = newest.map_or(Span::ZERO, |flight| now.since(flight.at));
         self.base.max(newest_age).max(self.unexplained_delay)
     }
 
