@@ -69,12 +69,20 @@ impl RecentMax {
 #[derive(Clone, Copy, Debug, Default)]
 struct Peer {
     round_trip: RecentMax,
+    /// The peer's longest recent pause. It stays out of `round_trip`, which would remember it for a second time.
+    pause: Span,
     /// `None` if the disk has failed.
     sync: Option<Span>,
     /// When the newest answered ping was sent.
     answered: Time,
     /// From then on, the peer counts as gone.
     expires_at: Time,
+}
+
+impl Peer {
+    fn delay(&self) -> Span {
+        self.round_trip.get().max(self.pause)
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -97,7 +105,7 @@ impl Paces {
     /// The members that answer and have a working disk.
     fn working(&self, me: NodeId) -> impl Iterator<Item = (NodeId, Pace)> {
         let own = self.own_sync.map(|sync| (me, Pace { round_trip: self.own_pause.get(), sync: sync.get() }));
-        let pace = |peer: &Peer| Some(Pace { round_trip: peer.round_trip.get(), sync: peer.sync? });
+        let pace = |peer: &Peer| Some(Pace { round_trip: peer.delay(), sync: peer.sync? });
         self.peers.iter().filter_map(move |(id, peer)| Some((*id, pace(peer)?))).chain(own)
     }
 }
@@ -122,7 +130,7 @@ impl Replica {
     pub fn timeout(&self) -> Span {
         // The leader may be further away than the quickest quorum.
         let leader = self.followed_leader.and_then(|leader| self.paces.peers.get(&leader));
-        self.election.vote_timeout().max(leader.map_or(Span::ZERO, |leader| leader.round_trip.get().times(2)))
+        self.election.vote_timeout().max(leader.map_or(Span::ZERO, |leader| leader.delay().times(2)))
     }
 
     /// Updates the timeouts, and pings the members if that is due. The retry timer has fired `late`.
@@ -190,7 +198,8 @@ impl Replica {
             return turn.ignore(Ignored::Unasked);
         }
         let peer = self.paces.peers.entry(from).or_default();
-        peer.round_trip.record(turn.now, timeout, round_trip);
+        peer.round_trip.record(turn.now, timeout, turn.now.since(ping.sent));
+        peer.pause = pause;
         // One lost packet stalls a TCP connection for about a round trip.
         (peer.sync, peer.answered, peer.expires_at) = (sync, ping.sent, turn.now + round_trip + timeout.times(2));
         self.update_timeouts(turn.now);
