@@ -281,6 +281,9 @@ impl Client {
             _ => None,
         };
         self.links.record_success(endpoint, latency);
+        if self.operations.get_mut(tag).is_write() {
+            self.links.limit_timeouts_to(endpoint);
+        }
     }
 
     /// Records that the session was active. An answer to a write or a session request proves that the cluster saw

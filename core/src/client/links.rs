@@ -435,6 +435,15 @@ impl Links {
         }
     }
 
+    /// Forgets the long timeouts of an outage, once `endpoint` serves writes. Otherwise a member that is still dead
+    /// would hold up the next failover.
+    pub fn limit_timeouts_to(&mut self, endpoint: EndpointId) {
+        let timeout = self.timeout(endpoint);
+        for link in self.links.iter_mut().filter(|link| link.state == LinkState::Down) {
+            link.timeout = link.timeout.min(timeout);
+        }
+    }
+
     /// Moves to the endpoint of `leader`, and returns whether the current endpoint changed. The client stays where it
     /// is if it knows no reachable endpoint of `leader`, or has reached the limit on redirects.
     pub fn redirect(&mut self, leader: NodeId) -> bool {
