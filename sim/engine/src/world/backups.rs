@@ -74,8 +74,9 @@ impl World {
                 self.backup.retries += 1;
                 self.backup.source = None;
                 if self.backup.retries < RETRIES_MAX {
-                    // A disk of limited throughput needs as long for a snapshot as it took for the load.
-                    let delay = if self.scenario.disk.throughput > 0 { self.timeouts(1) } else { RETRY_DELAY };
+                    // The snapshot of a large load takes long, above all on a disk of limited throughput.
+                    let is_slow = self.scenario.disk.throughput > 0 || self.backup.retries > RETRIES_MAX * 3 / 4;
+                    let delay = if is_slow { self.timeouts(1) } else { RETRY_DELAY };
                     self.schedule_backup_request(node, delay, self.backup.snapshot_request());
                 }
                 return;
