@@ -248,7 +248,9 @@ fn write_after_backup(drill: &mut Drill, contents: &mut Contents, old_client: &m
     audit::require(lease_times(store_of(drill)?, lease).is_none(), "a lease of a restored cluster does not expire")?;
     contents.leases.remove(&lease);
     for key in [&b"new"[..]].into_iter().chain(before.keys().take(4).map(Vec::as_slice)) {
-        put(drill, contents, key, b"after the backup", LeaseId::NONE)?;
+        // The key may lie under a prefix whose quota permits no growth.
+        let value = vec![b'+'; before.get(key).map_or(16, |(value, _)| value.len())];
+        put(drill, contents, key, &value, LeaseId::NONE)?;
     }
     let store = store_of(drill)?;
     audit::require(Contents::of(store) == *contents, "a restored cluster executes writes wrongly")?;
