@@ -23,6 +23,7 @@ use crate::{
     conditions::{self, Monitor},
     disk::Disk,
     host_info::HostInfo,
+    leaders::LeaderPublisher,
     links::peers::Peers,
     notes::{NoteLog, log_shortened_heartbeat},
     overview::Collector,
@@ -95,6 +96,7 @@ pub(crate) struct EventLoop<S> {
     pub(crate) disk: Disk,
     pub(crate) stop: Arc<AtomicBool>,
     pub(crate) note_log: NoteLog,
+    pub(crate) leaders: LeaderPublisher,
     slow_log: SlowLog,
     host_info: HostInfo,
     monitor: Monitor,
@@ -182,6 +184,7 @@ impl<S: Service> EventLoop<S> {
             disk,
             stop,
             note_log,
+            leaders: LeaderPublisher::default(),
             slow_log,
             host_info,
             monitor: Monitor::new(),
@@ -211,7 +214,7 @@ impl<S: Service> EventLoop<S> {
                 self.perform_outputs()
             });
             match end {
-                None => {}
+                None => self.leaders.observe(self.node.leader()),
                 Some(End::Stopped) => {
                     let now = self.clock.now();
                     self.publish_status(now);

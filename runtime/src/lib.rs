@@ -27,6 +27,7 @@ mod disk;
 mod event_loop;
 mod host_info;
 mod http;
+mod leaders;
 mod links;
 mod metrics;
 mod notes;
@@ -47,6 +48,7 @@ pub use disk::{Files, Persistence};
 pub use event_loop::End;
 pub use host_info::memory_limit;
 pub use iosdb_gateway::Retention;
+pub use leaders::Leaders;
 pub use open_files::raise_file_limit;
 pub use passwords::hash_password;
 pub use server::{

@@ -8,6 +8,7 @@ use crate::{
     event_loop::{End, EventLoop, Resources, member_status},
     host_info::{self, ElectionCounter, HostInfo, UsageSampler},
     http::Router,
+    leaders::Leaders,
     links::peers::Peers,
     metrics::{GatewayMetrics, Registry},
     notes::NoteLog,
@@ -162,6 +163,7 @@ pub enum ServerError {
 pub struct Server {
     thread: JoinHandle<End>,
     stopper: Stopper,
+    leaders: Leaders,
 }
 
 /// A handle that stops a server from any thread.
@@ -201,7 +203,7 @@ impl Server {
             // The gateway cannot move to another thread, so it is created on this thread.
             let (mut event_loop, directory) = match open(&config, service, doctor, &stop) {
                 Ok((event_loop, directory, waker)) => {
-                    let _ = opened.send(Ok(Stopper { stop, waker }));
+                    let _ = opened.send(Ok((Stopper { stop, waker }, event_loop.leaders.subscribe())));
                     (event_loop, directory)
                 }
                 Err(error) => {
@@ -218,7 +220,7 @@ impl Server {
         });
         let thread = thread.map_err(system_error("start a node's thread"))?;
         match result.recv() {
-            Ok(Ok(stopper)) => Ok(Self { thread, stopper }),
+            Ok(Ok((stopper, leaders))) => Ok(Self { thread, stopper, leaders }),
             Ok(Err(error)) => {
                 let _ = thread.join();
                 Err(error)
@@ -229,6 +231,10 @@ impl Server {
 
     pub fn stopper(&self) -> Stopper {
         self.stopper.clone()
+    }
+
+    pub fn leaders(&self) -> Leaders {
+        self.leaders.clone()
     }
 
     /// Waits until the server has stopped. An error means that its thread panicked.
