@@ -19,7 +19,7 @@ use iosdb_operator::{
     new_disk::{self, AwaitError, JoinError, NewDisk},
     serve_command::{ServeCommand, systemctl},
 };
-use iosdb_server::{ClientPorts, Directory, DirectoryError, End, Server, ServerConfig, ServerError, Stopper};
+use iosdb_server::{Directory, DirectoryError, End, Server, ServerError, Stopper};
 use iosdb_store::Store;
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -111,7 +111,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     file.options.launch = command.describe(file.options.addresses[&id].client.as_ref()).map(Box::new);
     measure_disk(&mut file, &data).map_err(|error| start_error(ServerError::Directory(error), &file, &command))?;
     let reserved = reservations(&file)?;
-    let mut config = config_of(&file, &reserved, id, data.clone());
+    let mut config = file.server_config(&reserved, id, data.clone());
     if serve.root_on_loopback {
         tracing::warn!("--root-on-loopback: every program on this machine is root; restart without it soon");
         config.clients.root_on_loopback = true;
@@ -166,7 +166,7 @@ fn await_cluster(
     file: &ClusterFile,
     command: &ServeCommand<'_>,
 ) -> Result<Option<String>, CommandError> {
-    let config = config_of(file, &reservations(file)?, command.id, command.data.to_owned());
+    let config = file.server_config(&reservations(file)?, command.id, command.data.to_owned());
     let notify =
         || systemd::notify_ready("the data directory is empty; waiting for a cluster to join, or for `ios init`");
     new_disk::await_cluster(&global.cluster(), &config, command, notify).map_err(|error| match error {
@@ -342,38 +342,6 @@ fn measure_disk(file: &mut ClusterFile, data: &Path) -> Result<(), DirectoryErro
 
 fn reservations(file: &ClusterFile) -> Result<Reservations, CommandError> {
     file.reservations().map_err(|error| CommandError::new(Exit::Usage, error.to_string()))
-}
-
-fn config_of(file: &ClusterFile, reserved: &Reservations, id: NodeId, data: PathBuf) -> ServerConfig {
-    let mut peers = std::collections::BTreeMap::new();
-    for member in &file.members {
-        peers.insert(member.id, member.peer.clone());
-    }
-    let member = file.member(id).expect("checked by the caller");
-    let clients = ClientPorts {
-        client: member.client_listen_address().clone(),
-        http: member.http_listen_address().cloned(),
-        etcd: member.etcd_listen_address().cloned(),
-        metrics: member.metrics_listen_address().cloned(),
-        tls: file.tls.for_clients(id),
-        aliases: file.members.iter().filter_map(|member| member.http.clone()).collect(),
-        root_on_loopback: false,
-    };
-    ServerConfig {
-        node: id,
-        configuration: file.configuration.clone(),
-        options: reserved.options.clone(),
-        peers,
-        listen_peers: member.listen.peer.clone(),
-        insecure: file.tls.insecure,
-        peer_tls: file.tls.for_peers(id),
-        clients,
-        limits: reserved.clients,
-        retention: reserved.retention,
-        etcd_version: file.etcd_version,
-        data,
-        persistence: file.persistence,
-    }
 }
 
 /// The member that `--id` selects. If the file lists several members, there is no default, because with a default every

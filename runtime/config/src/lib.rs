@@ -32,10 +32,10 @@ pub use values::to_json;
 use document::Document;
 use iosdb_core::{Addresses, Configuration, ConfigurationDraft, ConfigurationError, NodeId, Options, Roster, Span};
 use iosdb_gateway::Version;
-use iosdb_server::{ClientLimits, Persistence};
+use iosdb_server::{ClientLimits, ClientPorts, Persistence, ServerConfig};
 use members::{addresses, check_listen};
 use settings::Draft;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// A configuration file that has been read and validated.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -235,6 +235,39 @@ impl ClusterFile {
             }
         }
         self.members.sort_by_key(|member| member.id);
+    }
+
+    /// The settings of the member `id`, which this file must list.
+    pub fn server_config(&self, reserved: &Reservations, id: NodeId, data: PathBuf) -> ServerConfig {
+        let mut peers = std::collections::BTreeMap::new();
+        for member in &self.members {
+            peers.insert(member.id, member.peer.clone());
+        }
+        let member = self.member(id).expect("checked by the caller");
+        let clients = ClientPorts {
+            client: member.client_listen_address().clone(),
+            http: member.http_listen_address().cloned(),
+            etcd: member.etcd_listen_address().cloned(),
+            metrics: member.metrics_listen_address().cloned(),
+            tls: self.tls.for_clients(id),
+            aliases: self.members.iter().filter_map(|member| member.http.clone()).collect(),
+            root_on_loopback: false,
+        };
+        ServerConfig {
+            node: id,
+            configuration: self.configuration.clone(),
+            options: reserved.options.clone(),
+            peers,
+            listen_peers: member.listen.peer.clone(),
+            insecure: self.tls.insecure,
+            peer_tls: self.tls.for_peers(id),
+            clients,
+            limits: reserved.clients,
+            retention: reserved.retention,
+            etcd_version: self.etcd_version,
+            data,
+            persistence: self.persistence,
+        }
     }
 
     pub fn member(&self, id: NodeId) -> Option<&MemberConfig> {
