@@ -33,13 +33,8 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     let data = data(&arguments.member, id);
     let mut archive = arguments.identity.open(&arguments.file)?;
     archive.configuration = config.configuration.clone();
-    let Backup { file, head, mut state, configuration, .. } = archive.state_at(arguments.at.map(Into::into))?;
+    let Backup { file, head, mut state, .. } = archive.state_at(arguments.at.map(Into::into))?;
     state.service_mut().add_ancestor(head.cluster);
-    let (theirs, ours) = (&configuration.application, &config.configuration.draft().application);
-    if theirs != ours {
-        let message = format!("the backup comes from a cluster that runs the service {theirs}; ios runs only {ours}");
-        return Err(CommandError::new(Exit::Usage, message));
-    }
     let Contents { keys, leases, leased_keys } = Contents::of(&state);
     let source = describe(&file, &head, state.service().auth_status().is_enabled);
     let policy = if arguments.drop_leases { RestoredLeases::Drop } else { RestoredLeases::Keep };

@@ -85,6 +85,8 @@ pub enum Mistake {
     NoTimeline(String, ClusterId),
     #[error("{name} has format {format}, and this version of Ios reads {FORMAT} only. Use the version that wrote it")]
     OtherFormat { name: String, format: String },
+    #[error("{name} comes from a cluster that runs the service {theirs}; this program runs {ours}")]
+    OtherService { name: String, theirs: String, ours: String },
     #[error("--every and --keep write files with a date in the name. Specify a file, not a stream")]
     SeriesInStream,
 

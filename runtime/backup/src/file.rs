@@ -8,7 +8,7 @@ use crate::{
 };
 use iosdb_core::{
     ClusterId, Configuration, ConfigurationDraft, ConfigurationHistory, LeaseId, NodeId,
-    service::{Costs, Machine, Restorer, Snapshotter},
+    service::{Machine, Restorer, Service, Snapshotter},
 };
 use iosdb_net::clock::unix_ns;
 use iosdb_store::{
@@ -47,13 +47,13 @@ pub fn write(
 }
 
 /// A complete backup with a valid checksum.
-pub struct Backup {
+pub struct Backup<S = Store> {
     /// The file that was read. For a state from an archive, this is the base.
     pub file: Location,
     pub head: Head,
     /// The uncompressed size of the backup in bytes.
     pub bytes: u64,
-    pub state: Machine<Store>,
+    pub state: Machine<S>,
     /// The configuration of the cluster from which the backup was taken.
     pub configuration: ConfigurationDraft,
 }
@@ -96,7 +96,12 @@ pub(crate) fn check_backup(file: &Location, input: impl Read) -> Result<Head, Ba
 }
 
 /// Reads a backup in a single pass, and restores its state in memory for a cluster that will use `configuration`.
-pub fn read(file: &Location, decryption: &Decryption, configuration: &Configuration) -> Result<Backup, BackupError> {
+pub fn read<S: Service>(
+    file: &Location,
+    decryption: &Decryption,
+    configuration: &Configuration,
+    mut service: S,
+) -> Result<Backup<S>, BackupError> {
     let (damaged, unreadable) = (|| file.defective(Defect::Damaged), file.unreadable());
     let mut input = BufReader::with_capacity(CHUNK_BYTES, input::open(file, decryption)?);
     let mut line = Vec::new();
@@ -114,9 +119,14 @@ pub fn read(file: &Location, decryption: &Decryption, configuration: &Configurat
     };
     let mut checksum = Checksum::default();
     checksum.add(&line);
-    let mut service = Store::default();
     service.configure(configuration);
     let mut restorer = Restorer::begin_foreign(Machine::new(service, configuration.session_ttl()));
+    let ours = &configuration.draft().application;
+    // The backup of another service is read to its end, because only the checksum tells it from a damaged one.
+    let mut feed = |bytes: &[u8]| match restorer.configuration() {
+        Some(source) if source.application != *ours => Ok(()),
+        _ => restorer.feed(bytes).map_err(|_| damaged()),
+    };
     let (mut bytes, mut chunk) = (0, vec![0; CHUNK_BYTES]);
     // Each block begins with its length. A length of 0 follows the last block.
     loop {
@@ -128,12 +138,12 @@ pub fn read(file: &Location, decryption: &Decryption, configuration: &Configurat
         if unread_bytes == 0 {
             break;
         }
-        restorer.feed(&length).map_err(|_| damaged())?;
+        feed(&length)?;
         while unread_bytes > 0 {
             let chunk = &mut chunk[..unread_bytes.min(CHUNK_BYTES)];
             input.read_exact(chunk).map_err(unreadable)?;
             checksum.add(chunk);
-            restorer.feed(chunk).map_err(|_| damaged())?;
+            feed(chunk)?;
             unread_bytes -= chunk.len();
         }
     }
@@ -143,6 +153,10 @@ pub fn read(file: &Location, decryption: &Decryption, configuration: &Configurat
         return Err(unreadable(ErrorKind::UnexpectedEof.into()));
     }
     let source_configuration = restorer.configuration().cloned().ok_or_else(damaged)?;
+    if trailer == expected && source_configuration.application != *ours {
+        let (name, theirs) = (file.input_name(), source_configuration.application);
+        return Err(Mistake::OtherService { name, theirs, ours: ours.clone() }.into());
+    }
     let state = restorer.finish_backup(head.index).map_err(|_| damaged())?;
     if trailer != expected || state.revision() != head.revision {
         return Err(damaged());

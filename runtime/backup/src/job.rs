@@ -114,6 +114,13 @@ impl Job {
         Ok(Taken { path, target, head, bytes })
     }
 
+    /// Takes a backup of any service into one file, from a member that has reached `revision`.
+    pub fn take_revision(&self, path: &Path, revision: Revision) -> Result<(), BackupError> {
+        let target = Target::of(path)?;
+        copy_revision(self, self.cluster_id()?, revision, Destination::Plain(&target))?;
+        target.location().map_or(Ok(()), |file| self.read_back(&file).map(drop))
+    }
+
     pub(crate) fn cluster_id(&self) -> Result<ClusterId, BackupError> {
         Ok(find_cluster(&self.cluster.addresses()?, self.cluster.tls.as_ref(), self.cluster.timeout)?)
     }
@@ -232,6 +239,15 @@ pub(crate) fn copy_from_any_source(
     destination: Destination<'_>,
 ) -> Result<Copied, BackupError> {
     let revision = if job.stale { Revision(0) } else { current_revision(job)? };
+    copy_revision(job, cluster, revision, destination)
+}
+
+fn copy_revision(
+    job: &Job,
+    cluster: ClusterId,
+    revision: Revision,
+    destination: Destination<'_>,
+) -> Result<Copied, BackupError> {
     // Opening a pipe blocks until it has a reader, so the target is opened before the timeout starts.
     let mut writer = match destination {
         Destination::Plain(target) => Some(Writer::open(target, &job.recipients)?),
