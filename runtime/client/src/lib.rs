@@ -46,6 +46,7 @@ mod history;
 mod member_error;
 mod monitor;
 mod operator;
+mod service;
 mod transaction;
 mod worker;
 
@@ -70,4 +71,7 @@ pub use iosdb_store::{
 };
 pub use member_error::{MemberError, MemberErrors, Unreachable, WrongPort};
 pub use operator::{ChangeError, EditOutcome, Operator};
+// For `iosdb-embed`, and not part of the stable API.
 pub use transaction::{Committed, Compare, Executed, Operation, OperationResult, Transaction};
+#[doc(hidden)]
+pub use {blocking::block_on, service::ServiceClient};

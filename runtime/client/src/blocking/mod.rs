@@ -25,7 +25,7 @@ impl Wake for Unpark {
     }
 }
 
-pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     let (mut future, waker) = (pin!(future), Waker::from(Arc::new(Unpark(thread::current()))));
     loop {
         match future.as_mut().poll(&mut Context::from_waker(&waker)) {
