@@ -64,4 +64,3 @@ mod tls;
 mod two_clusters;
 mod undo;
 mod watch;
-mod your_own_service;

@@ -181,6 +181,8 @@ pub fn protocols_in_the_event_loop(tree: &Tree) -> Vec<String> {
 pub fn linter_files(tree: &Tree) -> Vec<String> {
     let names = ["clippy.toml", ".clippy.toml", "rustfmt.toml", ".rustfmt.toml"];
     let nested = tree.files.keys().filter(|path| names.iter().any(|name| path.ends_with(&format!("/{name}"))));
+    // An example stands for the crate of a user.
+    let nested = nested.filter(|path| !path.starts_with("examples/"));
     nested.map(|path| format!("{path}: only the workspace root may have a linter file")).collect()
 }
 
@@ -267,14 +269,14 @@ pub fn dependency_graph(tree: &Tree) -> Vec<String> {
 fn may_depend(from: &str, to: &str) -> bool {
     let allowed: &[&str] = match from {
         "iosdb-core" => &[],
-        "iosdb-store" | "iosdb-net" => &["core"],
+        "iosdb-store" | "iosdb-typed" | "iosdb-net" => &["core"],
         "iosdb-checker" | "iosdb-gateway" => &["core", "store"],
         "iosdb-client" => &["core", "store", "net"],
         "iosdb-server" => &["core", "store", "net", "gateway", "client"],
         "iosdb-config" => &["core", "store", "net", "gateway", "server"],
         "iosdb-operator" => &["core", "net", "client", "server", "config"],
         "iosdb-backup" => &["core", "store", "net", "client", "config", "operator"],
-        "iosdb-sim" => &["core", "store", "checker", "gateway", "proof"],
+        "iosdb-sim" => &["core", "store", "checker", "gateway", "proof", "typed"],
         "sim" => &["core", "store", "checker", "sim"],
         // Programs and tests may use every library.
         _ => return true,
@@ -321,7 +323,7 @@ pub fn ci_runs_readme_commands(tree: &Tree) -> Vec<String> {
 }
 
 /// Packages that are not members of the workspace.
-const NON_MEMBERS: [&str; 2] = ["bench/", "fuzz/cargo-fuzz/"];
+const NON_MEMBERS: [&str; 3] = ["bench/", "examples/", "fuzz/cargo-fuzz/"];
 
 /// The name and manifest of each workspace member.
 fn members(tree: &Tree) -> Vec<(String, toml::Table)> {

@@ -5,7 +5,7 @@
 //! use iosdb_sim::{Request, Simulation};
 //! use iosdb_store::{Operation, Store, encode};
 //!
-//! // Any `iosdb_core::service::Service` can replace the store.
+//! // Any `iosdb_core::service::Service` can replace the store. `Simulation::typed` takes a `StateMachine`.
 //! let simulation = Simulation::new(Store::default(), |random| {
 //!     let key = [b'k', random.below(4) as u8];
 //!     Request::Write(encode(&[Operation::put(&key, b"value")]).unwrap().to_vec())

@@ -427,7 +427,7 @@ impl Builder {
                 self.latest_action = truncated(&action.to_string());
                 let lane = match action {
                     // Client operations are drawn separately.
-                    Action::Client { .. } | Action::Lock { .. } => return,
+                    Action::Client { .. } | Action::Lock { .. } | Action::Call { .. } => return,
                     action => target(action, *it).map(|node| node.0),
                 };
                 self.add_mark(at, lane, "plan", 1, self.latest_action.clone());

@@ -80,6 +80,7 @@ impl HistoryCheck {
             number: record.number,
             is_read: record.execution_mode != ExecutionMode::Write,
             request: &record.request,
+            text: operation.request[0].key().map_or(&[], |words| &words.0),
             began: operation.began.event,
             ended: operation.deadline(),
             reply: match &operation.outcome {

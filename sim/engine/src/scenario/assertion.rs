@@ -66,6 +66,7 @@ impl Expectation {
     pub(super) fn check(&self, action: &Action) -> Result<(), String> {
         let verb = match action {
             Action::Client { operation, .. } => operation.verbs.last(),
+            Action::Call { .. } if self.result != Expected::Missing => return Ok(()),
             _ => None,
         };
         let value = match &self.result {

@@ -27,6 +27,7 @@
 
 pub(crate) mod argument;
 pub mod assertion;
+mod call;
 pub mod check;
 mod defaults;
 mod directives;
@@ -43,6 +44,7 @@ mod print;
 pub mod words;
 
 pub use argument::{ClientId, FaultDuration, Flap, Target};
+pub use call::Call;
 pub use event::{EventKind, MessageKind};
 pub use faults::Action;
 pub use fields::Percent;

@@ -18,7 +18,7 @@ const NTH_MAX: u32 = 3;
 /// corrupts a disk.
 pub(super) fn event_triggered_lines(scenario: &Scenario, position: usize, moments: &[Moment]) -> Vec<Line> {
     let Line { condition: Condition::At(time), action } = &scenario.plan[position] else { return Vec::new() };
-    if matches!(action, Action::Client { .. } | Action::Rot(_)) {
+    if matches!(action, Action::Client { .. } | Action::Call { .. } | Action::Rot(_)) {
         return Vec::new();
     }
     let node = match action.target() {

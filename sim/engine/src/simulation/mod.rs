@@ -1,5 +1,6 @@
 //! Simulates and explores your own replicated service. `docs/recipes/your-own-service.md` shows how, with an example.
 
+mod requests;
 #[cfg(test)]
 mod tests;
 
@@ -13,12 +14,13 @@ use crate::{
     scenario::{Scenario, check::TIME_MAX},
     shrink::{self, Runner, Shrunk},
     story,
-    subject::{AnyService, Model, Random, Request, ServiceUnderTest},
+    subject::{AnyService, Checked, Model, Notation, Random, Request, ServiceUnderTest, duplicate},
     sweep::{FailedRun, Shard, Sweep},
     world::World,
 };
 use bytes::Bytes;
 use iosdb_core::service::Service;
+use iosdb_typed::{Request as TypedRequest, StateMachine, Typed, encode_reply};
 use std::{
     fmt::Debug,
     ops::Range,
@@ -68,13 +70,35 @@ pub struct Simulation {
 }
 
 impl Simulation {
+    /// Simulates members that replicate `M`, and clients that send the requests made by `request`. `invariant` must
+    /// hold after every command. Replies are compared with those of a single `M` without faults.
+    pub fn typed<M: StateMachine + Send + Sync + 'static>(
+        request: impl Fn(&mut Random) -> Request<M::Command, M::Query> + Send + Sync + 'static,
+        invariant: fn(&M) -> bool,
+    ) -> Self {
+        let encode = |request: TypedRequest<M>| request.encode().expect("`duplicate` has encoded it");
+        let request = Box::new(move |random: &mut Random| match request(random) {
+            Request::Write(command) => Request::Write(encode(TypedRequest::Command(duplicate(&command)))),
+            Request::Read(query) => Request::Read(encode(TypedRequest::Query(duplicate(&query)))),
+        });
+        let service =
+            AnyService::Other(Box::new(Typed::new(Checked { state: M::default(), invariant: Some(invariant) })));
+        let subject = Arc::new(ServiceUnderTest { service, notation: Notation::typed::<M>(), request, model: None });
+        Self { subject }.model(M::default(), |state, request| match TypedRequest::<M>::decode(request) {
+            Ok(TypedRequest::Command(command)) => encode_reply(&state.apply(command)),
+            Ok(TypedRequest::Query(query)) => encode_reply(&state.query(query)),
+            _ => unreachable!("members have executed the request"),
+        })
+    }
+
     /// Simulates members that start with `service`, and clients that send the requests made by `request`.
     pub fn new<S>(service: S, request: impl Fn(&mut Random) -> Request + Send + Sync + 'static) -> Self
     where
         S: Service + Clone + Debug + Send + Sync + 'static,
     {
         let service = AnyService::Other(Box::new(service));
-        Self { subject: Arc::new(ServiceUnderTest { service, request: Box::new(request), model: None }) }
+        let (notation, request) = (Notation::BYTES, Box::new(request));
+        Self { subject: Arc::new(ServiceUnderTest { service, notation, request, model: None }) }
     }
 
     /// Compares every reply with a sequential model: a state, and a function that executes one request and returns the
@@ -105,14 +129,25 @@ impl Simulation {
         sweep.run(&|| self.world(), &|| failed.load(Ordering::Relaxed), &on_progress).failures.into_iter().next()
     }
 
+    /// For tests: panics if one of these seeds fails. The message has the violation and the shrunk scenario.
+    #[track_caller]
+    pub fn check(&self, seeds: Range<u64>) {
+        let Some(FailedRun { seed, violation, scenario, .. }) = self.find(seeds) else { return };
+        let (violation, scenario) =
+            self.shrink(&scenario).map_or((violation, scenario), |it| (it.violation, it.scenario));
+        panic!("seed {seed} fails: {violation}\n\n{scenario}");
+    }
+
     /// Runs one scenario.
     pub fn run(&self, scenario: &Scenario) -> Outcome {
         Runner::run(&mut self.world(), scenario)
     }
 
-    /// Finds the smallest scenario that fails in the same way. Returns `None` if `scenario` does not fail.
+    /// Finds the smallest scenario that fails in the same way, if possible with a line for each request.
+    /// Returns `None` if `scenario` does not fail.
     pub fn shrink(&self, scenario: &Scenario) -> Option<Shrunk> {
-        shrink::shrink(scenario, shrink::SHRINK_BUDGET_EVENTS, &mut self.world())
+        let shrunk = shrink::shrink(scenario, shrink::SHRINK_BUDGET_EVENTS, &mut self.world())?;
+        requests::spell_out(self.world(), &shrunk).or(Some(shrunk))
     }
 
     /// Describes a run in prose. If the run fails, also lists the scenario lines that the failure depends on.

@@ -160,6 +160,7 @@ fn replies_are_checked_against_the_model_in_log_order() {
                 number,
                 is_read,
                 request: &requests[position],
+                text: &requests[position],
                 began,
                 ended,
                 reply,

@@ -2,20 +2,24 @@
 //! simulation.
 
 mod any_service;
+mod checked;
 mod model_check;
+mod notation;
 
 pub(crate) use any_service::AnyService;
+pub(crate) use checked::{Checked, duplicate};
 pub(crate) use model_check::{ClientOperation, Model};
+pub(crate) use notation::Notation;
 
 use crate::choice::{Chooser, Stream};
 
-/// A client's request to your service. The request must have at least one byte.
+/// A client's request to your service: a typed command or query, or else at least one byte.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Request {
+pub enum Request<C = Vec<u8>, Q = Vec<u8>> {
     /// Executed through the log, by [`Service::apply`](iosdb_core::service::Service::apply).
-    Write(Vec<u8>),
+    Write(C),
     /// Answered from the current state, by [`Service::query`](iosdb_core::service::Service::query).
-    Read(Vec<u8>),
+    Read(Q),
 }
 
 /// Random numbers for one request. Another run of the same scenario draws the same numbers.
@@ -54,6 +58,7 @@ impl Random {
 pub(crate) struct ServiceUnderTest {
     /// The service in its initial state.
     pub service: AnyService,
+    pub notation: Notation,
     pub request: Box<dyn Fn(&mut Random) -> Request + Send + Sync>,
     /// Creates the model in its initial state. The model is a sequential implementation that the replies must match.
     pub model: Option<Box<dyn Fn() -> Box<dyn Model> + Send + Sync>>,

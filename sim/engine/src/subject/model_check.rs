@@ -16,11 +16,13 @@ pub(crate) struct ClientOperation<'a> {
     pub number: u32,
     pub is_read: bool,
     pub request: &'a [u8],
+    /// The request in the notation of its service.
+    pub text: &'a [u8],
     pub began: u64,
     /// The position of the operation's end in the history; `u64::MAX` if the client does not know that the operation
     /// was executed.
     pub ended: u64,
-    /// The reply, if the client got one.
+    /// The reply in that notation, if the client got one.
     pub reply: Option<&'a [u8]>,
     /// Whether the client learned that the request will never take effect.
     pub is_refused: bool,
@@ -42,7 +44,8 @@ impl ServiceUnderTest {
         let Some(model) = &self.model else { return Ok(()) };
         let mut model = model();
         let mut reads = UnmatchedReads::new(operations, executed);
-        reads.match_state(&*model, 0)?;
+        let show = self.notation.reply;
+        reads.match_state(&|request| show(&model.read(request)), 0)?;
         for (write_count, position) in (1..).zip(executed) {
             let operation = &operations[*position];
             let expected = model.write(operation.request);
@@ -50,12 +53,13 @@ impl ServiceUnderTest {
             let is_brief = |reply: &[u8]| {
                 let mut brief = Vec::new();
                 iosdb_core::service::Service::write_brief_reply(&self.service, &expected, &mut brief);
-                reply == brief
+                reply == show(&brief)
             };
+            let expected = show(&expected);
             if let Some(reply) = operation.reply.filter(|reply| *reply != expected && !is_brief(reply)) {
                 return Err(format!("{operation} got {}, but the model says {}", text(reply), text(&expected)));
             }
-            reads.match_state(&*model, write_count)?;
+            reads.match_state(&|request| show(&model.read(request)), write_count)?;
         }
         Ok(())
     }
@@ -120,14 +124,14 @@ impl<'a> UnmatchedReads<'a> {
 
     /// Removes every unmatched read that agrees with the state after `write_count` writes. So each read is matched with
     /// the earliest possible state. That leaves the most choice to later reads, which must not see an older state.
-    fn match_state(&mut self, model: &dyn Model, write_count: usize) -> Result<(), String> {
+    fn match_state(&mut self, answer: &dyn Fn(&[u8]) -> Vec<u8>, write_count: usize) -> Result<(), String> {
         // The earliest end position among the reads that are deferred to a later state. A read that began after that
         // position must be deferred too.
         let mut earliest_end = u64::MAX;
         let mut error = None;
         self.reads.retain(|read| {
             let Read { operation, min_writes, max_writes } = *read;
-            let expected = || model.read(operation.request);
+            let expected = || answer(operation.request);
             let is_match = (min_writes..=max_writes).contains(&write_count)
                 && operation.began < earliest_end
                 && operation.reply == Some(&expected());
@@ -148,7 +152,7 @@ impl<'a> UnmatchedReads<'a> {
 
 impl fmt::Display for ClientOperation<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "c{}.{} ({})", self.client, self.number, text(self.request))
+        write!(f, "c{}.{} ({})", self.client, self.number, text(self.text))
     }
 }
 

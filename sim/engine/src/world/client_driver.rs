@@ -629,7 +629,7 @@ impl World {
         sometimes!(self.outcome, NativeAnswered, is_done && origin == Origin::Workload);
         let recorded = match &self.subject {
             None => history_outcome(&self.history.operations()[position].request, &outcome),
-            Some(_) => Some(subject_history_outcome(&outcome)),
+            Some(subject) => Some(subject_history_outcome(subject, &outcome)),
         };
         let recorded = recorded.map(|outcome| self.change_log.without_other_workloads(outcome));
         if self.listener.is_some() {

@@ -2,35 +2,61 @@
 //! that only the service understands.
 
 use super::{World, client::Origin};
-use crate::subject::{Random, Request, ServiceUnderTest};
-use bytes::Bytes;
+use crate::{
+    oracle::Oracle,
+    scenario::Call,
+    subject::{Random, Request, ServiceUnderTest},
+};
 use iosdb_checker::history::{self, Answer, Data, Verb};
 use iosdb_core::{
     client::{ExecutionMode, Outcome},
     message::ReadMode,
+    service::Access,
 };
 
 impl World {
     /// Makes a client submit a random request.
     pub(super) fn submit_request(&mut self, subject: &ServiceUnderTest, client_id: u8, origin: Origin) {
         let number = self.clients[usize::from(client_id)].operations_begun + 1;
-        let (execution_mode, bytes) = match (subject.request)(&mut Random::new(self.choose, client_id, number)) {
-            Request::Write(bytes) => (ExecutionMode::Write, bytes),
-            Request::Read(bytes) => (ExecutionMode::Read(ReadMode::Leader), bytes),
+        let (access, bytes) = match (subject.request)(&mut Random::new(self.choose, client_id, number)) {
+            Request::Write(bytes) => (Access::Write, bytes),
+            Request::Read(bytes) => (Access::Read, bytes),
         };
         assert!(!bytes.is_empty(), "a request has at least one byte");
-        let request = Data(Bytes::from(bytes));
-        let verbs = vec![Verb::Get { key: request.clone() }];
-        self.send_operation(client_id, (execution_mode, request.0.clone()), verbs, origin, &request);
+        self.send_call(client_id, &Call { access, words: (subject.notation.request)(&bytes) }, bytes, origin);
+    }
+
+    /// Submits the request of a plan line. The parser cannot check its words, so wrong ones end the run.
+    pub(super) fn submit_call(&mut self, line: usize, client_id: u8, call: &Call) {
+        let parsed = match &self.subject {
+            Some(subject) => (subject.notation.parse)(call.access, &call.words),
+            None => Err("these members run the store; see docs/recipes/your-own-service.md".into()),
+        };
+        match parsed {
+            Ok(bytes) => {
+                self.await_operation(Some(line), client_id);
+                self.send_call(client_id, call, bytes, Origin::Plan);
+            }
+            Err(why) => self.report_violation(Oracle::Assertion, format!("c{client_id} cannot {call}: {why}")),
+        }
+    }
+
+    fn send_call(&mut self, client_id: u8, call: &Call, bytes: Vec<u8>, origin: Origin) {
+        let execution_mode = match call.access {
+            Access::Write => ExecutionMode::Write,
+            Access::Read => ExecutionMode::Read(ReadMode::Leader),
+        };
+        let verbs = vec![Verb::Get { key: Data(call.words.join(&b' ').into()) }];
+        self.send_operation(client_id, (execution_mode, bytes.into()), verbs, origin, call);
     }
 }
 
 /// Converts the outcome of a request to the form used in the history. The history stores the reply as an
 /// `Answer::Value`.
-pub(super) fn subject_history_outcome(outcome: &Outcome) -> history::Outcome {
+pub(super) fn subject_history_outcome(subject: &ServiceUnderTest, outcome: &Outcome) -> history::Outcome {
     match outcome {
         Outcome::Done { revision, reply } => {
-            let answers = vec![Answer::Value { value: Data(reply.clone()), metadata: None }];
+            let answers = vec![Answer::Value { value: Data((subject.notation.reply)(reply).into()), metadata: None }];
             history::Outcome::Done { revision: Some(revision.0), answers }
         }
         Outcome::NotDone { .. } => history::Outcome::NotDone,

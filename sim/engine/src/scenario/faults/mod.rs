@@ -12,7 +12,7 @@ pub use arguments::{Blocked, Component, Damage, Party, Power, Ppm, Rate, RotPart
 pub use changes::{Retry, Settings};
 
 use super::{
-    ClientId, Endpoint, FaultDuration, MessageKind, Operation, Scenario, Target,
+    Call, ClientId, Endpoint, FaultDuration, MessageKind, Operation, Scenario, Target,
     argument::Argument,
     assertion::{Expectation, Leaders},
     check, line,
@@ -46,6 +46,8 @@ macro_rules! faults {
             Client { client: u8, operation: Operation, expect: Option<Expectation> },
             /// `cX lock NAME` or `cX unlock NAME`.
             Lock { client: u8, request: LockRequest, expect: Option<Expectation> },
+            /// `cX propose COMMAND` or `cX query QUERY`, for a service other than the store.
+            Call { client: u8, call: Call, expect: Option<Expectation> },
             $($fault($fault),)*
         }
 
@@ -68,7 +70,7 @@ macro_rules! faults {
             /// The name and arguments of a fault; `None` for a client's operation.
             fn parts(&self) -> Option<(&'static str, Vec<&dyn Argument>)> {
                 match self {
-                    Action::Client { .. } | Action::Lock { .. } => None,
+                    Action::Client { .. } | Action::Lock { .. } | Action::Call { .. } => None,
                     $(Action::$fault($fault { $($field,)* }) => {
                         let arguments: Vec<&dyn Argument> = vec![$($field,)*];
                         Some(($name, arguments))
@@ -263,6 +265,9 @@ impl Action {
     pub(crate) fn read(rest: &mut Words<'_>) -> Result<Self, String> {
         let first = rest.next("an action")?;
         if let Some(ClientId(client)) = ClientId::parse(first) {
+            if let Some(call) = Call::read(rest)? {
+                return Ok(Action::Call { client, call, expect: Expectation::read(rest)? });
+            }
             return Ok(match LockRequest::read(rest)? {
                 Some(request) => Action::Lock { client, request, expect: Expectation::read(rest)? },
                 None => Action::Client { client, operation: line::operation(rest)?, expect: Expectation::read(rest)? },
@@ -309,14 +314,16 @@ impl Action {
     /// The client that sends a request, if the action is one.
     pub fn client(&self) -> Option<u8> {
         match self {
-            Action::Client { client, .. } | Action::Lock { client, .. } => Some(*client),
+            Action::Client { client, .. } | Action::Lock { client, .. } | Action::Call { client, .. } => Some(*client),
             _ => None,
         }
     }
 
     pub(crate) fn expectation(&self) -> Option<&Expectation> {
         match self {
-            Action::Client { expect, .. } | Action::Lock { expect, .. } => expect.as_ref(),
+            Action::Client { expect, .. } | Action::Lock { expect, .. } | Action::Call { expect, .. } => {
+                expect.as_ref()
+            }
             _ => None,
         }
     }
@@ -352,6 +359,7 @@ impl Action {
 impl fmt::Display for Action {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self, self.parts()) {
+            (Action::Call { client, call, .. }, _) => write!(f, "c{client} {call}"),
             (Action::Lock { client, request, .. }, _) => write!(f, "c{client} {request}"),
             (Action::Client { client, operation, .. }, _) => write!(f, "c{client} {operation}"),
             (_, Some((name, arguments))) => {

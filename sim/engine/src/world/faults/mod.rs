@@ -73,7 +73,11 @@ impl Occurrence {
 /// The behaviour of the fault that `action` injects; `None` if the action is no fault.
 fn behaviour(action: &Action) -> Option<&dyn Fault> {
     Some(match action {
-        Action::Client { .. } | Action::Lock { .. } | Action::Wait(_) | Action::ExpectLeader(_) => return None,
+        Action::Client { .. }
+        | Action::Lock { .. }
+        | Action::Call { .. }
+        | Action::Wait(_)
+        | Action::ExpectLeader(_) => return None,
         Action::Crash(fault) => fault,
         Action::CrashAll(fault) => fault,
         Action::Stop(fault) => fault,
@@ -192,6 +196,10 @@ impl World {
             Action::Client { client, operation, .. } => {
                 self.await_operation(Some(line), client);
                 self.submit_operation(client, operation, Origin::Plan);
+                true
+            }
+            Action::Call { client, call, .. } => {
+                self.submit_call(line, client, &call);
                 true
             }
             Action::Lock { client, request, .. } => self.request_lock(line, client, &request),

@@ -1,0 +1,78 @@
+//! Three nodes agree on a command. This loop is their network, their disks and their clock.
+
+use iosdb_core::{
+    Configuration, ConfigurationDraft, ConnectionId, DiskNonce, Input, Node, NodeConfig, NodeId, Options, Output,
+    RamDisk, Sequence, Span, Time, journal,
+    message::{Body, ClientRequest, ClientResponse},
+};
+use iosdb_typed::{Request, StateMachine, Typed};
+use std::{collections::VecDeque, error::Error};
+
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct Sum(u64);
+
+impl StateMachine for Sum {
+    const NAME: &str = "sum";
+    type Command = u64;
+    type Query = ();
+    type Reply = u64;
+
+    fn apply(&mut self, number: u64) -> u64 {
+        self.0 = self.0.saturating_add(number);
+        self.0
+    }
+
+    fn query(&self, (): ()) -> u64 {
+        self.0
+    }
+}
+
+pub fn main() -> Result<(), Box<dyn Error>> {
+    let ids = [0, 1, 2].map(NodeId);
+    let draft = ConfigurationDraft { members: ids.into(), application: Sum::NAME.into(), ..Default::default() };
+    let configuration = Configuration::new(draft)?;
+    let (mut now, mut members, mut inputs) = (Time::ZERO, Vec::new(), VecDeque::new());
+    for id in ids {
+        // A real driver takes the nonce and the seed from a source of random numbers.
+        let (mut disk, nonce, seed) = (RamDisk::default(), DiskNonce(u128::from(id.0) + 1), u64::from(id.0));
+        journal::format(id, nonce, &configuration).iter().for_each(|action| drop(disk.perform(action)));
+        let config = NodeConfig { node: id, configuration: configuration.clone(), options: Options::default() };
+        members.push((Node::open(config, Typed::new(Sum(0)), seed, now, &mut disk)?, disk));
+        inputs.extend(ids.into_iter().filter(|peer| *peer != id).map(|peer| (id, Input::Link { peer, up: true })));
+    }
+
+    let from_client = |body| Input::Client { connection: ConnectionId(1), request: ClientRequest::new(0, body) };
+    let (mut first_request, mut outputs) = (Some(from_client(Body::Register)), Vec::new());
+    while members.iter().any(|(node, _)| node.service().state().0 != 5) {
+        // When no input is ready, time jumps to the next deadline.
+        let (id, input) = inputs.pop_front().unwrap_or_else(|| {
+            let deadlines = members.iter().filter_map(|(node, _)| Some((node.deadline()?.0, node.id())));
+            let (deadline, id) = deadlines.min().expect("a running node has a timer");
+            now = now.max(deadline);
+            (id, Input::Wake)
+        });
+        let (node, disk) = &mut members[usize::from(id.0)];
+        node.step(now, input, &mut outputs);
+        inputs.extend(first_request.take_if(|_| node.leader() == Some(id)).map(|request| (id, request)));
+        for output in outputs.drain(..) {
+            match output {
+                Output::Send { to, message } => {
+                    inputs.extend(to.iter().map(|peer| (peer, Input::Peer { from: id, message: message.clone() })));
+                }
+                Output::Disk { op, action } => {
+                    inputs.push_back((id, Input::Disk { op, result: disk.perform(&action) }))
+                }
+                Output::Reply { response: ClientResponse::Registered { session, .. }, .. } => {
+                    let payload = Request::<Sum>::Command(5).encode()?.into();
+                    let (sequence, acked, timeout) = (Sequence(1), Sequence(0), Span::FOREVER);
+                    inputs.push_back((id, from_client(Body::Write { session, sequence, acked, timeout, payload })));
+                }
+                Output::Reply { response: ClientResponse::Refused { refusal, .. }, .. } => Err(refusal.to_string())?,
+                Output::Fence(fault) => Err(fault.to_string())?,
+                _ => {}
+            }
+        }
+    }
+    println!("the sum is 5 at all three nodes");
+    Ok(())
+}

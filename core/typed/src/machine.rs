@@ -1,0 +1,48 @@
+//! The trait that a replicated type implements.
+
+use crate::codec::{CodecError, decode, encode};
+use alloc::vec::Vec;
+use serde::{Serialize, de::DeserializeOwned};
+
+/// A state that every member of a cluster holds. A new cluster begins with its `Default`.
+///
+/// The methods must be deterministic: no clock, no random numbers, no I/O, and no `HashMap`. They must not panic,
+/// because every member would. An error is a reply like any other.
+pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned {
+    /// Data directories, backups and peers with another name are refused. It has 1 to 64 bytes.
+    const NAME: &str;
+    type Command: Serialize + DeserializeOwned;
+    type Query: Serialize + DeserializeOwned;
+    type Reply: Serialize + DeserializeOwned;
+
+    /// Every member executes every command, in the same order.
+    fn apply(&mut self, command: Self::Command) -> Self::Reply;
+
+    /// One member answers, from a state that includes every acknowledged command.
+    fn query(&self, query: Self::Query) -> Self::Reply;
+
+    /// Writes the next part of a snapshot. `self` is a clone, so a large state can remove from it what it has written.
+    /// The member serves requests between two parts.
+    fn save(&mut self, part: &mut Vec<u8>) -> Result<Saved, CodecError> {
+        encode(self, part).map(|()| Saved::All)
+    }
+
+    /// Reads a part that [`StateMachine::save`] has written. `self` begins as the `Default`, and gets the parts in
+    /// order.
+    fn load(&mut self, part: &[u8]) -> Result<(), CodecError> {
+        decode(part).map(|state| *self = state)
+    }
+
+    /// Members compare a hash of all commands and replies. This value is added to it after each command, so a state
+    /// that keeps a running checksum is compared too.
+    fn checksum(&self) -> u64 {
+        0
+    }
+}
+
+/// Whether a snapshot is complete.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Saved {
+    Partly,
+    All,
+}

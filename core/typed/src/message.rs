@@ -1,0 +1,88 @@
+//! Typed requests and replies as bytes: one byte for the kind, and then the value.
+
+use crate::{
+    codec::{CodecError, decode, encode},
+    machine::StateMachine,
+};
+use alloc::{format, vec, vec::Vec};
+use serde::{Serialize, de::DeserializeOwned};
+
+/// The maximum size in bytes of an encoded command or query.
+pub const REQUEST_MAX: usize = 1 << 20;
+/// The maximum size in bytes of an encoded reply.
+pub const REPLY_MAX: usize = 2 << 20;
+
+// No request of the store begins with these bytes, so a client at the wrong cluster is refused.
+const COMMAND: u8 = 0xf0;
+const QUERY: u8 = 0xf1;
+const REVISION: u8 = 0xf2;
+
+const VALUE: u8 = 0;
+const TOO_LARGE: u8 = 1;
+const NOT_ENCODED: u8 = 2;
+pub(crate) const LOST: u8 = 3;
+
+/// The payload of a write or a read.
+pub enum Request<M: StateMachine> {
+    Command(M::Command),
+    Query(M::Query),
+    /// A read with an empty reply. Its revision tells what a backup must contain.
+    Revision,
+}
+
+impl<M: StateMachine> Request<M> {
+    pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
+        match self {
+            Self::Command(command) => tagged(COMMAND, command),
+            Self::Query(query) => tagged(QUERY, query),
+            Self::Revision => Ok(vec![REVISION]),
+        }
+    }
+
+    pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
+        let request = match bytes {
+            [COMMAND, command @ ..] => decode(command).map(Self::Command),
+            [QUERY, query @ ..] => decode(query).map(Self::Query),
+            [REVISION] => Ok(Self::Revision),
+            _ => Err(CodecError("it is meant for another service, such as the key-value store".into())),
+        };
+        request.map_err(|why| CodecError(format!("not a request of \"{}\": {why}", M::NAME)))
+    }
+}
+
+/// Why a request that was executed has no reply.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ReplyError {
+    #[error("the reply has more than {REPLY_MAX} bytes; read it in pages")]
+    TooLarge,
+    #[error("the `Serialize` of the reply has failed")]
+    NotEncoded,
+    #[error("the reply was lost on its way, and the cluster had no room to keep a copy")]
+    Lost,
+    #[error("the reply does not fit the type in this program: {0}")]
+    OtherType(CodecError),
+}
+
+/// A reply that cannot be sent becomes a [`ReplyError`].
+pub fn encode_reply(reply: &impl Serialize) -> Vec<u8> {
+    match tagged(VALUE, reply) {
+        Ok(bytes) if bytes.len() <= REPLY_MAX => bytes,
+        Ok(_) => vec![TOO_LARGE],
+        Err(_) => vec![NOT_ENCODED],
+    }
+}
+
+pub fn decode_reply<R: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<R, ReplyError> {
+    match bytes {
+        [VALUE, value @ ..] => decode(value).map_err(ReplyError::OtherType),
+        [TOO_LARGE] => Err(ReplyError::TooLarge),
+        [NOT_ENCODED] => Err(ReplyError::NotEncoded),
+        [LOST] => Err(ReplyError::Lost),
+        _ => Err(ReplyError::OtherType(CodecError("it comes from another service".into()))),
+    }
+}
+
+fn tagged(kind: u8, value: &impl Serialize) -> Result<Vec<u8>, CodecError> {
+    let mut bytes = vec![kind];
+    encode(value, &mut bytes).map(|()| bytes)
+}

@@ -1,0 +1,244 @@
+//! Makes a [`Service`] of a [`StateMachine`].
+//!
+//! A snapshot holds the parts of the state, cut into chunks, and ends with the revision and the hash.
+//!
+//! The hash covers commands and replies instead of the encoded state. So its cost does not grow with the state, and a
+//! member whose state has a new field still agrees with the others during an upgrade.
+
+use crate::{
+    machine::{Saved, StateMachine},
+    message::{LOST, REQUEST_MAX, Request, encode_reply},
+};
+use alloc::{format, string::String, sync::Arc, vec::Vec};
+use core::{fmt, mem};
+use iosdb_core::{
+    Revision,
+    service::{
+        Access, ApplyContext, BRIEF_REPLY_MAX, Captured, Costs, Integrity, RequestError, Rights, SNAPSHOT_COUNTER_MAX,
+        Service, Timed, Watchable, hash_words, word_bytes,
+    },
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The node limits the size of what it gets at once. A part of the state may have any size.
+const CHUNK_BYTES: usize = 64 << 10;
+
+// No part of the store begins with these bytes, so a backup leaves nothing out.
+const CHUNK: u8 = 0xf0;
+const LAST_CHUNK: u8 = 0xf1;
+const END: u8 = 0xf2;
+
+/// The service that replicates `M`. Its revision counts the commands.
+#[derive(Clone)]
+pub struct Typed<M> {
+    initial: M,
+    state: M,
+    revision: Revision,
+    hash: u64,
+    snapshot: Option<Snapshot<M>>,
+    /// The chunks of a part that is being restored.
+    received: Vec<u8>,
+    /// The size of the last snapshot, as an estimate of the size of the state.
+    snapshot_bytes: u64,
+    failure: Option<String>,
+    on_failure: Arc<dyn Fn(&str) + Send + Sync>,
+}
+
+#[derive(Clone)]
+struct Snapshot<M> {
+    /// `None` once the last part has been taken from it.
+    state: Option<M>,
+    part: Vec<u8>,
+    /// How much of `part` the node has got.
+    offset: usize,
+    bytes: u64,
+    end: [u64; 2],
+}
+
+impl<M: StateMachine> Typed<M> {
+    /// `initial` is the state of a new cluster, and must be the same for all members.
+    pub fn new(initial: M) -> Self {
+        Self {
+            state: initial.clone(),
+            initial,
+            revision: Revision(0),
+            hash: 0,
+            snapshot: None,
+            received: Vec::new(),
+            snapshot_bytes: 0,
+            failure: None,
+            on_failure: Arc::new(|_| ()),
+        }
+    }
+
+    /// Passes the [failure](Typed::failure) to `report` too, for a caller that gives the service away.
+    #[must_use]
+    pub fn on_failure(self, report: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        Self { on_failure: Arc::new(report), ..self }
+    }
+
+    /// The state of this member, which may be behind that of the cluster.
+    pub fn state(&self) -> &M {
+        &self.state
+    }
+
+    /// Says so if stored data does not fit `M`, or `M` cannot be saved. The node then stops with
+    /// [`Fault::Memory`](iosdb_core::Fault::Memory), and keeps its files.
+    pub fn failure(&self) -> Option<&str> {
+        self.failure.as_deref()
+    }
+
+    fn fail(&mut self, why: String) {
+        (self.on_failure)(self.failure.get_or_insert(why));
+    }
+
+    fn fail_to_read(&mut self, what: fmt::Arguments<'_>) {
+        self.fail(format!("{what}. Has the type changed? The data is intact: run a program that can read it"));
+    }
+
+    /// A part that does not fit `M` is not refused, because the node would take it for damage and replace the file.
+    fn load_received(&mut self) {
+        let part = mem::take(&mut self.received);
+        self.snapshot_bytes += part.len() as u64;
+        if self.failure.is_none()
+            && let Err(why) = self.state.load(&part)
+        {
+            self.fail_to_read(format_args!("the snapshot is not a state of \"{}\": {why}", M::NAME));
+        }
+    }
+}
+
+impl<M: StateMachine> Default for Typed<M> {
+    fn default() -> Self {
+        Self::new(M::default())
+    }
+}
+
+impl<M: fmt::Debug> fmt::Debug for Typed<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.state.fmt(f)
+    }
+}
+
+impl<M: StateMachine> Service for Typed<M> {
+    fn apply(&mut self, at: &ApplyContext, request: &[u8], reply: &mut Vec<u8>) {
+        // Another member has checked the command and will execute it, so this one must not go on without it.
+        match Request::<M>::decode(request) {
+            _ if self.failure.is_some() => {}
+            Ok(Request::Command(command)) => {
+                let bytes = encode_reply(&self.state.apply(command));
+                self.revision = self.revision.next();
+                self.hash = hash_words([self.hash, xxh3_64(request), xxh3_64(&bytes), self.state.checksum()]);
+                reply.extend(bytes);
+            }
+            Ok(_) => self.fail(format!("the entry at index {} is not a command", at.index)),
+            Err(why) => self.fail_to_read(format_args!("the entry at index {} is {why}", at.index)),
+        }
+    }
+
+    fn write_brief_reply(&self, reply: &[u8], brief: &mut Vec<u8>) {
+        brief.extend(if reply.len() <= BRIEF_REPLY_MAX { reply } else { &[LOST] });
+    }
+
+    fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
+        if let Ok(Request::<M>::Query(query)) = Request::decode(request) {
+            reply.extend(encode_reply(&self.state.query(query)));
+        }
+    }
+
+    fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
+        if request.len() > REQUEST_MAX {
+            return Err(RequestError::TooLarge { limit: REQUEST_MAX as u64, actual: request.len() as u64 });
+        }
+        match (access, Request::<M>::decode(request).map_err(|why| RequestError::Invalid(why.0))?) {
+            (Access::Write, Request::Command(_)) | (Access::Read, Request::Query(_) | Request::Revision) => Ok(()),
+            _ => Err(RequestError::Invalid("a command must be sent as a write, and a query as a read".into())),
+        }
+    }
+
+    fn fingerprint(&self) -> u64 {
+        self.hash
+    }
+
+    fn snapshot_begin(&mut self) {
+        let (state, end) = (Some(self.state.clone()), [self.revision.0, self.hash]);
+        self.snapshot = Some(Snapshot { state, part: Vec::new(), offset: 0, bytes: 0, end });
+    }
+
+    fn snapshot_next(&mut self, out: &mut Vec<u8>) -> Captured {
+        let Some(mut snapshot) = self.snapshot.take() else { return Captured::End };
+        if snapshot.offset == snapshot.part.len() {
+            snapshot.part.clear();
+            snapshot.offset = 0;
+            match snapshot.state.as_mut().map(|state| state.save(&mut snapshot.part)) {
+                Some(Ok(Saved::Partly)) => {}
+                Some(Ok(Saved::All)) => snapshot.state = None,
+                Some(Err(why)) => {
+                    self.fail(format!("the state of \"{}\" cannot be saved: {why}", M::NAME));
+                    return Captured::End;
+                }
+                None => {
+                    self.snapshot_bytes = snapshot.bytes;
+                    out.push(END);
+                    out.extend(word_bytes(snapshot.end).as_flattened());
+                    return Captured::Taken;
+                }
+            }
+            snapshot.bytes += snapshot.part.len() as u64;
+        }
+        let end = snapshot.part.len().min(snapshot.offset + CHUNK_BYTES);
+        out.push(if end == snapshot.part.len() { LAST_CHUNK } else { CHUNK });
+        out.extend(&snapshot.part[snapshot.offset..end]);
+        self.snapshot = Some(Snapshot { offset: end, ..snapshot });
+        Captured::Taken
+    }
+
+    fn snapshot_end(&mut self) {
+        self.snapshot = None;
+    }
+
+    fn blank(&self) -> Self {
+        Self { on_failure: self.on_failure.clone(), ..Self::new(self.initial.clone()) }
+    }
+
+    fn restore(&mut self, part: &[u8]) -> bool {
+        match part {
+            [CHUNK, bytes @ ..] => self.received.extend(bytes),
+            [LAST_CHUNK, bytes @ ..] => {
+                self.received.extend(bytes);
+                self.load_received();
+            }
+            [END, words @ ..] if self.received.is_empty() => {
+                let ([revision, hash], []) = words.as_chunks() else { return false };
+                (self.revision, self.hash) = (Revision(u64::from_le_bytes(*revision)), u64::from_le_bytes(*hash));
+            }
+            _ => return false,
+        }
+        self.revision.0 <= SNAPSHOT_COUNTER_MAX
+    }
+}
+
+impl<M> Watchable for Typed<M> {
+    fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    fn start_restored(&mut self, first: u64) {
+        self.revision = Revision(first);
+    }
+}
+
+impl<M> Costs for Typed<M> {
+    fn size(&self) -> u64 {
+        self.snapshot_bytes
+    }
+}
+
+impl<M> Integrity for Typed<M> {
+    fn is_corrupt(&self) -> bool {
+        self.failure.is_some()
+    }
+}
+
+impl<M> Rights for Typed<M> {}
+impl<M> Timed for Typed<M> {}

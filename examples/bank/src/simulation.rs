@@ -1,0 +1,17 @@
+//! Clusters of the bank, with crashes, partitions and damaged disks.
+
+use super::{Bank, Command};
+use iosdb_sim::{Random, Request, Simulation};
+
+#[test]
+fn money_is_conserved() {
+    let request = |random: &mut Random| {
+        let (from, to, amount) = (random.below(4), random.below(4), random.below(80));
+        match random.below(3) {
+            0 => Request::Read(from),
+            _ => Request::Write(Command::Transfer { from, to, amount }),
+        }
+    };
+    let invariant = |bank: &Bank| bank.0.values().sum::<u64>() == 100 * bank.0.len() as u64;
+    Simulation::typed(request, invariant).check(0..5);
+}

@@ -1,0 +1,107 @@
+//! Typed calls to a cluster.
+
+use crate::{config::Config, error::Error};
+use iosdb_backup::{Checksums, Job};
+use iosdb_client::{Answer, ClientOptions, Edit, Operator, Roster, ServiceClient, block_on};
+use iosdb_core::service::Access;
+use iosdb_operator::Cluster;
+use iosdb_typed::{REQUEST_MAX, Request, StateMachine, decode_reply};
+use std::{
+    marker::PhantomData,
+    path::Path,
+    sync::{Arc, OnceLock},
+};
+
+/// Calls a cluster that replicates `M`. It finds the leader, and retries after a failover. Clones share one session,
+/// and may be used by many threads at once.
+#[derive(Clone, Debug)]
+pub struct Client<M> {
+    service: ServiceClient,
+    cluster: Cluster,
+    /// Set when the member that owns this client has stopped. It holds the reason, unless the stop was asked for.
+    pub(crate) end: Arc<OnceLock<Result<(), String>>>,
+    machine: PhantomData<fn() -> M>,
+}
+
+impl<M: StateMachine> Client<M> {
+    /// A client for a process that is not a member. It connects on the first call.
+    pub fn new(config: &Config) -> Result<Self, Error> {
+        Self::of(config.cluster())
+    }
+
+    pub(crate) fn of(cluster: Cluster) -> Result<Self, Error> {
+        let service = ServiceClient::new(&cluster.endpoints, cluster.timeout.into(), cluster.tls.clone())?;
+        Ok(Self { service, cluster, end: Arc::default(), machine: PhantomData })
+    }
+
+    /// Executes `command` at most once, and returns when a quorum has stored it. After an error, see [`Error::effect`].
+    pub fn propose(&self, command: M::Command) -> Result<M::Reply, Error> {
+        block_on(self.propose_async(command))
+    }
+
+    /// A linearizable read: it sees every command that was acknowledged before the call.
+    pub fn query(&self, query: M::Query) -> Result<M::Reply, Error> {
+        block_on(self.query_async(query))
+    }
+
+    /// Like [`Client::propose`], on any executor. The command of a dropped future may still be executed.
+    pub async fn propose_async(&self, command: M::Command) -> Result<M::Reply, Error> {
+        Ok(decode_reply(&self.send(Access::Write, Request::Command(command)).await?.reply)?)
+    }
+
+    pub async fn query_async(&self, query: M::Query) -> Result<M::Reply, Error> {
+        Ok(decode_reply(&self.send(Access::Read, Request::Query(query)).await?.reply)?)
+    }
+
+    /// The voters and learners, as the leader knows them.
+    pub fn members(&self) -> Result<Roster, Error> {
+        Ok(self.operator()?.roster()?)
+    }
+
+    /// Changes the members or the settings of the cluster, and returns when the change is in force. A new member needs
+    /// no such call: see [`Start::Join`](crate::Start::Join).
+    pub fn change_members(&self, edit: &Edit) -> Result<Roster, Error> {
+        Ok(self.operator()?.change(edit, false)?.after)
+    }
+
+    /// Writes a new file for [`Start::Restore`](crate::Start::Restore). It holds every command that was acknowledged
+    /// before the call.
+    pub fn backup(&self, path: impl AsRef<Path>) -> Result<(), Error> {
+        let revision = block_on(self.send(Access::Read, Request::Revision))?.revision;
+        let job = Job {
+            cluster: self.cluster.clone(),
+            client: ClientOptions::default(),
+            recipients: Vec::new(),
+            stale: false,
+            every: None,
+            keep: None,
+            warn_after: None,
+            notify: Arc::new(|notice| tracing::warn!("{notice}")),
+            checksums: Checksums::default(),
+        };
+        Ok(job.take_revision(path.as_ref(), revision)?)
+    }
+
+    async fn send(&self, access: Access, request: Request<M>) -> Result<Answer, Error> {
+        self.check_running()?;
+        let bytes = request.encode().map_err(|why| Error::Invalid(format!("cannot encode the request: {why}")))?;
+        if bytes.len() > REQUEST_MAX {
+            return Err(Error::Invalid(format!("the request has {} bytes; the limit is {REQUEST_MAX}", bytes.len())));
+        }
+        Ok(self.service.send(access, bytes.into()).await?)
+    }
+
+    pub(crate) fn operator(&self) -> Result<Operator, Error> {
+        self.check_running()?;
+        Ok(Operator::with_tls(&self.cluster.endpoints, self.cluster.timeout.into(), self.cluster.tls.clone())?)
+    }
+
+    /// The other members would still answer, and so hide that this one is gone.
+    pub(crate) fn check_running(&self) -> Result<(), Error> {
+        match self.end.get() {
+            None => Ok(()),
+            Some(Ok(())) => Err(Error::Stopped("it was shut down, or removed from its cluster".into())),
+            Some(Err(why)) => Err(Error::Stopped(why.clone())),
+        }
+    }
+}

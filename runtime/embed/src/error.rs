@@ -1,0 +1,56 @@
+//! The errors of members and clients.
+
+use iosdb_backup::BackupError;
+use iosdb_client::{ChangeError, Effect, StoreError};
+use iosdb_config::ConfigError;
+use iosdb_server::ServerError;
+use iosdb_typed::ReplyError;
+use std::fmt;
+
+/// Why a call has failed. [`Error::effect`] says whether it is safe to repeat.
+#[derive(thiserror::Error)]
+#[non_exhaustive]
+pub enum Error {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// An argument, a setting or a directory does not suit the call.
+    #[error("{0}")]
+    Invalid(String),
+    #[error(transparent)]
+    Start(#[from] ServerError),
+    #[error("cannot join the cluster: {0}")]
+    Join(String),
+    #[error("this member has stopped: {0}")]
+    Stopped(String),
+    #[error(transparent)]
+    Request(#[from] StoreError),
+    #[error("done, but {0}")]
+    Reply(#[from] ReplyError),
+    #[error(transparent)]
+    Change(#[from] ChangeError),
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+}
+
+impl Error {
+    /// Whether the command, or the change of members, was executed.
+    pub fn effect(&self) -> Effect {
+        match self {
+            Self::Request(error) => error.effect(),
+            Self::Reply(_) => Effect::Done,
+            Self::Change(ChangeError::Unknown(_)) | Self::Join(_) => Effect::Unknown,
+            _ => Effect::NotDone,
+        }
+    }
+
+    pub(crate) fn invalid(why: impl fmt::Display) -> Self {
+        Self::Invalid(why.to_string())
+    }
+}
+
+/// `unwrap`, and a `main` that returns an error, print this form. It should give the same advice.
+impl fmt::Debug for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}

@@ -1,0 +1,282 @@
+//! A member on threads of this process: how it gets its data directory, starts and stops.
+
+use crate::{client::Client, config::Config, error::Error};
+use iosdb_backup::{BackupError, Decryption, Location};
+use iosdb_client::{Edit, NodeId, Operator, Roster, driver::ask_status};
+use iosdb_config::{ClusterFile, Replace};
+use iosdb_core::{
+    Configuration, ConfigurationDraft, Fault, NodeSet, OpenError, Span, Time,
+    backup::RestoredLeases,
+    journal::JournalError,
+    message::{Role, Status},
+};
+use iosdb_net::{clock::Clock, tls::TlsMode};
+use iosdb_operator::{Cluster, doctor, members};
+use iosdb_server::{Directory, End, Leaders, Server, ServerError, Stopper};
+use iosdb_typed::{StateMachine, Typed};
+use std::{
+    ops::Deref,
+    path::{Path, PathBuf},
+    str::FromStr,
+    sync::{Arc, OnceLock},
+    thread,
+};
+
+/// The pause between two attempts while a member starts.
+const RETRY_INTERVAL: Span = Span::millis(20);
+
+/// Where a member gets its state. `Restart` needs a directory with data, and the others need an empty one. Ios does not
+/// guess, because an empty directory may mean a new cluster or a lost disk.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Start {
+    /// Begins a new cluster, which works once all of its members have started.
+    Bootstrap,
+    Restart,
+    /// Copies the state of the running cluster. Then this disk replaces a lost one with the same id, or else becomes a
+    /// further member.
+    Join,
+    /// Like `Bootstrap`, with the state in a backup. All members need the same file.
+    Restore(PathBuf),
+}
+
+/// For command lines: `bootstrap`, `restart`, `join` or `restore=FILE`.
+impl FromStr for Start {
+    type Err = Error;
+
+    fn from_str(word: &str) -> Result<Self, Error> {
+        match (word, word.strip_prefix("restore=")) {
+            ("bootstrap", _) => Ok(Self::Bootstrap),
+            ("restart", _) => Ok(Self::Restart),
+            ("join", _) => Ok(Self::Join),
+            (_, Some(file)) => Ok(Self::Restore(file.into())),
+            _ => Err(Error::Invalid(format!("\"{word}\" is not bootstrap, restart, join or restore=FILE"))),
+        }
+    }
+}
+
+/// A running member. It has all methods of a [`Client`], whether it leads or follows. Dropping it stops the member.
+#[derive(Debug)]
+#[must_use = "the member stops when this is dropped"]
+pub struct Member<M> {
+    id: NodeId,
+    client: Client<M>,
+    leaders: Leaders,
+    stopper: Stopper,
+}
+
+impl<M: StateMachine + Send + 'static> Member<M> {
+    /// Starts the member `id` of `config` with the directory `data`. Returns when it has read its data, and a disk that
+    /// joins has its vote. If joining is interrupted, [`Start::Restart`] continues it.
+    pub fn start(config: &Config, id: u8, data: impl AsRef<Path>, start: Start) -> Result<Self, Error> {
+        let (mut config, id, data) = (config.clone(), NodeId(id), data.as_ref());
+        check_settings(&config, id)?;
+        let draft = ConfigurationDraft { application: M::NAME.into(), ..config.file.configuration.draft().clone() };
+        config.file.configuration = Configuration::new(draft).map_err(Error::invalid)?;
+        let reserved = config.file.reservations().map_err(Error::invalid)?;
+        prepare_directory::<M>(&mut config, id, data, &start)?;
+
+        // The client learns the other addresses from this member, which knows them better than the file.
+        let own_address = &config.file.member(id).expect("checked above").client;
+        let cluster = Cluster { endpoints: vec![own_address.clone()], ..config.cluster() };
+        let client = Client::of(cluster.clone())?;
+        let (failure, end) = (Arc::new(OnceLock::new()), client.end.clone());
+        let reported = failure.clone();
+        let service = Typed::<M>::default().on_failure(move |why| _ = reported.set(why.to_owned()));
+        let settings = config.file.server_config(&reserved, id, data.into());
+        let server = Server::start_with_doctor(settings, service, doctor::examine).map_err(start_error::<M>)?;
+        let (leaders, stopper) = (server.leaders(), server.stopper());
+        let await_end = move || _ = end.set(explain(server.join(), failure.get()));
+        if let Err(error) = thread::Builder::new().name(format!("end-of-{id}")).spawn(await_end) {
+            stopper.stop();
+            return Err(ServerError::System { operation: "start a thread", error }.into());
+        }
+
+        let member = Self { id, client, leaders, stopper };
+        member.await_status(&cluster)?;
+        if Directory::is_joining(data) {
+            member.become_voter(&cluster, config.join_timeout.into())?;
+            Directory::end_joining(data).map_err(ServerError::Directory)?;
+        }
+        Ok(member)
+    }
+
+    /// Waits until this member has opened. That also proves that calls reach it.
+    fn await_status(&self, cluster: &Cluster) -> Result<Status, Error> {
+        let (address, mut deadline) = (&cluster.endpoints[0], now() + cluster.timeout);
+        loop {
+            self.client.check_running()?;
+            match ask_status(cluster.at(address), cluster.timeout) {
+                Ok(status) if status.role != Role::Opening => return Ok(status),
+                Ok(_) => deadline = now() + cluster.timeout,
+                Err(why) if now() >= deadline => {
+                    return Err(Error::Invalid(format!("{} cannot call itself at {address}: {why}", self.id)));
+                }
+                Err(_) => {}
+            }
+            pause(RETRY_INTERVAL);
+        }
+    }
+
+    fn become_voter(&self, cluster: &Cluster, timeout: Span) -> Result<(), Error> {
+        let (deadline, only_this) = (now() + timeout, NodeSet::only(self.id));
+        let ask_for_vote = || {
+            let mut operator = self.operator()?;
+            let (voters, mut edit) = (operator.roster()?.voters, Edit::default());
+            *if voters.contains_key(&self.id) { &mut edit.replace } else { &mut edit.add } = only_this;
+            // Two members survive no failure, but a single member has no other way to grow.
+            Ok::<_, Error>(operator.change(&edit, voters.len() == 1)?)
+        };
+        while matches!(self.await_status(cluster)?.role, Role::Learner | Role::Bootstrapping | Role::Stopping) {
+            match ask_for_vote() {
+                Ok(_) => break,
+                Err(why) if now() >= deadline => return Err(Error::Join(format!("{why}; `restart` tries again"))),
+                Err(why) => tracing::info!("this disk waits to become a voter: {why}"),
+            }
+            pause(RETRY_INTERVAL);
+        }
+        Ok(())
+    }
+}
+
+impl<M> Member<M> {
+    pub fn id(&self) -> NodeId {
+        self.id
+    }
+
+    /// The leader as this member sees it: first the current one, and then each change.
+    pub fn leaders(&self) -> Leaders {
+        self.leaders.clone()
+    }
+
+    /// Blocks until the member has stopped. A [stop](Member::stop) and its removal from the cluster are no errors.
+    pub fn wait(&self) -> Result<(), Error> {
+        self.client.end.wait().clone().map_err(Error::Stopped)
+    }
+
+    /// Hands over the leadership, finishes open requests, and releases the directory and the ports.
+    pub fn stop(&self) -> Result<(), Error> {
+        self.stopper.stop();
+        self.wait()
+    }
+}
+
+impl<M> Deref for Member<M> {
+    type Target = Client<M>;
+
+    fn deref(&self) -> &Client<M> {
+        &self.client
+    }
+}
+
+impl<M> Drop for Member<M> {
+    fn drop(&mut self) {
+        // An error has been logged already.
+        _ = self.stop();
+    }
+}
+
+fn check_settings(Config { file, tls, .. }: &Config, id: NodeId) -> Result<(), Error> {
+    if file.member(id).is_none() {
+        return Err(Error::Invalid(format!("the configuration has no [[member]] with id = {}", id.0)));
+    }
+    if file.replace == Replace::Auto {
+        return Err(Error::invalid("replace = \"auto\" works only with `ios serve`; start a new disk with `join`"));
+    }
+    if tls.is_none() && file.tls.for_clients(id).is_some_and(|port| port.mode == TlsMode::Require) {
+        return Err(Error::invalid("the client ports require TLS, so set the field `tls` of `Config`"));
+    }
+    Ok(())
+}
+
+fn prepare_directory<M: StateMachine>(
+    config: &mut Config,
+    id: NodeId,
+    data: &Path,
+    start: &Start,
+) -> Result<(), Error> {
+    let refuse = |why| Err(Error::Invalid(format!("data directory {} {why}", data.display())));
+    match (start, Directory::is_blank(data).map_err(ServerError::Directory)?) {
+        (Start::Restart, false) => Ok(()),
+        (Start::Restart, true) => refuse("is empty: use `join` after a lost disk, or `bootstrap` for a new cluster"),
+        (_, false) => refuse("holds the data of a member already: use `restart`"),
+        (Start::Bootstrap, true) => Ok(iosdb_server::format(data, id, &config.file.configuration)?),
+        (Start::Restore(backup), true) => restore::<M>(&config.file, id, data, backup),
+        (Start::Join, true) => {
+            let roster = roster_to_join(config, id)?;
+            config.file.add_members(id, &roster);
+            Ok(iosdb_server::format_to_join(data, id, &config.file.configuration, &roster)?)
+        }
+    }
+}
+
+/// Waits until no member has a link to the old disk.
+fn roster_to_join(config: &Config, id: NodeId) -> Result<Roster, Error> {
+    let others = config.file.members.iter().filter(|member| member.id != id);
+    let cluster = Cluster { endpoints: others.map(|member| member.client.clone()).collect(), ..config.cluster() };
+    if cluster.endpoints.is_empty() {
+        return Err(Error::Join("the configuration lists no other member".into()));
+    }
+    let deadline = now() + cluster.timeout;
+    while members::statuses(&members::ask_all(&cluster)?).any(|status| status.reachable.contains(&id)) {
+        if now() >= deadline {
+            return Err(Error::Join(format!("{id} still runs, with another data directory; stop it first")));
+        }
+        pause(RETRY_INTERVAL);
+    }
+    // The others refuse a new disk for one more heartbeat interval.
+    pause(config.file.options.heartbeat);
+    let operator = Operator::with_tls(cluster.endpoints, config.timeout, cluster.tls);
+    operator.and_then(|mut operator| operator.roster()).map_err(|why| Error::Join(why.to_string()))
+}
+
+fn restore<M: StateMachine>(file: &ClusterFile, id: NodeId, data: &Path, path: &Path) -> Result<(), Error> {
+    let (location, service) = (Location::of(path).map_err(BackupError::from)?, Typed::<M>::default());
+    let backup = iosdb_backup::file::read(&location, &Decryption::default(), &file.configuration, service)?;
+    if let Some(why) = backup.state.service().failure() {
+        return Err(Error::Invalid(format!("{location}: {why}")));
+    }
+    iosdb_server::restore(data, id, &file.configuration, backup.state, RestoredLeases::Keep)?;
+    Ok(())
+}
+
+fn start_error<M: StateMachine>(error: ServerError) -> Error {
+    match error {
+        ServerError::Open { data, error: OpenError::Journal(JournalError::ForeignGenesis { .. }) } => {
+            let (data, name) = (data.display(), M::NAME);
+            Error::Invalid(format!("data directory {data} is of another cluster, or of another `NAME` than {name:?}"))
+        }
+        other => other.into(),
+    }
+}
+
+/// The advice of a [`Fault`] is written for the store. Here the first suspect is the state machine.
+fn explain(end: thread::Result<End>, failure: Option<&String>) -> Result<(), String> {
+    let why = match (end, failure) {
+        (Ok(End::Stopped | End::Fenced(Fault::Removed { .. })), _) => return Ok(()),
+        (Ok(End::Fenced(Fault::Memory)), Some(why)) => why.clone(),
+        (Ok(End::Fenced(Fault::State { index })), _) => format!(
+            "up to index {index}, its replies or checksums differ from those of other members. Either `apply` is not \
+             deterministic (a HashMap, a clock, a field that is not saved), or the members run different versions of it"
+        ),
+        (Ok(End::Fenced(fault @ Fault::Refused { .. })), _) => {
+            format!("{fault}. In this program, a start with `join` takes the place of `ios serve --join`")
+        }
+        (Ok(End::Fenced(fault)), _) => fault.to_string(),
+        (Ok(End::Poll(error)), _) => format!("cannot wait for events: {error}"),
+        (Err(panic), _) => {
+            let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+            format!("its thread has panicked: {}", text.unwrap_or("without a message"))
+        }
+    };
+    tracing::error!("this member has stopped: {why}");
+    Err(why)
+}
+
+fn now() -> Time {
+    Clock::default().now()
+}
+
+#[expect(clippy::disallowed_methods, reason = "the start of a member blocks")]
+fn pause(length: Span) {
+    thread::sleep(length.into());
+}

@@ -1,0 +1,184 @@
+//! What users get wrong: changed types, large values, and states that are not deterministic.
+
+use crate::{Site, assert_fails, bank::Bank, transfer};
+use iosdb_core::service::{Access, Service};
+use iosdb_embed::{Client, Effect, REPLY_MAX, REQUEST_MAX, Start, StateMachine, decode, encode};
+use iosdb_sim::{Request, Simulation};
+use iosdb_typed::Typed;
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::atomic::{AtomicUsize, Ordering},
+};
+
+/// Declares a version of one service.
+macro_rules! machine {
+    ($name:ident $fields:tt, |$state:pat_param, $command:tt: $type:ty| $apply:expr) => {
+        #[derive(Clone, Default, Serialize, Deserialize)]
+        struct $name $fields
+
+        impl StateMachine for $name {
+            const NAME: &str = "notes";
+            type Command = $type;
+            type Query = usize;
+            type Reply = String;
+
+            fn apply(&mut self, $command: $type) -> String {
+                let $state = self;
+                $apply.to_string()
+            }
+
+            fn query(&self, length: usize) -> String {
+                "x".repeat(length)
+            }
+        }
+    };
+}
+
+machine!(Notes { text: String }, |notes, more: String| {
+    notes.text += &more;
+    &notes.text
+});
+
+#[test]
+fn a_changed_type_stops_the_member_and_harms_no_data() {
+    machine!(Renamed { words: Option<String> }, |_, _: String| "");
+    machine!(OtherCommand { text: String }, |_, _: u64| "");
+    machine!(Extended { added: Option<u8>, text: String }, |notes, more: String| {
+        notes.text += &more;
+        &notes.text
+    });
+    let site = Site::new(1, "");
+    site.start::<Notes>(0, Start::Bootstrap).unwrap().propose("a".into()).unwrap();
+    assert_fails(site.start::<OtherCommand>(0, Start::Restart).and_then(|it| it.wait()), "is not a request of");
+    site.start::<Notes>(0, Start::Restart).unwrap().backup(site.path("backup")).unwrap();
+    assert_fails(site.start::<Renamed>(0, Start::Restart), "unknown field `text`. Has the type changed?");
+    assert_fails(site.start::<Bank>(0, Start::Restart), "another `NAME` than \"bank\"");
+    assert_eq!(site.start::<Extended>(0, Start::Restart).unwrap().propose("b".into()).unwrap(), "ab");
+
+    let (copy, restore) = (Site::new(1, ""), Start::Restore(site.path("backup")));
+    assert_fails(copy.start::<Renamed>(0, restore.clone()), "unknown field `text`");
+    assert_fails(copy.start::<Bank>(0, restore.clone()), "runs the service notes; this program runs bank");
+    assert_eq!(copy.start::<Extended>(0, restore).unwrap().propose("c".into()).unwrap(), "ac");
+}
+
+#[test]
+fn foreign_and_large_values_are_errors_that_tell_their_effect() {
+    let site = Site::new(1, "");
+    let notes = site.start::<Notes>(0, Start::Bootstrap).unwrap();
+    let foreign = Client::<Bank>::new(&site.config).unwrap().propose(transfer(1, 2, 3));
+    assert_eq!(assert_fails(foreign, "not a request of \"notes\"").effect(), Effect::NotDone);
+    assert_eq!(assert_fails(notes.propose("x".repeat(REQUEST_MAX)), "the limit is").effect(), Effect::NotDone);
+    assert_fails(notes.query(REPLY_MAX), "read it in pages");
+
+    let long = "0123456789".repeat(100_000);
+    (0..2).for_each(|_| drop(notes.propose(long.clone()).unwrap()));
+    notes.backup(site.path("backup")).unwrap();
+    assert_eq!(assert_fails(notes.propose(long.clone()), "done, but").effect(), Effect::Done);
+    let copy = Site::new(1, "");
+    let restored = copy.start::<Notes>(0, Start::Restore(site.path("backup"))).unwrap();
+    assert!(restored.propose(String::new()).unwrap() == long.repeat(2));
+}
+
+#[test]
+fn all_kinds_of_values_survive_and_a_dropped_field_is_noticed_behind_them() {
+    #[derive(PartialEq, Debug, Serialize, Deserialize)]
+    #[serde(tag = "kind")]
+    enum Tagged {
+        One { number: i64 },
+    }
+    type Values = (BTreeMap<(u8, char), u128>, i128, f64, Option<()>, Result<(), String>, HashMap<String, u32>, Tagged);
+    machine!(Empty {}, |_, _: ()| "");
+    let (map, hashed) = ([((1, 'ü'), u128::MAX)].into(), (0..300).map(|it| ("k".repeat(it), 0x6161_6161)).collect());
+    let values: Values = (map, i128::MIN, 0.1, Some(()), Ok(()), hashed, Tagged::One { number: -1 });
+    let mut bytes = Vec::new();
+    encode(&(&values, Notes::default()), &mut bytes).unwrap();
+    assert_eq!(decode::<(Values, Notes)>(&bytes).unwrap().0, values);
+    assert_eq!(decode::<(Values, Empty)>(&bytes).err().unwrap().0, "unknown field `text`");
+    assert!(decode::<(Values,)>(&bytes).is_err());
+}
+
+#[test]
+fn malformed_requests_are_refused() {
+    #[derive(Serialize, Deserialize)]
+    struct Tree(Vec<Tree>);
+    machine!(Forest {}, |_, _: Tree| "");
+    let (service, valid) = (Typed::new(Forest {}), iosdb_typed::Request::<Forest>::Command(Tree(vec![])));
+    let valid = valid.encode().unwrap();
+    assert!(service.check(Access::Write, &valid).is_ok() && service.check(Access::Read, &valid).is_err());
+    let (too_deep, too_long) = ([0x81; 100_000], [0x9b, 0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff]);
+    for value in [&[][..], &[0x80, 0], &too_deep, &too_long] {
+        assert!(service.check(Access::Write, &[&valid[..1], value].concat()).is_err());
+    }
+}
+
+#[test]
+fn a_member_that_panics_or_replies_differently_stops_and_says_why() {
+    machine!(Odd {}, |_, _: String| "odd");
+    machine!(Fragile {}, |_, number: u64| 1 / number);
+    let site = Site::new(3, "");
+    let members = [0, 1].map(|id| site.start::<Notes>(id, Start::Bootstrap).unwrap());
+    let odd = site.start::<Odd>(2, Start::Bootstrap).unwrap();
+    (0..130).for_each(|_| drop(members[0].propose("a".into()).unwrap()));
+    assert_fails(odd.wait(), "`apply` is not deterministic");
+
+    let site = Site::new(1, "");
+    let fragile = site.start::<Fragile>(0, Start::Bootstrap).unwrap();
+    let client = fragile.clone();
+    std::thread::spawn(move || client.propose(0));
+    assert_fails(fragile.wait(), "panicked: attempt to divide by zero");
+}
+
+#[test]
+fn the_simulator_names_hash_maps_unsaved_fields_and_outside_state() {
+    static CLOCK: AtomicUsize = AtomicUsize::new(0);
+    machine!(Sorted { map: BTreeMap<u64, u64> }, |it, key: u64| it.map.insert(key, 0).is_some());
+    machine!(Hashed { map: HashMap<u64, u64> }, |it, key: u64| it.map.insert(key, 0).is_some());
+    machine!(
+        Unsaved {
+            #[serde(skip)]
+            last: u64
+        },
+        |it, key: u64| std::mem::replace(&mut it.last, key)
+    );
+    machine!(Clocked { time: usize }, |it, _: u64| {
+        it.time = CLOCK.fetch_add(1, Ordering::Relaxed);
+        ""
+    });
+    fn failure<M: StateMachine<Command = u64> + Send + Sync + 'static>() -> Option<String> {
+        let simulation = Simulation::typed::<M>(|random| Request::Write(random.below(1000)), |_| true);
+        Some(simulation.run(&"workload ops=20".parse().unwrap()).violation?.text)
+    }
+    assert_eq!(failure::<Sorted>(), None);
+    for text in [failure::<Hashed>(), failure::<Unsaved>(), failure::<Clocked>()] {
+        assert!(text.as_ref().unwrap().contains("Look for a HashMap"), "{text:?}");
+    }
+}
+
+#[test]
+fn every_shape_of_a_command_is_written_as_a_line_that_replays() {
+    #[derive(Clone, PartialEq, Serialize, Deserialize)]
+    enum Shape {
+        Unit,
+        Text(String),
+        Fields { within: String, list: Vec<Option<i8>> },
+        Keys(BTreeMap<(u8, u8), u8>),
+    }
+    machine!(Last { shape: Option<Shape> }, |it, shape: Shape| {
+        if it.shape.replace(shape.clone()) == Some(shape) { "same" } else { "other" }
+    });
+    for (shape, line) in [
+        (Shape::Unit, "Unit"),
+        (Shape::Text("expect".into()), r#"Text "expect""#),
+        (Shape::Text("7".into()), r#"Text "\"7\"""#),
+        (Shape::Fields { within: "a".into(), list: vec![None, Some(-1)] }, r#"Fields "within=a" list=[null,-1]"#),
+        (Shape::Keys([((1, 2), 3)].into()), "cbor:a1644b657973a182010203"),
+    ] {
+        let simulation = Simulation::typed::<Last>(move |_| Request::Write(shape.clone()), |_| true);
+        let story = simulation.explain(&"workload ops=1".parse().unwrap());
+        assert!(story.contains(&format!("propose {line} ")), "{story}");
+        // The line must be equal to the random request before it.
+        let text = format!("workload ops=1\nat 3s c0 propose {line} expect same");
+        assert_eq!(simulation.run(&text.parse().unwrap()).violation, None);
+    }
+}

@@ -1,0 +1,181 @@
+//! Follows `docs/recipes/your-own-service.md`. `examples/bank/try` also builds its bank outside the workspace.
+
+use crate::{Site, bank, bank::Bank, eventually, own_loop, transfer};
+use iosdb_embed::{Client, CodecError, NodeId, Saved, StateMachine, decode, encode};
+use iosdb_sim::{Bounds, Random, Request, Simulation};
+use serde::{Deserialize, Serialize};
+use std::{
+    collections::BTreeMap,
+    env, fs,
+    io::{BufRead, BufReader, Lines, Write},
+    process::{Child, ChildStdout, Command, Stdio},
+};
+
+const PAGE: &str = include_str!("../../../../docs/recipes/your-own-service.md");
+/// With this variable, the test program is the bank.
+const MEMBER_VARIABLE: &str = "BANK_MEMBER";
+
+/// The code block that contains `text`.
+fn block(text: &str) -> &'static str {
+    PAGE.split("```").skip(1).step_by(2).find(|block| block.contains(text)).unwrap().split_once('\n').unwrap().1
+}
+
+#[test]
+fn the_page_shows_the_bank_and_it_is_short() {
+    let (bank, simulation) = (block("fn main"), block("#[test]"));
+    assert_eq!(bank, include_str!("../../../../examples/bank/src/main.rs"));
+    assert_eq!(simulation, include_str!("../../../../examples/bank/src/simulation.rs"));
+    assert_eq!(block("[[member]]"), include_str!("../../../../examples/bank/ios.toml"));
+    assert!(bank.lines().count() <= 60 && simulation.lines().count() <= 20);
+}
+
+#[test]
+fn nodes_agree_in_a_loop_of_their_own() {
+    own_loop::main().unwrap();
+}
+
+/// A process of the bank. Dropping it kills the process.
+struct Process(Child, Lines<BufReader<ChildStdout>>);
+
+impl Process {
+    fn start(site: &Site, id: usize, start: &str) -> Self {
+        // The test harness takes the bank's arguments for names of tests.
+        let test = "page::three_processes_survive_a_killed_leader_and_a_replaced_disk";
+        let mut command = Command::new(env::current_exe().unwrap());
+        command.args([&id.to_string(), start, test, "--exact", "--nocapture", "--quiet"]).env(MEMBER_VARIABLE, "");
+        let mut child = command.current_dir(&site.root).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
+        output.find(|line| line.as_ref().unwrap().starts_with("running"));
+        Self(child, output)
+    }
+
+    fn ask(&mut self, line: &str) -> String {
+        writeln!(self.0.stdin.as_ref().unwrap(), "{line}").unwrap();
+        self.1.next().unwrap().unwrap()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        _ = (self.0.kill(), self.0.wait());
+    }
+}
+
+#[test]
+fn three_processes_survive_a_killed_leader_and_a_replaced_disk() {
+    if env::var_os(MEMBER_VARIABLE).is_some() {
+        return bank::main().unwrap();
+    }
+    let site = Site::new(3, "");
+    let client = Client::<Bank>::new(&site.config).unwrap();
+    let mut members = [0, 1, 2].map(|id| Some(Process::start(&site, id, "bootstrap")));
+    let ask = |member: &mut Option<Process>, line: &str| {
+        // The bank has a short timeout, so this client waits for the election.
+        client.query(0).unwrap().unwrap();
+        member.as_mut().unwrap().ask(line)
+    };
+    for [line, answer] in block("0 bootstrap").lines().skip(1).collect::<Vec<_>>().as_chunks().0 {
+        assert_eq!(ask(&mut members[0], line), *answer);
+    }
+
+    let leader = usize::from(eventually(|| client.members().ok()?.leader).0);
+    let disk = || client.members().unwrap().voters[&NodeId(leader as u8)].nonce;
+    let (old_disk, other) = (disk(), (leader + 1) % 3);
+    members[leader] = None;
+    assert_eq!(ask(&mut members[other], "1 2 5"), "balance 65");
+
+    fs::remove_dir_all(site.path(&format!("n{leader}"))).unwrap();
+    members[leader] = Some(Process::start(&site, leader, "join"));
+    assert_eq!(ask(&mut members[leader], "2"), "balance 135");
+    assert_ne!(disk(), old_disk);
+    // Now every write needs the new disk.
+    members[other] = None;
+    assert_eq!(ask(&mut members[leader], "1 2 5"), "balance 60");
+
+    drop(members);
+    let mut members = [leader, other].map(|id| Some(Process::start(&site, id, "restart")));
+    assert_eq!(ask(&mut members[1], "2"), "balance 140");
+}
+
+/// The bank with the bug of the page, and with its snapshot in parts.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Variant(BTreeMap<u64, u64>);
+
+impl StateMachine for Variant {
+    const NAME: &str = "bank";
+    type Command = bank::Command;
+    type Query = u64;
+    type Reply = Result<u64, String>;
+
+    fn apply(&mut self, bank::Command::Transfer { from, to, amount }: bank::Command) -> Self::Reply {
+        let rest = self.query(from)?.checked_sub(amount).ok_or("too poor")?;
+        self.0.insert(to, self.query(to)? + amount);
+        self.0.insert(from, rest);
+        self.query(from)
+    }
+
+    fn query(&self, account: u64) -> Self::Reply {
+        Ok(self.0.get(&account).copied().unwrap_or(100))
+    }
+
+    fn save(&mut self, part: &mut Vec<u8>) -> Result<Saved, CodecError> {
+        encode(&self.0.pop_first(), part)?;
+        Ok(if self.0.is_empty() { Saved::All } else { Saved::Partly })
+    }
+
+    fn load(&mut self, part: &[u8]) -> Result<(), CodecError> {
+        decode(part).map(|account: Option<(u64, u64)>| self.0.extend(account))
+    }
+}
+
+fn simulation(first_receiver: u64) -> Simulation {
+    let request = move |random: &mut Random| match random.below(3) {
+        0 => Request::Read(random.below(4)),
+        _ => Request::Write(transfer(random.below(4), first_receiver + random.below(4), random.below(80))),
+    };
+    Simulation::typed(request, |bank: &Variant| bank.0.values().sum::<u64>() == 100 * bank.0.len() as u64)
+}
+
+#[test]
+fn the_simulator_shrinks_the_bug_to_one_typed_command() {
+    let simulation = simulation(0);
+    let shrunk = simulation.shrink(&"workload ops=30".parse().unwrap()).unwrap();
+    let text = shrunk.scenario.to_string();
+    assert_eq!(text.matches("propose Transfer from=").count(), 1, "{text}");
+    assert!(simulation.run(&text.parse().unwrap()).violation.unwrap().text.contains("the invariant is false"));
+    assert!(simulation.diagram(&shrunk.scenario).contains(r#""asked":"propose Transfer from="#));
+}
+
+#[test]
+fn exploration_checks_the_invariant() {
+    let simulation = Simulation::typed(|_| Request::Write(transfer(1, 1, 5)), |bank: &Variant| bank.0[&1] == 100);
+    let explored = simulation.explore("", Bounds { views: 1, indexes: 2, crashes: 0 }, 1).unwrap();
+    assert!(explored.counterexample.unwrap().text.contains("the invariant is false"));
+}
+
+#[test]
+fn scenarios_have_typed_commands_and_replies() {
+    let (simulation, text) = (simulation(4), block("expect \"Ok"));
+    assert_eq!(simulation.run(&text.parse().unwrap()).violation, None);
+    for (right, wrong, error) in [
+        ("Ok 130", "Ok 131", "the answer is \"Ok 130\""),
+        ("Transfer", "Steal", "unknown variant `Steal`"),
+        ("amount=", "sum=1 amount=", "unknown field `sum`"),
+    ] {
+        let violation = simulation.run(&text.replace(right, wrong).parse().unwrap()).violation.unwrap();
+        assert!(violation.text.contains(error), "{violation}");
+    }
+}
+
+#[test]
+fn a_snapshot_in_parts_survives_faults() {
+    assert!(include_str!("page.rs").contains(block("fn save")));
+    let text = "cluster snapshot_interval=4\nworkload ops=60\nat 1s crash all power for=100ms";
+    assert_eq!(simulation(4).run(&text.parse().unwrap()).violation, None);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_correct_type_passes_many_seeds() {
+    simulation(4).check(0..200);
+}

@@ -1,0 +1,128 @@
+//! The requests and replies of a service as text, for scenarios, stories and diagrams.
+//!
+//! A typed value is written as the names of its variants, followed by `field=value` pairs or by one value:
+//! `Transfer from=1 to=2`, `Ok 95`. A value is JSON, or else a string. What JSON cannot express is `cbor:` and hex.
+
+use iosdb_core::service::Access;
+use iosdb_typed::{Request, StateMachine, decode, decode_reply, encode};
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::Value;
+
+const CBOR_PREFIX: &str = "cbor:";
+
+/// The words of a request, without quotes.
+pub(crate) type RequestWords = Vec<Vec<u8>>;
+type Parsed = Result<Vec<u8>, String>;
+
+pub(crate) struct Notation {
+    pub request: fn(&[u8]) -> RequestWords,
+    pub parse: fn(Access, &RequestWords) -> Parsed,
+    /// The history records a reply in this form.
+    pub reply: fn(&[u8]) -> Vec<u8>,
+}
+
+impl Notation {
+    /// For a service without types: a request is one word.
+    pub const BYTES: Self = Self {
+        request: |bytes| vec![bytes.to_vec()],
+        parse: |_, words| match &words[..] {
+            [word] if !word.is_empty() => Ok(word.clone()),
+            _ => Err("expected one word with the bytes of the request".into()),
+        },
+        reply: <[u8]>::to_vec,
+    };
+
+    pub fn typed<M: StateMachine>() -> Self {
+        Self {
+            request: |bytes| match Request::<M>::decode(bytes) {
+                Ok(Request::Command(command)) => to_words(&command),
+                Ok(Request::Query(query)) => to_words(&query),
+                _ => vec![bytes.to_vec()],
+            },
+            parse: |access, words| {
+                let request = match access {
+                    Access::Write => Request::<M>::Command(from_words(words)?),
+                    Access::Read => Request::Query(from_words(words)?),
+                };
+                request.encode().map_err(|why| why.0)
+            },
+            reply: |bytes| match decode_reply::<M::Reply>(bytes) {
+                Ok(reply) => to_words(&reply).join(&b' '),
+                Err(why) => why.to_string().into(),
+            },
+        }
+    }
+}
+
+fn cbor(value: &impl Serialize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    encode(value, &mut bytes).expect("the value was decoded from CBOR");
+    bytes
+}
+
+fn to_words<T: Serialize + DeserializeOwned>(value: &T) -> RequestWords {
+    let bytes = cbor(value);
+    let is_exact = |words: &RequestWords| from_words::<T>(words).is_ok_and(|parsed| cbor(&parsed) == bytes);
+    let hex = || bytes.iter().fold(CBOR_PREFIX.to_owned(), |text, byte| text + &format!("{byte:02x}"));
+    json_words(value).filter(is_exact).unwrap_or_else(|| vec![hex().into()])
+}
+
+fn json_words(value: &impl Serialize) -> Option<RequestWords> {
+    let (json, tree) = (serde_json::to_string(value).ok()?, serde_json::to_value(value).ok()?);
+    let word = |value: &Value| match value {
+        Value::String(text) if parse_value(text) == *value && !text.contains('=') => text.clone(),
+        other => other.to_string(),
+    };
+    let (mut words, mut rest) = (Vec::new(), &tree);
+    loop {
+        let mut fields: Vec<(&String, &Value)> = rest.as_object().into_iter().flatten().collect();
+        match fields[..] {
+            [(variant, inner)] if variant.starts_with(char::is_uppercase) => {
+                words.push(variant.clone());
+                rest = inner;
+                continue;
+            }
+            [_, ..] if fields.iter().all(|(name, _)| is_name(name)) => {
+                // The tree is sorted by name, but the text has the order of the declaration.
+                fields.sort_by_cached_key(|(name, _)| json.find(&format!("\"{name}\":")));
+                words.extend(fields.iter().map(|(name, value)| format!("{name}={}", word(value))));
+            }
+            _ => words.push(word(rest)),
+        }
+        return Some(words.into_iter().map(String::into_bytes).collect());
+    }
+}
+
+fn from_words<T: Serialize + DeserializeOwned>(words: &RequestWords) -> Result<T, String> {
+    let words: Result<Vec<&str>, _> = words.iter().map(|word| str::from_utf8(word)).collect();
+    let mut words = words.map_err(|why| why.to_string())?;
+    if let [word] = words[..]
+        && let Some(hex) = word.strip_prefix(CBOR_PREFIX)
+    {
+        let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+        let bytes: Option<Vec<u8>> = (0..hex.len()).step_by(2).map(byte).collect();
+        return decode(&bytes.ok_or("expected pairs of hexadecimal digits")?).map_err(|why| why.0);
+    }
+    let mut fields = serde_json::Map::new();
+    while let Some((name, value)) = words.last().and_then(|word| word.split_once('=')).filter(|it| is_name(it.0)) {
+        if fields.insert(name.into(), parse_value(value)).is_some() {
+            return Err(format!("duplicate field `{name}`"));
+        }
+        words.pop();
+    }
+    let names: Vec<String> = fields.keys().cloned().collect();
+    let inner = if fields.is_empty() { words.pop().map_or(Value::Null, parse_value) } else { fields.into() };
+    let tree = words.into_iter().rfold(inner, |inner, variant| Value::from_iter([(variant, inner)]));
+    let value = T::deserialize(tree).map_err(|why| why.to_string())?;
+    let json = serde_json::to_string(&value).map_err(|why| why.to_string())?;
+    let unknown = names.iter().find(|name| !json.contains(&format!("\"{name}\":")));
+    unknown.map_or(Ok(value), |name| Err(format!("unknown field `{name}`")))
+}
+
+fn parse_value(word: &str) -> Value {
+    serde_json::from_str(word).unwrap_or_else(|_| word.into())
+}
+
+fn is_name(word: &str) -> bool {
+    !word.is_empty() && word.chars().all(|char| char.is_alphanumeric() || char == '_')
+}
