@@ -7,6 +7,7 @@ use super::{
     segment,
 };
 use crate::{
+    batch::Batch,
     ids::{Digest, Index, View},
     interface::{DiskAction, FileId},
 };
@@ -71,6 +72,21 @@ pub fn extents(file: FileId, writes: &[(u64, Bytes)]) -> Vec<Extent> {
             extents
         }
     }
+}
+
+/// The batches in the records of a write to a segment.
+pub fn batches(writes: &[(u64, Bytes)]) -> Vec<Batch> {
+    let mut batches = Vec::new();
+    for_each_run(writes, &mut |_, run| {
+        let mut extents = Vec::new();
+        parse_records(0, run, 0, &mut extents);
+        batches.extend(extents.iter().filter_map(|extent| {
+            let record = &run[extent.offset as usize..];
+            let length = Header::decode(RECORD_MAGIC, record)?.length as usize;
+            Batch::decode(Bytes::copy_from_slice(&record[HEADER_BYTES..][..length])).ok()
+        }));
+    });
+    batches
 }
 
 /// Parses the facts in a whole segment file. Skips unreadable parts, and skips the old content of a reused file.

@@ -114,7 +114,7 @@ mod writer;
 pub use crate::message::SnapshotSeal;
 pub use bootstrap::RestoreFormatter;
 pub use error::JournalError;
-pub use facts::{Extent, Fact, contents, durable_extents, extents, facts};
+pub use facts::{Extent, Fact, batches, contents, durable_extents, extents, facts};
 pub use identity::{damaged_slots, identity_of, is_unfinished};
 pub use locations::{EvictedBatch, Location};
 pub use options::{JournalOptions, Persistence, Seal};
