@@ -73,7 +73,10 @@ pub fn draw(args: &DiagramArgs) -> Result<String, String> {
     std::fs::write(&path, html(&diagram)).map_err(|error| format!("cannot write {output}: {error}"))?;
     let verdict = match diagram.verdict.oracle {
         Some(oracle) => format!("VIOLATION of {oracle}: {}", diagram.verdict.text),
-        None => "ok".to_string(),
+        None => {
+            let idle = diagram.lines.iter().find_map(|line| Some((line.number, line.no_effect?)));
+            idle.map_or("ok".to_string(), |(number, why)| format!("ok, but line {number} has no effect: {why}"))
+        }
     };
     let left_out = diagram.left_out.map_or(String::new(), |text| format!("  {text}\n"));
     Ok(format!("{name}: {verdict}\n  diagram saved as {output}\n{left_out}"))

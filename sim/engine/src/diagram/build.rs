@@ -6,6 +6,7 @@ use super::{
         CopyEnd, CopyOutcome, Cut, Diagram, Kind, Lane, LaneState, Mark, Message, Operation, OperationStatus, Span,
         Verdict, Write, WriteStatus,
     },
+    text::Commentary,
 };
 use crate::{
     outcome::{Outcome, expectation_mismatch},
@@ -13,11 +14,12 @@ use crate::{
     world::{
         network::BlockId,
         scheduled::IncarnationNumber,
+        timeline::Timeline,
         trace_event::{MessageId, Reply, TraceEvent},
     },
 };
 use iosdb_checker::history::Outcome as Answer;
-use iosdb_core::{NodeId, Note, OpId, Span as Length, Time, View, journal::Fact};
+use iosdb_core::{Index, NodeId, Note, OpId, Span as Length, Time, View, journal::Fact};
 use std::collections::BTreeMap;
 
 /// Maximum number of characters in a displayed text. A longer text is truncated, and a suffix says how many characters
@@ -28,6 +30,9 @@ const TEXT_CHARS_MAX: usize = 240;
 pub struct Builder {
     nodes: u8,
     diagram: Diagram,
+    commentary: Commentary,
+    /// How many messages of a kind each link has carried: for each index, and under `None` in all.
+    sent: BTreeMap<(Endpoint, Endpoint, MessageKind, Option<Index>), u32>,
     /// The copies in flight of each message. An entry stays, because the fault `echo` delivers old messages again.
     in_flight: BTreeMap<MessageId, InFlight>,
     /// The position of each kind of message in `diagram.kinds`.
@@ -87,7 +92,10 @@ impl Builder {
             nodes,
             diagram: Diagram {
                 name: name.to_string(),
-                story: story(text),
+                story: Vec::new(),
+                lines: Vec::new(),
+                plan_ends: scenario.run.0,
+                timeline: Timeline::default(),
                 scenario: text.to_string(),
                 verdict: Verdict {
                     ok: true,
@@ -111,6 +119,8 @@ impl Builder {
                 operations: Vec::new(),
                 cuts: Vec::new(),
             },
+            commentary: Commentary::new(scenario),
+            sent: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             kinds: BTreeMap::new(),
             views: Vec::new(),
@@ -128,6 +138,7 @@ impl Builder {
     /// Processes one event.
     pub fn on_event(&mut self, now: Time, event: &TraceEvent) {
         let at = now.0;
+        self.commentary.on_event(now, event);
         match event {
             TraceEvent::Sent { .. }
             | TraceEvent::Duplicated { .. }
@@ -190,6 +201,8 @@ impl Builder {
         self.diagram.verdict = verdict(scenario, outcome);
         self.sort_views();
         self.diagram.spans.sort_by_key(|span| (span.from, span.lane, span.to));
+        self.diagram.lines = self.commentary.lines(&self.diagram.scenario, outcome);
+        self.diagram.story = self.commentary.story();
         self.diagram
     }
 
@@ -230,7 +243,11 @@ impl Builder {
                     kinds.push(Kind { name: subject.kind.to_string(), family: family(subject.kind) });
                     kinds.len() - 1
                 });
+                let mut count =
+                    |index| *self.sent.entry((*from, *to, subject.kind, index)).and_modify(|it| *it += 1).or_insert(1);
+                let nth_of_kind = count(None);
                 let message = Message {
+                    nth: subject.index.map_or(nth_of_kind, |index| count(Some(index))),
                     from: self.lane(*from),
                     to: self.lane(*to),
                     kind,
@@ -551,22 +568,6 @@ fn verdict(scenario: &Scenario, outcome: &Outcome) -> Verdict {
         digest: format!("{:016x}", outcome.digest),
         events: outcome.events,
     }
-}
-
-/// The paragraphs of a scenario file's comments; an empty comment line ends a paragraph.
-fn story(text: &str) -> Vec<String> {
-    let mut paragraphs = vec![String::new()];
-    for line in text.lines().filter_map(|line| line.strip_prefix('#')).map(str::trim) {
-        match paragraphs.last_mut() {
-            Some(last) if !line.is_empty() => {
-                last.push_str(if last.is_empty() { "" } else { " " });
-                last.push_str(line);
-            }
-            _ => paragraphs.push(String::new()),
-        }
-    }
-    paragraphs.retain(|paragraph| !paragraph.is_empty());
-    paragraphs
 }
 
 /// Truncates a text to `TEXT_CHARS_MAX` characters. Descriptions of entries and snapshots can be arbitrarily long.

@@ -2,7 +2,7 @@
 //! messages between them.
 //!
 //! The trace of the run ([`crate::world::trace_event`]) is converted to plain data ([`model`]) here. The page
-//! (`page.html`, `page.css`, `page.js`) contains that data, draws the visible part, and needs no network, font or
+//! (`page.html`, `page.css`, the scripts) contains that data, draws the visible part, and needs no network, font or
 //! second file. The data can contain arbitrary bytes from clients, so it must never be parsed as markup: it is embedded
 //! as JSON without any `<`, and the script only ever sets text.
 //!
@@ -15,21 +15,30 @@ mod build;
 mod labels;
 #[cfg(test)]
 mod tests;
+mod text;
 
 use crate::{
     explore::{Program, Replayed, Trail},
     oracle::Violation,
     outcome::Outcome,
     scenario::{Cluster, Scenario},
-    world::World,
+    world::{
+        World,
+        timeline::{Part, Timeline},
+    },
 };
 use build::Builder;
 use iosdb_core::Time;
-use model::Diagram;
+use model::{Diagram, WriteStatus};
+use serde::Serialize;
+use std::collections::BTreeSet;
 
 /// The default limit on the total number of messages, point events, disk operations and client operations on a page.
 /// This limit corresponds to about five megabytes, a size that every browser still scrolls smoothly.
 pub const SHOWN_EVENTS_MAX: usize = 20_000;
+
+/// How many log entries, of all members together, are kept from before the part that is shown.
+const EARLIER_ENTRIES_MAX: usize = 500;
 
 /// The part of a run to show: a time window and a limit on the number of events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,8 +59,15 @@ impl Default for Window {
 
 /// Runs a scenario and converts it to a diagram. `name` and `text` are the name and contents of the scenario file.
 pub fn diagram(world: &mut World, name: &str, text: &str, scenario: &Scenario, window: Window) -> (Diagram, Outcome) {
-    let (builder, outcome) = world.listen(scenario, Builder::new(name, text, scenario), Builder::on_event);
-    let mut diagram = builder.finish(scenario, &outcome);
+    let builder = Builder::new(name, text, scenario);
+    let ((builder, outcome), timeline) =
+        world.with_timeline(|world| world.listen(scenario, builder, Builder::on_event));
+    let mut diagram = Diagram { timeline, ..builder.finish(scenario, &outcome) };
+    for write in &mut diagram.writes {
+        if write.how == WriteStatus::Durable && diagram.timeline.false_syncs.contains(&(write.lane, write.to)) {
+            write.how = WriteStatus::Cached;
+        }
+    }
     trim_to_window(&mut diagram, window);
     (diagram, outcome)
 }
@@ -90,6 +106,7 @@ fn trim_to_window(diagram: &mut Diagram, window: Window) {
         retain_between(diagram, from, to);
     }
     diagram.shown = (from.min(to), to);
+    trim_timeline(&mut diagram.timeline, from, to);
     let (omitted, format_millis) = (total - diagram.size(), |nanos: u64| format!("{:.3} ms", nanos as f64 / 1e6));
     if omitted > 0 {
         let why = if diagram.size() < events_in_window {
@@ -98,12 +115,33 @@ fn trim_to_window(diagram: &mut Diagram, window: Window) {
             "only this period was asked for".to_string()
         };
         diagram.left_out = Some(format!(
-            "Showing {} to {} of {}; {omitted} of {total} events are left out: {why}. See --from, --to and --most.",
+            "Showing {} to {} of {}; {omitted} of {total} events are left out: {why}. \
+             `sim diagram` has --from, --to and --most.",
             format_millis(from),
             format_millis(to),
             format_millis(diagram.ended)
         ));
     }
+}
+
+/// Keeps the changes between two times, and those that make up the state at the first.
+fn trim_timeline(Timeline { changes, batches, .. }: &mut Timeline, from: u64, to: u64) {
+    let (mut roles, mut snapshots, mut entries, mut keys) =
+        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    changes.reverse();
+    changes.retain(|change| match &change.part {
+        _ if change.at >= from => change.at <= to,
+        Part::Role(..) => roles.insert(change.member),
+        Part::Snapshot(_) => snapshots.insert(change.member),
+        Part::Entry(index, _) => entries.len() < EARLIER_ENTRIES_MAX && entries.insert((change.member, *index)),
+        Part::Key(key, value) => keys.insert((change.member, key.clone())) && value.is_some(),
+    });
+    changes.reverse();
+    let used = changes.iter().filter_map(|change| match &change.part {
+        Part::Entry(_, entry) => batches.remove_entry(&entry.batch),
+        _ => None,
+    });
+    *batches = used.collect();
 }
 
 /// The end time of every event.
@@ -122,17 +160,19 @@ fn retain_between(diagram: &mut Diagram, from: u64, to: u64) {
     diagram.writes.retain(|write| write.to >= from && write.from <= to);
     diagram.operations.retain(|operation| operation.to >= from && operation.from <= to);
     diagram.spans.retain(|span| span.to >= from && span.from <= to);
+    diagram.story.retain(|sentence| (from..=to).contains(&sentence.at));
     diagram.cuts.retain(|cut| cut.to >= from && cut.from <= to);
 }
 
-/// Renders the complete page.
-pub fn html(diagram: &Diagram) -> String {
+/// Renders the complete page from a [`Diagram`]. Given only its `name` and `scenario`, the page asks the server of
+/// `sim play` for the rest.
+pub fn html(diagram: &impl Serialize) -> String {
     const PAGE: &str = include_str!("page.html");
     let data = serde_json::to_string(diagram).expect("all keys of a diagram are strings");
     let parts = [
         ("/*STYLE*/", include_str!("page.css").to_string()),
         ("/*DATA*/", escape_markup(&data)),
-        ("/*SCRIPT*/", include_str!("page.js").to_string()),
+        ("/*SCRIPT*/", [include_str!("page.js"), include_str!("moment.js"), include_str!("play.js")].concat()),
     ];
     // A single pass from front to back, so that a placeholder inside an inserted part is not replaced.
     let mut page = String::with_capacity(data.len() + 64 * 1024);

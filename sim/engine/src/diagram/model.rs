@@ -1,6 +1,7 @@
 //! The data model of the web page that shows a simulated run as a diagram. Times are in nanoseconds. Each member and
 //! each client has a *lane* (its timeline in the diagram), and is identified by the number of that lane.
 
+use crate::world::timeline::Timeline;
 use serde::Serialize;
 
 /// All data of one page.
@@ -8,10 +9,14 @@ use serde::Serialize;
 pub struct Diagram {
     /// The name of the scenario file.
     pub name: String,
-    /// The paragraphs of the scenario file's comments.
-    pub story: Vec<String>,
+    pub story: Vec<Sentence>,
     /// The text of the scenario.
     pub scenario: String,
+    pub lines: Vec<ScenarioLine>,
+    /// The scenario's `run`: the latest time that a line may name.
+    pub plan_ends: u64,
+    /// Empty for the steps of an exploration.
+    pub timeline: Timeline,
     pub verdict: Verdict,
     /// The first and the last time shown.
     pub shown: (u64, u64),
@@ -35,6 +40,26 @@ pub struct Diagram {
     pub operations: Vec<Operation>,
     /// The periods in which links lose or hold messages: the faults `partition`, `isolate`, `cut` and `clog`.
     pub cuts: Vec<Cut>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct Sentence {
+    /// Rounded down to a microsecond.
+    pub at: u64,
+    pub text: String,
+    /// A summary covers the time from `at` to the next sentence.
+    pub is_summary: bool,
+}
+
+/// A line of the plan, or an override.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct ScenarioLine {
+    /// Its number in the text, from 1.
+    pub number: usize,
+    /// When it acted.
+    pub at: Option<u64>,
+    /// Why it had no effect.
+    pub no_effect: Option<&'static str>,
 }
 
 /// The result of the run.
@@ -86,6 +111,8 @@ pub struct Message {
     /// The log index that the message is about.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<u64>,
+    /// Counts the messages with this link, kind and index, as `set drop` does.
+    pub nth: u32,
     pub sent: u64,
     pub text: String,
     /// The outcome of each copy.
@@ -187,7 +214,10 @@ pub enum WriteStatus {
     Durable,
     Failed,
     /// The member went down before the operation was done, so its writes may be lost.
+    #[serde(rename = "doubt")]
     UnsyncedWrite,
+    /// Reported as done, but not synced.
+    Cached,
     /// Still running when the run ended.
     Open,
 }

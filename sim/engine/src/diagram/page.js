@@ -1,29 +1,29 @@
-"use strict";
-(() => {
+// The diagram. With moment.js and play.js, this file is one script.
 // The data is described in model.rs. Text in it is only ever set as text, never as markup.
-const data = JSON.parse(document.getElementById("data").textContent);
+const given = JSON.parse(document.getElementById("data").textContent), isLive = !given.verdict;
 const byId = (id) => document.getElementById(id);
 const canvas = byId("canvas"), pen = canvas.getContext("2d");
 const overview = byId("overview"), tip = byId("tip"), details = byId("details");
-const [BEGIN, END] = data.shown;
+let data, BEGIN, END, messages, marks, writes, operations, spans, cuts, events;
 const TOP = 34, GUTTER = 96, LANE_MIN = 92, MARGIN = 60;
 const FAMILIES = ["election", "replication", "commit", "read", "snapshot", "client", "link", "heartbeat"];
 const NAMED_MAX = 700, SLOTS = 6;
 const FONT = "11px system-ui, sans-serif", BOLD = "600 11.5px system-ui, sans-serif";
 
 const state = {
-  zoom: 1, scroll: 0, shift: 0, even: true,
+  zoom: 1.3, scroll: 0, shift: 0, even: true,
   families: Object.fromEntries(FAMILIES.map((family) => [family, family !== "heartbeat" && family !== "link"])),
-  lanes: data.lanes.map(() => true),
+  lanes: [], moment: undefined,
   layers: { moments: true, disk: true, detail: false },
   search: "", past: null, selected: null, over: null,
 };
 let width = 0, height = 0, colour = {}, knots = null, rows = [], visible = [], matching = 0, drawn = {};
-let columns = [], shownCount = 0, glance = null;
+let columns = [], glance = null;
 
-// ---- Durations of event handlers. The page promises to stay responsive and displays these figures.
+// ---- Durations of event handlers. The page promises to stay responsive, and its self-test reads these figures.
 const timings = {};
-window.iosDiagram = { timings, data, state };
+// For tests, which click on what is drawn.
+window.iosDiagram = { visible: () => visible };
 const pending = new Map();
 let frame = 0;
 
@@ -39,25 +39,42 @@ function flush() {
   const began = performance.now();
   draw();
   const drawing = performance.now() - began;
-  for (const [name, spent] of pending) {
-    const entry = timings[name] || (timings[name] = { last: 0, max: 0, count: 0 });
-    entry.last = spent + drawing;
-    entry.max = Math.max(entry.max, entry.last);
-    entry.count += 1;
-  }
+  for (const [name, spent] of pending) timings[name] = spent + drawing;
   pending.clear();
-  const slowest = Object.entries(timings).sort((a, b) => b[1].max - a[1].max)[0];
-  if (slowest) byId("timings").textContent = `drawn in ${drawing.toFixed(1)} ms; slowest so far: ` +
-    `${slowest[0]}, ${slowest[1].max.toFixed(1)} ms`;
 }
 
 // ---- All events with a time in one list, so that searching, stepping and hit testing work for every kind.
-const messages = data.messages.map((it) => ({
-  sort: "message", it, at: it.sent, until: Math.max(it.sent, ...it.ends.map((end) => end.at)),
-  lanes: [it.from, it.to], family: data.kinds[it.kind].family,
-  dimmed: data.kinds[it.kind].family + "~", y: 0, ys: it.ends.map(() => 0), hs: it.ends.map(() => 0),
-  label: nameOf(it) + subject(it, data.kinds[it.kind].family === "election"),
-}));
+function collectEvents() {
+  messages = data.messages.map((it) => ({
+    sort: "message", it, at: it.sent, until: Math.max(it.sent, ...it.ends.map((end) => end.at)),
+    lanes: [it.from, it.to], family: familyOf(it),
+    dimmed: familyOf(it) + "~", y: 0, ys: it.ends.map(() => 0), hs: it.ends.map(() => 0),
+    label: nameOf(it) + subject(it, familyOf(it) === "election"),
+  }));
+  marks = data.marks.map((it) => ({
+    sort: "mark", it, at: it.at, until: it.at, lanes: it.lane === undefined ? [] : [it.lane], y: 0,
+    label: it.what + (it.index !== undefined || it.view !== undefined ? subject(it, it.what === "leads") : ""),
+  }));
+  const cached = new Set(data.writes.filter((it) => it.how === "cached").map((it) => it.lane + " " + it.to));
+  for (const item of marks) {
+    if (item.it.what === "accepts" && cached.has(item.it.lane + " " + item.at)) item.label += ", no sync";
+  }
+  const period = (sort, it) => ({ sort, it, at: it.from, until: it.to, lanes: [it.lane], y: 0, y2: 0 });
+  writes = data.writes.map((it) => ({ ...period("write", it), label: it.text }));
+  operations = data.operations.map((it) => ({ ...period("operation", it), slot: 0, label: it.asked }));
+  spans = data.spans.map((it) => period("span", it));
+  cuts = data.cuts.map((it) => ({ ...period("cut", it), lanes: [], groups: sides(it.links) }));
+  events = [...messages, ...marks, ...writes, ...operations].sort((a, b) => a.at - b.at);
+  for (const item of events) item.text = (item.label + " " + (item.it.text || item.it.answer || "")).toLowerCase();
+  slots();
+}
+
+/// What a client exchanges only to find a member and to keep its session belongs to the family of links.
+const CONNECTING = /^(Hello|Welcome|Members|KeepAlive|Close|Done|HungUp|Status|Roster)/;
+function familyOf(it) {
+  const { family } = data.kinds[it.kind];
+  return family === "client" && CONNECTING.test(it.text) ? "link" : family;
+}
 /// Requests and responses have many kinds; the first word of a message's text names its kind.
 function nameOf(it) {
   const { name, family } = data.kinds[it.kind];
@@ -68,24 +85,6 @@ function subject(it, election) {
   if (it.index !== undefined && !(election && it.view !== undefined)) return " " + it.index;
   return it.view !== undefined ? " " + data.views[it.view] : "";
 }
-const marks = data.marks.map((it) => ({
-  sort: "mark", it, at: it.at, until: it.at, lanes: it.lane === undefined ? [] : [it.lane], y: 0,
-  label: it.what + (it.index !== undefined || it.view !== undefined ? subject(it, it.what === "leads")
-    : it.rank === 1 && it.what !== "starts" ? ": " + it.text : ""),
-}));
-const writes = data.writes.map((it) => ({
-  sort: "write", it, at: it.from, until: it.to, lanes: [it.lane], y: 0, y2: 0, label: it.text,
-}));
-const operations = data.operations.map((it) => ({
-  sort: "operation", it, at: it.from, until: it.to, lanes: [it.lane], y: 0, y2: 0, slot: 0, label: it.asked,
-}));
-const spans = data.spans.map((it) => ({ sort: "span", it, at: it.from, until: it.to, lanes: [it.lane], y: 0, y2: 0 }));
-const cuts = data.cuts.map((it) => ({
-  sort: "cut", it, at: it.from, until: it.to, lanes: [], y: 0, y2: 0, groups: sides(it.links),
-}));
-const events = [...messages, ...marks, ...writes, ...operations].sort((a, b) => a.at - b.at);
-for (const item of events) item.text = (item.label + " " + (item.it.text || item.it.answer || "")).toLowerCase();
-slots();
 
 /// Places overlapping operations of a client next to each other.
 function slots() {
@@ -126,11 +125,7 @@ function isShown(item) {
 
 function rebuild() {
   rows = data.lanes.map((lane, number) => number).filter((number) => state.lanes[number]);
-  shownCount = 0;
-  for (const item of events) {
-    item.shown = isShown(item);
-    if (item.shown) shownCount += 1;
-  }
+  for (const item of events) item.shown = isShown(item);
   glance = null;
   const times = [BEGIN, END];
   if (state.even) {
@@ -192,7 +187,7 @@ function between(from, to, value) {
 const toY = (time) => between(knots.at, knots.height, time);
 const toTime = (y) => between(knots.height, knots.at, y);
 const screen = (y) => TOP + y * state.zoom - state.scroll;
-const laneWidth = () => Math.max((width - GUTTER - MARGIN / 2) / Math.max(rows.length, 1), LANE_MIN);
+const laneWidth = () => Math.max((width - GUTTER - MARGIN) / Math.max(rows.length, 1), LANE_MIN);
 const laneX = (lane) => columns[lane];
 const millis = (time) => (time / 1e6).toFixed(3) + " ms";
 
@@ -294,10 +289,10 @@ function viewColour(view, alpha = 1) {
 
 function draw() {
   drawn = { lanes: 0, arrows: 0, crosses: 0, downs: 0, pauses: 0, leaders: 0, cuts: 0, writes: 0, durable: 0, marks: 0,
-    operations: 0, violations: 0, items: 0 };
+    operations: 0, violations: 0 };
   visible = [];
   columns = data.lanes.map((lane, number) => GUTTER + (rows.indexOf(number) + 0.42) * laneWidth() - state.shift);
-  taken = new Uint8Array(GRID * (Math.ceil(height / 12) + 8));
+  taken = new Uint8Array(GRID * (Math.ceil(height / 4) + 24));
   pen.clearRect(0, 0, width, height);
   pen.lineCap = "round";
   pen.save();
@@ -306,21 +301,21 @@ function draw() {
   pen.clip();
   drawCuts();
   drawTimes();
+  drawLosses();
   drawLanes();
   drawViolation();
   drawOperations();
   drawMarks(1);
-  drawMessages();
-  drawWrites();
   drawMarks(2);
+  drawWrites();
+  drawMessages();
   drawMarks(3);
   drawLabels();
   drawSelection();
+  drawMoment();
   pen.restore();
   drawHead();
   drawOverview();
-  byId("shown").textContent = `${drawn.items} of ${shownCount} events in sight, ` +
-    `${events.length} in all`;
 }
 
 /// When zoomed out, arrow heads and dots are too small to see and are skipped.
@@ -331,11 +326,12 @@ const inSight = (from, to) => screen(to) >= TOP - 20 && screen(from) <= height +
 const GRID = 512;
 let taken = new Uint8Array(0);
 function reserveLabel(x, y, length) {
-  const row = Math.round(y / 12), first = Math.max(Math.floor(x / 16), 0);
+  const row = Math.round(y / 4), first = Math.max(Math.floor(x / 16), 0);
   const last = Math.min(Math.floor((x + length) / 16), GRID - 1);
-  if (row < 0 || (row + 1) * GRID > taken.length) return false;
-  for (let cell = first; cell <= last; cell += 1) if (taken[row * GRID + cell]) return false;
-  for (let cell = first; cell <= last; cell += 1) taken[row * GRID + cell] = 1;
+  if (row < 0 || (row + 3) * GRID > taken.length) return false;
+  const cells = [row, row + 1, row + 2].map((row) => taken.subarray(row * GRID + first, row * GRID + last + 1));
+  if (cells.some((part) => part.includes(1))) return false;
+  for (const part of cells) part.fill(1);
   return true;
 }
 
@@ -377,7 +373,7 @@ function hatch(x, y, w, h, stroke, step = 7) {
 }
 
 function drawCuts() {
-  const tints = ["cut", "pause", "election", "read"];
+  const tints = ["cut", "replication", "commit", "read"];
   let at = 0;
   for (const item of cuts) {
     at += 1;
@@ -419,7 +415,7 @@ function drawTimes() {
   const step = 64, first = Math.floor(state.scroll / step) * step;
   for (let y = first; y < state.scroll + height; y += step) {
     const at = y / state.zoom;
-    if (at < 0 || at > knots.whole) continue;
+    if (at < 0 || at > knots.whole || Math.abs(screen(at) - screen(toY(state.moment))) < 16) continue;
     pen.beginPath();
     pen.moveTo(GUTTER - 6, screen(at));
     pen.lineTo(width, screen(at));
@@ -486,7 +482,7 @@ function drawSpan(item, x, y, h) {
     pen.stroke();
     pen.setLineDash([]);
   } else {
-    const down = what === "down", w = down ? 34 : 22;
+    const down = what === "down", w = down ? 24 : 22;
     half = w / 2;
     drawn[down ? "downs" : "pauses"] += 1;
     pen.fillStyle = down ? colour.paper : colour.pause;
@@ -530,7 +526,6 @@ function drawMessages() {
       let y2 = screen(item.ys[n]);
       if (y2 < TOP - 20 || y1 > height + 20) continue;
       drawn.arrows += 1;
-      if (n === 0) drawn.items += 1;
       const held = screen(item.hs[n]);
       let tox = x2 > x1 ? x2 - 5 : x2 + 5;
       if (end.how === "lost" && end.at === item.at) { tox = x1 + (x2 - x1) * 0.4; y2 = y1 + 14; }
@@ -581,7 +576,7 @@ function head(path, x1, y1, x2, y2) {
 function nameArrow(item, x1, y1, x2, y2) {
   const length = Math.hypot(x2 - x1, y2 - y1), size = item.label.length * 6 + 4;
   if (length < size + 26 || Math.abs(y2 - y1) > length * 0.8) return;
-  const share = Math.min(0.5, (size / 2 + 22) / length);
+  const share = Math.min(0.5, (size / 2 + (x2 < x1 ? 90 : 22)) / length);
   const x = x2 - (x2 - x1) * share, y = y2 - (y2 - y1) * share;
   if (!reserveLabel(x - size / 2, y - 4, size)) return;
   pen.save();
@@ -597,7 +592,6 @@ function drawWrites() {
   for (const item of writes) {
     if (!item.shown || !inSight(item.y, item.y2)) continue;
     drawn.writes += 1;
-    drawn.items += 1;
     const { how } = item.it, x = laneX(item.it.lane) - 13, y = screen(item.y), y2 = screen(item.y2);
     const key = (how === "failed" || how === "doubt" ? "bad" : "ink") + (item.dim ? "~" : "");
     if (how === "durable") drawn.durable += 1;
@@ -607,6 +601,7 @@ function drawWrites() {
     if (!near) continue;
     disc(get("open " + key), x, y, 2.6);
     if (how === "durable") disc(get("full " + key), x, y2, 3);
+    else if (how === "cached") disc(get("open " + key), x, y2, 2.6);
     else if (how !== "open") {
       line.moveTo(x - 3.5, y2 - 3.5); line.lineTo(x + 3.5, y2 + 3.5);
       line.moveTo(x + 3.5, y2 - 3.5); line.lineTo(x - 3.5, y2 + 3.5);
@@ -634,7 +629,7 @@ function disc(path, x, y, radius) {
 const MARKS = {
   down: "bad", loss: "bad", differs: "bad", rots: "bad", "snapshot lost": "bad", crashes: "bad", "cut short": "bad",
   unsynced: "bad", leads: "election", stands: "election", "steps down": "election", promises: "election",
-  "pre-vote": "election", accepts: "replication", proposes: "replication", counts: "commit", commits: "commit",
+  "pre-vote": "election", accepts: "replication", proposes: "replication", commits: "commit",
   applies: "commit", chosen: "good", snapshot: "snapshot", installs: "snapshot", restores: "snapshot",
   starts: "good", plan: "cut", healed: "good", clock: "pause", retries: "client", "no answer": "client",
 };
@@ -646,7 +641,6 @@ function drawMarks(rank) {
     const y = screen(item.y);
     if (y < TOP - 10 || y > height + 10) continue;
     drawn.marks += 1;
-    drawn.items += 1;
     const margin = item.it.lane === undefined, x = margin ? GUTTER - 24 : laneX(item.it.lane);
     const name = MARKS[item.it.what] || "quiet", path = get(name + (item.dim ? "~" : ""));
     visible.push([item, x, y, x, y]);
@@ -672,8 +666,11 @@ function drawMarks(rank) {
 
 function labelMark(item, x, y, margin, fill) {
   const { what, rank, text } = item.it, font = rank === 1 ? BOLD : FONT;
-  const said = what === "plan" || what === "healed" ? text : item.label;
+  // The span of a member that is down has the same text.
+  if (["down", "unsynced", "disk forgets"].includes(what)) return;
+  const said = what === "plan" ? text : item.label;
   const short = said.length > 46 ? said.slice(0, 45) + "…" : said, at = x + (margin ? 10 : 12);
+  if (what === "plan") y -= 9;
   if (reserveLabel(at, y, short.length * 5.9)) labels.push([short, at, y + 4, fill, font]);
 }
 
@@ -682,7 +679,6 @@ function drawOperations() {
   for (const item of operations) {
     if (!item.shown || !inSight(item.y, item.y2)) continue;
     drawn.operations += 1;
-    drawn.items += 1;
     const { how, lane, asked, answer } = item.it, x = laneX(lane) + 7 + item.slot * 7;
     const y = screen(item.y), h = Math.max(screen(item.y2) - y, 3);
     const from = Math.max(y, TOP - 30), size = Math.min(y + h, height + 30) - from;
@@ -696,13 +692,22 @@ function drawOperations() {
     pen.globalAlpha = 1;
     visible.push([item, x, from, x, from + size]);
     if (item.dim) continue;
-    const cap = Math.max(Math.floor((laneWidth() * 0.6) / 5.8), 10);
+    const cap = Math.max(Math.floor(Math.min(laneWidth() - 20, width - x - 8) / 6), 10);
     const short = (text) => text.length > cap ? text.slice(0, cap - 1) + "…" : text;
-    const at = x + 8;
-    if (reserveLabel(at, y + 4, short(asked).length * 5.9)) labels.push([short(asked), at, y + 8, colour.ink, FONT]);
+    const at = x + 8, top = Math.max(y + 8, Math.min(TOP + 12, y + h - 24));
+    if (reserveLabel(at, top, short(asked).length * 5.9)) labels.push([short(asked), at, top + 4, colour.ink, BOLD]);
     if (h > 18 && how !== "open" && reserveLabel(at, y + h - 4, short(answer).length * 5.9)) {
-      labels.push([short(answer), at, y + h, colour[paint[how]], FONT]);
+      labels.push([short(answer), at, y + h - 4, colour[paint[how]], FONT]);
     }
+  }
+}
+
+/// Names the committed batch that the run loses, at each member that loses or replaces it.
+function drawLosses() {
+  for (const { at, member, batch, lost } of loss ? [...loss.losses, loss.rival].filter(Boolean) : []) {
+    const text = `${lost ? "loses" : "commits"} “${batchLabel(batch).slice(0, 20)}”${lost ? "" : " instead"}`;
+    const x = laneX(member) + 16, y = screen(toY(at)) + (lost ? 26 : -8);
+    if (state.lanes[member] && reserveLabel(x, y, text.length * 6.6)) labels.push([text, x, y + 4, colour.bad, BOLD]);
   }
 }
 
@@ -721,12 +726,12 @@ function drawViolation() {
   labels.push(["", 0, 0, colour.bad, BOLD]);
   pen.fillStyle = "#b00e28";
   pen.beginPath();
-  pen.roundRect(width - size - 8, y - 20, size, 18, 4);
+  pen.roundRect(width - size - 8, y + 5, size, 18, 4);
   pen.fill();
   pen.font = BOLD;
   pen.fillStyle = "#fff";
-  pen.fillText(text, width - size - 1, y - 7);
-  reserveLabel(width - size - 8, y - 8, size);
+  pen.fillText(text, width - size - 1, y + 18);
+  reserveLabel(width - size - 8, y + 17, size);
   visible.push([{ sort: "violation", it: data.verdict, at: time, until: time, lanes: [] }, 0, y, width, y]);
 }
 
@@ -846,10 +851,15 @@ function describe(item) {
     case "mark": return [`${it.lane === undefined ? "" : laneName(it.lane) + " "}${it.what}`,
       [["at", millis(it.at)], ...about], it.text];
     case "write": return [`${laneName(it.lane)}: disk`, span([["ended", { durable: "durable", failed: "in an error",
+      cached: "reported as done, but not synced",
       doubt: "not before the crash: in doubt", open: "not before the run did" }[it.how]], ...about]), it.text];
     case "operation": return [`${laneName(it.lane)}.${it.number}: ${it.asked}`, span([["answer", it.answer]]), ""];
     case "cut": return [it.text,
       span([["cut", it.links.map(([a, b]) => laneName(a) + ">" + laneName(b)).join(" ")]]), ""];
+    case "batch": return [`The batch at index ${it.index}`,
+      [["state", it.state], ["view", it.accepted ?? "unknown"], ["digest", it.batch]], requestsOf(it.batch).join("\n")];
+    case "keys": return [`The keys of ${laneName(it.number)}`, [["at", millis(state.moment)]], it.pairs.join("\n")];
+    case "partition": return ["Who is cut off from the rest?", [], ""];
     case "violation": return ["violated: " + it.oracle, [["at", millis(it.time)]], it.text];
     default: return [`${laneName(it.lane)}: ${it.text}`, span([]), ""];
   }
@@ -873,16 +883,17 @@ function button(text, parent, name, change) {
 function select(item) {
   state.selected = item;
   details.replaceChildren();
-  if (!item) {
-    element("h2", "Nothing selected", details);
-    element("p", "Point at an element or click it. N and P step through the visible events.", details, "quiet");
-    return;
-  }
+  details.hidden = !item;
+  if (!item) return;
+  Object.assign(button("✕", details, "select", () => { clear(); select(null); }), { className: "close", title: "Close" });
   const [title, pairs, raw] = describe(item);
   element("h2", title, details);
   const list = element("dl", "", details);
   for (const [word, what] of pairs) { element("dt", word, list); element("dd", what, list); }
   if (raw) element("p", raw, details, "raw");
+  if (isLive && item.sort === "message" && item.it.ends.some((end) => end.how !== "lost")) {
+    button("Drop this message", details, "action", () => dropMessage(item.it));
+  }
   if (item.it.index !== undefined) {
     button(`Follow index ${item.it.index}`, details, "search", () => search("#" + item.it.index));
   }
@@ -907,49 +918,45 @@ function step(forward) {
   const list = events.filter((item) => item.shown && !item.dim && item.it.rank !== 3);
   if (!list.length) return;
   let at = list.indexOf(state.selected);
-  if (at < 0) {
-    const time = toTime((state.scroll + (height - TOP) / 2) / state.zoom);
-    at = list.findIndex((item) => item.at >= time) - (forward ? 1 : 0);
-  }
+  if (at < 0 || list[at].at !== state.moment) at = list.findLastIndex((it) => it.at <= state.moment) + (forward ? 0 : 1);
   const next = list[Math.min(Math.max(at + (forward ? 1 : -1), 0), list.length - 1)];
   select(next);
-  if (screen(next.y) < TOP + 30 || screen(next.y) > height - 40) showTime(next.at, 0.4);
+  pause();
+  goTo(next.at);
 }
 
 function toViolation() {
-  if (data.verdict.time !== null) showTime(data.verdict.time, 0.72);
+  if (data.verdict.time !== null) goTo(data.verdict.time);
 }
 
 // ---- Controls.
-function filter(parent, name, text, on, change, swatch) {
-  const label = element("label", "", byId(parent));
+function filter(parent, text, on, change, swatch) {
+  checkbox(byId(parent), text, on, (on) => act("filter", () => keepCentre(() => change(on))), swatch);
+}
+
+function checkbox(parent, text, on, change, swatch) {
+  const label = element("label", "", parent);
   const box = element("input", "", label);
   box.type = "checkbox";
   box.checked = on;
   if (swatch) element("i", "", label).style.setProperty("--swatch", `var(--${swatch})`);
   label.append(text);
-  box.addEventListener("change", () => act("filter", () => keepCentre(() => change(box.checked))));
+  box.addEventListener("change", () => change(box.checked));
 }
 
 function setUp() {
-  document.title = `${data.name}: ${data.verdict.ok ? "ok" : "violated " + data.verdict.oracle}`;
-  byId("name").textContent = data.name;
+  document.title = `${given.name}: ${data.verdict.ok ? "ok" : "violated " + data.verdict.oracle}`;
   const verdict = byId("verdict");
   verdict.textContent = data.verdict.ok ? "every property holds" : "violated: " + data.verdict.oracle;
   verdict.className = "chip " + (data.verdict.ok ? "ok" : "bad");
-  byId("facts").textContent = `${data.lanes.filter((lane) => !lane.client).length} members, ` +
-    `${data.lanes.filter((lane) => lane.client).length} clients, ${data.verdict.events} events in ` +
-    `${millis(data.ended)}, digest ${data.verdict.digest}`;
-  if (!data.verdict.ok || data.verdict.expected) {
-    const text = data.verdict.ok ? "" : `${data.verdict.oracle} at ${millis(data.verdict.time)}: ${data.verdict.text}`;
-    byId("violation").textContent = [text, data.verdict.expected].filter(Boolean).join("\n");
-    byId("violation").hidden = false;
-    byId("toviolation").hidden = data.verdict.ok;
-  }
-  if (data.left_out) { byId("leftout").textContent = data.left_out; byId("leftout").hidden = false; }
-  for (const paragraph of data.story) element("p", paragraph, byId("story"));
-  byId("storybox").hidden = data.story.length === 0;
-  byId("scenario").textContent = data.scenario;
+  const idle = data.lines.filter((line) => line.no_effect).length;
+  if (data.verdict.ok && idle) verdict.append(`, but ${idle === 1 ? "a line has" : idle + " lines have"} no effect`);
+  const failed = data.operations.filter((it) => it.how !== "done").length;
+  byId("facts").textContent = [data.verdict.ok && data.verdict.expected,
+    failed && `${failed} of ${data.operations.length} requests without success`, `digest ${data.verdict.digest}`]
+    .filter(Boolean).join("; ");
+  Object.assign(byId("leftout"), { textContent: data.left_out, hidden: !data.left_out });
+  for (const id of ["legend", "keys", "families", "lanes", "layers"]) byId(id).replaceChildren();
   for (const [word, what] of [["thick bar", "leads a view; each view has its colour"],
     ["thin bar", "has promised that view"], ["dashed box", "is a candidate for a view"], ["hatched", "down"],
     ["amber", "paused; slow if dotted"], ["tinted band", "cut off; one tint for each side"],
@@ -964,20 +971,21 @@ function setUp() {
   }
   for (const [key, what] of [["+ -", "zoom"], ["0", "the whole run"], ["arrows", "move"], ["page up, down", "far"],
     ["n, p", "next and previous event"], ["v", "to the violation"], ["t", "shorten idle time or show it to scale"],
-    ["c", "only the causal past of the selection"], ["/", "search"], ["esc", "show everything"]]) {
+    ["c", "only the causal past of the selection"], ["/", "search"],
+    ["space", "play or pause"], ["esc", "show everything"]]) {
     const line = element("div", "", byId("keys"));
     element("b", key + " ", line);
     line.append(" " + what);
   }
-  const there = new Set(data.kinds.map((kind) => kind.family));
+  const there = new Set(messages.map((item) => item.family));
   for (const family of FAMILIES.filter((family) => there.has(family))) {
-    filter("families", family, family, state.families[family], (on) => { state.families[family] = on; }, family);
+    filter("families", family, state.families[family], (on) => { state.families[family] = on; }, family);
   }
   data.lanes.forEach((lane, number) => {
-    filter("lanes", lane.name, lane.name, true, (on) => { state.lanes[number] = on; });
+    filter("lanes", lane.name, state.lanes[number], (on) => { state.lanes[number] = on; });
   });
   for (const [layer, text] of [["moments", "moments"], ["disk", "disk"], ["detail", "every note"]]) {
-    filter("layers", layer, text, state.layers[layer], (on) => { state.layers[layer] = on; });
+    filter("layers", text, state.layers[layer], (on) => { state.layers[layer] = on; });
   }
 }
 
@@ -991,7 +999,6 @@ function listen() {
   byId("out").addEventListener("click", () => act("zoom", () => zoomBy(1 / 1.5)));
   byId("fit").addEventListener("click", () => act("zoom", fit));
   byId("even").addEventListener("click", () => act("filter", toggleEven));
-  byId("toviolation").addEventListener("click", () => act("pan", toViolation));
   byId("search").addEventListener("input", (event) => act("search", () => {
     state.search = event.target.value;
     find();
@@ -1054,7 +1061,12 @@ function drag() {
   const up = (event) => {
     fingers.delete(event.pointerId);
     canvas.classList.remove("dragging");
-    if (event.type === "pointerup" && moved < 6) act("select", () => select(hit(event.offsetX, event.offsetY)));
+    if (event.type === "pointerup" && moved < 6) act("select", () => {
+      const item = hit(event.offsetX, event.offsetY);
+      select(item);
+      pause();
+      state.moment = item && item.at === item.until ? item.at : toTime((event.offsetY - TOP + state.scroll) / state.zoom);
+    });
   };
   canvas.addEventListener("pointerup", up);
   canvas.addEventListener("pointercancel", up);
@@ -1079,13 +1091,13 @@ function point(event) {
 function key(event) {
   if (event.ctrlKey || event.metaKey || event.altKey) return;
   if (event.key === "Escape") return act("search", () => { clear(); select(null); canvas.focus(); });
-  if (["INPUT", "SUMMARY", "BUTTON"].includes(event.target.tagName) && event.target.type !== "checkbox") return;
+  if (event.target.matches("input, textarea, select") || (event.key === " " && event.target.matches("button"))) return;
   const page = (height - TOP) * 0.8;
   const move = (down, right) => ["pan", () => { state.scroll += down; state.shift += right; clampView(); }];
   const keys = {
     "+": ["zoom", () => zoomBy(1.3)], "=": ["zoom", () => zoomBy(1.3)], "-": ["zoom", () => zoomBy(1 / 1.3)],
     "0": ["zoom", fit], v: ["pan", toViolation], t: ["filter", toggleEven],
-    n: ["step", () => step(true)], p: ["step", () => step(false)],
+    n: ["step", () => step(true)], p: ["step", () => step(false)], " ": ["moment", togglePlayback],
     c: ["past", () => { if (state.selected) { state.past = pastOf(state.selected); find(); } }],
     ArrowDown: move(60, 0), ArrowUp: move(-60, 0), ArrowRight: move(0, 60), ArrowLeft: move(0, -60),
     PageDown: move(page, 0), PageUp: move(-page, 0), Home: move(-1e9, 0), End: move(1e9, 0),
@@ -1107,7 +1119,7 @@ function selfTest() {
     act(name, change);
     cancelAnimationFrame(frame);
     flush();
-    return timings[name].last;
+    return timings[name];
   };
   const fitted = [];
   for (const even of [true, false]) {
@@ -1133,19 +1145,32 @@ function selfTest() {
   result.textContent = JSON.stringify({ even: fitted[0], linear: fitted[1], measured, events: events.length });
 }
 
-setUp();
-resize();
-rebuild();
-listen();
-select(null);
-fit();
-// The initial position: the violation, the time in the URL (#612.5ms), or the first event.
-state.zoom = Math.max(state.zoom, 1.6);
-const named = /^#([0-9.]+)ms$/.exec(location.hash);
-if (named) showTime(Number(named[1]) * 1e6, 0.3);
-else if (data.verdict.time !== null) toViolation();
-else showTime(Math.min(...operations.map((item) => item.at), ...marks.filter((item) => item.it.what === "plan")
-  .map((item) => item.at), END), 0.15);
-flush();
-if (location.hash === "#selftest") selfTest();
-})();
+/// Shows a run at a moment, which stays at its place on the screen. Without one, the run opens at the time in the URL
+/// (#612.5ms), or at its first fault or request.
+function show(diagram, moment) {
+  const isFirst = !data, share = moment === undefined ? 0.12 : (screen(toY(moment)) - TOP) / (height - TOP);
+  data = diagram;
+  [BEGIN, END] = data.shown;
+  if (state.lanes.length !== data.lanes.length) state.lanes = data.lanes.map(() => true);
+  state.past = null;
+  document.body.classList.remove("empty");
+  pause();
+  select(null);
+  setUpMoment();
+  collectEvents();
+  setUp();
+  if (isLive) setUpActions();
+  resize();
+  rebuild();
+  if (isFirst) {
+    listen();
+    listenToMoment();
+    if (knots.whole * state.zoom < height - TOP - MARGIN) fit();
+  }
+  const named = /^#(\d+\.?\d*)ms$/.exec(location.hash);
+  const first = events.find((item) => item.sort === "operation" || item.it.what === "plan");
+  moment ??= named ? Number(named[1]) * 1e6 : first?.at ?? BEGIN;
+  showTime(moment, share);
+  goTo(moment);
+  flush();
+}

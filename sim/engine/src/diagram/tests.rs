@@ -80,8 +80,31 @@ fn faults_and_leaders_are_spans_of_their_lanes() {
         }
     }
     assert!(diagram.writes.iter().all(|write| write.from <= write.to));
-    assert_eq!(diagram.story, ["A story with a </script> in it.", "And a second paragraph."]);
+    assert!(diagram.story.iter().any(|it| it.at == down.from && it.text.contains("n1 loses power")));
+    assert_eq!((diagram.lines[0].number, diagram.lines[0].at), (10, Some(down.from)));
     assert_eq!((diagram.left_out, counts.violations), (None, 0));
+}
+
+#[test]
+fn an_entry_is_durable_only_if_the_disk_has_synced_it() {
+    let states = |setup: &str| {
+        let text = format!("cluster members=1\n{setup}\nat 1s c0 put k a\nat 2s crash n0 power\nrun 3s\nliveness off");
+        let Timeline { changes, batches, .. } = diagram_of(&text, Window::default()).timeline;
+        let states = changes.into_iter().filter_map(|change| match change.part {
+            Part::Entry(_, it) if batches[&it.batch] == ["put k a"] => {
+                let flags = [(it.durable, " durable"), (it.committed, " committed"), (it.lost, " lost")];
+                Some(
+                    flags.iter().filter(|(is_set, _)| *is_set).fold("entry".to_string(), |text, (_, flag)| text + flag),
+                )
+            }
+            Part::Key(key, value) => Some(format!("{key}={}", value.unwrap_or_default())),
+            _ => None,
+        });
+        states.collect::<Vec<_>>().join(", ")
+    };
+    // As in Raft, a member may forget that an entry is committed.
+    assert_eq!(states(""), "entry, entry durable, k=a, entry durable committed, k=, entry durable");
+    assert_eq!(states("unsafe\ndisk sync=off"), "entry, k=a, entry committed, k=, entry committed lost");
 }
 
 #[test]
@@ -123,5 +146,7 @@ fn page_size_is_limited_and_truncation_is_reported() {
     assert_eq!(part.shown, (650_000_000, 750_000_000));
     assert!(part.left_out.expect("the omission is reported").contains("asked for"));
     assert!(part.marks.iter().all(|mark| (650_000_000..=750_000_000).contains(&mark.at)));
+    let roles = part.timeline.changes.iter().filter(|it| it.at < part.shown.0 && matches!(it.part, Part::Role(..)));
+    assert_eq!(roles.count(), 3, "each member has one role when the window begins");
     assert_eq!(part.cuts.len(), 1, "a fault that overlaps the window is included");
 }

@@ -13,7 +13,7 @@ use crate::{
     shrink::Draft,
     world::World,
 };
-use narrator::Narrator;
+pub(crate) use narrator::Narrator;
 
 /// A scenario is tested line by line only if it has at most this many removable lines. A longer scenario must be shrunk
 /// first.

@@ -31,7 +31,7 @@ const INDEX_EVENTS_MIN: usize = 4;
 
 /// Listens to a run and collects the notable events.
 #[derive(Debug)]
-pub(super) struct Narrator {
+pub(crate) struct Narrator {
     text: String,
     plan: Vec<Line>,
     is_unsafe: bool,
@@ -84,7 +84,7 @@ struct Summary {
 }
 
 impl Narrator {
-    pub(super) fn new(scenario: &Scenario) -> Self {
+    pub(crate) fn new(scenario: &Scenario) -> Self {
         let planned_operations = scenario.plan.iter().filter(|line| line.action.client().is_some()).count();
         Self {
             text: String::new(),
@@ -108,7 +108,7 @@ impl Narrator {
         }
     }
 
-    pub(super) fn on_event(&mut self, time: Time, event: &TraceEvent) {
+    pub(crate) fn on_event(&mut self, time: Time, event: &TraceEvent) {
         if let TraceEvent::Violated(violation) = event {
             self.write_summary();
             if self.lists_last_steps {
@@ -187,7 +187,7 @@ impl Narrator {
     }
 
     /// Returns the complete text.
-    pub(super) fn end(mut self) -> String {
+    pub(crate) fn end(mut self) -> String {
         self.write_summary();
         self.text
     }

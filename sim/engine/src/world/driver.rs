@@ -263,6 +263,9 @@ impl World {
         self.emit(Kind::Stepped { id, local_time, unix_ns, outputs: &outputs });
         self.check(|ghost| ghost.on_outputs(now, id, &outputs));
         self.record_changes();
+        if self.recorder.is_some() {
+            self.add_step_to_timeline(id);
+        }
         let mut is_alive = input_event.is_none_or(|event| self.trigger(&event, false));
         let mut outputs_left = outputs.len();
         for output in outputs.drain(..) {

@@ -30,7 +30,7 @@
 //! | `subject` | clients of a service other than the store |
 //! | `frames` | messages encoded as bytes, intact and damaged |
 //! | `notes` | counters of the trace events that nodes report |
-//! | [`trace_event`], `trace` | the trace of a run |
+//! | [`trace_event`], `trace`, [`timeline`] | the trace of a run, and the states of its members |
 //! | [`plan`], `faults` | triggers, and the effects of faults |
 //! | `script` | lines that follow each other, and assertions |
 //! | `lifecycle`, `clogged_links` | starts and stops of members; messages that wait on clogged links |
@@ -85,6 +85,7 @@ mod script;
 mod silence;
 mod subject;
 mod store_clients;
+pub mod timeline;
 mod trace;
 pub mod trace_event;
 mod undo;
@@ -200,6 +201,8 @@ pub struct World {
     last_message_id: MessageId,
     /// Present in runs that are traced.
     listener: Option<Listener>,
+    /// Present in runs that are drawn.
+    recorder: Option<Box<timeline::Recorder>>,
     /// Whether protocol events are recorded in `moments`.
     is_recording: bool,
     moments: Vec<Moment>,

@@ -21,6 +21,7 @@ impl World {
     #[cold]
     pub(super) fn trace(&mut self, event: TraceEvent) {
         let now = self.queue.now();
+        self.add_event_to_timeline(&event);
         if let Some(listener) = &mut self.listener {
             listener(now, &event);
         }
@@ -158,6 +159,7 @@ impl World {
             _ => Vec::new(),
         };
         facts.retain(is_traced);
+        self.add_write_to_timeline(node, action);
         self.trace(TraceEvent::DiskSubmitted { node, incarnation, op, file: action.file(), work, facts });
     }
 

@@ -1,0 +1,183 @@
+
+// ---- `sim play`. Each action changes the text of the scenario, and the server runs that text from its beginning.
+const UNDO_MAX = 200, TYPING_PAUSE_MS = 500;
+const earlier = [];
+let submitted = null, lastPost = 0, typing = 0;
+
+function say(text, type = "") {
+  Object.assign(byId("status"), { textContent: text, className: type });
+  if (type && text.includes('the line "unsafe"')) element("button", "Do it anyway", byId("status")).onclick = () => {
+    run(withDirective(editor.value, "unsafe"), state.moment, "Added “unsafe”.");
+  };
+}
+
+/// Returns the server's answer; null after an error, which it shows, or if the text has changed meanwhile.
+async function post(action, doing) {
+  const number = ++lastPost;
+  say(doing);
+  document.body.ariaBusy = "true";
+  const answer = await fetch(action, { method: "POST", body: editor.value })
+    .then(async (response) => response.ok ? response.json() : { error: await response.text() })
+    .catch(() => ({ error: "The server does not answer. Copy the text, and start `sim play` again." }));
+  if (number !== lastPost) return null;
+  document.body.ariaBusy = "false";
+  if (action === "run") document.body.classList.toggle("outdated", Boolean(answer.error));
+  if (!answer.error) return answer;
+  say((answer.line ? `Line ${answer.line}: ` : "") + answer.error, "error");
+  if (earlier.length && action === "run") element("button", "Undo", byId("status")).onclick = undo;
+  if (answer.line) showLines([[answer.line, ": " + answer.error]], "error");
+  reveal(byId("lines").querySelector(".error"));
+  return null;
+}
+
+/// Runs a text, and shows it at `moment`. Returns whether that has worked.
+async function run(text, moment, done) {
+  clearTimeout(typing);
+  if (editor.value !== text) editor.value = text;
+  if (submitted !== null && submitted !== editor.value) earlier.push(submitted);
+  earlier.splice(0, earlier.length - UNDO_MAX);
+  submitted = editor.value;
+  history.replaceState(submitted, "");
+  byId("undo").disabled = earlier.length === 0;
+  showLines();
+  const diagram = await post("run", "Running…");
+  if (!diagram) return false;
+  show(diagram, moment);
+  say(done ?? "");
+  return true;
+}
+
+const directive = (name) => new RegExp(`^[ \\t]*${name}([ \\t].*)?$`, "m");
+
+/// Replaces the line of the directive with which `line` begins, or else appends `line`.
+function withDirective(text, line, name = line.split(" ")[0]) {
+  const old = directive(name);
+  return old.test(text) ? text.replace(old, () => line) : `${text.trimEnd()}\n${line}\n`;
+}
+
+/// Appends a line, and says what came of it. Returns whether it had an effect.
+async function add(line, moment, text = editor.value) {
+  text = `${text.trimEnd()}\n${line}\n`;
+  if (!await run(text, moment, `Added “${line}”.`)) return false;
+  const number = text.split("\n").length - 1, why = data.lines.find((it) => it.number === number)?.no_effect;
+  reveal(byId("lines").children[number - 1]);
+  if (why) say(`“${line}” has no effect: ${why}.`, "warning");
+  return !why;
+}
+
+function addAtMoment(action) {
+  pause();
+  // A whole millisecond reads better, and is as good if nothing happens until then.
+  const whole = Math.ceil(state.moment / 1e6) * 1e6, isBetween = (time) => state.moment < time && time <= whole;
+  const isQuiet = !events.some((item) => isBetween(item.at) || isBetween(item.until));
+  const at = isQuiet ? whole : Math.ceil(state.moment / 1000) * 1000;
+  state.moment = at;
+  const text = at < data.plan_ends ? editor.value
+    : editor.value.replace(directive("run"), `run ${Math.ceil(at / 1e9) + 2}s`);
+  add(`at ${isQuiet ? at / 1e6 + "ms" : at / 1000 + "us"} ${action}`, at, text);
+}
+
+function heal() {
+  if (data.cuts.some((cut) => cut.from <= state.moment && state.moment <= cut.to)) addAtMoment("heal");
+  else say("There is no partition at this moment.", "warning");
+}
+
+function turnOffSync() {
+  const disk = /^[ \t]*(disk[ \t][^#\n]*)/m.exec(editor.value)?.[1].replace(/\ssync=\S*/, "").trimEnd() ?? "disk";
+  run(withDirective(withDirective(editor.value, "unsafe"), disk + " sync=off"), state.moment,
+    "No disk syncs its log in this run. A power cut loses it.");
+}
+
+const addFault = (fault) => addAtMoment(fault + byId("duration").value);
+
+async function dropMessage({ from, to, kind, index, nth, sent }) {
+  const which = `${data.kinds[kind].name}${index === undefined ? "" : " index=" + index} nth=${nth}`;
+  const isDropped = (it) => it.from === from && it.to === to && it.sent === sent && it.ends[0].how === "lost";
+  if (await add(`set drop ${laneName(from)}>${laneName(to)} ${which}`, sent) && !data.messages.some(isDropped)) {
+    say("The new line drops another message of this kind. Change its nth=, or undo it.", "warning");
+  }
+}
+
+function choosePartition() {
+  select({ sort: "partition", it: {}, lanes: [] });
+  const choices = element("div", "", details, "filters"), side = new Set(), names = data.lanes.map((it) => it.name);
+  for (const name of names) checkbox(choices, name, false, (on) => side[on ? "add" : "delete"](name));
+  button("Cut them off", details, "action", () => {
+    const rest = names.filter((name) => !side.has(name));
+    if (side.size && rest.length) addFault(`partition ${[...side].join(" ")} | ${rest.join(" ")}`);
+    else say("A partition needs someone on each side.", "warning");
+  });
+}
+
+function setUpActions() {
+  for (const { row } of memberRows) {
+    const action = (text, title, className, change) => {
+      Object.assign(button(text, row, "action", change), { title, className });
+    };
+    action("Crash", "The process dies. What it has written stays", "ifup", () => addFault(`crash ${row.id} process`));
+    action("Cut power", "What is not synced may be lost", "ifup", () => addFault(`crash ${row.id} power`));
+    action("Restart", "Start from the disk", "ifdown", () => addAtMoment(`restart ${row.id}`));
+    action("Wipe", "The disk loses everything", "", () => addAtMoment(`wipe ${row.id}`));
+  }
+  const client = byId("client"), chosen = client.value;
+  client.replaceChildren();
+  for (const { name } of data.lanes.filter((it) => it.client)) element("option", name, client).selected = name === chosen;
+  byId("shrink").disabled = data.verdict.ok;
+}
+
+async function shrink() {
+  clearTimeout(typing);
+  const small = await post("shrink", "Shrinking: the scenario runs again and again, each time without a part…");
+  if (!small) return;
+  const more = small.is_finished ? "" : " Shrink again to go on.";
+  const [before, after] = small.lines;
+  run(small.scenario, undefined,
+    (after < before ? `Shrunk from ${before} to ${after} lines.` : "No line could go.") + more);
+}
+
+/// The saved file expects the verdict that the page shows, so that `sim replay` accepts it.
+async function save() {
+  if (editor.value !== data?.scenario && !await run(editor.value, state.moment)) return;
+  const expect = data.verdict.ok ? "expect ok" : `expect violation ${data.verdict.oracle}`;
+  const text = withDirective(editor.value, expect, "expect[ \\t]+(ok|violation)");
+  if (data.verdict.expected && !await run(text, state.moment)) return;
+  const saved = await post("save", "Saving…");
+  const warning = data.verdict.ok && data.lines.some((it) => it.no_effect)
+    ? ". It will object to lines without effect." : "";
+  if (saved) say(`Saved. The file will ${expect}. To repeat this run: sim replay ${saved.file}${warning}`);
+}
+
+function undo() {
+  const text = editor.value === submitted ? earlier.pop() : submitted;
+  submitted = null;
+  run(text, state.moment, "Undone.");
+}
+
+function play() {
+  document.body.classList.add("live");
+  const clicks = { undo, shrink, save, partition: choosePartition, heal, nosync: turnOffSync,
+    blackout: () => addFault("crash all power") };
+  for (const [id, click] of Object.entries(clicks)) byId(id).addEventListener("click", click);
+  byId("actions").addEventListener("submit", (event) => {
+    event.preventDefault();
+    addAtMoment(`${byId("client").value || "c0"} ${byId("request").value.trim()}`);
+  });
+  editor.readOnly = false;
+  editor.addEventListener("input", () => {
+    lastPost += 1;
+    showLines();
+    clearTimeout(typing);
+    typing = setTimeout(() => run(editor.value, state.moment), TYPING_PAUSE_MS);
+  });
+  // The browser's history keeps the text across a reload.
+  run(history.state ?? given.scenario, undefined, "Choose a moment in the diagram or the story. Then break something.");
+}
+
+byId("name").textContent = given.name;
+if (isLive) {
+  play();
+} else {
+  editor.value = given.scenario;
+  show({ ...given, scenario: editor.value });
+  if (location.hash === "#selftest") selfTest();
+}

@@ -1,0 +1,61 @@
+//! Links a diagram to the words beside it: the story of the run, and the lines of the scenario.
+
+use super::model::{ScenarioLine, Sentence};
+use crate::{
+    outcome::Outcome,
+    scenario::{Scenario, parse::with_line_numbers},
+    story::Narrator,
+    world::trace_event::TraceEvent,
+};
+use iosdb_core::Time;
+
+pub struct Commentary {
+    narrator: Narrator,
+    /// For each line of the plan, when it acted.
+    times: Vec<Option<u64>>,
+}
+
+impl Commentary {
+    pub fn new(scenario: &Scenario) -> Self {
+        Self { narrator: Narrator::new(scenario), times: vec![None; scenario.plan.len()] }
+    }
+
+    pub fn on_event(&mut self, now: Time, event: &TraceEvent) {
+        match event {
+            // The narrator would list the last steps, which the diagram shows.
+            TraceEvent::Violated(_) => return,
+            TraceEvent::PlanAction { line, .. } => self.times[*line] = Some(now.0),
+            _ => {}
+        }
+        self.narrator.on_event(now, event);
+    }
+
+    /// What became of each line of the plan and each override in `text`.
+    pub fn lines(&self, text: &str, outcome: &Outcome) -> Vec<ScenarioLine> {
+        // The steps of an exploration are no scenario, and have no such lines.
+        let (_, plan, overrides) = with_line_numbers(text).unwrap_or_default();
+        let mut lines = Vec::new();
+        for (number, (position, fired)) in plan.into_iter().zip(outcome.fired.iter().enumerate()) {
+            let why = outcome.skipped.get(&position).copied().unwrap_or("the run ends before its turn");
+            lines.push(ScenarioLine { number, at: self.times[position], no_effect: (!fired).then_some(why) });
+        }
+        for (number, is_used) in overrides.into_iter().zip(&outcome.overrides_used) {
+            lines.push(ScenarioLine { number, at: None, no_effect: (!is_used).then_some("nothing matches it") });
+        }
+        lines
+    }
+
+    pub fn story(self) -> Vec<Sentence> {
+        let mut at = 0;
+        let sentence = |line: &str| {
+            let timed = line.split_once(" ms ").and_then(|(millis, text)| {
+                let micros: u64 = millis.trim().replace('.', "").parse().ok()?;
+                Some((micros * 1000, text))
+            });
+            let text;
+            (at, text) = timed.unwrap_or((at, line));
+            Sentence { at, text: text.trim().to_string(), is_summary: timed.is_none() }
+        };
+        self.narrator.end().lines().filter(|line| !line.is_empty()).map(sentence).collect()
+    }
+}

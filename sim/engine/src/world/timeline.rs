@@ -1,0 +1,311 @@
+//! Records how the role, the log and the keys of each member change, so that a diagram can show them at any moment.
+//!
+//! What is durable or lost is read from the simulated disk, because a member may be wrong about both.
+
+use super::{World, process::Process, trace_event::TraceEvent};
+use crate::subject::AnyService;
+use bytes::Bytes;
+use iosdb_core::{
+    Batch, Command, Digest, DiskAction, FileId, Index, NodeConfig, NodeId, Note, Time,
+    journal::{self, Extent, Fact, Journal},
+};
+use iosdb_store::{List, Operation, Put};
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How many keys of a member, and requests of a batch, are recorded.
+const LISTED_MAX: usize = 24;
+/// The length at which a key or value is truncated.
+const VALUE_CHARS_MAX: usize = 32;
+/// The same for a request, and for the state of another service than the store.
+const TEXT_CHARS_MAX: usize = 240;
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+pub struct Timeline {
+    /// In the order of time.
+    pub changes: Vec<Change>,
+    /// The requests of each batch, by its digest. What is not a request to the service is in parentheses.
+    pub batches: BTreeMap<String, Vec<String>>,
+    /// The member and time of each sync that was reported but not performed.
+    #[serde(skip)]
+    pub false_syncs: BTreeSet<(u8, u64)>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct Change {
+    pub at: u64,
+    pub member: u8,
+    #[serde(flatten)]
+    pub part: Part,
+}
+
+/// The new value of one part of a member's state.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Part {
+    /// The role and the promised view.
+    Role(&'static str, String),
+    /// The log at an index.
+    Entry(u64, Entry),
+    /// The last index that a snapshot covers.
+    Snapshot(u64),
+    /// A key, and its value unless it is gone.
+    Key(String, Option<String>),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+pub struct Entry {
+    /// A key of [`Timeline::batches`].
+    pub batch: String,
+    /// The view in which the member accepted the batch, if it did.
+    pub view: Option<String>,
+    pub durable: bool,
+    pub committed: bool,
+    /// The member had the batch, and cannot recover it from its disk.
+    pub lost: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Recorder {
+    timeline: Timeline,
+    now: Time,
+    members: BTreeMap<NodeId, Member>,
+    /// The text of each request that a client has made, by its bytes.
+    requests: BTreeMap<Bytes, String>,
+}
+
+#[derive(Default)]
+struct Member {
+    role: Option<Part>,
+    log: BTreeMap<Index, Entry>,
+    /// The records that were written and are not durable yet.
+    unsynced: Vec<(FileId, Extent)>,
+    keys: BTreeMap<String, String>,
+    /// The hash of the state from which `keys` was read.
+    state_hash: Option<u64>,
+}
+
+impl World {
+    /// Calls `listen`, which must trace one run, and returns the timeline of that run too.
+    pub fn with_timeline<R>(&mut self, listen: impl FnOnce(&mut World) -> R) -> (R, Timeline) {
+        self.recorder = Some(Box::default());
+        let result = listen(self);
+        (result, self.recorder.take().expect("a run keeps its recorder").timeline)
+    }
+
+    pub(super) fn add_event_to_timeline(&mut self, event: &TraceEvent) {
+        let (Some(recorder), Some(config)) = (&mut self.recorder, &self.config) else { return };
+        recorder.now = self.queue.now();
+        let process = |id: &NodeId| &self.processes[usize::from(id.0)];
+        match event {
+            TraceEvent::OperationBegan { client, number, request, .. } => {
+                if let Some(record) = self.records.last().filter(|it| (it.client, it.number) == (*client, *number)) {
+                    recorder.requests.insert(record.request.clone(), shortened(request.chars(), TEXT_CHARS_MAX));
+                }
+            }
+            TraceEvent::NodeNote { node, note } => recorder.on_note(*node, note),
+            TraceEvent::Synced { node, .. } => recorder.on_sync(process(node)),
+            TraceEvent::Crashed { node, lost_power: true } => recorder.on_stop(*node, "no power"),
+            TraceEvent::Crashed { node, .. } => recorder.on_stop(*node, "crashed"),
+            TraceEvent::Fenced { node, .. } | TraceEvent::Stopped { node } => recorder.on_stop(*node, "stopped"),
+            TraceEvent::PowerLost { node, .. } => recorder.read_disk(process(node), config, true),
+            TraceEvent::Started { node, .. } | TraceEvent::StartRefused { node, .. } => {
+                recorder.read_disk(process(node), config, false);
+            }
+            TraceEvent::Fault { node, .. } if !process(node).is_running() => {
+                recorder.read_disk(process(node), config, false);
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn add_write_to_timeline(&mut self, id: NodeId, action: &DiskAction) {
+        let (Some(recorder), DiskAction::Write { file: file @ FileId::Segment(_), writes }) =
+            (&mut self.recorder, action)
+        else {
+            return;
+        };
+        recorder.now = self.queue.now();
+        journal::batches(writes).iter().for_each(|batch| recorder.describe(batch));
+        for extent in journal::extents(*file, writes) {
+            match extent.fact {
+                Fact::Accepted { view, index, digest } => {
+                    recorder.update(id, index, digest, |entry| entry.view = Some(view.to_string()));
+                }
+                Fact::Committed { index, digest } => recorder.update(id, index, digest, |entry| entry.committed = true),
+                _ => continue,
+            }
+            recorder.member(id).unsynced.push((*file, extent));
+        }
+    }
+
+    #[cold]
+    pub(super) fn add_step_to_timeline(&mut self, id: NodeId) {
+        let (Some(recorder), Some(node)) = (&mut self.recorder, &self.processes[usize::from(id.0)].node) else {
+            return;
+        };
+        recorder.now = self.queue.now();
+        let status = node.status();
+        recorder.set_role(id, Part::Role(status.role.name(), status.view.to_string()));
+        if recorder.member(id).state_hash.replace(status.state_hash) != Some(status.state_hash) {
+            recorder.set_keys(id, keys_of(node.service()));
+        }
+    }
+}
+
+impl Recorder {
+    fn member(&mut self, id: NodeId) -> &mut Member {
+        self.members.entry(id).or_default()
+    }
+
+    fn push(&mut self, id: NodeId, part: Part) {
+        self.timeline.changes.push(Change { at: self.now.0, member: id.0, part });
+    }
+
+    fn set_role(&mut self, id: NodeId, role: Part) {
+        if self.member(id).role.as_ref() != Some(&role) {
+            self.member(id).role = Some(role.clone());
+            self.push(id, role);
+        }
+    }
+
+    fn set_keys(&mut self, id: NodeId, keys: BTreeMap<String, String>) {
+        let mut old = std::mem::take(&mut self.member(id).keys);
+        for (key, value) in &keys {
+            if old.remove(key).as_ref() != Some(value) {
+                self.push(id, Part::Key(key.clone(), Some(value.clone())));
+            }
+        }
+        old.into_keys().for_each(|key| self.push(id, Part::Key(key, None)));
+        self.member(id).keys = keys;
+    }
+
+    /// Changes the entry at an index. If the log does not have this batch there, a new entry takes the place.
+    fn update(&mut self, id: NodeId, index: Index, digest: Digest, change: impl FnOnce(&mut Entry)) {
+        let batch = name_of(digest);
+        let old = self.member(id).log.get(&index).filter(|entry| entry.batch == batch);
+        let mut entry = old.cloned().unwrap_or(Entry { batch, ..Entry::default() });
+        change(&mut entry);
+        if old != Some(&entry) {
+            self.member(id).log.insert(index, entry.clone());
+            self.push(id, Part::Entry(index.0, entry));
+        }
+    }
+
+    fn on_note(&mut self, id: NodeId, note: &Note) {
+        match *note {
+            Note::Committed { index, digest, .. } | Note::Applied { index, digest, .. } => {
+                self.update(id, index, digest, |entry| entry.committed = true);
+            }
+            Note::SnapshotTaken { index, .. } | Note::Installed { index, .. } => self.push(id, Part::Snapshot(index.0)),
+            _ => {}
+        }
+    }
+
+    fn on_sync(&mut self, Process { id, disk, .. }: &Process) {
+        if disk.is_lying() {
+            self.timeline.false_syncs.insert((id.0, self.now.0));
+            return;
+        }
+        for (file, extent) in std::mem::take(&mut self.member(*id).unsynced) {
+            let (Fact::Accepted { index, digest, .. } | Fact::Committed { index, digest }) = extent.fact else {
+                continue;
+            };
+            let stored = disk.read_durable(file, extent.offset, extent.length as usize);
+            if !journal::facts(file, &[(extent.offset, stored.into())]).contains(&extent.fact) {
+                self.member(*id).unsynced.push((file, extent));
+            } else if self.member(*id).log.get(&index).is_some_and(|entry| entry.batch == name_of(digest)) {
+                self.update(*id, index, digest, |entry| entry.durable = true);
+            }
+        }
+    }
+
+    fn on_stop(&mut self, id: NodeId, how: &'static str) {
+        self.set_role(id, Part::Role(how, String::new()));
+        self.set_keys(id, BTreeMap::new());
+        self.member(id).state_hash = None;
+    }
+
+    /// Sets the log to what the member would recover now. What has survived a power loss is durable.
+    fn read_disk(&mut self, Process { id, disk, .. }: &Process, config: &NodeConfig, has_lost_power: bool) {
+        let genesis = config.configuration.genesis_hash();
+        let opened = Journal::open(*id, genesis, config.options.journal.clone(), &mut disk.clone());
+        let (base, entries) = opened.map(|(_, found)| (found.base, found.entries)).unwrap_or_default();
+        self.push(*id, Part::Snapshot(base.0));
+        let mut missing = self.member(*id).log.clone().split_off(&base.next());
+        for found in entries {
+            let Some((view, batch)) = found.accepted else { continue };
+            let was_known = missing.remove(&found.index).is_some_and(|old| old.batch == name_of(batch.digest()));
+            self.describe(&batch);
+            self.update(*id, found.index, batch.digest(), |entry| {
+                entry.durable |= has_lost_power || !was_known;
+                entry.committed = found.committed;
+                if !found.committed {
+                    entry.view = Some(view.to_string());
+                }
+            });
+        }
+        for (index, entry) in missing {
+            self.member(*id).log.remove(&index);
+            self.push(*id, Part::Entry(index.0, Entry { lost: true, ..entry }));
+        }
+        if has_lost_power {
+            self.member(*id).unsynced.clear();
+        }
+    }
+
+    fn describe(&mut self, batch: &Batch) {
+        let describe = |command: Command<&[u8]>| match command {
+            Command::Request { payload, .. } => {
+                self.requests.get(payload).cloned().unwrap_or_else(|| describe_operations(payload))
+            }
+            Command::Register => "(new session)".to_string(),
+            Command::KeepAlive { .. } => "(keep session)".to_string(),
+            Command::Close { .. } => "(end session)".to_string(),
+        };
+        self.timeline.batches.entry(name_of(batch.digest())).or_insert_with(|| {
+            let mut texts: Vec<String> = batch.commands().take(LISTED_MAX).map(describe).collect();
+            if texts.is_empty() {
+                texts.push(format!("({batch})"));
+            } else if batch.len() > LISTED_MAX {
+                texts.push(format!("(and {} more)", batch.len() - LISTED_MAX));
+            }
+            texts
+        });
+    }
+}
+
+fn name_of(digest: Digest) -> String {
+    format!("{:016x}", digest.0)
+}
+
+/// Describes a request that a gateway or a recipe has made to the store.
+fn describe_operations(request: &[u8]) -> String {
+    let describe = |operation: Operation<'_>| match operation {
+        Operation::Put(Put { key, value: Some(value), .. }) => format!("put {} {}", escaped(key), escaped(value)),
+        Operation::Delete { keys, .. } => format!("delete {}", escaped(keys.first())),
+        other => other.name().to_string(),
+    };
+    List::new(request).into_iter().take(LISTED_MAX).flatten().map(describe).collect::<Vec<_>>().join("; ")
+}
+
+fn keys_of(service: &AnyService) -> BTreeMap<String, String> {
+    match service {
+        AnyService::Store(store) => {
+            let rest =
+                (store.len() > LISTED_MAX).then(|| ("… more keys".into(), (store.len() - LISTED_MAX).to_string()));
+            store.iter().take(LISTED_MAX).map(|pair| (escaped(pair.key), escaped(pair.value))).chain(rest).collect()
+        }
+        AnyService::Other(other) => [("state".into(), shortened(format!("{other:?}").chars(), TEXT_CHARS_MAX))].into(),
+    }
+}
+
+fn escaped(bytes: &[u8]) -> String {
+    shortened(bytes.escape_ascii().map(char::from), VALUE_CHARS_MAX)
+}
+
+fn shortened(mut chars: impl Iterator<Item = char>, length: usize) -> String {
+    let mut text: String = chars.by_ref().take(length).collect();
+    text.extend(chars.next().map(|_| '…'));
+    text
+}
