@@ -18,6 +18,7 @@ mod overview;
 mod pairs;
 mod planted;
 mod planted_command;
+mod play;
 mod report;
 mod run_command;
 mod shrink_command;
@@ -131,6 +132,8 @@ enum Command {
     Check(CheckArgs),
     /// Draw the run of a scenario file or a seed as an HTML page
     Diagram(DiagramArgs),
+    /// Open a run in the browser, and change it by clicks: crash members, drop messages, shrink, save
+    Play(play::PlayArgs),
     /// Insert known bugs into a copy of the source tree; succeeds if the simulator finds each
     Planted(PlantedArgs),
     /// List the oracles, faults, counters and situations
@@ -169,6 +172,7 @@ fn main() -> ExitCode {
             print(&text);
             EXIT_OK
         }),
+        Some(Command::Play(args)) => play::run(&args).map(|()| EXIT_OK),
         Some(Command::Planted(args)) => {
             let all_passed = planted_command::planted(&args, &print);
             all_passed.map(|all_passed| if all_passed { EXIT_OK } else { EXIT_VIOLATION })

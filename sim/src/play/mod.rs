@@ -1,0 +1,92 @@
+//! `sim play`: serves the page of `sim diagram`, on which a person changes the scenario by clicks or as text.
+//!
+//! A run is a function of its text, so the server keeps no run. The page posts the whole text to `run`, `shrink` or
+//! `save`, and gets JSON: the result, or an `error` with the `line` at which it is.
+
+mod server;
+mod worker;
+
+use crate::{print, source::SeedArgs};
+use clap::Args;
+use iosdb_sim::{Scenario, internals::diagram::html};
+use serde_json::json;
+use server::Server;
+use std::{
+    fs::{self, File},
+    io::{self, ErrorKind, Write},
+    path::PathBuf,
+};
+use worker::{Job, Limits, Workers};
+
+const FIRST_SCENARIO: &str = "cluster members=3 clients=1
+seed 1
+at 1s c0 put k a
+at 3s c0 get k
+";
+
+/// How many files with one stem can be saved in a directory.
+const SAVED_MAX: u32 = 1000;
+
+#[derive(Args)]
+pub struct PlayArgs {
+    /// The scenario to begin with; the file is never changed [default: three members, a write and a read]
+    file: Option<PathBuf>,
+    #[command(flatten)]
+    seed: SeedArgs,
+    /// The port on 127.0.0.1 [default: any free one]
+    #[arg(long)]
+    port: Option<u16>,
+    #[command(flatten)]
+    limits: Limits,
+    #[arg(long, hide = true)]
+    worker: Option<Job>,
+}
+
+/// Serves the page until the process is ended.
+pub fn run(args: &PlayArgs) -> Result<(), String> {
+    if let Some(job) = args.worker {
+        return worker::work(job, args.limits).map(|answer| print(&answer)).map_err(|error| error.to_string());
+    }
+    let (name, text) = match (&args.file, args.seed.seed) {
+        (None, None) => ("scenario".to_string(), FIRST_SCENARIO.to_string()),
+        // The text is not parsed here, because the page shows an error at its line.
+        (Some(file), None) => {
+            let name = file.display().to_string();
+            (name.clone(), fs::read_to_string(file).map_err(|error| format!("cannot read {name}: {error}"))?)
+        }
+        (file, Some(_)) => args.seed.load(file.as_deref()).map(|(name, scenario)| (name, scenario.to_string()))?,
+    };
+    let stem = args.file.as_ref().and_then(|file| file.file_stem());
+    let stem = stem.map_or_else(|| name.replace(' ', "-"), |stem| stem.to_string_lossy().into_owned());
+    let workers = Workers::new(args.limits).map_err(|error| format!("cannot find this program: {error}"))?;
+    let post = |action: &str, text: &str| {
+        let answer = match action {
+            "run" => workers.run(Job::Run, text),
+            "shrink" => workers.run(Job::Shrink, text),
+            "save" => save(&stem, text),
+            _ => return None,
+        };
+        Some(answer.unwrap_or_else(|error| json!({"error": format!("Cannot {action}: {error}")}).to_string()))
+    };
+    let port = args.port.unwrap_or(0);
+    let server = Server::bind(port, html(&json!({"name": name, "scenario": text})), &post)
+        .map_err(|error| format!("cannot listen on port {port}: {error}. Without --port, a free one is taken"))?;
+    print(&format!("Open {}\nSave writes new files into the current directory. Ctrl-C stops.\n", server.url));
+    server.serve();
+    Ok(())
+}
+
+/// Writes a new file in the current directory. The page has no say in its name, and no file or link is written over.
+fn save(stem: &str, text: &str) -> io::Result<String> {
+    text.parse::<Scenario>().map_err(io::Error::other)?;
+    for number in 1..=SAVED_MAX {
+        let name = format!("{stem}-{number}.ios");
+        match File::create_new(&name) {
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => continue,
+            file => file?.write_all(text.as_bytes())?,
+        }
+        print(&format!("saved as {name}\n"));
+        return Ok(json!({"file": name}).to_string());
+    }
+    Err(io::Error::other(format!("all names up to {stem}-{SAVED_MAX}.ios are taken")))
+}

@@ -1,0 +1,125 @@
+//! Runs each scenario in a process of its own, so that the kernel stops one that takes too much time or memory.
+
+use clap::{Args, ValueEnum, value_parser};
+use iosdb_sim::{
+    ParseError, Scenario,
+    internals::{
+        SHRINK_BUDGET_EVENTS,
+        diagram::{Window, diagram},
+        shrink,
+        world::World,
+    },
+};
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, setrlimit};
+use serde_json::json;
+use std::{
+    io::{self, Write},
+    os::unix::process::ExitStatusExt,
+    path::PathBuf,
+    process::{Child, Command, Stdio},
+    sync::{Arc, Mutex},
+};
+
+/// Shrinking may take this many times as long as a run.
+const SHRINK_TIME_FACTOR: u64 = 10;
+/// A person waits for the result, so an unoptimised program does less at a time.
+const SHRINK_EVENTS: u64 = SHRINK_BUDGET_EVENTS / if cfg!(debug_assertions) { 20 } else { 1 };
+
+#[derive(Args, Clone, Copy)]
+pub struct Limits {
+    /// Stop a run after this many seconds of processor time. Shrinking gets ten times as much
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = value_parser!(u64).range(1..=86_400))]
+    seconds: u64,
+    /// Stop a run that needs more memory than this
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = value_parser!(u64).range(100..=1_000_000))]
+    megabytes: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Job {
+    Run,
+    Shrink,
+}
+
+pub struct Workers {
+    program: PathBuf,
+    limits: Limits,
+    /// Only this process runs: a new job ends the one before it.
+    latest: Mutex<Option<Arc<Mutex<Child>>>>,
+}
+
+impl Workers {
+    pub fn new(limits: Limits) -> io::Result<Self> {
+        Ok(Self { program: std::env::current_exe()?, limits, latest: Mutex::default() })
+    }
+
+    /// Returns the answer for the page. The worker's limit on memory also bounds its length.
+    pub fn run(&self, job: Job, text: &str) -> io::Result<String> {
+        const UNPOISONED: &str = "nothing panics with the lock";
+        let Limits { seconds, megabytes } = self.limits;
+        let name = if job == Job::Run { "run" } else { "shrink" };
+        let mut child = Command::new(&self.program)
+            .args(format!("play --worker {name} --seconds {seconds} --megabytes {megabytes}").split(' '))
+            // Otherwise the allocator takes a gigabyte before the limit is set.
+            .env("MIMALLOC_ARENA_RESERVE", "32MiB")
+            // A backtrace needs memory, of which there may be none.
+            .env_remove("RUST_BACKTRACE")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let (mut input, output) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
+        let child = Arc::new(Mutex::new(child));
+        if let Some(previous) = self.latest.lock().expect(UNPOISONED).replace(Arc::clone(&child)) {
+            previous.lock().expect(UNPOISONED).kill()?;
+        }
+        let written = input.write_all(text.as_bytes());
+        drop(input);
+        let answer = written.and_then(|()| io::read_to_string(output));
+        let status = child.lock().expect(UNPOISONED).wait()?;
+        Err(io::Error::other(match status.signal().and_then(Signal::from_named_raw) {
+            _ if status.success() => return answer,
+            Some(Signal::XCPU) => format!(
+                "stopped after {} s of processor time. Shorten the scenario, raise --seconds, or build with --release.",
+                self.limits.seconds_for(job)
+            ),
+            Some(Signal::ABORT) => {
+                format!("stopped at {megabytes} MB of memory. Shorten the scenario, or raise --megabytes.")
+            }
+            Some(Signal::KILL) => "stopped by a run in another tab, or by the system.".to_string(),
+            _ => format!("the simulator ended with {status}. Its terminal says why."),
+        }))
+    }
+}
+
+impl Limits {
+    fn seconds_for(self, job: Job) -> u64 {
+        self.seconds * if job == Job::Shrink { SHRINK_TIME_FACTOR } else { 1 }
+    }
+}
+
+/// The work of one process. The scenario is on standard input.
+pub fn work(job: Job, limits: Limits) -> io::Result<String> {
+    let bytes = limits.megabytes * 1_000_000;
+    for (resource, limit) in [(Resource::Core, 0), (Resource::Cpu, limits.seconds_for(job)), (Resource::Data, bytes)] {
+        let maximum = getrlimit(resource).maximum;
+        setrlimit(resource, Rlimit { current: Some(limit.min(maximum.unwrap_or(limit))), maximum })?;
+    }
+    let text = io::read_to_string(io::stdin())?;
+    let scenario: Scenario = match text.parse() {
+        Ok(scenario) => scenario,
+        Err(ParseError { line, message }) => return Ok(json!({"error": message, "line": line}).to_string()),
+    };
+    let world = &mut World::default();
+    if job == Job::Run {
+        return Ok(serde_json::to_string(&diagram(world, "", &text, &scenario, Window::default()).0)?);
+    }
+    let answer = match shrink(&scenario, SHRINK_EVENTS, world) {
+        Some(shrunk) => json!({
+            "scenario": shrunk.scenario.with_story(&shrunk.violation.to_string()),
+            "lines": [shrunk.sizes.0.lines, shrunk.sizes.1.lines],
+            "is_finished": !shrunk.is_budget_exhausted,
+        }),
+        None => json!({"error": "This run violates nothing, so there is nothing to shrink."}),
+    };
+    Ok(answer.to_string())
+}
