@@ -2,10 +2,18 @@
 //! fast.
 //!
 //! If the URL ends in `#selftest`, the page tests itself. It shows all events and counts the drawn elements. Then it
-//! times zooming, filtering and searching, and writes the results into its own DOM. The browser then prints that DOM.
+//! times zooming, filtering and searching, and writes the results into its own DOM.
 //!
 //! This file is a test of the package `sim`, because only that package links the simulator.
 
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests about processes, in real time")]
+
+#[allow(dead_code, reason = "the tests of the console use the rest")]
+#[path = "console/chromium.rs"]
+mod chromium;
+mod play;
+
+use chromium::Browser;
 use iosdb_sim::{
     Scenario,
     internals::{
@@ -13,10 +21,6 @@ use iosdb_sim::{
         world::World,
     },
 };
-use std::{path::Path, process::Command};
-
-/// Names of suitable browsers.
-const BROWSERS: [&str; 4] = ["chromium", "chromium-browser", "google-chrome", "chrome-headless-shell"];
 
 /// The maximum duration of an event handler in milliseconds.
 const HANDLER_MAX_MS: f64 = 50.0;
@@ -89,33 +93,12 @@ fn timed_handlers_of_a_large_page_are_quick() {
 
 /// Runs the page's self-test in the browser and returns its results.
 fn run_self_test(page: &str) -> SelfTestResult {
-    let browser = BROWSERS.into_iter().find(|name| Command::new(name).arg("--version").output().is_ok());
-    let browser = browser.expect("Chromium is missing. To install the tools of these tests: cli/compat/install");
     let folder = tempfile::tempdir().expect("a temporary directory can be created");
     let file = folder.path().join("page.html");
     std::fs::write(&file, page).expect("the page can be written");
-    let mut printed = String::new();
-    // On an overloaded machine the browser may fail to start or time out, and then prints nothing.
-    for _ in 0..3 {
-        let dom = dump_dom(browser, &folder.path().join("profile"), &file);
-        if let Some((_, rest)) = dom.split_once("<pre id=\"selftest\">") {
-            let (json, _) = rest.split_once("</pre>").expect("the element has a closing tag");
-            return serde_json::from_str(json).unwrap_or_else(|error| panic!("{error}: {json}"));
-        }
-        printed = dom;
-    }
-    panic!("the page's self-test did not run: {}", &printed[..printed.len().min(2000)]);
-}
-
-fn dump_dom(browser: &str, profile: &Path, file: &Path) -> String {
-    let flags = "--headless --no-sandbox --disable-gpu --disable-quic --no-first-run --disable-sync \
-                 --disable-background-networking --disable-component-update --disable-dev-shm-usage";
-    let output = Command::new(browser)
-        .args(flags.split_whitespace())
-        .arg(format!("--user-data-dir={}", profile.display()))
-        .args(["--window-size=1500,950", "--virtual-time-budget=5000", "--dump-dom"])
-        .arg(format!("file://{}#selftest", file.display()))
-        .output()
-        .expect("the browser starts");
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    let mut browser = Browser::open(&format!("file://{}#selftest", file.display()));
+    browser.wait("selftest");
+    browser.expect("#n0", "n0");
+    assert_eq!(browser.run("save.checkVisibility()"), false, "a file offers nothing that needs the server");
+    serde_json::from_value(browser.run("JSON.parse(selftest.textContent)")).expect("the self-test has a result")
 }

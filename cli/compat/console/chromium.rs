@@ -1,15 +1,11 @@
-//! Drives Chromium with its DevTools protocol, over two pipes.
+//! Drives Chromium with its DevTools protocol, over two pipes. The tests of the package `sim` use this file too.
 
-use crate::{
-    fixture::Process,
-    tools::{INSTALL_HINT, tool},
-};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use std::{
     io::{BufRead, BufReader, Write},
     os::unix::process::CommandExt,
-    process::{Command, Stdio},
+    process::{Child, Command, Stdio},
     sync::mpsc::{Receiver, channel},
     thread,
     time::{Duration, Instant},
@@ -25,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A running Chromium. An uncaught exception or violation of the content security policy fails the test.
 pub struct Browser {
-    process: Process,
+    process: Child,
     messages: Receiver<Value>,
     last_id: u64,
     /// The DevTools session id of the tab that gets the commands.
@@ -43,12 +39,12 @@ impl Browser {
     /// hold the browser's settings.
     pub fn open_in(home: TempDir, url: &str) -> Self {
         let program = BROWSERS.into_iter().find(|name| Command::new(name).arg("--version").output().is_ok());
-        let program = program.unwrap_or_else(|| panic!("Chromium is missing. {INSTALL_HINT}"));
-        let mut command = tool("sh");
+        let program = program.expect("Chromium is missing. To install the tools of these tests: cli/compat/install");
+        let mut command = Command::new("sh");
         command.args(["-c", r#"exec "$0" "$@" --user-data-dir="$HOME/profile" 3<&0 4>&1 </dev/null >&2"#, program]);
         command.args(FLAGS.split(' ')).envs([("HOME", home.path()), ("TMPDIR", home.path())]).process_group(0);
-        let mut process = Process::start(command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()));
-        let (output, (sender, messages)) = (BufReader::new(process.0.stdout.take().unwrap()), channel());
+        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+        let (output, (sender, messages)) = (BufReader::new(process.stdout.take().unwrap()), channel());
         let mut received = output.split(0).map_while(|bytes| serde_json::from_slice(&bytes.ok()?).ok());
         thread::spawn(move || received.try_for_each(|message| sender.send(message)));
         let mut browser = Self { process, messages, last_id: 0, tab: Value::Null, clicks: 0, _home: home };
@@ -70,13 +66,13 @@ impl Browser {
         previous
     }
 
-    fn send(&mut self, method: &str, parameters: Value) -> Value {
+    pub fn send(&mut self, method: &str, parameters: Value) -> Value {
         self.last_id += 1;
         let mut command = json!({"id": self.last_id, "method": method, "params": parameters});
         if !self.tab.is_null() {
             command["sessionId"] = self.tab.clone();
         }
-        self.process.0.stdin.as_mut().unwrap().write_all(format!("{command}\0").as_bytes()).unwrap();
+        self.process.stdin.as_mut().unwrap().write_all(format!("{command}\0").as_bytes()).unwrap();
         loop {
             let mut message = self.messages.recv_timeout(TIMEOUT).unwrap_or_else(|why| panic!("{command}: {why}"));
             let is_violation = message["params"]["entry"]["source"] == "security";
@@ -173,6 +169,7 @@ fn find(selector: &str, text: &str) -> String {
 
 impl Drop for Browser {
     fn drop(&mut self) {
-        let _ = kill_process_group(Pid::from_child(&self.process.0), Signal::KILL);
+        let _ = kill_process_group(Pid::from_child(&self.process), Signal::KILL);
+        let _ = self.process.wait();
     }
 }

@@ -1,0 +1,181 @@
+//! `sim play` in Chromium, with the steps of `docs/testing/simulated-run.md`. This file is a module of `browser.rs`.
+
+use crate::chromium::Browser;
+use serde_json::json;
+use std::{
+    fs,
+    io::{BufRead, BufReader, Read, Write},
+    net::TcpStream,
+    process::{Child, Command, Stdio},
+};
+use tempfile::TempDir;
+
+const SIM: &str = env!("CARGO_BIN_EXE_sim");
+/// The position on the screen of an arrow in the diagram.
+const MIDDLE_OF_ACCEPT: &str = "{
+    const [, x1, y1, x2, y2] = iosDiagram.visible().find(([it, , y]) => it.label == 'Accept 2' && y > 40);
+    const { x, y } = canvas.getBoundingClientRect();
+    [x + (x1 + x2) / 2, y + (y1 + y2) / 2]
+}";
+
+struct Play {
+    server: Child,
+    url: String,
+    folder: TempDir,
+}
+
+impl Play {
+    fn start(arguments: &[&str]) -> (Self, Browser) {
+        let folder = tempfile::tempdir().unwrap();
+        let mut server =
+            Command::new(SIM).arg("play").args(arguments).current_dir(&folder).stdout(Stdio::piped()).spawn().unwrap();
+        let line = BufReader::new(server.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        let play = Self { server, url: line.replace("Open ", ""), folder };
+        let mut browser = Browser::open(&play.url);
+        browser.expect("#verdict", "every property holds");
+        (play, browser)
+    }
+}
+
+impl Drop for Play {
+    fn drop(&mut self) {
+        let _ = self.server.kill();
+        let _ = self.server.wait();
+    }
+}
+
+/// Clicks a button, and waits for its result in the status line.
+#[track_caller]
+fn act(browser: &mut Browser, selector: &str, button: &str, status: &str) {
+    browser.click(selector, button);
+    browser.expect("#status", status);
+}
+
+fn type_scenario(browser: &mut Browser, text: &str) {
+    browser.run("scenario.focus()");
+    browser.fill("scenario", text);
+}
+
+#[test]
+fn clicks_lose_a_write_and_the_shrunk_file_replays() {
+    let (play, mut browser) = Play::start(&[]);
+    let browser = &mut browser;
+    browser.expect("#story .now", "put k a");
+    browser.click("#story button", "c0.1 ends");
+    browser.click("#logs .durable.committed", "put k a");
+    browser.expect("#details .raw", "put k a");
+    browser.expect("#stores", "k = a");
+    browser.click("#details .close", "");
+
+    let point = browser.run(MIDDLE_OF_ACCEPT);
+    for kind in ["mousePressed", "mouseReleased"] {
+        let event = json!({"type": kind, "x": point[0], "y": point[1], "button": "left", "clickCount": 1});
+        browser.send("Input.dispatchMouseEvent", event);
+    }
+    act(browser, "#details button", "Drop this message", "Accept index=2 nth=1”.");
+    browser.click("#partition", "");
+    browser.click("#details label", "n2");
+    act(browser, "#details button", "Cut them off", "partition n2 | n0 n1 c0 for=500ms”.");
+    act(browser, "#undo", "", "Undone");
+    browser.wait("!scenario.value.includes('partition')");
+
+    browser.click("#story button", "c0.1 ends");
+    act(browser, "#blackout", "", "crash all power for=500ms”.");
+    browser.expect("#n0", "no power");
+    act(browser, "#blackout", "", "has no effect");
+    browser.expect("#verdict", "every property holds");
+    act(browser, "#nosync", "", "No disk syncs");
+    browser.expect("#verdict", "violated");
+    browser.expect("#why", "no disk has synced it");
+    browser.expect("#why", "leads without it");
+    browser.expect("#logs .lost", "put k a");
+
+    act(browser, "#shrink", "", "Shrunk from");
+    browser.wait("!scenario.value.includes('set drop')");
+    act(browser, "#save", "", "sim replay scenario-1.ios");
+    let replay = Command::new(SIM).args(["replay", "scenario-1.ios"]).current_dir(&play.folder).output().unwrap();
+    let (printed, digest) =
+        (String::from_utf8(replay.stdout).unwrap(), browser.run("/digest \\w{16}/.exec(facts.textContent)[0]"));
+    assert!(replay.status.success() && printed.contains("violation"), "{printed}");
+    assert!(printed.contains(digest.as_str().unwrap()), "{digest} in {printed}");
+}
+
+#[test]
+fn bad_and_endless_scenarios_get_an_error() {
+    let (_play, mut browser) = Play::start(&["--seconds", "2"]);
+    type_scenario(&mut browser, "seed 1\n\nat 1s crush n0\n");
+    browser.expect("#lines .error", "crush");
+    browser.expect("#problems", "Line 3: unknown action \"crush\"");
+    type_scenario(&mut browser, "cluster members=9 heartbeat=1ms\nrun 3600s");
+    browser.expect("#status", "stopped after 2 s of processor time");
+
+    let markup = "</script><img/src/onerror=x>";
+    type_scenario(&mut browser, &format!("# {markup}\nat 1s c0 put k \"{markup}\""));
+    browser.expect("#story", markup);
+    browser.click("#story button", "c0.1 ends");
+    browser.expect("#logs", markup);
+    assert_eq!(browser.run("document.images.length"), 0);
+
+    let (_play, mut browser) = Play::start(&["--seconds", "60", "--megabytes", "100"]);
+    type_scenario(&mut browser, "cluster clients=16\nworkload ops=100000 reads=0% value=60000 in_flight=64\nrun 3600s");
+    browser.expect("#status", "stopped at 100 MB");
+}
+
+#[test]
+fn a_foreign_page_cannot_use_the_server() {
+    let (play, mut browser) = Play::start(&[]);
+    let (url, files) = (&play.url, || fs::read_dir(&play.folder).unwrap().count());
+    let (host, secret) = url.trim_start_matches("http://").split_once('/').unwrap();
+
+    // This page has another origin, and even knows the secret. The browser's complaints about it are expected.
+    browser.send("Log.disable", json!({}));
+    browser.visit(&format!("http://{}/", host.replace("127.0.0.1", "localhost")));
+    browser.expect("body", "Open the address");
+    browser.run(&format!("fetch('{url}save', {{method: 'POST', mode: 'no-cors', body: 'seed 1'}}).catch(() => 0)"));
+    assert_eq!(browser.run(&format!("fetch('{url}').then(() => 'read', () => 'refused')")), "refused");
+    // Only a frame of the same origin tells whether it has loaded.
+    let frame = format!("Object.assign(document.createElement('iframe'), {{src: '/{secret}', onload}})");
+    browser.run(&format!("new Promise(onload => document.body.append({frame}))"));
+    assert_eq!(browser.run("document.querySelector('iframe').contentDocument === null"), true);
+
+    let post = |path: &str, named_host: &str, origin: &str| {
+        let (mut stream, mut response) = (TcpStream::connect(host).unwrap(), String::new());
+        let head = format!("POST /{path} HTTP/1.1\r\nhost: {named_host}\r\norigin: http://{origin}\r\n");
+        stream.write_all((head + "content-length: 6\r\n\r\nseed 1").as_bytes()).unwrap();
+        stream.read_to_string(&mut response).unwrap();
+        response[9..12].to_string()
+    };
+    let save = format!("{secret}save");
+    assert_eq!(post(&save, "localhost.example", "localhost.example"), "403", "DNS rebinding");
+    assert_eq!(post(&save, host, "127.0.0.1:1"), "403");
+    assert_eq!(post(&format!("{:032}/save", 0), host, host), "403");
+    assert_eq!(post(&format!("{save}/../x"), host, host), "404");
+    assert_eq!(files(), 0);
+
+    std::os::unix::fs::symlink("elsewhere", play.folder.path().join("scenario-1.ios")).unwrap();
+    assert_eq!(post(&save, host, host), "200");
+    assert_eq!(
+        (fs::read_to_string(play.folder.path().join("scenario-2.ios")).unwrap().as_str(), files()),
+        ("seed 1", 2)
+    );
+}
+
+#[test]
+fn timed_a_click_becomes_a_picture_in_half_a_second() {
+    const CLICK_TO_FRAME: &str = "new Promise(resolve => {
+        const began = performance.now(), before = facts.textContent;
+        const check = () => facts.textContent == before ? requestAnimationFrame(check)
+            : setTimeout(() => resolve(Math.round(performance.now() - began)));
+        document.querySelector('.leader button').click();
+        check();
+    })";
+    let (_play, mut browser) = Play::start(&[]);
+    let mut millis = [(); 9].map(|()| {
+        let millis = browser.run(CLICK_TO_FRAME).as_u64().unwrap();
+        act(&mut browser, "#undo", "", "Undone");
+        millis
+    });
+    millis.sort_unstable();
+    println!("milliseconds: {millis:?}");
+    assert!(millis[4] < 500);
+}
