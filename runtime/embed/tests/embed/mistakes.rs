@@ -67,7 +67,9 @@ fn foreign_and_large_values_are_errors_that_tell_their_effect() {
     let site = Site::new(1, "");
     let notes = site.start::<Notes>(0, Start::Bootstrap).unwrap();
     let foreign = Client::<Bank>::new(&site.config).unwrap().propose(transfer(1, 2, 3));
-    assert_eq!(assert_fails(foreign, "not a request of \"notes\"").effect(), Effect::NotDone);
+    // If the client has repeated the request, it cannot know that the first copy was refused too.
+    assert_ne!(assert_fails(foreign, "not a request of \"notes\"").effect(), Effect::Done);
+    assert_eq!(notes.propose(String::new()).unwrap(), "");
     assert_eq!(assert_fails(notes.propose("x".repeat(REQUEST_MAX)), "the limit is").effect(), Effect::NotDone);
     assert_fails(notes.query(REPLY_MAX), "read it in pages");
 
