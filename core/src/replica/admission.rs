@@ -141,7 +141,7 @@ pub struct Request {
 impl Request {
     /// The maximum size of the command in a batch, in bytes.
     #[inline]
-    fn size(&self) -> usize {
+    pub(super) fn size(&self) -> usize {
         self.command.size_with_caller(self.caller.borrowed())
     }
 

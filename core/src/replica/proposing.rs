@@ -25,7 +25,7 @@ use super::{
     turn::Turn,
 };
 use crate::{
-    batch::{Batch, BatchBuilder},
+    batch::{Batch, BatchBuilder, LARGE_PAYLOAD_BYTES},
     ids::{ConnectionId, Index},
     interface::Note,
     message::Refusal,
@@ -71,6 +71,10 @@ impl Replica {
             return refuse(turn, waiter, Refusal::NotLeader { leader: leader.successor });
         }
         if leader.is_disk_stalled {
+            // Without a pause, the follower's client would send its large value across the link again and again.
+            if waiter.connection().is_none() && request.size() >= LARGE_PAYLOAD_BYTES {
+                return refuse(turn, waiter, Refusal::Overloaded { retry_after: self.options.election_timeout });
+            }
             return refuse(turn, waiter, Refusal::NoStorage);
         }
         if self.is_log_full() || turn.journal.awaits_snapshot() {
