@@ -4,7 +4,7 @@
 
 // This crate has its own settings for rustfmt.
 #[rustfmt::skip]
-#[path = "../../../../examples/bank/src/main.rs"]
+#[path = "../../bank/src/main.rs"]
 mod bank;
 #[path = "../../../../core/typed/examples/own_loop.rs"]
 mod own_loop;

@@ -1,4 +1,4 @@
-//! Follows `docs/recipes/your-own-service.md`. `examples/bank/try` also builds its bank outside the workspace.
+//! Follows `docs/recipes/your-own-service.md`. `runtime/embed/bank/try` also builds its bank outside the workspace.
 
 use crate::{Site, bank, bank::Bank, eventually, own_loop, transfer};
 use iosdb_embed::{Client, CodecError, NodeId, Saved, StateMachine, decode, encode};
@@ -23,9 +23,9 @@ fn block(text: &str) -> &'static str {
 #[test]
 fn the_page_shows_the_bank_and_it_is_short() {
     let (bank, simulation) = (block("fn main"), block("#[test]"));
-    assert_eq!(bank, include_str!("../../../../examples/bank/src/main.rs"));
-    assert_eq!(simulation, include_str!("../../../../examples/bank/src/simulation.rs"));
-    assert_eq!(block("[[member]]"), include_str!("../../../../examples/bank/ios.toml"));
+    assert_eq!(bank, include_str!("../../bank/src/main.rs"));
+    assert_eq!(simulation, include_str!("../../bank/src/simulation.rs"));
+    assert_eq!(block("[[member]]"), include_str!("../../bank/ios.toml"));
     assert!(bank.lines().count() <= 60 && simulation.lines().count() <= 20);
 }
 
