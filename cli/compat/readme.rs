@@ -24,7 +24,11 @@ fn readme_transcript_matches() {
     fs::create_dir_all(root.path().join("target/debug")).unwrap();
     symlink(IOS, root.path().join("target/debug/ios")).unwrap();
 
-    let steps = transcript(README);
+    let mut steps = transcript(README);
+    for pair in lines(README, "text").windows(2) {
+        let typed = pair[0].strip_prefix("Enter command: ");
+        steps.extend(typed.map(|typed| (format!("echo '{typed}' | ios"), format!("{}\n", pair[1]))));
+    }
     assert!(steps.iter().any(|(command, _)| command.starts_with("kill -9 4711 ")), "a member is killed");
     let (script, expected) = script(&steps);
     let script = script.replace("4711", &dev.pid(0).as_raw_nonzero().to_string());

@@ -14,6 +14,12 @@ const README: &str = include_str!("../../../README.md");
 const STORE: &str = include_str!("../../../docs/reference/store.md");
 
 #[test]
+fn scenario_of_the_readme_is_that_of_the_gallery() {
+    let (_, script) = include_str!("../../../scenarios/gallery/no-sync.ios").split_once("\nunsafe\n").unwrap();
+    assert!(README.contains(&format!("```text\nunsafe\n{script}```")));
+}
+
+#[test]
 fn rust_example_of_the_readme_runs() {
     let cluster = Cluster::start(3, "");
     cluster.leader();
