@@ -1,10 +1,10 @@
 //! Runs a member of an Ios cluster on real sockets, disks and clocks.
 //!
 //! ```no_run
-//! # use iosdb_server::{ClientPorts, Server, ServerConfig, ServerError};
+//! # use iosdb_server::{ClientPorts, Port, Server, ServerConfig, ServerError};
 //! # fn run(config: ServerConfig) -> Result<(), ServerError> {
 //! // One address serves the native protocol, gRPC and HTTP.
-//! let clients = ClientPorts { client: "127.0.0.1:8080".to_owned(), ..ClientPorts::default() };
+//! let clients = ClientPorts { client: vec![Port::tcp("127.0.0.1:8080")], ..ClientPorts::default() };
 //! let config = ServerConfig { clients, ..config };
 //! // Only once, to bootstrap a new cluster.
 //! iosdb_server::format(&config.data, config.node, &config.configuration)?;
@@ -48,6 +48,7 @@ pub use disk::{Files, Persistence};
 pub use event_loop::End;
 pub use host_info::memory_limit;
 pub use iosdb_gateway::Retention;
+pub use iosdb_net::Port;
 pub use leaders::Leaders;
 pub use open_files::raise_file_limit;
 pub use passwords::hash_password;

@@ -27,7 +27,7 @@ use iosdb_core::{
 };
 use iosdb_gateway::{Gateway, Scope, browsers::AllowedHosts};
 use iosdb_net::{
-    BoundSocket, ListenError, Listener, Timer,
+    BoundSocket, ListenError, Listener, Port, Timer,
     clock::{Clock, unix_ns},
     random,
     tls::{Certificates, TlsFileError, TlsMode, TlsSettings},
@@ -58,8 +58,8 @@ pub struct ServerConfig {
     /// The peer address of every member, this one included, as `host:port`. These addresses are tried in addition to
     /// those that a configuration change has recorded. Host names are resolved for every connection attempt.
     pub peers: BTreeMap<NodeId, String>,
-    /// The address to listen on for peers, as `host:port`, if it differs from this member's address in `peers`.
-    pub listen_peers: Option<String>,
+    /// Where to listen for peers. If empty, at this member's address in `peers`.
+    pub listen_peers: Vec<Port>,
     /// TLS between members. If present, its field [`TlsSettings::peers`] must be set.
     pub peer_tls: Option<TlsSettings>,
     /// Allows plaintext ports to listen on non-loopback addresses, and to accept passwords there.
@@ -91,10 +91,10 @@ impl ServerConfig {
             configuration,
             options: Options::default(),
             peers,
-            listen_peers: None,
+            listen_peers: Vec::new(),
             peer_tls: None,
             insecure: false,
-            clients: ClientPorts { client, ..ClientPorts::default() },
+            clients: ClientPorts { client: vec![Port::tcp(client)], ..ClientPorts::default() },
             limits: ClientLimits::default(),
             retention: iosdb_gateway::Retention::default(),
             etcd_version: iosdb_gateway::Version::default(),
@@ -104,18 +104,16 @@ impl ServerConfig {
     }
 }
 
-/// Where a member listens for clients. Each address is a `host:port`.
+/// Where a member listens for clients.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ClientPorts {
     /// Serves the native protocol, gRPC and HTTP.
-    pub client: String,
-    /// Serves the same protocols as `client`.
-    pub http: Option<String>,
+    pub client: Vec<Port>,
     /// Serves the same protocols as `client`. It accepts connections only once the node is open.
-    pub etcd: Option<String>,
-    /// Serves only health checks and metrics, without TLS.
-    pub metrics: Option<String>,
-    /// TLS at `client`, `http` and `etcd`.
+    pub etcd: Vec<Port>,
+    /// Serves only health checks and metrics.
+    pub metrics: Vec<Port>,
+    /// TLS at all these ports, except those with [`Port::is_plaintext`].
     pub tls: Option<TlsSettings>,
     /// Additional addresses of this member. Requests from browsers may use the host names of these addresses.
     pub aliases: Vec<String>,
@@ -280,19 +278,24 @@ fn open<S: Service + Send>(
         let sockets = bind_peer_and_etcd(config)?;
         Ok::<_, ServerError>((open_node(config, service, seed, clock.now(), &mut directory)?, sockets))
     });
-    let (node, (peer_socket, etcd)) = opened.map_err(system_error("serve health checks"))??;
-    if config.listen_peers.is_none() {
-        host_info::check_loopback(config.node, peer_socket.address, &config.peers, host_info.loopback_address.clone());
+    let (node, (peer_sockets, etcd)) = opened.map_err(system_error("serve health checks"))??;
+    if config.listen_peers.is_empty() {
+        host_info::check_loopback(
+            config.node,
+            peer_sockets[0].address,
+            &config.peers,
+            host_info.loopback_address.clone(),
+        );
     }
     if has_no_journal {
         directory.mark_forgetful().map_err(ServerError::Directory)?;
     }
-    let listener = listen(peer_socket, certificates.peers.as_ref())?;
+    let listener = listen(peer_sockets, certificates.peers.as_ref())?.expect("there is a port for peers");
     let mut peers = Peers::new(config.node, &config.peers, &config.options, listener, &waker, &metrics, clock.now());
     let registered = peers.listener().register(poll.registry(), Source::PeerListener.token());
     registered.map_err(system_error("poll a listening socket"))?;
-    if let Some(etcd) = etcd {
-        let registered = clients.listen(listen(etcd, certificates.clients.as_ref())?, Scope::Full, poll.registry());
+    if let Some(etcd) = listen(etcd, certificates.clients.as_ref())? {
+        let registered = clients.listen(etcd, Scope::Full, poll.registry());
         registered.map_err(system_error("poll a listening socket"))?;
     }
     clients.open();
@@ -331,9 +334,10 @@ fn client_side_builder(
 ) -> impl Fn(usize) -> Clients + Clone + Send + use<> {
     let (config, metrics) = (config.clone(), (ClientMetrics::new(metrics), GatewayMetrics::new(metrics)));
     move |thread| {
-        let ClientPorts { client, http, etcd, tls, aliases, .. } = &config.clients;
+        let ClientPorts { client, etcd, tls, aliases, .. } = &config.clients;
         let announced = config.options.addresses.values().flat_map(Addresses::iter);
-        let names = config.peers.values().chain(announced).chain([client]).chain(http).chain(etcd).chain(aliases);
+        let ports = client.iter().chain(etcd).filter(|port| !port.is_unix).map(|port| &port.address);
+        let names = config.peers.values().chain(announced).chain(ports).chain(aliases);
         let scheme = if tls.as_ref().is_some_and(|tls| tls.mode >= TlsMode::Prefer) { "https" } else { "http" };
         let limits = if thread == 0 { limits } else { limits.of_worker() };
         let gateway = Gateway::new(scheme, limits.of_gateway(), seed ^ (thread as u64) << 32);
@@ -352,29 +356,28 @@ fn listen_while_opening(
     opening: &Opening<'_>,
 ) -> Result<(), ServerError> {
     let (ports, certificates) = (&config.clients, certificates.clients.as_ref());
-    if let Some(address) = &ports.metrics {
-        opening.serve(Listener::bind(address, "metrics")?.listen(None)?, Scope::Monitoring);
+    for port in &ports.metrics {
+        opening.serve(port.bind("metrics")?.listen(None)?.with_tls(certificates.cloned()), Scope::Monitoring);
     }
-    if let Some(address) = &ports.http {
-        opening.serve(listen(bind(config, address, "HTTP", &ports.tls)?, certificates)?, Scope::Full);
+    for port in &ports.client {
+        opening.serve(listen_at(bind(config, port, "clients", &ports.tls)?, certificates)?, Scope::Full);
     }
-    opening.serve(listen(bind(config, &ports.client, "clients", &ports.tls)?, certificates)?, Scope::Full);
     Ok(())
 }
 
 /// Binds the sockets for peers and for the `etcd` address. They listen only once the node is open, because etcd
 /// clients send calls to every address that accepts their connection.
-fn bind_peer_and_etcd(config: &ServerConfig) -> Result<(BoundSocket, Option<BoundSocket>), ServerError> {
-    let announced = config.peers.get(&config.node).ok_or(ServerError::NoAddress(config.node))?;
-    let peers = bind(config, config.listen_peers.as_ref().unwrap_or(announced), "peers", &config.peer_tls)?;
-    let etcd = config
-        .clients
-        .etcd
-        .as_ref()
-        .map(|etcd| bind(config, etcd, "clients of etcd", &config.clients.tls))
-        .transpose()?;
+fn bind_peer_and_etcd(config: &ServerConfig) -> Result<(Vec<BoundSocket>, Vec<BoundSocket>), ServerError> {
+    let announced = [Port::tcp(config.peers.get(&config.node).ok_or(ServerError::NoAddress(config.node))?)];
+    let bind_all = |ports: &[Port], kind, tls| -> Result<Vec<_>, _> {
+        ports.iter().map(|port| bind(config, port, kind, tls)).collect()
+    };
+    let peers = if config.listen_peers.is_empty() { &announced } else { &config.listen_peers[..] };
+    let peers = bind_all(peers, "peers", &config.peer_tls)?;
+    let etcd = bind_all(&config.clients.etcd, "clients of etcd", &config.clients.tls)?;
+    let clients = config.clients.client.last().or(config.clients.etcd.last()).map(|port| &port.address);
     tracing::info!(
-        node = %config.node, peers = %peers.address, clients = %config.clients.client,
+        node = %config.node, peers = %peers[0].address, clients,
         data = %config.data.display(), "starting"
     );
     Ok((peers, etcd))
@@ -384,21 +387,27 @@ fn bind_peer_and_etcd(config: &ServerConfig) -> Result<(BoundSocket, Option<Boun
 /// checked after binding, when the host name has been resolved.
 fn bind(
     config: &ServerConfig,
-    name: &str,
+    port: &Port,
     kind: &'static str,
     tls: &Option<TlsSettings>,
 ) -> Result<BoundSocket, ServerError> {
-    let socket = Listener::bind(name, kind)?;
-    let requires_tls = tls.as_ref().is_some_and(|tls| tls.mode == TlsMode::Require);
+    let socket = port.bind(kind)?;
+    let requires_tls = !port.is_plaintext && tls.as_ref().is_some_and(|tls| tls.mode == TlsMode::Require);
     if requires_tls || config.insecure || socket.address.ip().to_canonical().is_loopback() {
         return Ok(socket);
     }
     Err(ServerError::Insecure { address: socket.address, kind })
 }
 
+/// One listener for all `sockets`, if there are any.
+fn listen(sockets: Vec<BoundSocket>, certificates: Option<&Certificates>) -> Result<Option<Listener>, ServerError> {
+    let listeners: Result<Vec<_>, _> = sockets.into_iter().map(|socket| listen_at(socket, certificates)).collect();
+    Ok(listeners?.into_iter().reduce(Listener::merge))
+}
+
 /// Listens on a socket from [`bind`]. Warns if remote hosts can connect without a certificate.
-fn listen(socket: BoundSocket, certificates: Option<&Certificates>) -> Result<Listener, ServerError> {
-    let warning = match certificates.filter(|certificates| !certificates.accepts_plaintext()) {
+fn listen_at(socket: BoundSocket, certificates: Option<&Certificates>) -> Result<Listener, ServerError> {
+    let warning = match certificates.filter(|certificates| !socket.is_plaintext && !certificates.accepts_plaintext()) {
         None => Some("without requiring TLS: anyone who reaches it may use it"),
         Some(certificates) if certificates.needs_certificates() => None,
         Some(_) => Some("with TLS, but without client_ca: a client needs no certificate"),

@@ -32,7 +32,7 @@ pub use values::to_json;
 use document::Document;
 use iosdb_core::{Addresses, Configuration, ConfigurationDraft, ConfigurationError, NodeId, Options, Roster, Span};
 use iosdb_gateway::Version;
-use iosdb_server::{ClientLimits, ClientPorts, Persistence, ServerConfig};
+use iosdb_server::{ClientLimits, ClientPorts, Persistence, Port, ServerConfig};
 use members::{addresses, check_listen};
 use settings::Draft;
 use std::path::{Path, PathBuf};
@@ -244,11 +244,12 @@ impl ClusterFile {
             peers.insert(member.id, member.peer.clone());
         }
         let member = self.member(id).expect("checked by the caller");
+        let client = member.http_listen_address().into_iter().chain([member.client_listen_address()]);
+        let metrics = member.metrics_listen_address().map(|at| Port { is_plaintext: true, ..Port::tcp(at) });
         let clients = ClientPorts {
-            client: member.client_listen_address().clone(),
-            http: member.http_listen_address().cloned(),
-            etcd: member.etcd_listen_address().cloned(),
-            metrics: member.metrics_listen_address().cloned(),
+            client: client.map(Port::tcp).collect(),
+            etcd: Vec::from_iter(member.etcd_listen_address().map(Port::tcp)),
+            metrics: Vec::from_iter(metrics),
             tls: self.tls.for_clients(id),
             aliases: self.members.iter().filter_map(|member| member.http.clone()).collect(),
             root_on_loopback: false,
@@ -258,7 +259,7 @@ impl ClusterFile {
             configuration: self.configuration.clone(),
             options: reserved.options.clone(),
             peers,
-            listen_peers: member.listen.peer.clone(),
+            listen_peers: member.listen.peer.iter().map(Port::tcp).collect(),
             insecure: self.tls.insecure,
             peer_tls: self.tls.for_peers(id),
             clients,

@@ -8,13 +8,16 @@ use crate::{clock::Clock, log_limiter::LogLimiter, names, pipe::Pipe, tls::Certi
 use iosdb_core::{Span, Time};
 use mio::{
     Interest, Registry, Token,
-    net::{TcpListener, TcpStream},
+    net::{TcpListener, UnixListener},
 };
-use rustix::net::{AddressFamily, SocketType, sockopt};
+use rustix::net::{AddressFamily, SocketAddrUnix, SocketType, sockopt};
 use std::{
-    io,
-    net::SocketAddr,
-    os::fd::{AsFd, BorrowedFd, OwnedFd},
+    fs, io,
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    os::{
+        fd::{AsFd, BorrowedFd, OwnedFd},
+        unix::{fs::FileTypeExt, net::UnixStream},
+    },
     thread,
     time::Duration,
 };
@@ -28,6 +31,34 @@ const ACCEPT_BACKOFF: Span = Span::millis(100);
 /// Maximum number of connections accepted in one loop iteration. Each takes tens of microseconds, during which the
 /// existing connections have to wait.
 const ACCEPTS_PER_ITERATION: usize = 16;
+/// The address of both ends of a Unix socket, so that the rules for loopback apply to it.
+const UNIX_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+
+/// A place to listen at.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Port {
+    /// `host:port`, or the path of a Unix socket.
+    pub address: String,
+    pub is_unix: bool,
+    /// The port serves only plaintext, even if its listener has certificates.
+    pub is_plaintext: bool,
+}
+
+impl Port {
+    pub fn tcp(address: impl Into<String>) -> Self {
+        Self { address: address.into(), is_unix: false, is_plaintext: false }
+    }
+
+    /// Waits for a TCP address to exist, as [`Listener::bind`] does.
+    pub fn bind(&self, kind: &'static str) -> Result<BoundSocket, ListenError> {
+        let Self { ref address, is_unix, is_plaintext } = *self;
+        if !is_unix {
+            return Ok(BoundSocket { is_plaintext, ..Listener::bind(address, kind)? });
+        }
+        let socket = bind_to_path(address).map_err(|error| ListenError::Path { path: address.clone(), kind, error })?;
+        Ok(BoundSocket { socket, address: UNIX_ADDRESS, kind, is_unix, is_plaintext })
+    }
+}
 
 /// Why a socket cannot listen.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +69,8 @@ pub enum ListenError {
     /// The name to bind to is not of the form `host:port`.
     #[error("cannot listen on {name}: {error}. Write host:port, such as 0.0.0.0:8090")]
     Name { name: String, error: io::Error },
+    #[error("cannot listen for {kind} on the Unix socket {path}: {error}")]
+    Path { path: String, kind: &'static str, error: io::Error },
 }
 
 fn explain(error: &io::Error, port: u16) -> String {
@@ -57,24 +90,25 @@ pub struct BoundSocket {
     socket: OwnedFd,
     pub address: SocketAddr,
     kind: &'static str,
+    is_unix: bool,
+    pub is_plaintext: bool,
 }
 
 impl BoundSocket {
     /// Starts to accept connections. Logs `security_warning`, unless the socket is bound to a loopback address.
     pub fn listen(self, security_warning: Option<&str>) -> Result<Listener, ListenError> {
-        let Self { socket, address, kind } = self;
+        let Self { socket, address, kind, is_unix, is_plaintext } = self;
         if let Some(security_warning) = security_warning.filter(|_| !address.ip().is_loopback()) {
             tracing::warn!(%address, "listening for {kind} beyond this machine, {security_warning}");
         }
         let listen = || {
             rustix::net::listen(&socket, BACKLOG)?;
-            let listener = std::net::TcpListener::from(socket);
-            listener.set_nonblocking(true)?;
-            Ok(TcpListener::from_std(listener))
+            rustix::io::ioctl_fionbio(&socket, true)?;
+            Ok(if is_unix { Socket::Unix(socket.into()) } else { Socket::Tcp(socket.into()) })
         };
         let socket = listen().map_err(|error| ListenError::Socket { address, kind, error })?;
         Ok(Listener {
-            socket,
+            sockets: vec![(socket, is_plaintext)],
             kind,
             certificates: None,
             next_accept_at: Some(Time::ZERO),
@@ -83,10 +117,29 @@ impl BoundSocket {
     }
 }
 
-/// A listening socket that creates a [`Pipe`] for each connection.
+#[derive(Debug)]
+enum Socket {
+    Tcp(TcpListener),
+    Unix(UnixListener),
+}
+
+impl Socket {
+    fn accept(&self) -> io::Result<(Pipe, SocketAddr)> {
+        match self {
+            // A socket on `[::]` reports IPv4 addresses as IPv6 addresses.
+            Self::Tcp(socket) => {
+                socket.accept().map(|(it, at)| (Pipe::new(it), (at.ip().to_canonical(), at.port()).into()))
+            }
+            Self::Unix(socket) => socket.accept().map(|(it, _)| (Pipe::unix(it), UNIX_ADDRESS)),
+        }
+    }
+}
+
+/// One or more listening sockets. Creates a [`Pipe`] for each connection.
 #[derive(Debug)]
 pub struct Listener {
-    socket: TcpListener,
+    /// Each with its [`Port::is_plaintext`]. Never empty.
+    sockets: Vec<(Socket, bool)>,
     /// Who the socket is for, such as "peers". Used in log messages.
     kind: &'static str,
     certificates: Option<Certificates>,
@@ -105,7 +158,9 @@ impl Listener {
         loop {
             let (address, error) = match names::resolve(name) {
                 Ok(address) => match bind_to(address) {
-                    Ok(socket) => return Ok(BoundSocket { socket, address, kind }),
+                    Ok(socket) => {
+                        return Ok(BoundSocket { socket, address, kind, is_unix: false, is_plaintext: false });
+                    }
                     Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => (Some(address), error),
                     Err(error) => return Err(ListenError::Socket { address, kind, error }),
                 },
@@ -126,17 +181,30 @@ impl Listener {
         Self { certificates, ..self }
     }
 
+    /// Adds the sockets of `other`. The certificates of `self` apply to them.
+    pub fn merge(mut self, other: Self) -> Self {
+        self.sockets.extend(other.sockets);
+        self
+    }
+
     pub fn certificates(&self) -> Option<&Certificates> {
         self.certificates.as_ref()
     }
 
+    /// The address of the first socket.
     pub fn address(&self) -> io::Result<SocketAddr> {
-        self.socket.local_addr()
+        match &self.sockets[0].0 {
+            Socket::Tcp(socket) => socket.local_addr(),
+            Socket::Unix(_) => Ok(UNIX_ADDRESS),
+        }
     }
 
     /// Registers the socket with a poll. Pass the poll's events to [`Listener::ready`].
     pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
-        registry.register(&mut self.socket, token, Interest::READABLE)
+        self.sockets.iter_mut().try_for_each(|(socket, _)| match socket {
+            Socket::Tcp(socket) => registry.register(socket, token, Interest::READABLE),
+            Socket::Unix(socket) => registry.register(socket, token, Interest::READABLE),
+        })
     }
 
     /// Records that the poll reported waiting connections. A backoff in progress continues.
@@ -152,30 +220,36 @@ impl Listener {
     /// Accepts waiting connections, but only a few per call.
     pub fn accept(&mut self, now: Time) -> Vec<(Pipe, SocketAddr)> {
         let mut accepted = Vec::new();
-        for _ in 0..ACCEPTS_PER_ITERATION {
-            if self.next_accept_at.is_none_or(|at| at > now) {
-                break;
-            }
-            match self.socket.accept() {
-                Ok((socket, address)) => match self.new_pipe(socket) {
-                    Ok(pipe) => accepted.push((pipe, address)),
-                    Err(error) => self.log_failure(now, &error),
-                },
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.next_accept_at = None,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => {
-                    self.log_failure(now, &error);
-                    self.next_accept_at = Some(now + ACCEPT_BACKOFF);
-                }
-            }
+        if self.next_accept_at.is_some_and(|at| at <= now) {
+            let sockets = 0..self.sockets.len();
+            self.next_accept_at = sockets.filter_map(|index| self.accept_at(index, now, &mut accepted)).min();
         }
         accepted
     }
 
-    fn new_pipe(&self, socket: TcpStream) -> io::Result<Pipe> {
-        let pipe = Pipe::new(socket);
+    /// Returns when to accept at this socket again.
+    fn accept_at(&mut self, index: usize, now: Time, accepted: &mut Vec<(Pipe, SocketAddr)>) -> Option<Time> {
+        for _ in 0..ACCEPTS_PER_ITERATION {
+            let (socket, is_plaintext) = &self.sockets[index];
+            match socket.accept() {
+                Ok((pipe, address)) => match self.set_up(pipe, *is_plaintext) {
+                    Ok(pipe) => accepted.push((pipe, address)),
+                    Err(error) => self.log_failure(now, &error),
+                },
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return None,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => {
+                    self.log_failure(now, &error);
+                    return Some(now + ACCEPT_BACKOFF);
+                }
+            }
+        }
+        Some(Time::ZERO)
+    }
+
+    fn set_up(&self, pipe: Pipe, is_plaintext: bool) -> io::Result<Pipe> {
         pipe.set_nodelay()?;
-        Ok(match &self.certificates {
+        Ok(match self.certificates.as_ref().filter(|_| !is_plaintext) {
             Some(certificates) if certificates.accepts_plaintext() => pipe.with_optional_tls(certificates.session()?),
             Some(certificates) => pipe.with_tls(certificates.session()?),
             None => pipe,
@@ -191,7 +265,10 @@ impl Listener {
 
 impl AsFd for Listener {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.socket.as_fd()
+        match &self.sockets[0].0 {
+            Socket::Tcp(socket) => socket.as_fd(),
+            Socket::Unix(socket) => socket.as_fd(),
+        }
     }
 }
 
@@ -215,7 +292,23 @@ fn bind_to(address: SocketAddr) -> io::Result<OwnedFd> {
     rustix::io::fcntl_setfd(&socket, rustix::io::FdFlags::CLOEXEC)?;
     // Connections of an earlier process may still occupy the port.
     sockopt::set_socket_reuseaddr(&socket, true)?;
+    if address.is_ipv6() {
+        sockopt::set_ipv6_v6only(&socket, false)?;
+    }
     rustix::net::bind(&socket, &address)?;
+    Ok(socket)
+}
+
+fn bind_to_path(path: &str) -> io::Result<OwnedFd> {
+    // An earlier process leaves its socket behind. Any other file stays, and so does a socket that is in use.
+    if fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket())
+        && UnixStream::connect(path).is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    {
+        fs::remove_file(path)?;
+    }
+    let socket = rustix::net::socket(AddressFamily::UNIX, SocketType::STREAM, None)?;
+    rustix::io::fcntl_setfd(&socket, rustix::io::FdFlags::CLOEXEC)?;
+    rustix::net::bind(&socket, &SocketAddrUnix::new(path)?)?;
     Ok(socket)
 }
 

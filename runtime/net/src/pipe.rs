@@ -32,6 +32,8 @@ const TLS_HANDSHAKE: u8 = 0x16;
 #[derive(Debug)]
 pub struct Pipe {
     socket: TcpStream,
+    /// If false, `socket` holds a Unix socket. That reads and writes in the same way, but lacks the options of TCP.
+    is_tcp: bool,
     /// With TLS, the queues below hold encrypted bytes.
     tls: Option<Box<Session>>,
     /// Whether TLS is optional and the first byte, which selects TLS or plaintext, has not arrived yet.
@@ -69,6 +71,7 @@ impl Pipe {
         let (queue, coalesced) = (VecDeque::new(), BytesMut::new());
         Self {
             socket,
+            is_tcp: true,
             tls: None,
             is_tls_undecided: false,
             is_readable: false,
@@ -79,6 +82,14 @@ impl Pipe {
             queued_bytes: 0,
             sent_of_piece: 0,
         }
+    }
+
+    pub(crate) fn unix(socket: mio::net::UnixStream) -> Self {
+        Self { is_tcp: false, ..Self::new(std::os::fd::OwnedFd::from(socket).into()) }
+    }
+
+    pub fn is_tcp(&self) -> bool {
+        self.is_tcp
     }
 
     /// Turns on TLS. Call it before anything is read or queued. During the handshake, the owner must call
@@ -128,12 +139,15 @@ impl Pipe {
 
     /// Turns off Nagle's algorithm, so that small messages are sent at once.
     pub(crate) fn set_nodelay(&self) -> io::Result<()> {
-        self.socket.set_nodelay(true)
+        if self.is_tcp { self.socket.set_nodelay(true) } else { Ok(()) }
     }
 
     /// Turns on TCP keepalive: after `idle` without data the system probes the other end every second. The
     /// connection breaks after five unanswered probes, or after the time set by [`Pipe::set_timeout`].
     pub fn keep_alive(&self, idle: Duration) -> io::Result<()> {
+        if !self.is_tcp {
+            return Ok(());
+        }
         sockopt::set_socket_keepalive(&self.socket, true)?;
         sockopt::set_tcp_keepidle(&self.socket, idle)?;
         sockopt::set_tcp_keepintvl(&self.socket, Duration::from_secs(1))?;
@@ -144,7 +158,9 @@ impl Pipe {
     /// for this long. Does nothing on systems other than Linux.
     pub fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
         #[cfg(target_os = "linux")]
-        sockopt::set_tcp_user_timeout(&self.socket, timeout.as_millis() as u32)?;
+        if self.is_tcp {
+            sockopt::set_tcp_user_timeout(&self.socket, timeout.as_millis() as u32)?;
+        }
         #[cfg(not(target_os = "linux"))]
         let _ = timeout;
         Ok(())

@@ -29,9 +29,11 @@ const DEADLINES_PER_TURN: usize = 64;
 
 /// Limits what the kernel holds for a client that does not read. Its own limit is 4 MiB, which a container is charged
 /// for. Bytes in flight are not limited. Does nothing on systems other than Linux.
-fn limit_unsent(_socket: &mio::net::TcpStream) -> std::io::Result<()> {
+fn limit_unsent(_pipe: &mut iosdb_net::Pipe) -> std::io::Result<()> {
     #[cfg(target_os = "linux")]
-    socket2::SockRef::from(_socket).set_tcp_notsent_lowat(32 << 10)?;
+    if _pipe.is_tcp() {
+        socket2::SockRef::from(&*_pipe.socket()).set_tcp_notsent_lowat(32 << 10)?;
+    }
     Ok(())
 }
 
@@ -81,7 +83,7 @@ impl Clients {
         }
         let Accepted { mut pipe, address, scope } = accepted;
         let id = self.table.next_id();
-        if let Err(error) = limit_unsent(pipe.socket()).and_then(|()| pipe.register(poll, Source::Client(id).token())) {
+        if let Err(error) = limit_unsent(&mut pipe).and_then(|()| pipe.register(poll, Source::Client(id).token())) {
             if let Some(suppressed) = self.error_log.record(now) {
                 tracing::warn!(%address, %error, suppressed, "a client's connection could not be set up");
             }

@@ -49,7 +49,7 @@ impl Member {
             persistence: Persistence::None,
             ..ServerConfig::new(node, file.configuration.clone(), peers, ports.client.to_string(), data)
         };
-        config.clients.metrics = Some(ports.metrics.to_string());
+        config.clients.metrics = vec![iosdb_server::Port::tcp(ports.metrics.to_string())];
         iosdb_server::format(&config.data, node, &config.configuration).unwrap();
         let server = Some(Server::start(config, Store::new(reserved.store)).unwrap());
         User::new(None, ports).unwrap().write(&[Operation::Backup(BackupRequest::Follow)]).unwrap();
