@@ -70,7 +70,7 @@ impl TlsTable {
             revoked: self.path(id, &self.revoked),
             unrelated_ca: self.path(id, &self.peer_ca).filter(|_| self.peer_names.is_none()),
             member_names: self.peer_names.clone().unwrap_or_default(),
-            peers: None,
+            ..TlsSettings::default()
         })
     }
 
@@ -84,8 +84,8 @@ impl TlsTable {
             ca: self.path(id, &self.peer_ca),
             revoked: self.path(id, &self.revoked),
             unrelated_ca: self.path(id, &self.client_ca).filter(|_| names.is_empty()),
-            member_names: Vec::new(),
             peers: Some(PeerRules { names, admitted: self.path(id, &self.admitted) }),
+            ..TlsSettings::default()
         })
     }
 }

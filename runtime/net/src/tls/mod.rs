@@ -16,13 +16,14 @@ mod verify;
 
 pub use client::{ClientTls, client_config, connect};
 pub use peers::{PeerRules, share_authority};
+pub use provider::cipher_suites;
 pub use reload::{Certificates, TlsStatus};
 pub use session::Session;
 
 use crate::NATIVE_ALPN;
 use certificate::{Certificate, Serial, revoked_serials};
 use iosdb_core::NodeId;
-use provider::{provider, signing_key};
+use provider::{provider, provider_without, signing_key};
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, pem::PemObject},
@@ -78,6 +79,10 @@ pub struct TlsSettings {
     /// For client ports: the common names of members, which never authenticate a user. With a shared CA, a member's
     /// certificate would otherwise log in as a user of the same name.
     pub member_names: Vec<String>,
+    /// For client ports: no certificate authenticates a user.
+    pub ignores_common_names: bool,
+    /// Some of [`cipher_suites`]. A version of TLS is off if all its suites are.
+    pub disabled_suites: Vec<&'static str>,
     /// Set only for the peer port. Requires `ca`.
     pub peers: Option<PeerRules>,
 }
@@ -109,6 +114,7 @@ struct LoadedFiles {
     authorities: Vec<Certificate>,
     /// The common names of members, which never authenticate a user.
     member_names: Vec<String>,
+    ignores_common_names: bool,
 }
 
 impl TlsSettings {
@@ -123,8 +129,9 @@ impl TlsSettings {
         let chain = certificates(&self.certificate, &contents[&self.certificate])?;
         let identity = identity((&self.certificate, &chain), (&self.key, &contents[&self.key]))?;
         let verifier = self.ca.as_ref().map(|ca| self.verifier(ca, contents)).transpose()?;
-        let config = ServerConfig::builder_with_provider(provider());
-        let config = config.with_safe_default_protocol_versions().expect("`ring` supports the default TLS versions");
+        let provider = provider_without(&self.disabled_suites);
+        let config = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
+        let config = config.map_err(|error| file_error(&self.certificate, error.to_string()))?;
         let config = match &verifier {
             Some(verifier) => config.with_client_cert_verifier(verifier.clone()),
             None => config.with_no_client_auth(),
@@ -133,7 +140,7 @@ impl TlsSettings {
         let (dialer, admitted) = match (&self.peers, &verifier) {
             (None, _) => (None, Vec::new()),
             (Some(rules), Some(verifier)) => {
-                (Some(peers::dialer(verifier.clone(), identity)), rules.admitted_hosts(contents)?)
+                (Some(peers::dialer(provider, verifier.clone(), identity)), rules.admitted_hosts(contents)?)
             }
             (Some(_), None) => {
                 return Err(file_error(&self.certificate, "is used for the peer port, which requires a CA".to_owned()));
@@ -147,7 +154,16 @@ impl TlsSettings {
         (config.session_storage, config.send_tls13_tickets) = (Arc::new(NoServerSessionStorage {}), 0);
         let authorities = verifier.as_ref().map(|verifier| verifier.trusted.clone()).unwrap_or_default();
         let member_names = self.member_names.clone();
-        Ok(LoadedFiles { config: Arc::new(config), dialer, admitted, verifier, chain, authorities, member_names })
+        Ok(LoadedFiles {
+            config: Arc::new(config),
+            dialer,
+            admitted,
+            verifier,
+            chain,
+            authorities,
+            member_names,
+            ignores_common_names: self.ignores_common_names,
+        })
     }
 
     fn verifier(&self, ca: &Path, contents: &Contents) -> Result<Arc<ClientVerifier>, TlsFileError> {

@@ -14,6 +14,7 @@ use rustls::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::danger::ClientCertVerifier,
     sign::SingleCertAndKey,
@@ -83,9 +84,13 @@ pub fn share_authority(first: &Path, second: &Path) -> Result<bool, TlsFileError
 }
 
 /// The TLS configuration for outgoing peer connections.
-pub(super) fn dialer(verifier: Arc<ClientVerifier>, identity: Arc<SingleCertAndKey>) -> Arc<ClientConfig> {
-    let config = ClientConfig::builder_with_provider(provider());
-    let config = config.with_safe_default_protocol_versions().expect("`ring` supports the default TLS versions");
+pub(super) fn dialer(
+    provider: Arc<CryptoProvider>,
+    verifier: Arc<ClientVerifier>,
+    identity: Arc<SingleCertAndKey>,
+) -> Arc<ClientConfig> {
+    let config = ClientConfig::builder_with_provider(provider);
+    let config = config.with_safe_default_protocol_versions().expect("the listener has the same provider");
     let config = config.dangerous().with_custom_certificate_verifier(Arc::new(ListeningPeer(verifier)));
     let mut config = config.with_client_cert_resolver(identity);
     (config.alpn_protocols, config.resumption) = (vec![PEER_ALPN.to_vec()], Resumption::disabled());

@@ -45,6 +45,17 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(provider)
 });
 
+/// The names of all cipher suites. Those of TLS 1.3 begin with `TLS13_`; the others have their standard names.
+pub fn cipher_suites() -> impl Iterator<Item = &'static str> {
+    PROVIDER.cipher_suites.iter().filter_map(|suite| suite.suite().as_str())
+}
+
+pub(super) fn provider_without(suites: &[&str]) -> Arc<CryptoProvider> {
+    let mut provider = CryptoProvider::clone(&PROVIDER);
+    provider.cipher_suites.retain(|suite| suite.suite().as_str().is_some_and(|name| !suites.contains(&name)));
+    Arc::new(provider)
+}
+
 pub(super) fn provider() -> Arc<CryptoProvider> {
     PROVIDER.clone()
 }

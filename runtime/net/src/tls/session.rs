@@ -113,11 +113,11 @@ impl Session {
     }
 
     /// The common name in the verified certificate of the other side. `None` if that name is [a member's
-    /// name](super::TlsSettings::member_names).
+    /// name](super::TlsSettings::member_names), or if common names are ignored.
     pub fn identity(&self) -> Option<String> {
         let name = Certificate::parse(self.verified_certificate()?)?.common_name()?;
-        let is_member = |check: &Check| check.certificates.loaded().member_names.contains(&name);
-        (!self.last_check.as_ref().is_some_and(is_member)).then_some(name)
+        let loaded = self.last_check.as_ref().map(|check| check.certificates.loaded());
+        (!loaded.is_some_and(|it| it.ignores_common_names || it.member_names.contains(&name))).then_some(name)
     }
 
     /// Whether the other side has a verified certificate for `host`, a name or an IP address.
