@@ -36,7 +36,7 @@ use monitoring::{doctor, health, security_checks, status, usage};
 use options::{Format, Global, client_tls};
 use process::{allocator, nonblocking_output};
 use security::{certificates, users};
-use server::{config, dev, inspect, serve};
+use server::{config, dev, etcd, inspect, serve};
 use std::process::ExitCode;
 
 /// What a debug build says where speed matters.
@@ -46,8 +46,11 @@ pub const UNOPTIMISED: &str = "this build is not optimised; for real load or mea
 pub fn main() -> ExitCode {
     allocator::keep_free_memory();
     output::detect_terminals();
-    let arguments = Arguments::read();
-    let exit = run(arguments).map_err(connection::with_advice).unwrap_or_else(|error| {
+    let result = match etcd::arguments() {
+        Some(flags) => etcd::run(flags),
+        None => run(Arguments::read()).map_err(connection::with_advice),
+    };
+    let exit = result.unwrap_or_else(|error| {
         if !error.message.is_empty() {
             output::notice(format_args!("ios: {error}"));
         }
@@ -83,6 +86,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
     match command {
         Command::Init(arguments) => serve::init(&global, &arguments),
         Command::Serve(serve) => serve::serve(&global, &serve),
+        Command::Etcd { .. } => Err(CommandError::new(Exit::Usage, "`etcd` must be the first word: ios etcd FLAGS")),
         Command::Dev(dev) => dev::run(&global, &dev),
         Command::Repl => repl::run(&global),
         Command::Status => status::run(&global),

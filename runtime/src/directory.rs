@@ -5,6 +5,7 @@
 //! identity                  which node, disk and cluster this is, in several copies
 //! identity.new              the identity's temporary name while the directory is being formatted
 //! genesis                   the configuration that the cluster was bootstrapped with; its hash is in the identity
+//! initial-cluster           the members that `ios etcd` was given at its first start, and a checksum
 //! space                     the most disk space that the member has found at a start
 //! FORGETFUL                 marker: the node ran without a journal, so the directory must not be used again
 //! JOINING                   marker: this directory has joined a running cluster, and has not voted yet
@@ -52,6 +53,7 @@ use std::{
 const LOCK: &str = "LOCK";
 const IDENTITY: &str = "identity";
 const GENESIS: &str = "genesis";
+const INITIAL_CLUSTER: &str = "initial-cluster";
 const SPACE: &str = "space";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snap";
@@ -245,6 +247,24 @@ impl Directory {
             return perform([Step::Sync(self.path.join(GENESIS))]);
         }
         perform([Step::Write(self.path.join(GENESIS), genesis.encode()), Step::Sync(self.path.clone())])
+    }
+
+    /// Stores etcd's `--initial-cluster` in a blank directory, which stays blank.
+    pub fn record_initial_cluster(path: &Path, text: &str) -> Result<(), DirectoryError> {
+        perform(formatting::directories(path))?;
+        let _locked = Self::lock(path)?;
+        if !Self::is_blank(path)? {
+            return Err(DirectoryError::Formatted(path.to_owned()));
+        }
+        let content = format!("{text}\n{}\n", crc32fast::hash(text.as_bytes()));
+        perform([Step::Write(path.join(INITIAL_CLUSTER), content.into()), Step::Sync(path.to_owned())])
+    }
+
+    /// The text of [`Directory::record_initial_cluster`]. `None` if it is missing or damaged.
+    pub fn initial_cluster(&self) -> Option<String> {
+        let content = retry_on_shortage(|| fs::read_to_string(self.path.join(INITIAL_CLUSTER))).ok()?;
+        let (text, checksum) = content.trim_end().rsplit_once('\n')?;
+        (checksum.parse() == Ok(crc32fast::hash(text.as_bytes()))).then(|| text.to_owned())
     }
 
     /// Whether the `genesis` file is unreadable, or does not match the hash in the identity. A missing file is not
@@ -482,9 +502,10 @@ fn contents(path: &Path) -> Result<Contents, DirectoryError> {
         // A member has lost its identity file.
         return Ok(Contents::Used);
     }
-    // The root of a file system contains `lost+found`.
-    let known_names = [LOCK, GENESIS, SPACE, LOG, SNAPSHOTS, JOINING, formatting::TEMPORARY_IDENTITY, "lost+found"];
-    let foreign = names.into_iter().find(|name| !known_names.contains(&name.as_str()));
+    // The root of a file system contains `lost+found`, and the home of a service's user has files such as `.profile`.
+    let known_names =
+        [LOCK, GENESIS, INITIAL_CLUSTER, SPACE, LOG, SNAPSHOTS, JOINING, formatting::TEMPORARY_IDENTITY, "lost+found"];
+    let foreign = names.into_iter().find(|name| !name.starts_with('.') && !known_names.contains(&name.as_str()));
     Ok(foreign.or(data_file).map_or(Contents::Blank, Contents::Foreign))
 }
 

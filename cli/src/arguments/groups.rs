@@ -8,7 +8,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 10] = [
     ("Read and write keys", &["get", "put", "delete", "ls", "count", "exists", "cas", "incr", "txn", "watch", "lease"]),
     ("Coordinate processes", &["lock", "semaphore", "elect", "leader", "register"]),
     ("Read the history and undo changes", &["history", "diff", "undo", "revert", "compact"]),
-    ("Set up and change a cluster", &["config", "init", "serve", "member", "cluster", "transfer"]),
+    ("Set up and change a cluster", &["config", "init", "serve", "etcd", "member", "cluster", "transfer"]),
     ("Control access", &["tls", "auth", "user", "role", "quota"]),
     ("Monitor and diagnose", &["status", "health", "doctor", "top", "clients", "du", "inspect", "fsck"]),
     ("Back up, restore and migrate", &["backup", "restore", "recover", "export", "import"]),

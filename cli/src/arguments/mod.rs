@@ -177,6 +177,15 @@ pub enum Command {
     #[command(before_help = "Examples:\n  ios serve --id 0 --config ios.toml --data /var/lib/ios\n  \
                              ios serve --id 0 --init        a cluster of one, data in ./ios-data-0")]
     Serve(Serve),
+    /// Run one member with the flags, variables or configuration file of etcd
+    ///
+    /// Under the name `etcd`, this program does the same. `ios etcd --help` lists the flags.
+    #[command(before_help = "Example:\n  ios etcd --name a --data-dir /var/lib/etcd")]
+    Etcd {
+        /// The flags of etcd
+        #[arg(allow_hyphen_values = true)]
+        flags: Vec<OsString>,
+    },
     /// Run a whole cluster on this machine
     #[command(before_help = "Examples:\n  ios dev -n 3\n  ios dev -n 5 --base-port 9000 --data ./cluster")]
     Dev(Dev),

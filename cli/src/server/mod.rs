@@ -2,5 +2,6 @@
 
 pub mod config;
 pub mod dev;
+pub mod etcd;
 pub mod inspect;
 pub mod serve;

@@ -19,7 +19,7 @@ use iosdb_operator::{
     new_disk::{self, AwaitError, JoinError, NewDisk},
     serve_command::{ServeCommand, systemctl},
 };
-use iosdb_server::{Directory, DirectoryError, End, Server, ServerError, Stopper};
+use iosdb_server::{Directory, DirectoryError, End, Server, ServerConfig, ServerError, Stopper};
 use iosdb_store::Store;
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -63,15 +63,8 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let Serve { listen_peer: peer, listen_client: client, http, etcd, metrics, .. } = serve.clone();
     let listen = Listen { peer, client, http, etcd, metrics };
     file.override_listen(id, listen.clone()).map_err(|why| CommandError::new(Exit::Usage, why.to_string()))?;
-    check_memory(&file)?;
-    if file.memory_budget() < allocator::SMALL_BUDGET_BYTES {
-        allocator::keep_free_memory_briefly();
-    }
-    exit_on_panic();
-    // Signal handlers are installed before startup, which can be slow. Otherwise, a member that is PID 1 of a
-    // container would ignore signals until its startup is complete.
-    let stopper = Arc::new(OnceLock::new());
-    stop_on_signals(stopper.clone())?;
+    prepare_memory(&file)?;
+    let stopper = prepare_process()?;
     if serve.until_eof {
         stop_at_end_of_input(stopper.clone())?;
     }
@@ -119,16 +112,34 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
         // treats the client as root.
         config.options.participant = iosdb_core::Participant::Forward;
     }
-    let server = Server::start_with_doctor(config, Store::new(reserved.store), doctor::examine);
-    let server = server.map_err(|error| start_error(error, &file, &command))?;
-    stopper.set(server.stopper()).expect("there is one server");
-    systemd::notify_ready(&format!("{id} has read its data and listens"));
-    spawn_thread("free memory", allocator::return_free_memory)?;
+    let server = start(config, &reserved, &stopper, |error| start_error(error, &file, &command))?;
     if let Some(disk) = NewDisk::of(&global.cluster(), &file, id, &data, serve.replace) {
         spawn_thread("new disk", move || disk.become_voter())?;
     }
     let end = server.join().map_err(|_| CommandError::new(Exit::Invariant, "the member panicked"))?;
     exit_code_of(end, &file, &command)
+}
+
+/// Installs the handlers for panics and signals. That comes before startup, which can be slow. Otherwise, a member that
+/// is PID 1 of a container would ignore signals until its startup is complete.
+pub(super) fn prepare_process() -> Result<Arc<OnceLock<Stopper>>, CommandError> {
+    exit_on_panic();
+    let stopper = Arc::new(OnceLock::new());
+    stop_on_signals(stopper.clone()).map(|()| stopper)
+}
+
+pub(super) fn start(
+    config: ServerConfig,
+    reserved: &Reservations,
+    stopper: &OnceLock<Stopper>,
+    explain: impl FnOnce(ServerError) -> CommandError,
+) -> Result<Server, CommandError> {
+    let id = config.node;
+    let server = Server::start_with_doctor(config, Store::new(reserved.store), doctor::examine).map_err(explain)?;
+    stopper.set(server.stopper()).expect("there is one server");
+    systemd::notify_ready(&format!("{id} has read its data and listens"));
+    spawn_thread("free memory", allocator::return_free_memory)?;
+    Ok(server)
 }
 
 /// Checks the options for `replace = "auto"`: `--init` is not allowed, and the client's TLS certificates must be given
@@ -209,7 +220,7 @@ fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Res
 }
 
 /// Warns if all users can read the data directory. A directory that `ios init` creates has stricter permissions.
-fn warn_if_readable_by_all(data: &Path) {
+pub(super) fn warn_if_readable_by_all(data: &Path) {
     if Directory::is_open_to_all(data) {
         let path = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
         let path = quoted(&path.display().to_string());
@@ -252,8 +263,8 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
         _ => None,
     };
     let is_unformatted = matches!(&error, ServerError::Directory(Missing(_) | Blank(_)));
-    let advice =
-        new_disk::advice::for_start_error(&error, file, command, tls()).or_else(|| ownership_advice(&error, command));
+    let advice = new_disk::advice::for_start_error(&error, file, command, tls())
+        .or_else(|| ownership_advice(&error, command.data));
     let advice = advice.or_else(|| matches!(error, ServerError::Insecure { .. }).then(|| tls_advice(file, command)));
     let mut error = CommandError::server(error);
     if is_unformatted && command.config.is_none() {
@@ -285,8 +296,8 @@ fn tls_advice(file: &ClusterFile, command: &ServeCommand<'_>) -> String {
 }
 
 /// Lines to append to the error if this process runs as the wrong user for the data directory.
-fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<String> {
-    let data = quoted(&absolute_text(command.data)?);
+pub(super) fn ownership_advice(error: &ServerError, data: &Path) -> Option<String> {
+    let data = quoted(&absolute_text(data)?);
     let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let chown_command = format!("mkdir -p {data} && chown -R {user}:{group} {data}/ && chmod -R u+rwX,o-rwx {data}/");
     match error {
@@ -307,8 +318,8 @@ fn ownership_advice(error: &ServerError, command: &ServeCommand<'_>) -> Option<S
     }
 }
 
-/// Checks the budget before a data directory is formatted.
-fn check_memory(file: &ClusterFile) -> Result<(), CommandError> {
+/// Checks the budget before a data directory is formatted, and adapts the allocator to it.
+pub(super) fn prepare_memory(file: &ClusterFile) -> Result<(), CommandError> {
     let (budget, available) = (file.memory_budget(), iosdb_server::memory_limit());
     if budget > available {
         tracing::warn!(
@@ -317,11 +328,14 @@ fn check_memory(file: &ClusterFile) -> Result<(), CommandError> {
             "`memory` exceeds the container or the machine, so the system may kill this member"
         );
     }
+    if budget < allocator::SMALL_BUDGET_BYTES {
+        allocator::keep_free_memory_briefly();
+    }
     reservations(file).map(drop)
 }
 
 /// Sets the default of `disk`, and says what the budget means for the quota.
-fn measure_disk(file: &mut ClusterFile, data: &Path) -> Result<(), DirectoryError> {
+pub(super) fn measure_disk(file: &mut ClusterFile, data: &Path) -> Result<(), DirectoryError> {
     if file.options.journal.persistence == iosdb_core::Persistence::None {
         return Ok(());
     }
@@ -340,7 +354,7 @@ fn measure_disk(file: &mut ClusterFile, data: &Path) -> Result<(), DirectoryErro
     Ok(())
 }
 
-fn reservations(file: &ClusterFile) -> Result<Reservations, CommandError> {
+pub(super) fn reservations(file: &ClusterFile) -> Result<Reservations, CommandError> {
     file.reservations().map_err(|error| CommandError::new(Exit::Usage, error.to_string()))
 }
 

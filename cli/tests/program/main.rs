@@ -30,6 +30,7 @@ mod addresses;
 mod ownership;
 mod etcd_import;
 mod etcd_metrics;
+mod etcd_program;
 mod etcd_watch;
 mod frozen;
 mod history;

@@ -7,6 +7,7 @@
 //! [`prototype`].
 
 mod document;
+pub mod etcd;
 pub mod ini;
 mod members;
 mod memory;
@@ -59,6 +60,8 @@ pub struct ClusterFile {
     pub clients_memory: Option<usize>,
     /// For how long old revisions are kept.
     pub history_time: Span,
+    /// How many revisions are kept beyond that time. `None` keeps a small history instead.
+    pub history_revisions: Option<u64>,
     /// The storage quota in bytes. `None` means that the quota is derived from the memory budget.
     pub max_state_bytes: Option<u64>,
     pub tls: TlsTable,
@@ -94,6 +97,7 @@ impl Default for ClusterFile {
             clients_max: None,
             clients_memory: None,
             history_time: iosdb_server::Retention::default().time,
+            history_revisions: None,
             max_state_bytes: None,
             tls: TlsTable::default(),
             etcd_version: Version::default(),

@@ -18,6 +18,8 @@ const SAMPLES: u64 = 64;
 pub struct Retention {
     /// Revisions older than this are compacted, unless the history is small. Zero disables compaction by age.
     pub time: Span,
+    /// This many revisions before the current one are never compacted because of their age.
+    pub revisions: u64,
     /// A history of up to this many bytes is never compacted because of its age.
     pub small_bytes: u64,
     /// Memory budget for state and history together, in bytes. The history may use the part of the budget that the
@@ -28,7 +30,7 @@ pub struct Retention {
 impl Default for Retention {
     /// The default time is ten minutes, because Kubernetes expects that revisions of this age can still be read.
     fn default() -> Self {
-        Self { time: Span::secs(600), small_bytes: 256 << 20, store_bytes: 2 << 30 }
+        Self { time: Span::secs(600), revisions: 0, small_bytes: 256 << 20, store_bytes: 2 << 30 }
     }
 }
 
@@ -76,6 +78,7 @@ impl Compactor {
             return None;
         }
         let by_age = expired.filter(|_| member.usage.history.used > self.retention.small_bytes);
+        let by_age = by_age.min(member.status.revision.0.checked_sub(self.retention.revisions).map(Revision));
         let candidates =
             [(self.revision_to_fit_budget(member), CompactionCause::Memory), (by_age, CompactionCause::Age)];
         let (revision, cause) = candidates.into_iter().max_by_key(|(revision, _)| *revision)?;

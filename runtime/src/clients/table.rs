@@ -93,6 +93,8 @@ pub struct ClientLimits {
     pub request_bytes: usize,
     /// Maximum number of compares in an etcd transaction, and of operations in each branch.
     pub transaction_operations: usize,
+    /// How often an idle etcd watch gets a notification, if it asks for that.
+    pub progress_interval: Span,
     /// Number of worker threads, which share the limits on connections and memory. With zero, the node's thread serves
     /// the clients.
     pub threads: usize,
@@ -110,6 +112,7 @@ impl Default for ClientLimits {
             idle: Span::secs(3600),
             request_bytes: 3 << 19,
             transaction_operations: 128,
+            progress_interval: Limits::default().progress_interval,
             threads: 0,
         }
     }
@@ -157,6 +160,7 @@ impl ClientLimits {
             request_memory_max: self.memory / 2,
             message_bytes_max: self.message_bytes(),
             transaction_operations_max: self.transaction_operations,
+            progress_interval: self.progress_interval,
             ..Limits::default()
         }
     }

@@ -165,9 +165,11 @@ impl ClusterFile {
             quota_bytes: capacity.quota_bytes,
             compacted_bytes_max: granted.compacted_bytes as u64,
         };
+        let small_bytes = (self.memory_budget() / 16).min(Retention::default().small_bytes);
         let retention = Retention {
             time: self.history_time,
-            small_bytes: (self.memory_budget() / 16).min(Retention::default().small_bytes),
+            revisions: self.history_revisions.unwrap_or(0),
+            small_bytes: if self.history_revisions.is_some() { 0 } else { small_bytes },
             // Compactions begin below the hard limit. At that limit, every write would move the oldest revision.
             store_bytes: capacity.service_bytes / 16 * 15,
         };

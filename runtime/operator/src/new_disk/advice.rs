@@ -46,7 +46,7 @@ pub fn for_start_error(
 }
 
 /// Whether this error means damage that cannot be repaired from the other members.
-fn is_beyond_repair(error: &OpenError) -> bool {
+pub fn is_beyond_repair(error: &OpenError) -> bool {
     use JournalError::{
         ForeignSegment, IdentityMissing, IdentityOutdated, IdentityReadFailed, IdentityUnreadable, Retired,
     };
@@ -69,16 +69,20 @@ fn is_beyond_repair(error: &OpenError) -> bool {
 
 /// Like [`for_start_error`], for a member that stopped itself because of a fault.
 pub fn for_fault(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>, tls: Option<Tls>) -> Option<String> {
+    needs_new_disk(fault).then(|| replacement_advice(Leftovers::Files, file, command, tls))?
+}
+
+pub fn needs_new_disk(fault: &Fault) -> bool {
     match fault {
         Fault::Refused {
             why: LinkRefusal::Disk | LinkRefusal::Incarnation | LinkRefusal::OldCopy | LinkRefusal::Taken(_),
             ..
         }
         | Fault::Disk { .. }
-        | Fault::State { .. } => replacement_advice(Leftovers::Files, file, command, tls),
+        | Fault::State { .. } => true,
         // Its directory may hold the only copy of writes.
-        Fault::Divergence { .. } => None,
-        Fault::Refused { .. } | Fault::Removed { .. } | Fault::TooSmall | Fault::Memory => None,
+        Fault::Divergence { .. } => false,
+        Fault::Refused { .. } | Fault::Removed { .. } | Fault::TooSmall | Fault::Memory => false,
     }
 }
 

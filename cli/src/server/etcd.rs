@@ -1,0 +1,167 @@
+//! `ios etcd`, or this program under the name `etcd`, runs a member with the flags of etcd.
+//!
+//! An empty directory bootstraps or joins, as the flags say. That is safe for a member that has lost its disk and still
+//! has the flags of its first start: its new disk has another nonce, so the other members refuse it (H12).
+
+use super::serve;
+use crate::{
+    exit::{CommandError, Exit},
+    process::{logging, nonblocking_output, output},
+};
+use iosdb_config::{
+    ClusterFile,
+    etcd::{self, Flags, InitialCluster, Ports},
+    shell_commands::{find_listener, quoted},
+};
+use iosdb_core::{Fault, NodeId, OpenError, Span, recover::identity_in};
+use iosdb_net::ListenError;
+use iosdb_operator::new_disk::advice;
+use iosdb_server::{Directory, DirectoryError, End, ServerConfig, ServerError};
+use std::{env, ffi::OsString, io, path::Path};
+
+const REPLACEMENT_ADVICE: &str = "\nIf the other members work, replace this one: run `etcdctl member remove` and \
+    `etcdctl member add`, move the data directory away, and start with --initial-cluster-state=existing";
+
+/// The flags, if this process was started as `etcd` or `ios etcd`.
+pub fn arguments() -> Option<Vec<OsString>> {
+    let mut words = env::args_os();
+    (Path::new(&words.next()?).ends_with("etcd") || words.next()? == "etcd").then(|| words.collect())
+}
+
+pub fn run(words: Vec<OsString>) -> Result<Exit, CommandError> {
+    let text = |word: OsString| {
+        word.into_string().map_err(|word| CommandError::new(Exit::Usage, format!("{word:?} is not UTF-8")))
+    };
+    let variables = env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ETCD_"));
+    let variables: Result<Vec<_>, CommandError> =
+        variables.map(|(name, value)| Ok((text(name)?, text(value)?))).collect();
+    let flags = Flags::read(&words.into_iter().map(text).collect::<Result<Vec<_>, _>>()?, &variables?)?;
+    if flags.is_on("help") || flags.is_on("h") {
+        output::data(etcd::help().as_bytes())?;
+    } else if flags.is_on("version") {
+        output::line(format_args!("etcd Version: {}", ClusterFile::built_in()?.etcd_version))?;
+        output::line(format_args!("Ios Version: {}", env!("CARGO_PKG_VERSION")))?;
+    } else {
+        nonblocking_output::start().map_err(|error| CommandError::system("start a thread", error))?;
+        logging::start(flags.log_level()?)?;
+        flags.needless().for_each(|line| tracing::info!("{line}"));
+        flags.unknown.iter().for_each(|name| tracing::warn!("{name} is ignored: etcd has no such flag"));
+        run_member(&flags)?;
+    }
+    Ok(Exit::Ok)
+}
+
+struct Member {
+    id: NodeId,
+    file: ClusterFile,
+    ports: Ports,
+}
+
+impl Member {
+    fn new(flags: &Flags, id: NodeId, cluster: &InitialCluster) -> Result<Self, CommandError> {
+        let file = flags.cluster_file(id, cluster)?;
+        serve::prepare_memory(&file)?;
+        Ok(Self { id, file, ports: flags.ports(&cluster.0[&id].urls[0])? })
+    }
+}
+
+fn run_member(flags: &Flags) -> Result<(), CommandError> {
+    let (data, stopper) = (flags.data(), serve::prepare_process()?);
+    refuse_data_of_etcd(&data)?;
+    Directory::check_owner(&data).map_err(directory_error)?;
+    let Member { id, mut file, ports } = match (Directory::is_blank(&data).map_err(directory_error)?, flags.joins()?) {
+        (true, false) => bootstrap(flags, &data)?,
+        (true, true) => join(flags, &data)?,
+        (false, _) => restart(flags, &data)?,
+    };
+    serve::warn_if_readable_by_all(&data);
+    serve::measure_disk(&mut file, &data).map_err(directory_error)?;
+    let reserved = serve::reservations(&file)?;
+    let quota = reserved.store.quota_bytes;
+    if flags.text("quota-backend-bytes").parse().is_ok_and(|wanted: u64| wanted > quota) {
+        tracing::warn!(quota, "memory and disk allow only a quota below --quota-backend-bytes");
+    }
+    if file.history_time == Span::ZERO {
+        tracing::info!("even without --auto-compaction-retention, Ios compacts a history that outgrows its memory");
+    }
+    let Ports { clients, peers: listen_peers, peer_tls } = ports;
+    // A port is plaintext only if its URL asks for that.
+    let config =
+        ServerConfig { clients, listen_peers, peer_tls, insecure: true, ..file.server_config(&reserved, id, data) };
+    let server = serve::start(config, &reserved, &stopper, start_error)?;
+    // Test libraries wait for these words of etcd.
+    tracing::info!("ready to serve client requests");
+    match server.join().map_err(|_| CommandError::new(Exit::Invariant, "the member panicked"))? {
+        End::Stopped => {}
+        End::Fenced(fault @ Fault::Removed { .. }) => tracing::info!("{fault}"),
+        End::Fenced(fault) => {
+            let mut error = CommandError::from_fault(&fault);
+            error.message.extend(advice::needs_new_disk(&fault).then_some(REPLACEMENT_ADVICE));
+            return Err(error);
+        }
+        End::Poll(error) => return Err(CommandError::system("wait for events", error)),
+    }
+    Ok(())
+}
+
+fn refuse_data_of_etcd(data: &Path) -> Result<(), CommandError> {
+    if !["member/snap", "member/wal"].iter().any(|name| data.join(name).exists()) {
+        return Ok(());
+    }
+    let data = quoted(&data.display().to_string());
+    let why = format!(
+        "{data} holds the data of etcd. To convert it: ios restore {data}/member/snap/db --data {data} --for-etcd"
+    );
+    Err(CommandError::new(Exit::Usage, why))
+}
+
+fn bootstrap(flags: &Flags, data: &Path) -> Result<Member, CommandError> {
+    let (id, cluster) = flags.initial_cluster()?;
+    let member = Member::new(flags, id, &cluster)?;
+    Directory::record_initial_cluster(data, &cluster.to_string()).map_err(directory_error)?;
+    iosdb_server::format(data, id, &member.file.configuration).map_err(start_error)?;
+    tracing::info!(%cluster, "the data directory was empty: a new cluster begins when all its members have started");
+    Ok(member)
+}
+
+fn join(flags: &Flags, _: &Path) -> Result<Member, CommandError> {
+    Err(flags.error("initial-cluster-state", "an empty directory joins a cluster only by `ios serve --join`").into())
+}
+
+/// As in etcd, `--initial-cluster` counts only at the first start. Tools change or drop it afterwards.
+fn restart(flags: &Flags, data: &Path) -> Result<Member, CommandError> {
+    let mut directory = Directory::open(data).map_err(directory_error)?;
+    let unreadable = |error| start_error(ServerError::Open { data: data.to_owned(), error: OpenError::Journal(error) });
+    let id = identity_in(&mut directory).map_err(unreadable)?.node;
+    let mut cluster = match directory.initial_cluster().and_then(|text| text.parse().ok()) {
+        Some(recorded) => recorded,
+        None => match flags.initial_cluster()? {
+            (listed, cluster) if listed == id => cluster,
+            (listed, cluster) => InitialCluster([(id, cluster.0[&listed].clone())].into()),
+        },
+    };
+    // A member that has joined records only itself.
+    if cluster.0.len() == 1 {
+        cluster = InitialCluster(cluster.0.into_values().map(|peer| (id, peer)).collect());
+    }
+    cluster.0.entry(id).or_insert(flags.own_peer()?).name = flags.text("name").to_owned();
+    Member::new(flags, id, &cluster)
+}
+
+fn directory_error(error: DirectoryError) -> CommandError {
+    start_error(ServerError::Directory(error))
+}
+
+fn start_error(error: ServerError) -> CommandError {
+    let advice = match &error {
+        ServerError::Open { error, .. } if advice::is_beyond_repair(error) => Some(REPLACEMENT_ADVICE.to_owned()),
+        ServerError::Listen(ListenError::Socket { address, error, .. }) if error.kind() == io::ErrorKind::AddrInUse => {
+            Some(format!(": {}", find_listener(address.port())))
+        }
+        ServerError::Directory(DirectoryError::OtherOwner { path, .. }) => serve::ownership_advice(&error, path),
+        _ => None,
+    };
+    let mut error = CommandError::server(error);
+    error.message.extend(advice);
+    error
+}

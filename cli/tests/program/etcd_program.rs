@@ -1,0 +1,148 @@
+//! The program under the name `etcd`.
+
+use crate::fixture::{
+    IOS, Process, TIMEOUT,
+    certificates::write_certificates,
+    clean, code_and_text, eventually,
+    http::{ask, get},
+    unique_loopback_address,
+};
+use std::{
+    fs::{self, File},
+    io::{Read, Write},
+    net::{Ipv4Addr, SocketAddr},
+    os::unix::{
+        net::{UnixDatagram, UnixStream},
+        process::CommandExt,
+    },
+    path::PathBuf,
+    process::Command,
+};
+
+const CLIENT_TLS: &str = "--cacert ca --cert cert --cert-key key";
+
+/// Members with one certificate for everything. Each also serves plaintext, at [`Hosts::plain`].
+struct Hosts {
+    root: tempfile::TempDir,
+    hosts: [Ipv4Addr; 3],
+}
+
+impl Hosts {
+    fn new() -> Self {
+        let (root, hosts) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| unique_loopback_address()));
+        write_certificates(root.path(), hosts.map(|host| host.to_string()).into());
+        Self { root, hosts }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.root.path().join(name)
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(IOS);
+        clean(&mut command);
+        command.args(line.split_whitespace()).current_dir(&self.root);
+        command
+    }
+
+    fn peer_url(&self, member: usize) -> String {
+        format!("https://{}:7100", self.hosts[member])
+    }
+
+    fn plain(&self, member: usize) -> SocketAddr {
+        (self.hosts[member], 7300).into()
+    }
+
+    /// `cluster` lists the members of `--initial-cluster`.
+    fn start(&self, member: usize, cluster: &[usize], more: &str) -> Process {
+        let (host, peer) = (self.hosts[member], self.peer_url(member));
+        let cluster: Vec<_> = cluster.iter().map(|it| format!("m{it}={}", self.peer_url(*it))).collect();
+        let mut command = self.command(&format!(
+            "--name m{member} --initial-cluster={} --initial-advertise-peer-urls {peer} \
+             --listen-peer-urls https://{host}:7101,{peer} --advertise-client-urls https://{host}:7200 \
+             --listen-client-urls https://{host}:7200,http://{host}:7300,unix://m{member}.sock \
+             --cert-file cert --key-file key --trusted-ca-file ca \
+             --peer-cert-file cert --peer-key-file key --peer-trusted-ca-file ca {more}",
+            cluster.join(",")
+        ));
+        let log = File::create(self.path(&format!("m{member}.log"))).unwrap();
+        Process::start(command.arg0("/usr/bin/etcd").env("NOTIFY_SOCKET", self.path("notify")).stderr(log))
+    }
+
+    /// Repeats a call until it succeeds.
+    fn call(&self, member: usize, path: &str, body: &str) -> serde_json::Value {
+        let mut reply = Default::default();
+        eventually(path, || {
+            reply = ask(self.plain(member), &format!("POST /v3/{path}"), "", body.as_bytes());
+            reply.0 == 200
+        });
+        serde_json::from_slice(&reply.2).unwrap()
+    }
+
+    fn put(&self, member: usize, options: &str) -> (i32, String) {
+        code_and_text(
+            &mut self.command(&format!("put a 1 --timeout 20s --endpoints {}:7200 {options}", self.hosts[member])),
+        )
+    }
+}
+
+#[test]
+fn each_url_has_its_own_scheme() {
+    let hosts = Hosts::new();
+    let (systemd, metrics) = (UnixDatagram::bind(hosts.path("notify")).unwrap(), (hosts.hosts[0], 7400).into());
+    let _member = hosts.start(0, &[], &format!("--listen-metrics-urls http://{metrics}"));
+    let mut message = [0; 7];
+    systemd.set_read_timeout(Some(TIMEOUT)).and_then(|()| systemd.recv(&mut message)).unwrap();
+    assert_eq!(&message, b"READY=1");
+
+    assert_eq!([CLIENT_TLS, "--cacert ca", ""].map(|options| hosts.put(0, options).0 == 0), [true, false, false]);
+    assert_eq!(
+        [get(hosts.plain(0), "/keys/a").0, get(metrics, "/keys/a").0, get(metrics, "/livez").0],
+        [200, 403, 200]
+    );
+    let (mut socket, mut response) = (UnixStream::connect(hosts.path("m0.sock")).unwrap(), String::new());
+    socket.write_all(b"GET /keys/a HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n").unwrap();
+    socket.read_to_string(&mut response).unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+}
+
+#[test]
+fn a_certificate_is_a_user_only_with_client_cert_auth() {
+    let hosts = Hosts::new();
+    let member = hosts.start(0, &[], "--client-cert-auth");
+    for user in ["root", "rcgen self signed cert"] {
+        hosts.call(0, "auth/user/add", &format!(r#"{{"name": "{user}", "password": "secret"}}"#));
+        hosts.call(0, "auth/user/grant", &format!(r#"{{"user": "{user}", "role": "root"}}"#));
+    }
+    hosts.call(0, "auth/enable", "{}");
+    assert_eq!(hosts.put(0, CLIENT_TLS).0, 0);
+    drop(member);
+    let _member = hosts.start(0, &[], "");
+    eventually("the member is ready", || get(hosts.plain(0), "/readyz").0 == 200);
+    let (code, text) = hosts.put(0, CLIENT_TLS);
+    assert!(code != 0 && text.contains("--user"), "{text}");
+}
+
+#[test]
+fn a_restart_needs_no_initial_cluster_and_a_lost_disk_is_refused() {
+    let hosts = Hosts::new();
+    let first_start = [0, 1, 2].map(|member| hosts.start(member, &[2, 0, 1], ""));
+    (0..3).for_each(|member| drop(hosts.call(member, "kv/put", r#"{"key": "YQ=="}"#)));
+    drop(first_start);
+    let _members = [1, 2].map(|member| hosts.start(member, &[], ""));
+    assert_eq!(hosts.call(2, "kv/range", r#"{"key": "YQ=="}"#)["count"], "1");
+
+    fs::remove_dir_all(hosts.path("m0.etcd")).unwrap();
+    let code = hosts.start(0, &[0, 1, 2], "").end().0;
+    let log = fs::read_to_string(hosts.path("m0.log")).unwrap();
+    assert!(code != Some(0) && log.contains("etcdctl member remove"), "{log}");
+}
+
+#[test]
+fn the_data_of_etcd_is_not_taken_for_an_empty_directory() {
+    let hosts = Hosts::new();
+    fs::create_dir_all(hosts.path("d/member/wal")).unwrap();
+    let (code, text) = code_and_text(&mut hosts.command("etcd --data-dir d"));
+    assert!(code == 2 && text.contains("ios restore"), "{text}");
+    assert_eq!(fs::read_dir(hosts.path("d")).unwrap().count(), 1);
+}

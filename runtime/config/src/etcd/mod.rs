@@ -1,0 +1,113 @@
+//! Translates the flags of etcd into the settings of Ios. [`table`] lists all flags.
+//!
+//! Variables such as `IOS_NODE_MEMORY` apply too, and override flags.
+
+mod flags;
+mod members;
+mod ports;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub use flags::Flags;
+pub use members::{InitialCluster, Peer};
+pub use ports::Ports;
+pub use table::help;
+
+use crate::{ClusterFile, ConfigError, MemberConfig, single_member_file, variables};
+use iosdb_core::{Addresses, Configuration, ConfigurationDraft, NodeId, Span, message::is_wildcard};
+use std::path::PathBuf;
+
+/// With `--auto-compaction-mode revision`, etcd compacts at this interval. Ios keeps revisions at least this long.
+const REVISION_MODE_TIME: Span = Span::secs(300);
+const PROGRESS_INTERVAL_MIN: Span = Span::millis(100);
+const PROGRESS_INTERVAL_DEFAULT: Span = Span::secs(600);
+
+impl Flags {
+    pub fn data(&self) -> PathBuf {
+        self.given("data-dir").map_or_else(|| format!("{}.etcd", self.text("name")).into(), PathBuf::from)
+    }
+
+    pub fn log_level(&self) -> Result<&'static str, ConfigError> {
+        let levels = ["debug", "info", "warn", "error"].map(|level| (level, level));
+        self.choice("log-level", &[&levels[..], &[("panic", "error"), ("fatal", "error")]].concat())
+    }
+
+    /// The configuration of the member `id` of `cluster`, apart from its [`Flags::ports`].
+    pub fn cluster_file(&self, id: NodeId, cluster: &InitialCluster) -> Result<ClusterFile, ConfigError> {
+        let mut file = self.settings()?;
+        let draft =
+            ConfigurationDraft { members: cluster.0.keys().copied().collect(), ..file.configuration.draft().clone() };
+        file.configuration = Configuration::new(draft).map_err(|why| self.error("initial-cluster", why))?;
+        (file.members, file.options.addresses) = Default::default();
+        for (member, peer) in &cluster.0 {
+            file.members.push(MemberConfig { id: *member, peer: peer.address(), ..MemberConfig::default() });
+            file.options.addresses.insert(*member, self.addresses(peer, *member == id)?);
+        }
+        // A member that cannot afford its settings reports that when it starts.
+        let affordable = file.reservations().map_or(0, |reserved| reserved.store.quota_bytes);
+        let quota = u64::try_from(self.number::<i64>("quota-backend-bytes")?).ok();
+        file.max_state_bytes = file.max_state_bytes.or(quota.filter(|quota| (1..affordable).contains(quota)));
+        Ok(file)
+    }
+
+    /// Members learn the client URLs of the others when they connect.
+    fn addresses(&self, peer: &Peer, is_own: bool) -> Result<Addresses, ConfigError> {
+        const ADVERTISED: &str = "advertise-client-urls";
+        let mut addresses =
+            Addresses { peer: Some(peer.address()).filter(|it| !is_wildcard(it)), ..Addresses::default() };
+        if is_own {
+            if self.given("listen-client-urls").is_some()
+                && self.given(ADVERTISED).or(self.given("config-file")).is_none()
+            {
+                return Err(self.error(ADVERTISED, "is needed with --listen-client-urls"));
+            }
+            let reachable =
+                self.urls(ADVERTISED)?.into_iter().find(|port| !port.is_unix && !is_wildcard(&port.address));
+            addresses.client = reachable.map(|port| port.address);
+        }
+        Ok(addresses)
+    }
+
+    /// The settings that do not depend on the members. They pass the same checks as those of `ios.toml`.
+    fn settings(&self) -> Result<ClusterFile, ConfigError> {
+        const RETENTION: &str = "auto-compaction-retention";
+        let (time, revisions) = match self.choice("auto-compaction-mode", &[("periodic", false), ("revision", true)])? {
+            true if self.text(RETENTION) != "0" => (REVISION_MODE_TIME, self.number(RETENTION)?),
+            _ => (self.duration(RETENTION, "h")?, 0),
+        };
+        let duration = |flag, unit, variable| self.duration(flag, unit).map(|it| (flag, variable, it.to_string()));
+        let number = |flag, variable| self.number(flag).map(|it: u64| (flag, variable, it.to_string()));
+        let mut settings = vec![
+            duration("heartbeat-interval", "ms", "IOS_TIMING_HEARTBEAT")?,
+            duration("election-timeout", "ms", "IOS_TIMING_ELECTION_TIMEOUT")?,
+            duration("warning-unary-request-duration", "ns", "IOS_NODE_SLOW_REQUEST")?,
+            number("max-request-bytes", "IOS_NODE_MAX_REQUEST_BYTES")?,
+            number("max-txn-ops", "IOS_NODE_MAX_TXN_OPS")?,
+            (RETENTION, "IOS_NODE_HISTORY_TIME", time.to_string()),
+        ];
+        if self.is_on("unsafe-no-fsync") {
+            settings.push(("unsafe-no-fsync", "IOS_UNSAFE_PERSISTENCE", "none".to_owned()));
+        }
+        let mut variables = variables();
+        if let Some((name, _)) = variables.iter().find(|it| it.0.starts_with("IOS_TLS_") || it.0 == "IOS_NODE_REPLACE")
+        {
+            let message = "applies only to `ios serve`; see `ios etcd --help`".to_owned();
+            return Err(ConfigError { file: name.clone(), line: None, message });
+        }
+        settings.retain(|(_, variable, _)| variables.iter().all(|(name, _)| name != variable));
+        variables.extend(settings.iter().map(|(_, variable, value)| (variable.to_string(), value.clone())));
+        let (mut file, _) = ClusterFile::parse_with("flags", &single_member_file(), &variables).map_err(|error| {
+            match settings.iter().find(|(_, variable, _)| *variable == error.file) {
+                Some((flag, ..)) => self.error(flag, error.message),
+                None => error,
+            }
+        })?;
+        file.history_revisions = Some(revisions);
+        file.limits.progress_interval = match self.duration("watch-progress-notify-interval", "ns")? {
+            Span::ZERO => PROGRESS_INTERVAL_DEFAULT,
+            interval => interval.max(PROGRESS_INTERVAL_MIN),
+        };
+        Ok(file)
+    }
+}

@@ -1,0 +1,135 @@
+//! Every flag of etcd 3.5 to 3.7, and what Ios does with it. The table drives the parser, `--help` and
+//! `docs/reference/etcd-flags.md`.
+
+use Treatment::{Honoured, Needless, Refused};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Treatment {
+    Honoured,
+    /// Accepted, with a line in the log.
+    Needless,
+    /// An error, unless the flag has its default value. No flag of security is ever needless.
+    Refused,
+}
+
+/// Each flag is `name` or `name=default`. A flag with the default `true` or `false` needs no value.
+#[rustfmt::skip]
+pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
+    (Honoured, "name=default data-dir", "The directory is `NAME.etcd` by default"),
+    (Honoured, "config-file", "A YAML file, which replaces all other flags and `ETCD_` variables"),
+    (Honoured, "listen-client-urls=http://localhost:2379 listen-client-http-urls",
+        "Each URL serves gRPC, HTTP and the commands of `ios`. The schemes are `http`, `https`, `unix` and `unixs`"),
+    (Honoured, "listen-metrics-urls", "These serve only health checks and metrics"),
+    (Honoured, "advertise-client-urls=http://localhost:2379", "The member list shows them as given"),
+    (Honoured, "listen-peer-urls=http://localhost:2380 initial-advertise-peer-urls=http://localhost:2380",
+        "Members connect to the first advertised URL: all by `http`, or all by `https`"),
+    (Honoured, "initial-cluster initial-cluster-state=new",
+        "With `new`, an empty directory bootstraps a cluster. With `existing`, it joins one"),
+    (Honoured, "cert-file key-file trusted-ca-file client-crl-file",
+        "TLS for clients. With an authority, each client needs a certificate"),
+    (Honoured, "client-cert-auth=false", "The common name of a client's certificate is its user"),
+    (Honoured, "peer-cert-file peer-key-file peer-trusted-ca-file peer-client-cert-auth=false peer-crl-file \
+        peer-cert-allowed-cn", "TLS between members. It is always mutual, so it needs the authority"),
+    (Honoured, "tls-min-version=TLS1.2 tls-max-version=TLS1.3 cipher-suites",
+        "Of the listed suites of TLS 1.2, Ios has those with ECDHE and either GCM or ChaCha20"),
+    (Honoured, "heartbeat-interval=100 election-timeout=1000", "In milliseconds"),
+    (Honoured, "quota-backend-bytes=0", "It can only lower the quota, which follows from memory and disk"),
+    (Honoured, "auto-compaction-mode=periodic auto-compaction-retention=0",
+        "Ios also compacts when the history does not fit into its memory"),
+    (Honoured, "max-request-bytes=1572864 max-txn-ops=128", "The limits of a value and of a transaction"),
+    (Honoured, "watch-progress-notify-interval=10m", "For watches that ask for notifications"),
+    (Honoured, "log-level=info warning-unary-request-duration=300ms", "Slower requests are logged"),
+    (Honoured, "unsafe-no-fsync=false", "Acknowledged writes do not survive a power loss"),
+    (Honoured, "help=false h=false version=false", "Print and exit"),
+
+    (Needless, "initial-cluster-token", "The id of a cluster comes from the random ids of its first disks"),
+    (Needless, "snapshot-count snapshot-catchup-entries max-snapshots max-wals",
+        "Ios takes snapshots and trims its log by their sizes"),
+    (Needless, "backend-batch-interval backend-batch-limit backend-bbolt-freelist-type memory-mlock=false \
+        bootstrap-defrag-threshold-megabytes stop-grpc-service-on-defrag=false txn-mode-write-with-shared-buffer=true \
+        compaction-batch-limit compaction-sleep-interval", "Ios has no bbolt database"),
+    (Needless, "initial-corrupt-check=false corrupt-check-time compact-hash-check-enabled=false \
+        compact-hash-check-time", "Ios always checks its files, and compares the states of members"),
+    (Needless, "enable-lease-checkpoint=false enable-lease-checkpoint-persist=false",
+        "Leases always keep their remaining time"),
+    (Needless, "feature-gates downgrade-check-time", "This tunes parts of etcd that Ios does not have"),
+    (Needless, "pre-vote=true initial-election-tick-advance=true", "Elections always begin with a pre-vote"),
+    (Needless, "strict-reconfig-check=true max-learners", "A new member changes no quorum until it has caught up"),
+    (Needless, "grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout max-concurrent-streams \
+        raft-read-timeout raft-write-timeout socket-reuse-address=false socket-reuse-port=false",
+        "Ios has its own limits and socket options for connections"),
+    (Needless, "logger log-format log-outputs enable-log-rotation=false log-rotation-config-json \
+        warning-apply-duration", "The log goes to stderr: as text on a terminal, and otherwise as JSON"),
+    (Needless, "metrics enable-pprof=false enable-distributed-tracing=false distributed-tracing-address \
+        distributed-tracing-service-name distributed-tracing-instance-id distributed-tracing-sampling-rate",
+        "Ios always has all its metrics, and has neither profiles nor traces; see `ios top`"),
+    (Needless, "v2-deprecation proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-write-timeout \
+        proxy-read-timeout discovery-fallback discovery-dial-timeout discovery-request-timeout \
+        discovery-keepalive-time discovery-keepalive-timeout", "This tunes a feature that is off"),
+
+    (Refused, "wal-dir", "Ios keeps its log in `--data-dir`"),
+    (Refused, "force-new-cluster=false", "To make a cluster from the disks that are left, see `ios recover --help`"),
+    (Refused, "discovery discovery-proxy discovery-srv discovery-srv-name discovery-token discovery-endpoints \
+        discovery-cacert discovery-cert discovery-key discovery-user discovery-password \
+        discovery-insecure-transport=true discovery-insecure-skip-tls-verify=false",
+        "List the members in `--initial-cluster`"),
+    (Refused, "enable-v2=false enable-v2v3 proxy=off", "Ios serves only version 3 of the API"),
+    (Refused, "enable-grpc-gateway=true", "Every client URL serves JSON, with the same access control as gRPC"),
+    (Refused, "auto-tls=false peer-auto-tls=false self-signed-cert-validity=1",
+        "To make certificates that can be verified, see `ios tls init --help`"),
+    (Refused, "client-cert-file client-key-file peer-client-cert-file peer-client-key-file",
+        "A member uses `--peer-cert-file` as a server and as a client"),
+    (Refused, "peer-cert-allowed-hostname peer-skip-client-san-verification=false",
+        "A peer's certificate must be valid for the host of its URL. To allow fewer, use `--peer-cert-allowed-cn`"),
+    (Refused, "client-cert-allowed-hostname", "Restrict clients by users, or by an authority of their own"),
+    (Refused, "cors=* host-whitelist=*", "Ios refuses all requests that a browser sends for another site"),
+    (Refused, "auth-token=simple", "Tokens are replicated, so they are valid at all members without JWT"),
+    (Refused, "auth-token-ttl", "The cluster stores this setting. Set it once: `ios auth token-ttl 300s`"),
+    (Refused, "bcrypt-cost=10", "Ios hashes passwords with Argon2id"),
+];
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Flag {
+    pub name: &'static str,
+    pub default: &'static str,
+    pub treatment: Treatment,
+    pub note: &'static str,
+}
+
+impl Flag {
+    pub fn all() -> impl Iterator<Item = Self> + Clone {
+        TABLE.iter().flat_map(|&(treatment, flags, note)| {
+            let flags = flags.split(' ').map(|flag| flag.split_once('=').unwrap_or((flag, "")));
+            flags.map(move |(name, default)| Self { name, default, treatment, note })
+        })
+    }
+
+    /// Many flags have lost the prefix `experimental-` in 3.6, so it is optional.
+    pub fn find(name: &str) -> Option<Self> {
+        let name = name.strip_prefix("experimental-").unwrap_or(name);
+        Self::all().find(|flag| flag.name == name)
+    }
+
+    pub fn is_boolean(self) -> bool {
+        matches!(self.default, "true" | "false")
+    }
+}
+
+/// The text of `--help`. Each flag begins a line, where test libraries look for it.
+pub fn help() -> String {
+    let mut text = "Run a member of Ios with the flags, ETCD_* variables or configuration file of etcd\n\n\
+                    Usage: etcd [FLAGS]\n       ios etcd [FLAGS]\n"
+        .to_owned();
+    for rows in TABLE.chunk_by(|first, second| first.0 == second.0) {
+        text += match rows[0].0 {
+            Honoured => "\nHonoured:\n",
+            Needless => "\nNeedless, and without effect:\n",
+            Refused => "\nRefused, except with the value shown:\n",
+        };
+        for (_, flags, note) in rows {
+            text.extend(flags.split(' ').map(|flag| format!("  --{flag}\n")));
+            text += &format!("      {note}\n");
+        }
+    }
+    text
+}
