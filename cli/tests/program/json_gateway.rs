@@ -90,5 +90,7 @@ fn the_version_of_etcd_is_current_and_can_be_set() {
         );
         let (_, status) = post(cluster.etcd_address(0), "/v3/maintenance/status", "{}");
         assert!(status.contains(&format!(r#""version":"{version}""#)), "{status}");
+        let additions = [page.contains(r#""storage":"3.6.0""#), status.contains("downgradeInfo")];
+        assert_eq!(additions, [version == "3.6.5"; 2], "{page} {status}");
     }
 }

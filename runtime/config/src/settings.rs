@@ -118,8 +118,8 @@ settings! {
     /// With `replace = "auto"`, a new disk becomes the voter once a quorum of the other members has not heard from the
     /// old disk for this long.
     promised replace_after: duration() => file.replace_after;
-    /// The version that this member reports to etcd clients. Raise it for a client that refuses older versions. It
-    /// changes nothing in what Ios serves.
+    /// The version that this member reports to etcd clients. Raise it for a client that refuses older versions. From
+    /// 3.6 on, `/version` has `storage`, `Status` has `downgradeInfo`, and a learner refuses calls with code 9.
     promised etcd_version: parsed("a version of etcd in quotes, such as \"3.5.30\"") => file.etcd_version;
     /// All memory that this member may use, also under attack or while it receives a snapshot. The quota and the other
     /// limits are reserved from it. The default is 7/8 of the memory of the container or the machine.

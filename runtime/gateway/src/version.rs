@@ -12,6 +12,10 @@ pub struct Version {
 }
 
 impl Version {
+    pub fn is_at_least_3_6(self) -> bool {
+        self.minor >= 6
+    }
+
     /// This version with the patch number 0. etcd reports that as its cluster version and its storage version.
     pub fn cluster_version(self) -> Self {
         Self { patch: 0, ..self }

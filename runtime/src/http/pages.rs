@@ -144,7 +144,8 @@ pub(super) fn while_opening(request: &Request<Bytes>, etcd_version: Version) -> 
 /// The response to `/version`, in etcd's format, with the version of Ios added.
 fn version(version: Version) -> Response {
     let cluster = version.cluster_version();
-    let body = format!("{{\"etcdserver\":\"{version}\",\"etcdcluster\":\"{cluster}\",\"ios\":\"{VERSION}\"}}");
+    let storage = if version.is_at_least_3_6() { format!("\"storage\":\"{cluster}\",") } else { String::new() };
+    let body = format!("{{\"etcdserver\":\"{version}\",\"etcdcluster\":\"{cluster}\",{storage}\"ios\":\"{VERSION}\"}}");
     Response::text(200, body).with_content_type("application/json")
 }
 

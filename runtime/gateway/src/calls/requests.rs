@@ -6,6 +6,7 @@ use super::{
     state::{CallOutput, LEADER_CHECK_INTERVAL, Recipient, Shared},
 };
 use crate::{
+    code::Code,
     error::{self, Error},
     ids::RequestId,
     sessions::{DIRECT_CONNECTION, StoreRequest, empty_request, watch_connection},
@@ -100,7 +101,8 @@ impl Call {
         is_urgent: bool,
     ) -> Result<Outcome, Error> {
         if execution_mode != ExecutionMode::Read(ReadMode::Stale) && self.with_member(MemberStatus::is_learner) {
-            return Err(error::NOT_SUPPORTED_FOR_LEARNER);
+            let code = if self.version().is_at_least_3_6() { Code::FailedPrecondition } else { Code::Unavailable };
+            return Err(Error { code, ..error::NOT_SUPPORTED_FOR_LEARNER });
         }
         let deadline = self.request_deadline();
         let request = self.start_request(|shared, id| {

@@ -44,7 +44,7 @@ pub async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Err
             is_learner: member.is_learner(),
             storage_version: call.version().cluster_version().to_string(),
             db_size_quota: state.limit.try_into().unwrap_or(i64::MAX),
-            downgrade_info: None,
+            downgrade_info: call.version().is_at_least_3_6().then(Default::default),
         }
     }))
 }
