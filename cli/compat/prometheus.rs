@@ -128,7 +128,8 @@ fn each_alert_fires_only_while_its_condition_holds() {
 #[test]
 fn promtool_accepts_metrics_and_rules() {
     let page = tempfile::NamedTempFile::new().unwrap();
-    fs::write(&page, complete_metrics()).unwrap();
+    // etcd has given this gauge the name of a counter.
+    fs::write(&page, complete_metrics().replace("mvcc_keys_total", "mvcc_keys")).unwrap();
     let output = tool("promtool").args(["check", "metrics"]).stdin(File::open(&page).unwrap()).output().unwrap();
     assert_success(&output);
     assert!(output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -151,6 +152,13 @@ fn etcd_compatible_series_exist_in_etcd() {
     let is_comparable = |line: &&str| !line.contains("_bucket") && !line.contains("_handling_seconds");
     let samples = ours.lines().filter(|line| line.starts_with("etcd_") || line.starts_with("grpc_"));
     let series: Vec<&str> = samples.filter(is_comparable).map(|line| line.rsplit_once(' ').unwrap().0).collect();
-    let unknown: Vec<_> = series.iter().filter(|series| !theirs.contains(&format!("\n{series} "))).collect();
+    // The values of labels with an id or a version differ.
+    let is_known = |series: &str| match series.split_once('=') {
+        Some((start, _)) if start.ends_with("_id") || start.ends_with("_version") => {
+            theirs.contains(&format!("\n{start}="))
+        }
+        _ => theirs.contains(&format!("\n{series} ")),
+    };
+    let unknown: Vec<_> = series.iter().filter(|series| !is_known(series)).collect();
     assert!(unknown.is_empty() && series.len() > 20, "{unknown:?} of {series:?}");
 }

@@ -10,7 +10,7 @@ use crate::{
     http::Router,
     leaders::Leaders,
     links::peers::Peers,
-    metrics::{GatewayMetrics, Registry},
+    metrics::{GatewayMetrics, Registry, declare_etcd_version},
     notes::NoteLog,
     open_files,
     opening::{self, Opening},
@@ -332,6 +332,7 @@ fn client_side_builder(
     seed: u64,
     metrics: &Registry,
 ) -> impl Fn(usize) -> Clients + Clone + Send + use<> {
+    declare_etcd_version(metrics, config.etcd_version);
     let (config, metrics) = (config.clone(), (ClientMetrics::new(metrics), GatewayMetrics::new(metrics)));
     move |thread| {
         let ClientPorts { client, etcd, tls, aliases, .. } = &config.clients;

@@ -61,6 +61,28 @@ fn calls_are_counted_by_method_and_code() {
 }
 
 #[test]
+fn operations_count_in_transactions_too_and_a_lock_has_no_duration() {
+    let cluster = Cluster::start(1, "");
+    cluster.leader();
+    let value = |name: &str, labels| value(&cluster, 0, name, labels);
+    let (put, key) = (format!(r#"{{"request_put": {PUT}}}"#), r#"{"key": "Yg=="}"#);
+    let transaction = format!(r#"{{"success": [{put}, {{"request_range": {key}}}], "failure": [{put}]}}"#);
+    for (path, body) in [("kv/put", PUT), ("kv/txn", &transaction), ("kv/deleterange", key)] {
+        assert_eq!(call(&cluster, 0, path, body), 200);
+    }
+    assert_eq!(
+        ["put", "range", "delete", "txn"].map(|it| value(&format!("etcd_mvcc_{it}_total"), "")),
+        [2., 1., 1., 1.]
+    );
+    assert_eq!(value("etcd_debugging_mvcc_keys_total", ""), 1.0);
+    assert_eq!(value("etcd_cluster_version", r#"cluster_version="3.5""#), 1.0);
+
+    assert_eq!(call(&cluster, 0, "lease/grant", r#"{"ID": 1, "TTL": 60}"#), 200);
+    assert_eq!(call(&cluster, 0, "lock/lock", r#"{"name": "bA==", "lease": 1}"#), 200);
+    assert_eq!(value("grpc_server_handling_seconds_count", ""), value("grpc_server_handled_total", "") - 1.0);
+}
+
+#[test]
 fn writes_update_log_disk_and_size_metrics() {
     let cluster = Cluster::start(1, "[node]\nmax_state_bytes = 50000\nsnapshot_interval = 5");
     cluster.leader();

@@ -34,6 +34,8 @@ pub struct CallCounts {
     pub received_bytes: u64,
     /// Bytes of messages to clients, in protobuf.
     pub sent_bytes: u64,
+    /// The ranges, puts and deletions that transactions have executed, in this order.
+    pub nested_operations: [u64; 3],
 }
 
 #[derive(Clone, Debug, Default)]
@@ -56,7 +58,7 @@ pub(crate) struct StartedCall {
 impl Default for CallCounts {
     fn default() -> Self {
         let methods = vec![MethodCounts::default(); METHODS.len()];
-        Self { methods, now: Time::ZERO, failed_writes: 0, received_bytes: 0, sent_bytes: 0 }
+        Self { methods, now: Time::ZERO, failed_writes: 0, received_bytes: 0, sent_bytes: 0, nested_operations: [0; 3] }
     }
 }
 
@@ -66,6 +68,7 @@ impl CallCounts {
         self.failed_writes += other.failed_writes;
         self.received_bytes += other.received_bytes;
         self.sent_bytes += other.sent_bytes;
+        self.nested_operations.iter_mut().zip(other.nested_operations).for_each(|(sum, count)| *sum += count);
         for (sum, counts) in self.methods.iter_mut().zip(&other.methods) {
             sum.started += counts.started;
             sum.ended.iter_mut().zip(counts.ended).for_each(|(sum, count)| *sum += count);

@@ -344,8 +344,10 @@ impl Gateway {
         self.reached_limits.refusals()
     }
 
-    pub fn call_counts(&self) -> &CallCounts {
-        &self.call_counts
+    pub fn call_counts(&self) -> CallCounts {
+        let mut counts = self.call_counts.clone();
+        counts.nested_operations = self.calls.nested_operations();
+        counts
     }
 
     /// Takes the names of the [`Limits`] that have caused work to be split, deferred or refused.

@@ -1,8 +1,8 @@
 //! The metrics of calls to the etcd API, with the names and labels that etcd uses. They are computed for each scrape.
 
 use super::{LabeledSeries, Labels, Latency, Registry};
-use iosdb_gateway::{CODE_COUNT, CallCounts};
-use prometheus_client::metrics::counter::ConstCounter;
+use iosdb_gateway::{CODE_COUNT, CallCounts, Version};
+use prometheus_client::metrics::{counter::ConstCounter, gauge::ConstGauge};
 
 /// Status code names as grpc-go spells them, indexed by code.
 const CODES: [&str; CODE_COUNT] = [
@@ -35,6 +35,15 @@ fn method_labels(path: &str) -> Labels {
     vec![("grpc_method", method.to_owned()), ("grpc_service", service.to_owned()), ("grpc_type", kind.to_owned())]
 }
 
+pub(crate) fn declare_etcd_version(registry: &Registry, version: Version) {
+    let (server, one) = (version.to_string(), || ConstGauge::new(1_u64));
+    let (cluster, _) = server.rsplit_once('.').expect("a version has a patch number");
+    let help = "The setting `etcd_version`, as a label";
+    registry.labeled("etcd_server_version", help, "server_version", [(&server, one())]);
+    let help = "The setting `etcd_version` without its patch number, as a label";
+    registry.labeled("etcd_cluster_version", help, "cluster_version", [(cluster, one())]);
+}
+
 pub(super) fn metrics(calls: &CallCounts) -> Registry {
     let (mut started, mut ended, mut durations) = (Vec::new(), Vec::new(), Vec::new());
     for (path, counts) in calls.methods() {
@@ -45,14 +54,18 @@ pub(super) fn metrics(calls: &CallCounts) -> Registry {
             ended.push((labels.collect(), ConstCounter::new(count)));
         }
         started.push((labels.clone(), ConstCounter::new(counts.started)));
-        durations.push((labels, Latency(counts.durations.clone())));
+        // These wait for other clients. etcd's alert about slow unary calls would take that for a fault.
+        if !["/v3lockpb.Lock/Lock", "/v3electionpb.Election/Campaign"].contains(&path) {
+            durations.push((labels, Latency(counts.durations.clone())));
+        }
     }
     let registry = Registry::default();
     let help = "Started calls of etcd clients, over gRPC or JSON. A method is listed once it has been called";
     registry.add("grpc_server_started_total", help, LabeledSeries(started));
     let help = "Completed calls of etcd clients. A call with an oversized or broken gRPC frame counts as `Canceled`";
     registry.add("grpc_server_handled_total", help, LabeledSeries(ended));
-    let help = "Time from the start of a call to its end, without the time to encode and send the last reply";
+    let help = "Time from the start of a call to its end, without the time to encode and send the last reply. \
+                `Lock` and `Campaign` are left out, because they wait for other clients";
     registry.add("grpc_server_handling_seconds", help, LabeledSeries(durations));
 
     let counter = |name, count: u64, help| registry.add(name, help, ConstCounter::new(count));
@@ -65,5 +78,21 @@ pub(super) fn metrics(calls: &CallCounts) -> Registry {
         "Bytes of messages from etcd clients",
     );
     counter("etcd_network_client_grpc_sent_bytes_total", calls.sent_bytes, "Bytes of messages to etcd clients");
+
+    let succeeded = |method| {
+        let found = calls.methods().find(|(path, _)| path.strip_prefix("/etcdserverpb.KV/") == Some(method));
+        found.map_or(0, |(_, counts)| counts.ended[0])
+    };
+    let [ranges, puts, deletions] = calls.nested_operations;
+    let help = "Ranges that the etcd clients of this member have read, also in transactions";
+    counter("etcd_mvcc_range_total", succeeded("Range") + succeeded("RangeStream") + ranges, help);
+    let help = "Puts by the etcd clients of this member, also in transactions. In etcd, every member counts a write";
+    counter("etcd_mvcc_put_total", succeeded("Put") + puts, help);
+    counter(
+        "etcd_mvcc_delete_total",
+        succeeded("DeleteRange") + deletions,
+        "Like `etcd_mvcc_put_total`, for deletions",
+    );
+    counter("etcd_mvcc_txn_total", succeeded("Txn"), "Transactions by the etcd clients of this member");
     registry
 }

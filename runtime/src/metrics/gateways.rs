@@ -70,7 +70,7 @@ impl GatewayMetrics {
             compactions: CAUSES.map(|(_, cause)| gateway.compactions(cause)),
             refusals: gateway.refusals(),
             reload_failures,
-            calls: gateway.call_counts().clone(),
+            calls: gateway.call_counts(),
         };
         self.counts_by_thread.lock().unwrap_or_else(PoisonError::into_inner).insert(thread, counts);
     }

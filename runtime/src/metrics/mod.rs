@@ -20,6 +20,7 @@ mod calls;
 mod gateways;
 mod status;
 
+pub(crate) use calls::declare_etcd_version;
 pub(crate) use gateways::GatewayMetrics;
 
 pub(crate) use prometheus_client::{

@@ -71,6 +71,8 @@ const TABLE: &[Row] = &[
 
     ("etcd_server_has_leader", |it| it.report.status.leader.is_some().into(), "The same as `ios_has_leader`"),
     ("etcd_server_is_leader", |it| (it.report.status.role == Role::Leader).into(), "1 if this member leads"),
+    ("etcd_server_is_learner", |it| (it.report.status.role == Role::Learner).into(), "1 if this member has no vote"),
+    ("etcd_debugging_mvcc_keys_total", |it| it.report.usage.keys, "The same as `ios_keys`"),
     ("etcd_server_proposals_committed_total", |it| it.report.status.commit_index.0,
         "The same as `ios_commit_index`. Unlike in etcd, a log entry holds a batch of writes"),
     ("etcd_server_proposals_applied_total", |it| it.report.status.applied.0, "The same as `ios_applied_index`"),
@@ -97,13 +99,16 @@ impl Diagnostics {
         let (registry, report) = (Registry::default(), &self.report);
         let Report { status, host, .. } = report;
         for (name, value, help) in TABLE {
-            match name.ends_with("_total") {
+            // etcd has one gauge with the name of a counter.
+            match name.ends_with("_total") && *name != "etcd_debugging_mvcc_keys_total" {
                 true => registry.add(name, help, ConstCounter::new(value(self))),
                 false => registry.add(name, help, ConstGauge::new(value(self))),
             }
         }
         let flag = |is_set: bool| ConstGauge::new(u64::from(is_set));
         registry.labeled("ios_build_info", "The running version, as a label", "version", [(&host.version, flag(true))]);
+        let id = format!("{:x}", iosdb_gateway::member_id(status.node));
+        registry.labeled("etcd_server_id", "The id that `etcdctl` shows, as a label", "server_id", [(id, flag(true))]);
         let cluster = status.cluster.map_or("none".to_owned(), |cluster| cluster.to_string());
         let help = "The id of the cluster, as a label. It should be equal at all members";
         registry.labeled("ios_cluster_info", help, "cluster_id", [(cluster, flag(true))]);

@@ -62,6 +62,11 @@ impl Call {
         self.shared.borrow().now
     }
 
+    /// `kind` is an index into [`crate::CallCounts::nested_operations`].
+    pub fn count_nested_operation(&self, kind: usize) {
+        self.shared.borrow_mut().nested_operations[kind] += 1;
+    }
+
     pub fn caller(&self) -> &Caller {
         &self.caller
     }

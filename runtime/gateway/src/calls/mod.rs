@@ -98,6 +98,10 @@ impl Calls {
         }
     }
 
+    pub fn nested_operations(&self) -> [u64; 3] {
+        self.shared.borrow().nested_operations
+    }
+
     pub fn set_version(&mut self, version: Version) {
         self.shared.borrow_mut().version = version;
     }

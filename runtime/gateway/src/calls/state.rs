@@ -65,6 +65,7 @@ pub(super) struct Shared {
     pub calls: Shares,
     /// The bytes that the calls of each tenant have reserved for large requests and replies.
     pub reserved_bytes: Shares,
+    pub nested_operations: [u64; 3],
     pub slice: Slice,
     pub sessions: Sessions,
     pub last_request: RequestId,
@@ -91,6 +92,7 @@ impl Shared {
             reached_limits,
             calls: Shares::default(),
             reserved_bytes: Shares::default(),
+            nested_operations: [0; 3],
             slice: Slice::default(),
             last_request: RequestId::default(),
             recipients: BTreeMap::new(),

@@ -369,6 +369,7 @@ impl PartialTxn {
 
     /// Sends the response. `revision` is the revision after the transaction.
     pub async fn reply(mut self, call: &Call, revision: Revision) -> Result<(), Error> {
+        count_operations(call, &self.response);
         add_headers(&mut self.response, revision);
         let response = TxnResponse { header: call.header(revision), ..self.response };
         if self.unread.is_empty() {
@@ -376,6 +377,17 @@ impl PartialTxn {
             return Ok(());
         }
         Box::pin(async { long_transaction(call, response, &mut 0, &mut self.unread).await?.send(call).await }).await
+    }
+}
+
+fn count_operations(call: &Call, transaction: &TxnResponse) {
+    for response in transaction.responses.iter().flat_map(|operation| &operation.response) {
+        match response {
+            Response::ResponseRange(_) => call.count_nested_operation(0),
+            Response::ResponsePut(_) => call.count_nested_operation(1),
+            Response::ResponseDeleteRange(_) => call.count_nested_operation(2),
+            Response::ResponseTxn(nested) => count_operations(call, nested),
+        }
     }
 }
 
