@@ -6,7 +6,7 @@ use crate::{
         backups::{delete_a_secret, has_no_secret, restored},
         certificates::write_certificates,
         connect, eventually,
-        members::{join, voters},
+        members::voters,
     },
     tools::tool,
 };
@@ -271,12 +271,13 @@ fn etcdctl_adds_and_removes_members() {
     cluster.ios(&["put", "a", "1"]);
     let endpoint = cluster.etcd_address(0).to_string();
     let etcdctl = |arguments: &[&str]| etcdctl_at(&endpoint, arguments).output().unwrap();
-    let before_join = etcdctl(&["member", "add", "n3", "--peer-urls", "http://127.0.0.1:1"]);
-    let why = String::from_utf8_lossy(&before_join.stderr);
-    assert!(!before_join.status.success() && why.contains("ios serve --id 3 ") && why.contains(" --join "), "{why}");
-
-    let new = join(&mut cluster);
+    let new = cluster.add_machine();
     assert_success(&etcdctl(&["member", "add", "n3", "--peer-urls", &format!("http://{}", cluster.peer_address(new))]));
+    assert!(String::from_utf8(etcdctl(&["member", "list"]).stdout).unwrap().contains("4, unstarted, , http://"));
+    assert_eq!(voters(&cluster), [0, 1, 2]);
+
+    cluster.start_new_disk(new, &[]);
+    eventually("the leader promotes the new member", || voters(&cluster).contains(&new));
     let list = String::from_utf8(etcdctl(&["member", "list"]).stdout).unwrap();
     let id_of = |name| list.lines().find(|line| line.contains(name)).unwrap().split(',').next().unwrap();
     assert_eq!((list.lines().count(), voters(&cluster)), (4, vec![0, 1, 2, 3]), "{list}");

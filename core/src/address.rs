@@ -1,6 +1,6 @@
 //! The addresses of members, and the syntax check for addresses that users enter.
 
-use alloc::{format, string::String};
+use alloc::{format, string::String, vec::Vec};
 use core::net::{Ipv6Addr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +14,12 @@ pub struct Addresses {
     pub client: Option<String>,
     /// The address for etcd clients.
     pub etcd: Option<String>,
+    /// The name of a member that is started with etcd's flags. Such a member joins only with a reservation.
+    pub name: Option<String>,
+    /// The URLs that were given for `peer`. etcd's tools compare them as text.
+    pub peer_urls: Vec<String>,
+    /// The URLs that the member advertises to etcd clients, as they were given.
+    pub client_urls: Vec<String>,
 }
 
 impl Addresses {
@@ -21,11 +27,25 @@ impl Addresses {
     #[must_use]
     pub fn or(&self, others: &Addresses) -> Addresses {
         let or = |first: &Option<String>, fallback: &Option<String>| first.as_ref().or(fallback.as_ref()).cloned();
+        let has_own_peer = !self.peer_urls.is_empty() || self.peer.is_some() && self.peer != others.peer;
         Addresses {
             peer: or(&self.peer, &others.peer),
             client: or(&self.client, &others.client),
             etcd: or(&self.etcd, &others.etcd),
+            name: or(&self.name, &others.name),
+            peer_urls: if has_own_peer { self } else { others }.peer_urls.clone(),
+            client_urls: if self.client_urls.is_empty() { others } else { self }.client_urls.clone(),
         }
+    }
+
+    /// Only the name and the client URLs. As in etcd, a member sets them at each start, and no operator does.
+    pub(crate) fn published(&self) -> Addresses {
+        Addresses { name: self.name.clone(), client_urls: self.client_urls.clone(), ..Addresses::default() }
+    }
+
+    /// Whether both have the same peer address, or a peer URL in common.
+    pub fn shares_peer_with(&self, other: &Addresses) -> bool {
+        self.peer.is_some() && self.peer == other.peer || self.peer_urls.iter().any(|url| other.peer_urls.contains(url))
     }
 
     /// The addresses that are known.
@@ -33,11 +53,17 @@ impl Addresses {
         [&self.peer, &self.client, &self.etcd].into_iter().flatten()
     }
 
-    /// Whether each address is short and printable: see [`is_address`].
+    /// Whether each address is short and printable (see [`is_address`]), and so are the name and the URLs.
     pub fn are_valid(&self) -> bool {
+        let mut texts = self.name.iter().chain(&self.peer_urls).chain(&self.client_urls);
         self.iter().all(|address| is_address(address))
+            && texts.clone().map(|text| text.len() + 1).sum::<usize>() <= NAME_AND_URLS_MAX
+            && !texts.any(|text| text.contains(char::is_control))
     }
 }
+
+/// Maximum bytes of a member's name and URLs together. They are part of `Hello`, whose size drivers limit.
+const NAME_AND_URLS_MAX: usize = 1024;
 
 /// Maximum length of a member's address, in bytes: the longest domain name, a colon and a port.
 pub const ADDRESS_MAX: usize = 255 + 6;

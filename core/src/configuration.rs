@@ -9,6 +9,7 @@ use crate::{
     time::Span,
 };
 use alloc::{
+    collections::BTreeMap,
     string::{String, ToString},
     vec::Vec,
 };
@@ -216,7 +217,15 @@ impl Configuration {
 
     /// The configuration that results from applying `change` to this one.
     pub fn with_change(&self, change: &Change) -> Result<Self, ConfigurationError> {
-        let Change { level, draft, disks, addresses, .. } = change;
+        let Change { level, draft, disks, addresses, reservations, .. } = change;
+        for (id, reservation) in reservations {
+            if id.0 >= NodeId::LIMIT {
+                return Err(ConfigurationError::IdTooLarge(*id));
+            }
+            if reservation.as_ref().is_some_and(|it| it.addresses.peer.is_none() || !it.addresses.are_valid()) {
+                return Err(ConfigurationError::Addresses);
+            }
+        }
         if !(level::FIRST_LEVEL..=level::SYNTHETIC_LEVEL).contains(level) {
             return Err(ConfigurationError::Level(*level));
         }
@@ -331,12 +340,29 @@ pub struct Change {
     pub disks: Vec<DiskNonce>,
     /// The addresses of each member, in member order. Empty if addresses and members are unchanged.
     pub addresses: Vec<Addresses>,
+    /// The reservations to make or, with `None`, to cancel. The others stay until their ids become members.
+    pub reservations: BTreeMap<NodeId, Option<Reservation>>,
+}
+
+/// Announces a member before it runs. Its host may connect under the reserved id, but it counts in no quorum.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Reservation {
+    /// Has at least the peer address.
+    pub addresses: Addresses,
+    /// Whether the leader makes the learner a voter once it has caught up.
+    pub promotes: bool,
 }
 
 impl Change {
     /// A change of settings only. Members, disks and addresses stay as they are.
     pub fn of_settings(epoch: Epoch, draft: ConfigurationDraft) -> Self {
-        Self { epoch, level: level::FIRST_LEVEL, draft, disks: Vec::new(), addresses: Vec::new() }
+        let (disks, addresses, reservations) = Default::default();
+        Self { epoch, level: level::FIRST_LEVEL, draft, disks, addresses, reservations }
+    }
+
+    /// Whether `reservations` has those that this change makes, and none that it cancels.
+    pub(crate) fn agrees_with(&self, reservations: &BTreeMap<NodeId, Reservation>) -> bool {
+        self.reservations.iter().all(|(id, wanted)| reservations.get(id) == wanted.as_ref())
     }
 }
 

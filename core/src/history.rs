@@ -3,11 +3,11 @@
 use crate::{
     address::Addresses,
     batch::Batch,
-    configuration::{Change, Configuration},
-    ids::{DiskNonce, Epoch, Index},
+    configuration::{Change, Configuration, Reservation},
+    ids::{DiskNonce, Epoch, Index, NodeId},
     level,
 };
-use alloc::vec::Vec;
+use alloc::{collections::BTreeMap, vec::Vec};
 
 /// The configurations that follow from the committed batches observed so far, which form a *prefix* of the log. The
 /// current configuration governs the prefix's last index. The next configuration is known too if the prefix contains
@@ -35,13 +35,23 @@ pub struct EpochConfiguration {
     pub disks: Vec<DiskNonce>,
     /// The addresses of each member, in the order of the members. Empty until a change sets them.
     pub addresses: Vec<Addresses>,
+    /// No member has one.
+    pub reservations: BTreeMap<NodeId, Reservation>,
 }
 
 impl EpochConfiguration {
     /// The first epoch of every log.
     pub fn genesis(configuration: Configuration) -> Self {
         let (epoch, first, level) = (Epoch::ZERO, Index::ZERO.next(), level::FIRST_LEVEL);
-        Self { epoch, first, level, configuration, disks: Vec::new(), addresses: Vec::new() }
+        Self {
+            epoch,
+            first,
+            level,
+            configuration,
+            disks: Vec::new(),
+            addresses: Vec::new(),
+            reservations: BTreeMap::new(),
+        }
     }
 
     /// The epoch that `change` introduces, with `first` as its first index. `None` if the change may not follow `self`.
@@ -50,7 +60,16 @@ impl EpochConfiguration {
         let Change { epoch, level, disks, addresses, .. } = change;
         let disks = if disks.is_empty() { self.disks.clone() } else { disks };
         let addresses = if addresses.is_empty() { self.addresses.clone() } else { addresses };
-        Some(EpochConfiguration { epoch, first, level: level.max(self.level), configuration, disks, addresses })
+        let mut reservations = self.reservations.clone();
+        for (id, reservation) in change.reservations {
+            match reservation {
+                Some(reservation) => reservations.insert(id, reservation),
+                None => reservations.remove(&id),
+            };
+        }
+        reservations.retain(|id, _| !configuration.members().contains(id));
+        let level = level.max(self.level);
+        Some(EpochConfiguration { epoch, first, level, configuration, disks, addresses, reservations })
     }
 
     /// Whether this epoch has all the values that `change` sets.
@@ -59,11 +78,13 @@ impl EpochConfiguration {
             && self.level >= change.level
             && (change.disks.is_empty() || self.disks == change.disks)
             && (change.addresses.is_empty() || self.addresses == change.addresses)
+            && change.agrees_with(&self.reservations)
     }
 
     fn as_change(&self) -> Change {
-        let Self { epoch, level, configuration, disks, addresses, .. } = self.clone();
-        Change { epoch, level, draft: configuration.draft().clone(), disks, addresses }
+        let Self { epoch, level, configuration, disks, addresses, reservations, .. } = self.clone();
+        let reservations = reservations.into_iter().map(|(id, reservation)| (id, Some(reservation))).collect();
+        Change { epoch, level, draft: configuration.draft().clone(), disks, addresses, reservations }
     }
 }
 
@@ -104,6 +125,11 @@ impl ConfigurationHistory {
     #[inline]
     pub fn epoch_after(&self, last: Index) -> &EpochConfiguration {
         self.next.as_ref().filter(|next| next.first == last.next()).unwrap_or(&self.current)
+    }
+
+    /// The reservations of `epoch`, or of the nearest epoch that the history has.
+    pub fn reservations_in(&self, epoch: Epoch) -> &BTreeMap<NodeId, Reservation> {
+        &self.next.as_ref().filter(|next| next.epoch <= epoch).unwrap_or(&self.current).reservations
     }
 
     /// The last index of `epoch`, if this prefix determines it. If `epoch` is two or more epochs before the current
@@ -155,10 +181,7 @@ impl ConfigurationHistory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        configuration::{ConfigurationDraft, ConfigurationError},
-        ids::NodeId,
-    };
+    use crate::configuration::{ConfigurationDraft, ConfigurationError};
     use alloc::{string::ToString, vec};
 
     /// The history of a log of `length` batches. `changes` lists the batches that change the window, each as (index,

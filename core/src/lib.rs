@@ -73,7 +73,7 @@ pub use caller::{Caller, CallerRef, Credentials, Principal, UserNameError};
 pub use capacity::{Capacities, Capacity};
 pub use configuration::{
     Change, Configuration, ConfigurationDraft, ConfigurationError, DEFAULT_HISTORY_BYTES, Lease, LeaseConfigError,
-    WINDOW_MAX,
+    Reservation, WINDOW_MAX,
 };
 pub use histogram::{Histogram, Latencies};
 pub use history::{ConfigurationHistory, EpochConfiguration};

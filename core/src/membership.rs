@@ -6,7 +6,7 @@
 //! `ios member`, `ios cluster`, etcd's membership API and the simulator all make their changes through this module.
 
 use crate::{
-    configuration::{Change, Configuration, ConfigurationDraft, ConfigurationError, Lease},
+    configuration::{Change, Configuration, ConfigurationDraft, ConfigurationError, Lease, Reservation},
     ids::{ClusterId, DiskNonce, Epoch, Index, NodeId, NodeSet},
     quorum::QuorumSpec,
     time::Span,
@@ -15,6 +15,9 @@ use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
 pub use crate::address::Addresses;
+
+/// A member keeps no more links to learners than this.
+const RESERVATIONS_MAX: usize = 8;
 
 /// The configuration under which a node votes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -49,6 +52,7 @@ pub struct Roster {
     pub voters: BTreeMap<NodeId, RosterDisk>,
     /// The connected disks that wait to be promoted to voters, keyed by the member id with which they joined.
     pub learners: BTreeMap<NodeId, RosterDisk>,
+    pub reservations: BTreeMap<NodeId, Reservation>,
     /// The cluster's bootstrap information, which a new disk needs in order to join.
     pub bootstrapped: Option<BootstrapInfo>,
     /// The cluster's first configuration, which a new disk also needs in order to join.
@@ -102,7 +106,10 @@ pub struct Edit {
     pub add: NodeSet,
     /// For each of these ids, the learner takes over the vote of the current member.
     pub replace: NodeSet,
+    /// Members to remove, and reservations to cancel.
     pub remove: NodeSet,
+    /// Makes or overwrites reservations. An id that is already a member is ignored.
+    pub reserve: BTreeMap<NodeId, Reservation>,
     /// The members whose addresses change, each with its new addresses. Addresses that are left out stay the same.
     pub moves: BTreeMap<NodeId, Addresses>,
     pub settings: Vec<Setting>,
@@ -135,6 +142,8 @@ pub enum EditError {
          one; add --quorum SYSTEM"
     )]
     NeedsNewQuorumSystem(QuorumSpec),
+    #[error("at most {RESERVATIONS_MAX} ids can be reserved; `ios member remove ID` cancels a reservation")]
+    TooManyReservations,
     #[error("{0}")]
     Invalid(ConfigurationError),
 }
@@ -158,6 +167,10 @@ impl Roster {
     pub fn edited(&self, edit: &Edit) -> Result<Option<Change>, EditError> {
         let voters = self.edited_voters(edit)?;
         let (unchanged, mut change) = (self.as_change(), self.change_to(&voters));
+        change.reservations = self.edited_reservations(edit, &voters)?;
+        if change.reservations.values().flatten().any(|it| it.promotes) && change.draft.quorum.describes_members() {
+            return Err(EditError::NeedsNewQuorumSystem(change.draft.quorum));
+        }
         edit.settings.iter().for_each(|setting| setting.apply(&mut change.draft));
         let sets_quorum = edit.settings.iter().any(|setting| matches!(setting, Setting::Quorum(_)));
         if change.draft.members != unchanged.draft.members && !sets_quorum && unchanged.draft.quorum.describes_members()
@@ -169,8 +182,9 @@ impl Roster {
             return Ok(None);
         }
         // Addresses in the log override those in the members' configuration files. So a change lists addresses only if
-        // the edit alters the addresses or the set of members.
-        if (&change.draft.members, &change.addresses) == (&unchanged.draft.members, &unchanged.addresses) {
+        // the edit alters the addresses or the set of members, or announces a member, which may have no file.
+        let reserves = change.reservations.values().any(Option::is_some);
+        if !reserves && (&change.draft.members, &change.addresses) == (&unchanged.draft.members, &unchanged.addresses) {
             change.addresses.clear();
             if change.disks == unchanged.disks {
                 change.disks.clear();
@@ -202,8 +216,22 @@ impl Roster {
     /// Whether the configuration in force matches `change`. Addresses that `change` leaves out are not compared.
     pub fn shows(&self, change: &Change) -> bool {
         let addresses = self.as_change().addresses;
-        let has_addresses = change.addresses.iter().zip(addresses).all(|(wanted, shown)| wanted.or(&shown) == shown);
-        self.has_settings_and_disks_of(change) && has_addresses && self.level >= change.level
+        let mut pairs = change.addresses.iter().zip(addresses);
+        let has_addresses = pairs.all(|(wanted, shown)| shown.published().or(wanted).or(&shown) == shown);
+        self.has_settings_and_disks_of(change)
+            && has_addresses
+            && self.level >= change.level
+            && change.agrees_with(&self.reservations)
+    }
+
+    /// An id for a new member. The search begins further on in each epoch, so that a late request for a removed
+    /// member, or its old process, does not meet a successor with the same id.
+    pub fn free_id(&self) -> Option<NodeId> {
+        let first = self.genesis.members.last().map_or(0, |last| u32::from(last.0) + 1) + self.in_force.epoch.0;
+        let limit = u32::from(NodeId::LIMIT);
+        (first..first + limit).map(|number| NodeId((number % limit) as u8)).find(|id| {
+            !self.voters.contains_key(id) && !self.learners.contains_key(id) && !self.reservations.contains_key(id)
+        })
     }
 
     fn has_settings_and_disks_of(&self, change: &Change) -> bool {
@@ -214,7 +242,38 @@ impl Roster {
     fn change_to(&self, voters: &BTreeMap<NodeId, RosterDisk>) -> Change {
         let draft = ConfigurationDraft { members: voters.keys().copied().collect(), ..self.in_force.draft.clone() };
         let (disks, addresses) = voters.values().map(|disk| (disk.nonce, disk.addresses.clone())).unzip();
-        Change { epoch: self.in_force.epoch.next(), level: self.level, draft, disks, addresses }
+        Change {
+            epoch: self.in_force.epoch.next(),
+            level: self.level,
+            draft,
+            disks,
+            addresses,
+            reservations: BTreeMap::new(),
+        }
+    }
+
+    /// The reservations that `edit` makes or cancels. `voters` are those after the edit.
+    fn edited_reservations(
+        &self,
+        edit: &Edit,
+        voters: &BTreeMap<NodeId, RosterDisk>,
+    ) -> Result<BTreeMap<NodeId, Option<Reservation>>, EditError> {
+        let mut all: BTreeMap<_, _> = self.reservations.iter().chain(&edit.reserve).collect();
+        all.retain(|id, _| !voters.contains_key(id) && edit.remove.iter().all(|removed| removed != **id));
+        if all.len() > RESERVATIONS_MAX.max(self.reservations.len()) {
+            return Err(EditError::TooManyReservations);
+        }
+        let reserved = all.iter().map(|(id, reservation)| (**id, &reservation.addresses));
+        for (id, addresses) in reserved.clone() {
+            let mut others = voters.iter().map(|(id, disk)| (*id, &disk.addresses)).chain(reserved.clone());
+            if let Some((other, _)) = others.find(|(other, theirs)| *other != id && theirs.shares_peer_with(addresses))
+            {
+                return Err(EditError::SameAddress(other, id, addresses.peer.clone().unwrap_or_default()));
+            }
+        }
+        let ids = self.reservations.keys().chain(edit.reserve.keys());
+        let edited = ids.map(|id| (*id, all.get(id).copied().cloned()));
+        Ok(edited.filter(|(id, new)| self.reservations.get(id) != new.as_ref()).collect())
     }
 
     fn edited_voters(&self, edit: &Edit) -> Result<BTreeMap<NodeId, RosterDisk>, EditError> {
@@ -233,7 +292,11 @@ impl Roster {
             *old = RosterDisk { addresses, ..new.clone() };
         }
         for id in edit.add.iter().filter(|id| !self.voters.contains_key(id)) {
-            voters.insert(id, learner(id)?.clone());
+            let mut disk = learner(id)?.clone();
+            if let Some(reservation) = self.reservations.get(&id) {
+                disk.addresses = reservation.addresses.or(&disk.addresses);
+            }
+            voters.insert(id, disk);
         }
         voters.retain(|id, _| !edit.remove.contains(*id));
         for (id, new_addresses) in &edit.moves {
@@ -280,6 +343,7 @@ mod tests {
             level: 1,
             voters: (0..3).map(|id| (NodeId(id), disk(id, id))).collect(),
             learners: [(NodeId(1), disk(11, 1)), (NodeId(2), disk(12, 7)), (NodeId(4), disk(14, 4))].into(),
+            reservations: BTreeMap::new(),
             bootstrapped: None,
             genesis: draft,
         }

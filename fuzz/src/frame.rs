@@ -134,6 +134,7 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
         recovered: iosdb_core::RecoveredVotes::NONE,
         prefix: Default::default(),
         has_syncs: true,
+        addresses: None,
     };
     let unknown = Unknown { view: VIEW, digest: batch().digest(), committed: false };
     let entry = |index, accepted, unknown| {

@@ -231,7 +231,7 @@ impl<S: Service> EventLoop<S> {
     #[cold]
     fn update_members(&mut self) {
         let members = self.node.addresses().into_iter().map(|(id, addresses)| (id, addresses.peer)).collect();
-        self.peers.set_members(self.clock.now(), &members, self.node.votes());
+        self.peers.set_members(self.clock.now(), &members, self.node.roster().reservations, self.node.votes());
         self.peers.set_catching_up(self.node.is_catching_up());
         self.host_info.peers = members.into_iter().filter_map(|(id, peer)| Some((id, peer?))).collect();
     }
@@ -285,6 +285,9 @@ impl<S: Service> EventLoop<S> {
         self.state.has_skipped_clients = self.state.has_backlog;
         let LoopState { inputs, has_backlog, read_buffer, shutdown_due, is_disk_blocked, .. } = &mut self.state;
         self.peers.connect_and_receive(now, self.poll.registry(), read_buffer, inputs);
+        if self.peers.needs_roster() {
+            self.peers.send_roster(&self.node.roster());
+        }
         let workers_need_diagnostics = !*has_backlog && self.workers.receive(inputs);
         self.clients.set_auth_enabled(self.node.service().auth_status().is_enabled);
         if !*has_backlog {

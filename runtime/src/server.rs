@@ -343,6 +343,8 @@ fn client_side_builder(
         let limits = if thread == 0 { limits } else { limits.of_worker() };
         let gateway = Gateway::new(scheme, limits.of_gateway(), seed ^ (thread as u64) << 32);
         let gateway = gateway.with_allowed_hosts(AllowedHosts::from_addresses(names)).with_version(config.etcd_version);
+        let has_peer_tls = config.peer_tls.as_ref().is_some_and(|tls| tls.mode >= TlsMode::Prefer);
+        let gateway = gateway.with_peer_scheme(if has_peer_tls { "https" } else { "http" });
         let gateway = if thread == 0 { gateway.with_retention(config.retention) } else { gateway };
         let router = Router::new(config.options.participant_read, config.etcd_version, metrics.1.clone(), thread);
         Clients::new(limits, gateway, router, metrics.0.clone()).with_root_on_loopback(config.clients.root_on_loopback)
@@ -455,6 +457,9 @@ fn open_node<S: Service>(
     let node = node.map_err(|error| ServerError::Open { data: config.data.clone(), error })?;
     if let Err(error) = directory.record_genesis(&genesis) {
         tracing::warn!(%error, "until the next start, do not change [cluster] or [[member]] in the configuration file");
+    }
+    if node.votes() && Directory::is_joining(&config.data) {
+        Directory::end_joining(&config.data).map_err(ServerError::Directory)?;
     }
     if let Some(warning) = clock_warning(node.origin()) {
         tracing::warn!("{warning}");

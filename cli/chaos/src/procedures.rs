@@ -2,6 +2,7 @@
 
 use crate::{
     access::log_in,
+    deployment::PEER_PORT,
     files::{copy_directory, read, remove_directory, write},
     outcome::{FaultOutcome, RunError, ensure, violation},
     process_faults::kill_member,
@@ -42,24 +43,22 @@ pub fn change_members(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErro
     let (old, new) = (cluster.pick_member(), cluster.members.ids().end);
     let (victim, mut spare) = (cluster.describe(old), cluster.deployment().on_spare_host(new));
     let join = ["--join", &cluster.members.get(u8::from(old == 0)).client.to_string()];
-    let admitted = cluster.members.root().join("tls/trust/admitted");
 
     cluster.deployment().configure(new + 1)?;
     cluster.ios(&format!("tls renew {new}"))?;
-    write(&admitted, format!("{new} {}\n", spare.client.ip()))?;
+    cluster.ios(&format!("member reserve {new} --peer {}:{PEER_PORT}", spare.client.ip()))?;
     spare.start(&join, &[])?;
     add_member(cluster, new)?;
-    write(&admitted, "")?;
     cluster.ios(&format!("member remove {old}"))?;
     let code = cluster.await_exit(old)?;
     ensure(code == Some(0), format!("n{old} was removed, and exited with {code:?}"))?;
     remove_directory(&cluster.members.get(old).data)?;
     cluster.await_answers()?;
 
-    write(&admitted, format!("{old} {}\n", cluster.members.get(old).client.ip()))?;
+    let host = cluster.members.get(old).client.ip();
+    cluster.ios(&format!("member reserve {old} --peer {host}:{PEER_PORT}"))?;
     cluster.members.get_mut(old).start(&join, &[])?;
     add_member(cluster, old)?;
-    write(&admitted, "")?;
     // It may have taken over from the old member.
     if cluster.members.leader().is_some() {
         cluster.ios(&format!("transfer --to {new}"))?;

@@ -8,7 +8,8 @@ use crate::{
 };
 use clap::{ArgGroup, Args, Subcommand};
 use iosdb_core::{
-    Addresses, Edit, Index, NodeId, NodeSet, QuorumSpec, Roster, RosterDisk, Setting, Span, message::Role,
+    Addresses, Edit, Index, NodeId, NodeSet, QuorumSpec, Reservation, Roster, RosterDisk, Setting, Span,
+    message::{Role, is_wildcard},
 };
 use iosdb_operator::{
     edits::{describe, short_nonce},
@@ -21,6 +22,11 @@ pub enum MemberCommand {
     /// List the members and their disks, including learners that are waiting to become voters
     #[command(before_help = "Example:\n  ios member ls", visible_alias = "list")]
     Ls,
+    /// Announce new members before they run
+    ///
+    /// With TLS, only a reserved host may join. A reservation counts in no quorum. `ios member remove` cancels it.
+    #[command(before_help = "Example:\n  ios member reserve 3 --peer 10.0.0.4:8090 --promote")]
+    Reserve(Reserve),
     /// Add members to the cluster
     ///
     /// Each new member must first have joined as a learner, with `ios serve --id ID --join HOST:PORT`.
@@ -64,6 +70,19 @@ pub struct Members {
 }
 
 #[derive(Args, Clone, Debug)]
+pub struct Reserve {
+    /// Ids of the new members
+    #[arg(required = true, value_name = "ID", value_parser = node)]
+    ids: Vec<NodeId>,
+    /// Their address for other members, in which `{id}` stands for the id
+    #[arg(long, value_name = "HOST:PORT")]
+    peer: String,
+    /// Make each a voter once it has joined and caught up, without `ios member add`
+    #[arg(long)]
+    promote: bool,
+}
+
+#[derive(Args, Clone, Debug)]
 #[command(group = ArgGroup::new("addresses").required(true).multiple(true))]
 pub struct Move {
     /// Id of the member
@@ -86,12 +105,14 @@ pub struct Move {
 pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandError> {
     let (edit, force) = match command.clone() {
         MemberCommand::Ls => return list(global),
+        MemberCommand::Reserve(reserve) => (reserve.edit()?, false),
         MemberCommand::Add { members, force } => (Edit { add: members.ids(), ..members.edit() }, force),
         MemberCommand::Remove(members) => (Edit { remove: members.ids(), ..members.edit() }, false),
         MemberCommand::Replace { id } => (Edit { replace: NodeSet::only(id), ..Edit::default() }, false),
-        MemberCommand::Move(Move { id, peer, client, etcd, .. }) => {
-            (Edit { moves: [(id, Addresses { peer, client, etcd })].into(), ..Edit::default() }, false)
-        }
+        MemberCommand::Move(Move { id, peer, client, etcd, .. }) => (
+            Edit { moves: [(id, Addresses { peer, client, etcd, ..Addresses::default() })].into(), ..Edit::default() },
+            false,
+        ),
     };
     let is_forced = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
     let (mut operator, timeout) = (global.cluster().operator()?, global.cluster().member_timeout());
@@ -119,6 +140,22 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
     Ok(Exit::Ok)
 }
 
+impl Reserve {
+    fn edit(&self) -> Result<Edit, CommandError> {
+        let mut edit = Edit::default();
+        for id in &self.ids {
+            let peer = address(&self.peer.replace("{id}", &id.0.to_string()));
+            let peer = peer.map_err(|why| CommandError::new(Exit::Usage, format!("--peer: {why}")))?;
+            if is_wildcard(&peer) {
+                return Err(CommandError::new(Exit::Usage, format!("--peer: nobody can connect to {peer}")));
+            }
+            let addresses = Addresses { peer: Some(peer), ..Addresses::default() };
+            edit.reserve.insert(*id, Reservation { addresses, promotes: self.promote });
+        }
+        Ok(edit)
+    }
+}
+
 impl Members {
     fn ids(&self) -> NodeSet {
         self.ids.iter().copied().collect()
@@ -131,10 +168,11 @@ impl Members {
 
 // ---- The list.
 
-/// One disk in the list.
+/// One disk in the list, or a reservation for which none is connected.
 struct Row<'a> {
     id: NodeId,
-    disk: &'a RosterDisk,
+    disk: Option<&'a RosterDisk>,
+    addresses: &'a Addresses,
     role: &'static str,
     /// How many committed entries the disk is missing, if that is known.
     lag: Option<u64>,
@@ -158,23 +196,28 @@ fn list(global: &Global) -> Result<Exit, CommandError> {
 /// One row per voter and learner, sorted by id. `commit_indexes` holds the commit indexes that the voters have
 /// reported.
 fn rows<'a>(roster: &'a Roster, commit_indexes: &BTreeMap<NodeId, Index>) -> impl Iterator<Item = Row<'a>> + use<'a> {
-    let row = |id: &NodeId, disk, role, commit_index: Option<Index>| Row {
+    let row = |id: &NodeId, disk: &'a RosterDisk, role, commit_index: Option<Index>| Row {
         id: *id,
-        disk,
+        disk: Some(disk),
+        addresses: &disk.addresses,
         role,
         lag: commit_index.map(|index| roster.commit_index.0.saturating_sub(index.0)),
     };
     let role = |id: &NodeId| if roster.leader == Some(*id) { "leader" } else { "voter" };
     let voters = roster.voters.iter().map(|(id, disk)| row(id, disk, role(id), commit_indexes.get(id).copied()));
     let learners = roster.learners.iter().map(|(id, disk)| row(id, disk, Role::Learner.name(), disk.commit_index));
-    let mut all: Vec<Row<'a>> = voters.chain(learners).collect();
+    let reserved = roster.reservations.iter().filter(|(id, _)| !roster.learners.contains_key(id));
+    let reserved =
+        reserved.map(|(id, it)| Row { id: *id, disk: None, addresses: &it.addresses, role: "reserved", lag: None });
+    let mut all: Vec<Row<'a>> = voters.chain(learners).chain(reserved).collect();
     all.sort_by_key(|row| row.id);
     all.into_iter()
 }
 
 impl Row<'_> {
     fn cells(&self) -> Vec<String> {
-        let RosterDisk { nonce, addresses, silent, .. } = self.disk;
+        let (addresses, silent) = (self.addresses, self.disk.and_then(|disk| disk.silent));
+        let disk = self.disk.map_or_else(|| "-".to_owned(), |disk| short_nonce(disk.nonce));
         let last_contact = silent.map(|silent| match silent.0 / Span::secs(1).0 {
             0 => "now".to_owned(),
             seconds @ ..120 => format!("{seconds} s ago"),
@@ -184,13 +227,14 @@ impl Row<'_> {
         let optional =
             [addresses.peer.clone(), addresses.client.clone(), self.lag.map(|lag| lag.to_string()), last_contact];
         let optional = optional.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
-        [self.id.to_string(), short_nonce(*nonce), self.role.to_owned()].into_iter().chain(optional).collect()
+        [self.id.to_string(), disk, self.role.to_owned()].into_iter().chain(optional).collect()
     }
 
     fn json(&self) -> serde_json::Value {
-        let RosterDisk { nonce, addresses: Addresses { peer, client, etcd }, silent, .. } = self.disk;
+        let Addresses { peer, client, etcd, .. } = self.addresses;
+        let (disk, silent) = (self.disk.map(|disk| disk.nonce.to_string()), self.disk.and_then(|disk| disk.silent));
         serde_json::json!({
-            "id": self.id.0, "disk": nonce.to_string(), "role": self.role, "peer": peer, "client": client, "etcd": etcd,
+            "id": self.id.0, "disk": disk, "role": self.role, "peer": peer, "client": client, "etcd": etcd,
             "lag": self.lag, "silent_ms": silent.map(|silent| silent.0 / Span::millis(1).0),
         })
     }

@@ -23,7 +23,8 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
         (ClusterFile::load(global.config.as_deref().ok_or_else(no_file)?)?, ask_all(&global.cluster())?);
     let anonymous_tls = global.tls.cacert.as_ref().map(Tls::new).transpose();
     let anonymous_tls = anonymous_tls.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
-    let mut all: Vec<(Option<NodeId>, Check)> = vec![(None, authentication_check(global))];
+    let mut all: Vec<(Option<NodeId>, Check)> =
+        vec![(None, authentication_check(global)), (None, reservations_check(global))];
     all.extend(check_members(&file, &polled, anonymous_tls.as_ref()).into_iter().map(|(id, check)| (Some(id), check)));
     if global.output == Some(Format::Json) {
         line(Value::from_iter(all.iter().map(|(id, (control, name, verdict))| {
@@ -42,6 +43,16 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
         )?;
     }
     Ok(if all.iter().all(|(_, (.., verdict))| matches!(verdict, Verdict::Pass)) { Exit::Ok } else { Exit::Unhealthy })
+}
+
+fn reservations_check(global: &Global) -> Check {
+    let roster = global.cluster().operator().and_then(|mut operator| Ok(operator.roster()?));
+    let verdict = roster.map(|roster| {
+        let ids: Vec<_> = roster.reservations.keys().map(|id| id.0.to_string()).collect();
+        let why = format!("a reserved host may get all data; to cancel: ios member remove {}", ids.join(" "));
+        Verdict::fail_if(!ids.is_empty(), why)
+    });
+    ("-", "no other host may join", verdict.unwrap_or_else(|error| Verdict::Unknown(error.to_string())))
 }
 
 fn authentication_check(global: &Global) -> Check {

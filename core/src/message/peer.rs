@@ -553,6 +553,8 @@ pub struct Hello {
     /// Whether this run makes its start and its votes durable.
     pub has_syncs: bool,
     pub prefix: Prefix,
+    /// The addresses of a sender that has a [name](Addresses::name). etcd's flags tell its peers only its peer URLs.
+    pub addresses: Option<Box<Addresses>>,
 }
 
 impl Hello {

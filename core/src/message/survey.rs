@@ -4,8 +4,9 @@
 //! exchange these messages, and encode the answers.
 
 use super::Admin;
-use crate::caller::Caller;
-use alloc::vec::Vec;
+use crate::{caller::Caller, ids::NodeId, membership::Roster};
+use alloc::{boxed::Box, vec::Vec};
+use core::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -30,4 +31,10 @@ pub enum SurveyMessage {
     Request { number: u64, caller: Caller, request: Admin },
     /// The encoded response to a `Request`.
     Response { number: u64, response: Vec<u8> },
+    /// Sent in place of `Hello` by a new member that does not know its id yet.
+    RosterAsk,
+    /// The answer to `RosterAsk`; `None` if the asker's certificate is not for the host of a member or reservation.
+    Roster(Option<Box<Roster>>),
+    /// The IP addresses on which the sender listens, and at which it reaches its peers.
+    Hints(Vec<(NodeId, IpAddr)>),
 }

@@ -899,7 +899,13 @@ fn voting_configuration(genesis: &Configuration, recovered: &Recovered, level: u
     };
     let configuration = genesis.with_draft(draft.clone(), disks).ok()?;
     let epoch = recovered.identity.promised.epoch();
-    Some(EpochConfiguration { epoch, first: *first, level, configuration, disks: disks.clone(), addresses: Vec::new() })
+    Some(EpochConfiguration {
+        epoch,
+        first: *first,
+        level,
+        disks: disks.clone(),
+        ..EpochConfiguration::genesis(configuration)
+    })
 }
 
 /// The trace events that describe what recovery found on the disk.

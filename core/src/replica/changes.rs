@@ -106,7 +106,7 @@ impl Replica {
     }
 
     /// Validates a change and queues it as the next proposal. The error is the reason for the refusal.
-    fn queue_change(&mut self, turn: &mut Turn, change: &Change, force: bool) -> Result<(), String> {
+    pub(super) fn queue_change(&mut self, turn: &mut Turn, change: &Change, force: bool) -> Result<(), String> {
         let epoch_config = self.log.history().epoch_after(self.log.commit_index());
         if change.epoch == self.epoch() && epoch_config.is_result_of(change) {
             // A repeated request: this change is committed already.

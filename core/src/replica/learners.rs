@@ -11,6 +11,15 @@
 //! Neither is a vote. But several disks may do so under one member id in one epoch, and each counts its incarnations
 //! from the start. So a learner mixes the nonce of its disk into the incarnation that identifies its requests.
 //!
+//! # Reservations
+//! A [`Reservation`] is part of an epoch's configuration, so it survives whatever the log survives. It gives no vote.
+//! If it asks for a promotion, the leader requests the change that an operator would, under the same
+//! [checks](super::changes). Every leader repeats that while the reservation exists. The change names its epoch, so
+//! it has no effect after a cancellation, or after the same change of another leader.
+//!
+//! A learner with a [name](Addresses::name) stops when its reservation is cancelled, as in etcd. Rosters no longer show
+//! it then, so nobody promotes it. It records nothing, so if an outdated leader has misled it, it can start again.
+//!
 //! # Leaving
 //! A removed disk continues as a learner and serves its log. It stops when it knows that the first entry of the new
 //! epoch is committed. By then a phase 2 quorum of the new voters has accepted that entry, so each member of that
@@ -28,10 +37,10 @@
 
 use super::{Replica, Role, turn::Turn};
 use crate::{
-    configuration::Configuration,
-    ids::{Incarnation, Index, NodeId, View},
+    configuration::{Configuration, Reservation},
+    ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored},
-    membership::{Addresses, Roster, RosterDisk},
+    membership::{Addresses, Edit, Roster, RosterDisk},
     message::{PeerMessage, PeerStatus},
     options::Participant,
     service::hash_words,
@@ -125,10 +134,50 @@ impl Replica {
     /// If this member was removed, stops it one election timeout after the new voters no longer need it. During that
     /// delay the member refers its clients to the leader, and answers the client that asked for the removal.
     pub(super) fn leave_if_removed(&mut self, turn: &Turn) {
-        if self.epochs.is_removed && self.commits.known_commit_index(&self.log) >= self.epochs.first {
+        let must_leave = self.epochs.is_removed || self.has_lost_reservation();
+        if must_leave && self.commits.known_commit_index(&self.log) >= self.epochs.first {
             let at = *self.epochs.leaves_at.get_or_insert(turn.now + self.election.answer_timeout());
             if turn.now >= at && !self.epochs.is_entering {
                 self.stop_with_fault(Fault::Removed { epoch: self.epoch() });
+            }
+        }
+    }
+
+    /// This member's own addresses, if they have a name.
+    pub(super) fn named_addresses(&self) -> Option<&Addresses> {
+        self.options.addresses.get(&self.me).filter(|own| own.name.is_some())
+    }
+
+    pub(super) fn reservations(&self) -> &BTreeMap<NodeId, Reservation> {
+        self.log.history().reservations_in(self.epoch())
+    }
+
+    fn is_member_or_reserved(&self, id: NodeId) -> bool {
+        self.members().contains(id) || self.reservations().contains_key(&id)
+    }
+
+    /// Only the leader's epoch counts, because a new learner passes through the epochs before its reservation.
+    fn has_lost_reservation(&self) -> bool {
+        let leader_view = self.forwards.observed_view;
+        !self.is_member_or_reserved(self.me)
+            && self.named_addresses().is_some()
+            && (leader_view > View::ZERO && leader_view.epoch() == self.epoch())
+            && self.log.commit_index() >= self.epochs.first
+            && self.epoch_boundary().is_none()
+            && !self.has_lost_state()
+    }
+
+    /// At the leader, promotes a learner whose reservation asks for that, if one is ready.
+    pub(super) fn promote_reserved(&mut self, turn: &mut Turn) {
+        let roster = self.roster(turn.now, &self.configuration);
+        for (id, Reservation { addresses, promotes }) in &roster.reservations {
+            if *promotes
+                && roster.learners.get(id).is_some_and(|disk| disk.addresses.shares_peer_with(addresses))
+                && let Ok(Some(change)) = roster.edited(&Edit { add: NodeSet::only(*id), ..Edit::default() })
+                // A cluster of one can only grow through a cluster of two, which needs both.
+                && self.queue_change(turn, &change, roster.voters.len() == 1).is_ok()
+            {
+                return;
             }
         }
     }
@@ -140,7 +189,11 @@ impl Replica {
             epoch_config.configuration.members().iter().zip(&epoch_config.addresses).collect();
         let addresses = |id| {
             let local = self.options.addresses.get(&id).cloned().unwrap_or_default();
-            configured.get(&id).map(|configured| configured.or(&local)).unwrap_or(local)
+            let known = configured.get(&id).map(|configured| configured.or(&local)).unwrap_or(local);
+            match if id == self.me { self.named_addresses() } else { self.links.addresses(id) } {
+                Some(announced) => announced.published().or(&known).or(announced),
+                None => known,
+            }
         };
         self.members().iter().map(|id| (id, addresses(id))).collect()
     }
@@ -153,6 +206,9 @@ impl Replica {
         let learners = self.links.learners().filter_map(|(id, nonce)| {
             // A learner's addresses are unknown until its first report.
             let (status, at) = self.links.status(id).filter(|(status, _)| status.wants_vote)?;
+            if status.addresses.name.is_some() && !self.is_member_or_reserved(id) {
+                return None;
+            }
             let (silent, commit_index) = (Some(now.since(at)), Some(status.commit_index));
             Some((id, RosterDisk { nonce, addresses: status.addresses.clone(), silent, commit_index }))
         });
@@ -164,6 +220,7 @@ impl Replica {
             level: self.log.history().level(),
             voters: voters.collect(),
             learners: learners.collect(),
+            reservations: self.reservations().clone(),
             bootstrapped: self.links.bootstrapped(),
             genesis: genesis.draft().clone(),
         }

@@ -40,6 +40,7 @@ use super::{
     turn::{Effect, Turn},
 };
 use crate::{
+    address::Addresses,
     capacity::Capacity,
     history::EpochConfiguration,
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, NodeId, NodeSet, View},
@@ -104,6 +105,8 @@ struct Peer {
     /// The settings that the peer was started with, if it has reported them. They are kept when the peer goes down,
     /// because that is when operators need them.
     launch: Option<Box<Launch>>,
+    /// The addresses in the latest `Hello`, with the disk that sent it.
+    addresses: Option<(DiskNonce, Box<Addresses>)>,
     /// The latest status report from the disk on the link, and when it arrived.
     status: Option<(Box<PeerStatus>, Time)>,
 }
@@ -118,6 +121,7 @@ static UNKNOWN: Peer = Peer {
     level: None,
     capacity: None,
     launch: None,
+    addresses: None,
     status: None,
 };
 
@@ -264,6 +268,7 @@ impl Links {
         let peer = self.peer_mut(from);
         peer.level = Some(hello.levels.1);
         peer.capacity = hello.capacity.map(|capacity| (hello.nonce, capacity));
+        peer.addresses = hello.addresses.clone().filter(|it| it.are_valid()).map(|it| (hello.nonce, it));
         if is_bootstrapping {
             peer.voter = Some(hello.nonce);
         }
@@ -353,6 +358,12 @@ impl Links {
     /// The capacity that `disk` has announced, if it was the last to use the link to `id`.
     pub(super) fn capacity(&self, id: NodeId, disk: DiskNonce) -> Option<Capacity> {
         self.peer(id).capacity.filter(|(sender, _)| *sender == disk).map(|(_, capacity)| capacity)
+    }
+
+    /// The addresses that the voting disk of `id` has announced.
+    pub(super) fn addresses(&self, id: NodeId) -> Option<&Addresses> {
+        let Peer { addresses, voter, .. } = self.peer(id);
+        addresses.as_ref().filter(|(sender, _)| Some(*sender) == *voter).map(|(_, addresses)| &**addresses)
     }
 
     /// Whether the peer has announced a highest supported level below `level`.
@@ -469,6 +480,7 @@ impl Replica {
             recovered: self.copies.recovered,
             has_syncs: self.has_syncs(),
             prefix: self.log.prefix(),
+            addresses: self.named_addresses().cloned().map(Box::new),
         };
         turn.send(to, PeerMessage::Hello(Box::new(hello)));
     }

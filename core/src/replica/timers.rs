@@ -102,6 +102,9 @@ impl Replica {
             self.report_status(turn);
             self.exchange_progress(turn);
             self.leave_if_removed(turn);
+            if matches!(self.role, Role::Leader(_)) && !self.reservations().is_empty() {
+                self.promote_reserved(turn);
+            }
         }
     }
 

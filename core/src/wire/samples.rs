@@ -90,6 +90,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         lineage: crate::Lineage { tokens: vec![7, u32::MAX], sightings: vec![sighting()] },
         recovered: crate::RecoveredVotes { promised: VIEW, last: Index(6) },
         has_syncs: true,
+        addresses: None,
         prefix: PREFIX,
     };
     let hello_before_bootstrap = Hello { bootstrapped: None, complete: false, answer: false, ..hello.clone() };
@@ -184,6 +185,9 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
             SurveyMessage::Request { number: 7, caller: Caller::member(), request: Admin::Report }.into(),
         ),
         PeerMessage::Survey(SurveyMessage::Response { number: 7, response: vec![1, 2] }.into()),
+        PeerMessage::Survey(SurveyMessage::RosterAsk.into()),
+        PeerMessage::Survey(SurveyMessage::Roster(None).into()),
+        PeerMessage::Survey(SurveyMessage::Hints(vec![(NodeId(1), [10, 0, 0, 7].into())]).into()),
         PeerMessage::Progress(Box::new(sighting())),
         PeerMessage::Challenge(sighting().start),
         PeerMessage::ChallengeAck(sighting().start),
@@ -251,11 +255,18 @@ fn change() -> Change {
         draft: ConfigurationDraft::default(),
         disks: vec![DiskNonce(8)],
         addresses: vec![addresses()],
+        reservations: [(NodeId(4), None), (NodeId(5), Some(reservation()))].into(),
     }
 }
 
 fn addresses() -> Addresses {
-    Addresses { peer: Some("n0:8090".into()), client: Some("n0:8080".into()), etcd: None }
+    Addresses { peer: Some("n0:8090".into()), client: Some("n0:8080".into()), ..Addresses::default() }
+}
+
+fn reservation() -> crate::Reservation {
+    let (peer_urls, client_urls) = (vec!["http://b:1".into()], vec!["http://b:2".into()]);
+    let addresses = Addresses { name: Some("b".into()), peer_urls, client_urls, ..addresses() };
+    crate::Reservation { addresses, promotes: true }
 }
 
 fn peer_status() -> PeerStatus {
@@ -277,6 +288,7 @@ fn roster() -> Roster {
         level: 2,
         voters: [(NodeId(0), disk(8, None))].into(),
         learners: [(NodeId(5), disk(4, Some(Index(9))))].into(),
+        reservations: [(NodeId(5), reservation())].into(),
         bootstrapped: Some(BootstrapInfo { cluster: ClusterId(7), disks: vec![DiskNonce(6)], genesis: 5 }),
         genesis: ConfigurationDraft::default(),
     }

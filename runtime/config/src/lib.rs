@@ -231,9 +231,10 @@ impl ClusterFile {
     /// file might point to a proxy.
     pub fn add_members(&mut self, new_member: NodeId, roster: &Roster) {
         for (id, disk) in roster.voters.iter().filter(|(id, _)| **id != new_member) {
-            if let Addresses { peer: Some(peer), client: Some(client), .. } = disk.addresses.clone()
-                && self.member(*id).is_none_or(|listed| listed.client != client)
+            if let Addresses { peer: Some(peer), client, .. } = disk.addresses.clone()
+                && self.member(*id).is_none_or(|listed| client.as_ref().is_some_and(|it| listed.client != *it))
             {
+                let client = client.unwrap_or_default();
                 self.members.retain(|listed| listed.id == new_member || listed.id != *id && listed.peer != peer);
                 self.members.push(MemberConfig { id: *id, peer, client, ..MemberConfig::default() });
             }

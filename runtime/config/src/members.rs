@@ -141,6 +141,7 @@ pub fn addresses(members: &[MemberConfig]) -> BTreeMap<NodeId, Addresses> {
                 peer: advertised(Some(peer)),
                 client: advertised(Some(client)),
                 etcd: advertised(etcd.as_ref()),
+                ..Addresses::default()
             },
         )
     };

@@ -76,7 +76,7 @@ fn promised_settings_stay() {
         ("node", "replace replace_after etcd_version memory disk history_time threads"),
         ("node", "clients_max clients_memory max_request_bytes max_txn_ops max_state_bytes"),
         ("tls", "certificate key client_ca clients peer_certificate peer_key"),
-        ("tls", "peer_ca peer_names peers admitted revoked insecure"),
+        ("tls", "peer_ca peer_names peers revoked insecure"),
         ("timing", "heartbeat election_timeout"),
     ];
     let promised = promised.into_iter().flat_map(|(section, keys)| keys.split(' ').map(move |key| (section, key)));

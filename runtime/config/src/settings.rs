@@ -234,8 +234,6 @@ settings! {
     /// With "require", the default, other members must use TLS. With "accept" or "prefer", the `peer` address also
     /// serves anyone without TLS. With "accept", this member still connects without TLS.
     promised peers: values::tls_mode().optional() => file.tls.peers;
-    /// A file with an id and a host on each line. These members may join although the cluster does not list them.
-    promised admitted: path().optional() => file.tls.admitted;
     /// Revocation lists, as PEM or DER. A certificate in one of them is refused, and its connections are closed.
     promised revoked: path().optional() => file.tls.revoked;
     /// Allows the member to listen beyond loopback and to accept passwords at addresses that do not require TLS. Anyone

@@ -19,7 +19,6 @@ pub struct TlsTable {
     pub peer_ca: Option<PathBuf>,
     pub peer_names: Option<Vec<String>>,
     pub peers: Option<TlsMode>,
-    pub admitted: Option<PathBuf>,
     pub revoked: Option<PathBuf>,
     pub insecure: bool,
     /// The directory of the configuration file. Relative paths are resolved against it.
@@ -46,7 +45,6 @@ impl TlsTable {
             (peer_ca, peer_certificate),
             (("peer_names", self.peer_names.is_some()), peer_certificate),
             (("peers", self.peers.is_some()), peer_certificate),
-            (("admitted", self.admitted.is_some()), peer_certificate),
             (("revoked", self.revoked.is_some()), ("client_ca or peer_ca", client_ca.1 || peer_ca.1)),
         ];
         match needs.into_iter().find(|((_, is_set), (_, has_needed))| *is_set && !has_needed) {
@@ -84,7 +82,7 @@ impl TlsTable {
             ca: self.path(id, &self.peer_ca),
             revoked: self.path(id, &self.revoked),
             unrelated_ca: self.path(id, &self.client_ca).filter(|_| names.is_empty()),
-            peers: Some(PeerRules { names, admitted: self.path(id, &self.admitted) }),
+            peers: Some(PeerRules { names }),
             ..TlsSettings::default()
         })
     }

@@ -150,6 +150,10 @@ pub(crate) const METHOD_NOT_ALLOWED: Error = Error::new(Unimplemented, "Method N
 pub(crate) const MEMBER_NOT_FOUND: Error = Error::new(NotFound, "etcdserver: member not found");
 pub(crate) const PEER_URL_EXISTS: Error = Error::new(FailedPrecondition, "etcdserver: Peer URLs already exists");
 pub(crate) const BAD_MEMBER_URLS: Error = Error::new(InvalidArgument, "etcdserver: given member URLs are invalid");
+pub(crate) const LEARNER_NOT_READY: Error =
+    Error::new(FailedPrecondition, "etcdserver: can only promote a learner member which is in sync with leader");
+pub(crate) const TOO_MANY_LEARNERS: Error =
+    Error::new(FailedPrecondition, "etcdserver: too many learner members in cluster");
 pub(crate) const NOT_LEARNER: Error = Error::new(FailedPrecondition, "etcdserver: can only promote a learner member");
 pub(crate) const NOT_SUPPORTED_FOR_LEARNER: Error =
     Error::new(Unavailable, "etcdserver: rpc not supported for learner").of_kind(Kind::Learner);

@@ -149,6 +149,12 @@ impl Gateway {
         self
     }
 
+    /// Sets the scheme of peer URLs, for members that were given only an address. The default is `http`.
+    pub fn with_peer_scheme(mut self, scheme: &'static str) -> Self {
+        self.calls.set_peer_scheme(scheme);
+        self
+    }
+
     /// Enables automatic compaction of the history.
     pub fn with_retention(mut self, retention: Retention) -> Self {
         self.calls.compactor = Some(Compactor::new(retention));

@@ -5,8 +5,11 @@ use iosdb_core::{DiskNonce, Edit, NodeId, RosterDisk};
 
 /// One line of output for each member that `edit` affects.
 pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec<String> {
-    let affected = edit.add.union(edit.remove).union(edit.replace).union(edit.moves.keys().copied().collect());
+    let with_addresses = edit.moves.keys().chain(edit.reserve.keys()).copied().collect();
+    let affected = edit.add.union(edit.remove).union(edit.replace).union(with_addresses);
     let sentence = |id: NodeId| match (before.voters.get(&id), after.voters.get(&id)) {
+        (None, None) if after.reservations.contains_key(&id) => format!("{id} is reserved, and may join"),
+        (None, None) if before.reservations.contains_key(&id) => format!("{id} is no longer reserved"),
         (None, None) => format!("{id} is not a member"),
         (None, Some(new)) => format!("{id} is a member now, with disk {}", short_nonce(new.nonce)),
         (Some(_), None) if before.leader == Some(id) => {
@@ -20,7 +23,9 @@ pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec
                 short_nonce(old.nonce)
             )
         }
-        (Some(_), Some(_)) if edit.add.contains(id) => format!("{id} is a member already"),
+        (Some(_), Some(_)) if edit.add.contains(id) || edit.reserve.contains_key(&id) => {
+            format!("{id} is a member already")
+        }
         (Some(_), Some(RosterDisk { addresses, .. })) => {
             format!("{id} has the addresses {}", addresses.iter().cloned().collect::<Vec<_>>().join(", "))
         }

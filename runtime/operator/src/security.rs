@@ -13,7 +13,7 @@ use iosdb_core::{
     NodeId, Span,
     message::{Body, ClientRequest},
 };
-use iosdb_net::tls::{Certificates, share_authority};
+use iosdb_net::tls::share_authority;
 use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
 const PROBE_TIMEOUT: Span = Span::secs(2);
@@ -128,7 +128,8 @@ fn file_checks(file: &ClusterFile, id: NodeId, data: &Path) -> Vec<Check> {
     checks.extend(keys.into_iter().filter_map(|(tls, name)| Some(("1.1.21", name, check_private(&tls.as_ref()?.key)))));
     let Some(peers) = peers else { return checks };
     if let Some((client_ca, peer_ca)) = clients.as_ref().and_then(|tls| tls.ca.as_ref()).zip(peers.ca.as_ref()) {
-        let why = "client_ca and peer_ca share an authority; only peer_names stops a client from acting as a member";
+        let why = "clients and members share an authority, so a client's certificate for the host of a member or \
+            reservation passes as that member, unless peer_names or --peer-cert-allowed-cn excludes it";
         let verdict = share_authority(client_ca, peer_ca).map(|is_shared| Verdict::fail_if(is_shared, why.to_owned()));
         checks.push((
             "2.7",
@@ -136,13 +137,5 @@ fn file_checks(file: &ClusterFile, id: NodeId, data: &Path) -> Vec<Check> {
             verdict.unwrap_or_else(|it| Verdict::Unknown(it.to_string())),
         ));
     }
-    let admitted = Certificates::watch(peers, None).map(|certificates| certificates.admitted()).map(|lines| {
-        let hosts: Vec<_> = lines.into_iter().map(|(_, host)| host).collect();
-        Verdict::fail_if(
-            !hosts.is_empty(),
-            format!("remove these hosts from the `admitted` file once they are members: {}", hosts.join(", ")),
-        )
-    });
-    checks.push(("-", "no other host may join", admitted.unwrap_or_else(|error| Verdict::Unknown(error.to_string()))));
     checks
 }

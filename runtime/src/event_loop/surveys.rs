@@ -132,6 +132,8 @@ impl<S: Service> EventLoop<S> {
     fn receive_survey(&mut self, from: NodeId, message: SurveyMessage) {
         match message {
             SurveyMessage::Question { .. } if self.questions.len() == QUESTIONS_MAX => {}
+            // The links handle these.
+            SurveyMessage::RosterAsk | SurveyMessage::Roster(_) | SurveyMessage::Hints(_) => {}
             SurveyMessage::Question { number, topic, caller } => {
                 let ((sender, lists), mut connections) = (channel(), Vec::new());
                 if topic == Topic::Clients {

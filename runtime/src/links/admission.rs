@@ -10,7 +10,8 @@
 //!   catching up, or it started during a membership change that is not complete yet. In these cases the local member
 //!   may know the other members' hosts only from the file. Afterwards the file is ignored, because the file may still
 //!   list a removed member.
-//! - A host that an operator has admitted for that id.
+//!
+//! Here, a [reservation](iosdb_core::Reservation) counts as a member.
 
 use iosdb_core::{NodeId, Span, Time};
 use iosdb_net::names::host_of;
@@ -70,26 +71,24 @@ impl Admission {
         }
     }
 
-    /// Checks a peer that claims the id `peer`. `admitted` lists the ids and hosts that an operator has admitted.
-    /// `is_valid_for` says whether the peer's certificate covers a host.
-    pub(super) fn check(
-        &self,
-        peer: NodeId,
-        admitted: &[(NodeId, String)],
-        is_valid_for: impl Fn(&str) -> bool,
-    ) -> Result<(), String> {
+    /// Whether a certificate covers the host of any member.
+    pub(super) fn knows_host(&self, is_valid_for: impl Fn(&str) -> bool) -> bool {
+        self.members.values().any(|address| is_valid_for(host_of(address)))
+    }
+
+    /// Checks a peer that claims the id `peer`. `is_valid_for` says whether the peer's certificate covers a host.
+    pub(super) fn check(&self, peer: NodeId, is_valid_for: impl Fn(&str) -> bool) -> Result<(), String> {
         let former = self.former.iter().filter(|(id, _)| *id == peer).map(|(_, address)| address);
         let in_file = self.in_file.get(&peer).filter(|_| self.is_changing && !self.has_settled || self.is_catching_up);
-        let hosts = self.members.get(&peer).into_iter().chain(former).chain(in_file).map(|address| host_of(address));
-        let admitted = admitted.iter().filter(|(id, _)| *id == peer).map(|(_, host)| host.as_str());
-        if hosts.chain(admitted).any(is_valid_for) {
+        let mut hosts =
+            self.members.get(&peer).into_iter().chain(former).chain(in_file).map(|address| host_of(address));
+        if hosts.any(is_valid_for) {
             return Ok(());
         }
-        let problem = match self.members.get(&peer) {
+        Err(match self.members.get(&peer) {
             Some(address) => format!("its certificate is not valid for {}, the host of {peer}", host_of(address)),
-            None => format!("{peer} is not a member"),
-        };
-        Err(format!("{problem}. To let it join, add its id and host to the file named by `admitted` in [tls]"))
+            None => format!("{peer} is not a member. To let it join: ios member reserve {} --peer HOST:PORT", peer.0),
+        })
     }
 }
 
@@ -110,18 +109,13 @@ mod tests {
     }
 
     fn admits(admission: &Admission, id: u8, host: &str) -> bool {
-        admission.check(NodeId(id), &[(NodeId(7), "admitted".to_owned())], |name| name == host).is_ok()
+        admission.check(NodeId(id), |name| name == host).is_ok()
     }
 
     #[test]
-    fn voter_accepts_only_hosts_of_members_and_hosts_admitted_by_an_operator() {
-        let verdicts = [(1, "b"), (1, "a"), (2, "c"), (7, "admitted")].map(|(id, host)| admits(&voter(), id, host));
-        assert_eq!(verdicts, [true, false, false, true]);
-    }
-
-    #[test]
-    fn an_admitted_host_cannot_claim_another_id() {
-        assert_eq!([1, 6, 7].map(|id| admits(&voter(), id, "admitted")), [false, false, true]);
+    fn voter_accepts_only_hosts_of_members() {
+        let verdicts = [(1, "b"), (1, "a"), (2, "c"), (7, "b")].map(|(id, host)| admits(&voter(), id, host));
+        assert_eq!(verdicts, [true, false, false, false]);
     }
 
     #[test]

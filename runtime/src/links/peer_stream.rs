@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use iosdb_core::{
     Options, Time, View,
-    message::PeerMessage,
+    message::{PeerMessage, SurveyMessage},
     wire::{Encoded, Encoder, FrameError, LinkReader, Outbox, PieceAck, Received},
 };
 use iosdb_net::{Pipe, ReadBuffer, StreamError};
@@ -20,6 +20,12 @@ pub(super) enum LinkEvent {
     Message(PeerMessage),
     /// A bulk transfer on the link is making progress, and is not complete yet.
     Transferring,
+}
+
+impl LinkEvent {
+    pub(super) fn as_survey(&self) -> Option<&SurveyMessage> {
+        if let Self::Message(PeerMessage::Survey(message)) = self { Some(message) } else { None }
+    }
 }
 
 pub(super) struct PeerStream {
@@ -52,6 +58,12 @@ impl PeerStream {
             self.pipe.push_chunks(chunks);
         }
         has_room
+    }
+
+    /// Queues a short message for the driver at the other end, if there is room.
+    pub(super) fn push_survey(&mut self, message: SurveyMessage) {
+        let message = PeerMessage::Survey(Box::new(message));
+        self.push_control(Encoder::default().encode(&message).expect("a short message fits into a frame"));
     }
 
     /// Answers a client that has connected to the peer port by mistake, before the connection is closed. The answer is

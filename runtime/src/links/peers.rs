@@ -31,8 +31,8 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Input, NodeId, NodeSet, Options, Span, Start, Time,
-    message::{Hello, PeerMessage},
+    Input, NodeId, NodeSet, Options, Reservation, Roster, Span, Start, Time,
+    message::{Hello, PeerMessage, SurveyMessage},
     wire::{Encoder, FrameError, Kind},
 };
 use iosdb_net::{
@@ -45,7 +45,7 @@ use iosdb_net::{
 use mio::{Registry, Waker, event::Event, net::TcpStream};
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
@@ -95,6 +95,8 @@ pub(crate) struct Peers {
     links: BTreeMap<NodeId, u64>,
     dials: BTreeMap<NodeId, Dial>,
     resolver: Resolver<NodeId>,
+    /// Connections of [new members](super::joining) that have asked for the roster.
+    askers: BTreeSet<u64>,
     /// Events from the connection being read. The buffer is kept to reuse its memory.
     received: Vec<LinkEvent>,
     /// Counts the messages that did not fit into a send queue.
@@ -167,6 +169,7 @@ impl Peers {
             links: BTreeMap::new(),
             dials: BTreeMap::new(),
             resolver: Resolver::new(waker.clone()),
+            askers: BTreeSet::new(),
             received: Vec::new(),
             dropped: metrics.counter("ios_peer_messages_dropped_total", help),
             traffic: Traffic::new(metrics),
@@ -183,8 +186,15 @@ impl Peers {
     /// Sets the members to dial. Each is dialed at its address in `members`, and at its address in the configuration
     /// file. `is_voter` is false if this member is a learner. A learner's list of members may be outdated, so a learner
     /// also dials all other members in the file. Established links stay up.
-    pub(crate) fn set_members(&mut self, now: Time, members: &BTreeMap<NodeId, Option<String>>, is_voter: bool) {
-        self.admission.set_members(members);
+    pub(crate) fn set_members(
+        &mut self,
+        now: Time,
+        members: &BTreeMap<NodeId, Option<String>>,
+        reservations: BTreeMap<NodeId, Reservation>,
+        is_voter: bool,
+    ) {
+        let reserved = reservations.into_iter().map(|(id, reservation)| (id, reservation.addresses.peer));
+        self.admission.set_members(&reserved.chain(members.clone()).collect());
         self.set_dials(now, members, is_voter);
     }
 
@@ -246,12 +256,12 @@ impl Peers {
     /// On a TLS connection, checks that the remote certificate is valid and is admitted for the member `peer`.
     fn check_certificate(&mut self, now: Time, number: u64, peer: NodeId) -> Result<(), String> {
         let socket = self.sockets.get_mut(number).expect("the caller checked that the socket exists");
-        let Some((tls, certificates)) = socket.stream.pipe.tls().zip(self.listener.certificates()) else {
+        let Some(tls) = socket.stream.pipe.tls() else {
             return Ok(());
         };
         let (unix_seconds, remote) = (unix_seconds(), socket.remote);
         let is_valid = if tls.needs_check(unix_seconds) { tls.check_again(unix_seconds) } else { Ok(()) };
-        let is_admitted = || self.admission.check(peer, &certificates.admitted(), |host| tls.is_valid_for(host));
+        let is_admitted = || self.admission.check(peer, |host| tls.is_valid_for(host));
         is_valid.and_then(|()| is_admitted()).inspect_err(|why| self.log_refusal(now, remote, why))
     }
 
@@ -647,6 +657,10 @@ impl Peers {
             (_, Some(node)) => return Err(format!("it claims to be {node}, which is the id of this member")),
             // A newcomer does not know that it is held back.
             (_, None) if has_hello => return Ok(()),
+            (_, None) if event.as_survey() == Some(&SurveyMessage::RosterAsk) => {
+                self.askers.insert(number);
+                return Ok(());
+            }
             (_, None) => return Err("its first message is not a Hello".to_owned()),
         };
         if hello_sender.is_some() {
@@ -663,6 +677,26 @@ impl Peers {
             LinkEvent::Transferring => Input::Transferring { peer: from },
         });
         Ok(())
+    }
+
+    pub(crate) fn needs_roster(&self) -> bool {
+        !self.askers.is_empty()
+    }
+
+    /// Answers the connections that have asked for the roster, and closes them. A roster fits into the buffer of a new
+    /// socket.
+    pub(crate) fn send_roster(&mut self, roster: &Roster) {
+        for number in std::mem::take(&mut self.askers) {
+            if !matches!(self.sockets.get(number), Some(Socket { state: LinkState::Unidentified { .. }, .. })) {
+                continue;
+            }
+            let Socket { mut stream, remote, .. } = self.sockets.remove(number).expect("the socket was just found");
+            let is_known = stream.pipe.tls().is_none_or(|tls| self.admission.knows_host(|host| tls.is_valid_for(host)));
+            stream.push_survey(SurveyMessage::Roster(is_known.then(|| Box::new(roster.clone()))));
+            if let Err(error) = stream.pipe.flush() {
+                tracing::debug!(%remote, %error, "cannot send the roster to a new member");
+            }
+        }
     }
 
     /// The start behind a connection, if another start of the same disk has the link to `peer`.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! authority/   ca.key, peer-ca.key, and the lists of issued and of revoked certificates. No member needs it
-//! trust/       ca.crt, peer-ca.crt, revoked.crl, admitted. Every member needs it; clients need ca.crt
+//! trust/       ca.crt, peer-ca.crt, revoked.crl. Every member needs it; clients need ca.crt
 //! n0/ ...      member.crt, member.key, peer.crt, peer.key. Only that member needs it
 //! users/       NAME.crt, NAME.key
 //! ```
@@ -49,7 +49,6 @@ pub fn tls_table(directory: &Path) -> String {
         ("peer_certificate", "n{id}/peer.crt"),
         ("peer_key", "n{id}/peer.key"),
         ("peer_ca", "trust/peer-ca.crt"),
-        ("admitted", "trust/admitted"),
         ("revoked", "trust/revoked.crl"),
     ];
     let line = |(key, file)| format!("{key} = {}\n", toml::Value::from(directory.join(file).display().to_string()));
@@ -85,7 +84,6 @@ impl Authority {
                 &ca_params(ca, &key).self_signed(&key).map_err(certificate_error)?.pem(),
             )?;
         }
-        authority.write("trust/admitted", "# New members that may join, one on each line: ID HOST\n")?;
         authority.write(ISSUED, "")?;
         authority.write_revoked("")?;
         Ok(authority)

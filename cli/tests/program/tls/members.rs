@@ -67,24 +67,21 @@ fn dialer_rejects_a_certificate_for_the_wrong_host() {
 }
 
 #[test]
-fn a_new_member_needs_admission_a_new_disk_does_not_and_a_removed_member_is_refused() {
+fn a_new_member_needs_a_reservation_a_new_disk_does_not_and_a_removed_member_is_refused() {
     let mut cluster = start_secure(3, "");
     cluster.ios(&["put", "a", "1"]);
     let new = cluster.add_machine();
     run(&cluster, "ios tls renew 3 --config ios.toml");
     cluster.start_new_disk(new, &[]);
     eventually("all members refuse the new member", || (0..3).all(|id| cluster.log(id).contains("n3 is not a member")));
-    eventually("the new member logs why it waits", || {
-        cluster.log(new).contains("the file named by `admitted` in [tls]")
-    });
+    eventually("the new member logs why it waits", || cluster.log(new).contains("ios member reserve"));
     eventually("the new member answers, but has applied nothing", || {
         cluster.status(new).is_some_and(|status| status.applied.0 == 0)
     });
     assert!(listed(&cluster, &["learner"]).is_empty());
-    run(&cluster, &format!("echo 3 {} >> tls/trust/admitted", cluster.addresses[3]));
+    cluster.ios(&["member", "reserve", "3", "--peer", &cluster.peer_address(new).to_string()]);
     eventually("the new member joins", || listed(&cluster, &["learner"]) == [new]);
     cluster.ios(&["member", "add", "3"]);
-    run(&cluster, ": > tls/trust/admitted");
 
     cluster.ios(&["member", "remove", "2"]);
     assert_eq!(cluster.wait(2), Some(0), "n2 learns of its removal");

@@ -100,6 +100,7 @@ fn peer(id: u8) -> Protocol {
         recovered: iosdb_core::RecoveredVotes::NONE,
         prefix: Default::default(),
         has_syncs: true,
+        addresses: None,
     };
     Protocol("ios-peer", frame(&PeerMessage::Hello(Box::new(hello))))
 }

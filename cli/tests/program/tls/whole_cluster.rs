@@ -240,6 +240,11 @@ fn doctor_reports_insecure_settings() {
     assert_eq!(failed_checks("export IOS_TLS_CLIENTS=prefer IOS_TLS_PEERS=prefer"), "2.1; 2.2; 2.4, 2.5");
     let one_ca = "cat tls/trust/ca.crt >> tls/trust/peer-ca.crt; echo 'peer_names = [\"n0\"]' >> ios.toml";
     assert_eq!(failed_checks(one_ca), "2.7");
-    let careless = "sed -i /client_ca/d ios.toml; chmod g+r n0 tls/n0/peer.key; echo 3 host >> tls/trust/admitted";
-    assert_eq!(failed_checks(careless), "2.2; 1.1.11; 1.1.21; -");
+    let careless = "sed -i /client_ca/d ios.toml; chmod g+r n0 tls/n0/peer.key";
+    assert_eq!(failed_checks(careless), "2.2; 1.1.11; 1.1.21");
+    cluster.start_member(0);
+    cluster.ios(&["health", "--wait", "--user", "root:marker"]);
+    cluster.ios(&["member", "reserve", "3", "--peer", "host:1", "--user", "root:marker"]);
+    let (checks, _) = ask(&cluster, &["doctor", "--security", "--user", "root:marker"]);
+    assert!(checks.iter().any(|check| check["why"].as_str().unwrap().ends_with("ios member remove 3")));
 }

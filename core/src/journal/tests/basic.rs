@@ -143,7 +143,7 @@ fn the_format_is_that_of_version_11() {
     harness.disk.write(FileId::Segment(1), crate::journal::segment::data_offset(8) + 100, b"rot");
     let harness = harness.reopen(&options);
     let hashes: Vec<u64> = harness.disk.files.values().map(|bytes| xxhash_rust::xxh3::xxh3_64(bytes)).collect();
-    expect_test::expect!["[78bc6412d78bc1b6, 8f3aaac2452316a4]"].assert_eq(&alloc::format!("{hashes:x?}"));
+    expect_test::expect!["[38ce33c208c59dda, 5f04a276be12ca1d]"].assert_eq(&alloc::format!("{hashes:x?}"));
 }
 
 #[test]

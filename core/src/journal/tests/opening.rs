@@ -401,13 +401,13 @@ fn open_errors_state_cause_and_remedy() {
     check_open_error(
         |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Identity).unwrap())[..BLOCK_BYTES]),
         expect![[r#"
-            identity has format 8, and this version of Ios reads format 11 only. Start the
+            identity has format 8, and this version of Ios reads format 12 only. Start the
             version of Ios that wrote the file"#]],
     );
     check_open_error(
         |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Segment(1)).unwrap())[..BLOCK_BYTES]),
         expect![[r#"
-            log/00000001.seg has format 8, and this version of Ios reads format 11 only.
+            log/00000001.seg has format 8, and this version of Ios reads format 12 only.
             Start the version of Ios that wrote the file"#]],
     );
     check_open_error(

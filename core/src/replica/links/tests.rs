@@ -27,6 +27,7 @@ fn hello(disk: u128, incarnation: u64) -> Hello {
         recovered: crate::RecoveredVotes::NONE,
         prefix: Default::default(),
         has_syncs: true,
+        addresses: None,
     }
 }
 

@@ -46,7 +46,7 @@ fn a_snapshot_holds_the_current_and_the_next_configuration() {
     for (at, epoch, case) in [(1, 1, 0), (70, 2, 1), (140, 3, 0), (210, 4, 2), (280, 5, 0)] {
         let draft = ConfigurationDraft { window: 60, ..genesis.draft().clone() };
         let (disks, addresses) = (vec![DiskNonce(1); case.min(1)], vec![Default::default(); case / 2]);
-        let change = Change { epoch: Epoch(epoch), level: case.max(1) as u32, draft, disks, addresses };
+        let change = Change { level: case.max(1) as u32, disks, addresses, ..Change::of_settings(Epoch(epoch), draft) };
         fixture.history.observe(Index(at), &Batch::change(&change));
         let blocks = fixture.snapshot();
         let mut restorer = Restorer::begin(&fixture.machine, &genesis);

@@ -90,10 +90,7 @@ impl Flags {
             ca: Some(self.tls_file("peer-trusted-ca-file")?),
             revoked: self.given("peer-crl-file").map(PathBuf::from),
             disabled_suites: self.disabled_suites()?,
-            peers: Some(PeerRules {
-                names: self.list("peer-cert-allowed-cn").map(String::from).collect(),
-                admitted: None,
-            }),
+            peers: Some(PeerRules { names: self.list("peer-cert-allowed-cn").map(String::from).collect() }),
             ..TlsSettings::default()
         })
     }

@@ -81,6 +81,10 @@ impl Call {
         self.shared.borrow().scheme
     }
 
+    pub fn peer_scheme(&self) -> &'static str {
+        self.shared.borrow().peer_scheme
+    }
+
     /// The version of etcd that this member reports.
     pub fn version(&self) -> Version {
         self.shared.borrow().version

@@ -106,6 +106,10 @@ impl Calls {
         self.shared.borrow_mut().version = version;
     }
 
+    pub fn set_peer_scheme(&mut self, scheme: &'static str) {
+        self.shared.borrow_mut().peer_scheme = scheme;
+    }
+
     /// Whether this caller may start another call.
     pub fn has_room(&self, caller: &Caller) -> bool {
         let shared = self.shared.borrow();

@@ -56,6 +56,7 @@ pub(super) struct Shared {
     pub now: Time,
     /// The scheme of the members' URLs for etcd clients.
     pub scheme: &'static str,
+    pub peer_scheme: &'static str,
     pub version: Version,
     /// `None` while the member is starting.
     pub member: Option<MemberStatus>,
@@ -85,6 +86,7 @@ impl Shared {
         Self {
             now: Time::ZERO,
             scheme,
+            peer_scheme: "http",
             version: Version::default(),
             member: None,
             limits,

@@ -1,5 +1,5 @@
-//! etcd's service `Cluster`. Unlike in etcd, a new member is started first and added afterwards. Until it is added, the
-//! new member is a learner. The configuration does not list learners, but the *roster* lists both voters and learners.
+//! etcd's service `Cluster`. `MemberAdd` makes a [`Reservation`], so unlike in etcd, it changes no quorum until the new
+//! member has caught up. A learner that has joined without a reservation is listed too, and can be promoted.
 
 use crate::{
     calls::Call,
@@ -11,9 +11,10 @@ use crate::{
     status::{MemberStatus, member_id},
 };
 use iosdb_core::{
-    Addresses, Change, ChangeProgress, Edit, EditError, NodeId, NodeSet, Roster, RosterDisk, Span, Time,
+    Addresses, Change, ChangeProgress, Edit, EditError, NodeId, NodeSet, Reservation, Roster, Span, Time,
     message::{Admin, ClientRequest, ClientResponse, Refusal, check_address, is_wildcard},
 };
+use std::collections::BTreeMap;
 
 /// How long a refused change is retried. It is shorter than the 5 s timeout of `etcdctl`, so that the reason for a
 /// refusal arrives before the client gives up.
@@ -30,48 +31,77 @@ pub async fn members(call: &Call, list: MemberListRequest) -> Result<MemberListR
     Ok(MemberListResponse { header: call.header(revision), members: member_list(call, &roster(call).await?) })
 }
 
-/// Adds a member by promoting the running learner that has the request's peer address. If the request has `is_learner`
-/// set, the learner stays a learner, and nothing changes.
 pub async fn add(call: &Call, add: MemberAddRequest) -> Result<MemberAddResponse, Error> {
-    let (peer, mut roster) = (peer_address(&add.peer_ur_ls)?, roster(call).await?);
-    let has_address = |(_, disk): &(&NodeId, &RosterDisk)| disk.addresses.peer.as_ref() == Some(&peer);
-    if roster.voters.iter().any(|voter| has_address(&voter)) {
-        return Err(error::PEER_URL_EXISTS);
-    }
-    let id = new_learners(&roster).find(has_address).map(|(id, _)| *id).ok_or_else(|| not_joined(&roster, &peer))?;
-    if !add.is_learner {
-        roster = change(call, Edit { add: NodeSet::only(id), ..Edit::default() }).await?;
-    }
-    let members = member_list(call, &roster);
-    let member = members.iter().find(|member| member.id == member_id(id)).cloned();
+    let addresses = peer_addresses(add.peer_ur_ls)?;
+    let id_in =
+        |roster: &Roster| listed(roster).into_iter().find(|(_, it)| it.shares_peer_with(&addresses)).map(|it| it.0);
+    let edit = |roster: &Roster| {
+        check_not_for_clients(roster, &addresses)?;
+        let id = match id_in(roster) {
+            Some(id) if is_in_configuration(roster, id) => return Err(error::PEER_URL_EXISTS),
+            Some(id) if !add.is_learner => return Ok(Edit { add: NodeSet::only(id), ..Edit::default() }),
+            id => id.or(roster.free_id()).ok_or(error::TOO_MANY_LEARNERS)?,
+        };
+        let reservation = Reservation { addresses: addresses.clone(), promotes: !add.is_learner };
+        Ok(Edit { reserve: [(id, reservation)].into(), ..Edit::default() })
+    };
+    current_roster(call).await?;
+    let roster = change(call, edit).await?;
+    let (members, id) = (member_list(call, &roster), id_in(&roster).map(member_id));
+    let member = members.iter().find(|member| Some(member.id) == id).cloned();
     Ok(MemberAddResponse { header: call.local_header(), member, members })
 }
 
 pub async fn promote(call: &Call, promote: MemberPromoteRequest) -> Result<MemberPromoteResponse, Error> {
-    let roster = roster(call).await?;
-    let Some((id, _)) = new_learners(&roster).find(|(id, _)| member_id(**id) == promote.id) else {
-        return Err(voter(&roster, promote.id).map_or(error::MEMBER_NOT_FOUND, |_| error::NOT_LEARNER));
-    };
-    let roster = change(call, Edit { add: NodeSet::only(*id), ..Edit::default() }).await?;
-    Ok(MemberPromoteResponse { header: call.local_header(), members: member_list(call, &roster) })
+    let before = current_roster(call).await?;
+    let id = node_id(&before, promote.id)?;
+    if !is_learner(&before, id) {
+        return Err(error::NOT_LEARNER);
+    }
+    match change(call, |_| Ok(Edit { add: NodeSet::only(id), ..Edit::default() })).await {
+        Ok(roster) => Ok(MemberPromoteResponse { header: call.local_header(), members: member_list(call, &roster) }),
+        Err(error) if error.code == Code::FailedPrecondition => {
+            // Tools wait for a learner by repeating the call while it fails with etcd's text.
+            let after = roster(call).await?;
+            let lags = after.learners.get(&id).is_some_and(|disk| disk.commit_index < Some(before.commit_index));
+            Err(if lags { error::LEARNER_NOT_READY } else { error })
+        }
+        Err(error) => Err(error),
+    }
 }
 
 pub async fn remove(call: &Call, remove: MemberRemoveRequest) -> Result<MemberRemoveResponse, Error> {
-    let id = voter(&roster(call).await?, remove.id)?;
-    let roster = change(call, Edit { remove: NodeSet::only(id), ..Edit::default() }).await?;
+    let id = configured_id(&current_roster(call).await?, remove.id)?;
+    let roster = change(call, |_| Ok(Edit { remove: NodeSet::only(id), ..Edit::default() })).await?;
     Ok(MemberRemoveResponse { header: call.local_header(), members: member_list(call, &roster) })
 }
 
 pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUpdateResponse, Error> {
-    let (peer, roster) = (peer_address(&update.peer_ur_ls)?, roster(call).await?);
-    let id = voter(&roster, update.id)?;
-    let mut client_addresses = roster.voters.values().flat_map(|disk| [&disk.addresses.client, &disk.addresses.etcd]);
-    if client_addresses.any(|address| address.as_ref() == Some(&peer)) {
-        return Err(invalid_peer_address(&peer, "a member serves clients there"));
-    }
-    let addresses = Addresses { peer: Some(peer), ..Addresses::default() };
-    let roster = change(call, Edit { moves: [(id, addresses)].into(), ..Edit::default() }).await?;
+    let addresses = peer_addresses(update.peer_ur_ls)?;
+    let edit = |roster: &Roster| {
+        let (id, addresses) = (configured_id(roster, update.id)?, addresses.clone());
+        check_not_for_clients(roster, &addresses)?;
+        if listed(roster).iter().any(|(other, theirs)| *other != id && theirs.shares_peer_with(&addresses)) {
+            return Err(error::PEER_URL_EXISTS);
+        }
+        Ok(match roster.reservations.get(&id) {
+            Some(old) => Edit { reserve: [(id, Reservation { addresses, ..*old })].into(), ..Edit::default() },
+            None if peer_urls(call, &roster.voters[&id].addresses) == addresses.peer_urls => Edit::default(),
+            None => Edit { moves: [(id, addresses)].into(), ..Edit::default() },
+        })
+    };
+    current_roster(call).await?;
+    let roster = change(call, edit).await?;
     Ok(MemberUpdateResponse { header: call.local_header(), members: member_list(call, &roster) })
+}
+
+/// Waits until the roster has all earlier changes, which the client may have made at another member.
+async fn current_roster(call: &Call) -> Result<Roster, Error> {
+    if call.with_member(MemberStatus::is_learner) {
+        return Err(error::NOT_SUPPORTED_FOR_LEARNER);
+    }
+    call.current_revision().await?;
+    roster(call).await
 }
 
 /// The cluster's roster as this member knows it.
@@ -86,21 +116,12 @@ async fn roster(call: &Call) -> Result<Roster, Error> {
 /// Changes the configuration through this member, which forwards the change to the leader. Returns the resulting
 /// roster. A refused change is retried until the timeout, because the cause might be transient, such as a learner that
 /// is still catching up, or a leadership transfer.
-async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
-    if call.with_member(MemberStatus::is_learner) {
-        return Err(error::NOT_SUPPORTED_FOR_LEARNER);
-    }
-    let (deadline, mut is_roster_fresh) = (call.now() + CHANGE_TIMEOUT, false);
+async fn change(call: &Call, edit: impl Fn(&Roster) -> Result<Edit, Error>) -> Result<Roster, Error> {
+    let deadline = call.now() + CHANGE_TIMEOUT;
     loop {
         let old_roster = roster(call).await?;
-        let error = match old_roster.edited(&edit) {
-            Ok(None) if is_roster_fresh => return Ok(old_roster),
-            Ok(None) => {
-                // The edit seems to change nothing, but the local roster may be stale. Catch up with a read, and check
-                // again.
-                is_roster_fresh = call.current_revision().await.map(|_| true)?;
-                continue;
-            }
+        let error = match old_roster.edited(&edit(&old_roster)?) {
+            Ok(None) => return Ok(old_roster),
             Ok(Some(change)) => {
                 // As in etcd, a cluster of one may get a second member, although both must then be up for a quorum.
                 let force = old_roster.voters.len() == 1;
@@ -112,7 +133,8 @@ async fn change(call: &Call, edit: Edit) -> Result<Roster, Error> {
                     _ => return await_epoch(call, &change, force, call.request_deadline()).await,
                 }
             }
-            Err(error @ EditError::NotJoined(_)) => change_refused(error),
+            Err(EditError::NotJoined(_)) => return Err(error::LEARNER_NOT_READY),
+            Err(EditError::TooManyReservations) => return Err(error::TOO_MANY_LEARNERS),
             Err(error) => return Err(change_refused(error)),
         };
         if call.now() >= deadline {
@@ -154,44 +176,82 @@ fn change_refused(why: impl ToString) -> Error {
     Error::with_text(Code::FailedPrecondition, why.to_string())
 }
 
-/// The learners whose ids belong to no voter. (A learner with a voter's id is not new: it replaces that voter's lost
-/// disk.)
-fn new_learners(roster: &Roster) -> impl Iterator<Item = (&NodeId, &RosterDisk)> {
-    roster.learners.iter().filter(|(id, _)| !roster.voters.contains_key(id))
+/// The voters, reservations and learners. A learner with a voter's id replaces that voter's lost disk, and is left out.
+fn listed(roster: &Roster) -> BTreeMap<NodeId, Addresses> {
+    let disks = roster.learners.iter().chain(&roster.voters);
+    let mut all: BTreeMap<_, _> = disks.map(|(id, disk)| (*id, disk.addresses.clone())).collect();
+    for (id, reservation) in &roster.reservations {
+        let addresses = all.entry(*id).or_default();
+        *addresses = reservation.addresses.or(addresses);
+    }
+    all
 }
 
-/// The voter that clients of etcd know by this id.
-fn voter(roster: &Roster, id: u64) -> Result<NodeId, Error> {
-    if let Some((node, _)) = new_learners(roster).find(|(node, _)| member_id(**node) == id) {
+fn is_in_configuration(roster: &Roster, id: NodeId) -> bool {
+    roster.voters.contains_key(&id) || roster.reservations.contains_key(&id)
+}
+
+/// To clients of etcd, a learner is a member that they have to promote.
+fn is_learner(roster: &Roster, id: NodeId) -> bool {
+    !roster.voters.contains_key(&id) && roster.reservations.get(&id).is_none_or(|it| !it.promotes)
+}
+
+/// The member that clients of etcd know by this id.
+fn node_id(roster: &Roster, id: u64) -> Result<NodeId, Error> {
+    listed(roster).into_keys().find(|node| member_id(*node) == id).ok_or(error::MEMBER_NOT_FOUND)
+}
+
+/// Like [`node_id`], for a voter or a reservation.
+fn configured_id(roster: &Roster, id: u64) -> Result<NodeId, Error> {
+    let node = node_id(roster, id)?;
+    if !is_in_configuration(roster, node) {
         return Err(change_refused(format!(
             "{node} is a learner that is in no configuration yet. To remove it, stop its process. To change its \
              address, edit its ios.toml and restart it"
         )));
     }
-    roster.voters.keys().copied().find(|node| member_id(*node) == id).ok_or(error::MEMBER_NOT_FOUND)
+    Ok(node)
 }
 
 fn member_list(call: &Call, roster: &Roster) -> Vec<etcdserverpb::Member> {
-    let to_message = |(id, RosterDisk { addresses, .. }): (&NodeId, &RosterDisk)| etcdserverpb::Member {
-        id: member_id(*id),
-        name: id.to_string(),
-        peer_ur_ls: addresses.peer.iter().map(|peer| format!("http://{peer}")).collect(),
-        client_ur_ls: client_url(call, addresses).into_iter().collect(),
-        is_learner: !roster.voters.contains_key(id),
+    // Tools recognize a member that has not started by its empty name.
+    let has_started = |id| roster.voters.contains_key(&id) || roster.learners.contains_key(&id);
+    let to_message = |(id, addresses): (NodeId, Addresses)| etcdserverpb::Member {
+        id: member_id(id),
+        peer_ur_ls: peer_urls(call, &addresses),
+        client_ur_ls: urls(&addresses.client_urls, call.scheme(), addresses.etcd.or(addresses.client).as_ref()),
+        name: addresses.name.or(has_started(id).then(|| id.to_string())).unwrap_or_default(),
+        is_learner: is_learner(roster, id),
     };
-    roster.voters.iter().chain(new_learners(roster)).map(to_message).collect()
+    listed(roster).into_iter().map(to_message).collect()
 }
 
-/// The URL at which etcd clients reach a member: its `etcd` address, or else its `client` address.
-fn client_url(call: &Call, addresses: &Addresses) -> Option<String> {
-    let address = addresses.etcd.as_ref().or(addresses.client.as_ref())?;
-    Some(format!("{}://{address}", call.scheme()))
+fn peer_urls(call: &Call, addresses: &Addresses) -> Vec<String> {
+    urls(&addresses.peer_urls, call.peer_scheme(), addresses.peer.as_ref())
 }
 
-/// Extracts `host:port` from `urls`. There must be exactly one URL, because a member has only one peer address.
-fn peer_address(urls: &[String]) -> Result<String, Error> {
-    let [url] = urls else { return Err(error::BAD_MEMBER_URLS) };
-    let address = url.split_once("://").map(|(_, address)| address.trim_end_matches('/'));
+/// The URLs as they were given, or else that of `address`.
+fn urls(given: &[String], scheme: &str, address: Option<&String>) -> Vec<String> {
+    match (given, address) {
+        ([], Some(address)) => vec![format!("{scheme}://{address}")],
+        _ => given.to_vec(),
+    }
+}
+
+/// Checks the peer URLs of a member. The others connect to the first.
+fn peer_addresses(peer_urls: Vec<String>) -> Result<Addresses, Error> {
+    let mut addresses = Addresses { peer_urls, ..Addresses::default() };
+    if addresses.peer_urls.is_empty() || !addresses.are_valid() {
+        return Err(error::BAD_MEMBER_URLS);
+    }
+    for url in &addresses.peer_urls {
+        addresses.peer.get_or_insert(peer_address(url)?);
+    }
+    Ok(addresses)
+}
+
+fn peer_address(url: &str) -> Result<String, Error> {
+    let address = url.strip_prefix("http://").or(url.strip_prefix("https://")).map(|rest| rest.trim_end_matches('/'));
     let has_port = |address: &&str| address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     let address = address.filter(has_port).ok_or(error::BAD_MEMBER_URLS)?;
     check_address(address).map_err(|why| Error::with_text(Code::InvalidArgument, why))?;
@@ -205,14 +265,10 @@ fn invalid_peer_address(address: &str, why: &str) -> Error {
     Error::with_text(Code::InvalidArgument, format!("{address} cannot be a peer address: {why}"))
 }
 
-/// The error for an attempt to add a member that is not running yet.
-fn not_joined(roster: &Roster, peer: &str) -> Error {
-    let id = roster.voters.keys().chain(roster.learners.keys()).max().map_or(0, |last| last.0 + 1);
-    let join_address = roster.voters.get(&roster.node).and_then(|disk| disk.addresses.client.as_deref());
-    let text = format!(
-        "no new member has joined with the peer address {peer}. Add a [[member]] with id = {id} and this address to \
-         its ios.toml, start it, and repeat this command: ios serve --id {id} --config ios.toml --data DIR --join {}",
-        join_address.unwrap_or("HOST:PORT")
-    );
-    Error::with_text(Code::FailedPrecondition, text)
+fn check_not_for_clients(roster: &Roster, new: &Addresses) -> Result<(), Error> {
+    let for_clients = roster.voters.values().flat_map(|disk| [&disk.addresses.client, &disk.addresses.etcd]);
+    match for_clients.flatten().find(|address| new.peer.as_ref() == Some(address)) {
+        Some(address) => Err(invalid_peer_address(address, "a member serves clients there")),
+        None => Ok(()),
+    }
 }

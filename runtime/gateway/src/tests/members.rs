@@ -16,7 +16,12 @@ use iosdb_core::{
 pub(super) fn roster() -> Roster {
     let disk = |id: u8| {
         let etcd = (id < 2).then(|| format!("h{id}:2379"));
-        let addresses = Addresses { peer: Some(format!("h{id}:1")), client: Some(format!("h{id}:2")), etcd };
+        let addresses = Addresses {
+            peer: Some(format!("h{id}:1")),
+            client: Some(format!("h{id}:2")),
+            etcd,
+            ..Addresses::default()
+        };
         (NodeId(id), RosterDisk { nonce: DiskNonce(id.into()), addresses, silent: None, commit_index: None })
     };
     let draft = ConfigurationDraft { members: (0..3).map(NodeId).collect(), ..Default::default() };
@@ -28,6 +33,7 @@ pub(super) fn roster() -> Roster {
         level: 1,
         voters: (0..3).map(disk).collect(),
         learners: [disk(3)].into(),
+        reservations: [].into(),
         bootstrapped: None,
         genesis: draft,
     }
@@ -37,7 +43,11 @@ pub(super) fn roster() -> Roster {
 pub(super) fn apply(roster: &mut Roster, change: Change) {
     let voters = change.draft.members.iter().zip(change.disks).zip(change.addresses);
     let disk = |nonce, addresses| RosterDisk { nonce, addresses, silent: None, commit_index: None };
-    roster.voters = voters.map(|((id, nonce), addresses)| (*id, disk(nonce, addresses))).collect();
+    if voters.len() > 0 {
+        roster.voters = voters.map(|((id, nonce), addresses)| (*id, disk(nonce, addresses))).collect();
+    }
+    roster.reservations.retain(|id, _| !change.reservations.contains_key(id));
+    roster.reservations.extend(change.reservations.into_iter().filter_map(|(id, new)| Some((id, new?))));
     roster.in_force = InForce { epoch: change.epoch, first: roster.commit_index, draft: change.draft };
 }
 
@@ -63,18 +73,27 @@ fn member_list_has_client_urls() {
 }
 
 #[test]
-fn member_add_requires_that_the_node_has_joined_as_a_learner() {
+fn member_add_reserves_a_limited_number_of_fresh_ids() {
     let mut world = World::new();
-    let (code, text) = add(&mut world, "http://h7:1", false).unwrap_err();
-    assert!(
-        code == Code::FailedPrecondition && text.ends_with("ios serve --id 4 --config ios.toml --data DIR --join h0:2"),
-        "{text}"
-    );
+    assert_eq!(add(&mut world, "http://h3:1", true).unwrap(), "4? in 1234?");
+    assert_eq!(add(&mut world, "http://h7:1", true).unwrap(), "5? in 1234?5?");
+    let (_, text) =
+        world.call::<()>("/etcdserverpb.Cluster/MemberPromote", &MemberPromoteRequest { id: 5 }).unwrap_err();
+    assert!(text.ends_with("in sync with leader"), "{text}");
+    world.call::<()>("/etcdserverpb.Cluster/MemberRemove", &MemberRemoveRequest { id: 5 }).unwrap();
+    assert_eq!(add(&mut world, "http://h7:1", false).unwrap(), "7 in 1234?7");
+    let (_, text) = (1..8).find_map(|port| add(&mut world, &format!("http://h8:{port}"), true).err()).unwrap();
+    assert_eq!(text, "etcdserver: too many learner members in cluster");
+    assert_eq!((world.roster.voters.len(), world.roster.reservations.len()), (3, 8));
+}
+
+#[test]
+fn member_add_promotes_a_learner_that_has_joined_already() {
+    let mut world = World::new();
     assert_eq!(
         add(&mut world, "h3", false),
         failure(Code::InvalidArgument, "etcdserver: given member URLs are invalid")
     );
-    assert_eq!(add(&mut world, "http://h3:1", true).unwrap(), "4? in 1234?");
     assert_eq!(add(&mut world, "http://h3:1", false).unwrap(), "4 in 1234");
     assert_eq!(
         add(&mut world, "http://h3:1", false),
@@ -97,7 +116,7 @@ fn members_are_promoted_moved_and_removed_by_their_ids() {
         updated.map(|updated: MemberUpdateResponse| updated.members[0].peer_ur_ls.concat())
     };
     assert_eq!(update("http://h9:1").unwrap(), "http://h9:1");
-    assert_eq!(update("http://h1:1"), failure(Code::FailedPrecondition, "n0 and n1 would both have the address h1:1"));
+    assert_eq!(update("http://h1:1"), failure(Code::FailedPrecondition, "etcdserver: Peer URLs already exists"));
     for (url, why) in [
         ("http://0.0.0.0:1", "nobody can connect to it"),
         ("http://h9:0", "port 0"),

@@ -22,7 +22,6 @@ pub use session::Session;
 
 use crate::NATIVE_ALPN;
 use certificate::{Certificate, Serial, revoked_serials};
-use iosdb_core::NodeId;
 use provider::{provider, provider_without, signing_key};
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
@@ -104,8 +103,6 @@ struct LoadedFiles {
     config: Arc<ServerConfig>,
     /// The configuration for outgoing connections to other members. `None` for a client port.
     dialer: Option<Arc<ClientConfig>>,
-    /// The ids and hosts in [`PeerRules::admitted`].
-    admitted: Vec<(NodeId, String)>,
     /// Checks the certificate of the other side. `None` if the other side need not present one.
     verifier: Option<Arc<ClientVerifier>>,
     /// The certificate chain. The member's own certificate comes first.
@@ -119,8 +116,7 @@ struct LoadedFiles {
 
 impl TlsSettings {
     fn read(&self) -> Result<Contents, TlsFileError> {
-        let admitted = self.peers.as_ref().and_then(|rules| rules.admitted.as_ref());
-        let optional = [self.ca.as_ref(), self.revoked.as_ref(), self.unrelated_ca.as_ref(), admitted];
+        let optional = [self.ca.as_ref(), self.revoked.as_ref(), self.unrelated_ca.as_ref()];
         let paths = [&self.certificate, &self.key].into_iter().chain(optional.into_iter().flatten());
         paths.map(|path| Ok((path.clone(), read(path)?))).collect()
     }
@@ -137,11 +133,9 @@ impl TlsSettings {
             None => config.with_no_client_auth(),
         };
         let mut config = config.with_cert_resolver(identity.clone());
-        let (dialer, admitted) = match (&self.peers, &verifier) {
-            (None, _) => (None, Vec::new()),
-            (Some(rules), Some(verifier)) => {
-                (Some(peers::dialer(provider, verifier.clone(), identity)), rules.admitted_hosts(contents)?)
-            }
+        let dialer = match (&self.peers, &verifier) {
+            (None, _) => None,
+            (Some(_), Some(verifier)) => Some(peers::dialer(provider, verifier.clone(), identity)),
             (Some(_), None) => {
                 return Err(file_error(&self.certificate, "is used for the peer port, which requires a CA".to_owned()));
             }
@@ -157,7 +151,6 @@ impl TlsSettings {
         Ok(LoadedFiles {
             config: Arc::new(config),
             dialer,
-            admitted,
             verifier,
             chain,
             authorities,

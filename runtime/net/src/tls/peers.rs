@@ -7,7 +7,6 @@ use super::{
     Contents, TlsFileError, TlsSettings, certificate::Certificate, certificates, file_error, provider::provider, read,
     verify::ClientVerifier,
 };
-use iosdb_core::NodeId;
 use rustls::{
     ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
     client::{
@@ -19,10 +18,7 @@ use rustls::{
     server::danger::ClientCertVerifier,
     sign::SingleCertAndKey,
 };
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{path::Path, sync::Arc};
 
 /// The ALPN identifier of the peer protocol.
 pub(super) const PEER_ALPN: &[u8] = b"ios-peer";
@@ -32,29 +28,6 @@ pub(super) const PEER_ALPN: &[u8] = b"ios-peer";
 pub struct PeerRules {
     /// Allowlist of common names for peer certificates. An empty list allows any name.
     pub names: Vec<String>,
-    /// A file that lists members which may connect even if they are not in the cluster's configuration. Each line is
-    /// `ID HOST`.
-    pub admitted: Option<PathBuf>,
-}
-
-impl PeerRules {
-    /// The ids and hosts in the file `admitted`. A comment begins with `#`.
-    pub(super) fn admitted_hosts(&self, contents: &Contents) -> Result<Vec<(NodeId, String)>, TlsFileError> {
-        let Some(path) = &self.admitted else { return Ok(Vec::new()) };
-        let text = String::from_utf8_lossy(&contents[path]);
-        let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default().trim());
-        let host = |(line, number): (&str, usize)| {
-            let why = "must have the id of a member and its host without a port, such as: 3 10.0.0.4";
-            parse_admission(line).ok_or_else(|| file_error(path, format!("line {number} {why}")))
-        };
-        lines.zip(1..).filter(|(line, _)| !line.is_empty()).map(host).collect()
-    }
-}
-
-fn parse_admission(line: &str) -> Option<(NodeId, String)> {
-    let (id, host) = line.split_once(char::is_whitespace)?;
-    let (id, host) = (id.parse().ok().filter(|id| *id < NodeId::LIMIT)?, host.trim_start());
-    ServerName::try_from(host).is_ok().then(|| (NodeId(id), host.to_owned()))
 }
 
 impl TlsSettings {
@@ -133,18 +106,5 @@ impl ServerCertVerifier for ListeningPeer {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.supported_verify_schemes()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_admission_has_an_id_and_a_host() {
-        assert_eq!(parse_admission("3 \t::1"), Some((NodeId(3), "::1".to_owned())));
-        for line in ["10.0.0.4", "3", "3 host:7100", "255 host", "3 one two"] {
-            assert_eq!(parse_admission(line), None, "{line}");
-        }
     }
 }

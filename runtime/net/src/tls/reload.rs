@@ -16,7 +16,7 @@ use crate::{
     log_limiter::LogLimiter,
     names::host_of,
 };
-use iosdb_core::{NodeId, Time};
+use iosdb_core::Time;
 use rustls::{
     ServerConnection,
     pki_types::{CertificateDer, ServerName, UnixTime},
@@ -128,11 +128,6 @@ impl Certificates {
         let loaded = self.loaded();
         let config = loaded.dialer.clone().ok_or_else(|| io::Error::other("the certificates are not for members"))?;
         Ok(Session::new(connect(config, address)?.into(), Side::Peer).with_certificate_check(self, &loaded))
-    }
-
-    /// The id and host of each member that an operator allows to connect even if the cluster does not list that member.
-    pub fn admitted(&self) -> Vec<(NodeId, String)> {
-        self.loaded().admitted.clone()
     }
 }
 

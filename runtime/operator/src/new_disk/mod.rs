@@ -41,8 +41,8 @@ const POLL_INTERVAL: Span = Span::millis(500);
 const DISTANT_TIMEOUT: Span = Span::secs(30);
 /// A hint for the log of a new disk that has no link to any member. Members that do not admit a disk close its link and
 /// write the reason only to their own logs. So the new disk can only guess the reason.
-const NOT_ADMITTED: &str = "this disk waits for a link to a member. If this host is new, then on every other member, \
-    add this member's id and host to the file named by `admitted` in [tls]";
+const NOT_ADMITTED: &str = "this disk waits for a link to a member. If this host is new, announce it with \
+    `ios member reserve`, or for the id of a member with `ios member move`";
 
 /// Why a member cannot wait for a cluster.
 #[derive(Debug, thiserror::Error)]

@@ -139,6 +139,7 @@ fn hello(node: NodeId) -> PeerMessage {
         recovered: iosdb_core::RecoveredVotes::NONE,
         prefix: Default::default(),
         has_syncs: true,
+        addresses: None,
     }))
 }
 

@@ -56,7 +56,6 @@ impl Reason {
             "etcdserver: invalid auth token" => Self::InvalidToken,
             _ if text.starts_with("limit `user") => Self::UserLimit,
             _ if text.contains("a browser") => Self::Browser,
-            _ if text.contains("no new member") => Self::UnknownMember,
             _ => ENDINGS.iter().find(|(ending, _)| text.ends_with(ending)).map_or(Self::Other, |(_, reason)| *reason),
         }
     }

@@ -36,10 +36,11 @@ impl World {
     pub(super) fn call_maintenance(&mut self, client: u8, random: &mut Random) {
         let (id, peer_ur_ls) = (UNKNOWN_MEMBER, vec![UNKNOWN_PEER.to_owned()]);
         match random.below(16) {
-            0 => self.call_expecting_refusal(
+            0 => self.call::<()>(
                 client,
-                "/etcdserverpb.Cluster/MemberAdd",
-                MemberAddRequest { peer_ur_ls, is_learner: false },
+                Method::unary("/etcdserverpb.Cluster/MemberAdd"),
+                &[MemberAddRequest::default()],
+                Question::Invalid(Reason::InvalidUrls),
             ),
             1 => self.call_expecting_refusal(client, "/etcdserverpb.Cluster/MemberRemove", MemberRemoveRequest { id }),
             2 => {

@@ -108,6 +108,7 @@ fn with_replaced_disk() -> Fixture {
         recovered: iosdb_core::RecoveredVotes::NONE,
         prefix: Default::default(),
         has_syncs: true,
+        addresses: None,
     };
     test.sends(N2, PeerMessage::Hello(Box::new(hello)));
     test.assert_ok();
