@@ -50,6 +50,7 @@ pub use host_info::memory_limit;
 pub use iosdb_gateway::Retention;
 pub use iosdb_net::Port;
 pub use leaders::Leaders;
+pub use links::joining::{ReservationError, find_reservation};
 pub use open_files::raise_file_limit;
 pub use passwords::hash_password;
 pub use server::{
