@@ -19,6 +19,7 @@ mod endpoints;
 mod machines;
 mod moves;
 mod requests;
+mod reservations;
 mod restore;
 mod salvage;
 mod scrub;
@@ -56,6 +57,7 @@ const SCRUB_PPM: u32 = 50_000;
 const CLOCKS_PPM: u32 = 50_000;
 const ENDPOINTS_PPM: u32 = 25_000;
 const SALVAGE_PPM: u32 = 25_000;
+const RESERVATIONS_PPM: u32 = 20_000;
 const MOVES_PPM: u32 = 10_000;
 
 /// The maximum number of members in a drill's cluster.
@@ -110,6 +112,9 @@ impl World {
         }
         if let Some(mut random) = draw(SALVAGE_PPM, 51) {
             self.record_drill(Oracle::Recovery, salvage::run(&mut random));
+        }
+        if let Some(mut random) = draw(RESERVATIONS_PPM, 53) {
+            self.record_drill(Oracle::Change, reservations::run(&mut random));
         }
         if let Some(mut random) = draw(MOVES_PPM, 52) {
             self.record_drill(Oracle::Change, moves::run(&mut random));
@@ -226,12 +231,16 @@ impl<D: InstantDisk> Drill<D> {
 
     /// Starts a learner on a new disk, and lets it catch up.
     fn join(&mut self, id: NodeId) -> AuditResult {
+        self.start_learner(id)?;
+        self.run_for_timeouts(1);
+        Ok(())
+    }
+
+    fn start_learner(&mut self, id: NodeId) -> AuditResult {
         let bootstrap = self.leader()?.roster().bootstrapped.expect("a cluster with a leader is bootstrapped");
         let actions = journal::format_to_join(id, 100, &self.cluster.configuration, bootstrap);
         self.cluster.replace_disk(id, actions.expect("the bootstrap record matches the drill's configuration"));
-        self.start(id, AnyService::default())?;
-        self.run_for_timeouts(1);
-        Ok(())
+        self.start(id, AnyService::default())
     }
 
     fn start_all(&mut self) -> AuditResult {
