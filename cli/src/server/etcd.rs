@@ -9,16 +9,18 @@ use crate::{
     process::{logging, nonblocking_output, output},
 };
 use iosdb_config::{
-    ClusterFile,
+    ClusterFile, MemberConfig,
     etcd::{self, Flags, InitialCluster, Ports},
     shell_commands::{find_listener, quoted},
 };
-use iosdb_core::{Fault, NodeId, OpenError, Span, recover::identity_in};
-use iosdb_net::ListenError;
+use iosdb_core::{Fault, NodeId, OpenError, Roster, Span, recover::identity_in};
+use iosdb_net::{ListenError, LogLimiter, clock::Clock};
 use iosdb_operator::new_disk::advice;
-use iosdb_server::{Directory, DirectoryError, End, ServerConfig, ServerError};
-use std::{env, ffi::OsString, io, path::Path};
+use iosdb_server::{Directory, DirectoryError, End, ReservationError, ServerConfig, ServerError};
+use std::{env, ffi::OsString, io, path::Path, time::Duration};
 
+const JOIN_TIMEOUT: Span = Span::secs(30);
+const JOIN_INTERVAL: Duration = Duration::from_millis(250);
 const REPLACEMENT_ADVICE: &str = "\nIf the other members work, replace this one: run `etcdctl member remove` and \
     `etcdctl member add`, move the data directory away, and start with --initial-cluster-state=existing";
 
@@ -124,8 +126,48 @@ fn bootstrap(flags: &Flags, data: &Path) -> Result<Member, CommandError> {
     Ok(member)
 }
 
-fn join(flags: &Flags, _: &Path) -> Result<Member, CommandError> {
-    Err(flags.error("initial-cluster-state", "an empty directory joins a cluster only by `ios serve --join`").into())
+fn join(flags: &Flags, data: &Path) -> Result<Member, CommandError> {
+    let (position, listed) = flags.initial_cluster()?;
+    let alone = |id| InitialCluster([(id, listed.0[&position].clone())].into());
+    let peers: Vec<_> = listed.0.iter().filter(|(id, _)| **id != position).map(|(_, peer)| peer.address()).collect();
+    if peers.is_empty() {
+        return Err(flags.error("initial-cluster", "lists no other member, so there is no cluster to join").into());
+    }
+    let found = await_reservation(&peers, &Member::new(flags, position, &alone(position))?);
+    let (id, roster) = found.map_err(join_error)?;
+    let mut member = Member::new(flags, id, &alone(id))?;
+    member.file.add_members(id, &roster);
+    // The ids of the others do not follow from their names, so each gets a line of its own.
+    let others = member.file.members.iter().filter(|other| other.id != id);
+    let record = others.fold(alone(id).to_string(), |text, other| format!("{text}\n{} {}", other.id.0, other.peer));
+    Directory::record_initial_cluster(data, &record).map_err(directory_error)?;
+    iosdb_server::format_to_join(data, id, &member.file.configuration, &roster).map_err(start_error)?;
+    Ok(member)
+}
+
+/// Tries for a while, because the others may be starting, or may not have applied the reservation yet.
+#[expect(clippy::disallowed_methods, reason = "a member that cannot join yet has nothing else to do")]
+fn await_reservation(peers: &[String], member: &Member) -> Result<(NodeId, Roster), ReservationError> {
+    let (mut clock, mut log_limiter) = (Clock::default(), LogLimiter::default());
+    let (own, deadline) = (&member.file.options.addresses[&member.id], clock.now() + JOIN_TIMEOUT);
+    loop {
+        match iosdb_server::find_reservation(peers, own, member.ports.peer_tls.as_ref()) {
+            Err(why @ (ReservationError::Unreachable(_) | ReservationError::NotReserved(_)))
+                if clock.now() < deadline =>
+            {
+                if log_limiter.record(clock.now()).is_some() {
+                    tracing::warn!("waiting to join: {why}");
+                }
+                std::thread::sleep(JOIN_INTERVAL);
+            }
+            result => return result,
+        }
+    }
+}
+
+fn join_error(error: ReservationError) -> CommandError {
+    let exit = if matches!(error, ReservationError::Unreachable(_)) { Exit::Unreachable } else { Exit::Usage };
+    CommandError::new(exit, format!("cannot join: {error}"))
 }
 
 /// As in etcd, `--initial-cluster` counts only at the first start. Tools change or drop it afterwards.
@@ -133,19 +175,29 @@ fn restart(flags: &Flags, data: &Path) -> Result<Member, CommandError> {
     let mut directory = Directory::open(data).map_err(directory_error)?;
     let unreadable = |error| start_error(ServerError::Open { data: data.to_owned(), error: OpenError::Journal(error) });
     let id = identity_in(&mut directory).map_err(unreadable)?.node;
-    let mut cluster = match directory.initial_cluster().and_then(|text| text.parse().ok()) {
+    let recorded = directory.initial_cluster().unwrap_or_default();
+    let mut cluster = match recorded.lines().next().and_then(|text| text.parse().ok()) {
         Some(recorded) => recorded,
         None => match flags.initial_cluster()? {
             (listed, cluster) if listed == id => cluster,
             (listed, cluster) => InitialCluster([(id, cluster.0[&listed].clone())].into()),
         },
     };
-    // A member that has joined records only itself.
+    // A member that has joined has only itself in the first line.
     if cluster.0.len() == 1 {
         cluster = InitialCluster(cluster.0.into_values().map(|peer| (id, peer)).collect());
     }
     cluster.0.entry(id).or_insert(flags.own_peer()?).name = flags.text("name").to_owned();
-    Member::new(flags, id, &cluster)
+    let mut member = Member::new(flags, id, &cluster)?;
+    // The log of a member that has not caught up may lack the addresses of the others.
+    if Directory::is_joining(data) {
+        member.file.members.extend(recorded.lines().skip(1).filter_map(|line| {
+            let (id, peer) = line.split_once(' ')?;
+            Some(MemberConfig { id: NodeId(id.parse().ok()?), peer: peer.to_owned(), ..MemberConfig::default() })
+        }));
+        member.file.members.sort_by_key(|member| member.id);
+    }
+    Ok(member)
 }
 
 fn directory_error(error: DirectoryError) -> CommandError {

@@ -132,10 +132,44 @@ fn a_restart_needs_no_initial_cluster_and_a_lost_disk_is_refused() {
     let _members = [1, 2].map(|member| hosts.start(member, &[], ""));
     assert_eq!(hosts.call(2, "kv/range", r#"{"key": "YQ=="}"#)["count"], "1");
 
-    fs::remove_dir_all(hosts.path("m0.etcd")).unwrap();
-    let code = hosts.start(0, &[0, 1, 2], "").end().0;
-    let log = fs::read_to_string(hosts.path("m0.log")).unwrap();
-    assert!(code != Some(0) && log.contains("etcdctl member remove"), "{log}");
+    for state in ["new", "existing"] {
+        fs::remove_dir_all(hosts.path("m0.etcd")).unwrap();
+        let code = hosts.start(0, &[0, 1, 2], &format!("--initial-cluster-state {state}")).end().0;
+        let log = fs::read_to_string(hosts.path("m0.log")).unwrap();
+        assert!(code != Some(0) && log.contains("etcdctl member remove"), "{log}");
+    }
+
+    hosts.call(1, "cluster/member/remove", r#"{"ID": 1}"#);
+    hosts.call(1, "cluster/member/add", &format!(r#"{{"peerURLs": ["{}"]}}"#, hosts.peer_url(0)));
+    let _replacement = hosts.start(0, &[0, 1, 2], "--initial-cluster-state existing");
+    assert_eq!(hosts.call(0, "kv/range", r#"{"key": "YQ=="}"#)["count"], "1");
+}
+
+#[test]
+fn learners_join_as_with_kubeadm_and_outlive_the_first_member() {
+    let hosts = Hosts::new();
+    let first = hosts.start(2, &[2], "");
+    let start = |member| hosts.start(member, &[0, 1, 2][member..], "--initial-cluster-state existing");
+    let joined = [1, 0].map(|member| {
+        let learner = format!(r#"{{"peerURLs": ["{}"], "isLearner": true}}"#, hosts.peer_url(member));
+        let added = hosts.call(2, "cluster/member/add", &learner);
+        let interrupted = start(member);
+        hosts.call(member, "maintenance/status", "{}");
+        drop(interrupted);
+        let process = start(member);
+        hosts.call(2, "cluster/member/promote", &format!(r#"{{"ID": {}}}"#, added["member"]["ID"]));
+        hosts.call(member, "kv/put", r#"{"key": "YQ=="}"#);
+        process
+    });
+    drop((first, joined));
+    let _members = [0, 1].map(start);
+    hosts.call(0, "kv/put", r#"{"key": "YQ=="}"#);
+    let list = hosts.call(0, "cluster/member/list", "{}");
+    for member in 0..3 {
+        let listed = &list["members"][2 - member];
+        let given = [format!("m{member}"), hosts.peer_url(member), format!("https://{}:7200", hosts.hosts[member])];
+        assert_eq!([&listed["name"], &listed["peerURLs"][0], &listed["clientURLs"][0]], given.each_ref(), "{list}");
+    }
 }
 
 #[test]

@@ -54,8 +54,12 @@ impl Flags {
     /// Members learn the client URLs of the others when they connect.
     fn addresses(&self, peer: &Peer, is_own: bool) -> Result<Addresses, ConfigError> {
         const ADVERTISED: &str = "advertise-client-urls";
-        let mut addresses =
-            Addresses { peer: Some(peer.address()).filter(|it| !is_wildcard(it)), ..Addresses::default() };
+        let mut addresses = Addresses {
+            peer: Some(peer.address()).filter(|it| !is_wildcard(it)),
+            name: Some(peer.name.clone()),
+            peer_urls: peer.urls.clone(),
+            ..Addresses::default()
+        };
         if is_own {
             if self.given("listen-client-urls").is_some()
                 && self.given(ADVERTISED).or(self.given("config-file")).is_none()
@@ -65,6 +69,10 @@ impl Flags {
             let reachable =
                 self.urls(ADVERTISED)?.into_iter().find(|port| !port.is_unix && !is_wildcard(&port.address));
             addresses.client = reachable.map(|port| port.address);
+            addresses.client_urls = self.list(ADVERTISED).map(String::from).collect();
+        }
+        if !addresses.are_valid() {
+            return Err(self.error("name", format!("the name and URLs of {:?} are too long or unprintable", peer.name)));
         }
         Ok(addresses)
     }
