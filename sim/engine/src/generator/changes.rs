@@ -112,7 +112,9 @@ fn replace_disk(draw: &mut Draw, scenario: &mut Scenario) {
     let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout);
     let (node, at) = (*draw.pick(&non_stable_members), draw.uniform_nanos(run / 20, run / 2));
     let flap = Some(Flap { times: 20, gap: timeout });
-    let action = Replace { node, fault_duration: FaultDuration { time: Some(Span::millis(1)), flap } }.into();
+    let action =
+        Replace { node: Target::Node(node), fault_duration: FaultDuration { time: Some(Span::millis(1)), flap } }
+            .into();
     scenario.plan.push(Line { condition: Condition::At(Time(at)), action });
     if draw.one_in(3) {
         replies_to_old_disk(draw, scenario, node, at);

@@ -283,7 +283,7 @@ pub(super) fn wipe_non_stable_member(draw: &mut Draw, scenario: &mut Scenario) {
         scenario.cluster.members().into_iter().filter(|node| !stable.contains(node)).collect();
     if !non_stable_members.is_empty() && draw.one_in(4) {
         let (node, at) = (*draw.pick(&non_stable_members), Time(draw.uniform_nanos(0, scenario.run.0 * 9 / 10)));
-        scenario.plan.push(Line { condition: Condition::At(at), action: WipeDisk { node }.into() });
+        scenario.plan.push(Line { condition: Condition::At(at), action: WipeDisk { node: Target::Node(node) }.into() });
     }
 }
 
@@ -345,7 +345,9 @@ pub(super) fn exceed_fault_budget(draw: &mut Draw, scenario: &mut Scenario) {
         if draw.one_in(5) {
             let node = NodeId(draw.range(0, u64::from(scenario.cluster.nodes) - 1) as u8);
             let at = Time(draw.uniform_nanos(scenario.run.0 / 10, scenario.run.0));
-            scenario.plan.push(Line { condition: Condition::At(at), action: WipeDisk { node }.into() });
+            scenario
+                .plan
+                .push(Line { condition: Condition::At(at), action: WipeDisk { node: Target::Node(node) }.into() });
         } else {
             rot(draw, scenario);
         }

@@ -7,7 +7,7 @@ use super::{
     rare::has_long_timeouts,
 };
 use crate::scenario::{
-    Action, Condition, Override, Scenario, Trigger,
+    Action, Condition, Override, Scenario, Target, Trigger,
     faults::{AutoReplace, CloneMember, Rot, SetDate, Shift},
 };
 use iosdb_core::{Index, NodeSet, Span, backup::RESTORE_GAP};
@@ -58,7 +58,11 @@ fn lose_disk(draw: &mut Draw, scenario: &mut Scenario) {
         return;
     }
     let node = *draw.pick(&expendable);
-    add(scenario, at, AutoReplace { node, after: Span(draw.log_uniform_nanos(timeout / 8, timeout * 4)) });
+    add(
+        scenario,
+        at,
+        AutoReplace { node: Target::Node(node), after: Span(draw.log_uniform_nanos(timeout / 8, timeout * 4)) },
+    );
 }
 
 /// Sets the time of day wrong on all machines, as a bad time server does, or on some.

@@ -34,8 +34,9 @@ pub(super) fn spared_core(draw: &mut Draw, scenario: &mut Scenario) {
     let pace = run * in_flight_total / u64::from(scenario.workload.ops) * 3 / 2;
     scenario.workload.think = (Span::ZERO, Span(round_to_two_digits(pace.max(1))));
 
-    let targets_non_stable =
-        |action: &Action| matches!(action.target(), Some(Target::Node(node)) if non_stable.contains(node));
+    let targets_non_stable = |action: &Action| {
+        !action.empties_disk() && matches!(action.target(), Some(Target::Node(node)) if non_stable.contains(node))
+    };
     scenario.plan.retain(|line| {
         let is_early = matches!(line.condition, Condition::At(at) if at.0 < healed_at);
         // `Heal` does not end a `Miscount`, the fault that makes a member report wrong state hashes. So even an early

@@ -1,6 +1,6 @@
 //! The settings that follow from the plan if the text leaves them out.
 
-use super::{Action, CLIENTS_MAX, Condition, Liveness, Scenario, check::TIME_MAX};
+use super::{Action, CLIENTS_MAX, Condition, Liveness, Scenario, Target, check::TIME_MAX};
 use iosdb_core::{NodeId, Span};
 
 impl Scenario {
@@ -24,8 +24,8 @@ impl Scenario {
     pub(super) fn implied_liveness(&self) -> Liveness {
         let keeps_disk = |id: &NodeId| {
             self.plan.iter().all(|line| match &line.action {
-                Action::WipeDisk(wipe) => wipe.node != *id,
-                Action::Replace(replace) => replace.node != *id,
+                Action::WipeDisk(wipe) => wipe.node != Target::Node(*id),
+                Action::Replace(replace) => replace.node != Target::Node(*id),
                 _ => true,
             })
         };

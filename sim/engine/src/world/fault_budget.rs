@@ -377,6 +377,16 @@ impl FaultBudget {
         is_allowed
     }
 
+    /// Makes a machine unstable for the rest of the run, and returns true, if the others satisfy rule 2.
+    pub fn give_up(&mut self, id: NodeId) -> bool {
+        let is_allowed = self.has_clean_quorum_without(id) && self.remove_stable_member(id);
+        if is_allowed {
+            self.stable_machines.remove(id);
+            self.suspended.remove(id);
+        }
+        is_allowed
+    }
+
     pub fn end_suspensions(&mut self) {
         self.stable_members = self.stable_members.union(std::mem::take(&mut self.suspended));
     }

@@ -162,7 +162,7 @@ faults! {
     /// The machine loses power and its disk loses everything. The node must refuse to start from then on, so it cannot
     /// be a *stable member*: one that must make progress in the liveness phase. Before the cluster is bootstrapped,
     /// this fault has an effect only if the scenario sets `disk beyond=on`.
-    "wipe" WipeDisk { node: NodeId }
+    "wipe" WipeDisk { node: Target }
         example "wipe n0"
     /// From now on the disk reports syncs that it does not perform, and a power loss in this incarnation of the node
     /// undoes every write made since the fault began. Allowed only if the quorums would still intersect as required
@@ -236,11 +236,11 @@ faults! {
     "change" Change { node: Target, settings: Settings }
         example "at 1s change leader quorum=all-in"
     /// The machine loses power and all data on its disk. An empty disk joins the cluster instead. At each repetition of
-    /// the fault, an operator asks the leader to promote the new disk to voter.
-    "replace" Replace { node: NodeId, fault_duration: FaultDuration }
+    /// the fault, an operator asks the leader to promote the new disk to voter. Without `times`, it never votes.
+    "replace" Replace { node: Target, fault_duration: FaultDuration }
         example "replace n0 for=100ms times=5"
     /// Like `replace`, but the new disk asks for the vote itself, once the old disk has been silent that long.
-    "replace auto" AutoReplace { node: NodeId, after: Span }
+    "replace auto" AutoReplace { node: Target, after: Span }
         example "at 1s replace auto n0 200ms"
     /// An operator moves the membership towards this set of machines, by one step at each repetition of the fault:
     /// spare machines join with empty disks, a leader that is to be removed hands over its leadership, and the change
@@ -348,6 +348,11 @@ impl Action {
     /// The member that the action applies to, if there is one.
     pub fn target(&self) -> Option<Target> {
         self.parts().and_then(|(_, arguments)| arguments.iter().find_map(|argument| argument.target()))
+    }
+
+    /// Whether the action empties the disk of its target.
+    pub(crate) fn empties_disk(&self) -> bool {
+        matches!(self, Action::WipeDisk(_) | Action::Replace(_) | Action::AutoReplace(_))
     }
 
     /// How long the fault lasts, if it ends automatically.

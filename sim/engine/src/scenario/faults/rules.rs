@@ -1,7 +1,7 @@
 //! What each fault requires of its scenario, beyond valid individual arguments.
 
 use super::{Action, Damage, Jump, Replace, Rerank, Rot, RotPart, WipeDisk};
-use crate::scenario::{Liveness, Order, Scenario, check};
+use crate::scenario::{Liveness, Order, Scenario, Target, check};
 
 pub(super) fn check(action: &Action, scenario: &Scenario) -> Result<(), String> {
     match action {
@@ -52,7 +52,7 @@ fn leaves_quorums(scenario: &Scenario) -> Result<(), String> {
 
 impl WipeDisk {
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
-        let node = self.node;
+        let Target::Node(node) = self.node else { return Ok(()) };
         leaves_quorums(scenario)?;
         check::require(!scenario.stable_members().contains(&node), || {
             format!("{node} cannot recover from a wipe, so it must not be a stable member (liveness core=...)")
@@ -71,8 +71,8 @@ impl Jump {
 
 impl Replace {
     fn check(&self, scenario: &Scenario) -> Result<(), String> {
+        let Target::Node(node) = self.node else { return Ok(()) };
         leaves_quorums(scenario)?;
-        let node = self.node;
         check::require(!scenario.stable_members().contains(&node), || {
             format!("{node} may never become a voter again, so it must not be a stable member (liveness core=...)")
         })

@@ -101,9 +101,9 @@ impl World {
 
 impl Fault for WipeDisk {
     /// Wipes the disk, but only if the cluster must be able to survive that (rule 4 in `fault_budget.rs`).
-    fn begin(&self, world: &mut World, _: Occurrence) -> bool {
-        let node = self.node;
-        if !world.budget.may_wipe(node, world.is_bootstrapped()) {
+    fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
+        let node = occurrence.node();
+        if !world.give_up_disk(self.node, node) {
             world.outcome.counters.count(Counter::RotRefused);
             return false;
         }

@@ -20,11 +20,12 @@ impl Fault for Replace {
     /// Replaces the disk, if the member may lose a whole disk (rule 4 in `fault_budget.rs`). Once the new disk has
     /// joined, each later occurrence of this fault asks the leader to make that disk a voter.
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
-        if occurrence.nth == 0 || !world.has_joined(self.node) {
-            return world.budget.may_wipe(self.node, world.is_bootstrapped()) && world.join(self.node);
+        let node = occurrence.node();
+        if occurrence.nth == 0 || !world.has_joined(node) {
+            return world.give_up_disk(self.node, node) && world.join(node);
         }
         if let Some(roster) = world.roster_of(Target::Leader) {
-            world.request_edit(&roster, &Edit { replace: NodeSet::only(self.node), ..Edit::default() }, false);
+            world.request_edit(&roster, &Edit { replace: NodeSet::only(node), ..Edit::default() }, false);
         }
         true
     }

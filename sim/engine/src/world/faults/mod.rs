@@ -34,6 +34,8 @@ use crate::{
 use iosdb_core::NodeId;
 use std::fmt;
 
+const TOO_MUCH: &str = "the cluster might not survive it; add the line \"unsafe\" to see what happens";
+
 /// The behaviour of a fault.
 pub(crate) trait Fault: fmt::Debug {
     /// Begins the fault, for the first time or again. Returns whether it had an effect.
@@ -162,9 +164,7 @@ impl World {
         let action = &self.scenario.plan[line].action;
         let target = action.target().map(|target| Some(&self.processes[usize::from(self.resolve(target, it)?.0)]));
         match (action, target) {
-            _ if is_refused && !self.scenario.cluster.is_unsafe => {
-                "the cluster might not survive it; add the line \"unsafe\" to see what happens"
-            }
+            _ if is_refused && !self.scenario.cluster.is_unsafe => TOO_MUCH,
             _ if action.names_role() && self.resolve(Target::Leader, None).is_none() => "no member leads at that time",
             (Action::Client { .. } | Action::Lock { .. }, _) if self.subject.is_some() => {
                 "the service is not the store"
@@ -172,6 +172,7 @@ impl World {
             (Action::Lock { request, .. }, _) if request.ttl.is_some() => "the client already holds or awaits the lock",
             (Action::Lock { .. }, _) => "the client has not asked for the lock",
             (Action::Partition(_), _) | (_, Some(None)) => "no member is left for one of its roles",
+            _ if action.empties_disk() && self.is_bootstrapped() && !self.scenario.cluster.is_unsafe => TOO_MUCH,
             (Action::CrashAll(_), _) => "all members are down",
             (Action::Restart(_), _) => "the member is running",
             (Action::Rot(_) | Action::Mend(_), _) => "the disk has no such bytes at that time",
@@ -250,7 +251,8 @@ impl World {
 
     /// Tells the oracle `availability` that the fault's target, if any, is disturbed now.
     fn disturb_target(&mut self, action: &Action, occurrence: Occurrence) {
-        if let Some((node, _)) = occurrence.target {
+        // The loss of a disk disturbs only by its crash, and not at each later request of the operator.
+        if let Some((node, _)) = occurrence.target.filter(|_| !action.empties_disk()) {
             let only_delays = matches!(action, Action::Pause(_) | Action::SlowDown(_));
             self.emit(if only_delays { Kind::Slowed(node) } else { Kind::Disturbed(node) });
         }

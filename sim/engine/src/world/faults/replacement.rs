@@ -31,19 +31,28 @@ pub struct NewDisk {
 }
 
 impl Fault for AutoReplace {
-    fn begin(&self, world: &mut World, _: Occurrence) -> bool {
-        if !world.may_lose_disk(self.node) || !world.join(self.node) {
+    fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
+        let node = occurrence.node();
+        if !world.may_lose_disk(node) || !world.join(node) {
             return false;
         }
         let new_disk = NewDisk { replace_after: self.after, silence: Default::default(), has_asked: false };
-        if world.processes[usize::from(self.node.0)].new_disk.replace(new_disk).is_none() {
-            world.poll_for_new_disk(self.node);
+        if world.processes[usize::from(node.0)].new_disk.replace(new_disk).is_none() {
+            world.poll_for_new_disk(node);
         }
         true
     }
 }
 
 impl World {
+    /// Whether a member may lose its disk for good. If `word` is a role, the scenario could not leave the member out of
+    /// the stable ones, so that happens now.
+    pub(super) fn give_up_disk(&mut self, word: Target, id: NodeId) -> bool {
+        let is_bootstrapped = self.is_bootstrapped();
+        self.budget.may_wipe(id, is_bootstrapped)
+            || word != Target::Node(id) && is_bootstrapped && self.budget.give_up(id)
+    }
+
     /// Applies rule 4 of the fault budget.
     fn may_lose_disk(&mut self, id: NodeId) -> bool {
         let others = self.budget.stable_members().without(id);

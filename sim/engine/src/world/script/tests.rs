@@ -12,6 +12,9 @@ fn true_assertions_pass() {
         "c0 put k a\ncrash all for=7s\nc0 get k expect a within=10s",
         "unsafe\nc0 put k a\ncrash all power\npartition c0 | rest",
         "c0 lock x ttl=1s\ncrash c0\nc1 lock x expect ok\nc1 put k a\nc1 count expect 1",
+        "c0 put k a\nwipe leader\nexpect leader new within=3s\nc1 get k expect a",
+        "c0 put k a\nreplace follower for=100ms times=5\nwait 2s\ncrash leader\nc1 get k expect a",
+        "c0 put k a\nreplace auto leader 200ms\nwait 4s\ncrash leader\nc1 get k expect a",
         "c0 put account/a 1\nc0 put guarded 2\nc0 put guarded 1\nc1 count expect 2",
         "unsafe\ndisk sync=off\nc0 put k a\ncrash all for=1s\nc1 get k expect a",
     ] {
@@ -32,6 +35,8 @@ fn false_assertions_and_idle_lines_are_violations() {
         ("crash leader power\nexpect leader within=10ms", "no member leads"),
         ("crash follower\nexpect leader new within=1s", " leads"),
         ("crash n0\nwait 2s\ntransfer leader n0", "it was refused"),
+        ("wipe leader\nwipe leader", "add the line \"unsafe\""),
+        ("wipe follower\nreplace leader", "add the line \"unsafe\""),
         ("restart n0", "the member is running"),
         ("lie n0", "add the line \"unsafe\""),
         ("c0 unlock x", "has not asked for the lock"),
