@@ -318,6 +318,10 @@ impl Network {
         self.blocks.retain(|block| block.id != id);
     }
 
+    pub fn has_blocks(&self) -> bool {
+        !self.blocks.is_empty()
+    }
+
     /// Ends all blocks.
     pub fn heal(&mut self) {
         self.blocks.clear();

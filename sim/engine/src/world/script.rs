@@ -8,9 +8,10 @@ use crate::{
     oracle::Oracle,
     outcome::{Counter, first_ineffective_line},
     scenario::{
-        Action, Condition, Operation, Target, Verb,
+        Action, Condition, Endpoint, Line, Operation, Target, Verb,
         assertion::{Expected, Leaders},
         check::TIME_MAX,
+        faults::{Jump, Party, SetDate},
         words::word_of,
     },
 };
@@ -105,6 +106,32 @@ impl World {
         let id = victim.or_else(|| self.resolve(target, it))?;
         self.script.victims.extend(action.names_role().then_some((target, id)));
         Some(id)
+    }
+
+    /// Why a fault of a script would change nothing, although it can be injected. Seeds draw such faults freely.
+    pub(super) fn why_idle(&self, action: &Action, it: Option<NodeId>) -> Option<&'static str> {
+        if !self.script.is_active || !self.scenario.is_script() {
+            return None;
+        }
+        let is_client = |party: &Party| matches!(party, Party::Named(Endpoint::Client(_)));
+        let slows = |line: &Line| matches!(&line.action, Action::SlowDown(slow) if slow.by > Span::ZERO);
+        match action {
+            Action::Replace(_) | Action::Members(_) => None,
+            _ if action.fault_duration().is_some_and(|it| it.time == Some(Span::ZERO)) => Some("it lasts no time"),
+            Action::Heal(_) if !self.network.has_blocks() => Some("no link is cut or clogged"),
+            Action::Partition(it) if it.sides.groups.iter().flatten().all(is_client) => {
+                Some("clients have no links to each other")
+            }
+            Action::SlowDown(_) if !self.scenario.plan.iter().any(slows) => Some("it adds no time"),
+            Action::Jump(Jump { by, .. }) | Action::SetDate(SetDate { by, .. }) if by.by == Span::ZERO => {
+                Some("it adds no time")
+            }
+            Action::Skew(skew) => {
+                let process = &self.processes[usize::from(self.resolve(skew.node, it)?.0)];
+                (process.skew == i64::from(skew.ppm.0)).then_some("the clock has this rate already")
+            }
+            _ => None,
+        }
     }
 
     /// For an action that only asks for something: a number that changes when it happens.

@@ -131,7 +131,7 @@ faults! {
         example "clog n0>n1 for=1s"
     /// Ends every partition, isolation, cut and clog.
     "heal" Heal {}
-        example "heal"
+        example "isolate leader\nheal"
     /// Draws new priorities, which decide how long messages are delayed. Requires the directive `order priorities`.
     "rerank" Rerank {}
         example "order priorities links step=20ms\nrerank"

@@ -141,10 +141,11 @@ impl World {
         if self.script.is_active {
             self.await_effect(line);
         }
-        if self.perform_action(line, action, it) {
+        let idle = self.why_idle(&action, it);
+        if idle.is_none() && self.perform_action(line, action, it) {
             self.outcome.fired[line] = true;
         } else {
-            let why = self.why_no_effect(line, it, self.budget_refusals() > refusals);
+            let why = idle.unwrap_or_else(|| self.why_no_effect(line, it, self.budget_refusals() > refusals));
             self.outcome.skipped.insert(line, why);
             self.trace(TraceEvent::NoEffect { line, why });
         }
