@@ -84,6 +84,18 @@ impl Expectation {
     }
 }
 
+impl Action {
+    /// Whether this is an assertion that is false in a cluster to which nothing happens.
+    pub(crate) fn expects_disruption(&self) -> bool {
+        match self {
+            Action::ExpectLeader(it) => matches!(it.leaders.who, Who::None | Who::New | Who::OneOf(_)),
+            _ => self
+                .expectation()
+                .is_some_and(|it| matches!(it.result, Expected::Fail | Expected::NotDone | Expected::Unknown)),
+        }
+    }
+}
+
 impl Expected {
     /// The most exact result that an outcome has.
     pub(crate) fn of(outcome: &Outcome) -> Self {

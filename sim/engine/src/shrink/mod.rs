@@ -88,7 +88,13 @@ pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Opti
         is_budget_exhausted: false,
         other_violations: BTreeMap::new(),
     };
-    shrinker.all_passes();
+    if lacks_disruption(&shrinker.best.scenario, &shrinker.best.violation) {
+        let (mut shorter, mut fired) = (shrinker.best.scenario.clone(), shrinker.best.outcome.fired.iter());
+        shorter.plan.retain(|_| fired.next() == Some(&true));
+        shrinker.attempt(&Draft::of(&shorter));
+    } else {
+        shrinker.all_passes();
+    }
     let Shrinker { best, runs, is_budget_exhausted, other_violations, .. } = shrinker;
     let sizes = (original_size, best.draft.size());
     Some(Shrunk {
@@ -100,6 +106,13 @@ pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Opti
         is_budget_exhausted,
         other_violations,
     })
+}
+
+/// Whether the violation is a false assertion such as `expect fail`. The lines and settings before it are the author's
+/// reasons to expect that. Without them the assertion is still false, but says nothing.
+fn lacks_disruption(scenario: &Scenario, violation: &Violation) -> bool {
+    let mut claims = scenario.plan.iter().map(|line| &line.action).filter(|action| action.expects_disruption());
+    claims.any(|action| violation.text.starts_with(&format!("\"{action}\" is false")))
 }
 
 /// A draft (the text of a candidate scenario) that fails in the same way as the original, with the outcome of its run.
@@ -164,7 +177,11 @@ impl Shrinker<'_> {
 impl Shrunk {
     /// The comment for the scenario file: the violation, and where the original scenario came from.
     pub fn story(&self, origin: &str) -> String {
-        format!("{}\nShrunk from {} lines of {origin}.", self.violation, self.sizes.0.lines)
+        let note = match lacks_disruption(&self.scenario, &self.violation) {
+            true => " All lines that acted are kept: this assertion says nothing without its faults.",
+            false => "",
+        };
+        format!("{}\nShrunk from {} lines of {origin}.{note}", self.violation, self.sizes.0.lines)
     }
 }
 

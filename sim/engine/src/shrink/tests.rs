@@ -169,3 +169,13 @@ fn tiny_drafts_are_tiny_and_valid() {
         assert_eq!((expect, &scenario.liveness), (&original.expect, &Liveness::Off));
     }
 }
+
+#[test]
+fn an_expected_disruption_keeps_its_faults() {
+    for claim in ["c0 put k a expect fail", "c0 put k a expect unknown", "expect leader none", "expect leader new"] {
+        let text = format!("cluster members=5\ncrash follower\ncrash follower\n{claim}\nc1 get k");
+        let scenario: Scenario = text.parse().unwrap();
+        let shrunk = shrink(&scenario, SHRINK_BUDGET_EVENTS, &mut World::default()).unwrap().scenario;
+        assert_eq!((shrunk.cluster.nodes, &shrunk.plan[..]), (5, &scenario.plan[..3]), "{claim}");
+    }
+}
