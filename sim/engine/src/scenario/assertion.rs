@@ -64,6 +64,7 @@ impl Expectation {
 
     /// Refuses a result that the request can never have.
     pub(super) fn check(&self, action: &Action) -> Result<(), String> {
+        check::require(self.within != Some(Span::ZERO), || "within=0s leaves no time for an answer".into())?;
         let verb = match action {
             Action::Client { operation, .. } => operation.verbs.last(),
             Action::Call { .. } if self.result != Expected::Missing => return Ok(()),

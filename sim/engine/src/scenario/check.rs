@@ -22,6 +22,8 @@ pub enum Location {
 
 /// The upper limit of any duration in a scenario. It bounds the cost of a run.
 pub const TIME_MAX: Span = Span::secs(3600);
+/// The shortest period of a timer. With less, a run seems to hang.
+const PERIOD_MIN: Span = Span::millis(1);
 /// The maximum number of operations in a generated workload.
 pub const OPERATIONS_MAX: u32 = 1_000_000;
 /// The maximum number of keys in a generated workload. It also limits the size of a key or value in bytes, and the
@@ -151,6 +153,14 @@ fn cluster(cluster: &Cluster) -> Result<(), String> {
         "client_deadline must not be below client_retry".into()
     })?;
     let options = &cluster.options;
+    for (name, period) in [
+        ("heartbeat", options.heartbeat),
+        ("scrub_pause", options.scrub_pause),
+        ("clock_comparison", options.durations.clock_comparison),
+    ] {
+        let is_off = name == "scrub_pause" && period == Span::ZERO;
+        require(is_off || period >= PERIOD_MIN, || format!("{name}={period} is shorter than {PERIOD_MIN}"))?;
+    }
     [cluster.client_deadline, cluster.session_ttl, options.election_timeout, options.journal.seal_idle]
         .into_iter()
         .try_for_each(time)

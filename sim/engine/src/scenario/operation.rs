@@ -58,7 +58,8 @@ impl LockRequest {
             return Ok(None);
         }
         let name = rest.word("the name of a lock")?.bytes.clone();
-        check::require(!name.is_empty() && name != b"lock" && !name.starts_with(b"lock/"), || {
+        check::require(!name.is_empty(), || "a lock needs a name".into())?;
+        check::require(name != b"lock" && !name.starts_with(b"lock/"), || {
             "a lock needs a name other than \"lock\", which the workload uses".into()
         })?;
         let ttl = match is_lock.then(|| rest.pair()).flatten() {

@@ -249,6 +249,9 @@ impl<'a> Words<'a> {
 
     fn expect_end(&self) -> Result<(), String> {
         match self.words.first() {
+            Some(word) if word.unquoted().is_some_and(|it| it.starts_with("times=")) => {
+                Err("this line cannot repeat; write it several times".into())
+            }
             Some(word) => Err(format!("unexpected word: {}", word.to_text())),
             None => Ok(()),
         }

@@ -193,6 +193,12 @@ fn malformed_lines_are_refused() {
         "line 2: \"5\": a duration is a whole number and a unit, such as 50ms; units are s, ms, us, ns",
     );
     refused("at 5ms", "line 2: expected an action, found the end of the line");
+    for timer in ["heartbeat", "scrub_pause", "clock_comparison"] {
+        refused(&format!("cluster {timer}=1ns"), &format!("line 2: {timer}=1ns is shorter than 1ms"));
+    }
+    refused("c0 get k expect fail within=0s", "line 2: within=0s leaves no time for an answer");
+    refused("crash n0 for=1s times=2", "line 2: this line cannot repeat; write it several times");
+    refused("c0 lock \"\"", "line 2: a lock needs a name");
     refused("at 5ms heal now", "line 2: unexpected word: now");
     refused("at 5ms \"heal\"", "line 2: \"heal\" must not be quoted; expected an action");
     refused("network delay=5ms..1ms", "line 2: delay: the range 5ms..1ms begins above its end");
