@@ -6,6 +6,7 @@ use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
     net::TcpStream,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
 };
 use tempfile::TempDir;
@@ -119,6 +120,23 @@ fn bad_and_endless_scenarios_get_an_error() {
     let (_play, mut browser) = Play::start(&["--seconds", "60", "--megabytes", "100"]);
     type_scenario(&mut browser, "cluster clients=16\nworkload ops=100000 reads=0% value=60000 in_flight=64\nrun 3600s");
     browser.expect("#status", "stopped at 100 MB");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_run_ends_with_its_server() {
+    let (play, mut browser) = Play::start(&["--seconds", "120"]);
+    browser.send("Log.disable", json!({}));
+    type_scenario(&mut browser, "cluster members=9 heartbeat=1ms\nrun 3600s");
+    let read = |process: &Path, file| fs::read_to_string(process.join(file)).unwrap_or_default();
+    let mut pause = |_: &u32| drop(browser.run("new Promise(done => setTimeout(done, 50))"));
+    let is_worker = |it: &PathBuf| {
+        read(it, "status").contains(&format!("PPid:\t{}\n", play.server.id())) && read(it, "limits").contains(" 120 ")
+    };
+    let find = |_| fs::read_dir("/proc").unwrap().flatten().map(|it| it.path()).find(is_worker);
+    let worker = (0..200).inspect(&mut pause).find_map(find).unwrap();
+    drop(play);
+    assert!((0..100).inspect(pause).any(|_| read(&worker, "cmdline").is_empty()));
 }
 
 #[test]

@@ -99,6 +99,8 @@ impl Limits {
 
 /// The work of one process. The scenario is on standard input.
 pub fn work(job: Job, limits: Limits) -> io::Result<String> {
+    #[cfg(target_os = "linux")]
+    rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     let bytes = limits.megabytes * 1_000_000;
     for (resource, limit) in [(Resource::Core, 0), (Resource::Cpu, limits.seconds_for(job)), (Resource::Data, bytes)] {
         let maximum = getrlimit(resource).maximum;
