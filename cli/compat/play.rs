@@ -140,6 +140,15 @@ fn a_run_ends_with_its_server() {
 }
 
 #[test]
+fn the_name_of_a_saved_file_is_safe_in_a_shell() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("`a b;c.ios");
+    fs::write(&file, "c0 put k a").unwrap();
+    let (_play, mut browser) = Play::start(&[file.to_str().unwrap()]);
+    act(&mut browser, "#save", "", "sim replay scenario-a-b-c-1.ios");
+}
+
+#[test]
 fn a_foreign_page_cannot_use_the_server() {
     let (play, mut browser) = Play::start(&[]);
     let (url, files) = (&play.url, || fs::read_dir(&play.folder).unwrap().count());

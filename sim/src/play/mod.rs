@@ -57,7 +57,10 @@ pub fn run(args: &PlayArgs) -> Result<(), String> {
         (file, Some(_)) => args.seed.load(file.as_deref()).map(|(name, scenario)| (name, scenario.to_string()))?,
     };
     let stem = args.file.as_ref().and_then(|file| file.file_stem());
-    let stem = stem.map_or_else(|| name.replace(' ', "-"), |stem| stem.to_string_lossy().into_owned());
+    let stem = stem.map_or_else(|| name.clone(), |stem| stem.to_string_lossy().into_owned());
+    // The page shows the name in a command, which people paste into a shell.
+    let stem = stem.replace(|it: char| !it.is_alphanumeric() && !"._".contains(it), "-");
+    let stem = if stem.starts_with('-') { format!("scenario{stem}") } else { stem };
     let workers = Workers::new(args.limits).map_err(|error| format!("cannot find this program: {error}"))?;
     let post = |action: &str, text: &str| {
         let answer = match action {
