@@ -149,6 +149,14 @@ fn the_name_of_a_saved_file_is_safe_in_a_shell() {
 }
 
 #[test]
+fn a_run_does_not_open_at_time_zero() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "at 0s pause c0 for=1ms\nat 1s c0 put k a").unwrap();
+    let (_play, mut browser) = Play::start(&[file.path().to_str().unwrap()]);
+    browser.expect("#now", "1000.0 ms");
+}
+
+#[test]
 fn a_foreign_page_cannot_use_the_server() {
     let (play, mut browser) = Play::start(&[]);
     let (url, files) = (&play.url, || fs::read_dir(&play.folder).unwrap().count());

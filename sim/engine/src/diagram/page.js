@@ -1168,7 +1168,8 @@ function show(diagram, moment) {
     if (knots.whole * state.zoom < height - TOP - MARGIN) fit();
   }
   const named = /^#(\d+\.?\d*)ms$/.exec(location.hash);
-  const first = events.find((item) => item.sort === "operation" || item.it.what === "plan");
+  // At time zero no member has started, so there is nothing to see or to break.
+  const first = events.find((item) => item.at > 0 && (item.sort === "operation" || item.it.what === "plan"));
   moment ??= named ? Number(named[1]) * 1e6 : first?.at ?? BEGIN;
   showTime(moment, share);
   goTo(moment);
