@@ -7,7 +7,11 @@ use alloc::{
     vec::Vec,
 };
 use cbor4ii::{
-    core::{dec::Read, major, utils::SliceReader},
+    core::{
+        dec::{Read, Reference},
+        error::Never,
+        major,
+    },
     serde::{DecodeError, Deserializer},
 };
 use serde::{Serialize, de::DeserializeOwned};
@@ -27,20 +31,52 @@ pub fn encode(value: &impl Serialize, bytes: &mut Vec<u8>) -> Result<(), CodecEr
 }
 
 /// Fails unless `T` takes all of the data. By itself, serde would silently drop a field that `T` lacks.
+///
+/// Like [`encode`], this has no limit on nesting, because a state that was saved must load. It is not for bytes from
+/// strangers.
 pub fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    let mut input = Deserializer::new(SliceReader::new(bytes));
+    decode_nested(bytes, usize::MAX)
+}
+
+/// Like [`decode`], but refuses a value with more than `levels` levels, which could overflow the stack.
+pub(crate) fn decode_nested<T: Serialize + DeserializeOwned>(bytes: &[u8], levels: usize) -> Result<T, CodecError> {
+    let mut input = Deserializer::new(Reader { bytes, levels });
     let why = match T::deserialize(&mut input) {
         Err(DecodeError::Custom(why)) => why.into(),
         Err(DecodeError::Core(why)) => format!("the data is of another type ({why})"),
-        Ok(_) if input.into_inner().fill(1).is_ok_and(|rest| !rest.as_ref().is_empty()) => {
-            "more data follows the value".into()
-        }
+        Ok(_) if !input.into_inner().bytes.is_empty() => "more data follows the value".into(),
         Ok(value) => match dropped_field(bytes, &value)? {
             None => return Ok(value),
             Some(name) => format!("unknown field `{}`", String::from_utf8_lossy(name)),
         },
     };
     Err(CodecError(why.chars().take(ERROR_CHARS_MAX).collect()))
+}
+
+/// The library's reader has a fixed limit on nesting.
+struct Reader<'b> {
+    bytes: &'b [u8],
+    levels: usize,
+}
+
+impl<'b> Read<'b> for Reader<'b> {
+    type Error = Never;
+
+    fn fill<'s>(&'s mut self, wanted: usize) -> Result<Reference<'b, 's>, Never> {
+        Ok(Reference::Long(self.bytes.get(..wanted).unwrap_or(self.bytes)))
+    }
+
+    fn advance(&mut self, length: usize) {
+        self.bytes = self.bytes.get(length..).unwrap_or_default();
+    }
+
+    fn step_in(&mut self) -> bool {
+        self.levels.checked_sub(1).map(|levels| self.levels = levels).is_some()
+    }
+
+    fn step_out(&mut self) {
+        self.levels += 1;
+    }
 }
 
 /// The first name in `bytes` that is missing when `value` is encoded again. The crate `serde_ignored` would save that

@@ -1,7 +1,7 @@
 //! Typed requests and replies as bytes: one byte for the kind, and then the value.
 
 use crate::{
-    codec::{CodecError, decode, encode},
+    codec::{CodecError, decode_nested, encode},
     machine::StateMachine,
 };
 use alloc::{format, vec, vec::Vec};
@@ -11,6 +11,8 @@ use serde::{Serialize, de::DeserializeOwned};
 pub const REQUEST_MAX: usize = 1 << 20;
 /// The maximum size in bytes of an encoded reply.
 pub const REPLY_MAX: usize = 2 << 20;
+/// How deeply a request or a reply may be nested.
+const LEVELS_MAX: usize = 256;
 
 // No request of the store begins with these bytes, so a client at the wrong cluster is refused.
 const COMMAND: u8 = 0xf0;
@@ -41,8 +43,8 @@ impl<M: StateMachine> Request<M> {
 
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let request = match bytes {
-            [COMMAND, command @ ..] => decode(command).map(Self::Command),
-            [QUERY, query @ ..] => decode(query).map(Self::Query),
+            [COMMAND, command @ ..] => decode_nested(command, LEVELS_MAX).map(Self::Command),
+            [QUERY, query @ ..] => decode_nested(query, LEVELS_MAX).map(Self::Query),
             [REVISION] => Ok(Self::Revision),
             _ => Err(CodecError("it is meant for another service, such as the key-value store".into())),
         };
@@ -74,7 +76,7 @@ pub fn encode_reply(reply: &impl Serialize) -> Vec<u8> {
 
 pub fn decode_reply<R: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<R, ReplyError> {
     match bytes {
-        [VALUE, value @ ..] => decode(value).map_err(ReplyError::OtherType),
+        [VALUE, value @ ..] => decode_nested(value, LEVELS_MAX).map_err(ReplyError::OtherType),
         [TOO_LARGE] => Err(ReplyError::TooLarge),
         [NOT_ENCODED] => Err(ReplyError::NotEncoded),
         [LOST] => Err(ReplyError::Lost),

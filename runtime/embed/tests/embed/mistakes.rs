@@ -100,10 +100,27 @@ fn all_kinds_of_values_survive_and_a_dropped_field_is_noticed_behind_them() {
     assert!(decode::<(Values,)>(&bytes).is_err());
 }
 
+#[derive(Clone, Serialize, Deserialize)]
+struct Tree(Vec<Tree>);
+
+#[test]
+fn a_state_that_holds_the_deepest_command_loads() {
+    machine!(Forest { trees: Vec<Tree> }, |it, tree: Tree| {
+        it.trees.push(tree);
+        it.trees.len()
+    });
+    let tree = |levels| (1..levels).fold(Tree(vec![]), |tree, _| Tree(vec![tree]));
+    let site = Site::new(1, "");
+    let forest = site.start::<Forest>(0, Start::Bootstrap).unwrap();
+    assert_fails(forest.propose(tree(257)), "not a request of");
+    forest.propose(tree(256)).unwrap();
+    forest.backup(site.path("backup")).unwrap();
+    drop(forest);
+    assert_eq!(site.start::<Forest>(0, Start::Restart).unwrap().propose(tree(1)).unwrap(), "2");
+}
+
 #[test]
 fn malformed_requests_are_refused() {
-    #[derive(Serialize, Deserialize)]
-    struct Tree(Vec<Tree>);
     machine!(Forest {}, |_, _: Tree| "");
     let (service, valid) = (Typed::new(Forest {}), iosdb_typed::Request::<Forest>::Command(Tree(vec![])));
     let valid = valid.encode().unwrap();
