@@ -19,6 +19,8 @@
 //! tolerates loss, whereas a reconnect would lose the whole queue and cost another exchange of Hellos. Reading needs no
 //! bound, because each message is consumed at once and at most one incomplete frame of each lane is kept.
 
+mod hints;
+
 use super::{
     admission::Admission,
     peer_stream::{LinkEvent, PeerStream},
@@ -95,6 +97,7 @@ pub(crate) struct Peers {
     links: BTreeMap<NodeId, u64>,
     dials: BTreeMap<NodeId, Dial>,
     resolver: Resolver<NodeId>,
+    hints: hints::Hints,
     /// Connections of [new members](super::joining) that have asked for the roster.
     askers: BTreeSet<u64>,
     /// Events from the connection being read. The buffer is kept to reuse its memory.
@@ -114,6 +117,8 @@ struct Socket {
     stream: PeerStream,
     /// The address of the other end.
     remote: SocketAddr,
+    /// Where the other end accepts connections, once it has sent its [hints].
+    listens_on: Option<IpAddr>,
     state: LinkState,
     /// The latest Hello from the other end.
     hello: Option<Box<Hello>>,
@@ -169,6 +174,7 @@ impl Peers {
             links: BTreeMap::new(),
             dials: BTreeMap::new(),
             resolver: Resolver::new(waker.clone()),
+            hints: hints::Hints::default(),
             askers: BTreeSet::new(),
             received: Vec::new(),
             dropped: metrics.counter("ios_peer_messages_dropped_total", help),
@@ -246,6 +252,7 @@ impl Peers {
     /// `is_changing` says whether a membership change is still in progress at this member.
     pub(crate) fn check_links(&mut self, now: Time, is_changing: bool, inputs: &mut VecDeque<Input>) {
         self.admission.set_changing(now, is_changing);
+        self.hints.are_due = true;
         for (peer, number) in self.links.clone() {
             if let Err(why) = self.check_certificate(now, number, peer) {
                 self.close(now, number, &why, inputs);
@@ -345,6 +352,7 @@ impl Peers {
         });
         ready.append(&mut self.ready);
         self.ready = ready;
+        self.exchange_hints(now, registry);
     }
 
     /// Marks connections whose deadline has passed as ready, and computes the next deadline.
@@ -446,7 +454,15 @@ impl Peers {
         let number = self.sockets.next_key();
         let mut stream = PeerStream::new(pipe, &self.options);
         stream.pipe.register(registry, Source::Peer(number).token())?;
-        self.sockets.insert(Socket { stream, remote, state, hello: None, is_ready: false, has_unsent: false });
+        self.sockets.insert(Socket {
+            stream,
+            remote,
+            listens_on: None,
+            state,
+            hello: None,
+            is_ready: false,
+            has_unsent: false,
+        });
         Ok(())
     }
 
@@ -486,11 +502,15 @@ impl Peers {
         let Some(dial) = self.dials.get_mut(&peer) else { return };
         // If a name has several addresses, attempts use them round-robin.
         let address = addresses[dial.attempts.saturating_sub(1) / dial.addresses.len() % addresses.len()];
-        dial.last_address = Some(address);
         let name = dial.addresses[dial.attempts.saturating_sub(1) % dial.addresses.len()].to_string();
+        self.connect_to(now, peer, &name, address, registry);
+    }
+
+    fn connect_to(&mut self, now: Time, peer: NodeId, name: &str, address: SocketAddr, registry: &Registry) {
+        self.dials.entry(peer).and_modify(|dial| dial.last_address = Some(address));
         let certificates = self.listener.certificates().filter(|certificates| certificates.mode() >= TlsMode::Prefer);
         let pipe = TcpStream::connect(address).map(Pipe::new).and_then(|pipe| match certificates {
-            Some(certificates) => Ok(pipe.with_tls(certificates.session_to(&name)?)),
+            Some(certificates) => Ok(pipe.with_tls(certificates.session_to(name)?)),
             None => Ok(pipe),
         });
         let deadline = now + CONNECT_TIMEOUT;
@@ -518,7 +538,8 @@ impl Peers {
     fn schedule_redial(&mut self, now: Time, peer: NodeId) {
         if let Some(dial) = self.dials.get_mut(&peer) {
             let at = now + if peer < self.me { dial.backoff } else { BACKOFF_MAX };
-            dial.next_at = Some(at);
+            // A failed hint must not postpone the next lookup.
+            dial.next_at = Some(dial.next_at.map_or(at, |planned| planned.min(at)));
             dial.backoff = dial.backoff.times(2).min(BACKOFF_MAX);
             self.next_deadline = self.next_deadline.min(at);
         }
@@ -634,7 +655,7 @@ impl Peers {
         };
         let socket = self.sockets.get_mut(number).expect("the socket was just read");
         if let LinkEvent::Message(PeerMessage::Hello(hello)) = &event {
-            socket.hello = Some(hello.clone());
+            self.hints.are_due |= socket.hello.replace(hello.clone()).is_none();
         }
         let (state, has_hello) = (socket.state, socket.hello.is_some());
         let from = match (state, hello_sender) {
@@ -663,6 +684,10 @@ impl Peers {
             }
             (_, None) => return Err("its first message is not a Hello".to_owned()),
         };
+        if let Some(SurveyMessage::Hints(hints)) = event.as_survey() {
+            self.receive_hints(number, from, hints);
+            return Ok(());
+        }
         if hello_sender.is_some() {
             self.reachability.record_hello(now, from);
         }

@@ -183,6 +183,17 @@ fn two_members_have_one_link_that_carries_messages_both_ways() {
 }
 
 #[test]
+fn members_whose_names_do_not_resolve_find_each_other_through_a_third() {
+    let listeners = [(); 3].map(|()| listener());
+    let hosts = ["127.0.0.1", "n1.invalid", "n2.invalid"].into_iter().zip(&listeners);
+    let names = (0..).map(NodeId).zip(hosts.map(|(host, (_, at))| format!("{host}:{}", at.port()))).collect();
+    let mut id = 0..;
+    let mut sides = listeners.map(|(listener, _)| PeerSide::with_host_names(id.next().unwrap(), &names, listener));
+    run(&mut sides.each_mut(), &mut Time(1), |sides| sides[2].has_received(1, &hello(NodeId(1))));
+    assert_eq!((sides[1].link_events(2, true), sides[1].link_events(2, false)), (1, 0));
+}
+
+#[test]
 fn messages_to_several_peers_reach_each_peer_in_order_and_without_loss() {
     let [mut leader, mut staying, mut leaving] = members();
     let mut now = Time(1);

@@ -1,0 +1,76 @@
+//! Members tell each other the IP addresses at which they reach their peers. After a restart with a new address, as in
+//! Kubernetes, a cached name may lead to the old one for many seconds.
+//!
+//! A hint stands in for one lookup of a name. The port stays, and the certificate and the `Hello` are checked as
+//! always. So a wrong hint does no more harm than a stale name. Hints come only from links that are up, are used once,
+//! and are repeated every second. Only the member with the higher id uses them, so that two attempts do not cross.
+
+use super::{LinkState, Peers};
+use iosdb_core::{NodeId, Time, message::SurveyMessage};
+use iosdb_net::{enqueue_once, names::Address};
+use mio::Registry;
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+};
+
+/// A hint does not wait for an attempt at the old address, which may hang. This bounds the attempts for one peer.
+const ATTEMPTS_MAX: usize = 2;
+
+#[derive(Default)]
+pub(super) struct Hints {
+    pub(super) are_due: bool,
+    received: BTreeMap<NodeId, IpAddr>,
+}
+
+impl Peers {
+    pub(super) fn receive_hints(&mut self, number: u64, from: NodeId, hints: &[(NodeId, IpAddr)]) {
+        let socket = self.sockets.get_mut(number).expect("the socket was just read");
+        let remote = socket.remote.ip().to_canonical();
+        for &(peer, ip) in hints {
+            let is_usable = !ip.is_unspecified() && (remote.is_loopback() || !ip.is_loopback());
+            if peer == from {
+                self.hints.are_due |= socket.listens_on.replace(if is_usable { ip } else { remote }).is_none();
+            } else if is_usable && peer < self.me && !self.links.contains_key(&peer) {
+                self.hints.received.insert(peer, ip);
+            }
+        }
+    }
+
+    /// Tries the hints that have arrived, and sends this member's own if they are due.
+    pub(super) fn exchange_hints(&mut self, now: Time, registry: &Registry) {
+        while let Some((peer, ip)) = self.hints.received.pop_first() {
+            let Some((name, port)) = self.name_of(peer) else { continue };
+            let (name, address) = (name.to_owned(), SocketAddr::new(ip, port));
+            let attempts = self.sockets.iter_mut().filter_map(|(_, socket)| {
+                matches!(socket.state, LinkState::Dialing { peer: to, .. } if to == peer).then_some(socket.remote)
+            });
+            let attempts: Vec<SocketAddr> = attempts.collect();
+            if attempts.len() < ATTEMPTS_MAX && !attempts.contains(&address) {
+                self.connect_to(now, peer, &name, address, registry);
+            }
+        }
+        if std::mem::take(&mut self.hints.are_due) && self.dials.keys().any(|peer| self.name_of(*peer).is_some()) {
+            self.send_hints();
+        }
+    }
+
+    /// The `host:port` of a peer and its port, if the host is a name.
+    fn name_of(&self, peer: NodeId) -> Option<(&str, u16)> {
+        let Address::Named(name) = &self.dials.get(&peer)?.addresses[0] else { return None };
+        Some((name, name.rsplit_once(':')?.1.parse().ok()?))
+    }
+
+    fn send_hints(&mut self) {
+        let own = self.listener.address().map(|address| (self.me, address.ip()));
+        let others =
+            self.links.iter().filter_map(|(peer, number)| Some((*peer, self.sockets.get(*number)?.listens_on?)));
+        let hints: Vec<_> = others.chain(own).collect();
+        for number in self.links.values() {
+            if let Some(socket) = self.sockets.get_mut(*number).filter(|socket| socket.hello.is_some()) {
+                socket.stream.push_survey(SurveyMessage::Hints(hints.clone()));
+                enqueue_once(&mut self.unsent, &mut socket.has_unsent, *number);
+            }
+        }
+    }
+}
