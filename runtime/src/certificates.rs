@@ -30,6 +30,7 @@ impl PortCertificates {
             reload_error: all.iter().find_map(|status| status.reload_error.clone()),
             is_for_servers: all.iter().all(|status| status.is_for_servers),
             defect: all.iter().find_map(|status| status.defect.clone()),
+            shares_authority: self.clients.as_ref().and_then(|clients| clients.shares_authority(self.peers.as_ref()?)),
         })
     }
 }

@@ -8,24 +8,32 @@ use crate::{
     security::users,
 };
 use iosdb_client::Tls;
-use iosdb_config::ClusterFile;
-use iosdb_core::NodeId;
+use iosdb_config::{ClusterFile, MemberConfig};
+use iosdb_core::{Addresses, NodeId, Roster};
 use iosdb_operator::{
+    ClusterError,
     members::ask_all,
     security::{Check, Verdict, check_members},
 };
 use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
-    let no_file =
-        || CommandError::new(Exit::Usage, "--security checks all addresses of the members: add --config FILE");
-    let (file, polled) =
-        (ClusterFile::load(global.config.as_deref().ok_or_else(no_file)?)?, ask_all(&global.cluster())?);
+    let file = global.config.as_deref().map(ClusterFile::load).transpose()?;
+    let polled = ask_all(&global.cluster())?;
+    let roster = global.cluster().operator().and_then(|mut operator| Ok(operator.roster()?));
+    let reservations = reservations_check(roster.as_ref());
+    let members = match &file {
+        Some(file) => file.members.clone(),
+        None => members_of(roster?),
+    };
     let anonymous_tls = global.tls.cacert.as_ref().map(Tls::new).transpose();
     let anonymous_tls = anonymous_tls.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
-    let mut all: Vec<(Option<NodeId>, Check)> =
-        vec![(None, authentication_check(global)), (None, reservations_check(global))];
-    all.extend(check_members(&file, &polled, anonymous_tls.as_ref()).into_iter().map(|(id, check)| (Some(id), check)));
+    let mut all: Vec<(Option<NodeId>, Check)> = vec![(None, authentication_check(global)), (None, reservations)];
+    all.extend(
+        check_members(&members, file.as_ref(), &polled, anonymous_tls.as_ref())
+            .into_iter()
+            .map(|(id, check)| (Some(id), check)),
+    );
     if global.output == Some(Format::Json) {
         line(Value::from_iter(all.iter().map(|(id, (control, name, verdict))| {
             let (result, why) = verdict.words();
@@ -45,8 +53,17 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     Ok(if all.iter().all(|(_, (.., verdict))| matches!(verdict, Verdict::Pass)) { Exit::Ok } else { Exit::Unhealthy })
 }
 
-fn reservations_check(global: &Global) -> Check {
-    let roster = global.cluster().operator().and_then(|mut operator| Ok(operator.roster()?));
+/// A cluster that was started with the flags of etcd has no configuration file.
+fn members_of(roster: Roster) -> Vec<MemberConfig> {
+    let members = roster.voters.into_iter().map(|(id, disk)| {
+        let Addresses { peer, client, etcd, .. } = disk.addresses;
+        let [peer, client] = [peer, client].map(Option::unwrap_or_default);
+        MemberConfig { id, peer, client, etcd, ..MemberConfig::default() }
+    });
+    members.collect()
+}
+
+fn reservations_check(roster: Result<&Roster, &ClusterError>) -> Check {
     let verdict = roster.map(|roster| {
         let ids: Vec<_> = roster.reservations.keys().map(|id| id.0.to_string()).collect();
         let why = format!("a reserved host may get all data; to cancel: ios member remove {}", ids.join(" "));

@@ -324,9 +324,11 @@ pub struct Certificate {
     /// A defect of the loaded certificate files that may make some clients fail. Problems with the dates or the key
     /// usage are reported in the other fields instead.
     pub defect: Option<String>,
+    /// Whether clients and peers have a common authority; `None` unless both need certificates.
+    pub shares_authority: Option<bool>,
 }
 
-tagged!(Certificate { 1 not_before, 2 not_after, 3 reload_error, 4 is_for_servers, 5 defect });
+tagged!(Certificate { 1 not_before, 2 not_after, 3 reload_error, 4 is_for_servers, 5 defect, 6 shares_authority });
 
 /// Whether a data directory accepts writes, and if not, why. The member recovers automatically from every problem
 /// except [`Storage::Gone`].

@@ -13,7 +13,6 @@ use iosdb_core::{
     NodeId, Span,
     message::{Body, ClientRequest},
 };
-use iosdb_net::tls::share_authority;
 use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
 const PROBE_TIMEOUT: Span = Span::secs(2);
@@ -45,19 +44,34 @@ impl Verdict {
 pub type Check = (&'static str, &'static str, Verdict);
 
 /// `anonymous_tls` trusts the members, but has no client certificate.
-pub fn check_members(file: &ClusterFile, polled: &[PolledMember], anonymous_tls: Option<&Tls>) -> Vec<(NodeId, Check)> {
+pub fn check_members(
+    members: &[MemberConfig],
+    file: Option<&ClusterFile>,
+    polled: &[PolledMember],
+    anonymous_tls: Option<&Tls>,
+) -> Vec<(NodeId, Check)> {
     let mut all = Vec::new();
-    for member in &file.members {
+    for member in members {
         let polled = polled.iter().find(|polled| polled.node == Some(member.id));
         let files = match (polled.and_then(local_data), polled.and_then(PolledMember::access_error)) {
-            (Some(data), _) => file_checks(file, member.id, data),
+            (Some(data), _) => match file {
+                Some(file) => file_checks(file, member.id, data),
+                None => vec![("-", "the member's files are private", Verdict::Unknown("add --config FILE".to_owned()))],
+            },
             (None, Some(why)) => vec![("-", "the member says where its files are", Verdict::Unknown(why))],
             (None, None) => Vec::new(),
         };
         let checks = port_checks(member, anonymous_tls).into_iter().chain([login_check(polled)]).chain(files);
-        all.extend(checks.map(|check| (member.id, check)));
+        all.extend(checks.chain(polled.and_then(authority_check)).map(|check| (member.id, check)));
     }
     all
+}
+
+fn authority_check(member: &PolledMember) -> Option<Check> {
+    let is_shared = member.answer.as_ref().ok()?.host.certificate.as_ref()?.shares_authority?;
+    let why = "clients have the same authority, so a client's certificate for the host of a member or reservation \
+        passes as that member, unless peer_names or --peer-cert-allowed-cn excludes it";
+    Some(("2.7", "members have their own CA", Verdict::fail_if(is_shared, why.to_owned())))
 }
 
 fn login_check(member: Option<&PolledMember>) -> Check {
@@ -126,16 +140,5 @@ fn file_checks(file: &ClusterFile, id: NodeId, data: &Path) -> Vec<Check> {
     let (clients, peers) = (file.tls.for_clients(id), file.tls.for_peers(id));
     let keys = [(&clients, "the key for clients is private"), (&peers, "the key for members is private")];
     checks.extend(keys.into_iter().filter_map(|(tls, name)| Some(("1.1.21", name, check_private(&tls.as_ref()?.key)))));
-    let Some(peers) = peers else { return checks };
-    if let Some((client_ca, peer_ca)) = clients.as_ref().and_then(|tls| tls.ca.as_ref()).zip(peers.ca.as_ref()) {
-        let why = "clients and members share an authority, so a client's certificate for the host of a member or \
-            reservation passes as that member, unless peer_names or --peer-cert-allowed-cn excludes it";
-        let verdict = share_authority(client_ca, peer_ca).map(|is_shared| Verdict::fail_if(is_shared, why.to_owned()));
-        checks.push((
-            "2.7",
-            "members have their own CA",
-            verdict.unwrap_or_else(|it| Verdict::Unknown(it.to_string())),
-        ));
-    }
     checks
 }

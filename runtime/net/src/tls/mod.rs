@@ -15,7 +15,7 @@ mod tests;
 mod verify;
 
 pub use client::{ClientTls, client_config, connect};
-pub use peers::{PeerRules, share_authority};
+pub use peers::PeerRules;
 pub use provider::cipher_suites;
 pub use reload::{Certificates, TlsStatus};
 pub use session::Session;

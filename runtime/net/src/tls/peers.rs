@@ -4,8 +4,8 @@
 //! configuration. Instead, both ends call [`Session::is_valid_for`](super::Session::is_valid_for) afterwards.
 
 use super::{
-    Contents, TlsFileError, TlsSettings, certificate::Certificate, certificates, file_error, provider::provider, read,
-    verify::ClientVerifier,
+    Certificates, Contents, TlsFileError, TlsSettings, certificate::Certificate, certificates, file_error,
+    provider::provider, verify::ClientVerifier,
 };
 use rustls::{
     ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
@@ -18,7 +18,7 @@ use rustls::{
     server::danger::ClientCertVerifier,
     sign::SingleCertAndKey,
 };
-use std::{path::Path, sync::Arc};
+use std::sync::Arc;
 
 /// The ALPN identifier of the peer protocol.
 pub(super) const PEER_ALPN: &[u8] = b"ios-peer";
@@ -51,9 +51,12 @@ fn are_related(first: &[Certificate], second: &[Certificate]) -> bool {
     pairs.any(|(a, b)| a.key_info == b.key_info || a.is_signed_by(b, algorithms) || b.is_signed_by(a, algorithms))
 }
 
-/// Whether two CA files are related: they share a CA, or a CA in one file has issued a CA in the other.
-pub fn share_authority(first: &Path, second: &Path) -> Result<bool, TlsFileError> {
-    Ok(are_related(&certificates(first, &read(first)?)?, &certificates(second, &read(second)?)?))
+impl Certificates {
+    /// Whether both trust the same CA, or a CA of one has issued a CA of the other. `None` if either has no CA.
+    pub fn shares_authority(&self, other: &Certificates) -> Option<bool> {
+        (self.needs_certificates() && other.needs_certificates())
+            .then(|| are_related(&self.loaded().authorities, &other.loaded().authorities))
+    }
 }
 
 /// The TLS configuration for outgoing peer connections.
