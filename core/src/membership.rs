@@ -303,10 +303,11 @@ impl Roster {
             let disk = voters.get_mut(id).ok_or(EditError::NotAMember(*id))?;
             disk.addresses = new_addresses.or(&disk.addresses);
         }
-        // No two members may share an address. This check skips the addresses for etcd clients: they might be local
-        // addresses, which are the same on every machine.
-        let addresses_of =
-            |disk: &RosterDisk| [disk.addresses.peer.clone(), disk.addresses.client.clone()].into_iter().flatten();
+        // No two members may share an address. This check skips the addresses for etcd clients, as all client addresses
+        // of a named member are: they might be local addresses, which are the same on every machine.
+        let addresses_of = |RosterDisk { addresses: Addresses { peer, client, name, .. }, .. }: &RosterDisk| {
+            [peer.clone(), client.clone().filter(|_| name.is_none())].into_iter().flatten()
+        };
         let has_new_addresses =
             |id: &NodeId| self.voters.get(id).is_none_or(|old| old.addresses != voters[id].addresses);
         let mut owners = BTreeMap::new();
@@ -376,6 +377,16 @@ mod tests {
         assert_eq!(change.disks, [1, 2, 14].map(DiskNonce));
         assert_eq!(change.addresses[2].client.as_deref(), Some("host4:1"));
         assert!(!before.shows(&change));
+    }
+
+    #[test]
+    fn only_a_named_member_may_repeat_a_client_address() {
+        for name in [None, Some("b".to_string())] {
+            let mut roster = roster("majority");
+            let addresses = Addresses { name: name.clone(), ..disk(0, 0).addresses };
+            roster.learners.insert(NodeId(4), RosterDisk { addresses, ..disk(14, 4) });
+            assert_eq!(roster.edited(&Edit { add: only(4), ..Edit::default() }).is_ok(), name.is_some());
+        }
     }
 
     #[test]
