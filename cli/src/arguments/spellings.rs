@@ -121,7 +121,11 @@ const OPTION_ADVICE: &[(&str, &str, &str)] = &[
     ("watch", "--progress-notify|--interactive|-i", "ios watch PREFIX prints changes only, each with its revision"),
     ("txn", "--interactive|-i", TXN_USAGE),
     ("compact", "--physical", "members free the space automatically after a compaction: ios compact REVISION"),
-    ("member", "--peer-urls|--learner", "run ios serve --id ID --join HOST:PORT, then: ios member add ID"),
+    (
+        "member",
+        "--peer-urls|--learner",
+        "use ios member reserve ID --peer HOST:PORT, then: ios serve --id ID --join HOST:PORT",
+    ),
     (ANY, "--hex", "-o json prints keys and values in hexadecimal if they are not UTF-8"),
     (ANY, "--dial-timeout|--keepalive-time|--keepalive-timeout", "--timeout TIME limits the total waiting time"),
     (ANY, "--pass|-a", "to log in: ios --user NAME COMMAND, with the password in IOS_PASSWORD"),
