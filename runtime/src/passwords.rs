@@ -2,7 +2,7 @@
 
 use argon2::{Argon2, Params, PasswordHash, PasswordHasher, PasswordVerifier, password_hash::SaltString};
 use iosdb_core::Time;
-use iosdb_gateway::{Gateway, PasswordJob, PasswordResult};
+use iosdb_gateway::{BCRYPT_COSTS, Gateway, PasswordJob, PasswordResult};
 use iosdb_net::random;
 use mio::Waker;
 use std::{
@@ -14,9 +14,8 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-/// A hash whose cost exceeds these limits always fails verification, because checking it would occupy the worker for
-/// seconds.
-const BCRYPT_COST_MAX: u32 = 14;
+/// bcrypt ignores the rest of a longer password.
+const BCRYPT_BYTES_MAX: usize = 72;
 /// The limit for Argon2's time cost, as a multiple of its default. The memory budget allows only the default memory
 /// cost.
 const ARGON2_COST_FACTOR_MAX: u32 = 4;
@@ -25,8 +24,14 @@ const ARGON2_COST_FACTOR_MAX: u32 = 4;
 /// how many threads serve clients.
 static HASHING_LOCK: Mutex<()> = Mutex::new(());
 
-/// The Argon2id hash of a password with a new salt, as a PHC string.
-pub fn hash_password(password: &str) -> io::Result<String> {
+/// Hashes a password with a new salt: by bcrypt if a cost is given and the password fits, and otherwise by Argon2id.
+pub fn hash_password(password: &str, bcrypt_cost: Option<u32>) -> io::Result<String> {
+    if let Some(cost) = bcrypt_cost.filter(|_| password.len() <= BCRYPT_BYTES_MAX) {
+        let hash = bcrypt::hash_with_salt(password, cost, random()?.to_le_bytes());
+        return Ok(hash
+            .map_err(|error| io::Error::other(error.to_string()))?
+            .format_for_version(bcrypt::Version::TwoA));
+    }
     let failed = |error: argon2::password_hash::Error| io::Error::other(error.to_string());
     let salt = SaltString::encode_b64(&random()?.to_le_bytes()).map_err(failed)?;
     Ok(Argon2::default().hash_password(password.as_bytes(), &salt).map_err(failed)?.to_string())
@@ -34,7 +39,7 @@ pub fn hash_password(password: &str) -> io::Result<String> {
 
 fn is_match(password: &str, hash: &str) -> bool {
     if let Ok(parts) = hash.parse::<bcrypt::HashParts>() {
-        return parts.get_cost() <= BCRYPT_COST_MAX && bcrypt::verify(password, hash).unwrap_or(false);
+        return BCRYPT_COSTS.contains(&parts.get_cost()) && bcrypt::verify(password, hash).unwrap_or(false);
     }
     let is_affordable = |params: Params| {
         params.m_cost() <= Params::DEFAULT_M_COST && params.t_cost() <= ARGON2_COST_FACTOR_MAX * Params::DEFAULT_T_COST
@@ -45,13 +50,13 @@ fn is_match(password: &str, hash: &str) -> bool {
     })
 }
 
-fn run(job: PasswordJob) -> io::Result<PasswordResult> {
+fn run(job: PasswordJob, bcrypt_cost: Option<u32>) -> io::Result<PasswordResult> {
     let _guard = HASHING_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let hash = match job {
-        PasswordJob::Hash { password } => Some(hash_password(&password)?),
+        PasswordJob::Hash { password } => Some(hash_password(&password, bcrypt_cost)?),
         PasswordJob::Verify { password, hash: Some(hash) } => is_match(&password, &hash).then_some(hash),
-        // Without a hash, verification fails. Hash the password anyway, so that the failure takes the usual time.
-        PasswordJob::Verify { password, hash: None } => hash_password(&password).map(|_| None)?,
+        // Without a hash, verification fails. Hash a password anyway, so that the failure takes the usual time.
+        PasswordJob::Verify { hash: None, .. } => hash_password("", bcrypt_cost).map(|_| None)?,
     };
     let entropy = [random()?.to_le_bytes(), random()?.to_le_bytes()];
     Ok(PasswordResult { hash, entropy: entropy.as_flattened().try_into().expect("two u128 values are 32 bytes") })
@@ -64,6 +69,7 @@ pub(crate) struct PasswordWorker {
     is_done: Arc<AtomicBool>,
     /// Wakes the gateway's thread at the end of a job.
     pub(crate) waker: Option<Arc<Waker>>,
+    pub(crate) bcrypt_cost: Option<u32>,
 }
 
 impl PasswordWorker {
@@ -81,9 +87,9 @@ impl PasswordWorker {
         }
         while let Some(job) = gateway.take_password_job() {
             self.is_done = Arc::default();
-            let (is_done, waker) = (self.is_done.clone(), self.waker.clone());
+            let (is_done, waker, bcrypt_cost) = (self.is_done.clone(), self.waker.clone(), self.bcrypt_cost);
             let work = move || {
-                let result = run(job);
+                let result = run(job, bcrypt_cost);
                 is_done.store(true, Ordering::Release);
                 waker.map_or(Ok(()), |waker| waker.wake()).and(result)
             };
@@ -101,9 +107,11 @@ mod tests {
 
     #[test]
     fn verification_rejects_wrong_passwords_and_excessive_hash_costs() {
-        let argon2 = hash_password("secret").unwrap();
-        let bcrypt = bcrypt::hash_with_salt("secret", 4, [7; 16]).unwrap().format_for_version(bcrypt::Version::TwoA);
-        assert_ne!(argon2, hash_password("secret").unwrap());
+        let argon2 = hash_password("secret", None).unwrap();
+        let bcrypt = hash_password("secret", Some(4)).unwrap();
+        assert!(bcrypt.starts_with("$2a$04$"));
+        assert!(!is_match(&"a".repeat(74), &hash_password(&"a".repeat(73), Some(4)).unwrap()));
+        assert_ne!(argon2, hash_password("secret", None).unwrap());
         assert!([&argon2, &bcrypt].iter().all(|hash| is_match("secret", hash) && !is_match("Secret", hash)));
         let costly = [argon2.replace("t=2", "t=4000000000"), bcrypt.replace("$04$", "$31$")];
         assert!(costly.iter().map(String::as_str).chain(["", "secret"]).all(|hash| !is_match("secret", hash)));

@@ -70,6 +70,8 @@ pub struct ServerConfig {
     pub retention: iosdb_gateway::Retention,
     /// The version of etcd that the member reports.
     pub etcd_version: iosdb_gateway::Version,
+    /// Hash new passwords by bcrypt with this cost, instead of by Argon2id.
+    pub bcrypt_cost: Option<u32>,
     /// The data directory, which must be formatted.
     pub data: PathBuf,
     /// How writes are made durable.
@@ -98,6 +100,7 @@ impl ServerConfig {
             limits: ClientLimits::default(),
             retention: iosdb_gateway::Retention::default(),
             etcd_version: iosdb_gateway::Version::default(),
+            bcrypt_cost: None,
             data,
             persistence: Persistence::Dsync,
         }
@@ -347,7 +350,9 @@ fn client_side_builder(
         let gateway = gateway.with_peer_scheme(if has_peer_tls { "https" } else { "http" });
         let gateway = if thread == 0 { gateway.with_retention(config.retention) } else { gateway };
         let router = Router::new(config.options.participant_read, config.etcd_version, metrics.1.clone(), thread);
-        Clients::new(limits, gateway, router, metrics.0.clone()).with_root_on_loopback(config.clients.root_on_loopback)
+        let mut clients = Clients::new(limits, gateway, router, metrics.0.clone());
+        clients.password_worker.bcrypt_cost = config.bcrypt_cost;
+        clients.with_root_on_loopback(config.clients.root_on_loopback)
     }
 }
 

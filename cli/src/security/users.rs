@@ -240,7 +240,7 @@ pub fn run(global: &Global, command: &UsersCommand) -> Result<Exit, CommandError
     let (lines, value) = with_store(global, |store| {
         let mut session = Session { store };
         match command {
-            UsersCommand::User(command) => session.user(command),
+            UsersCommand::User(command) => session.user(global, command),
             UsersCommand::Role(command) => session.role(command),
             UsersCommand::Auth(command) => session.auth(command),
             UsersCommand::Quota(command) => session.quota(command),
@@ -265,13 +265,13 @@ impl Session<'_> {
         Ok(matches!(self.ask(AuthRequest::Status)?, AuthReply::Status(status) if status.is_enabled))
     }
 
-    fn user(&mut self, command: &UserCommand) -> Result<Printed, CommandError> {
+    fn user(&mut self, global: &Global, command: &UserCommand) -> Result<Printed, CommandError> {
         match command {
             UserCommand::Add { name, prefix, role, no_password } => {
                 if prefix.is_some() {
                     self.check_role_is_free(name)?;
                 }
-                let hash = if *no_password { None } else { Some(new_hash(name)?) };
+                let hash = if *no_password { None } else { Some(new_hash(global, name)?) };
                 let done = self.change(AuthRequest::AddUser { name, password: hash.as_deref() })?;
                 self.grant_initial_roles(name, prefix.as_deref(), role).map(|()| done).map_err(|mut error| {
                     error.message += &format!("\nThe user was added, but lacks rights: see `ios user show {name}`");
@@ -280,7 +280,7 @@ impl Session<'_> {
             }
             UserCommand::Delete(Name { name }) => self.delete_user(name),
             UserCommand::Passwd(Name { name }) => {
-                self.change(AuthRequest::SetPassword { name, password: Some(&new_hash(name)?) })
+                self.change(AuthRequest::SetPassword { name, password: Some(&new_hash(global, name)?) })
             }
             UserCommand::Grant(UserAndRole { name, role }) => self.change(AuthRequest::GrantRole { user: name, role }),
             UserCommand::Revoke(UserAndRole { name, role }) => {
@@ -463,8 +463,8 @@ impl Session<'_> {
     }
 }
 
-fn new_hash(user: &str) -> Result<String, CommandError> {
-    iosdb_server::hash_password(&read_new_password(user)?)
+fn new_hash(global: &Global, user: &str) -> Result<String, CommandError> {
+    iosdb_server::hash_password(&read_new_password(user)?, crate::connection::file(global)?.bcrypt_cost)
         .map_err(|error| CommandError::system("hash a password", error))
 }
 

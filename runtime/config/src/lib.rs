@@ -66,6 +66,7 @@ pub struct ClusterFile {
     pub max_state_bytes: Option<u64>,
     pub tls: TlsTable,
     pub etcd_version: Version,
+    pub bcrypt_cost: Option<u32>,
     pub replace: Replace,
     /// With [`Replace::Auto`], how long the old disk must be silent before a new disk replaces it as a voter.
     pub replace_after: Span,
@@ -101,6 +102,7 @@ impl Default for ClusterFile {
             max_state_bytes: None,
             tls: TlsTable::default(),
             etcd_version: Version::default(),
+            bcrypt_cost: None,
             replace: Replace::Manual,
             // Long enough for a machine to restart, or for a volume to be attached again.
             replace_after: Span::secs(600),
@@ -271,6 +273,7 @@ impl ClusterFile {
             limits: reserved.clients,
             retention: reserved.retention,
             etcd_version: self.etcd_version,
+            bcrypt_cost: self.bcrypt_cost,
             data,
             persistence: self.persistence,
         }

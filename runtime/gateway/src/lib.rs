@@ -78,7 +78,7 @@ pub use gateway::{Gateway, HttpRequest};
 pub use grpc::percent_decoded;
 pub use ids::HttpRequestId;
 pub use limits::Limits;
-pub use passwords::{PASSWORD_BYTES_MAX, PasswordJob, PasswordResult};
+pub use passwords::{BCRYPT_COSTS, PASSWORD_BYTES_MAX, PasswordJob, PasswordResult};
 pub use refusals::{Limit, REFUSALS_METRIC, Refusals};
 pub use services::METHODS;
 pub use status::{MemberStatus, member_id};

@@ -23,8 +23,11 @@ use sha2::{Digest, Sha256};
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     net::IpAddr,
+    ops::RangeInclusive,
 };
 
+/// A hash with a higher cost always fails verification, because checking it would occupy the driver for seconds.
+pub const BCRYPT_COSTS: RangeInclusive<u32> = 4..=14;
 /// Maximum length of a password, in bytes.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
 /// Maximum number of waiting jobs, for all addresses together.

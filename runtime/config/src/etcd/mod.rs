@@ -92,6 +92,7 @@ impl Flags {
             duration("warning-unary-request-duration", "ns", "IOS_NODE_SLOW_REQUEST")?,
             number("max-request-bytes", "IOS_NODE_MAX_REQUEST_BYTES")?,
             number("max-txn-ops", "IOS_NODE_MAX_TXN_OPS")?,
+            number("bcrypt-cost", "IOS_NODE_BCRYPT_COST")?,
             (RETENTION, "IOS_NODE_HISTORY_TIME", time.to_string()),
         ];
         if self.is_on("unsafe-no-fsync") {

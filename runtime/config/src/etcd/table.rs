@@ -32,6 +32,7 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
         peer-cert-allowed-cn", "TLS between members. It is always mutual, so it needs the authority"),
     (Honoured, "tls-min-version=TLS1.2 tls-max-version=TLS1.3 cipher-suites",
         "Of the listed suites of TLS 1.2, Ios has those with ECDHE and either GCM or ChaCha20"),
+    (Honoured, "bcrypt-cost=10", "For the hashes of new passwords; at most 14"),
     (Honoured, "heartbeat-interval=100 election-timeout=1000", "In milliseconds"),
     (Honoured, "quota-backend-bytes=0", "It can only lower the quota, which follows from memory and disk"),
     (Honoured, "auto-compaction-mode=periodic auto-compaction-retention=0",
@@ -85,7 +86,6 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
     (Refused, "cors=* host-whitelist=*", "Ios refuses all requests that a browser sends for another site"),
     (Refused, "auth-token=simple", "Tokens are replicated, so they are valid at all members without JWT"),
     (Refused, "auth-token-ttl", "The cluster stores this setting. Set it once: `ios auth token-ttl 300s`"),
-    (Refused, "bcrypt-cost=10", "Ios hashes passwords with Argon2id"),
 ];
 
 #[derive(Clone, Copy, Debug)]
