@@ -71,6 +71,8 @@ pub use request::{
     SortBy, Target, Transaction, check, encode, is_refresh, split_rewrites,
 };
 pub use sizes::{LARGEST_KEYS_MAX, Measure, SEARCH_BYTES_MAX, SizePage, SizeQuery, SizeRow, levels};
-pub use store::{Limits, MemoryPart, Store, TTL_MAX, TTL_MIN, memory_for_quota, service_bytes_for_quota};
+pub use store::{
+    Limits, MemoryPart, Provenance, Record, Store, TTL_MAX, TTL_MIN, memory_for_quota, service_bytes_for_quota,
+};
 pub use summary::Summary;
 pub use watch::Watch;

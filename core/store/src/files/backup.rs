@@ -1,4 +1,4 @@
-//! The format of a backup, as written by `ios backup` and `etcdctl snapshot save`, and read by `ios restore`.
+//! The format of a backup, as written by `ios backup` and read by `ios restore`.
 //!
 //! ```text
 //! {"cluster":"5a0c...","format":"ios-backup-5","index":41,"member":0,"revision":42,"time":"2026-12-22T13:40:06Z"}
@@ -7,8 +7,7 @@
 //! empty lines                              up to a multiple of 512 bytes
 //! the SHA-256 of all earlier bytes         32 bytes
 //! ```
-//! `etcdctl` expects this checksum at the end of a snapshot. It covers every byte, so a truncated or corrupt file is
-//! rejected.
+//! The checksum covers every byte, so a truncated or corrupt file is rejected.
 
 use crate::{BackupFilter, stream::Point};
 use alloc::{
@@ -50,7 +49,7 @@ impl Head {
     }
 
     /// The line with its line break.
-    fn line(&self) -> String {
+    pub fn line(&self) -> String {
         let head = json!({
             "format": FORMAT,
             "cluster": self.cluster.to_string(),

@@ -5,6 +5,7 @@
 mod authors;
 mod capacity;
 mod changes;
+mod conversion;
 mod cost;
 mod deletions;
 mod entries;
@@ -27,6 +28,7 @@ mod undo;
 mod users;
 
 pub use capacity::{memory_for_quota, service_bytes_for_quota};
+pub use conversion::{Provenance, Record};
 pub use leases::{TTL_MAX, TTL_MIN};
 pub use scrub::MemoryPart;
 pub(crate) use snapshot::{is_change, is_head};

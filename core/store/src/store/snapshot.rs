@@ -37,8 +37,8 @@ use iosdb_core::{
 use xxhash_rust::xxh3::xxh3_64;
 
 const HEAD: u8 = 0;
-const LEASE: u8 = 1;
-const ENTRY: u8 = 2;
+pub(super) const LEASE: u8 = 1;
+pub(super) const ENTRY: u8 = 2;
 const CHANGE: u8 = 3;
 
 /// Whether a snapshot part has the form of the head, which is the first part that the store writes.
@@ -180,14 +180,7 @@ impl Store {
                 let key = part.bytes()?;
                 let (key_hash, key) = (xxh3_64(key), Key::new(key));
                 let entry = decode_entry(key_hash, &mut part, &self.stamps)?;
-                let lease = entry.metadata.lease;
-                let is_next = self.entries.last_key().is_none_or(|last| *last < key);
-                if !is_next || lease != LeaseId::NONE && !self.leases.exists(lease) {
-                    return None;
-                }
-                self.stamps.authors.count(entry.stamp.author(), 1, Revision(0));
-                self.create(key, key_hash, entry);
-                Some(())
+                self.restore_entry(key, key_hash, entry)
             }
             CHANGE => {
                 let (revision, is_deletion) = (Revision(read_counter(&mut part)?), part.flag()?);
@@ -205,6 +198,17 @@ impl Store {
             tag @ (stream::STATE | stream::ROW) => self.stream.restore(tag, &mut part),
             tag => self.users.restore(tag, part.rest()).map(|()| self.count_new_quotas()),
         }
+    }
+
+    pub(super) fn restore_entry(&mut self, key: Key, key_hash: u64, entry: Entry) -> Option<()> {
+        let lease = entry.metadata.lease;
+        let is_next = self.entries.last_key().is_none_or(|last| *last < key);
+        if !is_next || lease != LeaseId::NONE && !self.leases.exists(lease) {
+            return None;
+        }
+        self.stamps.authors.count(entry.stamp.author(), 1, Revision(0));
+        self.create(key, key_hash, entry);
+        Some(())
     }
 }
 

@@ -68,17 +68,14 @@ impl Users {
             }
             AuthRequest::Enable if self.status.is_enabled => {}
             AuthRequest::Disable if !self.status.is_enabled => {}
-            _ if request.writes() => {
-                self.change(request)?;
-                self.status.revision += 1;
-            }
+            _ if request.writes() => self.change(request)?,
             _ => return self.query(request, at.log_time),
         }
         Ok(AuthReply::Done)
     }
 
-    /// Executes a request that advances the auth revision. The caller increments the revision on success.
-    fn change(&mut self, request: AuthRequest<'_>) -> Result<(), AuthError> {
+    /// Executes a request that advances the auth revision.
+    pub fn change(&mut self, request: AuthRequest<'_>) -> Result<(), AuthError> {
         let next_revision = NonZeroU64::MIN.saturating_add(self.status.revision);
         match request {
             AuthRequest::DeleteUser { name: ROOT }
@@ -132,6 +129,7 @@ impl Users {
             }
             _ => self.change_role(request)?,
         }
+        self.status.revision += 1;
         Ok(())
     }
 

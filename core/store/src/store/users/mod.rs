@@ -14,7 +14,7 @@ mod tokens;
 
 pub(super) use describe::{describe, summarize};
 
-use super::{scrub::Summed, table::Table};
+use super::{Record, scrub::Summed, table::Table};
 use crate::auth::{from_bytes, to_bytes};
 use alloc::{collections::BTreeSet, string::String, vec::Vec};
 use core::num::NonZeroU64;
@@ -49,6 +49,19 @@ struct User {
     /// The auth revision at which the password was set.
     version: u64,
     roles: BTreeSet<String>,
+}
+
+pub(super) fn record(tag: u8, row: &[u8]) -> Option<Record<'static>> {
+    match tag {
+        STATUS => from_bytes(row).map(Record::Auth),
+        USER => from_bytes(row).map(|(name, User { password, roles, .. })| Record::User {
+            name,
+            password_hash: password,
+            roles,
+        }),
+        ROLE => from_bytes(row).map(|(name, permissions)| Record::Role { name, permissions }),
+        _ => None,
+    }
 }
 
 /// Invariants: each lease in `owners` exists. If `status.is_enabled`, the user `root` exists and has the role `root`.

@@ -1,0 +1,76 @@
+//! The state as plain records, for a conversion to or from the files of another store.
+
+use super::{
+    Entry, History, Key, Position, Store, TTL_MAX, TTL_MIN,
+    leases::Expiry,
+    snapshot::{ENTRY, LEASE},
+    users,
+};
+use crate::{
+    Codec, Cursor, Metadata, Pair,
+    auth::{AuthError, AuthRequest, Permission},
+};
+use alloc::{collections::BTreeSet, string::String, vec::Vec};
+use iosdb_core::{LeaseId, Revision, Span, rights::AuthStatus, service::SNAPSHOT_COUNTER_MAX};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// What only Ios knows of an entry: the position, time and author of its last change. Zeros mean unknown.
+pub type Provenance = [u8; 15];
+
+/// A part of the store's snapshot that etcd's data model has too.
+pub enum Record<'a> {
+    Lease { id: LeaseId, ttl: Span },
+    Entry(Pair<'a>, Provenance),
+    Auth(AuthStatus),
+    User { name: String, password_hash: Option<String>, roles: BTreeSet<String> },
+    Role { name: String, permissions: Vec<Permission> },
+}
+
+impl<'a> Record<'a> {
+    /// Returns `None` for all other parts.
+    pub fn of(part: &'a [u8]) -> Option<Self> {
+        let mut part = Cursor::new(part);
+        match part.u8()? {
+            LEASE => Some(Self::Lease { id: LeaseId(part.u64()?), ttl: Span(part.u64()?) }),
+            ENTRY => {
+                let (key, metadata, provenance) = (part.bytes()?, Metadata::decode(&mut part)?, part.array()?);
+                Some(Self::Entry(Pair { key, metadata, value: part.rest() }, provenance))
+            }
+            tag => users::record(tag, part.rest()),
+        }
+    }
+}
+
+/// These methods build the state of a backup. They bypass the log and the history, so no member may call them. Each
+/// returns `None` if its input is invalid.
+impl Store {
+    /// Raises the revision. All older revisions count as compacted.
+    pub fn load_revision(&mut self, revision: Revision) -> Option<()> {
+        (self.revision.0..=SNAPSHOT_COUNTER_MAX).contains(&revision.0).then(|| {
+            self.revision = revision;
+            // Entries of unknown provenance have the position 0.
+            self.history = History::new(Position(self.history.end().0.max(1)), revision);
+        })
+    }
+
+    /// Leases must come in the order of their ids.
+    pub fn load_lease(&mut self, lease: LeaseId, ttl: Span) -> Option<()> {
+        let ttl = ttl.clamp(TTL_MIN, TTL_MAX);
+        self.leases.is_valid_next_id(lease).then(|| self.leases.grant(lease, Expiry { ttl, end: self.log_time + ttl }))
+    }
+
+    /// Entries must come in the order of their keys, after the revision and their leases.
+    pub fn load_entry(&mut self, Pair { key, value, metadata }: Pair<'_>, provenance: &Provenance) -> Option<()> {
+        if metadata.created.max(metadata.modified) > self.revision || metadata.version > SNAPSHOT_COUNTER_MAX {
+            return None;
+        }
+        let (mut provenance, key_hash) = (Cursor::new(provenance), xxh3_64(key));
+        let (change, stamp) = (Position(provenance.u64()?), self.stamps.decode(&mut provenance)?);
+        self.restore_entry(Key::new(key), key_hash, Entry::new(key_hash, value.into(), metadata, change, stamp))
+    }
+
+    /// `request` must change a user or a role, or enable authentication.
+    pub fn load_auth(&mut self, request: AuthRequest<'_>) -> Result<(), AuthError> {
+        self.users.change(request)
+    }
+}
