@@ -5,7 +5,7 @@ use crate::{
     options::{Format, Global},
     process::output::{data, line},
 };
-use iosdb_backup::{Archive, BackupError, Defect, Inspection, PlainBackup, file};
+use iosdb_backup::{Archive, BackupError, Defect, Inspection, PlainBackup, etcd, file};
 use iosdb_store::{
     archive::{Period, Point},
     files::backup::Head,
@@ -21,18 +21,25 @@ fn inspect_file(global: &Global, archive: &Archive) -> Result<Exit, CommandError
     let file::Contents { keys, leases, leased_keys } = file::Contents::of(&state);
     let members: Vec<String> = configuration.members.iter().map(ToString::to_string).collect();
     let Head { cluster, member, time, revision, index, .. } = &head;
+    let mut report = json!({
+        "cluster": "etcd", "revision": revision.0, "keys": keys, "leases": leases, "leased_keys": leased_keys,
+        "bytes": bytes,
+    });
+    let mut source = "etcd".to_owned();
+    if *cluster != etcd::CLUSTER {
+        source = format!("{cluster}, members {}\ntaken     {time} from {member}", members.join(" "));
+        report["cluster"] = cluster.to_string().into();
+        report["members"] = configuration.members.iter().map(|member| member.0).collect();
+        report["member"] = member.0.into();
+        report["time"] = time.as_str().into();
+        report["index"] = index.0.into();
+    }
     match global.output.unwrap_or(Format::Simple) {
-        Format::Json => line(json!({
-            "cluster": cluster.to_string(), "member": member.0, "time": time, "revision": revision.0,
-            "index": index.0, "keys": keys, "leases": leases, "leased_keys": leased_keys, "bytes": bytes,
-            "members": configuration.members.iter().map(|member| member.0).collect::<Vec<_>>(),
-        }))?,
+        Format::Json => line(report)?,
         Format::Simple | Format::Table | Format::Wide => data(
             format!(
-                "cluster   {cluster}, members {}\ntaken     {time} from {member}\nrevision  {revision}\n\
-                 keys      {keys}, {bytes} bytes\nleases    {leases}, with {leased_keys} keys\n\
-                 state     whole and undamaged\n",
-                members.join(" ")
+                "cluster   {source}\nrevision  {revision}\nkeys      {keys}, {bytes} bytes\n\
+                 leases    {leases}, with {leased_keys} keys\nstate     whole and undamaged\n"
             )
             .as_bytes(),
         )?,

@@ -104,7 +104,7 @@ impl From<BackupError> for CommandError {
         let message = error.to_string();
         match error {
             Mistake(_) => Self::new(Exit::Usage, message),
-            Defective { .. } | Uncovered { .. } | BetweenTimelines { .. } | Denied(_) => {
+            Defective { .. } | Database { .. } | Uncovered { .. } | BetweenTimelines { .. } | Denied(_) => {
                 Self::new(Exit::NotDone, message)
             }
             Segment { error, .. } => Self { message, ..Self::from(*error) },

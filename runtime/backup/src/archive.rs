@@ -15,7 +15,7 @@ use iosdb_core::{
 };
 use iosdb_net::clock::unix_ns;
 use iosdb_store::{
-    Keys, Store,
+    Keys,
     archive::{Catalog, Object, Period, Plan, Replay, Uncovered, Until},
     files::backup::utc,
 };
@@ -68,7 +68,7 @@ impl Archive {
     }
 
     pub fn read_backup(&self, file: &Location) -> Result<Backup, BackupError> {
-        file::read(file, &self.decryption, &self.configuration, Store::default())
+        file::read_store(file, &self.decryption, &self.configuration)
     }
 
     pub fn read_segment(&self, file: &Location) -> Result<Vec<u8>, BackupError> {

@@ -3,6 +3,7 @@
 use iosdb_client::{MemberError, MemberErrors, Refusal, StoreError, Unreachable, WhyNotDone};
 use iosdb_config::ConfigError;
 use iosdb_core::{ClusterId, Revision};
+use iosdb_gateway::database::DatabaseError;
 use iosdb_store::{
     archive::{FollowError, Period, Uncovered, Until},
     files::backup::FORMAT,
@@ -22,6 +23,8 @@ pub enum BackupError {
     Mistake(#[from] Mistake),
     #[error("{name} {defect}")]
     Defective { name: String, defect: Defect },
+    #[error("{name} {error}")]
+    Database { name: String, error: DatabaseError },
     #[error("{folder} lacks {}: {why}. {}", state(*at), coverage_advice(folder, why))]
     Uncovered { folder: String, at: Option<Until>, why: Uncovered },
     #[error(
@@ -155,6 +158,20 @@ pub enum Defect {
     TwoClusters(ClusterId, ClusterId),
     #[error("has no usable base")]
     NoBase,
+    #[error("belongs to a running etcd. Take a snapshot with `etcdctl snapshot save`, and stop etcd")]
+    EtcdRuns,
+    #[error(
+        "has no checksum. It is cut off, or it is a database of etcd without its WAL, which may have later writes. \
+         Restore a file from `etcdctl snapshot save`, or member/snap/db in the data directory of a stopped etcd"
+    )]
+    NoChecksum,
+    #[error(
+        "may lack writes: it ends at index {applied}, and the WAL of etcd at {logged}. Start etcd again, and restore a \
+         file from `etcdctl snapshot save`"
+    )]
+    BehindWal { applied: u64, logged: u64 },
+    #[error("is too large to be read into memory. Unpack it into a local file first")]
+    LongStream,
 }
 
 /// A request to the cluster has failed.

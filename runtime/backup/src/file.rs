@@ -2,14 +2,16 @@
 
 use crate::{
     error::{BackupError, Defect, Mistake},
+    etcd,
     input::{self, Decryption},
     location::Location,
     target::{Checksums, Target, Writer},
 };
 use iosdb_core::{
     ClusterId, Configuration, ConfigurationDraft, ConfigurationHistory, LeaseId, NodeId,
-    service::{Machine, Restorer, Service, Snapshotter},
+    service::{Costs, Machine, Restorer, Service, Snapshotter},
 };
+use iosdb_gateway::database::{MAGIC_END, State, is_database};
 use iosdb_net::clock::unix_ns;
 use iosdb_store::{
     Store,
@@ -100,10 +102,39 @@ pub fn read<S: Service>(
     file: &Location,
     decryption: &Decryption,
     configuration: &Configuration,
+    service: S,
+) -> Result<Backup<S>, BackupError> {
+    decode(file, input::open(file, decryption)?, configuration, service)
+}
+
+/// Like [`read`], but the file may also come from etcd.
+pub(crate) fn read_store(
+    file: &Location,
+    decryption: &Decryption,
+    configuration: &Configuration,
+) -> Result<Backup, BackupError> {
+    let (mut input, mut start) = (input::open(file, decryption)?, Vec::new());
+    input.by_ref().take(MAGIC_END as u64).read_to_end(&mut start).map_err(file.unreadable())?;
+    let (input, mut store) = (start.as_slice().chain(input), Store::default());
+    if !is_database(&start) {
+        return decode(file, input, configuration, store);
+    }
+    store.configure(configuration);
+    let (State { machine: state, origin }, bytes) =
+        etcd::read(file, input, Machine::new(store, configuration.session_ttl()))?;
+    let head = Head::new(etcd::CLUSTER, NodeId(0), 0, state.revision(), state.applied());
+    let (head, configuration) = origin.unwrap_or((head, configuration.draft().clone()));
+    Ok(Backup { file: file.clone(), head, bytes, state, configuration })
+}
+
+fn decode<S: Service>(
+    file: &Location,
+    input: impl Read,
+    configuration: &Configuration,
     mut service: S,
 ) -> Result<Backup<S>, BackupError> {
     let (damaged, unreadable) = (|| file.defective(Defect::Damaged), file.unreadable());
-    let mut input = BufReader::with_capacity(CHUNK_BYTES, input::open(file, decryption)?);
+    let mut input = BufReader::with_capacity(CHUNK_BYTES, input);
     let mut line = Vec::new();
     input.by_ref().take(HEAD_MAX as u64).read_until(b'\n', &mut line).map_err(unreadable)?;
     if let Some(format) = other_format(&line) {

@@ -7,6 +7,7 @@ use crate::{
     location::Location,
 };
 use flate2::read::MultiGzDecoder;
+use iosdb_gateway::database::is_database;
 use iosdb_store::files::backup::{HEAD_MAX, Head, other_format};
 use std::io::{self, BufRead, BufReader, Read};
 
@@ -56,5 +57,5 @@ pub fn is_backup(input: impl Read) -> bool {
     let mut line = Vec::new();
     let read = decompress(Box::new(input))
         .and_then(|input| BufReader::new(input.take(HEAD_MAX as u64)).read_until(b'\n', &mut line));
-    read.is_ok() && (Head::parse(&line).is_some() || other_format(&line).is_some())
+    read.is_ok() && (Head::parse(&line).is_some() || other_format(&line).is_some() || is_database(&line))
 }

@@ -64,7 +64,7 @@ impl Damage {
     /// a wrong key or a broken connection.
     fn check<T>(&mut self, result: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
         match result {
-            Err(error @ BackupError::Defective { .. }) => {
+            Err(error @ (BackupError::Defective { .. } | BackupError::Database { .. })) => {
                 self.0.push(error);
                 Ok(None)
             }

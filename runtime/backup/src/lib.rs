@@ -7,6 +7,7 @@
 mod archive;
 pub mod durable;
 mod error;
+pub mod etcd;
 pub mod file;
 mod follow;
 mod input;

@@ -5,7 +5,7 @@
 //! polled for its reply.
 
 use crate::{
-    error::{COMPACTED, Code, LEASE_EXISTS, UNEXPECTED_COMPRESSION},
+    error::{AUTH_FAILED, COMPACTED, Code, LEASE_EXISTS, NO_USER, UNEXPECTED_COMPRESSION},
     grpc::{self, PREFIX_LENGTH},
     transport::{CloseReason, Pipe, RESET_STREAM_DURATION},
 };
@@ -65,6 +65,11 @@ impl CallError {
     /// Whether the call failed because the server is unavailable, rather than because of the request.
     pub fn is_unavailable(&self) -> bool {
         self.code == Code::Unavailable
+    }
+
+    /// Whether the call lacked a user, the right password, or a permission.
+    pub fn is_denial(&self) -> bool {
+        self.code == Code::PermissionDenied || [NO_USER.text, AUTH_FAILED.text].iter().any(|text| *text == self.text)
     }
 
     /// Whether the reply exceeded a size limit.

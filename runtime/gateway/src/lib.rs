@@ -38,6 +38,7 @@
 //! something has arrived for that call.
 //!
 //! [`client`] is the client side of the protocol. `ios import --etcd` uses it to read from an etcd server.
+//! [`database`] writes and reads the files of etcd.
 
 pub mod messages;
 mod authority;
@@ -48,6 +49,7 @@ mod code;
 pub mod client;
 mod compaction;
 mod connection;
+pub mod database;
 mod error;
 mod exchange;
 mod gateway;

@@ -4,13 +4,13 @@ use crate::{
     calls::{Call, auth_reply},
     error::{self, Code, Error},
     messages::{
-        authpb::{self, permission::Type},
+        authpb::permission::Type,
         etcdserverpb::{self as pb, ResponseHeader},
     },
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use iosdb_core::{Credentials, client::ExecutionMode, message::ReadMode, rights::AuthStatus};
-use iosdb_store::auth::{Allow, AuthReply, AuthRequest, Permission};
+use iosdb_store::auth::{AuthReply, AuthRequest};
 
 async fn execute(call: &Call, request: AuthRequest<'_>) -> Result<(Option<ResponseHeader>, AuthReply), Error> {
     let mode = if request.writes() { ExecutionMode::Write } else { ExecutionMode::Read(ReadMode::Leader) };
@@ -102,15 +102,7 @@ pub async fn add_role(call: &Call, add: pb::AuthRoleAddRequest) -> Result<pb::Au
 pub async fn role(call: &Call, get: pb::AuthRoleGetRequest) -> Result<pb::AuthRoleGetResponse, Error> {
     let (header, reply) = execute(call, AuthRequest::ShowRole { name: &get.role }).await?;
     let AuthReply::Permissions(permissions) = reply else { return Err(error::UNEXPECTED_REPLY) };
-    let to_message = |Permission { key, end, allow }| {
-        let kind = match allow {
-            Allow::Read => Type::Read,
-            Allow::Write => Type::Write,
-            Allow::ReadWrite => Type::Readwrite,
-        };
-        authpb::Permission { perm_type: kind.into(), key: key.into(), range_end: end.into() }
-    };
-    Ok(pb::AuthRoleGetResponse { header, perm: permissions.into_iter().map(to_message).collect() })
+    Ok(pb::AuthRoleGetResponse { header, perm: permissions.into_iter().map(Into::into).collect() })
 }
 
 pub async fn grant_permission(
@@ -118,11 +110,7 @@ pub async fn grant_permission(
     grant: pb::AuthRoleGrantPermissionRequest,
 ) -> Result<pb::AuthRoleGrantPermissionResponse, Error> {
     let permission = grant.perm.ok_or(error::NO_PERMISSION)?;
-    let allow = match Type::try_from(permission.perm_type).map_err(|_| error::INVALID_AUTH_MANAGEMENT)? {
-        Type::Read => Allow::Read,
-        Type::Write => Allow::Write,
-        Type::Readwrite => Allow::ReadWrite,
-    };
+    let allow = Type::try_from(permission.perm_type).map_err(|_| error::INVALID_AUTH_MANAGEMENT)?.into();
     let request =
         AuthRequest::GrantPermission { role: &grant.name, key: &permission.key, end: &permission.range_end, allow };
     Ok(pb::AuthRoleGrantPermissionResponse { header: execute(call, request).await?.0 })

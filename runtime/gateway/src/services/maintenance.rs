@@ -1,9 +1,10 @@
 //! The service `Maintenance`. Ios has nothing to defragment, so `Defragment` does nothing. `Snapshot` sends a
-//! [backup](iosdb_store::files::backup), and `Alarm` is in [`super::alarms`].
+//! [database of etcd](crate::database), and `Alarm` is in [`super::alarms`].
 
 use super::{OperationResult, alarms, only_result, request};
 use crate::{
     calls::Call,
+    database::{Layout, Writer},
     error::{self, Error},
     messages::etcdserverpb::{
         DefragmentRequest, DefragmentResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
@@ -20,11 +21,13 @@ use iosdb_core::{
 };
 use iosdb_store::{
     Keys, Operation, Range,
-    files::backup::{Encoder, Head},
+    files::backup::{Checksum, Head},
 };
 
 /// Delay before a request to this member is retried.
 const RETRY_DELAY: Span = Span::millis(20);
+/// Far below the 4 MiB that gRPC clients accept by default.
+const BLOB_BYTES_MAX: usize = 1 << 20;
 
 pub async fn status(call: &Call, _: StatusRequest) -> Result<StatusResponse, Error> {
     Ok(call.with_member(|member| {
@@ -135,24 +138,58 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
     let (cluster, member, unix_ns) =
         call.with_member(|member| (member.status.cluster, member.status.node, member.unix_ns));
     let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, snapshot.revision, snapshot.seal.index);
-    // The seal is the snapshot's descriptor. Its length is only an upper bound on the bytes that remain to be sent,
-    // because the backup leaves out parts of the snapshot.
-    let mut remaining = snapshot.seal.length;
-    let send = async |blob: Bytes, remaining_bytes: u64| {
-        let header = call.header(snapshot.revision);
-        call.send(&SnapshotResponse { header, remaining_bytes, blob, version: call.version().to_string() }).await;
+    let (layout, mut remaining_bytes, mut first_block) =
+        measure(call, snapshot.seal, Writer::new(head.clone())).await?;
+    if layout.foreign_hashes > 0 {
+        let users = layout.foreign_hashes;
+        tracing::warn!(users, "an etcd that restores this snapshot cannot verify some passwords; see `bcrypt_cost`");
+    }
+    let (header, mut checksum) = (call.header(snapshot.revision), Checksum::default());
+    let response =
+        |blob, remaining_bytes| SnapshotResponse { header, remaining_bytes, blob, version: call.version().to_string() };
+    let mut send = async |pages: Vec<u8>| {
+        checksum.add(&pages);
+        call.charge_memory(pages.len());
+        let mut pages = Bytes::from(pages);
+        while !pages.is_empty() {
+            let blob = pages.split_to(pages.len().min(BLOB_BYTES_MAX));
+            call.release_memory(blob.len());
+            remaining_bytes = remaining_bytes.saturating_sub(blob.len() as u64);
+            call.send(&response(blob, remaining_bytes)).await;
+        }
     };
-    let (mut encoder, encoded_head) = Encoder::begin(&head);
-    send(encoded_head.into(), remaining).await;
+    send(layout.first_pages).await;
+    let mut writer = Writer::new(head);
     for number in 0..snapshot.seal.blocks() {
         // Read the block only when the client can take it. Otherwise the block would sit in memory.
         call.wait_for_capacity().await;
-        let block = snapshot_block(call, snapshot.seal, number).await?;
-        remaining -= block.len() as u64;
-        send(encoder.block(&block).map_err(|_| error::UNEXPECTED_REPLY)?.into(), remaining).await;
+        let pages = match first_block.take() {
+            Some(block) => writer.block(&block),
+            None => writer.block(&snapshot_block(call, snapshot.seal, number).await?),
+        };
+        send(pages.map_err(|_| error::UNEXPECTED_REPLY)?).await;
     }
-    send(encoder.finish().map_err(|_| error::UNEXPECTED_REPLY)?.into(), 0).await;
+    send(writer.finish().map_err(|_| error::UNEXPECTED_REPLY)?.1).await;
+    call.send(&response(checksum.end().into(), 0)).await;
     Ok(())
+}
+
+/// Converts a snapshot without sending it. Returns its layout, its length without the checksum, and its first block.
+async fn measure(call: &Call, seal: SnapshotSeal, mut writer: Writer) -> Result<(Layout, u64, Option<Bytes>), Error> {
+    let (mut length, mut first_block) = (0, None);
+    for number in 0..seal.blocks() {
+        // The member keeps a snapshot only while a copy is under way. So the second pass begins before this one ends.
+        if number + 1 == seal.blocks() {
+            first_block = Some(snapshot_block(call, seal, 0).await?);
+            call.charge_memory(seal.bytes_of(0));
+        }
+        let pages = writer.block(&snapshot_block(call, seal, number).await?);
+        length += pages.map_err(|_| error::UNEXPECTED_REPLY)?.len() as u64;
+    }
+    call.release_memory(first_block.as_ref().map_or(0, Bytes::len));
+    let (layout, last_pages) = writer.finish().map_err(|_| error::UNEXPECTED_REPLY)?;
+    length += (layout.first_pages.len() + last_pages.len()) as u64;
+    Ok((layout, length, first_block))
 }
 
 /// Waits until this member has a snapshot at `revision` or later.

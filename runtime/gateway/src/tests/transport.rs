@@ -3,6 +3,7 @@
 use super::{CONNECTION, World, bytes, failure};
 use crate::{
     Code,
+    database::Database,
     messages::etcdserverpb::{
         HashKvRequest, HashKvResponse, MemberAddRequest, MemberAddResponse, MoveLeaderRequest, MoveLeaderResponse,
         PutRequest, PutResponse, RangeRequest, RangeResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
@@ -10,11 +11,10 @@ use crate::{
     },
     services::health::{HealthCheckRequest, HealthCheckResponse, HealthListResponse},
 };
-use iosdb_core::{ConnectionId, Revision, Span, message::Role};
-use iosdb_store::files::backup::Head;
+use iosdb_core::{ConnectionId, Span, message::Role};
 use prost::Message;
 use sha2::{Digest, Sha256};
-use std::io::Write;
+use std::io::{Cursor, Write};
 
 #[test]
 fn bytes_may_arrive_one_by_one() {
@@ -185,10 +185,7 @@ fn a_snapshot_ends_with_its_checksum() {
     assert_eq!(snapshot.len() % 512, 32);
     let (content, checksum) = snapshot.split_at(snapshot.len() - 32);
     assert_eq!(Sha256::digest(content)[..], *checksum);
-    let head = content.split_inclusive(|byte| *byte == b'\n').next().and_then(Head::parse).unwrap();
-    assert_eq!((head.revision, &*head.time), (Revision(2), "2026-06-21T00:00:00Z"));
-    let blocks = &content[content.iter().position(|byte| *byte == b'\n').unwrap() + 1..][..2500];
-    assert!(blocks.chunks(1000).zip(0..).all(|(block, number)| block[4..].iter().all(|byte| *byte == number)));
+    assert!(Database::open(Cursor::new(&snapshot)).unwrap().verify().unwrap());
 }
 
 #[test]

@@ -1,0 +1,97 @@
+//! Reads a snapshot of etcd, or the database in the data directory of a stopped member.
+
+use crate::{
+    error::{BackupError, Defect, io_error},
+    location::Location,
+};
+use iosdb_core::{ClusterId, service::Machine};
+use iosdb_gateway::database::{Database, DatabaseError, MAGIC_END, State, Wal, is_database};
+use iosdb_store::Store;
+use std::{
+    fs::{File, TryLockError},
+    io::{BufReader, Cursor, Read, Seek},
+    os::unix::fs::FileExt,
+    path::Path,
+};
+
+/// The cluster in the head of a state from etcd, whose files name none.
+pub const CLUSTER: ClusterId = ClusterId(0);
+/// The path of the database in the folder `member` of a data directory.
+pub const DATABASE: &str = "snap/db";
+/// A snapshot that is piped, compressed or encrypted is read into memory, because its pages are in no order.
+const STREAM_BYTES_MAX: u64 = 8 << 30;
+
+/// `content` is the decoded content of `file`. Returns the state, and the size of the content.
+pub(crate) fn read(file: &Location, content: impl Read, empty: Machine<Store>) -> Result<(State, u64), BackupError> {
+    if let Location::Local(path) = file
+        && path.is_file()
+        && !file.is_standard_stream()
+    {
+        let (plain, mut start) = (File::open(path).map_err(file.error("read"))?, [0; MAGIC_END]);
+        if plain.read_exact_at(&mut start, 0).is_ok() && is_database(&start) {
+            let plain = lock(file, plain)?;
+            let bytes = plain.metadata().map_err(file.error("read"))?.len();
+            let member =
+                path.ancestors().nth(2).filter(|member| path.ends_with(DATABASE) && member.join("wal").exists());
+            return Ok((load(file, plain, member, empty)?, bytes));
+        }
+    }
+    let mut buffer = Vec::new();
+    let bytes = content.take(STREAM_BYTES_MAX).read_to_end(&mut buffer).map_err(file.unreadable())? as u64;
+    if bytes == STREAM_BYTES_MAX {
+        return Err(file.defective(Defect::LongStream));
+    }
+    Ok((load(file, Cursor::new(buffer), None, empty)?, bytes))
+}
+
+/// Fails if etcd has the database open, and keeps it from opening it.
+pub fn lock(file: &Location, database: File) -> Result<File, BackupError> {
+    match database.try_lock_shared() {
+        Err(TryLockError::WouldBlock) => Err(file.defective(Defect::EtcdRuns)),
+        // etcd cannot run on a file system without locks.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(database),
+    }
+}
+
+fn load(
+    file: &Location,
+    content: impl Read + Seek,
+    member: Option<&Path>,
+    empty: Machine<Store>,
+) -> Result<State, BackupError> {
+    let mut database = Database::open(content).map_err(invalid(file))?;
+    if !database.verify().map_err(invalid(file))? {
+        let wal = member.map(read_wal).transpose()?.filter(|wal| wal.last_index > 0);
+        let logged = wal.ok_or_else(|| file.defective(Defect::NoChecksum))?.last_request;
+        let applied = database.applied_index().map_err(invalid(file))?;
+        if applied < logged {
+            return Err(file.defective(Defect::BehindWal { applied, logged }));
+        }
+    }
+    database.state(empty).map_err(invalid(file))
+}
+
+/// If `etcdutl snapshot restore` has made the folder `member`, and no cluster has run on it since, returns the names
+/// and peer URLs that it was given.
+pub fn restored_cluster(member: &Path) -> Option<Vec<(String, String)>> {
+    let Wal { last_index, last_term, initial_cluster, .. } = read_wal(member).ok()?;
+    // Only a restore takes a snapshot before the first election. Any other one may have come from a leader.
+    let mut snapshots = Location::Local(member.join("snap")).list().ok()?;
+    snapshots.retain(|name| name.ends_with(".snap"));
+    (last_term == 1 && snapshots == [format!("{last_term:016x}-{last_index:016x}.snap")]).then_some(initial_cluster)
+}
+
+fn read_wal(member: &Path) -> Result<Wal, BackupError> {
+    let (folder, mut wal) = (member.join("wal"), Wal::default());
+    let mut names = Location::Local(folder.clone()).list()?;
+    names.sort();
+    for path in names.iter().filter(|name| name.ends_with(".wal")).map(|name| folder.join(name)) {
+        let file = File::open(&path).map_err(io_error("read", &path))?;
+        wal.read(BufReader::new(file)).map_err(invalid(&Location::Local(path)))?;
+    }
+    Ok(wal)
+}
+
+fn invalid(file: &Location) -> impl Fn(DatabaseError) -> BackupError {
+    |error| BackupError::Database { name: file.input_name(), error }
+}

@@ -1,0 +1,317 @@
+//! The file format of bbolt: a B+tree of buckets, each of which is a B+tree of rows. The libraries for it map a file
+//! into memory and trust it, and cannot write a stream.
+//!
+//! ```text
+//! page     id u64, kind u16, count u16, further pages u32, elements, their keys and values
+//! branch   offset u32, key length u32, child u64                    an element; the offset counts from its start
+//! leaf     is a bucket u32, offset u32, key length u32, value length u32
+//! bucket   root u64, sequence u64, and if the root is 0, a leaf page
+//! meta     magic u32, version u32, page size u32, flags u32, a bucket, free list u64, pages u64, transaction u64, FNV
+//! ```
+//! Numbers are little-endian. The pages 0 and 1 are meta pages, of which the later transaction counts.
+
+use super::DatabaseError;
+use iosdb_store::Cursor;
+use std::io::{Read, Seek, SeekFrom};
+
+/// With the version of the format.
+const MAGIC: u64 = 2 << 32 | 0xED0C_DAED;
+/// The length of a page's header, of an element, and of a bucket.
+const HEADER: usize = 16;
+/// The number of bytes that [`is_database`] needs.
+pub const MAGIC_END: usize = HEADER + 8;
+const META_BYTES: usize = 56;
+const BRANCH: u32 = 1;
+const LEAF: u32 = 2;
+const META: u32 = 4;
+/// Makes bbolt find the free pages by a scan, as etcd configures it.
+const NO_FREE_LIST: u64 = u64::MAX;
+
+pub const PAGE_BYTES: usize = 4096;
+/// Nodes are written at this size. With several pages in each, little space stays unused.
+const NODE_BYTES: usize = 8 * PAGE_BYTES;
+/// bbolt splits a node of more than four large rows.
+const NODE_BYTES_MAX: u64 = 256 << 20;
+const DEPTH_MAX: usize = 32;
+
+const INVALID_PAGE: DatabaseError = DatabaseError::Damaged("a page is invalid");
+
+/// Whether a file that begins with these bytes is a database or a snapshot of etcd.
+pub fn is_database(start: &[u8]) -> bool {
+    start.get(HEADER..MAGIC_END) == Some(&MAGIC.to_le_bytes())
+}
+
+fn fnv(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3))
+}
+
+// ---- Reading.
+
+struct Meta {
+    page_bytes: u64,
+    root: u64,
+    pages: u64,
+    transaction: u64,
+}
+
+impl Meta {
+    fn read(file: &mut (impl Read + Seek), offset: u64) -> Result<Self, DatabaseError> {
+        let mut page = [0; HEADER + META_BYTES + 8];
+        file.seek(SeekFrom::Start(offset))?;
+        file.read_exact(&mut page)?;
+        let [_, _, magic, size, root, _, _, pages, transaction, checksum] =
+            std::array::from_fn(|word| u64::from_le_bytes(page.as_chunks().0[word]));
+        let page_bytes = u64::from(size as u32);
+        let is_valid = magic == MAGIC && checksum == fnv(&page[HEADER..][..META_BYTES]) && page_bytes >= 512;
+        is_valid.then_some(Self { page_bytes, root, pages, transaction }).ok_or(INVALID_PAGE)
+    }
+}
+
+type Visit<'v> = &'v mut dyn FnMut(&[u8], &[u8]) -> Result<(), DatabaseError>;
+
+/// Reads one node at a time.
+pub struct Reader<F> {
+    file: F,
+    meta: Meta,
+    /// The pages that the current scan may still read. So a scan ends in linear time, wherever damaged nodes point.
+    page_budget: u64,
+}
+
+impl<F: Read + Seek> Reader<F> {
+    pub fn open(mut file: F) -> Result<Self, DatabaseError> {
+        let first = Meta::read(&mut file, 0)?;
+        let second = Meta::read(&mut file, first.page_bytes)?;
+        let meta = std::cmp::max_by_key(first, second, |meta| meta.transaction);
+        if file.seek(SeekFrom::End(0))? / meta.page_bytes < meta.pages {
+            return Err(DatabaseError::CutOff);
+        }
+        Ok(Self { file, meta, page_budget: 0 })
+    }
+
+    pub fn file(&mut self) -> &mut F {
+        &mut self.file
+    }
+
+    /// Visits the rows of a bucket in order. Returns whether the bucket exists.
+    pub fn scan(&mut self, name: &str, visit: Visit<'_>) -> Result<bool, DatabaseError> {
+        let (mut bucket, mut previous) = (None, Vec::new());
+        self.page_budget = self.meta.pages;
+        self.walk(self.meta.root, 0, &mut find(name.as_bytes(), &mut bucket))?;
+        let Some(bucket) = bucket else { return Ok(false) };
+        let mut in_order = |key: &[u8], value: &[u8]| {
+            if *key <= *previous {
+                return Err(DatabaseError::Damaged("its rows are out of order"));
+            }
+            key.clone_into(&mut previous);
+            visit(key, value)
+        };
+        match Cursor::new(&bucket).u64().zip(bucket.get(HEADER..)).ok_or(INVALID_PAGE)? {
+            (0, page) if visit_node(page, &mut in_order)?.is_empty() => Ok(true),
+            (root, _) => self.walk(root, 0, &mut in_order).map(|()| true),
+        }
+    }
+
+    /// Scans the whole bucket.
+    pub fn get(&mut self, bucket: &str, key: &[u8]) -> Result<Option<Vec<u8>>, DatabaseError> {
+        let mut value = None;
+        self.scan(bucket, &mut find(key, &mut value))?;
+        Ok(value)
+    }
+
+    fn walk(&mut self, id: u64, depth: usize, visit: Visit<'_>) -> Result<(), DatabaseError> {
+        if id >= self.meta.pages || depth == DEPTH_MAX {
+            return Err(INVALID_PAGE);
+        }
+        let children = visit_node(&self.read_node(id)?, visit)?;
+        children.into_iter().try_for_each(|child| self.walk(child, depth + 1, visit))
+    }
+
+    fn read_node(&mut self, id: u64) -> Result<Vec<u8>, DatabaseError> {
+        let mut header = [0; HEADER];
+        self.file.seek(SeekFrom::Start(id * self.meta.page_bytes))?;
+        self.file.read_exact(&mut header)?;
+        let fields = u128::from_le_bytes(header);
+        let pages = (fields >> 96) as u64 + 1;
+        let bytes = pages * self.meta.page_bytes;
+        if fields as u64 != id || pages > self.page_budget.min(self.meta.pages - id) || bytes > NODE_BYTES_MAX {
+            return Err(INVALID_PAGE);
+        }
+        self.page_budget -= pages;
+        let mut node = vec![0; bytes as usize];
+        node[..HEADER].copy_from_slice(&header);
+        self.file.read_exact(&mut node[HEADER..])?;
+        Ok(node)
+    }
+}
+
+fn find(wanted: &[u8], found: &mut Option<Vec<u8>>) -> impl FnMut(&[u8], &[u8]) -> Result<(), DatabaseError> {
+    move |key, value| {
+        if key == wanted {
+            *found = Some(value.to_vec());
+        }
+        Ok(())
+    }
+}
+
+/// Visits the rows of a leaf, or returns the children of a branch.
+fn visit_node(node: &[u8], visit: Visit<'_>) -> Result<Vec<u64>, DatabaseError> {
+    let words = |at: usize| {
+        let bytes = node.get(at..at + HEADER).ok_or(INVALID_PAGE)?.as_chunks().0;
+        Ok::<[u32; 4], DatabaseError>(std::array::from_fn(|word| u32::from_le_bytes(bytes[word])))
+    };
+    let [_, _, kind_and_count, _] = words(0)?;
+    let (kind, count) = (kind_and_count & 0xffff, kind_and_count as usize >> 16);
+    let elements = (1..=count).map(|number| number * HEADER);
+    if kind == BRANCH && count > 0 {
+        return elements.map(|at| words(at).map(|[.., low, high]| u64::from(high) << 32 | u64::from(low))).collect();
+    }
+    let mut rest = node.get((count + 1) * HEADER..).filter(|_| kind == LEAF).ok_or(INVALID_PAGE)?;
+    for at in elements {
+        let [_, offset, key_bytes, value_bytes] = words(at)?.map(|word| word as usize);
+        // Rows that overlap would let a small file fill the memory.
+        if offset != node.len() - rest.len() - at {
+            return Err(INVALID_PAGE);
+        }
+        let (key, value) = rest.split_off(..key_bytes).zip(rest.split_off(..value_bytes)).ok_or(INVALID_PAGE)?;
+        visit(key, value)?;
+    }
+    Ok(Vec::new())
+}
+
+// ---- Writing.
+
+/// A key with its value, or in a branch with the id of a page.
+type Row = (Vec<u8>, Vec<u8>);
+
+/// The pages that follow the meta pages.
+#[derive(Default)]
+pub struct Pages {
+    count: u64,
+    pub unsent: Vec<u8>,
+}
+
+impl Pages {
+    fn next_id(&self) -> u64 {
+        2 + self.count
+    }
+
+    fn write(&mut self, kind: u32, are_buckets: bool, rows: &[Row]) -> u64 {
+        let (id, start) = (self.next_id(), self.unsent.len());
+        let pages = encode_node(&mut self.unsent, id, kind, are_buckets, rows);
+        self.unsent.extend_from_slice(&[0; PAGE_BYTES][..start + pages * PAGE_BYTES - self.unsent.len()]);
+        self.count += pages as u64;
+        id
+    }
+
+    /// Writes the rest of all buckets, which must be sorted by name. Returns the meta pages.
+    pub fn finish(&mut self, buckets: impl IntoIterator<Item = (&'static str, Tree)>) -> Vec<u8> {
+        let rows: Vec<Row> = buckets.into_iter().map(|(name, tree)| (name.into(), tree.finish(self))).collect();
+        let (root, mut pages) = (self.write(LEAF, true, &rows), vec![0; 2 * PAGE_BYTES]);
+        for (id, page) in (0..).zip(pages.chunks_mut(PAGE_BYTES)) {
+            let words = [id, META.into(), MAGIC, PAGE_BYTES as u64, root, 0, NO_FREE_LIST, self.next_id(), id];
+            let mut meta = words.map(u64::to_le_bytes).concat();
+            meta.extend(fnv(&meta[HEADER..]).to_le_bytes());
+            page[..meta.len()].copy_from_slice(&meta);
+        }
+        pages
+    }
+}
+
+/// Returns the number of pages that the node needs.
+fn encode_node(out: &mut Vec<u8>, id: u64, kind: u32, are_buckets: bool, rows: &[Row]) -> usize {
+    let data_bytes = |(key, value): &Row| key.len() + if kind == LEAF { value.len() } else { 0 };
+    let push = |out: &mut Vec<u8>, words: [usize; 2]| {
+        words.iter().for_each(|word| out.extend_from_slice(&(*word as u32).to_le_bytes()));
+    };
+    let mut offset = rows.len() * HEADER;
+    let pages = (HEADER + offset + rows.iter().map(data_bytes).sum::<usize>()).div_ceil(PAGE_BYTES);
+    out.extend(id.to_le_bytes());
+    push(out, [rows.len() << 16 | kind as usize, pages - 1]);
+    for row @ (key, value) in rows {
+        if kind == LEAF {
+            push(out, [are_buckets.into(), offset]);
+            push(out, [key.len(), value.len()]);
+        } else {
+            push(out, [offset, key.len()]);
+            out.extend_from_slice(value);
+        }
+        offset = offset + data_bytes(row) - HEADER;
+    }
+    for (key, value) in rows {
+        out.extend_from_slice(key);
+        out.extend_from_slice(if kind == LEAF { value } else { &[] });
+    }
+    pages
+}
+
+/// Builds a bucket from sorted rows. It holds only the last node of each level, leaves first, with its size.
+#[derive(Default)]
+pub struct Tree(Vec<(Vec<Row>, usize)>);
+
+impl Tree {
+    pub fn push(&mut self, pages: &mut Pages, row: Row) {
+        self.push_at(pages, 0, row);
+    }
+
+    fn push_at(&mut self, pages: &mut Pages, level: usize, row: Row) {
+        let size = |(key, value): &Row| HEADER + key.len() + value.len();
+        if level == self.0.len() {
+            self.0.push(Default::default());
+        }
+        let (rows, bytes) = &mut self.0[level];
+        *bytes += size(&row);
+        rows.push(row);
+        // bbolt requires two children of every branch, and so also of the last one.
+        let rows_min = if level == 0 { 1 } else { 2 };
+        if HEADER + *bytes > NODE_BYTES && rows.len() >= 2 * rows_min {
+            let full: Vec<Row> = rows.drain(..rows.len() - rows_min).collect();
+            *bytes = rows.iter().map(size).sum();
+            self.write_node(pages, level, &full);
+        }
+    }
+
+    fn write_node(&mut self, pages: &mut Pages, level: usize, rows: &[Row]) {
+        let id = pages.write(if level == 0 { LEAF } else { BRANCH }, false, rows);
+        self.push_at(pages, level + 1, (rows[0].0.clone(), id.to_le_bytes().into()));
+    }
+
+    /// Returns the bucket's value in the root.
+    fn finish(mut self, pages: &mut Pages) -> Vec<u8> {
+        let (mut level, mut bucket) = (0, vec![0; HEADER]);
+        while level + 1 < self.0.len() {
+            let (rows, _) = std::mem::take(&mut self.0[level]);
+            self.write_node(pages, level, &rows);
+            level += 1;
+        }
+        let (rows, bytes) = self.0.pop().unwrap_or_default();
+        if level == 0 && bytes < PAGE_BYTES / 4 {
+            encode_node(&mut bucket, 0, LEAF, false, &rows);
+        } else {
+            let root = pages.write(if level == 0 { LEAF } else { BRANCH }, false, &rows);
+            bucket[..8].copy_from_slice(&root.to_le_bytes());
+        }
+        bucket
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tree_of_any_depth_is_read_back_and_buffers_one_node_for_each_level() {
+        for count in 0..40 {
+            let rows: Vec<Row> = (0..count).map(|number| (vec![number; 9000], vec![number; 10])).collect();
+            let (mut pages, mut tree, mut read) = (Pages::default(), Tree::default(), Vec::new());
+            rows.iter().for_each(|row| tree.push(&mut pages, row.clone()));
+            assert!(tree.0.iter().all(|(_, bytes)| *bytes <= NODE_BYTES));
+            let file = [pages.finish([("b", tree)]), pages.unsent].concat();
+            let mut collect = |key: &[u8], value: &[u8]| {
+                read.push((key.to_vec(), value.to_vec()));
+                Ok(())
+            };
+            Reader::open(std::io::Cursor::new(file)).unwrap().scan("b", &mut collect).unwrap();
+            assert!(read == rows, "{count} rows");
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The database of etcd, and the format of its snapshots: a [bbolt file](bolt), and in a snapshot its SHA-256.
+//!
+//! | bucket | key | value |
+//! | --- | --- | --- |
+//! | `key` | a revision and a counter; then `t` for a deletion | `KeyValue` |
+//! | `lease` | an id | [`Lease`] |
+//! | `meta` | `finishedCompactRev`, `scheduledCompactRev`, `consistent_index` | a revision, or a log index |
+//! | `auth` | `authEnabled`, `authRevision` | a byte, a number |
+//! | `authUsers`, `authRoles` | a name | `User`, `Role` |
+//! | `iosHead` | `head`, `digest` | the first line of a [backup](iosdb_store::files::backup); a [`Digest`] |
+//! | `iosParts` | a counter | that backup's parts, except for its entries |
+//! | `iosKeys` | a counter | the [`Provenance`](iosdb_store::Provenance) of the entries |
+//!
+//! Ios adds the last three buckets, so that a restore of its own snapshot loses nothing. An etcd that runs on the file
+//! keeps them without updating them. So they count only while the digest matches the other buckets.
+
+mod access;
+mod bolt;
+mod reader;
+mod wal;
+mod writer;
+
+pub use access::{Access, Account};
+pub use bolt::{MAGIC_END, is_database};
+pub use reader::{Database, State};
+pub use wal::Wal;
+pub use writer::{Layout, Writer};
+
+use std::io;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+const KEYS: &str = "key";
+const LEASES: &str = "lease";
+const META: &str = "meta";
+const AUTH: &str = "auth";
+const USERS: &str = "authUsers";
+const ROLES: &str = "authRoles";
+const IOS_HEAD: &str = "iosHead";
+const IOS_PARTS: &str = "iosParts";
+const IOS_KEYS: &str = "iosKeys";
+
+const COMPACTIONS: [&[u8]; 2] = [b"finishedCompactRev", b"scheduledCompactRev"];
+const AUTH_ENABLED: &[u8] = b"authEnabled";
+const HEAD: &[u8] = b"head";
+const DIGEST: &[u8] = b"digest";
+
+/// Each text continues a sentence that begins with the name of the file.
+#[derive(Debug, thiserror::Error)]
+pub enum DatabaseError {
+    #[error("is cut off: its end is missing")]
+    CutOff,
+    #[error("is damaged: {0}")]
+    Damaged(&'static str),
+    #[error("cannot move to Ios: {0}")]
+    Unsupported(String),
+    #[error("cannot be read: {0}")]
+    Io(io::Error),
+}
+
+impl From<io::Error> for DatabaseError {
+    fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::UnexpectedEof { Self::CutOff } else { Self::Io(error) }
+    }
+}
+
+const INVALID_RECORD: DatabaseError = DatabaseError::Damaged("a record is invalid");
+
+fn decode<M: prost::Message + Default>(bytes: &[u8]) -> Result<M, DatabaseError> {
+    M::decode(bytes).map_err(|_| INVALID_RECORD)
+}
+
+#[derive(prost::Message)]
+struct Lease {
+    #[prost(int64, tag = "1")]
+    id: i64,
+    #[prost(int64, tag = "2")]
+    ttl_seconds: i64,
+}
+
+/// A hash of the rows that hold etcd's state, in any order.
+#[derive(Default)]
+struct Digest(u64);
+
+impl Digest {
+    const BUCKETS: [&str; 5] = [KEYS, LEASES, AUTH, USERS, ROLES];
+
+    /// The empty row that `etcdutl snapshot restore --bump-revision` adds does not count.
+    fn add(&mut self, bucket: &str, key: &[u8], value: &[u8]) {
+        if Self::BUCKETS.contains(&bucket) && !value.is_empty() {
+            let hash = [bucket.as_bytes(), key, value].iter().fold(0, |seed, bytes| xxh3_64_with_seed(bytes, seed));
+            self.0 = self.0.wrapping_add(hash);
+        }
+    }
+}

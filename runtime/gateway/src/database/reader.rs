@@ -1,0 +1,165 @@
+//! Reads the current state from a database of etcd. Its history is left out.
+
+use super::{
+    Access, COMPACTIONS, DIGEST, DatabaseError, Digest, HEAD, INVALID_RECORD, IOS_HEAD, IOS_KEYS, IOS_PARTS, KEYS,
+    LEASES, Lease, META, bolt::Reader, decode,
+};
+use crate::messages::mvccpb::KeyValue;
+use bytes::Bytes;
+use iosdb_core::{
+    ConfigurationDraft, LeaseId, Revision, Span,
+    service::{Machine, Restorer},
+};
+use iosdb_store::{
+    Limits, Metadata, Pair, Provenance, Store,
+    files::backup::{Head, other_format},
+};
+use sha2::{Digest as _, Sha256};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{Read, Seek, SeekFrom},
+};
+
+pub struct Database<F>(Reader<F>);
+
+pub struct State {
+    pub machine: Machine<Store>,
+    /// The cluster of Ios that wrote the file. `None` if etcd has written or changed it.
+    pub origin: Option<(Head, ConfigurationDraft)>,
+}
+
+impl<F: Read + Seek> Database<F> {
+    pub fn open(file: F) -> Result<Self, DatabaseError> {
+        Reader::open(file).map(Self)
+    }
+
+    /// Verifies the checksum of a snapshot. Returns false if there is none, as in the database of a member.
+    pub fn verify(&mut self) -> Result<bool, DatabaseError> {
+        let file = self.0.file();
+        let length = file.seek(SeekFrom::End(0))?;
+        match length % 512 {
+            0 => return Ok(false),
+            1..32 => return Err(DatabaseError::CutOff),
+            _ => file.rewind()?,
+        }
+        let (mut hash, mut chunk, mut content) = (Sha256::new(), Vec::new(), file.take(length - 32));
+        while content.by_ref().take(1 << 18).read_to_end(&mut chunk)? > 0 {
+            hash.update(chunk.drain(..));
+        }
+        content.into_inner().take(32).read_to_end(&mut chunk)?;
+        let mismatch = DatabaseError::Damaged("its content does not match its checksum");
+        (hash.finalize()[..] == chunk).then_some(true).ok_or(mismatch)
+    }
+
+    /// The last index of etcd's log that the database reflects.
+    pub fn applied_index(&mut self) -> Result<u64, DatabaseError> {
+        self.meta_number(b"consistent_index")
+    }
+
+    pub fn access(&mut self) -> Result<Access, DatabaseError> {
+        Access::read(&mut self.0)
+    }
+
+    /// Fills `machine`, which must be empty.
+    pub fn state(&mut self, mut machine: Machine<Store>) -> Result<State, DatabaseError> {
+        let (revision, keys) = self.keys()?;
+        if let Some(head) = self.current_head()? {
+            return self.own_state(machine, Head { revision, ..head }, keys);
+        }
+        let (store, mut leases) = (machine.service_mut(), BTreeSet::new());
+        store.load_revision(revision).ok_or(INVALID_RECORD)?;
+        self.access()?.load_into(store)?;
+        self.0.scan(LEASES, &mut |_, row| {
+            let Lease { id, ttl_seconds } = decode(row)?;
+            let ttl = Span::secs(ttl_seconds.clamp(1, u32::MAX.into()).cast_unsigned());
+            leases.insert(id);
+            store.load_lease(LeaseId(id.cast_unsigned()), ttl).ok_or(INVALID_RECORD)
+        })?;
+        for row in keys.into_values() {
+            // etcd too keeps a key whose lease is missing.
+            let lease = if leases.contains(&row.lease) { row.lease } else { 0 };
+            load(store, &KeyValue { lease, ..row }, &Provenance::default())?;
+        }
+        Ok(State { machine, origin: None })
+    }
+
+    fn own_state(
+        &mut self,
+        machine: Machine<Store>,
+        head: Head,
+        keys: BTreeMap<Bytes, KeyValue>,
+    ) -> Result<State, DatabaseError> {
+        let mut restorer = Restorer::begin_foreign(machine);
+        self.0.scan(IOS_PARTS, &mut |_, parts| restorer.feed(parts).map_err(|_| INVALID_RECORD))?;
+        let configuration = restorer.configuration().cloned().ok_or(INVALID_RECORD)?;
+        let mut machine = restorer.finish_backup(head.index).map_err(|_| INVALID_RECORD)?;
+        if head.revision != machine.revision() {
+            machine.service_mut().load_revision(head.revision).ok_or(INVALID_RECORD)?;
+        }
+        let mut rows = keys.into_values();
+        self.0.scan(IOS_KEYS, &mut |_, provenances| {
+            let mut provenances = provenances.as_chunks().0.iter();
+            provenances.try_for_each(|it| load(machine.service_mut(), &rows.next().ok_or(INVALID_RECORD)?, it))
+        })?;
+        rows.next().map_or(Ok(State { machine, origin: Some((head, configuration)) }), |_| Err(INVALID_RECORD))
+    }
+
+    /// The head that Ios wrote, unless etcd has changed the state since.
+    fn current_head(&mut self) -> Result<Option<Head>, DatabaseError> {
+        let Some(line) = self.0.get(IOS_HEAD, HEAD)? else { return Ok(None) };
+        let mut digest = Digest::default();
+        for bucket in Digest::BUCKETS {
+            self.0.scan(bucket, &mut |key, value| {
+                digest.add(bucket, key, value);
+                Ok(())
+            })?;
+        }
+        if self.0.get(IOS_HEAD, DIGEST)?.ok_or(INVALID_RECORD)? != digest.0.to_be_bytes() {
+            return Ok(None);
+        }
+        if let Some(format) = other_format(&line) {
+            return Err(DatabaseError::Unsupported(format!("it has format {format}. Use the version that wrote it")));
+        }
+        Head::parse(&line).map(Some).ok_or(INVALID_RECORD)
+    }
+
+    fn keys(&mut self) -> Result<(Revision, BTreeMap<Bytes, KeyValue>), DatabaseError> {
+        // A compaction may have removed the last rows.
+        let [finished, scheduled] = COMPACTIONS.map(|key| self.meta_number(key));
+        let (mut revision, mut keys) = (finished?.max(scheduled?).max(1), BTreeMap::new());
+        let exists = self.0.scan(KEYS, &mut |position, value| {
+            revision = revision.max(number(position)?);
+            let row: KeyValue = decode(value)?;
+            match position.get(17..) {
+                // `--bump-revision` leaves such a row.
+                Some(b"") if value.is_empty() => {}
+                Some(b"") => drop(keys.insert(row.key.clone(), row)),
+                Some(b"t") => drop(keys.remove(&row.key)),
+                _ => return Err(INVALID_RECORD),
+            }
+            Ok(())
+        })?;
+        exists.then_some((Revision(revision), keys)).ok_or(DatabaseError::Damaged("it lacks etcd's bucket of keys"))
+    }
+
+    fn meta_number(&mut self, key: &[u8]) -> Result<u64, DatabaseError> {
+        self.0.get(META, key)?.map_or(Ok(0), |value| number(&value))
+    }
+}
+
+fn number(bytes: &[u8]) -> Result<u64, DatabaseError> {
+    bytes.first_chunk().copied().map(u64::from_be_bytes).ok_or(INVALID_RECORD)
+}
+
+fn load(store: &mut Store, row: &KeyValue, provenance: &Provenance) -> Result<(), DatabaseError> {
+    let (KeyValue { key, value, .. }, limit) = (row, Limits::highest().value_bytes_max);
+    if key.len().max(value.len()) > limit {
+        let name = key[..key.len().min(200)].escape_ascii();
+        return Err(DatabaseError::Unsupported(format!("the key \"{name}\" or its value exceeds {limit} bytes")));
+    }
+    let [created, modified, version, lease] =
+        [row.create_revision, row.mod_revision, row.version, row.lease].map(i64::cast_unsigned);
+    let metadata =
+        Metadata { created: Revision(created), modified: Revision(modified), version, lease: LeaseId(lease) };
+    store.load_entry(Pair { key, value, metadata }, provenance).ok_or(INVALID_RECORD)
+}

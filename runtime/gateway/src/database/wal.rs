@@ -1,0 +1,83 @@
+//! Reads enough of etcd's write-ahead log to tell whether a member's database is up to date.
+//!
+//! A record follows a word with its length in the low 56 bits, and is padded to whole words. Zeros follow the last one.
+
+use super::{DatabaseError, INVALID_RECORD, decode};
+use prost::Message;
+use serde_json::Value;
+use std::io::{BufRead, Read};
+
+const RECORD_BYTES_MAX: u64 = 256 << 20;
+const ENTRY_RECORD: i64 = 2;
+const REQUEST_ENTRY: i32 = 0;
+
+#[derive(Message)]
+struct Record {
+    #[prost(int64, tag = "1")]
+    kind: i64,
+    #[prost(bytes, tag = "3")]
+    data: Vec<u8>,
+}
+
+#[derive(Message)]
+struct Entry {
+    #[prost(int32, tag = "1")]
+    kind: i32,
+    #[prost(uint64, tag = "2")]
+    term: u64,
+    #[prost(uint64, tag = "3")]
+    index: u64,
+    #[prost(bytes, tag = "4")]
+    data: Vec<u8>,
+}
+
+#[derive(Message)]
+struct MemberChange {
+    #[prost(bytes, tag = "4")]
+    json: Vec<u8>,
+}
+
+#[derive(Default, Debug)]
+pub struct Wal {
+    pub last_index: u64,
+    /// 1 until the first election.
+    pub last_term: u64,
+    /// No entry above this index holds a request.
+    pub last_request: u64,
+    /// The names and peer URLs of the members at bootstrap, unless that part of the log is gone.
+    pub initial_cluster: Vec<(String, String)>,
+}
+
+impl Wal {
+    /// Reads the next file of the log.
+    pub fn read(&mut self, mut file: impl BufRead) -> Result<(), DatabaseError> {
+        while !file.fill_buf()?.is_empty() {
+            let (mut word, mut bytes) = ([0; 8], Vec::new());
+            file.read_exact(&mut word)?;
+            let length = u64::from_le_bytes(word) << 8 >> 8;
+            if length == 0 {
+                break;
+            }
+            file.by_ref().take(length.next_multiple_of(8).min(RECORD_BYTES_MAX)).read_to_end(&mut bytes)?;
+            let record: Record = decode(bytes.get(..length as usize).ok_or(INVALID_RECORD)?)?;
+            if record.kind == ENTRY_RECORD {
+                self.append(decode(&record.data)?).ok_or(INVALID_RECORD)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// An entry replaces those from its index on.
+    fn append(&mut self, Entry { kind, term, index, data }: Entry) -> Option<()> {
+        let is_request = kind == REQUEST_ENTRY && !data.is_empty();
+        self.last_request = if is_request { index } else { self.last_request.min(index.checked_sub(1)?) };
+        (self.last_index, self.last_term) = (index, term);
+        if term == 1 && kind != REQUEST_ENTRY {
+            let member: Value = serde_json::from_slice(&decode::<MemberChange>(&data).ok()?.json).ok()?;
+            for url in member["peerURLs"].as_array()? {
+                self.initial_cluster.push((member["name"].as_str()?.into(), url.as_str()?.into()));
+            }
+        }
+        Some(())
+    }
+}

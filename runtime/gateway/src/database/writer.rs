@@ -1,0 +1,143 @@
+//! Turns a snapshot of Ios into a snapshot of etcd, block by block.
+//!
+//! etcd sorts its rows by revision, and Ios its entries by key. So all rows are filed under the snapshot's revision.
+//! Older revisions are marked as compacted. Clients still see each key's true revisions, which etcd takes from the row.
+
+use super::{
+    AUTH, AUTH_ENABLED, COMPACTIONS, DIGEST, Digest, HEAD, IOS_HEAD, IOS_KEYS, IOS_PARTS, KEYS, LEASES, Lease, META,
+    ROLES, USERS,
+    bolt::{Pages, Tree},
+};
+use crate::messages::{
+    authpb::{Role, User, UserAddOptions},
+    mvccpb::KeyValue,
+};
+use bytes::Bytes;
+use iosdb_core::{
+    Span,
+    rights::AuthStatus,
+    service::{SnapshotError, SnapshotPart, classify_snapshot_part},
+};
+use iosdb_store::{BackupFilter, Pair, Record, files::backup::Head};
+use prost::Message;
+use std::{collections::BTreeMap, mem};
+
+/// etcd expects these even if they are empty.
+const BUCKETS: [&str; 7] = ["alarm", "cluster", "members", "members_removed", LEASES, USERS, ROLES];
+
+/// Produces all pages but the first two, which depend on the others. So a stream needs two passes, of which the first
+/// only finds the [`Layout`]. The same blocks give the same pages.
+pub struct Writer {
+    head: Head,
+    filter: BackupFilter,
+    pages: Pages,
+    buckets: BTreeMap<&'static str, Tree>,
+    digest: Digest,
+    parts: u64,
+    keys: u64,
+    auth: AuthStatus,
+    foreign_hashes: usize,
+}
+
+pub struct Layout {
+    pub first_pages: Vec<u8>,
+    /// The number of users whose password etcd cannot verify.
+    pub foreign_hashes: usize,
+}
+
+impl Writer {
+    pub fn new(head: Head) -> Self {
+        let buckets = BUCKETS.map(|name| (name, Tree::default())).into();
+        let (filter, pages, digest, auth) = Default::default();
+        Self { head, filter, pages, buckets, digest, parts: 0, keys: 0, auth, foreign_hashes: 0 }
+    }
+
+    /// Returns the pages that this block completes.
+    pub fn block(&mut self, block: &[u8]) -> Result<Vec<u8>, SnapshotError> {
+        let whole_parts = self.filter.feed(block)?;
+        let (mut rest, mut other_parts, mut provenances) = (&whole_parts[..], Vec::new(), Vec::new());
+        while let Some(length) = rest.first_chunk() {
+            let part = rest.split_off(..4 + u32::from_le_bytes(*length) as usize).ok_or(SnapshotError)?;
+            let record = match classify_snapshot_part(&part[4..]) {
+                // The first part has no tag.
+                SnapshotPart::Service(part) if self.parts > 0 => Record::of(part),
+                _ => None,
+            };
+            match &record {
+                Some(Record::Entry(_, provenance)) => provenances.extend_from_slice(provenance),
+                _ => other_parts.extend_from_slice(part),
+            }
+            record.into_iter().for_each(|record| self.put_record(record));
+            self.parts += 1;
+        }
+        for (bucket, bytes) in [(IOS_PARTS, other_parts), (IOS_KEYS, provenances)] {
+            if !bytes.is_empty() {
+                self.put(bucket, self.parts.to_be_bytes(), bytes);
+            }
+        }
+        Ok(mem::take(&mut self.pages.unsent))
+    }
+
+    /// Also returns the last pages.
+    pub fn finish(mut self) -> Result<(Layout, Vec<u8>), SnapshotError> {
+        mem::take(&mut self.filter).finish()?;
+        if self.keys == 0 {
+            // `etcdutl` takes the revision from the last row, so there has to be one.
+            let deleted = KeyValue { key: Bytes::from_static(b"\0"), ..KeyValue::default() };
+            self.put(KEYS, [&self.revision(0)[..], b"t"].concat(), deleted.encode_to_vec());
+        }
+        COMPACTIONS.into_iter().for_each(|key| self.put(META, key, self.revision(0)));
+        self.put(AUTH, AUTH_ENABLED, [u8::from(self.auth.is_enabled)]);
+        self.put(AUTH, "authRevision", (self.auth.revision + 1).to_be_bytes());
+        self.put(IOS_HEAD, DIGEST, self.digest.0.to_be_bytes());
+        self.put(IOS_HEAD, HEAD, self.head.line());
+        let layout = Layout { first_pages: self.pages.finish(self.buckets), foreign_hashes: self.foreign_hashes };
+        Ok((layout, self.pages.unsent))
+    }
+
+    fn put_record(&mut self, record: Record<'_>) {
+        match record {
+            Record::Entry(Pair { key, value, metadata }, _) => {
+                let row = KeyValue {
+                    key: Bytes::copy_from_slice(key),
+                    create_revision: metadata.created.0.cast_signed(),
+                    mod_revision: metadata.modified.0.cast_signed(),
+                    version: metadata.version.cast_signed(),
+                    value: Bytes::copy_from_slice(value),
+                    lease: metadata.lease.0.cast_signed(),
+                };
+                self.put(KEYS, self.revision(self.keys), row.encode_to_vec());
+                self.keys += 1;
+            }
+            Record::Lease { id, ttl } => {
+                let row = Lease { id: id.0.cast_signed(), ttl_seconds: ttl.0.div_ceil(Span::secs(1).0).cast_signed() };
+                self.put(LEASES, id.0.to_be_bytes(), row.encode_to_vec());
+            }
+            Record::Auth(status) => self.auth = status,
+            Record::User { name, password_hash, roles } => {
+                self.foreign_hashes += password_hash.iter().filter(|hash| !hash.starts_with("$2")).count();
+                let row = User {
+                    name: name.clone().into(),
+                    options: Some(UserAddOptions { no_password: password_hash.is_none() }),
+                    password: password_hash.unwrap_or_default().into(),
+                    roles: roles.into_iter().collect(),
+                };
+                self.put(USERS, name, row.encode_to_vec());
+            }
+            Record::Role { name, permissions } => {
+                let key_permission = permissions.into_iter().map(Into::into).collect();
+                self.put(ROLES, name.clone(), Role { name: name.into(), key_permission }.encode_to_vec());
+            }
+        }
+    }
+
+    fn put(&mut self, bucket: &'static str, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) {
+        let (key, value) = (key.into(), value.into());
+        self.digest.add(bucket, &key, &value);
+        self.buckets.entry(bucket).or_default().push(&mut self.pages, (key, value));
+    }
+
+    fn revision(&self, counter: u64) -> Vec<u8> {
+        [&self.head.revision.0.to_be_bytes()[..], b"_", &counter.to_be_bytes()].concat()
+    }
+}
