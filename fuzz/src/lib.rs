@@ -10,6 +10,7 @@
 //! | `service_request` | a client's payload, a user's command line, a reply | two equal stores stay equal after the same request; an accepted read changes nothing; replies can be decoded |
 //! | `journal_image` | a data directory | opens, or is refused with a reason; recovering twice gives the same result; records written after a recovery are recovered too |
 //! | `snapshot_stream` | a snapshot from a peer | is refused or produces a state with the claimed hash, no matter how the bytes are split; a new snapshot of that state restores the same state |
+//! | `etcd_database` | a snapshot, database or WAL of etcd | is refused or produces a state that can be restored; the snapshot that Ios writes of that state gives the same state |
 //! | `scenario_text` | a scenario file | is refused with a line number and a reason, or can be printed and parsed again |
 //!
 //! A target panics if its property is violated. The same functions run under `cargo fuzz`
@@ -19,6 +20,7 @@
 pub mod frame;
 pub mod conversation;
 pub mod etcd;
+pub mod database;
 pub mod service;
 pub mod journal;
 pub mod snapshot;
@@ -40,7 +42,7 @@ pub struct Target {
     pub samples: fn() -> Vec<(&'static str, Vec<u8>)>,
 }
 
-pub const TARGETS: [Target; 8] = [
+pub const TARGETS: [Target; 9] = [
     Target { name: "peer_frame", check: frame::peer_frame, mutation_count: 20_000, samples: frame::peer_samples },
     Target { name: "client_frame", check: frame::client_frame, mutation_count: 20_000, samples: frame::client_samples },
     Target {
@@ -50,6 +52,12 @@ pub const TARGETS: [Target; 8] = [
         samples: conversation::samples,
     },
     Target { name: "etcd_connection", check: etcd::etcd_connection, mutation_count: 10_000, samples: etcd::samples },
+    Target {
+        name: "etcd_database",
+        check: database::etcd_database,
+        mutation_count: 20_000,
+        samples: database::samples,
+    },
     Target {
         name: "service_request",
         check: service::service_request,

@@ -33,7 +33,7 @@ fn genesis() -> Configuration {
     config(0, 1, Seal::Lazy).configuration
 }
 
-fn empty_machine() -> Machine<Store> {
+pub(crate) fn empty_machine() -> Machine<Store> {
     Machine::new(Store::default(), genesis().session_ttl())
 }
 
@@ -49,7 +49,7 @@ fn restore<'a>(
     restorer.finish(Index(index), state_hash).map(|(machine, _)| machine)
 }
 
-fn take_snapshot(machine: &mut Machine<Store>) -> Vec<u8> {
+pub(crate) fn take_snapshot(machine: &mut Machine<Store>) -> Vec<u8> {
     let mut snapshotter = Snapshotter::begin(machine, &ConfigurationHistory::new(genesis()));
     let mut stream = Vec::new();
     while !snapshotter.is_finished() {

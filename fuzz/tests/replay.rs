@@ -76,6 +76,11 @@ fn etcd_connection() {
 }
 
 #[test]
+fn etcd_database() {
+    replay("etcd_database");
+}
+
+#[test]
 fn service_request() {
     replay("service_request");
 }

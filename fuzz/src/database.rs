@@ -1,0 +1,93 @@
+//! The files of etcd. They are mostly zeros, on which mutations would be wasted. So in an input, the byte [`RUN`]
+//! and a count stand for that many words of zeros. With the count 0, they stand for the byte itself.
+
+use crate::snapshot::{empty_machine, take_snapshot};
+use iosdb_core::{
+    ClusterId, LeaseId, NodeId, Revision, Span,
+    backup::RestoredLeases,
+    service::{Integrity, Machine, Watchable},
+};
+use iosdb_gateway::database::{Database, DatabaseError, State, Wal, Writer};
+use iosdb_store::{Metadata, Pair, Store, auth::AuthRequest, files::backup::Head};
+use std::io::Cursor;
+
+const RUN: u8 = 0xfd;
+
+pub fn etcd_database(input: &[u8]) {
+    let file = expand(input);
+    _ = Wal::default().read(&file[..]);
+    let Ok(State { mut machine, origin }) = read(&file) else { return };
+    if origin.is_none() {
+        let copy = read(&write(&mut machine)).expect("Ios reads its own snapshot");
+        assert!(copy.origin.is_some() && copy.machine.state_hash() == machine.state_hash());
+        let store = machine.service_mut();
+        let highest = store.prepare_restore(RestoredLeases::Keep);
+        store.start_restored(highest + 1);
+        store.audit().expect("the state is consistent");
+    }
+}
+
+/// Goes on after a wrong checksum, because the database of a member has none.
+fn read(file: &[u8]) -> Result<State, DatabaseError> {
+    let mut database = Database::open(Cursor::new(file))?;
+    _ = database.verify();
+    database.state(empty_machine())
+}
+
+fn write(machine: &mut Machine<Store>) -> Vec<u8> {
+    let mut writer = Writer::new(Head::new(ClusterId(1), NodeId(0), 0, machine.revision(), machine.applied()));
+    let pages: Vec<_> =
+        take_snapshot(machine).chunks(500).map(|block| writer.block(block).expect("a valid block")).collect();
+    let (layout, last_pages) = writer.finish().expect("a whole snapshot");
+    [layout.first_pages, pages.concat(), last_pages].concat()
+}
+
+fn expand(input: &[u8]) -> Vec<u8> {
+    let (mut file, mut bytes) = (Vec::new(), input.iter().copied());
+    while let Some(byte) = bytes.next() {
+        match (byte == RUN).then(|| bytes.next()).flatten() {
+            None | Some(0) => file.push(byte),
+            Some(words) => file.extend(vec![0; 8 * usize::from(words)]),
+        }
+    }
+    // A mutation that removes bytes should not always end as a file that is cut off.
+    [file, vec![0; 4096]].concat()
+}
+
+fn shrink(mut file: &[u8]) -> Vec<u8> {
+    let mut input = Vec::new();
+    while let Some(&byte) = file.first() {
+        let words = file.iter().take(8 * 255).take_while(|byte| **byte == 0).count() / 8;
+        input.extend(if words > 0 || byte == RUN { vec![RUN, words as u8] } else { vec![byte] });
+        file = &file[(8 * words).max(1)..];
+    }
+    input
+}
+
+/// Snapshots of Ios. The corpus also has files that etcd 3.5 wrote.
+pub fn samples() -> Vec<(&'static str, Vec<u8>)> {
+    let mut machine = empty_machine();
+    let (store, revision, lease) = (machine.service_mut(), Revision(9), LeaseId(7));
+    store.load_revision(revision).and_then(|()| store.load_lease(lease, Span::secs(5))).expect("a valid lease");
+    store.load_auth(AuthRequest::AddUser { name: "ada", password: Some("$2a$04$") }).expect("a valid user");
+    for key in [b"a", b"b", b"c"] {
+        let metadata = Metadata { created: Revision(2), modified: revision, version: 3, lease };
+        store.load_entry(Pair { key, value: &[0; 12_000], metadata }, &Default::default()).expect("a valid entry");
+    }
+    vec![("empty", shrink(&write(&mut empty_machine()))), ("full", shrink(&write(&mut machine)))]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_corpus_is_valid() {
+        assert!(samples().iter().all(|(_, input)| read(&expand(input)).unwrap().origin.is_some()));
+        let state = read(&expand(include_bytes!("../corpus/etcd_database/real_database"))).unwrap();
+        assert_eq!((state.machine.service().len(), state.machine.service().leases().count()), (7, 1));
+        let mut wal = Wal::default();
+        wal.read(&expand(include_bytes!("../corpus/etcd_database/real_wal"))[..]).unwrap();
+        assert_eq!((wal.last_request, wal.initial_cluster.len()), (wal.last_index, 1));
+    }
+}
