@@ -183,8 +183,8 @@ pub enum KvCommand {
     /// lease get a new lease with the same time to live.
     ///
     /// With --etcd, all keys and leases are copied, and later changes are copied as they happen. After Ctrl-C, the
-    /// import compares both stores. If they match, the last line says that clients can switch to Ios. If not, the exit
-    /// code is not 0.
+    /// import compares both stores. If they match, it copies users and roles, and the last line says that clients can
+    /// switch to Ios. If not, the exit code is not 0.
     #[command(before_help = "Examples:\n  ios export > backup.jsonl; ios import backup.jsonl\n  \
                              zcat sessions.jsonl.gz | ios import - --replace --prefix sessions/\n  \
                              ios import --etcd http://10.0.0.7:2379")]
@@ -288,6 +288,9 @@ pub struct Etcd {
     /// The private key of that certificate
     #[arg(long, value_name = "FILE", requires = "etcd_cert")]
     pub etcd_key: Option<PathBuf>,
+    /// Log in to etcd as this user, who needs the role root. Without a password, ios reads it from standard input
+    #[arg(long, value_name = "NAME[:PASSWORD]", env = "IOS_ETCD_USER", hide_env_values = true)]
+    pub etcd_user: Option<String>,
 }
 
 /// Validates an etcd address, and prepends `http://` if it has no scheme.
@@ -296,6 +299,9 @@ fn etcd_url(text: &str) -> Result<String, String> {
     let address = address.trim_end_matches('/');
     if !["http", "https"].contains(&scheme) {
         return Err("an address of etcd begins with http:// or https://".to_owned());
+    }
+    if address.contains('@') {
+        return Err("give the user with --etcd-user".to_owned());
     }
     check_address(address).map(|()| format!("{scheme}://{address}"))
 }

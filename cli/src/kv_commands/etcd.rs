@@ -14,6 +14,7 @@
 mod export;
 mod client;
 mod stream;
+mod users;
 
 pub use client::EtcdClient;
 pub use export::export;
@@ -21,7 +22,7 @@ pub use export::export;
 use super::arguments::Etcd;
 use crate::{
     exit::{CommandError, Exit},
-    options::{Format, Global},
+    options::{Format, Global, login::read_line},
     process::{
         output::{columns, data, line, notice},
         signals,
@@ -32,8 +33,13 @@ use client::FIRST_KEY;
 use iosdb_client::{Executed, Part, Refusal, Store, StoreError, WhyNotDone};
 use iosdb_core::{LeaseId, Revision, Span, Time};
 use iosdb_gateway::{
+    Code,
     client::CallError,
-    messages::mvccpb::{Event, KeyValue, event::EventType},
+    database::Access,
+    messages::{
+        etcdserverpb::{AuthenticateRequest, AuthenticateResponse},
+        mvccpb::{Event, KeyValue, event::EventType},
+    },
 };
 use iosdb_store::{Codec, ExecutionError, Keys, Limits, List, OPERATIONS_MAX, Operation};
 use serde_json::json;
@@ -85,9 +91,13 @@ enum CopyError {
 
 impl From<CallError> for CopyError {
     fn from(error: CallError) -> Self {
-        match error.is_compacted() {
-            true => CopyError::Stale,
-            false => CopyError::Unreachable(CommandError::new(Exit::Unreachable, format!("etcd: {error}"))),
+        match error {
+            _ if error.is_compacted() => CopyError::Stale,
+            _ if error.is_denial() => {
+                let why = format!("etcd: {error}; log in with --etcd-user, as a user with the role root");
+                CopyError::Fatal(CommandError::new(Exit::NotDone, why))
+            }
+            _ => CopyError::Unreachable(CommandError::new(Exit::Unreachable, format!("etcd: {error}"))),
         }
     }
 }
@@ -128,15 +138,39 @@ struct Import<'c> {
     refresh_at: Time,
     /// The revision of Ios at its last comparison with etcd.
     revision: Revision,
+    users: users::Users,
 }
 
-/// Copies the etcd at `url` to Ios. The parameter `etcd` holds the TLS options.
+/// Returns a function that connects to etcd and logs in.
+fn connector(
+    global: &Global,
+    url: &str,
+    options: &Etcd,
+) -> Result<impl Fn() -> Result<EtcdClient, CopyError>, CommandError> {
+    let tls = stream::tls(url, options)?;
+    let login = match options.etcd_user.as_deref().map(|user| user.split_once(':').ok_or(user)) {
+        Some(Ok((name, password))) => Some(AuthenticateRequest { name: name.into(), password: password.into() }),
+        Some(Err(name)) => Some(AuthenticateRequest { name: name.into(), password: read_line("Password in etcd: ")? }),
+        None => None,
+    };
+    Ok(move || {
+        let mut etcd = EtcdClient::connect(url, &tls, global.timeout)?;
+        match login.as_ref().map(|login| etcd.call("/etcdserverpb.Auth/Authenticate", login)) {
+            Some(Ok(AuthenticateResponse { token, .. })) => etcd.set_token(token),
+            // The precondition is that authentication is on.
+            Some(Err(error)) if error.code != Code::FailedPrecondition => return Err(error.into()),
+            _ => {}
+        }
+        Ok(etcd)
+    })
+}
+
+/// Copies the etcd at `url` to Ios.
 pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: bool) -> Result<Exit, CommandError> {
-    let tls = stream::tls(url, etcd)?;
-    let connect = || EtcdClient::connect(url, &tls, global.timeout).map_err(CopyError::from);
+    let connect = connector(global, url, etcd)?;
     let source = connect().map_err(CopyError::into_command_error)?;
     let (leases, refresh_at, revision) = (BTreeMap::new(), Time::ZERO, Revision(0));
-    let mut import = Import { store, source, leases, refresh_at, revision };
+    let mut import = Import { store, source, leases, refresh_at, revision, users: users::Users::default() };
     import.begin(replace).map_err(CopyError::into_command_error)?;
     let with_advice = |error: CommandError| {
         let why = format!("{error}; to resume, repeat the command with --replace");
@@ -168,7 +202,9 @@ pub fn import(store: &Store, global: &Global, url: &str, etcd: &Etcd, replace: b
         }
         last_copy = import.copy();
     }
-    let copied = import.finish().map_err(|error| with_advice(error.into_command_error()))?;
+    // The token may have expired, and the watch is no longer read.
+    import.source = connect().map_err(|error| with_advice(error.into_command_error()))?;
+    let copied = import.finish(global.login.name()).map_err(|error| with_advice(error.into_command_error()))?;
     print(global, &copied, &import)?;
     Ok(Exit::Ok)
 }
@@ -186,14 +222,21 @@ fn interrupt_flag() -> Result<Arc<AtomicBool>, CommandError> {
 
 fn print(global: &Global, copied: &CopySummary, import: &Import<'_>) -> Result<(), CommandError> {
     let (CopySummary { revision, keys, .. }, leases, ios_revision) = (copied, import.leases.len(), import.revision);
+    let Access { is_enabled, users, roles } = &import.users.access;
+    let (users, roles, authentication) =
+        (users.len(), roles.len(), if *is_enabled { ", and authentication is on" } else { "" });
+    let access = match users + roles {
+        0 => String::new(),
+        _ => format!("; its {users} users and {roles} roles are copied{authentication}"),
+    };
     match global.output.unwrap_or(Format::Simple) {
         Format::Simple => line(format_args!(
             "safe to switch: both stores have the same {keys} keys and {leases} leases, \
-             as of revision {revision} of etcd"
+             as of revision {revision} of etcd{access}"
         )),
         Format::Json => line(json!({
             "operation": "import", "keys": keys, "leases": leases, "etcd_revision": revision,
-            "revision": ios_revision.0,
+            "revision": ios_revision.0, "users": users, "roles": roles,
         })),
         Format::Table | Format::Wide => {
             let row = vec![keys.to_string(), leases.to_string(), revision.to_string(), ios_revision.to_string()];
@@ -212,6 +255,10 @@ impl Import<'_> {
                  does not have, add --replace"
             );
             return Err(CopyError::Fatal(CommandError::new(Exit::NotDone, why)));
+        }
+        self.users.refresh(&mut self.source)?;
+        if self.users.access.is_enabled && !users::is_protected(self.store)? {
+            notice("warning: unlike etcd, Ios is open to all until the switch, which copies the users");
         }
         let revision = Revision((self.source.revision()? + REVISION_OFFSET) as u64);
         let Executed { revision, .. } = self.store.execute(Operation::RaiseRevision { revision })?;
@@ -408,10 +455,17 @@ impl Import<'_> {
     // ---- Cutover.
 
     /// Copies repeatedly, until a full comparison finds no difference and etcd has received no writes in the meantime.
-    fn finish(&mut self) -> Result<CopySummary, CopyError> {
+    /// Users come last, because the import may have no rights afterwards.
+    fn finish(&mut self, login: Option<&str>) -> Result<CopySummary, CopyError> {
         for _ in 0..COMPARISONS_MAX {
             match self.compare() {
-                Ok(Some(equal)) => return Ok(equal),
+                Ok(Some(equal)) => {
+                    for request in self.users.requests(self.store, login)? {
+                        self.sync_leases()?;
+                        users::ask(self.store, &request)?;
+                    }
+                    return Ok(equal);
+                }
                 Ok(None) | Err(CopyError::Stale) => {}
                 Err(error) => return Err(error),
             }
@@ -423,6 +477,7 @@ impl Import<'_> {
     /// Compares both stores and repairs any differences. Returns `None` if there were differences, or if etcd received
     /// a write during the comparison or the [`QUIET_PERIOD`] after it.
     fn compare(&mut self) -> Result<Option<CopySummary>, CopyError> {
+        self.users.refresh(&mut self.source)?;
         let copied = self.copy()?;
         if copied.changed_keys > 0 {
             return Ok(None);
@@ -434,7 +489,8 @@ impl Import<'_> {
         }
         self.refresh_at = Time::ZERO;
         self.sync_leases()?;
-        Ok((self.source.revision()? == copied.revision).then_some(copied))
+        let is_same = self.source.revision()? == copied.revision && !self.users.have_changed(&mut self.source)?;
+        Ok(is_same.then_some(copied))
     }
 }
 

@@ -31,6 +31,10 @@ impl fmt::Debug for LoginOptions {
 }
 
 impl LoginOptions {
+    pub fn name(&self) -> Option<&str> {
+        self.user.as_deref()?.split(':').next()
+    }
+
     /// Sets the credentials for all later connections of this process.
     pub fn apply(&self) -> Result<(), CommandError> {
         let Some(text) = self.user.as_deref() else { return Ok(()) };
@@ -67,7 +71,7 @@ fn usage(why: &str) -> CommandError {
 }
 
 /// Reads a line from standard input. On a terminal, shows `prompt` and disables echo.
-fn read_line(prompt: &str) -> Result<String, CommandError> {
+pub fn read_line(prompt: &str) -> Result<String, CommandError> {
     let (stdin, mut line) = (io::stdin(), String::new());
     let mut read = || -> io::Result<usize> {
         let Ok(original_settings) = tcgetattr(&stdin) else { return stdin.read_line(&mut line) };

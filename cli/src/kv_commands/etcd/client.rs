@@ -8,7 +8,8 @@ use iosdb_gateway::{
     messages::{
         etcdserverpb::{
             LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest,
-            RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
+            RangeResponse, SnapshotResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+            watch_request::RequestUnion,
         },
         mvccpb::KeyValue,
     },
@@ -27,6 +28,8 @@ pub const FIRST_KEY: Bytes = Bytes::from_static(b"\0");
 const PAGE_KEYS_MAX: i64 = 1000;
 /// Maximum number of concurrent calls.
 const CONCURRENT_CALLS_MAX: usize = 64;
+/// A server may take this long to prepare a snapshot.
+const SNAPSHOT_TIMEOUT: Span = Span::secs(300);
 
 pub struct EtcdClient {
     stream: Stream,
@@ -143,6 +146,21 @@ impl EtcdClient {
             }
         }
         Ok(results)
+    }
+
+    /// Passes the bytes of a snapshot to `write`.
+    pub fn snapshot<E: From<CallError>>(&mut self, mut write: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        let mut call = self.open("/etcdserverpb.Maintenance/Snapshot", &())?;
+        call.close();
+        loop {
+            let deadline = self.now() + SNAPSHOT_TIMEOUT;
+            match call.poll_next::<SnapshotResponse>()? {
+                Poll::Ready(Some(response)) => write(&response.blob)?,
+                Poll::Ready(None) => return Ok(()),
+                Poll::Pending if self.exchange(deadline)? => {}
+                Poll::Pending => return Err(CallError::unavailable("the snapshot does not arrive").into()),
+            }
+        }
     }
 
     /// Watches all keys. This replaces any earlier watch.

@@ -6,7 +6,7 @@
 use super::{
     COMPARISONS_MAX, CopyError, QUIET_PERIOD,
     client::{EtcdClient, FIRST_KEY},
-    key_after, stream,
+    connector, key_after,
 };
 use crate::{
     exit::{CommandError, Exit},
@@ -38,7 +38,7 @@ pub fn export(
     replace: bool,
 ) -> Result<Exit, CommandError> {
     let to_error = |error| CopyError::from(error).into_command_error();
-    let mut etcd = EtcdClient::connect(url, &stream::tls(url, etcd_options)?, global.timeout).map_err(to_error)?;
+    let mut etcd = connector(global, url, etcd_options)?().map_err(CopyError::into_command_error)?;
     if !replace && !etcd.page(&FIRST_KEY, 0).map_err(to_error)?.0.is_empty() {
         let why = "nothing was written: etcd has keys; to overwrite them, and delete those that Ios does not have, add \
                    --replace";

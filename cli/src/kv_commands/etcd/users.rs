@@ -1,0 +1,122 @@
+//! Copies the users and roles of etcd. Only a snapshot has the hashes of their passwords.
+
+use super::{CopyError, EtcdClient};
+use crate::{
+    exit::{CommandError, Exit},
+    process::output::notice,
+};
+use iosdb_client::{Store, StoreError};
+use iosdb_gateway::{
+    Code,
+    database::{Access, Database, DatabaseError},
+    messages::etcdserverpb::{AuthRoleListResponse, AuthStatusResponse, AuthUserListResponse},
+};
+use iosdb_store::auth::{AuthReply, AuthRequest, Permission, ROOT};
+use std::io::Write;
+
+#[derive(Default)]
+pub struct Users {
+    pub access: Access,
+    /// The result of [`version`] before `access` was read.
+    version: Option<(bool, u64)>,
+}
+
+/// A value that changes with every user and role. etcd 3.4 has none.
+fn version(etcd: &mut EtcdClient) -> Result<Option<(bool, u64)>, CopyError> {
+    match etcd.call::<AuthStatusResponse>("/etcdserverpb.Auth/AuthStatus", &()) {
+        Ok(status) => Ok(Some((status.enabled, status.auth_revision))),
+        Err(error) if error.code == Code::Unimplemented => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
+impl Users {
+    pub fn have_changed(&self, etcd: &mut EtcdClient) -> Result<bool, CopyError> {
+        Ok(version(etcd)? != self.version)
+    }
+
+    /// Reads the users and roles, unless they are known to be the same. Fails if Ios cannot hold them.
+    pub fn refresh(&mut self, etcd: &mut EtcdClient) -> Result<(), CopyError> {
+        let version = version(etcd)?;
+        if version.is_none() || version != self.version {
+            let is_empty = etcd.call::<AuthUserListResponse>("/etcdserverpb.Auth/UserList", &())?.users.is_empty()
+                && etcd.call::<AuthRoleListResponse>("/etcdserverpb.Auth/RoleList", &())?.roles.is_empty();
+            *self = Self { access: if is_empty { Access::default() } else { download(etcd)? }, version };
+        }
+        Ok(())
+    }
+
+    /// The requests that give Ios these users and roles. The last one may end the rights of the import, which is logged
+    /// in to Ios as `login`.
+    pub fn requests(&self, store: &Store, login: Option<&str>) -> Result<Vec<Vec<u8>>, CopyError> {
+        let Access { is_enabled, users, roles } = &self.access;
+        let (old_users, old_roles) = (names(store, AuthRequest::Users)?, names(store, AuthRequest::Roles)?);
+        let mut requests = Vec::new();
+        let mut push = |request: AuthRequest<'_>| requests.push(request.to_bytes().to_vec());
+        for (role, permissions) in roles {
+            if !old_roles.contains(role) {
+                push(AuthRequest::AddRole { name: role });
+            } else if let AuthReply::Permissions(old) = ask(store, &AuthRequest::ShowRole { name: role }.to_bytes())? {
+                for Permission { key, end, .. } in old.iter().filter(|old| !permissions.contains(old)) {
+                    push(AuthRequest::RevokePermission { role, key, end });
+                }
+            }
+            for Permission { key, end, allow } in permissions {
+                push(AuthRequest::GrantPermission { role, key, end, allow: *allow });
+            }
+        }
+        let mut accounts: Vec<_> = users.iter().collect();
+        accounts.sort_by_key(|(user, _)| *user == login.unwrap_or(ROOT));
+        for (user, account) in accounts {
+            let (exists, password) = (old_users.contains(user), account.password_hash.as_deref());
+            if exists {
+                let old = names(store, AuthRequest::ShowUser { name: user })?;
+                let lost = old.iter().filter(|role| !account.roles.contains(role));
+                lost.for_each(|role| push(AuthRequest::RevokeRole { user, role }));
+            } else {
+                push(AuthRequest::AddUser { name: user, password });
+            }
+            account.roles.iter().for_each(|role| push(AuthRequest::GrantRole { user, role }));
+            if exists {
+                push(AuthRequest::SetPassword { name: user, password });
+            }
+        }
+        match (is_enabled, is_protected(store)?) {
+            (true, false) => push(AuthRequest::Enable),
+            (false, true) => notice("warning: unlike etcd, Ios has authentication on, so programs have to log in"),
+            _ => {}
+        }
+        let others: Vec<String> = old_users.into_iter().filter(|user| !users.contains_key(user)).collect();
+        if !others.is_empty() {
+            notice(format_args!("warning: Ios keeps its users that etcd does not have: {}", others.join(", ")));
+        }
+        Ok(requests)
+    }
+}
+
+fn download(etcd: &mut EtcdClient) -> Result<Access, CopyError> {
+    let unwritable = |error| CopyError::Fatal(CommandError::system("keep a snapshot of etcd in TMPDIR", error));
+    let mut file = tempfile::tempfile().map_err(unwritable)?;
+    etcd.snapshot(|bytes| file.write_all(bytes).map_err(unwritable))?;
+    let access = Database::open(file).and_then(|mut database| {
+        let access = if database.verify()? { database.access()? } else { return Err(DatabaseError::CutOff) };
+        access.load_into(&mut iosdb_store::Store::default()).map(|()| access)
+    });
+    access.map_err(|error| CopyError::Fatal(CommandError::new(Exit::NotDone, format!("the snapshot of etcd {error}"))))
+}
+
+pub fn is_protected(store: &Store) -> Result<bool, CopyError> {
+    Ok(matches!(ask(store, &AuthRequest::Status.to_bytes())?, AuthReply::Status(status) if status.is_enabled))
+}
+
+fn names(store: &Store, request: AuthRequest<'_>) -> Result<Vec<String>, CopyError> {
+    match ask(store, &request.to_bytes())? {
+        AuthReply::Names(names) => Ok(names),
+        _ => Err(StoreError::UnexpectedReply.into()),
+    }
+}
+
+pub fn ask(store: &Store, request: &[u8]) -> Result<AuthReply, CopyError> {
+    let reply = AuthReply::from_reply(&store.send(request.to_vec())?.reply).ok_or(StoreError::UnexpectedReply)?;
+    reply.map_err(|why| CopyError::Fatal(CommandError::new(Exit::NotDone, format!("users cannot be copied: {why}"))))
+}
