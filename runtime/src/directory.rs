@@ -253,7 +253,7 @@ impl Directory {
     pub fn record_initial_cluster(path: &Path, text: &str) -> Result<(), DirectoryError> {
         perform(formatting::directories(path))?;
         let _locked = Self::lock(path)?;
-        if !Self::is_blank(path)? {
+        if !Self::has_only_sources(path)? {
             return Err(DirectoryError::Formatted(path.to_owned()));
         }
         let content = format!("{text}\n{}\n", crc32fast::hash(text.as_bytes()));
@@ -327,6 +327,15 @@ impl Directory {
     /// Formats a directory returned by [`Directory::create`]. `content` is the content of the identity file.
     pub fn format(&self, content: Vec<u8>) -> Result<(), DirectoryError> {
         perform(formatting::identity(&self.path, content))
+    }
+
+    /// What a directory may hold before `ios etcd` restores it: the folder of etcd, that folder after it was set aside,
+    /// and a backup. These are foreign files until [`Directory::record_initial_cluster`].
+    pub const RESTORE_SOURCES: [&str; 3] = ["member", "member.etcd", "restored.backup"];
+
+    /// Whether the directory is blank, apart from [`Directory::RESTORE_SOURCES`].
+    pub fn has_only_sources(path: &Path) -> Result<bool, DirectoryError> {
+        Ok(matches!(contents_except(path, &Self::RESTORE_SOURCES)?, Contents::Missing | Contents::Blank))
     }
 
     /// Whether the path does not exist, or holds no data.
@@ -466,6 +475,10 @@ enum Contents {
 }
 
 fn contents(path: &Path) -> Result<Contents, DirectoryError> {
+    contents_except(path, if path.join(INITIAL_CLUSTER).exists() { &Directory::RESTORE_SOURCES } else { &[] })
+}
+
+fn contents_except(path: &Path, ignored: &[&str]) -> Result<Contents, DirectoryError> {
     let names = match names_in(path) {
         Ok(names) => names,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Contents::Missing),
@@ -505,6 +518,7 @@ fn contents(path: &Path) -> Result<Contents, DirectoryError> {
     // The root of a file system contains `lost+found`, and the home of a service's user has files such as `.profile`.
     let known_names =
         [LOCK, GENESIS, INITIAL_CLUSTER, SPACE, LOG, SNAPSHOTS, JOINING, formatting::TEMPORARY_IDENTITY, "lost+found"];
+    let known_names = [&known_names, ignored].concat();
     let foreign = names.into_iter().find(|name| !name.starts_with('.') && !known_names.contains(&name.as_str()));
     Ok(foreign.or(data_file).map_or(Contents::Blank, Contents::Foreign))
 }

@@ -81,6 +81,10 @@ pub struct Restore {
     /// none
     #[arg(long)]
     pub drop_leases: bool,
+    /// Prepare --data for `ios etcd`, which takes the members from its flags. The files of a stopped etcd there move to
+    /// member.etcd
+    #[arg(long, requires = "data", conflicts_with = "drop_leases")]
+    pub for_etcd: bool,
 }
 
 #[derive(Args, Clone, Debug, Default)]

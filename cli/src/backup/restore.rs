@@ -6,10 +6,13 @@ use crate::{
     exit::{CommandError, Exit},
     options::Global,
     process::output::notice,
-    server::serve::{data, member_id, write_for_owner},
+    server::{
+        etcd_data,
+        serve::{data, member_id, write_for_owner},
+    },
 };
 use iosdb_backup::{
-    Location,
+    Location, etcd,
     file::{Backup, Contents},
 };
 use iosdb_config::Listen;
@@ -21,13 +24,16 @@ use iosdb_net::clock::unix_ns;
 use iosdb_operator::serve_command::ServeCommand;
 use iosdb_server::{DirectoryError, ServerError};
 use iosdb_store::files::backup::{Head, utc};
-use std::{net::TcpStream, time::Duration};
+use std::{net::TcpStream, path::Path, time::Duration};
 
 /// How long to wait when checking whether the member is running. Its address is normally on this machine, so a short
 /// wait is enough.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandError> {
+    if let Some(data) = arguments.member.data.as_ref().filter(|_| arguments.for_etcd) {
+        return restore_for_etcd(arguments, data);
+    }
     let config = connection::file(global)?;
     let id = member_id(&config, &arguments.member, global)?;
     let data = data(&arguments.member, id);
@@ -94,10 +100,27 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     Ok(Exit::Ok)
 }
 
+fn restore_for_etcd(arguments: &Restore, data: &Path) -> Result<Exit, CommandError> {
+    let archive = arguments.identity.open(&arguments.file)?;
+    let backup = archive.state_at(arguments.at.map(Into::into))?;
+    let (Contents { keys, leases, .. }, revision) = (Contents::of(&backup.state), backup.head.revision);
+    let source = describe(&backup.file, &backup.head, backup.state.service().auth_status().is_enabled);
+    etcd_data::stage(data, backup, archive.configuration)?;
+    notice(format_args!("restored {keys} keys and {leases} leases, as of revision {revision}\n{source}"));
+    notice("start `ios etcd` on this directory. All members need the same backup and the same --initial-cluster");
+    Ok(Exit::Ok)
+}
+
 /// What an operator needs to notice that this is the wrong backup.
 fn describe(file: &Location, Head { cluster, time, .. }: &Head, has_authentication: bool) -> String {
     let authentication = if has_authentication { "on" } else { "off" };
-    format!("source: the cluster {cluster} at {time}, from {file}\nauthentication is {authentication}")
+    let source = if *cluster == etcd::CLUSTER { "etcd".to_owned() } else { format!("the cluster {cluster} at {time}") };
+    let mut text = format!("source: {source}, from {file}\nauthentication is {authentication}");
+    if matches!(file, Location::Local(path) if path.ends_with(etcd::DATABASE)) {
+        text += "\nwarning: this is the database of one member. It has all writes of that member's WAL, but other \
+                 members may have later ones";
+    }
+    text
 }
 
 fn check_clock(origin: Origin, head: &Head) {

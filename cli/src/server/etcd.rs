@@ -3,7 +3,7 @@
 //! An empty directory bootstraps or joins, as the flags say. That is safe for a member that has lost its disk and still
 //! has the flags of its first start: its new disk has another nonce, so the other members refuse it (H12).
 
-use super::serve;
+use super::{etcd_data::Source, serve};
 use crate::{
     exit::{CommandError, Exit},
     process::{logging, nonblocking_output, output},
@@ -11,7 +11,7 @@ use crate::{
 use iosdb_config::{
     ClusterFile, MemberConfig,
     etcd::{self, Flags, InitialCluster, Ports},
-    shell_commands::{find_listener, quoted},
+    shell_commands::find_listener,
 };
 use iosdb_core::{Fault, NodeId, OpenError, Roster, Span, recover::identity_in};
 use iosdb_net::{ListenError, LogLimiter, clock::Clock};
@@ -69,8 +69,12 @@ impl Member {
 
 fn run_member(flags: &Flags) -> Result<(), CommandError> {
     let (data, stopper) = (flags.data(), serve::prepare_process()?);
-    refuse_data_of_etcd(&data)?;
     Directory::check_owner(&data).map_err(directory_error)?;
+    if let Some(source) = Source::find(flags, &data)? {
+        // A mistake in the flags should be found before the directory changes.
+        flags.ports(&source.cluster.0[&source.id].urls[0])?;
+        source.restore(&data, &flags.cluster_file(source.id, &source.cluster)?.configuration)?;
+    }
     let Member { id, mut file, ports } = match (Directory::is_blank(&data).map_err(directory_error)?, flags.joins()?) {
         (true, false) => bootstrap(flags, &data)?,
         (true, true) => join(flags, &data)?,
@@ -104,17 +108,6 @@ fn run_member(flags: &Flags) -> Result<(), CommandError> {
         End::Poll(error) => return Err(CommandError::system("wait for events", error)),
     }
     Ok(())
-}
-
-fn refuse_data_of_etcd(data: &Path) -> Result<(), CommandError> {
-    if !["member/snap", "member/wal"].iter().any(|name| data.join(name).exists()) {
-        return Ok(());
-    }
-    let data = quoted(&data.display().to_string());
-    let why = format!(
-        "{data} holds the data of etcd. To convert it: ios restore {data}/member/snap/db --data {data} --for-etcd"
-    );
-    Err(CommandError::new(Exit::Usage, why))
 }
 
 fn bootstrap(flags: &Flags, data: &Path) -> Result<Member, CommandError> {

@@ -3,5 +3,6 @@
 pub mod config;
 pub mod dev;
 pub mod etcd;
+pub mod etcd_data;
 pub mod inspect;
 pub mod serve;
