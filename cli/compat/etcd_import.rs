@@ -45,7 +45,7 @@ impl Etcd {
         let (url, peers) = (format!("{scheme}://{address}:2379"), format!("http://{address}:2380"));
         let mut command = tool("etcd");
         clean(&mut command);
-        command.args(["--log-level", "error", "--data-dir"]).arg(directory.join("etcd"));
+        command.args(["--log-level", "error", "--bcrypt-cost", "4", "--data-dir"]).arg(directory.join("etcd"));
         command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
         command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
         command.args(["--initial-cluster", &format!("default={peers}")]);
@@ -56,11 +56,14 @@ impl Etcd {
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let address = format!("{address}:2379");
         let etcd = Self { address, url, tls_options, _process: Process(child.unwrap()) };
-        eventually("etcd serves", || etcd.etcdctl(&["endpoint", "health"]).contains("is healthy"));
+        eventually("etcd serves", || {
+            let answer = etcd.etcdctl(&["endpoint", "health"]);
+            answer.contains("is healthy") || answer.contains("user name is empty")
+        });
         etcd
     }
 
-    fn etcdctl(&self, arguments: &[&str]) -> String {
+    pub fn etcdctl(&self, arguments: &[&str]) -> String {
         let output = etcdctl_at(&self.url, arguments).args(&self.tls_options).output().unwrap();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     }
@@ -137,7 +140,7 @@ fn etcdctl_mirrors_in_both_directions() {
 
 /// A shell command that runs `line` from the documentation. It runs in the cluster's directory, without any `IOS_`
 /// environment variable.
-fn shell(cluster: &Cluster, line: &str) -> Command {
+pub fn shell(cluster: &Cluster, line: &str) -> Command {
     let mut shell = Command::new("sh");
     clean(&mut shell);
     let path = format!("{}:{}", Path::new(IOS).parent().unwrap().display(), search_path().display());
@@ -177,7 +180,7 @@ fn export_to_etcd_keeps_keys_and_leases_at_higher_revisions() {
     let refused = ios.command(&["export", "--etcd", &etcd.url]).output().unwrap();
     assert!(refused.status.code() == Some(4) && String::from_utf8_lossy(&refused.stderr).contains("add --replace"));
 
-    let steps = PAGE.split_once("## The way back").unwrap().1.split("```sh\n").skip(1).take(2);
+    let steps = PAGE.split_once("### By an export").unwrap().1.split("```sh\n").skip(1).take(2);
     let steps: Vec<&str> = steps.flat_map(|block| block.split_once("   ```").unwrap().0.lines()).collect();
     let [export, save, move_away, restore] = steps[..] else { panic!("unexpected commands: {steps:?}") };
     let run = |line: &str| {

@@ -30,7 +30,7 @@ pub fn etcdctl_at(endpoints: &str, arguments: &[&str]) -> Command {
 }
 
 /// Runs a command with `input` on stdin, and returns its stdout and stderr.
-fn output_of(mut command: Command, input: &str) -> String {
+pub fn output_of(mut command: Command, input: &str) -> String {
     let mut child = command.stdin(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
     let output = child.wait_with_output().unwrap();

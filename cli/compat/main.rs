@@ -17,6 +17,7 @@ mod client_port;
 mod console;
 mod differential;
 mod etcd_clients;
+mod etcd_files;
 mod etcd_import;
 mod etcd_python;
 mod etcdctl;

@@ -1,0 +1,214 @@
+//! A real etcd with leases, users and roles moves to Ios and back, as in `docs/start/moving-from-etcd.md`.
+//! `IOS_MOVED_KEYS` sets the number of keys.
+
+use crate::{
+    etcd_import::{Etcd, shell},
+    etcdctl::{etcdctl_at, output_of},
+    fixture::{
+        Cluster, Process, assert_success,
+        backups::{blank, start_restored},
+        eventually,
+        import::{Import, PAGE, cluster},
+        unique_loopback_address,
+    },
+};
+use serde_json::Value;
+use std::{env, fs, net::Ipv4Addr, path::Path, process::Stdio};
+
+fn ask_as(user: &str, address: &str, words: &str) -> String {
+    let mut command = etcdctl_at(address, &["--user", user, "--command-timeout=120s", "--dial-timeout=20s"]);
+    command.args(words.split(' '));
+    output_of(command, "")
+}
+
+fn ask(address: &str, words: &str) -> String {
+    ask_as("root:r", address, words)
+}
+
+fn filled_etcd(host: Ipv4Addr, place: &Cluster) -> Etcd {
+    let etcd = Etcd::start(host, place.root.path());
+    for batch in 0..env::var("IOS_MOVED_KEYS").map_or(500, |keys| keys.parse().unwrap()) / 125 {
+        let puts: String = (0..125).map(|key| format!("put k/{key}/{batch} v{}\n", "v".repeat(key))).collect();
+        assert!(output_of(etcdctl_at(&etcd.address, &["txn"]), &format!("\n{puts}\n\n")).contains("SUCCESS"));
+    }
+    let granted = etcd.etcdctl(&["lease", "grant", "3000"]);
+    let script = format!(
+        "put app/a 1; put gone 1; compact 3; put app/a 2; del gone; put leased 1 --lease {}; put long {}; \
+         user add root:r; user grant-role root root; user add app:a; user add reader:b; user add tls --no-password; \
+         role add app; role grant-permission app readwrite app/ --prefix; user grant-role app app; \
+         role add reader; role grant-permission reader read app/a; user grant-role reader reader; auth enable",
+        granted.split(' ').nth(1).unwrap(),
+        "v".repeat(100_000)
+    );
+    for line in script.split("; ") {
+        assert_success(&etcdctl_at(&etcd.address, &line.split(' ').collect::<Vec<_>>()).output().unwrap());
+    }
+    etcd
+}
+
+/// All keys, without the `ignored` fields. Also checks the rights and the lease of [`filled_etcd`].
+fn contents(address: &str, ignored: &[&str]) -> Vec<Value> {
+    for (user, words, expected) in [
+        ("app:a", "del app/none", "0\n"),
+        ("app:a", "get leased", "permission denied"),
+        ("reader:b", "get app/a", "app/a\n2\n"),
+        ("reader:b", "put app/a 3", "permission denied"),
+        ("reader:a", "get app/a", "authentication failed"),
+        ("root:r", "user list", "app\nreader\nroot\ntls\n"),
+    ] {
+        let answer = ask_as(user, address, words);
+        assert!(answer.contains(expected), "{user} {words}: {answer}");
+    }
+    assert!(output_of(etcdctl_at(address, &["get", "app/a"]), "").contains("user name is empty"));
+    let lease =
+        ask(address, &format!("lease timetolive --keys {}", ask(address, "lease list").lines().last().unwrap()));
+    assert!(lease.contains("TTL(3000s)") && lease.contains("[leased]"), "{lease}");
+    let mut all: Value = serde_json::from_str(&ask(address, "get a --from-key -w json")).unwrap();
+    let mut keys = std::mem::take(all["kvs"].as_array_mut().unwrap());
+    keys.iter_mut().for_each(|key| key.as_object_mut().unwrap().retain(|field, _| !ignored.contains(&&**field)));
+    keys
+}
+
+fn await_keys(address: &str) {
+    eventually("the keys are served", || ask(address, "get app/a") == "app/a\n2\n");
+}
+
+fn restored(members: u8, file: &Path) -> Cluster {
+    let cluster = start_restored(members, file, &[]);
+    (0..members).for_each(|id| await_keys(&cluster.etcd_address(id).to_string()));
+    cluster
+}
+
+fn run(place: &Cluster, line: &str) -> String {
+    let output = shell(place, line).env("ETCDCTL_USER", "root:r").output().unwrap();
+    assert_success(&output);
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+/// The command of the page that contains `part`, for an etcd at `host`.
+fn page_line(part: &str, host: Ipv4Addr) -> String {
+    let line = PAGE.lines().find(|line| line.contains(part) && !line.contains('`')).expect(part);
+    line.replace("10.0.0.7", &host.to_string()).replace("/var/lib/etcd", "etcd")
+}
+
+fn refusal(place: &Cluster, file: &str) -> String {
+    let output = shell(place, &format!("ios restore {file} --data refused")).output().unwrap();
+    assert!(output.status.code() == Some(4) && !place.root.path().join("refused").exists(), "{output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[test]
+fn a_live_import_copies_users() {
+    let ios = cluster();
+    let (etcd, address) = (filled_etcd(unique_loopback_address(), &ios), ios.etcd_address(0).to_string());
+    for options in [&[][..], &["--etcd-user", "root:wrong"], &["--etcd-user", "app:a"]] {
+        let refused = Import::start(&ios, &etcd.address, options).wait();
+        assert!(refused.code == Some(4) && refused.notices.contains("--etcd-user"), "{refused:?}");
+    }
+    let revisions = ["create_revision", "mod_revision", "version"];
+    // The second import finds authentication on, and a right that it has to take away.
+    for options in [&["--etcd-user", "root:r"][..], &["--etcd-user", "root:r", "--user", "root:r", "--replace"]] {
+        ask(&etcd.address, "user grant-role reader app");
+        let mut import = Import::start(&ios, &etcd.address, options);
+        import.expect("press Ctrl-C");
+        ask(&etcd.address, "user revoke-role reader app");
+        let ended = import.end();
+        assert!(ended.answer.contains("4 users and 2 roles are copied, and authentication is on"), "{ended:?}");
+        assert!(ended.code == Some(0) && contents(&address, &revisions) == contents(&etcd.address, &revisions));
+        ask(&address, "role grant-permission app read leased");
+    }
+}
+
+#[test]
+fn etcd_moves_to_ios_and_back_by_snapshots() {
+    let (place, host) = (blank(1), unique_loopback_address());
+    let etcd = filled_etcd(host, &place);
+    let (original, path) = (contents(&etcd.address, &["lease"]), |name| place.root.path().join(name));
+    run(&place, &page_line("save etcd.db", host));
+    drop(etcd);
+    let whole = fs::read(path("etcd.db")).unwrap();
+    let (mut flipped, end) = (whole.clone(), whole.len());
+    flipped[end / 2] ^= 1;
+    let cuts = [100, end / 2, end - 32, end - 1].map(|length| (&whole[..length], "is cut off"));
+    for (bytes, expected) in cuts.into_iter().chain([(&flipped[..], "is damaged")]) {
+        fs::write(path("bad.db"), bytes).unwrap();
+        assert!(refusal(&place, "bad.db").contains(expected), "{} of {end} bytes", bytes.len());
+    }
+    let ios = restored(3, &path("etcd.db"));
+    let mut addresses = (0..3).map(|id| ios.etcd_address(id).to_string());
+    let follower = addresses.find(|it| ask(it, "endpoint status").contains("false, false")).unwrap();
+    assert!(contents(&follower, &["lease"]) == original);
+
+    ask(&follower, "put new 1");
+    ios.ios(&["quota", "set", "app/", "1MiB", "--user", "root:r"]);
+    run(&place, &page_line("save ios.db", host).replace("10.0.1.1:2379", &follower));
+    let copy = restored(1, &path("ios.db"));
+    assert!(copy.ios(&["quota", "list", "--user", "root:r"]).contains("app/"));
+    for part in ["status ios.db", "mv /var", "restore ios.db"] {
+        run(&place, &page_line(part, host));
+    }
+    assert!(run(&place, "ios backup inspect etcd/member/snap/db").contains("members n0 n1 n2"));
+    let etcd = Etcd::start(host, place.root.path());
+    assert!(contents(&etcd.address, &[]) == contents(&follower, &[]));
+
+    // etcd can change the tree that Ios wrote. After that, the buckets of Ios are out of date.
+    let deleted: Value = serde_json::from_str(&ask(&etcd.address, "del k/ --prefix -w json")).unwrap();
+    ask(&etcd.address, "put new 2");
+    let compacted = ask(&etcd.address, &format!("compact --physical {}", deleted["header"]["revision"]));
+    assert!(compacted.starts_with("compacted"), "{compacted}");
+    run(&place, &page_line("save etcd.db", host));
+    let again = restored(1, &path("etcd.db"));
+    assert!(contents(&again.etcd_address(0).to_string(), &["lease"]) == contents(&etcd.address, &["lease"]));
+}
+
+fn ios_etcd(name: &str, host: Ipv4Addr) -> String {
+    format!(
+        "ios etcd --name {name} --data-dir {name} --bcrypt-cost 4 --listen-client-urls http://{host}:2379 \
+         --advertise-client-urls http://{host}:2379 --listen-peer-urls http://{host}:2380 \
+         --initial-advertise-peer-urls http://{host}:2380"
+    )
+}
+
+#[test]
+fn ios_etcd_starts_on_a_converted_or_restored_directory() {
+    let (place, [host, other]) = (blank(1), [(); 2].map(|()| unique_loopback_address()));
+    let start = |name, host| Process(shell(&place, &ios_etcd(name, host)).stderr(Stdio::null()).spawn().unwrap());
+    let etcd = filled_etcd(host, &place);
+    let (address, original) = (etcd.address.clone(), contents(&etcd.address, &["lease"]));
+    run(&place, &page_line("save etcd.db", host));
+    assert!(refusal(&place, "etcd/member/snap/db").contains("running etcd"));
+    ask(&address, "put late 1");
+    drop(etcd);
+    // As after a crash, the last write is only in the WAL.
+    run(&place, "head -c -32 etcd.db >etcd/member/snap/db");
+    assert!(refusal(&place, "etcd/member/snap/db").contains("may lack writes"));
+    let refused = shell(&place, &ios_etcd("etcd", host)).output().unwrap();
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("--for-etcd"), "{refused:?}");
+
+    run(&place, &page_line("--for-etcd", host));
+    let ios = start("etcd", host);
+    await_keys(&address);
+    let new_password = etcdctl_at(&address, &["--user=root:r", "user", "passwd", "root", "--interactive=false"]);
+    assert!(output_of(new_password, "r\n").contains("Password updated"));
+    ask(&address, &format!("snapshot save {}/ios.db", place.root.path().display()));
+    drop(ios);
+
+    let members = [("a", host), ("b", other)].map(|(name, own)| {
+        let urls =
+            format!("a=http://{host}:2380,b=http://{other}:2380 --initial-advertise-peer-urls http://{own}:2380");
+        run(
+            &place,
+            &format!("etcdutl snapshot restore ios.db --name {name} --data-dir {name} --initial-cluster {urls}"),
+        );
+        start(name, own)
+    });
+    await_keys(&address);
+    assert!(contents(&address, &["lease"]) == original);
+    assert_eq!(ask(&address, "member list").lines().count(), 2);
+    drop(members);
+
+    // etcd verifies the hash that Ios has made.
+    run(&place, &page_line("mv /var", host));
+    run(&place, &page_line("restore ios.db", host));
+    await_keys(&Etcd::start(host, place.root.path()).address);
+}
