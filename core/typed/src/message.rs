@@ -1,4 +1,5 @@
-//! Typed requests and replies as bytes: one byte for the kind, and then the value.
+//! Typed requests and replies as bytes: one byte for the kind, and then the value. A request begins with a hash
+//! of the name of its service.
 
 use crate::{
     codec::{CodecError, decode_nested, encode},
@@ -6,6 +7,7 @@ use crate::{
 };
 use alloc::{format, vec, vec::Vec};
 use serde::{Serialize, de::DeserializeOwned};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The maximum size in bytes of an encoded command or query.
 pub const REQUEST_MAX: usize = 1 << 20;
@@ -14,10 +16,9 @@ pub const REPLY_MAX: usize = 2 << 20;
 /// How deeply a request or a reply may be nested.
 const LEVELS_MAX: usize = 256;
 
-// No request of the store begins with these bytes, so a client at the wrong cluster is refused.
-const COMMAND: u8 = 0xf0;
-const QUERY: u8 = 0xf1;
-const REVISION: u8 = 0xf2;
+const COMMAND: u8 = 0;
+const QUERY: u8 = 1;
+const REVISION: u8 = 2;
 
 const VALUE: u8 = 0;
 const TOO_LARGE: u8 = 1;
@@ -34,15 +35,23 @@ pub enum Request<M: StateMachine> {
 
 impl<M: StateMachine> Request<M> {
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
-        match self {
-            Self::Command(command) => tagged(COMMAND, command),
-            Self::Query(query) => tagged(QUERY, query),
-            Self::Revision => Ok(vec![REVISION]),
-        }
+        let mut bytes = match self {
+            Self::Command(command) => tagged(COMMAND, command)?,
+            Self::Query(query) => tagged(QUERY, query)?,
+            Self::Revision => vec![REVISION],
+        };
+        bytes.splice(..0, Self::prefix());
+        Ok(bytes)
+    }
+
+    /// Makes another service refuse the request. No request of the store begins with 0xf0.
+    fn prefix() -> [u8; 4] {
+        let [first, second, third, ..] = xxh3_64(M::NAME.as_bytes()).to_le_bytes();
+        [0xf0, first, second, third]
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
-        let request = match bytes {
+        let request = match bytes.strip_prefix(&Self::prefix()).unwrap_or_default() {
             [COMMAND, command @ ..] => decode_nested(command, LEVELS_MAX).map(Self::Command),
             [QUERY, query @ ..] => decode_nested(query, LEVELS_MAX).map(Self::Query),
             [REVISION] => Ok(Self::Revision),

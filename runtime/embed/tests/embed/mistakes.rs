@@ -69,6 +69,8 @@ fn foreign_and_large_values_are_errors_that_tell_their_effect() {
     let foreign = Client::<Bank>::new(&site.config).unwrap().propose(transfer(1, 2, 3));
     // If the client has repeated the request, it cannot know that the first copy was refused too.
     assert_ne!(assert_fails(foreign, "not a request of \"notes\"").effect(), Effect::Done);
+    // The queries of both types are numbers.
+    assert_fails(Client::<Bank>::new(&site.config).unwrap().query(1), "meant for another service");
     assert_eq!(notes.propose(String::new()).unwrap(), "");
     assert_eq!(assert_fails(notes.propose("x".repeat(REQUEST_MAX)), "the limit is").effect(), Effect::NotDone);
     assert_fails(notes.query(REPLY_MAX), "read it in pages");
@@ -127,7 +129,7 @@ fn malformed_requests_are_refused() {
     assert!(service.check(Access::Write, &valid).is_ok() && service.check(Access::Read, &valid).is_err());
     let (too_deep, too_long) = ([0x81; 100_000], [0x9b, 0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff]);
     for value in [&[][..], &[0x80, 0], &too_deep, &too_long] {
-        assert!(service.check(Access::Write, &[&valid[..1], value].concat()).is_err());
+        assert!(service.check(Access::Write, &[&valid[..5], value].concat()).is_err());
     }
 }
 
