@@ -24,6 +24,7 @@ const VALUE: u8 = 0;
 const TOO_LARGE: u8 = 1;
 const NOT_ENCODED: u8 = 2;
 pub(crate) const LOST: u8 = 3;
+pub(crate) const PANICKED: u8 = 4;
 
 /// The payload of a write or a read.
 pub enum Request<M: StateMachine> {
@@ -70,6 +71,8 @@ pub enum ReplyError {
     NotEncoded,
     #[error("the reply was lost on its way, and the cluster had no room to keep a copy")]
     Lost,
+    #[error("`query` has panicked; the member that ran it has printed why")]
+    Panicked,
     #[error("the reply does not fit the type in this program: {0}")]
     OtherType(CodecError),
 }
@@ -89,6 +92,7 @@ pub fn decode_reply<R: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<R, 
         [TOO_LARGE] => Err(ReplyError::TooLarge),
         [NOT_ENCODED] => Err(ReplyError::NotEncoded),
         [LOST] => Err(ReplyError::Lost),
+        [PANICKED] => Err(ReplyError::Panicked),
         _ => Err(ReplyError::OtherType(CodecError("it comes from another service".into()))),
     }
 }

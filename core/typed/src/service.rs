@@ -7,7 +7,7 @@
 
 use crate::{
     machine::{Saved, StateMachine},
-    message::{LOST, REQUEST_MAX, Request, encode_reply},
+    message::{LOST, PANICKED, REQUEST_MAX, Request, encode_reply},
 };
 use alloc::{format, string::String, sync::Arc, vec::Vec};
 use core::{fmt, mem};
@@ -28,6 +28,9 @@ const CHUNK: u8 = 0xf0;
 const LAST_CHUNK: u8 = 0xf1;
 const END: u8 = 0xf2;
 
+/// Runs a function, and returns `None` if it panics. Only `std` can do that.
+type CatchPanic = fn(&dyn Fn() -> Vec<u8>) -> Option<Vec<u8>>;
+
 /// The service that replicates `M`. Its revision counts the commands.
 #[derive(Clone)]
 pub struct Typed<M> {
@@ -42,6 +45,7 @@ pub struct Typed<M> {
     snapshot_bytes: u64,
     failure: Option<String>,
     on_failure: Arc<dyn Fn(&str) + Send + Sync>,
+    catch_panic: CatchPanic,
 }
 
 #[derive(Clone)]
@@ -68,6 +72,7 @@ impl<M: StateMachine> Typed<M> {
             snapshot_bytes: 0,
             failure: None,
             on_failure: Arc::new(|_| ()),
+            catch_panic: |query| Some(query()),
         }
     }
 
@@ -75,6 +80,12 @@ impl<M: StateMachine> Typed<M> {
     #[must_use]
     pub fn on_failure(self, report: impl Fn(&str) + Send + Sync + 'static) -> Self {
         Self { on_failure: Arc::new(report), ..self }
+    }
+
+    /// Turns a panic in `query` into an error for its client, whose retries would otherwise stop every member.
+    #[must_use]
+    pub fn catching_panics(self, catch_panic: CatchPanic) -> Self {
+        Self { catch_panic, ..self }
     }
 
     /// The state of this member, which may be behind that of the cluster.
@@ -141,9 +152,11 @@ impl<M: StateMachine> Service for Typed<M> {
     }
 
     fn query(&self, request: &[u8], reply: &mut Vec<u8>) {
-        if let Ok(Request::<M>::Query(query)) = Request::decode(request) {
-            reply.extend(encode_reply(&self.state.query(query)));
-        }
+        let answer = || match Request::<M>::decode(request) {
+            Ok(Request::Query(query)) => encode_reply(&self.state.query(query)),
+            _ => Vec::new(),
+        };
+        reply.extend((self.catch_panic)(&answer).as_deref().unwrap_or(&[PANICKED]));
     }
 
     fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError> {
@@ -198,7 +211,7 @@ impl<M: StateMachine> Service for Typed<M> {
     }
 
     fn blank(&self) -> Self {
-        Self { on_failure: self.on_failure.clone(), ..Self::new(self.initial.clone()) }
+        Self { on_failure: self.on_failure.clone(), catch_panic: self.catch_panic, ..Self::new(self.initial.clone()) }
     }
 
     fn restore(&mut self, part: &[u8]) -> bool {

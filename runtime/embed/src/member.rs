@@ -16,6 +16,7 @@ use iosdb_server::{Directory, End, Leaders, Server, ServerError, Stopper};
 use iosdb_typed::{StateMachine, Typed};
 use std::{
     ops::Deref,
+    panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
     str::FromStr,
     sync::{Arc, OnceLock},
@@ -82,6 +83,7 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let (failure, end) = (Arc::new(OnceLock::new()), client.end.clone());
         let reported = failure.clone();
         let service = Typed::<M>::default().on_failure(move |why| _ = reported.set(why.to_owned()));
+        let service = service.catching_panics(|query| catch_unwind(AssertUnwindSafe(query)).ok());
         let settings = config.file.server_config(&reserved, id, data.into());
         let server = Server::start_with_doctor(settings, service, doctor::examine).map_err(start_error::<M>)?;
         let (leaders, stopper) = (server.leaders(), server.stopper());

@@ -74,6 +74,7 @@ fn foreign_and_large_values_are_errors_that_tell_their_effect() {
     assert_eq!(notes.propose(String::new()).unwrap(), "");
     assert_eq!(assert_fails(notes.propose("x".repeat(REQUEST_MAX)), "the limit is").effect(), Effect::NotDone);
     assert_fails(notes.query(REPLY_MAX), "read it in pages");
+    assert_fails(notes.query(usize::MAX), "`query` has panicked");
 
     let long = "0123456789".repeat(100_000);
     (0..2).for_each(|_| drop(notes.propose(long.clone()).unwrap()));
