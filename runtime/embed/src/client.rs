@@ -1,11 +1,14 @@
 //! Typed calls to a cluster.
 
 use crate::{config::Config, error::Error};
-use iosdb_backup::{Checksums, Job};
+use iosdb_backup::{BackupError, Checksums, Decryption, Job, Location};
 use iosdb_client::{Answer, ClientOptions, Edit, Operator, Roster, ServiceClient, block_on};
-use iosdb_core::service::Access;
+use iosdb_core::{
+    Configuration,
+    service::{Access, Machine},
+};
 use iosdb_operator::Cluster;
-use iosdb_typed::{REQUEST_MAX, Request, StateMachine, decode_reply};
+use iosdb_typed::{REQUEST_MAX, Request, StateMachine, Typed, decode_reply};
 use std::{
     marker::PhantomData,
     path::Path,
@@ -65,7 +68,7 @@ impl<M: StateMachine> Client<M> {
     }
 
     /// Writes a new file for [`Start::Restore`](crate::Start::Restore). It holds every command that was acknowledged
-    /// before the call.
+    /// before the call. The file is read back, which needs memory for one more state.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<(), Error> {
         let revision = block_on(self.send(Access::Read, Request::Revision))?.revision;
         let job = Job {
@@ -79,7 +82,9 @@ impl<M: StateMachine> Client<M> {
             notify: Arc::new(|notice| tracing::warn!("{notice}")),
             checksums: Checksums::default(),
         };
-        Ok(job.take_revision(path.as_ref(), revision)?)
+        let configuration = Configuration::new(self.members()?.in_force.draft).map_err(Error::invalid)?;
+        job.take_revision(path.as_ref(), revision)?;
+        read_backup::<M>(path.as_ref(), &configuration).map(drop)
     }
 
     async fn send(&self, access: Access, request: Request<M>) -> Result<Answer, Error> {
@@ -103,5 +108,17 @@ impl<M: StateMachine> Client<M> {
             Some(Ok(())) => Err(Error::Stopped("it was shut down, or removed from its cluster".into())),
             Some(Err(why)) => Err(Error::Stopped(why.clone())),
         }
+    }
+}
+
+pub(crate) fn read_backup<M: StateMachine>(
+    path: &Path,
+    configuration: &Configuration,
+) -> Result<Machine<Typed<M>>, Error> {
+    let location = Location::of(path).map_err(BackupError::from)?;
+    let backup = iosdb_backup::file::read(&location, &Decryption::default(), configuration, Typed::<M>::default())?;
+    match backup.state.service().failure() {
+        Some(why) => Err(Error::Invalid(format!("{location}: {why}"))),
+        None => Ok(backup.state),
     }
 }

@@ -1,7 +1,10 @@
 //! A member on threads of this process: how it gets its data directory, starts and stops.
 
-use crate::{client::Client, config::Config, error::Error};
-use iosdb_backup::{BackupError, Decryption, Location};
+use crate::{
+    client::{Client, read_backup},
+    config::Config,
+    error::Error,
+};
 use iosdb_client::{Edit, NodeId, Operator, Roster, driver::ask_status};
 use iosdb_config::{ClusterFile, Replace};
 use iosdb_core::{
@@ -232,12 +235,8 @@ fn roster_to_join(config: &Config, id: NodeId) -> Result<Roster, Error> {
 }
 
 fn restore<M: StateMachine>(file: &ClusterFile, id: NodeId, data: &Path, path: &Path) -> Result<(), Error> {
-    let (location, service) = (Location::of(path).map_err(BackupError::from)?, Typed::<M>::default());
-    let backup = iosdb_backup::file::read(&location, &Decryption::default(), &file.configuration, service)?;
-    if let Some(why) = backup.state.service().failure() {
-        return Err(Error::Invalid(format!("{location}: {why}")));
-    }
-    iosdb_server::restore(data, id, &file.configuration, backup.state, RestoredLeases::Keep)?;
+    let state = read_backup::<M>(path, &file.configuration)?;
+    iosdb_server::restore(data, id, &file.configuration, state, RestoredLeases::Keep)?;
     Ok(())
 }
 

@@ -63,6 +63,21 @@ fn a_changed_type_stops_the_member_and_harms_no_data() {
 }
 
 #[test]
+fn a_backup_that_cannot_be_restored_is_an_error() {
+    machine!(
+        Partial {
+            #[serde(skip_serializing_if = "String::is_empty")]
+            text: String
+        },
+        |_, _: ()| ""
+    );
+    let site = Site::new(1, "");
+    let member = site.start::<Partial>(0, Start::Bootstrap).unwrap();
+    member.propose(()).unwrap();
+    assert_fails(member.backup(site.path("backup")), "missing field `text`");
+}
+
+#[test]
 fn foreign_and_large_values_are_errors_that_tell_their_effect() {
     let site = Site::new(1, "");
     let notes = site.start::<Notes>(0, Start::Bootstrap).unwrap();
