@@ -1,5 +1,5 @@
 // Package integration runs etcd's own tests against any server. It replaces etcd's in-process cluster: each test gets a
-// new cluster of separate processes, which the program $SERVER starts.
+// new cluster of separate processes of the program $SERVER, which takes etcd's flags.
 package integration
 
 import (
@@ -32,7 +32,7 @@ import (
 const RequestWaitTimeout = 4 * time.Second
 const tickDuration = 10 * time.Millisecond
 
-// The default `election_timeout` of Ios. Tests wait a multiple of it for a leader to step down.
+// The election timeout. Tests wait a multiple of it for a leader to step down.
 var electionTicks = 50
 var defaultTokenJWT = "simple"
 
@@ -74,9 +74,8 @@ type cluster struct {
 	Members []*member
 	cfg     *ClusterConfig
 	dir     string
-	// The ports of each member that the cluster ever had, in the format that `$SERVER` expects. The entry of a removed
-	// member is empty.
-	ports []string
+	// How many members the cluster ever had.
+	created int
 }
 
 type ClusterV3 struct {
@@ -114,7 +113,7 @@ func NewCluster(t testing.TB, size int) *cluster {
 	return NewClusterByConfig(t, &ClusterConfig{Size: size})
 }
 
-// NewClusterByConfig prepares members. They never use TLS with each other, because Ios has none.
+// NewClusterByConfig prepares members. They never use TLS with each other.
 func NewClusterByConfig(t testing.TB, cfg *ClusterConfig) *cluster {
 	if (cfg.PeerTLS != nil && cfg.ClientTLS == nil) || cfg.AuthToken != "" {
 		t.Skip("not offered by this harness")
@@ -128,12 +127,15 @@ func NewClusterByConfig(t testing.TB, cfg *ClusterConfig) *cluster {
 }
 
 func (c *cluster) newMember() *member {
-	number, client, peer := len(c.ports), port(), port()
-	c.ports = append(c.ports, fmt.Sprintf("%d:%d", peer, client))
+	number, client, peer := c.created, port(), port()
+	c.created++
 	m := &member{number: number, port: client, cluster: c, cfg: c.cfg, ElectionTicks: electionTicks}
 	m.DataDir, m.ClientTLSInfo, m.s = fmt.Sprintf("%s/m%d", c.dir, number), c.cfg.ClientTLS, remote{m}
-	m.args = append([]string{m.DataDir, fmt.Sprint(number), fmt.Sprint(client), fmt.Sprint(peer), ""}, flags(c.cfg)...)
+	m.args = flags(c.cfg)
 	m.ClientURLs = []url.URL{{Scheme: "http", Host: m.GRPCAddr()}}
+	if m.ClientTLSInfo != nil {
+		m.ClientURLs[0].Scheme = "https"
+	}
 	m.ServerConfig.PeerURLs = types.URLs{{Scheme: "http", Host: fmt.Sprintf("127.0.0.1:%d", peer)}}
 	return m
 }
@@ -156,6 +158,7 @@ func flags(cfg *ClusterConfig) (args []string) {
 			path, _ := filepath.Abs(file)
 			args = append(args, fmt.Sprintf("--%s-file=%s", flag, path))
 		}
+		args = append(args, fmt.Sprint("--client-cert-auth=", info.ClientCertAuth))
 		var suites []string
 		for _, suite := range info.CipherSuites {
 			suites = append(suites, tls.CipherSuiteName(suite))
@@ -214,14 +217,9 @@ func (m *member) retry(t testing.TB, use func(context.Context, *clientv3.Client)
 	}
 }
 
-// addMember starts and adds a member. Ios requires that the member is started first, etcd that it is added first.
 func (c *cluster) addMember(t testing.TB, isLearner bool) {
 	old, m := c.Members[0], c.newMember()
 	m.args = append(m.args, "--initial-cluster-state=existing")
-	isEtcd := os.Getenv("ETCD") != ""
-	if !isEtcd {
-		m.Restart(t)
-	}
 	old.retry(t, func(ctx context.Context, client *clientv3.Client) error {
 		add := client.MemberAdd
 		if isLearner {
@@ -230,10 +228,8 @@ func (c *cluster) addMember(t testing.TB, isLearner bool) {
 		_, err := add(ctx, m.ServerConfig.PeerURLs.StringSlice())
 		return err
 	})
-	if isEtcd {
-		m.Restart(t)
-	}
 	c.Members = append(c.Members, m)
+	m.Restart(t)
 	if !isLearner {
 		m.WaitOK(t)
 	}
@@ -276,7 +272,7 @@ func (c *cluster) removeMember(t testing.TB, id uint64) error {
 	})
 	if err == nil {
 		removed.Stop(t)
-		c.Members, c.ports[removed.number] = others, ""
+		c.Members = others
 	}
 	return err
 }
@@ -334,13 +330,23 @@ func checkLeaderTransition(m *member, old uint64) uint64 {
 
 func (m *member) GRPCAddr() string { return fmt.Sprintf("127.0.0.1:%d", m.port) }
 func (m *member) Restart(t testing.TB) error {
-	args := m.args
-	args[4] = strings.Join(m.cluster.ports, ",")
+	var members []string
+	for _, other := range m.cluster.Members {
+		members = append(members, fmt.Sprintf("m%d=%s", other.number, other.ServerConfig.PeerURLs))
+	}
+	client, peer := m.ClientURLs[0].String(), m.ServerConfig.PeerURLs.String()
+	args := append([]string{
+		"--name", fmt.Sprint("m", m.number), "--data-dir", m.DataDir, "--initial-cluster", strings.Join(members, ","),
+		"--listen-client-urls", client, "--advertise-client-urls", client, "--strict-reconfig-check=false",
+		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--log-level", "error",
+		"--heartbeat-interval", "50", "--election-timeout", fmt.Sprint(10 * electionTicks),
+	}, m.args...)
 	if m.QuotaBackendBytes != 0 {
-		args = append(args[:len(args):len(args)], fmt.Sprintf("--quota-backend-bytes=%d", m.QuotaBackendBytes))
+		args = append(args, fmt.Sprintf("--quota-backend-bytes=%d", m.QuotaBackendBytes))
 	}
 	m.server = exec.Command(os.Getenv("SERVER"), args...)
 	m.server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	m.server.Stderr = os.Stderr
 	return m.server.Start()
 }
 func (m *member) Stop(t testing.TB)      { m.server.Process.Kill(); m.server.Wait() }
@@ -453,18 +459,23 @@ func closed() <-chan struct{} { c := make(chan struct{}); close(c); return c }
 func (m *member) PauseConnections()                          { m.Pause() }
 func (m *member) UnpauseConnections()                        { m.Resume() }
 func (m *member) StopNotify() <-chan struct{}                { return closed() }
-func (m *member) ReadyNotify() <-chan struct{}               { return closed() }
 func (m *member) InjectPartition(t testing.TB, _ ...*member) { t.Skip("no partitions here") }
+func (m *member) ReadyNotify() <-chan struct{} {
+	checkLeaderTransition(m, 0)
+	return closed()
+}
 func (m *member) ID() types.ID {
 	id, _ := m.s.status()
 	return types.ID(id)
 }
 
-// Tests that need a server in the same process are skipped. The rest of this file only lets them compile.
-
-func (c *ClusterV3) MustNewMember(t testing.TB, _ *clientv3.MemberAddResponse) *member {
-	t.Skip("not offered by this harness")
-	return nil
+func (c *ClusterV3) MustNewMember(t testing.TB, added *clientv3.MemberAddResponse) *member {
+	m := c.newMember()
+	m.args = append(m.args, "--initial-cluster-state=existing")
+	m.ServerConfig.PeerURLs = types.MustNewURLs(added.Member.PeerURLs)
+	return m
 }
-func (m *member) Launch() error            { panic("not offered by this harness") }
+func (m *member) Launch() error { return m.Restart(nil) }
+
+// TransferLeadership only lets tests compile that need a server in the same process. They are left out.
 func (s remote) TransferLeadership() error { panic("not offered by this harness") }
