@@ -13,7 +13,11 @@ use iosdb_config::{
     etcd::{self, Flags, InitialCluster, Ports},
     shell_commands::find_listener,
 };
-use iosdb_core::{Fault, NodeId, OpenError, Roster, Span, recover::identity_in};
+use iosdb_core::{
+    Fault, NodeId, OpenError, Roster, Span,
+    message::LinkRefusal::{Cluster, Genesis, Stranger},
+    recover::identity_in,
+};
 use iosdb_net::{ListenError, LogLimiter, clock::Clock};
 use iosdb_operator::new_disk::advice;
 use iosdb_server::{Directory, DirectoryError, End, ReservationError, ServerConfig, ServerError};
@@ -21,6 +25,7 @@ use std::{env, ffi::OsString, io, path::Path, time::Duration};
 
 const JOIN_TIMEOUT: Span = Span::secs(30);
 const JOIN_INTERVAL: Duration = Duration::from_millis(250);
+const BOOTSTRAP_ADVICE: &str = "All members of a new cluster need the same --initial-cluster at their first start";
 const REPLACEMENT_ADVICE: &str = "\nIf the other members work, replace this one: run `etcdctl member remove` and \
     `etcdctl member add`, move the data directory away, and start with --initial-cluster-state=existing";
 
@@ -102,7 +107,15 @@ fn run_member(flags: &Flags) -> Result<(), CommandError> {
         End::Fenced(fault @ Fault::Removed { .. }) => tracing::info!("{fault}"),
         End::Fenced(fault) => {
             let mut error = CommandError::from_fault(&fault);
-            error.message.extend(advice::needs_new_disk(&fault).then_some(REPLACEMENT_ADVICE));
+            // The fault's own advice is for `ios serve`.
+            let check = match fault {
+                Fault::Refused { why: Genesis | Stranger | Cluster, .. } => Some(BOOTSTRAP_ADVICE),
+                _ => advice::needs_new_disk(&fault).then_some("Check --data-dir, and whether its disk is mounted"),
+            };
+            if let (Fault::Refused { by, why }, Some(check)) = (fault, check) {
+                error.message = format!("member {:x} refuses this one: {why}. {check}", iosdb_gateway::member_id(by));
+            }
+            error.message.extend(check.and(Some(REPLACEMENT_ADVICE)));
             return Err(error);
         }
         End::Poll(error) => return Err(CommandError::system("wait for events", error)),
