@@ -99,13 +99,26 @@ impl Authority {
     }
 
     /// Issues a member's server and peer certificates. The server certificate also covers `more_hosts` and localhost.
-    pub fn issue_member(&self, member: &MemberConfig, more_hosts: &[String], days: u32) -> Result<(), CommandError> {
+    /// Both also cover every host in `domain`.
+    pub fn issue_member(
+        &self,
+        member: &MemberConfig,
+        more_hosts: &[String],
+        domain: Option<&str>,
+        days: u32,
+    ) -> Result<(), CommandError> {
         let name = member.id.to_string();
+        let wildcard = domain.map(|domain| format!("*.{domain}"));
         let addresses = [&member.client].into_iter().chain(&member.http).chain(&member.etcd);
         let hosts = addresses.filter(|address| !is_wildcard(address)).map(|address| host_of(address));
-        let hosts = hosts.chain(more_hosts.iter().map(String::as_str)).chain(["localhost", "127.0.0.1", "::1"]);
+        let hosts = hosts.chain(more_hosts.iter().chain(&wildcard).map(String::as_str)).chain([
+            "localhost",
+            "127.0.0.1",
+            "::1",
+        ]);
         self.issue(&format!("{name}/member"), CLIENT_CA, params(&name, hosts.collect(), &[ServerAuth], days)?, &name)?;
-        let peer_params = params(&name, [host_of(&member.peer)].into(), &[ServerAuth, ClientAuth], days)?;
+        let peer_hosts = wildcard.as_deref().into_iter().chain([host_of(&member.peer)]);
+        let peer_params = params(&name, peer_hosts.collect(), &[ServerAuth, ClientAuth], days)?;
         self.issue(&format!("{name}/peer"), PEER_CA, peer_params, &name)
     }
 

@@ -80,6 +80,10 @@ struct ForMembers {
     /// Additional names or IP addresses by which clients reach the members, for example the name of a load balancer
     #[arg(long = "host", value_name = "HOST,...", value_delimiter = ',', value_parser = host)]
     hosts: Vec<String>,
+    /// Make the members' certificates valid for every host in this domain, so that all pods of a StatefulSet can share
+    /// those of n0
+    #[arg(long, value_name = "DOMAIN", value_parser = domain)]
+    domain: Option<String>,
     #[command(flatten)]
     lifetime: Lifetime,
 }
@@ -88,6 +92,14 @@ fn host(text: &str) -> Result<String, String> {
     ServerName::try_from(text)
         .map(|_| text.to_owned())
         .map_err(|_| "expected a name or an IP address, without a port".to_owned())
+}
+
+fn domain(text: &str) -> Result<String, String> {
+    match ServerName::try_from(text) {
+        // TLS libraries refuse a wildcard that is followed by only one label.
+        Ok(ServerName::DnsName(_)) if text.contains('.') && !text.ends_with('.') => Ok(text.to_owned()),
+        _ => Err("expected a domain of two or more labels, such as ios-members.ios.svc".to_owned()),
+    }
 }
 
 fn user(text: &str) -> Result<String, String> {
@@ -106,9 +118,11 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
     let directory = dir.as_ref().unwrap_or(&beside_config);
     let shown = directory.display();
     match action {
-        Action::Init(ForMembers { hosts, lifetime }) => {
+        Action::Init(ForMembers { hosts, domain, lifetime }) => {
             let (members, authority) = (file(global)?.members, Authority::create(directory)?);
-            members.iter().try_for_each(|member| authority.issue_member(member, hosts, lifetime.days))?;
+            members
+                .iter()
+                .try_for_each(|member| authority.issue_member(member, hosts, domain.as_deref(), lifetime.days))?;
             let files = authority.issue_user(FIRST_USER, lifetime.days)?;
             let path_in_table = dir.as_ref().map_or(Ok(DIRECTORY.into()), std::path::absolute);
             let table = tls_table(&path_in_table.map_err(|error| CommandError::system("find the directory", error))?);
@@ -124,8 +138,8 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
             let files = Authority::open(directory)?.issue_user(user, lifetime.days)?;
             notice(format_args!("made the certificate of {user}. To use it:  {}", export_command(&files)));
         }
-        Action::Renew { ids, options: ForMembers { hosts, lifetime } } => {
-            if global.config.is_none() {
+        Action::Renew { ids, options: ForMembers { hosts, domain, lifetime } } => {
+            if global.config.is_none() && domain.is_none() {
                 return Err(CommandError::new(Exit::Usage, "the hosts of the members are missing: add --config FILE"));
             }
             let (file, authority) = (file(global)?, Authority::open(directory)?);
@@ -133,7 +147,7 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
                 return Err(CommandError::new(Exit::Usage, format!("the configuration has no [[member]] for {id}")));
             }
             for member in file.members.iter().filter(|member| ids.is_empty() || ids.contains(&member.id)) {
-                authority.issue_member(member, hosts, lifetime.days)?;
+                authority.issue_member(member, hosts, domain.as_deref(), lifetime.days)?;
                 notice(format_args!("made {shown}/{0}; copy it to member {0}. No restart is needed", member.id));
             }
         }
