@@ -126,7 +126,12 @@ fn file_checks(file: &ClusterFile, id: NodeId, data: &Path) -> Vec<Check> {
         fs::metadata(path).map_or_else(|error| Verdict::Unknown(format!("{}: {error}", path.display())), check)
     };
     let check_private = |path: &Path| {
-        with_metadata(path, &|it| Verdict::fail_if(it.mode() & 0o077 != 0, format!("chmod go-rwx {}", path.display())))
+        with_metadata(path, &|it| {
+            // Kubernetes gives the files of a Secret to root, and a pod reads them through the group of its volumes.
+            let is_lent = it.uid() == 0 && fs::metadata(data).is_ok_and(|own| own.uid() != 0 && own.gid() == it.gid());
+            let forbidden = if is_lent { 0o037 } else { 0o077 };
+            Verdict::fail_if(it.mode() & forbidden != 0, format!("chmod go-rwx {}", path.display()))
+        })
     };
     let owned_by_root = || format!("{} belongs to root; run the member as a user of its own", data.display());
     let mut checks = vec![
