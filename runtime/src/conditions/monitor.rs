@@ -1,7 +1,7 @@
 //! Checks all conditions (the problems that a member reports to operators) once a second, and logs when each begins and
 //! ends. Also keeps the history that some conditions need.
 
-use super::{ALL, Condition};
+use super::{ALL, BEHIND, BOOTSTRAPPING, Condition, LEARNER, NO_LEADER, PEER_UNREACHABLE};
 use iosdb_core::{
     Index, Span, Time,
     message::{Refusals, Report},
@@ -15,6 +15,11 @@ const CHECK_INTERVAL: Span = Span::secs(1);
 const RECENT_CHECKS: usize = 60;
 /// How many times the start of one condition is logged before rate limiting begins.
 const LOG_BURST: u32 = 10;
+/// These errors are part of a normal start, of this member or of another. So they are logged as warnings at first, and
+/// as errors when they have lasted for [`START_CHECKS`].
+const PART_OF_A_START: [&str; 5] =
+    [BOOTSTRAPPING.name, LEARNER.name, NO_LEADER.name, BEHIND.name, PEER_UNREACHABLE.name];
+const START_CHECKS: u64 = 60;
 
 pub(crate) struct Monitor {
     next_check: Time,
@@ -95,12 +100,14 @@ impl Monitor {
             };
             state.consecutive_checks += 1;
             // Log only after two consecutive checks, because some conditions hold briefly at startup or in an election.
-            if state.consecutive_checks < 2 || state.is_logged || state.limiter.record(now).is_none() {
+            let is_new = state.consecutive_checks >= 2 && !state.is_logged;
+            let error_from = if PART_OF_A_START.contains(&condition.name) { START_CHECKS } else { 0 };
+            if state.consecutive_checks != error_from && (!is_new || state.limiter.record(now).is_none()) {
                 continue;
             }
             state.is_logged = true;
             let message = format!("this member has a problem: {sentence}. `ios doctor` prints the next step");
-            if condition.is_error {
+            if condition.is_error && state.consecutive_checks >= error_from {
                 tracing::error!(condition = condition.name, "{message}");
             } else {
                 tracing::warn!(condition = condition.name, "{message}");
