@@ -1,17 +1,27 @@
 # The image of `ios`: no shell, not root. docs/start/containers.md says how to run it. From the root of the repository:
 #   docker build -t ios -f deploy/Dockerfile .
+#   docker build -t ios:etcd --target etcd -f deploy/Dockerfile .
 # deploy/image/build replaces the first stage with a program that is built already.
 FROM docker.io/library/rust:1-bookworm AS build
+RUN apt-get update && apt-get install -y --no-install-recommends etcd-client
 WORKDIR /src
 COPY . .
 RUN rustup component add llvm-tools-preview && deploy/build && deploy/image/files target/deploy/ios /image
 
-FROM scratch
+# The same files, for tools that expect the image of etcd. They name the program themselves, and their keys and data
+# directories belong to root.
+FROM scratch AS etcd
+COPY --from=build /image/system /
+ENV PATH=/usr/local/bin:/usr/bin IOS_CONFIG="" IOS_ENDPOINTS=127.0.0.1:2379
+EXPOSE 2379 2380
+CMD ["etcd"]
+
+FROM scratch AS ios
 COPY --from=build /image/system /
 # A new volume inherits the owner of this directory.
 COPY --from=build --chown=65532:65532 /image/state /var/lib
 USER 65532:65532
-ENV PATH=/usr/bin IOS_CONFIG=/etc/ios/ios.toml IOS_DATA=/var/lib/ios/data IOS_METRICS=0.0.0.0:8070
+ENV PATH=/usr/local/bin:/usr/bin IOS_CONFIG=/etc/ios/ios.toml IOS_DATA=/var/lib/ios/data IOS_METRICS=0.0.0.0:8070
 WORKDIR /var/lib/ios
 VOLUME /var/lib/ios
 # Metrics and probes, clients, other members.

@@ -1,5 +1,6 @@
-# Sourced by deploy/image/try and deploy/helm/try. It runs the script again in namespaces of its own, so that no
-# container, network, mount or process outlasts it, and gives it a podman without images. That needs root.
+# Sourced by deploy/image/try. It runs the script again in namespaces of its own, so that no container, network, mount
+# or process outlasts it, and gives it a podman without images. That needs root.
+. "$root/deploy/image/checks.sh"
 
 if [ $$ != 1 ]; then
     [ "$(id -u)" = 0 ] || { echo "$0 needs root, to make namespaces" >&2; exit 1; }
@@ -52,31 +53,3 @@ finish() {
     if [ $code = 0 ]; then echo "ok in $SECONDS s"; else echo "FAILED"; fi
 }
 trap finish EXIT
-
-step() { echo "== $1 (at $SECONDS s)"; }
-
-fail() {
-    echo "$1" >&2
-    exit 1
-}
-
-# Usage: prints TEXT COMMAND...    The command succeeds, and its output contains the text.
-prints() {
-    local output
-    output=$("${@:2}" 2>&1) && [[ $output == *"$1"* ]] || fail "${*:2}: expected success and '$1', got: $output"
-}
-
-# Usage: refuses TEXT COMMAND...    The command fails, and its output contains the text.
-refuses() {
-    local output
-    ! output=$("${@:2}" 2>&1) && [[ $output == *"$1"* ]] || fail "${*:2}: expected failure and '$1', got: $output"
-}
-
-# Usage: eventually COMMAND...
-eventually() {
-    local end=$((SECONDS + 180)) output
-    until output=$("$@" 2>&1); do
-        [ $SECONDS -lt $end ] || fail "not in time: $*: $output"
-        sleep 1
-    done
-}

@@ -23,7 +23,7 @@ fn calls(name: &str) -> Vec<Vec<String>> {
 
 #[test]
 fn every_command_in_deploy_is_valid() {
-    for (name, count) in [("Dockerfile", 1), ("compose/compose.yaml", 3), ("systemd/ios.service", 2)] {
+    for (name, count) in [("Dockerfile", 2), ("compose/compose.yaml", 3), ("systemd/ios.service", 2)] {
         let calls = calls(name);
         assert_eq!(calls.len(), count, "{name}: {calls:?}");
         for mut call in calls {
