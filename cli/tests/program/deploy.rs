@@ -46,7 +46,7 @@ fn every_command_in_deploy_is_valid() {
 fn deployments_replace_lost_disks_and_never_bootstrap_on_restart() {
     for (name, settings_file, setting) in [
         ("compose/compose.yaml", "compose/ios.toml", "\nreplace = \"auto\"\n"),
-        ("helm/ios/templates/members.yaml", "helm/ios/templates/_ios.tpl", "\nreplace = \"auto\"\n"),
+        ("helm/ios/templates/members.yaml", "helm/ios/templates/_ios.tpl", "IOS_NODE_REPLACE, value: auto"),
         ("systemd/ios.service", "systemd/ios.env", "\nIOS_NODE_REPLACE=auto\n"),
     ] {
         assert!(read(settings_file).contains(setting) && !read(name).contains("--init"), "{name}");

@@ -1,7 +1,10 @@
 # docs/start/containers.md describes the installation. All objects are named after the release, here called RELEASE.
 
-# The number of members. To change it in a running cluster, follow "Adding and removing members" on that page.
+# The number of members. `helm upgrade` with another number adds or removes members.
 members: 3
+
+# How long an updated pod is ready before the next one stops. It should exceed the time for which DNS answers are cached.
+minReadySeconds: 35
 
 image:
   repository: ios
@@ -12,9 +15,17 @@ image:
   pullSecrets: []
 
 tls:
-  # The pods wait for the Secrets RELEASE-trust, RELEASE-root and RELEASE-n0, -n1 and so on, which hold the files of
+  # The pods wait for the Secrets RELEASE-trust, RELEASE-members and RELEASE-root, which hold the files of
   # `ios tls`. Without TLS, every pod that reaches a member can read and write all data.
   enabled: true
+
+networkPolicy:
+  # Only members reach the port for members. This needs a network plugin that enforces policies.
+  enabled: true
+  # Who else reaches the port for clients, and that for metrics, such as [{podSelector: {matchLabels: {app: billing}}}].
+  # With an empty list, everybody does.
+  clients: []
+  metrics: []
 
 # The tables cluster, node, timing and journal of ios.toml, such as {node: {history_time: 1h}}. The table cluster counts
 # only at the bootstrap.
@@ -38,7 +49,7 @@ antiAffinity:
   # With topology.kubernetes.io/zone, each member has a zone of its own.
   topologyKey: kubernetes.io/hostname
 
-# These four apply to the members and to the backup.
+# These four apply to all pods.
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""

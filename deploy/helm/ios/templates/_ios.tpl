@@ -17,46 +17,44 @@ app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
 {{ $release.Name }}-{{ last . }}.{{ $release.Name }}-members.{{ $release.Namespace }}.svc
 {{- end }}
 
+{{/* Settings are variables of the pod, so a pod keeps its own until an update replaces it. */}}
 {{- define "ios.settings" -}}
-{{ range $key, $value := . }}
-{{ $key }} = {{ toJson $value }}
+- { name: IOS_NODE_REPLACE, value: auto }
+{{- range $section, $table := .Values.settings }}
+{{- range $key, $value := $table }}
+{{- $name := printf "IOS_%s_%s" $section $key | upper }}
+{{- if eq $name "IOS_NODE_REPLACE" }}
+{{- fail "remove settings.node.replace: the chart needs \"auto\", with which an empty volume joins its cluster" }}
+{{- end }}
+- { name: {{ $name }}, value: {{ kindIs "string" $value | ternary $value (toJson $value) | quote }} }
+{{- end }}
+{{- end }}
+{{- if .Values.tls.enabled }}
+- { name: IOS_TLS_CERTIFICATE, value: /run/ios/members/member.crt }
+- { name: IOS_TLS_KEY, value: /run/ios/members/member.key }
+- { name: IOS_TLS_CLIENT_CA, value: /run/ios/trust/ca.crt }
+- { name: IOS_TLS_PEER_CERTIFICATE, value: /run/ios/members/peer.crt }
+- { name: IOS_TLS_PEER_KEY, value: /run/ios/members/peer.key }
+- { name: IOS_TLS_PEER_CA, value: /run/ios/trust/peer-ca.crt }
+- { name: IOS_TLS_REVOKED, value: /run/ios/trust/revoked.crl }
+{{- else }}
+- { name: IOS_TLS_INSECURE, value: "true" }
 {{- end }}
 {{- end }}
 
 {{- define "ios.toml" -}}
-{{ $settings := .Values.settings | default dict -}}
-{{ if hasKey ($settings.node | default dict) "replace" -}}
-{{ fail "remove settings.node.replace: the chart needs \"auto\", with which an empty volume joins its cluster" -}}
-{{ end -}}
-[node]
-replace = "auto"
-{{- include "ios.settings" $settings.node }}
-{{- range $name, $table := omit $settings "node" }}
-
-[{{ $name }}]
-{{- include "ios.settings" $table }}
-{{- end }}
-
-[tls]
-{{- if .Values.tls.enabled }}
-certificate = "/run/ios/n{id}/member.crt"
-key = "/run/ios/n{id}/member.key"
-client_ca = "/run/ios/trust/ca.crt"
-peer_certificate = "/run/ios/n{id}/peer.crt"
-peer_key = "/run/ios/n{id}/peer.key"
-peer_ca = "/run/ios/trust/peer-ca.crt"
-admitted = "/run/ios/trust/admitted"
-revoked = "/run/ios/trust/revoked.crl"
-{{- else }}
-insecure = true
-{{- end }}
+# The settings are in the variables of the pods.
 {{- range until (int .Values.members) }}
-
 [[member]]
 id = {{ . }}
 peer = "{{ include "ios.host" (list $ .) }}:8090"
 client = "{{ include "ios.host" (list $ .) }}:8080"
 {{- end }}
+{{- end }}
+
+{{/* The number of members before this upgrade. `helm template` cannot look it up, and sees no change. */}}
+{{- define "ios.installed" -}}
+{{ lookup "v1" "ConfigMap" .Release.Namespace .Release.Name | dig "data" "members" .Values.members }}
 {{- end }}
 
 {{/* The fields that all pods share. */}}

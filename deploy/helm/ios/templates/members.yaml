@@ -3,14 +3,8 @@
 {{- fail "the release names Services and pods: begin with a letter, and use at most 45 letters, digits and hyphens" }}
 {{- end }}
 {{- $member := list . "member" }}
-{{- $secrets := list }}
-{{- if .Values.tls.enabled }}
-{{- /* All pods of a StatefulSet have the same volumes, so each has the keys of all members. */}}
-{{- $secrets = list "trust" "root" }}
-{{- range until (int .Values.members) }}
-{{- $secrets = append $secrets (printf "n%d" .) }}
-{{- end }}
-{{- end }}
+{{- $secrets := .Values.tls.enabled | ternary (list "trust" "members" "root") list }}
+# The pods do not depend on the number of members except by this file, so another number restarts none.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -18,6 +12,7 @@ metadata:
   namespace: {{ quote .Release.Namespace }}
   labels: {{- include "ios.labels" $member | nindent 4 }}
 data:
+  members: {{ quote .Values.members }}
   ios.toml: | {{- include "ios.toml" . | nindent 4 }}
 ---
 # For clients: the members that are ready.
@@ -70,18 +65,17 @@ spec:
   replicas: {{ .Values.members }}
   # No member is ready without a quorum, so none may wait for another.
   podManagementPolicy: Parallel
+  # An update waits this long between pods, because DNS caches keep the address of the old pod.
+  minReadySeconds: {{ .Values.minReadySeconds }}
   selector:
     matchLabels: {{- include "ios.selector" $member | nindent 6 }}
   template:
     metadata:
       labels: {{- include "ios.labels" $member | nindent 8 }}
-      annotations:
-        # A member reads its settings only at its start, so a change must restart it.
-        checksum/config: {{ include "ios.toml" . | sha256sum }}
     spec:
       {{- include "ios.pod" . | nindent 6 }}
-      # A member gives up its graceful shutdown after 20 s.
-      terminationGracePeriodSeconds: 30
+      # A member gives up its graceful shutdown after 20 s. The sleep before it counts too.
+      terminationGracePeriodSeconds: 35
       {{- $selector := dict "matchLabels" (include "ios.selector" $member | fromYaml) }}
       {{- $term := dict "topologyKey" .Values.antiAffinity.topologyKey "labelSelector" $selector }}
       affinity:
@@ -107,6 +101,7 @@ spec:
             # The pod's own name may be known only later, and `kubectl port-forward` comes by loopback.
             - { name: IOS_LISTEN_CLIENT, value: "0.0.0.0:8080" }
             - { name: IOS_LISTEN_PEER, value: "0.0.0.0:8090" }
+            {{- include "ios.settings" . | nindent 12 }}
             {{- if .Values.tls.enabled }}
             # For `kubectl exec`, and for a member that has lost its volume and asks the others.
             {{- include "ios.certificate" "root" | nindent 12 }}
@@ -130,6 +125,10 @@ spec:
             httpGet: { path: /readyz, port: metrics }
             periodSeconds: 2
             timeoutSeconds: 2
+          # The member serves until the Service sends it no more new connections.
+          lifecycle:
+            preStop:
+              sleep: { seconds: 5 }
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/ios }
