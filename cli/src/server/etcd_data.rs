@@ -58,6 +58,15 @@ impl Source {
         }
         check_unused(data)?;
         if !has_etcd {
+            // Such flags list no members, or those of long ago. Each member could begin a cluster of its own.
+            if flags.joins()? {
+                return Err(usage(format!(
+                    "{} holds a restored state, which begins a new cluster. Start all members with \
+                     --initial-cluster-state=new and the same --initial-cluster. To join a member that already runs \
+                     alone, run `etcdctl member add` there, and move this directory away",
+                    data.display()
+                )));
+            }
             let (id, cluster) = flags.initial_cluster()?;
             return Ok(Some(Self { file: staged, id, cluster }));
         }

@@ -180,3 +180,11 @@ fn the_data_of_etcd_is_not_taken_for_an_empty_directory() {
     assert!(code == 2 && text.contains("ios restore"), "{text}");
     assert_eq!(fs::read_dir(hosts.path("d")).unwrap().count(), 1);
 }
+
+#[test]
+fn a_restored_state_is_refused_with_the_flags_of_a_joiner() {
+    let hosts = Hosts::new();
+    fs::create_dir(hosts.path("d")).and_then(|()| fs::write(hosts.path("d/restored.backup"), "")).unwrap();
+    let (code, text) = code_and_text(&mut hosts.command("etcd --data-dir d --initial-cluster-state existing"));
+    assert!(code == 2 && text.contains("--initial-cluster-state=new"), "{text}");
+}
