@@ -188,3 +188,13 @@ fn a_restored_state_is_refused_with_the_flags_of_a_joiner() {
     let (code, text) = code_and_text(&mut hosts.command("etcd --data-dir d --initial-cluster-state existing"));
     assert!(code == 2 && text.contains("--initial-cluster-state=new"), "{text}");
 }
+
+#[test]
+fn checks_of_certificates_are_refused_without_tls() {
+    for flag in
+        ["client-cert-auth", "client-crl-file a", "peer-client-cert-auth", "peer-cert-allowed-cn a", "peer-crl-file a"]
+    {
+        let (code, text) = code_and_text(&mut Hosts::new().command(&format!("etcd --{flag}")));
+        assert!(code == 2 && text.contains("would check nobody"), "{text}");
+    }
+}

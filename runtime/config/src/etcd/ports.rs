@@ -45,6 +45,16 @@ impl Flags {
         }
         let tls = etcd.iter().chain(&metrics).any(|port| !port.is_plaintext).then(|| self.client_tls()).transpose()?;
         let peer_tls = has_peer_tls.then(|| self.peer_tls()).transpose()?;
+        let unused = [
+            ("client-cert-auth", self.is_on("client-cert-auth") && tls.is_none()),
+            ("client-crl-file", self.given("client-crl-file").is_some() && tls.is_none()),
+            ("peer-client-cert-auth", self.is_on("peer-client-cert-auth") && !has_peer_tls),
+            ("peer-cert-allowed-cn", self.given("peer-cert-allowed-cn").is_some() && !has_peer_tls),
+            ("peer-crl-file", self.given("peer-crl-file").is_some() && !has_peer_tls),
+        ];
+        if let Some((name, _)) = unused.iter().find(|(_, is_unused)| *is_unused) {
+            return Err(self.error(name, "would check nobody without TLS; use https:// URLs, or remove the flag"));
+        }
         Ok(Ports { clients: ClientPorts { etcd, metrics, tls, ..ClientPorts::default() }, peers, peer_tls })
     }
 
