@@ -68,7 +68,9 @@ impl Member {
     fn new(flags: &Flags, id: NodeId, cluster: &InitialCluster) -> Result<Self, CommandError> {
         let file = flags.cluster_file(id, cluster)?;
         serve::prepare_memory(&file)?;
-        Ok(Self { id, file, ports: flags.ports(&cluster.0[&id].urls[0])? })
+        // A cluster may have moved to TLS since its first start. A dropped flag must not move it back.
+        let advertised = flags.own_peer()?.urls.into_iter().next().filter(|url| url.starts_with("https:"));
+        Ok(Self { id, file, ports: flags.ports(advertised.as_ref().unwrap_or(&cluster.0[&id].urls[0]))? })
     }
 }
 

@@ -198,3 +198,21 @@ fn checks_of_certificates_are_refused_without_tls() {
         assert!(code == 2 && text.contains("would check nobody"), "{text}");
     }
 }
+
+#[test]
+fn peers_move_to_tls_by_a_restart_and_are_not_listed_so_before() {
+    let hosts = Hosts::new();
+    let plain = |member| hosts.peer_url(member).replace("https", "http");
+    let before = [0, 1].map(|member| {
+        let (url, all) = (plain(member), format!("m0={},m1={}", plain(0), plain(1)));
+        let flags = format!("--listen-peer-urls {url} --initial-advertise-peer-urls {url} --initial-cluster {all}");
+        hosts.start(member, &[], &flags)
+    });
+    hosts.call(0, "kv/put", r#"{"key": "YQ=="}"#);
+    let update = format!(r#"{{"ID": 1, "peerURLs": ["{}"]}}"#, hosts.peer_url(0));
+    let refusal = ask(hosts.plain(0), "POST /v3/cluster/member/update", "", update.as_bytes()).2;
+    assert!(String::from_utf8_lossy(&refusal).contains("without TLS"));
+    drop(before);
+    let _members = [0, 1].map(|member| hosts.start(member, &[], ""));
+    hosts.call(1, "cluster/member/update", &update);
+}
