@@ -186,6 +186,7 @@ fn ios_etcd_starts_on_a_converted_or_restored_directory() {
     assert!(String::from_utf8_lossy(&refused.stderr).contains("--for-etcd"), "{refused:?}");
 
     run(&place, &page_line("--for-etcd", host));
+    assert!(place.root.path().join("etcd/member").is_file(), "etcd would start empty");
     let ios = start("etcd", host);
     await_keys(&address);
     let new_password = etcdctl_at(&address, &["--user=root:r", "user", "passwd", "root", "--interactive=false"]);

@@ -114,7 +114,7 @@ fn check_unused(data: &Path) -> Result<(), CommandError> {
              but `{MEMBER}` or `{STAGED}`. To go on with the data of Ios, move those out"
         )));
     }
-    if data.join(MEMBER).exists() && data.join(OLD_MEMBER).exists() {
+    if data.join(MEMBER).is_dir() && data.join(OLD_MEMBER).exists() {
         return Err(usage(format!("{path} holds etcd's data twice, in `{MEMBER}` and `{OLD_MEMBER}`. Move one away")));
     }
     Ok(())
@@ -123,8 +123,10 @@ fn check_unused(data: &Path) -> Result<(), CommandError> {
 /// Also syncs the directory.
 fn set_etcd_aside(data: &Path) -> Result<(), CommandError> {
     let member = data.join(MEMBER);
-    if member.exists() {
+    if member.is_dir() {
         fs::rename(&member, data.join(OLD_MEMBER)).map_err(unwritable(data))?;
+        fs::write(&member, "This file keeps etcd from starting empty. Ios has its data.\n")
+            .map_err(unwritable(data))?;
     }
     durable::sync_parent(&member).map_err(unwritable(data))
 }
