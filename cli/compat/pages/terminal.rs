@@ -238,7 +238,9 @@ fn words(text: &str, numbers_vary: bool) -> Vec<Vec<&str>> {
     let parts = |line| str::split(line, |letter: char| letter.is_whitespace() || (numbers_vary && letter == '"'));
     // The id of a disk has eight hexadecimal digits, which can all be letters.
     let is_id = |word: &str| word.len() == 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let is_number = |word: &str| word.contains(|letter: char| letter.is_ascii_digit()) || is_id(word);
+    let is_number = |word: &str| {
+        word.contains(|letter: char| letter.is_ascii_digit()) || is_id(word.trim_end_matches([',', '.', ':', ';']))
+    };
     let mask = |word| if numbers_vary && is_number(word) { "0" } else { word };
     text.trim_end().lines().map(|line| parts(line).filter(|word| !word.is_empty()).map(mask).collect()).collect()
 }
@@ -256,7 +258,7 @@ fn matches(page: &[Vec<&str>], printed: &[Vec<&str>]) -> bool {
 fn output_must_match_the_page() {
     let fits = |page, printed, varies| matches(&words(page, varies), &words(printed, varies));
     assert!(fits("a\n...\nd 1", "a\nb\nc\nd  1\n", false) && fits("took 1ms", "took 25ms", true));
-    assert!(fits("disk 91e2f6b3", "disk dbdeacee", true));
+    assert!(fits("disk 91e2f6b3 or 0c55d1aa,", "disk dbdeacee or fbeedbac,", true));
     assert!(!fits("took 1ms", "took 25ms", false) && !fits("took 1ms", "took long", true));
     let busy = "its disk is slow\nn2 is down\n2 problems";
     let fits_busy = |page| matches(&words(&allow_for_load(page, busy), false), &words(busy, false));
