@@ -1,4 +1,4 @@
-# A sweep of a million seeds over a hundred pods. docs/testing/sweeps.md says how it works and what becomes of the
+# A sweep of a million seeds over a hundred pods. docs/testing/simulator.md says how it works and what becomes of the
 # reports.
 # The image holds the binary `sim` and a shell; the claim is a volume that many pods can write to.
 apiVersion: batch/v1

@@ -1,4 +1,4 @@
-# A sweep in twenty CI jobs, and one that merges what they report. docs/testing/sweeps.md says how it works.
+# A sweep in twenty CI jobs, and one that merges what they report. docs/testing/simulator.md says how it works.
 name: sweep
 on:
   schedule:

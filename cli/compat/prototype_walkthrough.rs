@@ -1,5 +1,5 @@
-//! The commands of `docs/internals/prototype.md`: a shell runs them in order, and each must print the output that the
-//! page shows.
+//! The commands of `docs/internals/prototype-faults.md`: a shell runs them in order, and each must print the output
+//! that the page shows.
 
 use crate::{
     fixture::{IOS, clean, unique_loopback_address},
@@ -7,7 +7,7 @@ use crate::{
 };
 use std::{fs, path::Path, process::Stdio};
 
-const PAGE: &str = include_str!("../../docs/internals/prototype.md");
+const PAGE: &str = include_str!("../../docs/internals/prototype-faults.md");
 /// The shell prints this line after the output of each command.
 const SEPARATOR: &str = "-- next --";
 

@@ -15,7 +15,7 @@ use std::{path::PathBuf, time::Duration};
 /// of messages, elections at any time, and crashes at any write.
 ///
 /// The search succeeds if no property is broken within the bounds. Otherwise it prints a shortest list of steps that
-/// breaks a property, and saves the list as a file for --replay and `sim diagram`. See docs/testing/exploring.md.
+/// breaks a property, and saves the list as a file for --replay and `sim diagram`. See docs/testing/simulator.md.
 #[derive(Args)]
 pub struct ExploreArgs {
     /// Maximum number of elections in the whole cluster

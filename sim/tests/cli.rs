@@ -430,7 +430,7 @@ fn an_exploration_is_complete_and_its_steps_are_replayed_and_drawn() {
 #[test]
 fn output_in_docs_matches_real_runs() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let page = ["docs/recipes/locks.md", "docs/testing/gallery.md"]
+    let page = ["docs/recipes/locks.md", "docs/testing/simulated-run.md"]
         .map(|page| std::fs::read_to_string(root.join(page)).unwrap())
         .concat();
     let mut runs = 0;

@@ -1,7 +1,7 @@
 //! Hostile states, and every request of every door, for the search for costly requests and for `ios-chaos costly`.
 //!
 //! Each [`State`] puts its data under one prefix and one lease, and each [`Request`] aims at them. So any state
-//! combines with any request, in any [`Shape`]. `docs/testing/costly-requests.md` describes the search.
+//! combines with any request, in any [`Shape`]. `docs/testing/chaos.md` describes the search.
 
 mod scene;
 mod request;

@@ -34,7 +34,7 @@ fn configuration_page_examples_work() {
 
 #[test]
 fn quorums_page_example_works() {
-    let [command] = claimed("docs/reference/quorums.md");
+    let [command] = claimed("docs/reference/consistency.md");
     Terminal::open(&Network::enter()).follow(&command);
 }
 

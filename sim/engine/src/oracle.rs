@@ -73,7 +73,7 @@ oracles! {
     /// while nothing can be committed.
     LogTime = "log-time", "The time in the log neither goes back nor runs ahead.",
     Bounds = "bounds", "Queues, batches and chunks stay within their limits.",
-    /// The proved model (`docs/internals/proof.md`) allows this run: each step of a member is an action whose guards
+    /// The proved model (`docs/internals/protocol.md`) allows this run: each step of a member is an action whose guards
     /// hold.
     /// Checked only in scenarios with the directive `refinement`.
     Refinement = "refinement", "The proved model allows every step of the run.",

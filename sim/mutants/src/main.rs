@@ -1,5 +1,5 @@
 //! `mutants`: mutation testing. A mutant is a copy of the code with one automatically generated bug. This program
-//! measures how many mutants the simulator and the tests catch. See `docs/testing/mutants.md`.
+//! measures how many mutants the simulator and the tests catch. See `docs/testing/simulator.md`.
 //!
 //! The program does not link the simulator, so it can measure any commit.
 

@@ -1,4 +1,4 @@
-//! A model of the protocol in first-order logic, and its proof. `docs/internals/proof.md` says what is proved.
+//! A model of the protocol in first-order logic, and its proof. `docs/internals/protocol.md` says what is proved.
 //!
 //! The model is the text file `protocol.model`. The solver and the simulator both read that text.
 

@@ -17,7 +17,7 @@
 //! complete   a whole exploration of one setup
 //! ```
 //! Sent messages form a set that only grows: each can arrive at any time, any number of times, or never. So loss, delay
-//! and repetition need no steps of their own. `docs/testing/exploring.md` says how to use the search, and what the
+//! and repetition need no steps of their own. `docs/testing/simulator.md` says how to use the search, and what the
 //! search does not cover.
 
 mod compare;

@@ -49,6 +49,6 @@ pub(super) const DIRECTIVES: &[(&str, &str, &str)] = &[
         "Who must recover after the run, and how soon: by default all, in 20s. Or `liveness off`.",
     ),
     ("calm", "calm", "Adds two timed failovers and a quiet period at the very end."),
-    ("refinement", "refinement on", "Checks the run against [the proved model](../internals/proof.md)."),
+    ("refinement", "refinement on", "Checks the run against [the proved model](../internals/protocol.md#the-proof)."),
     ("ios-scenario", "ios-scenario 1", "The version of the format. Optional, but first."),
 ];

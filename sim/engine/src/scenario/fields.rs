@@ -218,7 +218,7 @@ macro_rules! record {
 
 record! { Cluster {
     "nodes" => nodes, "The number of machines. Also written `members`.";
-    "quorum" => quorum, "[The quorum system](quorums.md).";
+    "quorum" => quorum, "[The quorum system](consistency.md#quorums).";
     "window" => window, "How many indexes may be in progress.";
     "index_exclusivity" => index_exclusivity;
     "implicit_commit" => implicit_commit;

@@ -162,7 +162,7 @@ impl Simulation {
     }
 
     /// Searches *every* behaviour of a small cluster of your service: each order, loss, delay and repetition of
-    /// messages, elections at any time, and a crash at any write. `docs/testing/exploring.md` says what is left out.
+    /// messages, elections at any time, and a crash at any write. `docs/testing/simulator.md` says what is left out.
     ///
     /// `cluster` holds settings in the syntax of a scenario, such as `snapshot_interval=1`. `millions` limits the
     /// number of states, in millions. A million states take about 60 MB.

@@ -1,5 +1,5 @@
 //! `mutants sides`: counts how many simulated runs take each side of each condition, in an instrumented copy of the
-//! workspace. See `docs/testing/sides.md`.
+//! workspace. See `docs/testing/simulator.md`.
 
 mod corpus;
 mod probes;

@@ -1,4 +1,4 @@
-//! The search for costly requests, as `docs/testing/costly-requests.md` describes it.
+//! The search for costly requests, as `docs/testing/chaos.md` describes it.
 
 mod coverage;
 mod gauge;

@@ -1,4 +1,4 @@
-//! The table of costs, and the drill that holds each operation to it (`docs/reference/latency.md`).
+//! The table of costs, and the drill that holds each operation to it (`docs/reference/benchmarks.md`).
 //!
 //! The drill has default settings and no faults. It runs twice, the second time with a heartbeat that is a hundred
 //! times as long. The latency of an operation must be the sum of its row, so a wait for any timer shows.

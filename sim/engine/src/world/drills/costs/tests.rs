@@ -37,7 +37,7 @@ fn docs_show_the_table() {
     let rows = TABLE.map(|Row(_, name, native, etcd)| {
         format!("| {name} | {} | {} |\n", cells(native), etcd.map_or("none | none".into(), cells))
     });
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/latency.md"));
+    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/benchmarks.md"));
     assert!(page.unwrap().contains(&rows.concat()), "the page must have these rows:\n{}", rows.concat());
 }
 
