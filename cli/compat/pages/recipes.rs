@@ -94,13 +94,13 @@ fn queue_recipe_runs_each_job_and_repeats_a_failed_one() {
 #[test]
 fn release_patroni_fails_over() {
     tool("patroni");
-    let [first, second, failover] = claimed("docs/recipes/patroni.md");
+    let [first, second, failover] = claimed("docs/recipes/kubernetes.md");
     let network = Network::enter();
     let (mut cluster, mut terminal) = (Terminal::open(&network), Terminal::open_as_nobody(&network));
     cluster.start_cluster();
     cluster.elect_n0();
-    let page = read("docs/recipes/patroni.md");
-    terminal.write("db1.yml", page.split("```yaml\n").nth(1).unwrap().split("```").next().unwrap());
+    let page = read("docs/recipes/kubernetes.md");
+    terminal.write("db1.yml", page.rsplit("```yaml\n").next().unwrap().split("```").next().unwrap());
     terminal.follow(&first);
     terminal.follow(&second);
     let sql = |port, query| format!("psql -h 127.0.0.1 -p {port} -U postgres -Atc '{query}'");
