@@ -358,7 +358,7 @@ fn list() -> String {
     }
     text += "coverage goals\n";
     for (name, about) in coverage::all() {
-        text += &format!("  {name:<30}{}\n", about.trim());
+        text += &format!("  {name:<29} {}\n", about.trim());
     }
     text
 }
