@@ -36,7 +36,8 @@ jobs:
     # The tests install Debian packages, mount file systems and make namespaces.
     container:
       image: rust:1-bookworm
-      options: --privileged --init
+      # The kubelet's overlays lie in /tmp, which therefore must not be an overlay itself.
+      options: --privileged --init --volume /tmp
     env:
       TIER: ${{ inputs.tier || github.ref_type == 'tag' && 'release' || github.event.schedule && 'nightly' || 'gate' }}
     steps:
@@ -51,6 +52,9 @@ jobs:
       - run: |
           git config --global --add safe.directory "$PWD"
           rustup component add clippy rustfmt
+          # With cgroup v2, nested containers get controllers only if the top cgroup has no processes.
+          mkdir /sys/fs/cgroup/init
+          xargs -n 1 </sys/fs/cgroup/cgroup.procs >/sys/fs/cgroup/init/cgroup.procs
           .ci/run "$TIER"
       - if: env.TIER == 'release' || env.TIER == 'full'
         uses: actions/upload-artifact@v4

@@ -1,22 +1,17 @@
-# Sourced by deploy/kubernetes/try and deploy/helm/try. It runs the script again in namespaces and child cgroups of its
-# own, so that nothing outlasts it and no setting of the machine changes. There, `start_node` makes a real node of
-# Kubernetes by `kubeadm init`, with Ios in the place of etcd. It needs root, cgroup v1, and no registry.
+# Sourced by deploy/kubernetes/try and deploy/helm/try. It runs the script again in namespaces and cgroups of its
+# own, so that no process and no changed setting outlasts it. There, `start_node` makes a real node of
+# Kubernetes by `kubeadm init`, with Ios in the place of etcd. It needs root, and no registry.
 . "$root/deploy/image/checks.sh"
-controllers=(cpu cpuacct cpuset memory devices freezer blkio pids name=systemd)
+cgroups=/sys/fs/cgroup
+if [ -e $cgroups/cgroup.controllers ]; then
+    hierarchy=v2 controllers=(cpu cpuset io memory pids)
+else
+    hierarchy=v1 controllers=(cpu cpuacct cpuset memory devices freezer blkio pids name=systemd)
+fi
 
-if [ $$ != 1 ]; then
-    [ "$(id -u)" = 0 ] || fail "$0 needs root, to make namespaces"
-    [ -d /sys/fs/cgroup/memory ] || fail "$0 needs cgroup v1: boot with systemd.unified_cgroup_hierarchy=0"
-    "$root/deploy/tools" kubernetes
-    scratch=$(mktemp -d) groups=()
-    clean_up() {
-        for job in $(jobs -pr); do kill -KILL "$job"; done
-        for group in "${groups[@]}"; do [ ! -d "$group" ] || eventually find "$group" -type d -delete; done
-        rm -rf "$scratch"
-    }
-    trap clean_up EXIT
+make_cgroups_v1() {
     for controller in "${controllers[@]}"; do
-        parent=/sys/fs/cgroup/${controller#name=}$(grep "[:,]${controller}[:,]" /proc/self/cgroup | cut -d : -f 3)
+        parent=$cgroups/${controller#name=}$(grep "[:,]${controller}[:,]" /proc/self/cgroup | cut -d : -f 3)
         groups+=("$parent/ios-node-$$")
         mkdir -p "${groups[-1]}"
         case $controller in
@@ -24,9 +19,57 @@ if [ $$ != 1 ]; then
             memory) echo 4G >"${groups[-1]}/memory.limit_in_bytes" ;;
         esac
     done
+}
+
+# A cgroup with processes cannot give controllers to its children, unless it is the machine's root, which has no type.
+# So the node's cgroup lies at the top, and its own processes move on into a leaf.
+make_cgroups_v2() {
+    if [ -e $cgroups/cgroup.type ] && grep -q . $cgroups/cgroup.procs; then
+        fail "the top cgroup of this container has processes. Move them first:
+    mkdir -p $cgroups/init; xargs -n 1 <$cgroups/cgroup.procs >$cgroups/init/cgroup.procs"
+    fi
+    for controller in "${controllers[@]}"; do
+        if grep -qw "$controller" $cgroups/cgroup.subtree_control; then continue; fi
+        echo "+$controller" >$cgroups/cgroup.subtree_control || fail "$0 needs the cgroup controller $controller"
+        enabled+=("$controller")
+    done
+    groups=("$cgroups/ios-node-$$")
+    mkdir -p "${groups[0]}/init"
+    echo 4G >"${groups[0]}/memory.max"
+    enter_leaf=(sh -ec 'echo $$ >"$0"; exec "$@"' "${groups[0]}/init/cgroup.procs")
+}
+
+mount_cgroups_v1() {
+    mount -t tmpfs tmpfs $cgroups
+    for controller in "${controllers[@]}"; do
+        local options
+        options=$(grep "[:,]${controller}[:,]" /proc/self/cgroup | cut -d : -f 2)
+        mount --mkdir -t cgroup -o "${options/name=/none,name=}" cgroup "$cgroups/${controller#name=}"
+    done
+}
+
+mount_cgroups_v2() {
+    mount -t cgroup2 cgroup2 $cgroups
+    echo "${controllers[@]/#/+}" >$cgroups/cgroup.subtree_control
+}
+
+if [ $$ != 1 ]; then
+    [ "$(id -u)" = 0 ] || fail "$0 needs root, to make namespaces"
+    "$root/deploy/tools" kubernetes
+    scratch=$(mktemp -d) groups=() enabled=() enter_leaf=()
+    clean_up() {
+        for job in $(jobs -pr); do kill -KILL "$job"; done
+        for group in "${groups[@]}"; do [ ! -d "$group" ] || eventually find "$group" -type d -delete; done
+        # The kernel refuses this while another node uses the controller.
+        for controller in "${enabled[@]}"; do echo "-$controller" >$cgroups/cgroup.subtree_control || true; done
+        rm -rf "$scratch"
+    }
+    trap clean_up EXIT
+    "make_cgroups_$hierarchy"
     (
         for group in "${groups[@]}"; do echo $BASHPID >"$group/cgroup.procs"; done
-        scratch=$scratch exec unshare --cgroup --net --pid --uts --ipc --fork --kill-child --mount-proc "$0" "$@"
+        scratch=$scratch exec unshare --cgroup "${enter_leaf[@]}" \
+            unshare --net --pid --uts --ipc --fork --kill-child --mount-proc "$0" "$@"
     ) &
     wait $!
     exit
@@ -87,12 +130,7 @@ END
 hide_machine() {
     # In the cgroup namespace, new mounts show only the child cgroups.
     mount -t sysfs -o ro sysfs /sys
-    mount -t tmpfs tmpfs /sys/fs/cgroup
-    for controller in "${controllers[@]}"; do
-        local options
-        options=$(grep "[:,]${controller}[:,]" /proc/self/cgroup | cut -d : -f 2)
-        mount --mkdir -t cgroup -o "${options/name=/none,name=}" cgroup "/sys/fs/cgroup/${controller#name=}"
-    done
+    "mount_cgroups_$hierarchy"
     # The kubelet would set these for the whole machine. It finds its values in plain files instead.
     for directory in /proc/sys/{vm,kernel,fs}; do mount -o bind,ro "$directory" "$directory"; done
     mkdir bin sysctl lib log etc etc.work
