@@ -3,10 +3,12 @@
 #   docker build -t ios:etcd --target etcd -f deploy/Dockerfile .
 # deploy/image/build replaces the first stage with a program that is built already.
 FROM docker.io/library/rust:1-bookworm AS build
-RUN apt-get update && apt-get install -y --no-install-recommends etcd-client
+# The packages of Go have the notices for etcdctl.
+RUN apt-get update && apt-get install -y --no-install-recommends etcd-client golang-etcd-server-dev golang-src jq
 WORKDIR /src
 COPY . .
-RUN rustup component add llvm-tools-preview && deploy/build && deploy/image/files target/deploy/ios /image
+RUN rustup component add llvm-tools-preview && deploy/build && deploy/archive/licences >THIRD-PARTY-LICENSES \
+    && deploy/image/files target/deploy/ios /image THIRD-PARTY-LICENSES
 
 # The same files, for tools that expect the image of etcd. They name the program themselves, and their keys and data
 # directories belong to root.
