@@ -2,6 +2,7 @@
 
 pub(crate) mod leader;
 pub(crate) mod moment;
+pub(crate) mod stream;
 
 use crate::{
     exit::{Cause, CommandError, Exit},

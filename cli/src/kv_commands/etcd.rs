@@ -13,7 +13,6 @@
 
 mod export;
 mod client;
-mod stream;
 mod users;
 
 pub use client::EtcdClient;
@@ -147,7 +146,7 @@ fn connector(
     url: &str,
     options: &Etcd,
 ) -> Result<impl Fn() -> Result<EtcdClient, CopyError>, CommandError> {
-    let tls = stream::tls(url, options)?;
+    let tls = client::tls(url, options)?;
     let login = match options.etcd_user.as_deref().map(|user| user.split_once(':').ok_or(user)) {
         Some(Ok((name, password))) => Some(AuthenticateRequest { name: name.into(), password: password.into() }),
         Some(Err(name)) => Some(AuthenticateRequest { name: name.into(), password: read_line("Password in etcd: ")? }),

@@ -1,6 +1,10 @@
 //! One connection to an etcd server, and the few calls that an import or an export needs.
 
-use super::stream::{Stream, Tls};
+use crate::{
+    connection::stream::{Stream, Tls},
+    exit::{CommandError, Exit},
+    kv_commands::arguments::Etcd,
+};
 use iosdb_client::driver::connect;
 use iosdb_core::{LeaseId, Span, Time};
 use iosdb_gateway::{
@@ -14,7 +18,10 @@ use iosdb_gateway::{
         mvccpb::KeyValue,
     },
 };
-use iosdb_net::clock::{Clock, until};
+use iosdb_net::{
+    clock::{Clock, until},
+    tls::client_config,
+};
 use prost::{Message, bytes::Bytes};
 use std::{
     collections::BTreeSet,
@@ -42,6 +49,25 @@ pub struct EtcdClient {
     /// The size of the next page, in keys. It is halved when a reply is too large, and grows back afterwards.
     page_keys: i64,
     read_buffer: Vec<u8>,
+}
+
+/// Reads the certificates given on the command line for `url`.
+pub fn tls(url: &str, options: &Etcd) -> Result<Tls, CommandError> {
+    let ca_path = match (url.starts_with("https://"), &options.etcd_cacert) {
+        (false, None) => return Ok(None),
+        (true, Some(path)) => path,
+        (true, None) => {
+            let why = "an https:// address needs --etcd-cacert, with the CA certificate of etcd";
+            return Err(CommandError::new(Exit::Usage, why));
+        }
+        (false, Some(_)) => {
+            return Err(CommandError::new(Exit::Usage, "--etcd-cacert requires an address that begins with https://"));
+        }
+    };
+    let client_identity = options.etcd_cert.as_deref().zip(options.etcd_key.as_deref());
+    let config = client_config(ca_path, client_identity, b"h2")
+        .map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
+    Ok(Some(config.into()))
 }
 
 impl EtcdClient {

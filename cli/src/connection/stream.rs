@@ -1,10 +1,6 @@
-//! The byte stream to etcd: a socket, with TLS if the address begins with `https://`.
+//! A blocking socket with or without TLS, for HTTP.
 
-use crate::{
-    exit::{CommandError, Exit},
-    kv_commands::arguments::Etcd,
-};
-use iosdb_net::tls::{client_config, connect};
+use iosdb_net::tls::connect;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use std::{
     io::{self, ErrorKind, Read, Write},
@@ -18,25 +14,6 @@ pub type Tls = Option<Arc<ClientConfig>>;
 pub enum Stream {
     Plain(TcpStream),
     Encrypted(Box<StreamOwned<ClientConnection, TcpStream>>),
-}
-
-/// Reads the certificates given on the command line for `url`.
-pub fn tls(url: &str, options: &Etcd) -> Result<Tls, CommandError> {
-    let ca_path = match (url.starts_with("https://"), &options.etcd_cacert) {
-        (false, None) => return Ok(None),
-        (true, Some(path)) => path,
-        (true, None) => {
-            let why = "an https:// address needs --etcd-cacert, with the CA certificate of etcd";
-            return Err(CommandError::new(Exit::Usage, why));
-        }
-        (false, Some(_)) => {
-            return Err(CommandError::new(Exit::Usage, "--etcd-cacert requires an address that begins with https://"));
-        }
-    };
-    let client_identity = options.etcd_cert.as_deref().zip(options.etcd_key.as_deref());
-    let config = client_config(ca_path, client_identity, b"h2")
-        .map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
-    Ok(Some(Arc::new(config)))
 }
 
 impl Stream {
