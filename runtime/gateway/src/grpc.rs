@@ -26,6 +26,8 @@ pub(crate) const LENGTH_MAX: usize = i32::MAX as usize;
 pub(crate) struct CallOptions {
     /// The client wants an error if this member has no leader.
     pub needs_leader: bool,
+    /// With `ios-read: stale`, the call reads this member's own state, and cannot write to the store.
+    pub is_stale: bool,
     /// How long the client waits; zero without a valid `grpc-timeout`.
     pub timeout: Span,
 }
@@ -34,7 +36,8 @@ impl CallOptions {
     pub fn new(headers: &HeaderMap, leader_header: &str) -> Self {
         let timeout = headers.get("grpc-timeout").and_then(|value| parse_timeout(value.as_bytes()));
         let needs_leader = headers.get(leader_header).is_some_and(|value| value == "true");
-        Self { needs_leader, timeout: timeout.unwrap_or_default() }
+        let is_stale = headers.get("ios-read").is_some_and(|value| value == "stale");
+        Self { needs_leader, is_stale, timeout: timeout.unwrap_or_default() }
     }
 }
 

@@ -51,6 +51,8 @@ pub(crate) struct Call {
     pub(super) caller: Caller,
     /// Whether the connection may carry a password.
     pub(super) is_confidential: bool,
+    /// Whether all reads are local, and writes are refused.
+    pub(super) is_stale: bool,
     /// When the caller gives up. It is the start of the call if the caller has not said so.
     pub(super) deadline: Time,
     pub(super) inbox: Rc<RefCell<Inbox>>,

@@ -271,7 +271,7 @@ impl Calls {
     pub fn start(
         &mut self,
         (caller, is_confidential): (Caller, bool),
-        CallOptions { needs_leader, timeout }: CallOptions,
+        CallOptions { needs_leader, is_stale, timeout }: CallOptions,
         serve: impl FnOnce(Call) -> CallFuture,
     ) -> CallId {
         self.last_call.0 += 1;
@@ -280,8 +280,15 @@ impl Calls {
         self.shared.borrow_mut().calls.add(inbox.tenant, 1);
         let (id, inbox) = (self.last_call, Rc::new(RefCell::new(inbox)));
         let deadline = self.shared.borrow().now + timeout;
-        let future =
-            serve(Call { id, caller, deadline, is_confidential, inbox: inbox.clone(), shared: self.shared.clone() });
+        let future = serve(Call {
+            id,
+            caller,
+            deadline,
+            is_confidential,
+            is_stale,
+            inbox: inbox.clone(),
+            shared: self.shared.clone(),
+        });
         self.tasks.insert(id, Task { future, inbox, needs_leader, is_ready: false, has_yielded: false });
         self.leader_required_count += usize::from(needs_leader);
         self.wake(id);

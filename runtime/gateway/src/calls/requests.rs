@@ -100,6 +100,13 @@ impl Call {
         payload: Bytes,
         is_urgent: bool,
     ) -> Result<Outcome, Error> {
+        let execution_mode = match execution_mode {
+            _ if !self.is_stale => execution_mode,
+            ExecutionMode::Read(_) => ExecutionMode::Read(ReadMode::Stale),
+            _ => {
+                return Err(Error::with_text(Code::FailedPrecondition, "nothing can be changed while reads are stale"));
+            }
+        };
         if execution_mode != ExecutionMode::Read(ReadMode::Stale) && self.with_member(MemberStatus::is_learner) {
             let code = if self.version().is_at_least_3_6() { Code::FailedPrecondition } else { Code::Unavailable };
             return Err(Error { code, ..error::NOT_SUPPORTED_FOR_LEARNER });
