@@ -7,6 +7,7 @@
 //! genesis                   the configuration that the cluster was bootstrapped with; its hash is in the identity
 //! initial-cluster           the members that `ios etcd` was given at its first start, and a checksum
 //! space                     the most disk space that the member has found at a start
+//! events                    what has happened to the member, for `ios events`
 //! FORGETFUL                 marker: the node ran without a journal, so the directory must not be used again
 //! JOINING                   marker: this directory has joined a running cluster, and has not voted yet
 //! log/00000001.seg          segments of the journal
@@ -33,7 +34,7 @@ pub use owner::Owner;
 
 use formatting::Step;
 use iosdb_core::{
-    Configuration, DiskError, FileId, NodeId, ReadDisk,
+    Configuration, DiskError, FileId, NodeId, ReadDisk, UnixTime,
     journal::{Identity, identity_of, is_unfinished},
     recover::identity_in,
 };
@@ -55,6 +56,7 @@ const IDENTITY: &str = "identity";
 const GENESIS: &str = "genesis";
 const INITIAL_CLUSTER: &str = "initial-cluster";
 const SPACE: &str = "space";
+pub(crate) const EVENTS: &str = "events";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snap";
 const FORGETFUL: &str = "FORGETFUL";
@@ -385,6 +387,13 @@ impl Directory {
         &self.path
     }
 
+    /// When the journal was last written, as far as the file system tells.
+    pub(crate) fn last_write(&self) -> UnixTime {
+        let files = fs::read_dir(self.path.join(LOG)).into_iter().flatten().flatten();
+        let seconds = files.filter_map(|file| u64::try_from(file.metadata().ok()?.mtime()).ok()).max();
+        UnixTime(seconds.unwrap_or(0).saturating_mul(1000))
+    }
+
     /// The handle through which the directory's files are opened.
     pub(crate) fn folder(&self) -> &Folder {
         &self.folder
@@ -516,8 +525,18 @@ fn contents_except(path: &Path, ignored: &[&str]) -> Result<Contents, DirectoryE
         return Ok(Contents::Used);
     }
     // The root of a file system contains `lost+found`, and the home of a service's user has files such as `.profile`.
-    let known_names =
-        [LOCK, GENESIS, INITIAL_CLUSTER, SPACE, LOG, SNAPSHOTS, JOINING, formatting::TEMPORARY_IDENTITY, "lost+found"];
+    let known_names = [
+        LOCK,
+        GENESIS,
+        INITIAL_CLUSTER,
+        SPACE,
+        EVENTS,
+        LOG,
+        SNAPSHOTS,
+        JOINING,
+        formatting::TEMPORARY_IDENTITY,
+        "lost+found",
+    ];
     let known_names = [&known_names, ignored].concat();
     let foreign = names.into_iter().find(|name| !name.starts_with('.') && !known_names.contains(&name.as_str()));
     Ok(foreign.or(data_file).map_or(Contents::Blank, Contents::Foreign))

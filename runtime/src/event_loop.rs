@@ -22,6 +22,7 @@ use crate::{
     clients::{Clients, EVENTS_PER_POLL, Workers},
     conditions::{self, Monitor},
     disk::Disk,
+    events::EventLog,
     host_info::HostInfo,
     leaders::LeaderPublisher,
     links::peers::Peers,
@@ -96,6 +97,7 @@ pub(crate) struct EventLoop<S> {
     pub(crate) disk: Disk,
     pub(crate) stop: Arc<AtomicBool>,
     pub(crate) note_log: NoteLog,
+    pub(crate) event_log: EventLog,
     pub(crate) leaders: LeaderPublisher,
     slow_log: SlowLog,
     host_info: HostInfo,
@@ -122,6 +124,7 @@ pub(crate) struct Resources {
     pub(crate) disk: Disk,
     pub(crate) stop: Arc<AtomicBool>,
     pub(crate) note_log: NoteLog,
+    pub(crate) event_log: EventLog,
     pub(crate) slow_log: SlowLog,
     pub(crate) host_info: HostInfo,
     pub(crate) overview: Collector,
@@ -170,7 +173,8 @@ impl<S: Service> EventLoop<S> {
             shutdown_due: None,
             is_disk_blocked: false,
         };
-        let Resources { mut clock, poll, timer, disk, stop, note_log, slow_log, host_info, overview } = resources;
+        let Resources { mut clock, poll, timer, disk, stop, note_log, event_log, slow_log, host_info, overview } =
+            resources;
         let audit_log = AuditLog::new(node.status().last);
         let meter = Meter::new(clock.now(), unix_ns());
         Self {
@@ -184,6 +188,7 @@ impl<S: Service> EventLoop<S> {
             disk,
             stop,
             note_log,
+            event_log,
             leaders: LeaderPublisher::default(),
             slow_log,
             host_info,
@@ -406,7 +411,9 @@ impl<S: Service> EventLoop<S> {
             self.audit_log.expire(now);
             let report = self.report(now);
             self.monitor.check(now, &report, self.usage().refusals);
+            self.event_log.check(now, &self.monitor, &report);
         }
+        self.event_log.observe_node(now, &self.node);
         None
     }
 
@@ -477,6 +484,7 @@ impl<S: Service> EventLoop<S> {
                 Output::Disk { op, action } => operations.push((op, action)),
                 Output::Note(note) => {
                     self.note_log.record(now, &note, self.node.votes());
+                    self.event_log.observe_note(&note, &self.node);
                     members_changed |= matches!(note, Note::Entered { .. } | Note::Installed { .. });
                     match note {
                         Note::Slow { .. } => self.slow_log.log_requests(*step_started_at, now, &note),

@@ -25,6 +25,7 @@ pub mod conditions;
 mod directory;
 mod disk;
 mod event_loop;
+mod events;
 mod host_info;
 mod http;
 mod leaders;

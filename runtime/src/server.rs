@@ -6,6 +6,7 @@ use crate::{
     directory::{Directory, DirectoryError, Owner},
     disk::{Disk, Files, Persistence},
     event_loop::{End, EventLoop, Resources, member_status},
+    events::EventLog,
     host_info::{self, ElectionCounter, HostInfo, UsageSampler},
     http::Router,
     leaders::Leaders,
@@ -213,6 +214,11 @@ impl Server {
                 }
             };
             let end = event_loop.run();
+            event_loop.event_log.record_stop(match &end {
+                End::Stopped => None,
+                End::Fenced(fault) => Some(fault.to_string()),
+                End::Poll(error) => Some(error.to_string()),
+            });
             tracing::info!(counters = event_loop.note_log.summary(), dropped = event_loop.peers.dropped(), "stopped");
             // Release the data directory's lock only after all writers have stopped.
             drop(event_loop);
@@ -306,15 +312,15 @@ fn open<S: Service + Send>(
         .map_err(system_error("start a disk thread"))?;
     let workers = Workers::start(limits.threads, member_status(&node, &disk, clock.now()), &waker, new_clients);
     let workers = workers.map_err(system_error("start a worker thread"))?;
-    let slow_log = SlowLog::new(config.options.slow_request);
     let resources = Resources {
+        event_log: EventLog::open(clock.now(), &directory, node.roster()).map_err(system_error("start a thread"))?,
         clock,
         poll,
         timer,
         disk,
         stop: stop.clone(),
         note_log: NoteLog::new(&metrics),
-        slow_log,
+        slow_log: SlowLog::new(config.options.slow_request),
         host_info,
         overview: Collector::new(doctor),
     };

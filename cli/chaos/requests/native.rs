@@ -167,6 +167,7 @@ fn messages(scene: &Scene) -> Rows<Body> {
         ("", Admin::Survey(Topic::Top).into()),
         ("", Admin::Survey(Topic::Clients).into()),
         ("", Admin::Survey(Topic::Overview).into()),
+        ("", Admin::Survey(Topic::Events).into()),
     ]
 }
 

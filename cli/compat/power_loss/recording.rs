@@ -17,8 +17,8 @@ use std::{
 };
 use tempfile::NamedTempFile;
 
-/// The lock file holds only a process id and is never synced, so the model leaves it out.
-const LOCK: &str = "LOCK";
+/// These files only inform operators and are never synced, so the model leaves them out.
+const UNSYNCED: [&str; 2] = ["LOCK", "events"];
 /// How many random states are tried at each crash point. In such a state, each unsynced change is lost or torn.
 const RANDOM_STATES: usize = 2;
 
@@ -114,7 +114,7 @@ impl Recording {
         self.acknowledgements.extend(running.acknowledgements.into_iter().map(|(at, fact)| (self.end + at, fact)));
         self.end += trace.len();
         let mut real = read_image(&self.root);
-        real.retain(|path, _| !path.ends_with(LOCK));
+        real.retain(|path, _| !UNSYNCED.iter().any(|name| path.ends_with(name)));
         assert!(real == self.page_cache.image(), "a system call that the model does not know has changed the files");
     }
 
@@ -132,7 +132,10 @@ impl Recording {
 
     /// The path below the root, or `None` if the model leaves this path out.
     fn relative(&self, path: &Path) -> Option<PathBuf> {
-        path.strip_prefix(&self.root).ok().filter(|path| !path.ends_with(LOCK)).map(Path::to_owned)
+        path.strip_prefix(&self.root)
+            .ok()
+            .filter(|path| !UNSYNCED.iter().any(|name| path.ends_with(name)))
+            .map(Path::to_owned)
     }
 
     fn inode(&self, path: &Path) -> Inode {

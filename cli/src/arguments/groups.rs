@@ -10,7 +10,10 @@ pub(super) const GROUPS: [(&str, &[&str]); 10] = [
     ("Read the history and undo changes", &["history", "diff", "undo", "revert", "compact"]),
     ("Set up and change a cluster", &["config", "init", "serve", "etcd", "member", "cluster", "transfer"]),
     ("Control access", &["tls", "auth", "user", "role", "quota"]),
-    ("Monitor and diagnose", &["status", "health", "doctor", "top", "clients", "du", "inspect", "fsck"]),
+    (
+        "Monitor and diagnose",
+        &["status", "health", "doctor", "events", "top", "clients", "du", "inspect", "fsck"],
+    ),
     ("Back up, restore and migrate", &["backup", "restore", "recover", "export", "import"]),
     ("Plan and measure", &["quorum", "bench"]),
     ("Other commands", &["completion", "version"]),

@@ -32,6 +32,7 @@ mod etcd_import;
 mod etcd_metrics;
 mod etcd_program;
 mod etcd_watch;
+mod events;
 mod frozen;
 mod history;
 mod http;

@@ -177,7 +177,7 @@ impl Admin {
     pub fn right(&self) -> Right {
         match self {
             Admin::Status | Admin::Roster | Admin::Survey(Topic::Top | Topic::Clients | Topic::Overview) => Right::User,
-            Admin::Report => Right::Monitor,
+            Admin::Report | Admin::Survey(Topic::Events) => Right::Monitor,
             Admin::Snapshot { .. } | Admin::SnapshotBlock { .. } => Right::Backup,
             Admin::Transfer { .. } | Admin::ChangeMembers { .. } => Right::Operate,
         }

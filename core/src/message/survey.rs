@@ -18,6 +18,8 @@ pub enum Topic {
     /// The status report and the load of each member. Only a member can start this survey. A client that requests it
     /// gets an empty payload.
     Overview,
+    /// What has happened to each member, such as elections and restarts.
+    Events,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

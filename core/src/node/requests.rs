@@ -8,7 +8,9 @@ use crate::{
     ids::{ConnectionId, NodeId},
     interface::{Note, Output},
     limits::Limit,
-    message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, RequestKey, Role, Status},
+    message::{
+        Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, RequestKey, Role, Status, Topic,
+    },
     replica::{
         admission::{Request, Waiter},
         reads::{Purpose, Read},
@@ -317,6 +319,7 @@ impl<S: Service> Node<S> {
             Admin::Status => Ok(Some(ClientResponse::Status { tag, status: Box::new(self.status_for(&caller)) })),
             Admin::Report => Ok(Some(ClientResponse::Report { tag, report: Box::new(self.report()) })),
             Admin::Roster => Ok(Some(ClientResponse::Roster { tag, roster: Box::new(self.roster()) })),
+            Admin::Survey(Topic::Events) => Ok(Some(ClientResponse::Survey { tag, payload: Bytes::new() })),
             _ if self.phase != Phase::Running && !is_rescue => Err(Refusal::NotReady),
             Admin::Survey(_) => Ok(Some(ClientResponse::Survey { tag, payload: Bytes::new() })),
             Admin::Transfer { to } => {

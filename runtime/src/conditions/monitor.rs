@@ -89,6 +89,12 @@ impl Monitor {
         self.log(now, report);
     }
 
+    /// Each condition, and whether it has held for longer than in a normal start or election.
+    pub(crate) fn confirmed(&self) -> impl Iterator<Item = (&'static Condition, bool)> {
+        let checks_min = |condition: &Condition| if PART_OF_A_START.contains(&condition.name) { 5 } else { 2 };
+        ALL.iter().zip(&self.states).map(move |(it, state)| (it, state.consecutive_checks >= checks_min(it)))
+    }
+
     fn log(&mut self, now: Time, report: &Report) {
         for (condition, state) in ALL.iter().zip(&mut self.states) {
             let Some(sentence) = condition.describe(report) else {

@@ -29,8 +29,11 @@ impl Folder {
 
     /// Opens a file. With [`OFlags::CREATE`] it is created if it does not exist.
     pub(crate) fn file(&self, id: FileId, flags: OFlags) -> io::Result<File> {
-        let name = id.to_string();
-        let file = retry_on_intr(|| openat(&*self.0, &name, flags | OFlags::CLOEXEC, OWNER_ONLY))?;
+        self.named_file(&id.to_string(), flags)
+    }
+
+    pub(crate) fn named_file(&self, name: &str, flags: OFlags) -> io::Result<File> {
+        let file = retry_on_intr(|| openat(&*self.0, name, flags | OFlags::CLOEXEC, OWNER_ONLY))?;
         Ok(File::from(file))
     }
 

@@ -3,6 +3,7 @@
 
 use super::EventLoop;
 use crate::{
+    events,
     seam::ConnectionStatus,
     survey::{Parts, Silence, SurveyRequest},
     usage::{self, Viewer},
@@ -10,6 +11,7 @@ use crate::{
 use iosdb_core::{
     Caller, Input, NodeId, NodeSet, Output, Time,
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage, Refusal, RequestKey, SurveyMessage, Topic},
+    rights::{Action, Right},
     service::Service,
 };
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
@@ -63,6 +65,7 @@ impl<S: Service> EventLoop<S> {
                 self.relay(now, (connection, tag), to, caller, *request)
             }
             Input::Link { peer, .. } => {
+                self.event_log.is_outdated = true;
                 self.relays.abandon(|relay| relay.to == peer, &mut self.state.out);
                 self.node.step(now, input, &mut self.state.out);
             }
@@ -111,7 +114,13 @@ impl<S: Service> EventLoop<S> {
         }
         while let Some(question) = self.questions.pop_front_if(Question::collect_lists) {
             let Question { from, number, .. } = question;
-            let may_answer = question.topic == Topic::Overview || self.node.knows_rights_of(question.caller.borrowed());
+            let caller = question.caller.borrowed();
+            let may_answer = match question.topic {
+                Topic::Overview => true,
+                // The asking member may have a new disk, on which authentication is still off.
+                Topic::Events => self.node.service().authorize(caller, Action::Use(Right::Monitor)).is_ok(),
+                Topic::Top | Topic::Clients => self.node.knows_rights_of(caller),
+            };
             let part = may_answer.then(|| self.answer_survey(now, question));
             self.send_survey(from, SurveyMessage::Answer { number, part });
         }
@@ -157,13 +166,12 @@ impl<S: Service> EventLoop<S> {
         let (service, caller) = (self.node.service(), question.caller.borrowed());
         // With thousands of adjacent permissions, a check takes milliseconds. Keys beyond this work stay hidden.
         let work_end = service.work() + iosdb_core::Limits::DEFAULT.work_per_step as u64;
-        let may = |action: iosdb_core::rights::Action<'_>| {
-            service.work() < work_end && service.authorize(caller, action).is_ok()
-        };
+        let may = |action: Action<'_>| service.work() < work_end && service.authorize(caller, action).is_ok();
         let viewer = Viewer::new(caller, &may);
         match question.topic {
             Topic::Top => usage::top::part(&self.meter.totals(now), &viewer),
             Topic::Clients => usage::connections::part(question.connections, self.node.watches(), &viewer),
+            Topic::Events => self.event_log.part(),
             Topic::Overview => self.overview.part(self.report(now)),
         }
     }
@@ -172,6 +180,7 @@ impl<S: Service> EventLoop<S> {
         let payload = match topic {
             Topic::Top => usage::top::merge(parts).into(),
             Topic::Clients => usage::connections::merge(parts).into(),
+            Topic::Events => events::merge(parts).into(),
             Topic::Overview => return self.overview.finish(now, self.report(now), parts),
         };
         self.state.out.push(Output::Reply { connection, response: ClientResponse::Survey { tag, payload } });

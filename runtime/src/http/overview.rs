@@ -7,7 +7,7 @@ use crate::{
 };
 use iosdb_core::{
     NodeId,
-    message::{Report, Utilization},
+    message::{Certificate, Report, Utilization},
 };
 use serde_json::{Map, Value, json};
 
@@ -26,6 +26,7 @@ fn to_json(overview: &Overview) -> Value {
         "leases": usage.leases,
         "state": utilization(usage.state),
         "history": utilization(usage.history),
+        "backup_time_ms": usage.backup.map(|backup| backup.time).filter(|time| time.is_known()).map(|time| time.0),
         "members": Value::from_iter(overview.members.keys().map(|node| member(overview, *node))),
         "findings": (overview.doctor)(overview),
         "timeline": Value::from_iter(overview.timeline.iter().map(|loads| timeline_point(loads))),
@@ -39,12 +40,13 @@ fn utilization(Utilization { used, limit }: Utilization) -> Value {
 fn member(overview: &Overview, node: NodeId) -> Value {
     let (name, address) = (node.to_string(), overview.own.client_addresses.get(&node));
     let silent = |why| json!({"name": name, "address": address, "silence": why});
-    let Answer { report: Report { status, host, .. }, load } = match &overview.members[&node] {
+    let Answer { report: Report { status, host, scrub, .. }, load } = match &overview.members[&node] {
         Ok(answer) => answer,
         Err(Silence::NoLink) => return silent("no link"),
         Err(Silence::Timeout | Silence::StaleRights) => return silent("no answer"),
         Err(Silence::OtherVersion) => return silent("other version"),
     };
+    let scrub = scrub.age.map(|age| json!({"passes": scrub.passes, "age_ms": age.0 / 1_000_000, "found": scrub.found}));
     let highest_commit = overview.members.values().flatten().map(|other| other.report.status.commit_index.0).max();
     json!({
         "name": name,
@@ -58,7 +60,15 @@ fn member(overview: &Overview, node: NodeId) -> Value {
         "connections": host.clients.used,
         "resident_bytes": load.resident_bytes,
         "disk": utilization(host.disk),
+        "scrub": scrub,
+        "certificates": host.certificate.as_ref().map(|it| certificates(node, it)).unwrap_or_default(),
     })
+}
+
+fn certificates(node: NodeId, own: &Certificate) -> Vec<Value> {
+    let millis = |seconds: u64| seconds.saturating_mul(1000);
+    let row = |name: String, start, end| json!({"name": name, "start_ms": millis(start), "end_ms": millis(end)});
+    vec![row(format!("the certificate of {node}"), own.not_before, own.not_after)]
 }
 
 /// One point of the timeline: the cluster's total reads and writes at one moment, and the memory of each member.

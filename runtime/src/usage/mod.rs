@@ -72,7 +72,7 @@ fn keep_first<T, R: Ord>(items: &mut Vec<T>, count: usize, rank: impl Fn(&T) -> 
 
 /// Decodes each answer and passes it to `merge`, with the name of its member. Returns the members that gave no usable
 /// answer.
-fn decode_parts<M: Message + Default>(parts: Parts, mut merge: impl FnMut(String, M)) -> Vec<MissingMember> {
+pub(crate) fn decode_parts<M: Message + Default>(parts: Parts, mut merge: impl FnMut(String, M)) -> Vec<MissingMember> {
     let mut missing = Vec::new();
     for (member, part) in parts {
         match part.and_then(|bytes| M::decode(&bytes[..]).map_err(|_| Silence::OtherVersion)) {

@@ -1,11 +1,14 @@
 //! `ios top`, `ios clients` and `ios du`: which clients use the cluster, and which keys take up its space.
+//! `ios events` asks all members in the same way.
 
 mod clients;
 mod du;
+mod events;
 mod survey;
 mod top;
 
 use crate::{
+    connection::moment::Moment,
     exit::{CommandError, Exit},
     options::{Format, Global, span},
     process::output::{self, columns},
@@ -18,6 +21,22 @@ use std::{ffi::OsString, os::unix::ffi::OsStrExt};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum UsageCommand {
+    /// List recent elections, restarts, changes of members and problems
+    ///
+    /// Each member keeps its own events, also across restarts, and needs no leader to tell them. The exit code is 8 if
+    /// a member is missing from the result.
+    #[command(before_help = "Examples:\n  ios events\n  ios events --from 15m\n  ios events -o json")]
+    Events {
+        /// Begin at this age or time, such as 15m or 2026-12-28T11:40Z
+        #[arg(long, value_name = "WHEN", alias = "since")]
+        from: Option<Moment>,
+        /// End at this age or time
+        #[arg(long, value_name = "WHEN", alias = "until")]
+        to: Option<Moment>,
+        /// Show only the last N events [default: 50, or all with --from or in JSON]
+        #[arg(long, value_name = "N")]
+        limit: Option<usize>,
+    },
     /// Show the busiest clients and prefixes of all members
     ///
     /// The rates cover the last 5 to 10 seconds. On a terminal, the table is redrawn until Ctrl-C. Otherwise it is
@@ -59,6 +78,7 @@ pub fn run(global: &Global, command: &UsageCommand) -> Result<Exit, CommandError
     let rows_max = |limit: &Option<usize>| limit.unwrap_or(if is_json(global) { usize::MAX } else { 20 });
     match command {
         UsageCommand::Top { once, every, limit } => top::run(global, (!once).then_some(*every), rows_max(limit)),
+        UsageCommand::Events { from, to, limit } => events::run(global, [*from, *to], *limit),
         UsageCommand::Clients => clients::run(global),
         UsageCommand::Du { prefix, depth, limit } => {
             du::run(global, prefix.as_deref().unwrap_or_default().as_bytes(), *depth, rows_max(limit))

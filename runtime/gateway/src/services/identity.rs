@@ -23,6 +23,8 @@ pub async fn who_am_i(call: &Call, _: WhoAmIRequest) -> Result<WhoAmIResponse, E
             member: member.status.node.to_string(),
             leader: leader.map(|leader| leader.to_string()).unwrap_or_default(),
             time_ms: (member.unix_ns / 1_000_000).cast_signed(),
+            revision: member.status.revision.0.cast_signed(),
+            timeout_ms: call.request_deadline().since(call.now()).0 / 1_000_000,
         }
     }))
 }

@@ -37,6 +37,7 @@ pub(crate) type Serve = fn(Call) -> CallFuture;
 const ANYONE: Need = Need::Nothing;
 const STORE: Need = Need::Store;
 const USER: Need = Need::Right(Right::User);
+const MONITOR: Need = Need::Right(Right::Monitor);
 const BACKUP: Need = Need::Right(Right::Backup);
 const OPERATE: Need = Need::Right(Right::Operate);
 const ROOT: Need = Need::Right(Right::Root);
@@ -120,6 +121,7 @@ methods! {
     // The simulator calls all methods above this line.
     "/iospb.Usage/Top": USER => unary(usage::top),
     "/iospb.Usage/Clients": USER => unary(usage::clients),
+    "/iospb.Events/Recent": MONITOR => unary(usage::events),
 }
 
 /// Whether a method needs no login. Each such method takes one short message.

@@ -1,4 +1,5 @@
 //! The service `Usage`: which clients use the cluster, and which keys take up its space.
+//! The service `Events` is a survey too.
 
 use super::{only_result, request};
 use crate::{
@@ -6,7 +7,8 @@ use crate::{
     code::Code,
     error::{self, Error},
     messages::iospb::{
-        self, ClientsRequest, ClientsResponse, DuRequest, SearchRequest, SizesResponse, TopRequest, TopResponse,
+        self, ClientsRequest, ClientsResponse, DuRequest, EventsRequest, EventsResponse, SearchRequest, SizesResponse,
+        TopRequest, TopResponse,
     },
 };
 use iosdb_core::{
@@ -25,6 +27,10 @@ pub async fn top(call: &Call, _: TopRequest) -> Result<TopResponse, Error> {
 
 pub async fn clients(call: &Call, _: ClientsRequest) -> Result<ClientsResponse, Error> {
     survey(call, Topic::Clients).await
+}
+
+pub async fn events(call: &Call, _: EventsRequest) -> Result<EventsResponse, Error> {
+    survey(call, Topic::Events).await
 }
 
 pub async fn du(call: &Call, DuRequest { prefix, cursor, limit, history }: DuRequest) -> Result<SizesResponse, Error> {

@@ -247,8 +247,8 @@ macro_rules! sometimes {
 }
 pub(crate) use sometimes;
 
-/// The number of etcd methods that are goals. The last two in the gateway's table need the surveys of a real driver.
-const CALLED_METHODS: usize = METHODS.len() - 2;
+/// The number of etcd methods that are goals. The last three in the gateway's table need the surveys of a real driver.
+const CALLED_METHODS: usize = METHODS.len() - 3;
 /// The total count of situations, etcd methods, variants and limits. The goals are numbered in this order.
 const GOAL_COUNT: usize = FIRST_LOWERED + lowered::LOWERED.len();
 const FIRST_METHOD: usize = Mark::ALL.len();

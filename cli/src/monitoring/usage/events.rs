@@ -1,0 +1,52 @@
+//! `ios events` lists what has happened to the members.
+
+use super::{
+    is_json,
+    survey::{Surveyor, missing_to_json},
+};
+use crate::{
+    connection::moment::{Moment, count_ages_by_cluster},
+    exit::{CommandError, Exit},
+    options::Global,
+    process::output::{columns, data, is_unprintable, line, notice},
+};
+use iosdb_core::{UnixTime, message::Topic};
+use iosdb_gateway::messages::iospb::{EventsResponse, MemberEvent, MissingMember};
+use iosdb_store::archive::Until;
+use serde_json::{Value, json};
+
+const DEFAULT_ROWS: usize = 50;
+
+pub fn run(global: &Global, mut period: [Option<Moment>; 2], limit: Option<usize>) -> Result<Exit, CommandError> {
+    count_ages_by_cluster(global, period.each_mut().map(Option::as_mut))?;
+    let [from, to] = period.map(|moment| match moment.map(Until::from) {
+        None => Ok(None),
+        Some(Until::Time(time)) => Ok(Some(time.0)),
+        Some(_) => Err(CommandError::new(Exit::Usage, "events have no revisions; give an age such as 15m, or a time")),
+    });
+    let times = from?.unwrap_or(0)..=to?.unwrap_or(u64::MAX);
+    let EventsResponse { mut events, missing } = Surveyor::new(global)?.ask(Topic::Events)?;
+    events.retain(|event| times.contains(&event.time_ms));
+    let limit = limit.unwrap_or(if is_json(global) || period[0].is_some() { usize::MAX } else { DEFAULT_ROWS });
+    let (older, shown) = events.split_at(events.len().saturating_sub(limit));
+    if is_json(global) {
+        line(json!({"events": Value::from_iter(shown.iter().map(to_json)), "missing": missing_to_json(&missing)}))?;
+    } else {
+        data(columns(&["TIME", "AT", "LEVEL", "KIND", "EVENT"], &Vec::from_iter(shown.iter().map(row))).as_bytes())?;
+    }
+    if !older.is_empty() {
+        notice(format_args!("these are the last {limit} of {} events; see --from and --limit", events.len()));
+    }
+    for MissingMember { name, reason } in &missing {
+        notice(format_args!("the events of {name} are missing: {reason}; see `ios doctor`"));
+    }
+    Ok(if missing.is_empty() { Exit::Ok } else { Exit::Unhealthy })
+}
+
+fn row(MemberEvent { time_ms, member, kind, level, text }: &MemberEvent) -> Vec<String> {
+    [&UnixTime(*time_ms).to_string(), member, level, kind, text].map(|it| it.replace(is_unprintable, "?")).into()
+}
+
+fn to_json(MemberEvent { time_ms, member, kind, level, text }: &MemberEvent) -> Value {
+    json!({"time": UnixTime(*time_ms).to_string(), "member": member, "kind": kind, "level": level, "text": text})
+}

@@ -1,0 +1,61 @@
+//! `ios events` after real failures.
+
+use crate::fixture::{Cluster, code_and_text, eventually, http::ask};
+use rustix::process::Signal;
+
+fn events(cluster: &Cluster, options: &[&str]) -> (i32, String) {
+    code_and_text(cluster.command(&["events", "--limit", "999"]).args(options))
+}
+
+fn expect(cluster: &Cluster, member: u8, text: &str) {
+    let is_match = |line: &str| line.contains(&format!("Z  n{member} ")) && line.contains(text);
+    eventually(text, || events(cluster, &[]).1.lines().any(is_match));
+}
+
+#[test]
+fn a_lost_quorum_is_explained_while_it_lasts_and_after_all_members_have_restarted() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.ios(&["health", "--wait"]);
+    let first = cluster.leader();
+    cluster.kill(first);
+    let second = cluster.leader();
+    expect(&cluster, second, "was elected");
+    let third = 3 - first - second;
+    cluster.kill(third);
+    expect(&cluster, second, "has no leader, so its writes stop");
+    let (code, text) = events(&cluster, &[]);
+    assert!(code == 8 && text.contains(&format!("the events of n{third} are missing")), "{text}");
+
+    cluster.start_member(first);
+    expect(&cluster, second, "without a leader");
+    cluster.signal(second, Signal::TERM);
+    cluster.wait(second);
+    [second, third].into_iter().for_each(|id| cluster.start_member(id));
+    for text in
+        ["lost the quorum: it reaches 1 of 3", "reaches a quorum again", "stopped on request", "after it stopped"]
+    {
+        expect(&cluster, second, text);
+    }
+    expect(&cluster, first, "after a crash, kill or power loss");
+    assert!(events(&cluster, &["--from", "1h"]).1.contains(&format!("because the link to the leader n{first} broke")));
+    assert!(!events(&cluster, &["--to", "1h"]).1.contains("started"));
+    assert_eq!(events(&cluster, &["--from", "17"]).0, 2);
+}
+
+#[test]
+fn transfers_changes_of_members_and_conditions_are_events() {
+    let cluster = Cluster::start(3, "");
+    cluster.ios(&["health", "--wait"]);
+    let old = cluster.leader();
+    let new = (old + 1) % 3;
+    cluster.ios(&["transfer", "--to", &new.to_string()]);
+    expect(&cluster, new, &format!("because n{old} handed over"));
+    for (action, text) in [("ACTIVATE", "error"), ("DEACTIVATE", "ok")] {
+        let body = format!(r#"{{"action": "{action}", "alarm": "NOSPACE", "memberID": 1}}"#);
+        assert_eq!(ask(cluster.client_address(new), "POST /v3/maintenance/alarm", "", body.as_bytes()).0, 200);
+        let is_match = |line: &str| line.split_whitespace().skip(2).take(2).eq([text, "alarm"]);
+        eventually(action, || events(&cluster, &[]).1.lines().any(is_match));
+    }
+    cluster.ios(&["member", "remove", &old.to_string()]);
+    expect(&cluster, new, &format!("n{old} was removed"));
+}

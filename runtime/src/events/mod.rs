@@ -1,0 +1,316 @@
+//! What has happened to this member, for `ios events` and the console.
+//!
+//! Events are not replicated, because those that matter most happen while nothing can be committed. Each member keeps
+//! its own in a [file](mod@file), and a [survey](crate::survey) merges them.
+
+mod file;
+
+use crate::{
+    Directory, VERSION,
+    conditions::{Condition, Monitor, NO_LEADER, PEER_UNREACHABLE},
+    survey::Parts,
+    usage::decode_parts,
+};
+use file::EventFile;
+use iosdb_core::{
+    Node, NodeId, Note, Roster, Span, StepDown, Time, UnixTime,
+    message::{Admin, Report, Status},
+    service::Service,
+};
+use iosdb_gateway::messages::iospb::{EventsResponse, MemberEvent};
+use iosdb_net::clock::unix_ns;
+use prost::Message;
+use std::{collections::BTreeMap, io};
+
+const ERROR: &str = "error";
+const WARNING: &str = "warning";
+const INFO: &str = "info";
+/// The end of a problem.
+const OK: &str = "ok";
+
+/// A shorter wait, for a leader or for a request, is no event.
+const NOTICEABLE: Span = Span::secs(1);
+/// The shortest time between two events whose cause may repeat with every request or connection.
+const REPEAT_INTERVAL: Span = Span::secs(30);
+
+pub(crate) struct EventLog {
+    file: EventFile,
+    leader: Option<NodeId>,
+    /// Describes the time since `leader` last changed.
+    vacancy: Vacancy,
+    /// The members that had a link in this run, and since when it is lost.
+    links: BTreeMap<NodeId, Option<Time>>,
+    quorum_lost_at: Option<Time>,
+    roster: Roster,
+    /// When each recorded condition began.
+    conditions: BTreeMap<&'static str, Time>,
+    next_check: Option<Time>,
+    /// Links or members may have changed since the last [`EventLog::observe_node`].
+    pub(crate) is_outdated: bool,
+}
+
+#[derive(Default)]
+struct Vacancy {
+    since: Time,
+    previous: Option<NodeId>,
+    /// Why this member seeks an election.
+    reason: Option<String>,
+    is_recorded: bool,
+}
+
+impl EventLog {
+    /// Call this before the node writes to `directory`.
+    pub(crate) fn open(now: Time, directory: &Directory, roster: Roster) -> io::Result<Self> {
+        let file = EventFile::open(directory.folder().clone())?;
+        let age = |time| rounded(UnixTime::from_nanos(unix_ns()).since(time));
+        let (level, after) = match file.events().next_back() {
+            None => (INFO, String::new()),
+            Some(last) if last.kind == "stop" => (INFO, format!(", {} after it stopped", age(UnixTime(last.time_ms)))),
+            Some(last) => {
+                let silence = age(directory.last_write().max(UnixTime(last.time_ms)));
+                (WARNING, format!(" after a crash, kill or power loss; its last write was {silence} earlier"))
+            }
+        };
+        let (vacancy, links, conditions) = (Vacancy { since: now, ..Vacancy::default() }, [].into(), [].into());
+        let mut log = Self {
+            file,
+            leader: None,
+            vacancy,
+            links,
+            quorum_lost_at: None,
+            roster,
+            conditions,
+            next_check: None,
+            is_outdated: false,
+        };
+        log.record("start", level, format!("started version {VERSION}{after}"));
+        Ok(log)
+    }
+
+    fn record(&mut self, kind: &str, level: &str, text: String) {
+        self.record_past(Span::ZERO, kind, level, text);
+    }
+
+    fn record_past(&mut self, age: Span, kind: &str, level: &str, text: String) {
+        let time_ms = (UnixTime::from_nanos(unix_ns()) - age).0;
+        self.file.push(MemberEvent { time_ms, member: String::new(), kind: kind.into(), level: level.into(), text });
+    }
+
+    fn has_recent(&self, is_match: impl Fn(&MemberEvent) -> bool) -> bool {
+        let now = UnixTime::from_nanos(unix_ns());
+        let recent = (now - REPEAT_INTERVAL).0..=now.0;
+        self.file.events().rev().any(|event| recent.contains(&event.time_ms) && is_match(event))
+    }
+
+    fn record_unless_repeated(&mut self, kind: &str, level: &str, text: String) {
+        if !self.has_recent(|event| text.starts_with(event.text.trim_end_matches('.'))) {
+            self.record(kind, level, text);
+        }
+    }
+
+    /// `fault` is `None` for an orderly stop.
+    pub(crate) fn record_stop(&mut self, fault: Option<String>) {
+        match fault {
+            None => self.record("stop", INFO, "stopped on request".into()),
+            Some(fault) => self.record("stop", ERROR, format!("stopped itself: {fault}")),
+        }
+    }
+
+    /// Call this after each check of `monitor`.
+    pub(crate) fn check(&mut self, now: Time, monitor: &Monitor, report: &Report) {
+        let delay = self.next_check.replace(monitor.deadline()).map_or(Span::ZERO, |due| now.since(due));
+        if delay >= NOTICEABLE {
+            let text = format!("did not run for {}: it was suspended, or short of processor or memory", rounded(delay));
+            self.record_past(delay, "pause", WARNING, text);
+        }
+        for (condition, holds) in monitor.confirmed() {
+            self.observe_condition(now, condition, holds.then(|| condition.describe(report)).flatten());
+        }
+        self.is_outdated = true;
+    }
+
+    /// `sentence` describes the condition while it holds.
+    fn observe_condition(&mut self, now: Time, condition: &Condition, sentence: Option<String>) {
+        let name = condition.name;
+        let has_own_event = name == NO_LEADER.name && self.vacancy.previous.is_some()
+            || name == PEER_UNREACHABLE.name && self.links.values().any(Option::is_some);
+        match (sentence, self.conditions.get(name).copied()) {
+            (Some(sentence), None) if !has_own_event => {
+                self.conditions.insert(name, now);
+                self.record(name, if condition.is_error { ERROR } else { WARNING }, sentence);
+            }
+            (None, Some(since)) => {
+                self.conditions.remove(name);
+                self.record(name, OK, format!("ended after {}", rounded(now.since(since))));
+            }
+            _ => {}
+        }
+    }
+
+    #[inline]
+    pub(crate) fn observe_note<S: Service>(&mut self, note: &Note, node: &Node<S>) {
+        match note {
+            Note::Verified { .. } | Note::Bootstrapped { .. } | Note::Entered { .. } => self.is_outdated = true,
+            Note::PreVoteStarted { .. } if self.vacancy.reason.is_none() => {
+                self.vacancy.reason = self.leader.or(self.vacancy.previous).map(|old| match node.is_linked(old) {
+                    _ if old == node.id() => "nobody has led since it stepped down".into(),
+                    true => format!("the leader {old} fell silent"),
+                    false => format!("the link to the leader {old} broke"),
+                });
+            }
+            Note::SteppedDown { why, .. } if self.leader == Some(node.id()) => {
+                if let Some((level, why)) = explain(*why) {
+                    self.record("leader", level, format!("stepped down: {why}"));
+                }
+            }
+            Note::Admin { caller, request, client: Some(_) } => {
+                let what = match **request {
+                    Admin::Transfer { .. } => "another leader",
+                    Admin::ChangeMembers { .. } => "a change of members or settings",
+                    _ => return,
+                };
+                self.record_unless_repeated("request", INFO, format!("was asked for {what} by {caller}"));
+            }
+            Note::RefusedLink { peer, why } => {
+                self.record_unless_repeated("link", WARNING, format!("its link with {peer} is refused: {why}"));
+            }
+            Note::Slow { queue, sync, consensus, .. } => {
+                let (wait, cause) = (*queue, "in the queue").max((*sync, "for its disk"));
+                let (wait, cause) = (wait, cause).max((*consensus, "for other members"));
+                if wait >= NOTICEABLE && !self.has_recent(|event| event.kind == "slow") {
+                    self.record("slow", WARNING, format!("requests waited {} {cause}", rounded(wait)));
+                }
+            }
+            Note::Damaged { file } => {
+                self.record_unless_repeated("repair", WARNING, format!("found its file {file} damaged or missing"));
+            }
+            Note::Installed { .. } => self.record("repair", INFO, "caught up by a snapshot of another member".into()),
+            _ => {}
+        }
+    }
+
+    /// Records what has changed in the node's members, links and leader.
+    #[inline]
+    pub(crate) fn observe_node<S: Service>(&mut self, now: Time, node: &Node<S>) {
+        if std::mem::take(&mut self.is_outdated) || node.leader() != self.leader {
+            let (status, quorums) = (node.status(), node.configuration().quorums());
+            let reachable = status.reachable.iter().copied().collect();
+            let can_have_leader = status.leader.is_some() || quorums.has_phase1_quorum(reachable);
+            self.observe_roster(node.roster(), node.is_catching_up());
+            self.observe_links(now, &status, can_have_leader && quorums.has_phase2_quorum(reachable));
+            self.observe_leader(now, &status);
+        }
+    }
+
+    fn observe_roster(&mut self, roster: Roster, is_catching_up: bool) {
+        let old = std::mem::replace(&mut self.roster, roster);
+        // A new disk and a restarted member pass through configurations of the past.
+        if old.in_force.epoch < self.roster.in_force.epoch && !is_catching_up {
+            let title = format!("configuration {}: ", self.roster.in_force.epoch.0);
+            if !self.file.events().any(|event| event.text.starts_with(&title)) {
+                self.record("members", INFO, title + &describe_change(&old, &self.roster));
+            }
+        }
+    }
+
+    fn observe_links(&mut self, now: Time, status: &Status, has_quorum: bool) {
+        self.links.retain(|peer, _| status.members.contains(peer));
+        for peer in &status.members {
+            if status.reachable.contains(peer) {
+                if let Some(Some(since)) = self.links.insert(*peer, None) {
+                    self.record("link", OK, format!("reaches {peer} again after {}", rounded(now.since(since))));
+                }
+            } else if let Some(lost_at @ None) = self.links.get_mut(peer) {
+                *lost_at = Some(now);
+                self.record("link", WARNING, format!("lost its link to {peer}"));
+            }
+        }
+        let linked = self.links.values().filter(|lost_at| lost_at.is_none()).count();
+        if let Some(since) = self.quorum_lost_at.take_if(|_| has_quorum) {
+            self.record("quorum", OK, format!("reaches a quorum again after {}", rounded(now.since(since))));
+        } else if !has_quorum && self.quorum_lost_at.is_none() && linked < self.links.len() {
+            self.quorum_lost_at = Some(now);
+            let text = format!("lost the quorum: it reaches {linked} of {} members", status.members.len());
+            self.record("quorum", ERROR, text);
+        }
+    }
+
+    fn observe_leader(&mut self, now: Time, status: &Status) {
+        if let Some(old) = self.leader.take() {
+            (self.vacancy.since, self.vacancy.previous) = (now, Some(old));
+        }
+        let wait = now.since(self.vacancy.since);
+        if self.vacancy.previous.is_some() && wait >= NOTICEABLE && !self.vacancy.is_recorded {
+            self.vacancy.is_recorded = true;
+            self.record_past(wait, "leader", ERROR, "has no leader, so its writes stop".into());
+        }
+        let Some(leader) = status.leader else { return };
+        let Vacancy { previous, reason, is_recorded, .. } = std::mem::take(&mut self.vacancy);
+        self.leader = Some(leader);
+        if previous == Some(leader) && !is_recorded && (reason.is_none() || leader != status.node) {
+            return;
+        }
+        let (level, after) = match is_recorded {
+            true => (OK, format!(" after {} without a leader", rounded(wait))),
+            false if leader == status.node && reason.is_some() => (WARNING, String::new()),
+            false => (INFO, String::new()),
+        };
+        let reason = match (previous, reason) {
+            _ if leader != status.node => return self.record("leader", level, format!("follows {leader}{after}")),
+            (None, _) => "it has found no leader since its start".into(),
+            (Some(old), _) if !status.members.contains(&old) => format!("the leader {old} was removed"),
+            (_, Some(reason)) => reason,
+            (Some(old), None) if old == leader => "it renewed its leadership".into(),
+            (Some(old), None) => format!("{old} handed over"),
+        };
+        self.record("election", level, format!("was elected{after}, because {reason}"));
+    }
+
+    /// This member's part of a survey.
+    pub(crate) fn part(&self) -> Vec<u8> {
+        EventsResponse { events: self.file.events().cloned().collect(), missing: Vec::new() }.encode_to_vec()
+    }
+}
+
+pub(crate) fn merge(parts: Parts) -> Vec<u8> {
+    let mut events = Vec::new();
+    let missing = decode_parts(parts, |member, part: EventsResponse| {
+        events.extend(part.events.into_iter().map(|event| MemberEvent { member: member.clone(), ..event }));
+    });
+    events.sort_by_key(|event| event.time_ms);
+    EventsResponse { events, missing }.encode_to_vec()
+}
+
+fn explain(why: StepDown) -> Option<(&'static str, &'static str)> {
+    Some(match why {
+        StepDown::Renewed => return None,
+        StepDown::NoQuorum | StepDown::TimedOut => (ERROR, "no quorum answered in time"),
+        StepDown::DiskStalled => (ERROR, "its disk did not complete a write"),
+        StepDown::HigherView | StepDown::HigherPromise | StepDown::Overtaken => {
+            (WARNING, "others have held an election")
+        }
+        StepDown::Stopping => (INFO, "it is stopping"),
+        StepDown::Transferred => (INFO, "it hands over to another member"),
+    })
+}
+
+fn describe_change(old: &Roster, new: &Roster) -> String {
+    let removed = old.voters.keys().filter(|id| !new.voters.contains_key(id)).map(|id| format!("{id} was removed"));
+    let changed = new.voters.iter().filter_map(|(id, disk)| match old.voters.get(id) {
+        None => Some(format!("{id} was added")),
+        Some(old) if old.nonce != disk.nonce => Some(format!("{id} has a new disk")),
+        Some(old) => (old.addresses != disk.addresses).then(|| format!("{id} has a new address")),
+    });
+    let reserved = new.reservations.keys().filter(|id| !old.reservations.contains_key(id));
+    let changes = Vec::from_iter(removed.chain(changed).chain(reserved.map(|id| format!("{id} may join"))));
+    if changes.is_empty() { "see `ios cluster show` for its settings".into() } else { changes.join(", ") }
+}
+
+fn rounded(span: Span) -> String {
+    match span.0 / Span::secs(1).0 {
+        ..10 => format!("{:.1}s", span.0 as f64 / 1e9),
+        seconds @ ..120 => format!("{seconds}s"),
+        seconds @ ..3600 => format!("{}m{}s", seconds / 60, seconds % 60),
+        seconds => format!("{}h{}m", seconds / 3600, seconds / 60 % 60),
+    }
+}
