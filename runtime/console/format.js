@@ -9,6 +9,9 @@ export const plural = (number = 0, noun) => `${count(number)} ${noun}${Number(nu
 export const rate = (number) => (number < 100 ? short.format(number.toFixed(1)) : count(number));
 export const sentence = (text) => (/^n\d/.test(text) ? text : text.charAt(0).toUpperCase() + text.slice(1));
 
+/** In hex, as `ios` and `etcdctl` write it. */
+export const leaseId = (id) => BigInt.asUintN(64, BigInt(id)).toString(16);
+
 function scaled(number, step, [unit, ...larger]) {
   return number < step || !larger.length ? `${short.format(number)} ${unit}` : scaled(number / step, step, larger);
 }
@@ -28,6 +31,7 @@ export function setClock(memberMs) {
   clockOffsetMs = memberMs - Date.now();
 }
 
-export const age = (timeMs) => duration(Date.now() + clockOffsetMs - timeMs);
+export const now = () => Date.now() + clockOffsetMs;
+export const age = (timeMs) => duration(now() - timeMs);
 export const timeOfDay = (timeMs) => new Date(Number(timeMs)).toTimeString().slice(0, 8);
 export const dateAndTime = (timeMs) => `${new Date(Number(timeMs)).toDateString().slice(4)}, ${timeOfDay(timeMs)}`;

@@ -5,6 +5,7 @@ import { h } from "./dom.js";
 const RING = "M8 1.75a6.25 6.25 0 1 0 0 12.5 6.25 6.25 0 0 0 0-12.5";
 const PATHS = {
   overview: "M2 2h5v6H2zM9.5 2H14v3.5H9.5zM9.5 8H14v6H9.5zM2 10.5h5V14H2z",
+  events: "M9 1.75 3 9h4.5L7 14.25 13 7H8.5z",
   keys: "M5 8a3 3 0 1 0 0 6 3 3 0 0 0 0-6M7.2 8.8 13.5 2.5M11.5 4.5l2 2",
   history: `${RING}M8 4.5V8l2.5 1.5`,
   locks: "M3 7h10v7H3zM5.25 7V4.75a2.75 2.75 0 0 1 5.5 0V7M8 10v1.25",

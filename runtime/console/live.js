@@ -1,5 +1,7 @@
 // Keeps the data of a view fresh. The console polls, because a watch would send it every write of a flood.
 
+import { isStale } from "./api.js";
+
 const INTERVAL_MS = 2000;
 /** The time between two partial results. Drawing one after each page would take longer than the scan. */
 const PROGRESS_MS = 700;
@@ -10,6 +12,8 @@ class Resource {
   error;
   /** True until the first load has ended. Meanwhile `value` may be partial. */
   isLoading = true;
+  /** Whether `value` was read from the member's own copy. */
+  isStale = false;
   #load;
   #redraw;
   #timer;
@@ -29,6 +33,7 @@ class Resource {
   async refresh() {
     this.stop();
     const { signal } = (this.#attempt = new AbortController());
+    const wasStale = isStale();
     let pageCount = 0;
     let drawnAt = performance.now();
     const progress = (partial) => {
@@ -39,7 +44,7 @@ class Resource {
       this.#redraw();
     };
     const result = await this.#load({ signal, progress }).then(
-      (value) => ({ value, error: undefined }),
+      (value) => ({ value, error: undefined, isStale: wasStale || isStale() }),
       (error) => ({ error }),
     );
     if (signal.aborted) return;
@@ -75,6 +80,10 @@ export class View {
 
   get isLoading() {
     return [...this.#resources.values()].some((resource) => resource.isLoading);
+  }
+
+  get isStale() {
+    return isStale() || [...this.#resources.values()].some((resource) => resource.isStale);
   }
 
   refresh() {

@@ -2,23 +2,27 @@
 //
 // A page is a function of a view, the parameters in the address, and the caller. It returns a function that draws it.
 
-import { call, forgetToken } from "./api.js";
+import { call, callLocally, forgetLogin, isLocal, isStale, redeemLink, whoAmI } from "./api.js";
 import { fromUrl, visible } from "./bytes.js";
 import { h, patch } from "./dom.js";
 import { sentence, setClock } from "./format.js";
 import { icon } from "./icons.js";
 import { View } from "./live.js";
-import { access } from "./pages/access.js";
+import { access, mayMonitor } from "./pages/access.js";
 import { clients } from "./pages/clients.js";
+import { events } from "./pages/events.js";
 import { history } from "./pages/history.js";
 import { key } from "./pages/key.js";
 import { keys } from "./pages/keys.js";
 import { locks } from "./pages/locks.js";
-import { login } from "./pages/login.js";
+import { LEADERLESS_LOGIN, login } from "./pages/login.js";
 import { overview } from "./pages/overview.js";
-import { empty, href, iconButton, loaded, notice } from "./widgets.js";
+import { empty, href, iconButton, loaded, notice, prose } from "./widgets.js";
 
-const MENU = { overview, keys, history, locks, clients, access };
+const MENU = { overview, events, keys, history, locks, clients, access };
+const FOR_MONITORS = ["overview", "events"];
+/** These ask the members about themselves, so they are current without a leader. */
+const NEVER_STALE = [...FOR_MONITORS, "clients"];
 const PAGES = new Map(Object.entries({ ...MENU, key }));
 const notFound = () => () => empty("search", "No such page", "Choose one from the menu.");
 
@@ -27,13 +31,15 @@ const drawLogin = login(identity, redraw);
 /** The page that is open. */
 let page;
 let pageCount = 0;
+let wasStale = false;
 /** The members, for the time when this one is gone. */
 let members = [];
 
 async function identify() {
-  const caller = await call("ios/whoami").catch((error) => {
+  await redeemLink();
+  const caller = await whoAmI().catch((error) => {
     // After a token expires, a certificate may still identify the user, or authentication may be off.
-    if (error.kind === "login" && forgetToken()) return call("ios/whoami");
+    if (error.kind === "login" && !isLocal && forgetLogin()) return whoAmI();
     throw error;
   });
   setClock(caller.time_ms);
@@ -41,13 +47,14 @@ async function identify() {
     const keepOldList = () => {};
     call("cluster/member/list").then((list) => (members = list.members), keepOldList);
   }
-  return caller;
+  const isMonitor = !caller.user || (identity.value?.user === caller.user && identity.value.isMonitor);
+  return { ...caller, isMonitor: isMonitor || mayMonitor(await callLocally("auth/user/get", { name: caller.user })) };
 }
 
 function openPage(caller) {
   const [path, query = ""] = location.hash.slice(2).split("?");
   const parameters = Object.fromEntries(query.split("&").map((pair) => pair.split("=").map(fromUrl)));
-  const [name, view] = [path || "overview", new View(redraw)];
+  const [name, view] = [path || (caller.isMonitor ? "overview" : "keys"), new View(redraw)];
   const draw = (PAGES.get(name) ?? notFound)(view, parameters, caller);
   document.title = `${PAGES.has(name) ? sentence(name) : "No such page"} · Ios`;
   page = { section: name === "key" ? "keys" : name, view, draw, user: caller.user, id: `page-${++pageCount}` };
@@ -66,13 +73,14 @@ function toggleTheme() {
 }
 
 function logOut() {
-  forgetToken();
+  forgetLogin();
   identity.refresh();
 }
 
-function sidebar({ member, leader, user, by_certificate }) {
+function sidebar({ member, leader, user, by_certificate, isMonitor }) {
   const link = (name) =>
     h("a", { href: href(name), "aria-current": name === page.section && "page" }, icon(name), sentence(name));
+  const names = Object.keys(MENU).filter((name) => isMonitor || !FOR_MONITORS.includes(name));
   const dot = h("i.dot", { class: identity.error || !leader ? "bad" : "good" });
   const method = by_certificate ? "Client certificate" : user ? "Password" : "Authentication is off";
   return h(
@@ -83,17 +91,22 @@ function sidebar({ member, leader, user, by_certificate }) {
       h("b", "Ios"),
       h("span", { title: "This member" }, dot, member),
     ),
-    h("nav", Object.keys(MENU).map(link)),
+    h("nav", names.map(link)),
     h(
       "div.account",
       h("div", h("b", visible(user) || "Anonymous"), h("small", method)),
       iconButton("theme", "Switch between light and dark", toggleTheme),
-      user && !by_certificate && iconButton("exit", "Log out", logOut),
+      user && !by_certificate && !isLocal && iconButton("exit", "Log out", logOut),
     ),
   );
 }
 
-function banner({ member, leader }) {
+function banner({ member, leader, revision = 0, isMonitor }, showsStaleData) {
+  if (identity.error?.kind === "unavailable" && !isMonitor) return notice("bad", "No leader.", prose(LEADERLESS_LOGIN));
+  if (identity.error && isLocal) {
+    const advice = prose("This is the last state, and the console keeps trying while `ios ui` runs.");
+    return notice("bad", "The cluster does not answer.", advice, h("p", sentence(identity.error.message)));
+  }
   if (identity.error) {
     const others = members.filter((it) => it.name !== member && /^https?:\/\//.test(it.clientURLs?.[0]));
     const links = others.map((it) => [" ", h("a", { href: `${it.clientURLs[0]}/ui/${location.hash}` }, it.name)]);
@@ -101,7 +114,14 @@ function banner({ member, leader }) {
     const problem = identity.error.kind === "gone" ? "does not answer" : `refuses: ${identity.error.message}`;
     return notice("bad", `${member} ${problem}.`, "This is its last state, and the console keeps trying.", advice);
   }
-  return !leader && notice("bad", `${member} has no leader.`, "Reads and writes wait until it has one again.");
+  if (!isStale()) return false;
+  return notice(
+    "bad",
+    leader ? `${member} gets no answer from a quorum.` : `${member} has no leader.`,
+    showsStaleData && `This is its own copy at revision ${revision}, which may be stale. `,
+    "Nothing can be changed here for now. ",
+    isMonitor && page.section !== "events" && h("a", { href: href("events") }, "What happened?"),
+  );
 }
 
 function redraw() {
@@ -109,17 +129,26 @@ function redraw() {
   if (["login", "forbidden"].includes(identity.error?.kind)) {
     closePage();
     patch(app, drawLogin());
-    if (document.activeElement === document.body) app.querySelector("input").focus();
+    if (document.activeElement === document.body) app.querySelector("input")?.focus();
     return;
   }
-  if (!caller) return patch(app, h("div.alone", loaded(identity)));
+  if (!caller) {
+    const refusal = identity.error?.kind === "unavailable" && empty("alert", "No leader", LEADERLESS_LOGIN);
+    return patch(app, h("div.alone", refusal || loaded(identity)));
+  }
   if (page?.user !== caller.user) closePage();
   if (!page) openPage(caller);
-  const content = [h("div.banner", banner(caller)), page.draw()];
-  patch(app, sidebar(caller), h("main", { id: page.id, tabindex: -1, "aria-busy": `${page.view.isLoading}` }, content));
+  // Requests that wait for the lost leader start again.
+  if (wasStale !== isStale()) page.view.refresh();
+  wasStale = isStale();
+  const showsStaleData = page.view.isStale && !NEVER_STALE.includes(page.section);
+  const content = [h("div.banner", banner(caller, showsStaleData)), page.draw()];
+  const state = { "aria-busy": `${page.view.isLoading}`, "data-stale": showsStaleData };
+  patch(app, sidebar(caller), h("main", { id: page.id, tabindex: -1, ...state }, content));
 }
 
 addEventListener("hashchange", () => {
+  if (isLocal && location.hash.startsWith("#code=")) return location.reload();
   closePage();
   redraw();
   scrollTo(0, 0);

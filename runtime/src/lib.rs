@@ -48,6 +48,7 @@ pub use directory::{Directory, DirectoryError, Owner};
 pub use disk::{Files, Persistence};
 pub use event_loop::End;
 pub use host_info::memory_limit;
+pub use http::console_file;
 pub use iosdb_gateway::Retention;
 pub use iosdb_net::Port;
 pub use leaders::Leaders;

@@ -109,8 +109,9 @@ fn an_open_console_follows_the_loss_of_the_leader_and_of_the_quorum() {
     browser.expect(".banner", "has no leader");
     browser.expect(".findings", "there is no leader, and 1 of 3 members answer");
     browser.click("nav a", "Keys");
+    browser.expect("[data-stale] .node", "color");
     cluster.signal(third, Signal::CONT);
-    browser.expect(".node", "color");
+    browser.expect("main:not([data-stale]) .node", "color");
     browser.wait("document.querySelector('.banner:empty')");
 }
 
@@ -128,11 +129,16 @@ fn the_second_of_two_editors_sees_the_conflict() {
     browser.expect(".value.json", r#""id": 12345678901234567890"#);
     browser.click("button", "Edit");
     browser.fill("value", "mine");
+    browser.click("dialog button", "Save");
+    browser.expect("dialog", "This is not valid JSON");
+    browser.click("dialog #anyway", "");
 
     let address = browser.run("location.href");
     let first_tab = browser.new_tab(address.as_str().unwrap());
     browser.click("button", "Edit");
     browser.fill("value", "theirs");
+    browser.click("dialog button", "Save");
+    browser.click("dialog #anyway", "");
     browser.click("dialog button", "Save");
     browser.expect(".value", "theirs");
 
@@ -184,6 +190,7 @@ fn every_page_shows_hostile_text_as_text_and_fits_a_phone() {
     browser.resize(360);
     let pages = [
         ("/overview", "1 of 1 member up"),
+        ("/events", "Was elected"),
         ("/keys", r"\xe2\x80\xaetxt.exe"),
         ("/keys?search=onerror", MARKUP),
         ("/keys?order=history", MARKUP),

@@ -5,7 +5,7 @@ use super::{
     console_of,
 };
 use crate::{
-    fixture::{Cluster, assert_success, dev::Dev},
+    fixture::{Cluster, assert_success, dev::Dev, http::ask},
     tools::tool,
 };
 use serde_json::json;
@@ -16,6 +16,16 @@ fn enter_credentials(browser: &mut Browser, user_field: &str, user: &str, passwo
     browser.press(Key::Tab);
     browser.fill("password", password);
     browser.press(Key::Enter);
+}
+
+/// Adds `root` with the password `right`. Returns a member at which authentication is on.
+pub fn require_password(cluster: &Cluster) -> u8 {
+    let leader = cluster.leader();
+    let body = br#"{"name": "root", "password": "right", "user": "root", "role": "root"}"#;
+    for path in ["user/add", "user/grant", "enable"] {
+        assert_eq!(ask(cluster.client_address(leader), &format!("POST /v3/auth/{path}"), "", body).0, 200, "{path}");
+    }
+    leader
 }
 
 fn grant_role(browser: &mut Browser, user: &str, role: &str) {
@@ -63,8 +73,9 @@ fn users_see_and_change_only_what_their_roles_allow() {
     grant_role(browser, "eve", "readers");
 
     let root_tab = std::mem::replace(&mut browser.tab, eve_tab);
-    browser.view("/keys");
-    browser.click(".empty a", "public/");
+    browser.view("/keys?prefix=secret/");
+    browser.expect(".empty a", "public/");
+    browser.view("/");
     browser.click(".node a", "motd");
     browser.expect(".value", "hello");
     browser.click("button", "Edit");
@@ -82,6 +93,40 @@ fn users_see_and_change_only_what_their_roles_allow() {
     browser.tab = eve_tab;
     browser.expect("h1", "Log in");
     browser.wait("!document.body.textContent.includes('hello')");
+}
+
+#[test]
+fn a_password_logs_in_without_a_leader_and_every_page_works() {
+    let mut cluster = Cluster::start(3, "");
+    let lease = cluster.ios(&["lease", "grant", "1h"]);
+    cluster.ios(&["put", "color", "blue", "--lease", lease.trim()]);
+    let survivor = require_password(&cluster);
+    (1..3).for_each(|other| cluster.kill((survivor + other) % 3));
+    let browser = &mut Browser::open(&format!("http://{}/", cluster.client_address(survivor)));
+    enter_credentials(browser, "user", "root", "right");
+    browser.expect(".figure", "1 of 3 members up");
+    browser.click(".banner a", "What happened?");
+    browser.expect("main:not([data-stale])", "Lost the quorum");
+    for (view, text) in [
+        ("/keys", "color"),
+        ("/history", "blue"),
+        ("/locks", "No locks"),
+        ("/locks?tab=leases", lease.trim()),
+        ("/access", "Add user"),
+        ("/key?key=color", lease.trim()),
+    ] {
+        browser.view(view);
+        browser.expect("[data-stale]", text);
+    }
+    browser.click("button", "Delete");
+    browser.click("dialog button", "Delete key");
+    browser.expect("dialog", "Not done. Nothing can be changed");
+    assert_eq!(browser.run("sessionStorage.length + localStorage.length"), 0);
+
+    cluster.start_member((survivor + 1) % 3);
+    browser.wait("sessionStorage.token && !document.querySelector('[data-stale]')");
+    browser.click("dialog button", "Delete key");
+    browser.expect(".empty", "This key does not exist");
 }
 
 #[test]

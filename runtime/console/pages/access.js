@@ -1,7 +1,7 @@
 // Users and roles. `root` sees and changes all of them, and other users see their own.
 
 import { call } from "../api.js";
-import { fromBase64, parse, prefixEnd, show, visible } from "../bytes.js";
+import { fromBase64, parse, prefixEnd, show, toUrl, visible } from "../bytes.js";
 import { field, input, openDialog, select } from "../dialog.js";
 import { h } from "../dom.js";
 import { count } from "../format.js";
@@ -33,6 +33,8 @@ const BUILT_IN = new Map([
   ["ios:operator", "Monitoring, members and settings"],
 ]);
 
+export const mayMonitor = ({ roles = [] }) => roles.some((role) => BUILT_IN.has(role));
+
 const loadUser = async (name) => ({ name, roles: (await call("auth/user/get", { name })).roles ?? [] });
 const loadRole = async (name) => ({
   name,
@@ -48,13 +50,21 @@ function keysOf(permission) {
   return { label: end === "\0" ? `from ${show(key)}` : `${show(key)} to ${show(end)}` };
 }
 
-/** The state of `page` for keys that the caller may not read. It links to those that are allowed. */
+/** The state of `page` for keys that the caller may not read. It leads to those that are allowed. */
 export function readableKeys(view, caller, page) {
   const roles = view.poll("own roles", async () => Promise.all((await loadUser(caller.user)).roles.map(loadRole)));
   const permissions = (roles.value ?? []).flatMap((role) => role.permissions).filter((it) => it.permType !== "WRITE");
   const link = ({ key, prefix, label }) =>
     key || prefix ? h("a.chip.key", { href: href(key ? "key" : page, { key, prefix }) }, label) : badge(label);
-  const links = permissions.slice(0, ROWS_MAX).map(keysOf).map(link);
+  const allowed = [...new Map(permissions.map(keysOf).map((it) => [it.label, it])).values()];
+  const links = allowed.slice(0, ROWS_MAX).map(link);
+  if (roles.isLoading) return loaded(roles);
+  // Whoever has asked for no particular keys means their own.
+  if (links.length && !/[?&](key|prefix)=/.test(location.hash)) {
+    const query = [`prefix=${toUrl(allowed[0].prefix ?? "")}`, ...location.hash.split("?").slice(1)].join("&");
+    if (links.length === 1 && allowed[0].prefix) location.replace(`#/${page}?${query}`);
+    return empty("keys", "Your keys", "Your roles cover these:", h("div.chips", links));
+  }
   const offer = links.length ? " These are open to you:" : "";
   return forbidden(`Your roles do not cover these keys.${offer}`, h("div.chips", links));
 }

@@ -5,7 +5,7 @@ import { fromBase64, fromHex, fromText, hexDump, parse, show, toHex, toText } fr
 import { field, input, openDialog, select } from "../dialog.js";
 import { JSON_TOKEN, diff, indentJson } from "../diff.js";
 import { h } from "../dom.js";
-import { count, size } from "../format.js";
+import { count, leaseId, size } from "../format.js";
 import { ago, breadcrumbs, button, card, empty, heading, href, loaded, muted, notice, tabs } from "../widgets.js";
 import { readableKeys } from "./access.js";
 import { authorOf, revisionList, revisionsOf } from "./history.js";
@@ -39,13 +39,28 @@ function consent({ current }) {
   return h("label.consent", box, "Replace their change with my value");
 }
 
+/** Why `value` is no JSON, if it replaces JSON, or begins like JSON and replaces nothing. */
+function jsonError(old, value) {
+  if (!(old ? indentJson(toText(old)) : /^\s*[{[]/.test(value))) return;
+  try {
+    JSON.parse(toText(value) ?? "");
+  } catch (error) {
+    return error.message;
+  }
+}
+
+const jsonNotice = (why) => [
+  notice("warn", "This is not valid JSON.", "Nothing was saved.", h("p", why)),
+  h("label.consent", input("anyway", { type: "checkbox", id: "anyway" }), "Save it anyway"),
+];
+
 /** Opens the editor for the key `pair`, or for a new key whose name begins with `name`. */
 export function edit(view, name, pair) {
   const original = fromBase64(pair?.value);
   // A text area would drop carriage returns.
   const text = original.includes("\r") ? null : toText(original);
   const encodings = Object.entries({ text: "Text in UTF-8", hex: "Bytes in hex" });
-  let conflict;
+  let conflict, syntaxError;
 
   const draw = () => ({
     title: pair ? "Edit the key" : "New key",
@@ -60,6 +75,7 @@ export function edit(view, name, pair) {
         ),
       ),
       field("Written as", select("encoding", text === null ? encodings.toReversed() : encodings)),
+      syntaxError && jsonNotice(syntaxError),
       conflict && [conflictNotice(conflict), consent(conflict)],
     ],
     action: conflict ? "Overwrite" : "Save",
@@ -69,6 +85,8 @@ export function edit(view, name, pair) {
     const key = pair ? name : parse(fields.key);
     const value = fields.encoding === "hex" ? fromHex(fields.value) : fromText(fields.value);
     const seen = conflict?.key === key ? conflict.current : pair;
+    syntaxError = jsonError(fromBase64(seen?.value), value);
+    if (syntaxError && !fields.anyway) return;
     const put = { value: btoa(value), ignore_lease: Boolean(seen?.lease) };
     const { succeeded, revision, current } = await compareAndSet(key, seen, "request_put", put);
     conflict = !succeeded && { key, current, value };
@@ -129,7 +147,7 @@ function details(pair, value, last) {
     "Created in": pair.create_revision,
     Version: count(pair.version),
     Size: size(value.length),
-    Lease: pair.lease ?? "none",
+    Lease: pair.lease ? h("span.key", leaseId(pair.lease)) : "none",
   };
   const items = Object.entries(facts).map(([label, fact]) => h("li", muted(label), h("span", fact)));
   return card("Details", [], h("ul.list.facts", items));

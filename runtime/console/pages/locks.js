@@ -4,7 +4,7 @@ import { call, pages } from "../api.js";
 import { fromBase64, show } from "../bytes.js";
 import { openDialog } from "../dialog.js";
 import { h } from "../dom.js";
-import { count, duration, plural } from "../format.js";
+import { count, duration, leaseId, plural } from "../format.js";
 import {
   ago,
   badge,
@@ -31,7 +31,7 @@ const WAITERS_MAX = 10;
 
 function revokeButton(view, id, owner) {
   const draw = () => ({
-    title: `Revoke lease ${id}?`,
+    title: `Revoke lease ${leaseId(id)}?`,
     body: [
       h("p", client(owner)),
       h("p", "All keys of this lease are deleted. Each of its locks goes to the next waiter."),
@@ -63,6 +63,7 @@ function queue(view, { name, kind, permits, holders = [], waiters = [], holder_c
     ["State", (it) => it.state, "tight"],
     ["Client", (it) => client(owner(it))],
     ...(kind === "election" ? [["Value", value, "optional"]] : []),
+    ["Lease", (it) => it.lease && h("code", leaseId(it.lease)), "number optional"],
     ["Token", (it) => it.token, "number optional"],
     ["Since", (it) => ago(it.time_ms), "number"],
     ["", (it) => it.lease && revokeButton(view, it.lease, owner(it)), "number"],
@@ -75,7 +76,7 @@ function leaseTable(view, leases) {
   const holder = (it) => ({ ...it.author, user: it.owner ?? it.author?.user });
   const others = (it) => it.key_count > 1 && muted(` and ${count(it.key_count - 1)} more`);
   return table(leases, [
-    ["Lease", (it) => h("span.key", it.id), "optional"],
+    ["Lease", (it) => h("span.key", leaseId(it.id)), "optional"],
     ["Owner", (it) => client(holder(it)), "optional"],
     ["Keys", (it) => (it.key_count ? [keyLink(fromBase64(it.first_key)), others(it)] : muted("none"))],
     ["Time left", (it) => [duration(it.remaining_ms), muted(` of ${duration(it.ttl_ms)}`)], "number"],

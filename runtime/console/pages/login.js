@@ -1,12 +1,20 @@
 // The login by password. A browser that has presented the certificate of a user never sees it.
 
-import { logIn } from "../api.js";
+import { isLocal, logIn } from "../api.js";
 import { field, input } from "../dialog.js";
 import { h } from "../dom.js";
 import { sentence } from "../format.js";
-import { notice } from "../widgets.js";
+import { empty, notice, prose } from "../widgets.js";
+
+export const LEADERLESS_LOGIN =
+  "After a minute without a leader, a member serves only users with `ios:monitor`, as it may have missed a revocation.";
+const USED_LINK =
+  "Each link of `ios ui` works once, so open the last one in its output. If somebody else has used yours, stop it.";
+
+const explain = ({ message }) => (message === "no leader" ? prose(LEADERLESS_LOGIN) : sentence(message));
 
 export function login(identity, redraw) {
+  if (isLocal) return () => h("main.alone", empty("access", "This browser needs a new link", USED_LINK));
   let error;
   let isBusy = false;
 
@@ -33,8 +41,8 @@ export function login(identity, redraw) {
     field("User", input("user", { required: true, autocomplete: "username", autocapitalize: "none" })),
     field("Password", input("password", { required: true, type: "password", autocomplete: "current-password" })),
     h("button.button.primary", { disabled: isBusy }, "Log in"),
-    error && notice("bad", "Not logged in.", sentence(error.message)),
-    h("small", "With the client certificate of a user in your browser, you need no password."),
+    error && notice("bad", "Not logged in.", explain(error)),
+    h("small", prose("`ios ui` opens the console with the credentials of your command line.")),
   ];
   return () => h("main.alone", h("form.card.login", { onsubmit }, form()));
 }

@@ -1,10 +1,12 @@
 // The members, the findings of `ios doctor`, and the load of the last minutes.
 
 import { get } from "../api.js";
+import { visible } from "../bytes.js";
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
-import { count, duration, latency, plural, rate, sentence, size } from "../format.js";
+import { age, count, dateAndTime, duration, latency, now, plural, rate, sentence, size } from "../format.js";
 import {
+  ago,
   badge,
   card,
   command,
@@ -18,6 +20,9 @@ import {
   prose,
   table,
 } from "../widgets.js";
+
+/** As for the condition `certificate-expiring`. */
+const EXPIRY_WARNING_MS = 30 * 86_400_000;
 
 function toneOf({ role, silence }) {
   if (silence) return silence === "other version" ? "warn" : "bad";
@@ -54,6 +59,28 @@ function picture(members) {
   return h("svg.topology", frame, links, members.map(node));
 }
 
+function lastScrub({ scrub }) {
+  if (!scrub?.passes) return muted(scrub ? "not since start" : "off");
+  return [ago(now() - scrub.age_ms), scrub.found > 0 && [" ", badge(`${count(scrub.found)} damaged`, "warn")]];
+}
+
+/** The certificates that the members use or have seen, by their ends. */
+function certificates(members) {
+  const all = members.flatMap((member) => member.certificates ?? []);
+  const rows = [...new Map(all.map((it) => [`${it.name} ${it.end_ms}`, it])).values()];
+  rows.sort((a, b) => a.end_ms - b.end_ms);
+  const left = ({ start_ms, end_ms }) => {
+    const tone = end_ms - now() < Math.min(EXPIRY_WARNING_MS, (end_ms - start_ms) / 5) ? "warn" : "good";
+    return end_ms < now() ? badge("expired", "bad") : badge(duration(end_ms - now()), tone);
+  };
+  const list = table(rows, [
+    ["Name", (it) => sentence(visible(it.name))],
+    ["Ends", (it) => dateAndTime(it.end_ms), "number optional"],
+    ["Time left", left, "number"],
+  ]);
+  return rows.length > 0 && card("Certificates", h("code", "ios tls list"), list);
+}
+
 function memberTable(members) {
   const known = (draw) => (member) => (member.silence ? muted("–") : draw(member));
   return table(members, [
@@ -63,6 +90,7 @@ function memberTable(members) {
     ["Clients", known((it) => count(it.connections)), "number optional"],
     ["Sync p99", known((it) => latency(it.sync_p99_us)), "number optional"],
     ["Disk free", known((it) => size(it.disk.limit - it.disk.used)), "number optional"],
+    ["Last scrub", known(lastScrub), "number optional"],
     ["Uptime", known((it) => duration(it.uptime_ms)), "number optional"],
   ]);
 }
@@ -72,7 +100,7 @@ function finding({ node, now, what, next_step, commands }) {
   return notice(now ? "bad" : "warn", title, h("p", prose(sentence(next_step))), commands.map(command));
 }
 
-function figures({ members, findings, timeline, keys, leases, state, history }) {
+function figures({ members, findings, timeline, keys, leases, state, history, backup_time_ms }) {
   const figure = (label, target, value, ...detail) =>
     h("a.card.figure", { href: target }, h("span", label), h("strong", value), h("small", detail));
   const { reads, writes } = timeline.at(-1);
@@ -83,11 +111,14 @@ function figures({ members, findings, timeline, keys, leases, state, history }) 
   const quota = [meter(state.used, state.limit), `of ${size(state.limit)}`];
   return h(
     "div.figures",
-    figure("Cluster", false, health, `${answering} of ${plural(members.length, "member")} up`),
+    figure("Cluster", href("events"), health, `${answering} of ${plural(members.length, "member")} up`),
     figure("Requests", href("clients"), requests, `${rate(writes.per_second)}/s are writes`),
     figure("Keys", href("keys"), count(keys), plural(leases, "lease")),
     figure("Data", href("keys", { order: "size" }), size(state.used), quota),
     figure("History", href("keys", { order: "history" }), size(history.used), "of earlier revisions"),
+    backup_time_ms
+      ? figure("Backup", false, `${age(backup_time_ms)} old`, dateAndTime(backup_time_ms).slice(0, -3))
+      : figure("Backup", false, "None", "see ios backup"),
   );
 }
 
@@ -119,6 +150,7 @@ export function overview(view, _, caller) {
       card("Members", facts, h("div.members", picture(members), memberTable(members))),
       findings.length > 0 && card("Findings", h("code", "ios doctor"), h("div.findings", findings.map(finding))),
       charts(state, cursor),
+      certificates(members),
     ];
   };
   const denied = () =>

@@ -17,14 +17,21 @@ const FILES: &[(&str, &str)] = files! {
     "index.html" "icon.svg" "style.css" "main.js"
     "api.js" "bytes.js" "chart.js" "dialog.js" "diff.js" "dom.js" "format.js" "icons.js" "live.js" "widgets.js"
     "pages/access.js" "pages/clients.js" "pages/history.js" "pages/key.js" "pages/keys.js" "pages/locks.js"
-    "pages/login.js" "pages/overview.js" "pages/undo.js"
+    "pages/events.js" "pages/login.js" "pages/overview.js" "pages/undo.js"
 };
 
-/// The response for `/ui`, or for a path below it.
+/// The response to a GET of `/`, of `/ui` or of a path below it.
+pub fn console_file(path: &str) -> http::Response<bytes::Bytes> {
+    file(path).into_http()
+}
+
 pub(super) fn file(path: &str) -> Response {
     let name = match path.strip_prefix("/ui/") {
         // All URLs are relative, so that the console also works behind a proxy that adds a path prefix.
-        None => return Response::text(308, "the console is at /ui/").with_header("Location", "ui/"),
+        None => {
+            return Response::text(if path == "/" { 307 } else { 308 }, "the console is at /ui/")
+                .with_header("Location", "ui/");
+        }
         Some("") => "index.html",
         Some(name) => name,
     };

@@ -12,4 +12,5 @@ mod probes;
 mod response;
 mod router;
 
+pub use console::console_file;
 pub(crate) use router::Router;

@@ -79,7 +79,7 @@ pub(super) fn route(
         return Route::Respond(Response::text(414, why));
     }
     let parent = ["/livez", "/readyz", "/ui"].into_iter().find(|parent| probes::is_subpath(path, parent));
-    let page = parent.unwrap_or(path);
+    let page = if path == "/" && scope != Scope::Monitoring { "/ui" } else { parent.unwrap_or(path) };
     if let ("/ui" | "/openapi.json" | "/overview", Err(refusal)) = (page, check_scope(scope)) {
         return Route::Respond(refusal);
     }
