@@ -20,6 +20,7 @@ mod process;
 mod repl;
 mod security;
 mod server;
+mod ui;
 
 pub use children::program::own_path;
 pub use kv_commands::EtcdClient;
@@ -73,9 +74,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
         global.config = options::system_config();
     }
     start_tls(&mut global, &mut command)?;
-    if command.as_ref().is_none_or(Command::connects) {
-        global.login.apply()?;
-    }
+    let credentials = if command.as_ref().is_none_or(Command::connects) { global.login.apply()? } else { None };
     let Some(command) = command else { return repl::run(&global) };
     if global.read.is_some() && !command.accepts_read_mode() {
         return Err(CommandError::new(
@@ -90,6 +89,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
         Command::Dev(dev) => dev::run(&global, &dev),
         Command::Repl => repl::run(&global),
         Command::Status => status::run(&global),
+        Command::Ui(options) => ui::run(&global, &options, credentials),
         Command::Usage(command) => usage::run(&global, &command),
         Command::Health { probe: Some(address), .. } => health::probe(&global, &address),
         Command::Health { wait, probe: None } => health::run(&global, wait),

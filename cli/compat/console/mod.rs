@@ -1,6 +1,7 @@
 //! The web console in Chromium, against real clusters.
 
 mod chromium;
+mod local;
 mod users;
 
 use crate::fixture::{

@@ -12,7 +12,7 @@ pub(super) const GROUPS: [(&str, &[&str]); 10] = [
     ("Control access", &["tls", "auth", "user", "role", "quota"]),
     (
         "Monitor and diagnose",
-        &["status", "health", "doctor", "events", "top", "clients", "du", "inspect", "fsck"],
+        &["status", "health", "doctor", "events", "ui", "top", "clients", "du", "inspect", "fsck"],
     ),
     ("Back up, restore and migrate", &["backup", "restore", "recover", "export", "import"]),
     ("Plan and measure", &["quorum", "bench"]),

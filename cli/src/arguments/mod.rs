@@ -207,6 +207,12 @@ pub enum Command {
     Status,
     #[command(flatten)]
     Usage(UsageCommand),
+    /// Open the web console, with the certificate and the user of this command
+    ///
+    /// The console is served on 127.0.0.1 until Ctrl-C, and only to browsers that have opened a printed link. If a
+    /// member fails, it moves to another one.
+    #[command(before_help = "Examples:\n  ios ui\n  ios ui --no-open --port 7300")]
+    Ui(crate::ui::Ui),
     /// Check that every member is healthy and that the cluster commits writes
     ///
     /// The exit code is 0 if all is well, 8 if a member is unhealthy, and 6 if the cluster does not commit.
@@ -350,6 +356,7 @@ impl Command {
         match self {
             Claim(command) => matches!(command, ClaimCommand::Leader { .. } | ClaimCommand::Locks { .. }),
             Command::Tls(_) => false,
+            Command::Ui(_) => false,
             Command::Config(Config::Convert { .. } | Config::Example(_)) | Kv(KvCommand::Export { .. }) => false,
             _ => !matches!(self, Init(_) | Restore(_) | Serve(_) | Dev(_) | Repl | Completion { .. }),
         }

@@ -35,9 +35,9 @@ impl LoginOptions {
         self.user.as_deref()?.split(':').next()
     }
 
-    /// Sets the credentials for all later connections of this process.
-    pub fn apply(&self) -> Result<(), CommandError> {
-        let Some(text) = self.user.as_deref() else { return Ok(()) };
+    /// Sets the credentials for all later connections of this process, and returns them.
+    pub fn apply(&self) -> Result<Option<Credentials>, CommandError> {
+        let Some(text) = self.user.as_deref() else { return Ok(None) };
         let (user, password) = match (text.split_once(':'), &self.password) {
             (Some((user, password)), _) => (user, password.to_owned()),
             (None, Some(password)) => (text, password.clone()),
@@ -47,8 +47,9 @@ impl LoginOptions {
         if self.plaintext_password {
             iosdb_client::allow_plaintext_passwords();
         }
-        iosdb_client::set_default_credentials(Credentials { user: user.to_owned(), password: checked(password)? });
-        Ok(())
+        let credentials = Credentials { user: user.to_owned(), password: checked(password)? };
+        iosdb_client::set_default_credentials(credentials.clone());
+        Ok(Some(credentials))
     }
 }
 

@@ -1,0 +1,51 @@
+//! The console through `ios ui`.
+
+use super::{chromium::Browser, users::require_password};
+use crate::fixture::{
+    Cluster, Process, code_and_text, connect,
+    http::{ask, exchange, split},
+};
+use std::{
+    io::{BufRead, BufReader},
+    process::Stdio,
+};
+
+#[test]
+fn only_the_first_user_of_the_link_gets_in_and_outlives_the_member() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.ios(&["put", "color", "blue"]);
+    let first = require_password(&cluster);
+    let endpoint = cluster.client_address(first).to_string();
+    let command = |user| cluster.command(&["ui", "--no-open", "--endpoints", &endpoint, "--user", user]);
+    let (code, text) = code_and_text(&mut command("root:wrong"));
+    assert!(code != 0 && text.contains("password"), "{text}");
+    let mut ui = Process::start(command("root:right").stdout(Stdio::piped()).stderr(Stdio::null()));
+    let link = BufReader::new(ui.0.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    let (address, code) = link.strip_prefix("http://").unwrap().split_once("/ui/#code=").unwrap();
+    let address = address.parse().unwrap();
+    let _idle = [(); 100].map(|()| connect(address));
+    let mut browser = Browser::open(&link);
+    browser.expect(".account b", "root");
+    browser.expect(".figure", "3 of 3 members up");
+    assert_eq!(browser.run("document.cookie + location.hash"), "#/");
+
+    let bearer = |secret: &str| format!("Authorization: Bearer {secret}\r\n");
+    let secret = bearer(browser.run("localStorage.token").as_str().unwrap());
+    for (line, headers, status) in [
+        ("GET /keys/color", secret.clone(), 200),
+        ("GET /keys/color", String::new(), 401),
+        ("GET /keys/color", bearer(code), 401),
+        ("POST /session", bearer(code), 401),
+        ("GET /ui/../keys/color", String::new(), 404),
+        ("DELETE /keys/color", format!("{secret}Origin: http://127.0.0.1:1\r\n"), 403),
+    ] {
+        assert_eq!(ask(address, line, &headers, b"").0, status, "{line} {headers}");
+    }
+    let rebound = format!("GET /keys/color HTTP/1.1\r\nHost: evil.example\r\n{secret}\r\n");
+    assert_eq!(split(&exchange(address, rebound.as_bytes())).0, 403);
+
+    cluster.kill(first);
+    browser.expect(".figure", "2 of 3 members up");
+    browser.view("/key?key=color");
+    browser.expect("main:not([data-stale]) .value", "blue");
+}

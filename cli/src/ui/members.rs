@@ -1,0 +1,150 @@
+//! The cluster's side of `ios ui`: chooses a member, and forwards requests to it.
+
+use super::request::{Request, respond_with_text};
+use crate::{
+    connection::{endpoints, stream::Stream},
+    exit::CommandError,
+    options::{
+        Global,
+        client_tls::{TlsOptions, at, tls},
+    },
+};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use iosdb_client::{
+    MemberError, MemberErrors,
+    driver::{DirectConnection, Race, connect, find_cluster},
+};
+use iosdb_core::{
+    ClusterId, Credentials, Span, Time,
+    message::{Admin, Body, ClientRequest, ClientResponse, Role},
+};
+use iosdb_net::{clock::Clock, tls::client_config};
+use std::{
+    io::{self, ErrorKind, Read, Write},
+    net::TcpStream,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+/// A member is probed again after this time, also while it owes a response.
+const PROBE_INTERVAL: Span = Span::secs(1);
+/// Once a member without a leader has answered, how long to wait for one that has a leader.
+const BETTER_MEMBER_TIMEOUT: Span = Span::millis(300);
+/// The number of probes after which a response counts as lost, although its member is alive.
+const PROBES_MAX: usize = 300;
+const FORWARDED: [&str; 3] = ["ios-read", "user-agent", "x-user-agent"];
+const NO_MEMBER: &str = "no member can be used; ";
+
+pub struct Members {
+    cluster: ClusterId,
+    timeout: Span,
+    tls: TlsOptions,
+    /// The lines that every request gets.
+    headers: String,
+    /// The client addresses with the chosen one first, and until when that choice holds.
+    choice: Mutex<(Vec<String>, Time)>,
+}
+
+impl Members {
+    /// Fails unless a member accepts the credentials.
+    pub fn find(global: &Global, credentials: Option<Credentials>) -> Result<Self, CommandError> {
+        let (addresses, timeout) = (endpoints(global)?, global.timeout);
+        let cluster = find_cluster(&addresses, tls().as_ref(), timeout);
+        let cluster = cluster.map_err(|why| CommandError::unreachable(NO_MEMBER, why))?;
+        let mut headers = "connection: close\r\n".to_owned();
+        if let Some(Credentials { user, password }) = credentials {
+            headers += &format!("authorization: Basic {}\r\n", BASE64_STANDARD.encode(format!("{user}:{password}")));
+        }
+        let members =
+            Self { cluster, timeout, tls: global.tls.clone(), headers, choice: (addresses, Time::ZERO).into() };
+        members.choose(false).map(|_| members)
+    }
+
+    /// Stays with a member until it fails, or until it lacks a leader that another one has.
+    fn choose(&self, has_failed: bool) -> Result<String, CommandError> {
+        let (mut addresses, until) = self.choice.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if !has_failed && Clock::default().now() < until {
+            return Ok(addresses.swap_remove(0));
+        }
+        let (cluster, timeout, mut errors) = (self.cluster, self.timeout, MemberErrors::default());
+        // A race alone would leave a member that is busy for a moment.
+        let kept = probe(cluster, &addresses[0], PROBE_INTERVAL).ok().filter(|(has_leader, _)| *has_leader);
+        let mut best = kept.map(|(_, others)| (addresses[0].clone(), others));
+        let candidates = addresses.iter().filter(|_| best.is_none()).cloned();
+        let mut race = Race::new(candidates, move |address| probe(cluster, address, timeout));
+        while let Some((address, result)) = race.next() {
+            match result {
+                Ok((true, others)) => {
+                    best = Some((address, others));
+                    break;
+                }
+                Ok((false, others)) => {
+                    best.get_or_insert((address, others));
+                    race.finish_within(BETTER_MEMBER_TIMEOUT);
+                }
+                Err(error) => errors.push(&address, error),
+            }
+        }
+        let (chosen, mut others) = best.ok_or_else(|| CommandError::unreachable(NO_MEMBER, errors))?;
+        others.retain(|other| !addresses.contains(other));
+        addresses.extend(others);
+        addresses.sort_by_key(|address| *address != chosen);
+        *self.choice.lock().unwrap_or_else(PoisonError::into_inner) =
+            (addresses, Clock::default().now() + PROBE_INTERVAL);
+        Ok(chosen)
+    }
+
+    /// Reads the certificates each time, so that a renewal needs no restart.
+    fn connect(&self, has_failed: bool) -> io::Result<(Stream, String)> {
+        let address =
+            self.choose(has_failed).map_err(|error| io::Error::new(ErrorKind::NotConnected, error.message))?;
+        let identity = self.tls.cert.as_deref().zip(self.tls.cert_key.as_deref());
+        let config = self.tls.cacert.as_deref().map(|ca| client_config(ca, identity, b"http/1.1").map(Arc::new));
+        let socket = connect(address.as_str(), self.timeout)?;
+        socket.set_read_timeout(Some(self.timeout.into()))?;
+        socket.set_write_timeout(Some(self.timeout.into()))?;
+        Ok((Stream::new(socket, &address, &config.transpose().map_err(io::Error::other)?)?, address))
+    }
+
+    /// Sends the request at most once, because it may be a write. If the member then fails, so does the response.
+    pub fn forward(&self, request: &Request, body: &[u8], mut browser: &TcpStream) -> io::Result<()> {
+        let retry =
+            |error: io::Error| if error.kind() == ErrorKind::NotConnected { Err(error) } else { self.connect(true) };
+        let (mut member, address) = match self.connect(false).or_else(retry) {
+            Ok(connected) => connected,
+            Err(error) => return respond_with_text(browser, 502, &error.to_string()),
+        };
+        let mut head = format!("{} {} HTTP/1.1\r\nhost: {address}\r\n{}", request.method, request.target, self.headers);
+        head.extend(FORWARDED.iter().filter_map(|name| Some(format!("{name}: {}\r\n", request.header(name)?))));
+        head += &format!("content-length: {}\r\n\r\n", body.len());
+        // A member may refuse a long body before it has read all of it, so its response counts even if this fails.
+        _ = member.write_all(&[head.as_bytes(), body].concat()).and_then(|()| member.flush());
+        member.socket().set_read_timeout(Some(PROBE_INTERVAL.into()))?;
+        let (mut buffer, mut probes, mut has_begun) = ([0; 16 << 10], 0..PROBES_MAX, false);
+        let mut is_alive = || probes.next().is_some() && probe(self.cluster, &address, self.timeout).is_ok();
+        loop {
+            match member.read(&mut buffer) {
+                Ok(length @ 1..) => {
+                    has_begun = true;
+                    browser.write_all(&buffer[..length])?;
+                }
+                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) && is_alive() => {}
+                _ if has_begun => return Ok(()),
+                // A browser may repeat a request whose connection ends without a response.
+                _ => return respond_with_text(browser, 502, &format!("{address} has stopped answering")),
+            }
+        }
+    }
+}
+
+/// Whether a member votes and has a leader, and the addresses that it knows. Like every connection of `ios`, this fails
+/// at another cluster, and where the password would cross a network in plain text.
+fn probe(cluster: ClusterId, address: &str, timeout: Span) -> Result<(bool, Vec<String>), MemberError> {
+    let mut connection = DirectConnection::to_member(cluster, &at(address), timeout)?;
+    let mut ask = |body| connection.ask(&ClientRequest::new(0, body));
+    match (ask(Body::Members)?, ask(Admin::Status.into())?) {
+        (ClientResponse::Members { members, .. }, ClientResponse::Status { status, .. }) => {
+            Ok((status.leader.is_some() && status.role != Role::Learner, members.into_values().collect()))
+        }
+        (_, other) => Err(MemberError::from_response(other)),
+    }
+}

@@ -1,0 +1,167 @@
+//! `ios ui` serves the console on loopback, and forwards its requests with the credentials of the command line.
+//!
+//! Any local user and any web page can reach the port, so a request needs a secret. The browser gets it for the code
+//! in the printed link. A code works once, because a link ends up in command lines and in the browser's history. The
+//! secret travels in a header: a cookie would also go to the other ports of this machine.
+
+mod members;
+mod request;
+
+use crate::{
+    exit::{CommandError, Exit},
+    options::Global,
+    process::{output, signals},
+};
+use clap::Args;
+use iosdb_core::Credentials;
+use members::Members;
+use request::{Request, respond, respond_with_text};
+use std::{
+    collections::VecDeque,
+    env,
+    io::{self, BufReader, Write},
+    net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream},
+    os::unix::process::CommandExt,
+    process::{Command, Stdio},
+    sync::{Arc, Mutex, PoisonError, Weak},
+    thread,
+};
+use subtle::ConstantTimeEq;
+use tempfile::NamedTempFile;
+
+/// Of more connections that have not shown the secret, the oldest is closed. So idle ones cannot lock the user out.
+const STRANGERS_MAX: usize = 64;
+
+#[derive(Args, Debug)]
+pub struct Ui {
+    /// Listen on this port of 127.0.0.1, for example for `ssh -L` [default: a free one]
+    #[arg(long, value_name = "PORT")]
+    port: Option<u16>,
+    /// Only print the link. Otherwise $BROWSER opens it, or xdg-open on a desktop
+    #[arg(long)]
+    no_open: bool,
+}
+
+struct Console {
+    address: SocketAddr,
+    secret: String,
+    link: Mutex<Link>,
+    members: Members,
+}
+
+struct Link {
+    code: String,
+    url: String,
+    /// A page that leads to `url`.
+    file: Option<NamedTempFile>,
+}
+
+pub fn run(global: &Global, options: &Ui, credentials: Option<Credentials>) -> Result<Exit, CommandError> {
+    signals::exit_on_stop()?;
+    let members = Members::find(global, credentials)?;
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, options.port.unwrap_or(0)));
+    let failed = |error: io::Error| CommandError::system(&format!("serve the console at {address}"), error);
+    let listener = TcpListener::bind(address).map_err(failed)?;
+    let address = listener.local_addr().map_err(failed)?;
+    let mut link = Link::new(address).map_err(failed)?;
+    output::notice("The console runs with your rights until Ctrl-C. This link works once:");
+    output::line(&link.url)?;
+    if !options.no_open
+        && let Err(error) = link.open_in_browser()
+    {
+        output::notice(format_args!("cannot start a browser: {error}; open the link yourself"));
+    }
+    let console = Console { address, secret: new_secret().map_err(failed)?, link: link.into(), members };
+    Arc::new(console).accept(&listener).map_err(failed)
+}
+
+fn new_secret() -> io::Result<String> {
+    Ok(format!("{:032x}", iosdb_net::random()?))
+}
+
+impl Link {
+    fn new(address: SocketAddr) -> io::Result<Self> {
+        let code = new_secret()?;
+        Ok(Self { url: format!("http://{address}/ui/#code={code}"), code, file: None })
+    }
+
+    /// Passes the link in a private file. On a command line, another user could read it and use it first.
+    fn open_in_browser(&mut self) -> io::Result<()> {
+        let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
+        let desktop = variable("DISPLAY").or(variable("WAYLAND_DISPLAY")).map(|_| "xdg-open".into());
+        let Some(program) = variable("BROWSER").or(desktop) else { return Ok(()) };
+        let mut file = tempfile::Builder::new().prefix("ios-ui-").suffix(".html").tempfile()?;
+        write!(file, r#"<!doctype html><meta http-equiv="refresh" content="0;url={}">"#, self.url)?;
+        let mut command = Command::new(program);
+        command.arg(file.path()).env_remove("IOS_USER").env_remove("IOS_PASSWORD");
+        // Ctrl-C must not end the browser.
+        command.process_group(0);
+        let mut browser = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        self.file = Some(file);
+        thread::Builder::new().spawn(move || browser.wait()).map(drop)
+    }
+}
+
+impl Console {
+    fn accept(self: Arc<Self>, listener: &TcpListener) -> io::Result<Exit> {
+        let mut strangers = VecDeque::<Weak<TcpStream>>::new();
+        loop {
+            let socket = match listener.accept() {
+                Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => continue,
+                accepted => accepted?.0,
+            };
+            strangers.retain(|stranger| stranger.strong_count() > 0);
+            if strangers.len() == STRANGERS_MAX
+                && let Some(oldest) = strangers.pop_front().and_then(|oldest| oldest.upgrade())
+            {
+                _ = oldest.shutdown(Shutdown::Both);
+            }
+            let (console, stranger) = (self.clone(), Arc::new(socket.try_clone()?));
+            strangers.push_back(Arc::downgrade(&stranger));
+            thread::Builder::new().spawn(move || console.serve(&socket, stranger))?;
+        }
+    }
+
+    /// Answers one request. The connection counts as a stranger's until `stranger` is dropped.
+    fn serve(&self, socket: &TcpStream, stranger: Arc<TcpStream>) -> io::Result<()> {
+        let mut reader = BufReader::new(socket);
+        let Some(request) = Request::read(&mut reader) else {
+            return respond_with_text(socket, 400, "this is no valid request");
+        };
+        let path = request.target.split('?').next().unwrap_or_default();
+        if request.is_foreign() {
+            respond_with_text(socket, 403, "only the console's own pages may use this port")
+        } else if request.method == "GET" && (matches!(path, "/" | "/ui") || path.starts_with("/ui/")) {
+            let mark = |file: bytes::Bytes| String::from_utf8_lossy(&file).replace("<body>", "<body data-local>");
+            respond(socket, &iosdb_server::console_file(path).map(mark))
+        } else if request.method == "POST" && path == "/session" {
+            self.redeem(socket, &request)
+        } else if shows(&request, &self.secret) {
+            drop(stranger);
+            match request.read_body(&mut reader) {
+                Some(body) => self.members.forward(&request, &body, socket),
+                None => respond_with_text(socket, 413, "the body is too long, or does not match its Content-Length"),
+            }
+        } else {
+            respond_with_text(socket, 401, "open the last link that `ios ui` has printed")
+        }
+    }
+
+    /// Exchanges the code of the link for the secret.
+    fn redeem(&self, socket: &TcpStream, request: &Request) -> io::Result<()> {
+        let mut link = self.link.lock().unwrap_or_else(PoisonError::into_inner);
+        if !shows(request, &link.code) {
+            drop(link);
+            return respond_with_text(socket, 401, "this link is not valid, or was used before");
+        }
+        *link = Link::new(self.address)?;
+        output::notice(format_args!("A browser has used the link. For another browser:\n{}", link.url));
+        drop(link);
+        respond_with_text(socket, 200, &self.secret)
+    }
+}
+
+fn shows(request: &Request, secret: &str) -> bool {
+    let shown = request.header("authorization").and_then(|header| header.strip_prefix("Bearer "));
+    shown.is_some_and(|shown| shown.as_bytes().ct_eq(secret.as_bytes()).into())
+}
