@@ -55,8 +55,8 @@ fn monitoring_page_finds_a_dead_member() {
 
 /// The rows depend on what clients are doing at the time, so only the headers of the tables are compared.
 #[test]
-fn insight_page_shows_the_real_columns() {
-    let blocks: [_; 5] = claimed("docs/operations/insight.md");
+fn console_page_shows_the_real_columns() {
+    let blocks: [_; 5] = claimed("docs/operations/console.md");
     let mut terminal = Terminal::open(&Network::enter());
     terminal.start_cluster();
     terminal.run("ios watch jobs/ & ios lock migration -- sleep 600 &");

@@ -1,5 +1,5 @@
 //! Stages [an incident](crate::fixture::incident), and checks that one command answers each of the five questions in
-//! `docs/operations/insight.md`.
+//! `docs/operations/console.md`.
 
 use crate::fixture::{
     Cluster, code_and_text, eventually,
