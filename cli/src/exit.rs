@@ -92,9 +92,16 @@ impl CommandError {
         Self { exit, message: message.into(), cause: None }
     }
 
-    /// Records the cause of `errors`, unless a cause is already known.
+    /// Records the cause of `errors`, unless a cause is already known. A cluster that denies a request is not
+    /// unreachable, so the denial replaces such an error.
     pub fn caused_by<'e>(self, errors: impl IntoIterator<Item = &'e MemberError>) -> Self {
-        Self { cause: self.cause.or(errors.into_iter().filter_map(Cause::of).min()), ..self }
+        let errors = Vec::from_iter(errors);
+        match errors.iter().find(|error| error.is_denial()) {
+            Some(denial) if self.exit == Exit::Unreachable => {
+                Self { exit: Exit::NotDone, message: format!("not done: {denial}"), cause: Some(Cause::Denied) }
+            }
+            _ => Self { cause: self.cause.or(errors.into_iter().filter_map(Cause::of).min()), ..self },
+        }
     }
 
     pub fn is_denial(&self) -> bool {

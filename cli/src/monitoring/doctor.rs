@@ -13,6 +13,7 @@ use serde_json::Value;
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let (ClusterHealth { members, commit }, findings) = check(&global.cluster())?;
+    super::check_access(&members)?;
     super::note_detours(global, &members)?;
     match global.output.unwrap_or(Format::Table) {
         Format::Json => line(Value::from_iter(findings.iter().map(|finding| to_json(finding, &members))))?,

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 pub fn run(global: &Global, wait: Option<Span>) -> Result<Exit, CommandError> {
     let (health, lines) = health::check(&global.cluster(), wait)?;
+    super::check_access(&health.members)?;
     super::note_detours(global, &health.members)?;
     match global.output.unwrap_or(Format::Table) {
         Format::Json => line(Value::from_iter(lines.iter().map(HealthLine::to_json))),

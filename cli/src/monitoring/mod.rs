@@ -6,7 +6,12 @@ pub mod security_checks;
 pub mod status;
 pub mod usage;
 
-use crate::{connection::endpoints, exit::CommandError, options::Global, process::output::notice};
+use crate::{
+    connection::endpoints,
+    exit::{CommandError, Exit},
+    options::Global,
+    process::output::notice,
+};
 use iosdb_operator::members::PolledMember;
 
 /// Names the given endpoints that do not work here although their members do. That is no problem of the cluster.
@@ -19,4 +24,15 @@ fn note_detours(global: &Global, members: &[PolledMember]) -> Result<(), Command
         }
     }
     Ok(())
+}
+
+/// Fails if all members that answer deny this user their reports. That says nothing about their health.
+fn check_access(members: &[PolledMember]) -> Result<(), CommandError> {
+    let denying = members.iter().find(|member| member.error().is_some_and(|error| error.is_denial()));
+    match denying.and_then(PolledMember::access_error) {
+        Some(why) if members.iter().all(|member| member.answer.is_err()) => {
+            Err(CommandError::new(Exit::NotDone, format!("not done: {why}")))
+        }
+        _ => Ok(()),
+    }
 }

@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let file = global.config.as_deref().map(ClusterFile::load).transpose()?;
     let polled = ask_all(&global.cluster())?;
+    super::check_access(&polled)?;
     let roster = global.cluster().operator().and_then(|mut operator| Ok(operator.roster()?));
     let reservations = reservations_check(roster.as_ref());
     let members = match &file {

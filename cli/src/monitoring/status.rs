@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let members = ask_all(&global.cluster())?;
+    super::check_access(&members)?;
     super::note_detours(global, &members)?;
     let findings = diagnose(&members);
     let report = StatusReport { members: &members, findings: &findings };

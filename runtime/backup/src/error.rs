@@ -188,7 +188,7 @@ pub struct RequestError {
 }
 
 impl RequestError {
-    fn is_denial(&self) -> bool {
+    pub(crate) fn is_denial(&self) -> bool {
         use WhyNotDone::{Deadline, Refused};
         matches!(
             self.error,

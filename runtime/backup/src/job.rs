@@ -14,7 +14,9 @@ use crate::{
     snapshot_copy::SnapshotCopy,
     target::{Checksums, Target, Writer, remove_abandoned},
 };
-use iosdb_client::{Answer, ClientOptions, MemberErrors, Store, StoreError, WhyNotDone, driver::find_cluster};
+use iosdb_client::{
+    Answer, ClientOptions, MemberError, MemberErrors, Store, StoreError, WhyNotDone, driver::find_cluster,
+};
 use iosdb_core::{
     ClusterId, Revision, Span, UnixTime,
     message::{Role, Status},
@@ -216,19 +218,22 @@ impl Source {
 enum CopyError {
     /// The source member failed, so the copy can be retried with another one.
     Member(io::Error),
-    /// No retry can help: the target cannot be written, or it is a stream that has received part of a failed copy.
-    File(BackupError),
+    /// No retry can help: the user is denied, or the target is unwritable, or a stream with part of a failed copy.
+    Fatal(BackupError),
 }
 
 impl From<io::Error> for CopyError {
     fn from(error: io::Error) -> Self {
-        Self::Member(error)
+        match error.get_ref().and_then(|inner| inner.downcast_ref::<MemberError>()) {
+            Some(denial) if denial.is_denial() => Self::Fatal(BackupError::Denied(denial.clone())),
+            _ => Self::Member(error),
+        }
     }
 }
 
 impl From<BackupError> for CopyError {
     fn from(error: BackupError) -> Self {
-        Self::File(error)
+        Self::Fatal(error)
     }
 }
 
@@ -262,7 +267,7 @@ fn copy_revision(
         for source in sources(job, cluster, revision, tries_all)? {
             match copy_from(job, cluster, &source, (destination, &mut writer)) {
                 Ok(copied) => return Ok(copied),
-                Err(CopyError::File(error)) => return Err(error),
+                Err(CopyError::Fatal(error)) => return Err(error),
                 Err(CopyError::Member(error)) => errors.push(&source.name(), error),
             }
         }
@@ -280,7 +285,7 @@ fn copy_revision(
 /// The current revision, obtained by a linearizable read.
 fn current_revision(job: &Job) -> Result<Revision, BackupError> {
     match job.ask_once(Transaction::default().operation()) {
-        Err(BackupError::Request(error)) => Err(BackupError::NoRevision(error)),
+        Err(BackupError::Request(error)) if !error.is_denial() => Err(BackupError::NoRevision(error)),
         answer => Ok(answer?.revision),
     }
 }

@@ -3,7 +3,10 @@
 //! In the error messages of this file, "it" is the member.
 
 use bytes::Bytes;
-use iosdb_client::driver::{DirectConnection, Target};
+use iosdb_client::{
+    MemberError,
+    driver::{DirectConnection, Target},
+};
 use iosdb_core::{
     ClusterId, Index, NodeId, Span,
     journal::checksum,
@@ -52,7 +55,7 @@ impl SnapshotCopy {
                     connection.set_timeout(timeout)
                 }
                 ClientResponse::Snapshot { .. } => {}
-                other => return Err(unexpected(&other)),
+                other => return Err(io::Error::other(MemberError::from_response(other))),
             }
             let why = "its snapshot makes no progress; the member may be sending an older snapshot to a peer";
             wait_to_retry(&mut connection, why)?;
@@ -90,7 +93,7 @@ impl SnapshotCopy {
                     return Err(io::Error::other("its snapshot was damaged, or replaced by a newer one"));
                 }
                 ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => {}
-                other => return Err(unexpected(&other)),
+                other => return Err(io::Error::other(MemberError::from_response(other))),
             }
             wait_to_retry(&mut self.connection, "it is overloaded with other snapshot transfers")?;
         }
@@ -104,11 +107,4 @@ fn wait_to_retry(connection: &mut DirectConnection, timeout_message: &str) -> io
     }
     thread::sleep(POLL_INTERVAL);
     Ok(())
-}
-
-fn unexpected(response: &ClientResponse) -> io::Error {
-    match response {
-        ClientResponse::Refused { refusal, .. } => io::Error::other(refusal.to_string()),
-        _ => io::Error::other("it sent an unexpected response"),
-    }
 }

@@ -6,7 +6,6 @@ use super::{ROOT_FILES, issue_certificate, run, run_as_root, secure, start_secur
 use crate::fixture::{
     Cluster, IOS, assert_success, clean, code_and_text,
     dev::Dev,
-    doctor::doctor,
     eventually,
     members::{listed, voters},
 };
@@ -132,13 +131,13 @@ fn member_that_denies_access_is_not_treated_as_stopped() {
     cluster.start_member(0);
     cluster.ios(&["health", "--wait"]);
     cluster.use_tls([ROOT_FILES[0], "tls/users/eve.crt", "tls/users/eve.key"]);
-    let advice = doctor(&cluster);
+    let (code, advice) = ios(&cluster, "doctor");
     assert!(
-        advice.contains("the role ios:monitor") && !advice.contains("stop") && !advice.contains("recover"),
+        code == 4 && advice.contains("the role ios:monitor") && !advice.contains("stop") && !advice.contains("recover"),
         "{advice}"
     );
     let (code, checks) = ios(&cluster, "doctor --security");
-    assert!(code == 8 && checks.contains("the role ios:monitor"), "{checks}");
+    assert!(code == 4 && checks.contains("the role ios:monitor"), "{checks}");
     assert_prints(&cluster, "backup file", "needs the role ios:backup");
 
     [0, 2].into_iter().for_each(|id| cluster.kill(id));
