@@ -3,7 +3,7 @@
 use crate::{
     connection::with_store,
     exit::{CommandError, Exit},
-    options::{Format, Global, login::read_new_password},
+    options::{Format, Global, client_tls::tls, login::read_new_password},
     process::output::{line, notice},
 };
 use clap::{Args, Subcommand};
@@ -232,6 +232,14 @@ impl KeysArguments {
 /// The output of a command, both as lines and as JSON.
 type Printed = (Vec<String>, Value);
 
+/// How `ios user add --prefix` gets the role with the user's name.
+enum OwnRole {
+    Add(Permission),
+    /// Nobody has the existing role, whose permissions come second.
+    Replace(Permission, Vec<Permission>),
+    Keep,
+}
+
 struct Session<'s> {
     store: &'s Store,
 }
@@ -268,12 +276,10 @@ impl Session<'_> {
     fn user(&mut self, global: &Global, command: &UserCommand) -> Result<Printed, CommandError> {
         match command {
             UserCommand::Add { name, prefix, role, no_password } => {
-                if prefix.is_some() {
-                    self.check_role_is_free(name)?;
-                }
+                let own_role = prefix.as_ref().map(|prefix| self.plan_own_role(name, prefix)).transpose()?;
                 let hash = if *no_password { None } else { Some(new_hash(global, name)?) };
                 let done = self.change(AuthRequest::AddUser { name, password: hash.as_deref() })?;
-                self.grant_initial_roles(name, prefix.as_deref(), role).map(|()| done).map_err(|mut error| {
+                self.grant_initial_roles(name, own_role, role).map(|()| done).map_err(|mut error| {
                     error.message += &format!("\nThe user was added, but lacks rights: see `ios user show {name}`");
                     error
                 })
@@ -305,6 +311,11 @@ impl Session<'_> {
     /// The user's leases stay, because other users may have taken them over.
     fn delete_user(&mut self, name: &str) -> Result<Printed, CommandError> {
         let done = self.change(AuthRequest::DeleteUser { name })?;
+        if tls().is_some() {
+            notice(format_args!(
+                "a certificate of {name} would serve a new user of that name; see `ios tls revoke --help`"
+            ));
+        }
         match self.count_leases(name) {
             Ok(0) => {}
             Ok(count) => notice(format_args!(
@@ -331,26 +342,43 @@ impl Session<'_> {
         Ok(count)
     }
 
-    /// Fails if a role named `name` exists without a user of that name. `ios user add --prefix` creates a role with
-    /// the user's name, and that role remains when the user is deleted. A new user with the same name must not inherit
-    /// the rights of the old role.
-    fn check_role_is_free(&mut self, name: &String) -> Result<(), CommandError> {
-        if self.names(AuthRequest::Roles)?.contains(name) && !self.names(AuthRequest::Users)?.contains(name) {
-            let why = format!(
-                "not done: --prefix would add the role {name}, which already exists; see `ios role delete --help`"
-            );
-            return Err(CommandError::new(Exit::NotDone, why));
+    /// The role of `ios user add --prefix` remains when its user is deleted. A new user with the same name must not
+    /// inherit other rights from it, and its other holders must not gain or lose any.
+    fn plan_own_role(&mut self, name: &String, prefix: &str) -> Result<OwnRole, CommandError> {
+        let (key, end) = bounds_of_prefix(prefix.as_bytes());
+        let (wanted, users) = (Permission { key, end, allow: Allow::ReadWrite }, self.names(AuthRequest::Users)?);
+        if users.contains(name) || !self.names(AuthRequest::Roles)?.contains(name) {
+            return Ok(OwnRole::Add(wanted));
         }
-        Ok(())
+        let old = self.permissions(name)?;
+        if old == [wanted.clone()] {
+            return Ok(OwnRole::Keep);
+        }
+        for user in &users {
+            if self.names(AuthRequest::ShowUser { name: user })?.contains(name) {
+                let why = format!(
+                    "not done: --prefix would change the role {name}, which {user} has. Share it with --role {name} \
+                     instead, or run `ios role delete {name}` first"
+                );
+                return Err(CommandError::new(Exit::NotDone, why));
+            }
+        }
+        Ok(OwnRole::Replace(wanted, old))
     }
 
     /// Gives a new user its roles.
-    fn grant_initial_roles(&mut self, user: &str, prefix: Option<&str>, roles: &[String]) -> Result<(), CommandError> {
-        if let Some((key, end)) = prefix.map(|prefix| bounds_of_prefix(prefix.as_bytes())) {
-            self.change(AuthRequest::AddRole { name: user })?;
-            self.change(AuthRequest::GrantPermission { role: user, key: &key, end: &end, allow: Allow::ReadWrite })?;
+    fn grant_initial_roles(&mut self, user: &str, own: Option<OwnRole>, roles: &[String]) -> Result<(), CommandError> {
+        if let Some(OwnRole::Replace(_, old)) = &own {
+            self.change(AuthRequest::DeleteRole { name: user })?;
+            notice(format_args!("the role {user} had no user, and is replaced"));
+            old.iter().for_each(|permission| notice(format_args!("  it had: {}", describe(permission).0)));
         }
-        let mut roles = roles.iter().map(String::as_str).chain((prefix.is_some() || user == ROOT).then_some(user));
+        if let Some(OwnRole::Add(wanted) | OwnRole::Replace(wanted, _)) = &own {
+            let Permission { key, end, allow } = wanted;
+            self.change(AuthRequest::AddRole { name: user })?;
+            self.change(AuthRequest::GrantPermission { role: user, key, end, allow: *allow })?;
+        }
+        let mut roles = roles.iter().map(String::as_str).chain((own.is_some() || user == ROOT).then_some(user));
         roles.try_for_each(|role| self.change(AuthRequest::GrantRole { user, role }).map(drop))
     }
 
@@ -438,11 +466,15 @@ impl Session<'_> {
         Ok((line.into_iter().collect(), all.into_iter().map(|(name, limit)| (name, json!(limit))).collect()))
     }
 
-    fn rights(&mut self, name: &str) -> Result<Printed, CommandError> {
+    fn permissions(&mut self, name: &str) -> Result<Vec<Permission>, CommandError> {
         let AuthReply::Permissions(permissions) = self.ask(AuthRequest::ShowRole { name })? else {
             return Err(unexpected());
         };
-        let (lines, values): (Vec<_>, Vec<_>) = permissions.iter().map(describe).unzip();
+        Ok(permissions)
+    }
+
+    fn rights(&mut self, name: &str) -> Result<Printed, CommandError> {
+        let (lines, values): (Vec<_>, Vec<_>) = self.permissions(name)?.iter().map(describe).unzip();
         Ok((lines, values.into()))
     }
 

@@ -239,13 +239,17 @@ fn rate_limited_client_backs_off_and_reports_the_limit_on_timeout() {
 }
 
 #[test]
-fn adding_a_user_with_a_prefix_fails_if_a_role_of_the_same_name_exists() {
+fn a_deleted_user_is_added_again_without_old_rights_and_without_changing_those_of_others() {
     let (cluster, _) = protected(1);
-    as_root(&cluster, &["role", "add", "ada"]);
-    let add = ["user", "add", "ada", "--prefix", "ada/", "--no-password"];
-    assert!(code_and_text(&mut command_of(&cluster, "root", &add)).1.contains("ios role delete"));
-    as_root(&cluster, &["role", "delete", "ada"]);
-    as_root(&cluster, &add);
+    let ios = |line: &str| code_and_text(&mut command_of(&cluster, "root", &Vec::from_iter(line.split(' '))));
+    for prefix in ["a/", "a/", "b/"] {
+        as_root(&cluster, &["user", "add", "ada", "--no-password", "--prefix", prefix]);
+        assert_eq!(ios("user show ada").1, format!("ada\n  readwrite {prefix} --prefix\n"));
+        as_root(&cluster, &["user", "delete", "ada"]);
+    }
+    as_root(&cluster, &["user", "grant", "eve", "ada"]);
+    assert!(ios("user add ada --no-password --prefix c/").1.contains("the role ada, which eve has"));
+    assert_eq!(ios("user add ada --no-password --prefix b/").0, 0);
 }
 
 #[test]
