@@ -1,6 +1,7 @@
 //! Authorization types: required rights and denial reasons. The [service](crate::service::Rights::authorize) makes the
 //! decisions.
 
+use alloc::boxed::Box;
 use core::num::NonZeroU32;
 use serde::{Deserialize, Serialize};
 
@@ -34,7 +35,7 @@ pub enum Action<'a> {
 }
 
 /// Why authentication or authorization failed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum Denial {
     /// The caller has presented no credentials.
     #[error("authentication is on, and the request has no user; with ios, add --user NAME")]
@@ -42,9 +43,24 @@ pub enum Denial {
     /// The password or token is wrong, or no longer valid.
     #[error("the user name, password or token is wrong, or no longer valid")]
     Credentials,
-    /// The user lacks a right.
-    #[error("permission denied; `ios user show NAME` lists the rights of a user")]
+    /// The caller may not do this.
+    #[error("permission denied")]
     Forbidden,
+    /// The same, with a sentence that names the missing right. The caller sees it, so its keys come from the request,
+    /// and never from the state.
+    #[error("permission denied: {0}")]
+    ForbiddenBecause(Box<str>),
+}
+
+impl Denial {
+    /// This denial without its reason.
+    pub fn kind(&self) -> Self {
+        if self.reason().is_some() { Self::Forbidden } else { self.clone() }
+    }
+
+    pub fn reason(&self) -> Option<&str> {
+        if let Self::ForbiddenBecause(reason) = self { Some(reason) } else { None }
+    }
 }
 
 /// Whether authentication is enabled, and the revision number of the users and roles.

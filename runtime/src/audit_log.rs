@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// How many refusals are logged for one tenant (a user or an IP address) before the tenant is rate-limited.
 const REFUSALS_BURST: u32 = 10;
+/// How many different reasons of a tenant pass its rate limit, so that one repeated request hides no other.
+const REASONS_MAX: usize = 32;
 /// Maximum number of tenants with a rate limit of their own. All further tenants share a single limit.
 const LIMITERS_MAX: usize = 1024;
 /// All rate limiters are reset at this interval, so that a tenant cannot silence the log for long.
@@ -43,6 +45,8 @@ pub(crate) struct AuditLog {
     /// The rate limiter of each tenant. The key `None` holds the limiter that all further tenants share.
     limiters: BTreeMap<Option<Tenant>, LogLimiter>,
     limiters_reset_at: Time,
+    /// The reasons that were logged since the limiters were reset; at most [`LIMITERS_MAX`].
+    reasons: Vec<(Tenant, Box<str>)>,
     /// The callers that have recently read a block of a snapshot, each with the index of that snapshot.
     downloads: VecDeque<(Caller, Index)>,
     /// The callers with a logged read since the limiters were reset. An archive reads several times a second.
@@ -77,6 +81,7 @@ impl AuditLog {
         if now >= self.limiters_reset_at {
             self.limiters_reset_at = now + LIMITERS_TTL;
             self.readers.clear();
+            self.reasons.clear();
             let suppressed: u64 = std::mem::take(&mut self.limiters).values().map(LogLimiter::suppressed).sum();
             if suppressed > 0 {
                 tracing::warn!(target: "audit", suppressed, "further requests were refused");
@@ -97,8 +102,11 @@ impl AuditLog {
                 self.readers.truncate(REMEMBERED_MAX);
             }
             Note::Denied { caller, denial, request } => {
-                if let Some(suppressed) = self.limiter_of(caller.borrowed().tenant()).record(now) {
-                    tracing::warn!(target: "audit", %caller, %request, ?denial, suppressed, "refused");
+                let tenant = caller.borrowed().tenant();
+                let is_new = denial.reason().is_some_and(|reason| self.admit_reason(tenant, reason));
+                if let Some(suppressed) = is_new.then_some(0).or_else(|| self.limiter_of(tenant).record(now)) {
+                    let (why, denial) = (denial.reason().map(tracing::field::display), denial.kind());
+                    tracing::warn!(target: "audit", %caller, %request, ?denial, why, suppressed, "refused");
                 }
             }
             Note::Admin { caller, request, client } if !self.continues_download(caller, request) => {
@@ -135,6 +143,15 @@ impl AuditLog {
         self.pending.remove(position);
     }
 
+    /// Remembers a reason if it is new and there is room. Returns whether it did.
+    fn admit_reason(&mut self, tenant: Tenant, reason: &str) -> bool {
+        let mut known = self.reasons.iter().filter(|(other, _)| *other == tenant);
+        let has_room = self.reasons.len() < LIMITERS_MAX && known.clone().count() < REASONS_MAX;
+        let is_admitted = has_room && known.all(|(_, other)| **other != *reason);
+        self.reasons.extend(is_admitted.then(|| (tenant, reason.into())));
+        is_admitted
+    }
+
     fn limiter_of(&mut self, tenant: Tenant) -> &mut LogLimiter {
         let has_own_limiter = self.limiters.len() < LIMITERS_MAX || self.limiters.contains_key(&Some(tenant));
         self.limiters.entry(has_own_limiter.then_some(tenant)).or_insert_with(|| LogLimiter::with_burst(REFUSALS_BURST))
@@ -165,6 +182,8 @@ mod tests {
             log.expire(now);
             let lines = (0..9999).filter_map(|tenant| log.limiter_of(Tenant(tenant)).record(now)).count();
             assert_eq!(lines, LIMITERS_MAX + REFUSALS_BURST as usize + 1);
+            let reasons = (0..999).filter(|number| log.admit_reason(Tenant(0), &(number / 2).to_string())).count();
+            assert_eq!(reasons, REASONS_MAX);
         }
     }
 }

@@ -10,9 +10,9 @@ use crate::{
         signals,
     },
 };
-use iosdb_client::{Change, Operation, Range, Store, StoreError, Watch, WhyNotDone};
+use iosdb_client::{Change, Range, Store, StoreError, Watch, WhyNotDone};
 use iosdb_core::{Revision, Span, message::Refusal};
-use iosdb_store::Keys;
+use iosdb_store::{Keys, Operation, Transaction, encode_list};
 use serde_json::{Map, Value};
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
 
@@ -108,7 +108,9 @@ fn refusal_error(from: Revision, refusal: &Refusal) -> CommandError {
 
 /// The current revision. A watch that starts right after this revision misses no later change.
 fn latest_revision(store: &Store, keys: Keys<'_>) -> Result<Revision, CommandError> {
-    Ok(store.execute(Operation::get(keys.first()))?.revision)
+    // The branch is authorized but not taken, so a denial names all the keys at no cost.
+    let check = Transaction::default().otherwise(Operation::count(keys));
+    Ok(store.send(encode_list(&[check.operation()]))?.revision)
 }
 
 struct Printer {

@@ -109,8 +109,12 @@ pub enum Output {
 impl Output {
     /// Reports, for the audit log, that a caller was denied access.
     #[cold]
-    pub(crate) fn put_denial(out: &mut Vec<Output>, caller: CallerRef<'_>, denial: Denial, request: &str) {
-        out.push(Output::Note(Note::Denied { caller: caller.to_caller(), denial, request: request.into() }));
+    pub(crate) fn put_denial(out: &mut Vec<Output>, caller: CallerRef<'_>, denial: &Denial, request: &str) {
+        out.push(Output::Note(Note::Denied {
+            caller: caller.to_caller(),
+            denial: denial.clone(),
+            request: request.into(),
+        }));
     }
 
     /// Appends the output that `make` builds.

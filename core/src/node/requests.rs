@@ -454,7 +454,7 @@ fn session_request(waiter: Waiter, caller: Caller, command: Command) -> Request 
 /// Reports a denial for the audit log, and returns the refusal for the client.
 #[cold]
 fn report_denial(out: &mut Vec<Output>, caller: &Caller, denial: Denial, summary: &str) -> Refusal {
-    Output::put_denial(out, caller.borrowed(), denial, summary);
+    Output::put_denial(out, caller.borrowed(), &denial, summary);
     Refusal::Denied(denial)
 }
 

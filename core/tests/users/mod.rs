@@ -77,6 +77,7 @@ impl World {
     fn ask(&mut self, id: NodeId, user: &str, body: impl Into<Body>) -> Result<ClientResponse, Refusal> {
         let request = ClientRequest::new(1, body).by(Caller::ANONYMOUS.with_user(user).unwrap());
         match self.cluster.request(id, request).expect("the member answers") {
+            ClientResponse::Refused { refusal: Refusal::Denied(denial), .. } => Err(Refusal::Denied(denial.kind())),
             ClientResponse::Refused { refusal, .. } => Err(refusal),
             response => Ok(response),
         }

@@ -242,7 +242,7 @@ impl From<Refusal> for Error {
             }
             Refusal::Denied(Denial::NoUser) => NO_USER,
             Refusal::Denied(Denial::Credentials) => INVALID_TOKEN,
-            Refusal::Denied(Denial::Forbidden) => PERMISSION_DENIED,
+            Refusal::Denied(Denial::Forbidden | Denial::ForbiddenBecause(_)) => PERMISSION_DENIED,
             Refusal::Deposed { .. } | Refusal::Expired | Refusal::Stale => TIMED_OUT,
             Refusal::Invalid(_) | Refusal::NotServed { .. } => Error::with_text(InvalidArgument, refusal.to_string()),
             Refusal::NoTransfer(_) | Refusal::NoChange(_) => Error::with_text(FailedPrecondition, refusal.to_string()),

@@ -196,7 +196,8 @@ impl Native {
 }
 
 fn refusal(response: ClientResponse) -> Option<Refusal> {
-    if let ClientResponse::Refused { refusal, .. } = response { Some(refusal) } else { None }
+    let ClientResponse::Refused { refusal, .. } = response else { return None };
+    Some(if let Refusal::Denied(denial) = refusal { Refusal::Denied(denial.kind()) } else { refusal })
 }
 
 fn write(session: iosdb_core::SessionId, payload: Bytes) -> Body {
@@ -242,7 +243,7 @@ fn every_native_request_checks_its_caller() {
     for (login, denial) in [(None, Denial::NoUser), (Some(("root", "wrong")), Denial::Credentials)] {
         let mut stranger = open(login);
         for body in privileged.iter().chain(&for_all_users) {
-            assert_eq!(refusal(stranger.ask(body.clone())), Some(Refusal::Denied(denial)), "{body:?}");
+            assert_eq!(refusal(stranger.ask(body.clone())), Some(Refusal::Denied(denial.clone())), "{body:?}");
         }
     }
     let forbidden = Some(Refusal::Denied(Denial::Forbidden));

@@ -91,7 +91,7 @@ fn a_rust_client_has_the_rights_of_its_user() {
         Store::with_options(cluster.client_addresses(), Duration::from_secs(15), options).unwrap()
     };
     let denial = |result: Result<_, StoreError>| match result {
-        Err(StoreError::NotDone(WhyNotDone::Refused(Refusal::Denied(denial)))) => Some(denial),
+        Err(StoreError::NotDone(WhyNotDone::Refused(Refusal::Denied(denial)))) => Some(denial.kind()),
         other => other.map(|_| None).unwrap(),
     };
     let ada = store("marker-ada");
@@ -250,6 +250,40 @@ fn a_deleted_user_is_added_again_without_old_rights_and_without_changing_those_o
     as_root(&cluster, &["user", "grant", "eve", "ada"]);
     assert!(ios("user add ada --no-password --prefix c/").1.contains("the role ada, which eve has"));
     assert_eq!(ios("user add ada --no-password --prefix b/").0, 0);
+}
+
+#[test]
+fn a_denial_names_the_missing_right_but_no_hidden_key() {
+    let (cluster, _) = protected(1);
+    as_root(&cluster, &["user", "add", "ada", "--prefix", "a/", "--role", "ios:monitor"]);
+    let lease = code_and_text(&mut command_of(&cluster, "root", &["lease", "grant", "10m"])).1;
+    let (lease, backup) = (lease.trim(), cluster.root.path().join("backup").display().to_string());
+    as_root(&cluster, &["put", "hidden", "1", "--lease", lease]);
+    let assert_logged = |why: &str| eventually(why, || audit_lines(&cluster, &[&why.replace('"', "\\\"")]) > 0);
+    // These use up the rate limit of the audit log.
+    for _ in 0..30 {
+        let reply = ask(cluster.etcd_address(0), "POST /v3/kv/put", &basic("ada"), br#"{"key": "eA=="}"#).2;
+        assert!(String::from_utf8_lossy(&reply).contains(r#""etcdserver: permission denied""#));
+    }
+    assert_logged(r#"ada lacks the right to write "x""#);
+    for (command, missing) in [
+        (&["txn", "if version(a/k) = 0 then put a/k 1 else put b 1"][..], r#"right to write "b""#),
+        (&["get", "h", "--prefix"], r#"right to read all keys with the prefix "h""#),
+        (&["watch", "w", "--prefix"], r#"right to read all keys with the prefix "w""#),
+        (&["lock", "l", "--", "true"], r#"right to read "l/"#),
+        (&["lease", "revoke", lease], &format!("right to write all keys of the lease {lease}")),
+        (&["user", "list"], "role root"),
+        (&["transfer"], "role ios:operator"),
+        (&["backup", &backup], "role ios:backup"),
+    ] {
+        let (code, text) = code_and_text(command_of(&cluster, "ada", command).env("IOS_CONFIG", cluster.config()));
+        let why = format!("the user ada lacks the {missing}");
+        assert!(code == 4 && text.contains(&why) && !text.contains("hidden"), "{command:?}: {code}: {text}");
+        assert_logged(&why);
+    }
+    for (user, command) in [("eve", &["status"][..]), ("nobody", &["member", "ls"])] {
+        assert_eq!(code_and_text(&mut command_of(&cluster, user, command)).0, 4, "{command:?}");
+    }
 }
 
 #[test]

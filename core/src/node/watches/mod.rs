@@ -474,7 +474,12 @@ impl Watches {
         step.work += SERVE_WORK;
         let work_before = service.work();
         if let Err(denial) = service.authorize(watch.caller.borrowed(), Action::Watch(&watch.request)) {
-            Output::put_denial(out, watch.caller.borrowed(), denial, &service.summarize(Action::Watch(&watch.request)));
+            Output::put_denial(
+                out,
+                watch.caller.borrowed(),
+                &denial,
+                &service.summarize(Action::Watch(&watch.request)),
+            );
             step.work += service.work() - work_before;
             return self.refuse(id, Refusal::Denied(denial), out);
         }

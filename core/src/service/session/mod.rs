@@ -115,7 +115,7 @@ impl CommandResult {
             CommandResult::Registered { .. } | CommandResult::Done | CommandResult::Reply { .. } => None,
             CommandResult::Stale => Some(Refusal::Stale),
             CommandResult::Expired => Some(Refusal::Expired),
-            CommandResult::Denied(denial) => Some(Refusal::Denied(*denial)),
+            CommandResult::Denied(denial) => Some(Refusal::Denied(denial.clone())),
             CommandResult::OutOfWindow | CommandResult::Overloaded => Some(Refusal::OVERLOADED),
         }
     }
@@ -305,7 +305,7 @@ impl<S: Service> Machine<S> {
             let owner = match self.check_owner(caller, &command) {
                 Ok(owner) => owner,
                 Err(refused) => {
-                    let denial = if let CommandResult::Denied(denial) = refused { denial } else { Denial::Forbidden };
+                    let denial = if let CommandResult::Denied(denial) = &refused { denial } else { &Denial::Forbidden };
                     Output::put_denial(out, caller, denial, USE_OF_SESSION);
                     answers.push(refused);
                     continue;
@@ -426,7 +426,7 @@ impl<S: Service> Machine<S> {
                 Lookup::New if replies.debts.bars(|| caller.tenant()) => CommandResult::Overloaded,
                 Lookup::New => {
                     if let Err(denial) = self.service.authorize(caller, Action::Request(payload)) {
-                        Output::put_denial(out, caller, denial, &self.service.summarize(Action::Request(payload)));
+                        Output::put_denial(out, caller, &denial, &self.service.summarize(Action::Request(payload)));
                         return CommandResult::Denied(denial);
                     }
                     let at = ApplyContext { index, position, log_time: self.log_time, caller };

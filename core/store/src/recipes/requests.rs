@@ -11,7 +11,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Revision, Span, Time,
     client::{ExecutionMode, OperationId, Outcome, WatchId, WhyNotDone},
-    message::ReadMode,
+    message::{ReadMode, Refusal},
 };
 
 /// The minimum delay between two attempts. It matters for immediate failures, such as a full queue. Most other failures
@@ -184,6 +184,10 @@ impl<'a> Answer<'a> {
                 }
                 _ => Answer::Fatal(unexpected_answer()),
             },
+            // The denied key is random, so a right to that key alone would not help.
+            Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Denied(denial)) } if denial.reason().is_some() => {
+                Answer::Fatal(alloc::format!("{denial}; a lock or election needs its rights on the whole prefix NAME/"))
+            }
             Outcome::NotDone { why: why @ (WhyNotDone::Refused(_) | WhyNotDone::Closed) } => {
                 Answer::Fatal(why.to_string())
             }

@@ -75,7 +75,7 @@ kinds! {
         NotLeader NotReady Overloaded Invalid TooLarge Deposed Expired Stale NotServed NoTransfer NoStorage Compacted
         NoChange Full Alarm Denied RateLimited TooManyWatches
     };
-    Denial { NoUser Credentials Forbidden };
+    Denial { NoUser Credentials Forbidden } never { ForbiddenBecause };
     ReadMode { Leader Participant Stale };
     Verb { Get Exists Count List Put Delete Cas } never { Append };
     // The answers in the `never` list do not occur as long as replies stay below their size limit.

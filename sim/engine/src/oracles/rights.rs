@@ -145,7 +145,7 @@ impl Rights {
         let verdict = |state: &State, action| state.verdict(caller.borrowed(), action);
         Some(match (body, response) {
             (_, ClientResponse::Refused { refusal: Refusal::Denied(denial), .. }) => {
-                states.any(|state| verdict(state, action) == Err(*denial))
+                states.any(|state| verdict(state, action) == Err(denial.kind()))
             }
             (_, ClientResponse::Refused { refusal, .. }) if !matches!(refusal, Refusal::Full { .. }) => return None,
             (_, ClientResponse::Progress { .. } | ClientResponse::Members { .. }) => return None,
@@ -175,7 +175,7 @@ impl Rights {
             event.count(Oracle::Rights);
             let ClientResponse::Refused { refusal, .. } = response else { continue };
             if let Refusal::Denied(denial) = refusal {
-                event.tally().marks.record_variant(denial);
+                event.tally().marks.record_variant(&denial.kind());
             }
             match (body, refusal) {
                 (Body::Watch { .. }, Refusal::Denied(_)) => {

@@ -6,14 +6,15 @@
 
 use super::{
     User, Users,
+    describe::describe_keys,
     roles::{Intervals, Role, covers},
 };
 use crate::{
     Keys, List, Operation, Put, PutLease, Store, Watch,
     auth::{AuthRequest, BUILT_IN_ROLES, FIELD_BYTES_MAX, ROOT, Subject},
 };
-use alloc::{collections::BTreeSet, vec::Vec};
-use core::{cell::OnceCell, num::NonZeroU64};
+use alloc::{collections::BTreeSet, format, vec::Vec};
+use core::{cell::OnceCell, fmt, num::NonZeroU64};
 use iosdb_core::{
     CallerRef, LeaseId, Principal,
     rights::{Action, Denial, Right},
@@ -28,7 +29,7 @@ impl Users {
             Principal::Nobody => Err(Denial::NoUser),
             Principal::Rejected => Err(Denial::Credentials),
             Principal::Member => Ok(None),
-            Principal::Certified(name) => Ok(Some((name, self.users.get(name).ok_or(Denial::Forbidden)?))),
+            Principal::Certified(name) => Ok(Some((name, self.users.get(name).ok_or_else(|| no_such_user(name))?))),
             Principal::LoggedIn { name, version } => {
                 let user = self.users.get(name).filter(|user| user.version == version);
                 Ok(Some((name, user.ok_or(Denial::Credentials)?)))
@@ -45,6 +46,11 @@ impl Users {
         }
         Ok(Some(self.user_of(caller)?.map_or(MEMBER_ID, |(_, user)| user.id)))
     }
+}
+
+#[cold]
+fn no_such_user(name: &str) -> Denial {
+    Denial::ForbiddenBecause(format!("the certificate names {name}, but there is no such user").into())
 }
 
 /// The auth operation in `action`, if any. An auth operation is always the only operation of its request.
@@ -77,13 +83,14 @@ impl Store {
         }
         let roles = user.roles.iter().filter_map(|role| self.users.roles.get(role)).collect();
         meter.charge(user.roles.len() as Work * work::VISIT);
-        let (merged, checked_leases) = Default::default();
-        let mut check = Check { store: self, name, user, roles, meter, merged, checked_leases };
-        Ok(match action {
+        let (merged, checked_leases, denial) = Default::default();
+        let mut check = Check { store: self, name, user, roles, meter, merged, checked_leases, denial };
+        let is_allowed = match action {
             Action::Request(request) => check.allows_all(List::new(request)),
             Action::Watch(watch) => Watch::from_bytes(watch).is_some_and(|watch| check.may_read(watch.keys)),
             Action::Use(right) => check.has_right(right),
-        })
+        };
+        check.denial.into_inner().filter(|_| !is_allowed).map_or(Ok(is_allowed), Err)
     }
 }
 
@@ -112,9 +119,18 @@ struct Check<'s> {
     merged: OnceCell<Role>,
     /// The leases whose keys have been checked, and whether for writing. A request may name the same lease many times.
     checked_leases: BTreeSet<(LeaseId, bool)>,
+    /// Names the first right that is missing.
+    denial: OnceCell<Denial>,
 }
 
 impl Check<'_> {
+    /// Records why the request is denied, and returns false. `why` follows the user's name.
+    #[cold]
+    fn deny(&self, why: fmt::Arguments<'_>) -> bool {
+        self.denial.get_or_init(|| Denial::ForbiddenBecause(format!("the user {} {why}", self.name).into()));
+        false
+    }
+
     fn allows_all(&mut self, operations: List<'_, Operation<'_>>) -> bool {
         operations.into_iter().all(|operation| operation.is_some_and(|operation| self.allows_operation(operation)))
     }
@@ -157,8 +173,8 @@ impl Check<'_> {
             Operation::Grant { .. } | Operation::AllowRewrites | Operation::AllowLarge => true,
             Operation::Backup(_) => self.has_right(Right::Backup),
             Operation::Alarm { .. } => self.has_right(Right::Operate),
-            Operation::Compact { .. } | Operation::RaiseRevision { .. } => false,
-            Operation::Auth(request) => self.may_manage(request),
+            Operation::Compact { .. } | Operation::RaiseRevision { .. } => self.has_right(Right::Root),
+            Operation::Auth(request) => self.may_manage(request) || self.has_right(Right::Root),
         }
     }
 
@@ -182,14 +198,19 @@ impl Check<'_> {
         let implies_right = |granted| granted == right || right == Right::Monitor;
         right == Right::User
             || BUILT_IN_ROLES.iter().any(|(role, granted)| implies_right(*granted) && self.user.roles.contains(*role))
+            || BUILT_IN_ROLES
+                .iter()
+                .any(|(role, granted)| *granted == right && self.deny(format_args!("lacks the role {role}")))
     }
 
     fn may_read(&self, keys: Keys<'_>) -> bool {
         self.covers(|role| &role.readable, keys)
+            || self.deny(format_args!("lacks the right to read {}", describe_keys(keys)))
     }
 
     fn may_write(&self, keys: Keys<'_>) -> bool {
         self.covers(|role| &role.writable, keys)
+            || self.deny(format_args!("lacks the right to write {}", describe_keys(keys)))
     }
 
     fn covers(&self, intervals: fn(&Role) -> &Intervals, keys: Keys<'_>) -> bool {
@@ -221,11 +242,12 @@ impl Check<'_> {
     /// lease that would be everybody, so only its owner may. A lease that does not exist passes this check. The
     /// execution of the operation then reports that the lease is missing.
     fn may_use_lease(&mut self, lease: LeaseId) -> bool {
-        match self.store.users.owners.get(&lease.0) {
+        let is_allowed = match self.store.users.owners.get(&lease.0) {
             Some(owner) if self.store.leases.first_key_from(lease, b"").is_none() => *owner == self.user.id,
             None if !self.store.leases.exists(lease) => true,
             _ => self.covers_keys_of(lease, Access::Write),
-        }
+        };
+        is_allowed || self.deny(format_args!("does not own the lease {lease}"))
     }
 
     /// Whether the user has `access` to all keys of `lease`. Checks one key per interval, so the cost does not grow
@@ -240,7 +262,9 @@ impl Check<'_> {
         while let Some(key) = self.store.leases.first_key_from(lease, from) {
             self.meter.charge(work::SEARCH);
             let Some(range) = self.interval_of(intervals, key.as_slice()) else {
-                return false;
+                // The key is not named, because the user may not know of it.
+                let right = if is_write { "write" } else { "read" };
+                return self.deny(format_args!("lacks the right to {right} all keys of the lease {lease}"));
             };
             let Some(end) = &range.end else { break };
             from = end;

@@ -1,20 +1,38 @@
 //! The lines of the audit log. They name users, roles and keys, but never show a password hash or a value.
 
 use crate::{
-    List, Operation, Range, Reply, Watch,
+    Keys, List, Operation, Reply, Watch,
     auth::{AuthReply, AuthRequest},
     stream::BackupRequest,
+    summary::Summary,
 };
-use alloc::{format, string::String};
+use alloc::{format, string::String, vec::Vec};
 use iosdb_core::rights::Action;
 
 /// A summary shows at most this many bytes of a key. The same limit applies to auth requests: a summary shows the
 /// details of such a request only if the request has at most this many bytes.
 const SHOWN_LENGTH: usize = 200;
 
+fn quoted(key: &[u8]) -> String {
+    let ellipsis = if key.len() > SHOWN_LENGTH { "..." } else { "" };
+    format!("\"{}\"{ellipsis}", key[..key.len().min(SHOWN_LENGTH)].escape_ascii())
+}
+
+pub(super) fn describe_keys(keys: Keys<'_>) -> String {
+    let is_prefix =
+        |first: &[u8]| first.len() <= SHOWN_LENGTH && Keys::with_prefix(first, b"", &mut Vec::new()) == keys;
+    match keys {
+        Keys::One(key) => quoted(key),
+        Keys::From(b"" | b"\0") => "all keys".into(),
+        Keys::From(first) => format!("all keys from {}", quoted(first)),
+        Keys::Between(first, _) if is_prefix(first) => format!("all keys with the prefix {}", quoted(first)),
+        Keys::Between(first, end) => format!("all keys from {} to {}", quoted(first), quoted(end)),
+    }
+}
+
 /// Summarizes a refused action: the name of the action's first operation, and the first key of that operation.
 pub fn summarize(action: Action<'_>) -> Option<String> {
-    let with_key = |name, key: &[u8]| format!("{name} \"{}\"", key[..key.len().min(SHOWN_LENGTH)].escape_ascii());
+    let with_key = |name, key: &[u8]| format!("{name} {}", quoted(key));
     let request = match action {
         Action::Request(request) => request,
         Action::Watch(watch) => return Some(with_key("watch", Watch::from_bytes(watch)?.keys.first())),
@@ -29,11 +47,10 @@ pub fn summarize(action: Action<'_>) -> Option<String> {
             // The names in the request are not validated. A line break in a name could forge a line of the audit log.
             describe_change(change).map(|text| text.replace(char::is_control, "?"))
         }
-        Operation::Range(Range { keys, .. }) | Operation::Delete { keys, .. } => {
-            Some(with_key(operation.name(), keys.first()))
+        _ => {
+            let key = operation.written_key().or_else(|| Some(Summary::of_request(request)?.keys?.first()));
+            key.map(|key| with_key(operation.name(), key))
         }
-        Operation::Changes(query) => Some(with_key(operation.name(), query.keys.first())),
-        _ => operation.written_key().map(|key| with_key(operation.name(), key)),
     };
     Some(detailed.unwrap_or_else(|| operation.name().into()))
 }

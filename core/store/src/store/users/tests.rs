@@ -116,7 +116,7 @@ fn password_change_invalidates_logins_and_tokens() {
     let check = |it: &Harness, caller: &Caller| it.store.authorize(caller.borrowed(), Action::Use(Right::User));
     assert_eq!(check(&it, &Caller::ANONYMOUS), Err(Denial::NoUser));
     assert_eq!(check(&it, &user("root").rejected()), Err(Denial::Credentials));
-    assert_eq!(check(&it, &user("eve")), Err(Denial::Forbidden));
+    assert_eq!(check(&it, &user("eve")).unwrap_err().kind(), Denial::Forbidden);
     assert!(check(&it, &ada).is_ok() && it.issue(1).is_ok() && it.has_token(1));
     it.manage(AuthRequest::SetPassword { name: "ada", password: Some("other") }).unwrap();
     assert_eq!((check(&it, &ada), it.has_token(1)), (Err(Denial::Credentials), false));
