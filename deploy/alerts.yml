@@ -241,7 +241,7 @@ groups:
         expr: ios_condition{name="certificate-expiring"} == 1
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }}: the certificate ends within 30 days and within a fifth of its lifetime"
+          summary: "{{ $labels.instance }}: a certificate of a member, client or CA, or a revocation list, ends soon"
           runbook: docs/operations/runbook.md#certificate-expiring
       - alert: IosCertificateRejected
         expr: ios_condition{name="certificate-rejected"} == 1

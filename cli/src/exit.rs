@@ -8,6 +8,7 @@ use iosdb_core::{
     message::{LinkRefusal, Refusal},
 };
 use iosdb_harness::LaunchError;
+use iosdb_operator::access::access_advice;
 use iosdb_server::ServerError;
 use iosdb_store::ReplyError;
 use std::{fmt, process::ExitCode};
@@ -64,8 +65,8 @@ pub struct CommandError {
 /// The causes of an error to which a command adds advice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Cause {
-    Tls,
-    PlaintextPassword,
+    /// The settings for TLS do not fit. Holds the advice.
+    Tls(&'static str),
     /// Authentication or authorization has failed.
     Denied,
     /// A request has timed out, and the message does not list the failed connections yet.
@@ -75,10 +76,8 @@ pub enum Cause {
 impl Cause {
     pub fn of(error: &MemberError) -> Option<Self> {
         match error {
-            MemberError::Tls(_) | MemberError::TlsRequired => Some(Self::Tls),
-            MemberError::PasswordNeedsTls => Some(Self::PlaintextPassword),
             MemberError::Refused(refusal) => Self::of_refusal(refusal),
-            _ => None,
+            _ => access_advice(error).map(Self::Tls),
         }
     }
 

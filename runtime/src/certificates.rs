@@ -1,7 +1,11 @@
 //! The certificates of a member's ports, and their state for reports and metrics.
 
 use iosdb_core::message::Certificate;
-use iosdb_net::tls::{Certificates, TlsStatus};
+use iosdb_net::{
+    clock::unix_seconds,
+    tls::{Certificates, TlsStatus},
+};
+use std::collections::BTreeSet;
 
 /// The certificates of each kind of port. `None` means no TLS.
 #[derive(Clone, Default)]
@@ -24,7 +28,9 @@ impl PortCertificates {
     pub(crate) fn report(&self) -> Option<Certificate> {
         let all: Vec<TlsStatus> = self.statuses().collect();
         let first_to_expire = all.iter().min_by_key(|status| status.expires)?;
+        let others = self.clients.iter().chain(&self.peers).flat_map(|port| port.other_expiries(unix_seconds()));
         Some(Certificate {
+            others: BTreeSet::from_iter(others).into_iter().collect(),
             not_before: first_to_expire.valid_from,
             not_after: first_to_expire.expires,
             reload_error: all.iter().find_map(|status| status.reload_error.clone()),

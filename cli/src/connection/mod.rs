@@ -22,10 +22,7 @@ use iosdb_core::{
     message::{Body, ClientRequest},
 };
 use iosdb_net::names;
-use iosdb_operator::{
-    Cluster,
-    access::{PLAINTEXT_ADVICE, TLS_ADVICE},
-};
+use iosdb_operator::Cluster;
 use iosdb_store::ProgramName;
 use std::net::SocketAddr;
 
@@ -74,17 +71,9 @@ pub fn endpoints(global: &Global) -> Result<Vec<String>, CommandError> {
     Ok(global.cluster().addresses()?)
 }
 
-fn advice(cause: Cause) -> Option<&'static str> {
-    match cause {
-        Cause::Tls => Some(TLS_ADVICE),
-        Cause::PlaintextPassword => Some(PLAINTEXT_ADVICE),
-        _ => None,
-    }
-}
-
 /// Appends advice about TLS to the message of a command that has failed.
 pub fn with_advice(mut error: CommandError) -> CommandError {
-    if let Some(advice) = error.cause.and_then(advice) {
+    if let Some(Cause::Tls(advice)) = error.cause {
         error.message += &format!("\n{advice}");
     }
     error

@@ -3,11 +3,14 @@
 //! [`start`] stores the certificates globally, so that every client connection of the process uses them, including
 //! connections after a redirect.
 
-use crate::exit::{CommandError, Exit};
+use crate::{
+    exit::{CommandError, Exit},
+    process::output::notice,
+};
 use clap::Args;
 use iosdb_client::{Tls, driver::Target};
 use iosdb_core::message::check_address;
-use iosdb_net::names::Address;
+use iosdb_net::{clock::unix_seconds, names::Address, tls::Description};
 use std::{ffi::OsString, path::PathBuf, sync::OnceLock};
 
 const SCHEME: &str = "https://";
@@ -66,7 +69,20 @@ pub fn start(options: &TlsOptions) -> Result<(), CommandError> {
     };
     TLS.set(tls.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?)
         .expect("the certificates are loaded only once");
+    warn_of_expiry(options);
     Ok(())
+}
+
+/// Warns if the client's certificate ends soon, or all of its authorities do.
+fn warn_of_expiry(options: &TlsOptions) {
+    let expiries = |path: &PathBuf| Description::read(path).into_iter().flatten().map(|it| it.expiry);
+    let own = options.cert.as_ref().and_then(|path| Some((path, expiries(path).min_by_key(|it| it.not_after)?)));
+    let ca = options.cacert.as_ref().and_then(|path| Some((path, expiries(path).max_by_key(|it| it.not_after)?)));
+    for (path, expiry) in own.into_iter().chain(ca) {
+        if let Some(warning) = expiry.warning(unix_seconds()) {
+            notice(format_args!("warning: {}: {expiry} {warning}; see `ios tls renew --help`", path.display()));
+        }
+    }
 }
 
 /// The certificates of this process. `None` means no TLS.

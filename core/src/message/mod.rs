@@ -25,8 +25,8 @@ pub use peer::{
     PeerStatus, Ping, Prefix, Probe, Promise, PromiseEntry, Unknown,
 };
 pub use report::{
-    Alarm, AlarmKind, Certificate, Host, LastBackup, Launch, Refusals, Report, Role, ScrubStatus, Status, Storage,
-    Usage, Utilization,
+    Alarm, AlarmKind, Certificate, Expiry, Holder, Host, LastBackup, Launch, Refusals, Report, Role, ScrubStatus,
+    Status, Storage, Usage, Utilization,
 };
 pub use snapshot::{SNAPSHOT_BLOCK_MAX, SnapshotSeal};
 pub use survey::{SurveyMessage, Topic};

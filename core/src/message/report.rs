@@ -6,7 +6,7 @@ use crate::{
     time::{Span, Time},
     unix_time::UnixTime,
 };
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
@@ -326,9 +326,69 @@ pub struct Certificate {
     pub defect: Option<String>,
     /// Whether clients and peers have a common authority; `None` unless both need certificates.
     pub shares_authority: Option<bool>,
+    /// The authorities in use, the revocation lists and the recent clients: the most urgent few of each.
+    pub others: Vec<Expiry>,
 }
 
-tagged!(Certificate { 1 not_before, 2 not_after, 3 reload_error, 4 is_for_servers, 5 defect, 6 shares_authority });
+tagged!(Certificate {
+    1 not_before, 2 not_after, 3 reload_error, 4 is_for_servers, 5 defect, 6 shares_authority, 7 others,
+});
+
+/// What an [`Expiry`] belongs to.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub enum Holder {
+    Authority,
+    RevocationList,
+    #[default]
+    Member,
+    Client,
+}
+
+/// The validity of a certificate or a revocation list. All times are in seconds since 1970.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Expiry {
+    pub holder: Holder,
+    /// The common name; for a list, that of its issuer.
+    pub name: String,
+    pub not_before: u64,
+    pub not_after: u64,
+}
+
+tagged!(Expiry { 1 holder, 2 name, 3 not_before, 4 not_after });
+
+impl Expiry {
+    pub fn lifetime(&self) -> u64 {
+        self.not_after.saturating_sub(self.not_before)
+    }
+
+    /// Warnings begin 30 days before the end, but only in the last fifth of the lifetime.
+    pub fn warn_after(&self) -> u64 {
+        self.not_after - (self.lifetime() / 5).min(30 * 24 * 3600)
+    }
+
+    /// Words such as "expires within 3 days", if the dates need attention.
+    pub fn warning(&self, now: u64) -> Option<String> {
+        Some(match self.not_after.checked_sub(now).map(|left| left.div_ceil(3600).max(1)) {
+            None => "has expired".into(),
+            _ if now < self.not_before => "is not valid yet".into(),
+            _ if now <= self.warn_after() => return None,
+            Some(hours @ ..=48) => format!("expires within {hours} h"),
+            Some(hours) => format!("expires within {} days", hours.div_ceil(24)),
+        })
+    }
+}
+
+impl fmt::Display for Expiry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let what = match self.holder {
+            Holder::Authority => "the certificate of the authority",
+            Holder::RevocationList => "the revocation list of",
+            Holder::Member => "the certificate of the member",
+            Holder::Client => "the certificate of the user",
+        };
+        write!(f, "{what} {}", self.name)
+    }
+}
 
 /// Whether a data directory accepts writes, and if not, why. The member recovers automatically from every problem
 /// except [`Storage::Gone`].

@@ -1,11 +1,14 @@
 //! Advice for a client that a member does not let in.
 
-use iosdb_client::MemberError;
+use iosdb_client::{MemberError, TlsError};
 
-/// The hint for a TLS failure between client and member.
+/// The hint for a client without TLS at a member that requires it.
 pub const TLS_ADVICE: &str = "for a member with TLS, pass its CA with --cacert, and a certificate with --cert and \
-    --cert-key; for a member without TLS, leave these options out. The corresponding environment variables are \
-    IOS_CACERT, IOS_CERT and IOS_CERT_KEY";
+    --cert-key. The corresponding environment variables are IOS_CACERT, IOS_CERT and IOS_CERT_KEY";
+
+/// The hint for certificates that have expired, or will soon.
+pub const RENEWAL_ADVICE: &str = "run `ios tls renew` on the machine that has tls/authority, and copy the files that \
+    it lists; with another CA, get new files from there. That needs no running cluster, and no restart of a member";
 
 /// The hint for the error that a password would be sent in plaintext.
 pub const PLAINTEXT_ADVICE: &str = "pass the CA of the members with --cacert. If they have no TLS, and you trust the \
@@ -19,8 +22,49 @@ const DENIAL_ADVICE: &str = "log in as a user with the role ios:monitor, or with
 /// down.
 pub fn access_advice(error: &MemberError) -> Option<&'static str> {
     match error {
-        MemberError::Tls(_) | MemberError::TlsRequired => Some(TLS_ADVICE),
+        MemberError::Tls(error) => Some(tls_advice(error)),
+        MemberError::TlsRequired => Some(TLS_ADVICE),
         MemberError::PasswordNeedsTls => Some(PLAINTEXT_ADVICE),
         _ => error.is_denial().then_some(DENIAL_ADVICE),
+    }
+}
+
+fn tls_advice(error: &TlsError) -> &'static str {
+    match error {
+        TlsError::CertificateRequired => {
+            "pass a certificate with --cert and --cert-key, or IOS_CERT and IOS_CERT_KEY. See `ios tls issue --help`"
+        }
+        TlsError::Plaintext => {
+            "leave out --cacert, --cert and --cert-key, and unset IOS_CACERT, IOS_CERT and IOS_CERT_KEY"
+        }
+        TlsError::WrongPort => "pass the `client` address of a member with --endpoints",
+        TlsError::ServerIssuer => {
+            "set --cacert or IOS_CACERT to the current CA of this cluster, such as tls/trust/ca.crt"
+        }
+        TlsError::ServerExpired(_) => RENEWAL_ADVICE,
+        TlsError::ServerNotValidYet(_) => {
+            "check the clocks of this machine and of the one that has made the certificate"
+        }
+        TlsError::ServerName(_) => {
+            "use one of these names, or add yours: run `ios tls renew --host NAME` on the machine that has \
+             tls/authority, and copy the members' files"
+        }
+        TlsError::ClientDates => {
+            "run `ios tls renew USER` on the machine that has tls/authority, and copy the user's new certificate and \
+             key here. If the certificate is new, check the member's clock"
+        }
+        TlsError::ClientRevoked => {
+            "if the user is to have access again, run `ios tls issue USER` on the machine that has tls/authority, and \
+             copy the new certificate and key here"
+        }
+        TlsError::ClientIssuer => {
+            "use a certificate from an authority in the member's client_ca, followed by any intermediate ones. \
+             `ios tls issue USER` makes one in the directory of this cluster"
+        }
+        TlsError::ClientUnsuitable => {
+            "set --cert and --cert-key to the files of a user, as in tls/users, and not to those of a member or an \
+             authority. The member's log names the defect"
+        }
+        TlsError::Other(_) => "see the member's log, and check the files that its table [tls] names",
     }
 }

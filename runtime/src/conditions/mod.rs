@@ -11,7 +11,7 @@ pub(crate) use monitor::Monitor;
 
 use iosdb_core::{
     NodeId, Span,
-    message::{Certificate, Host, Report, Role, Status, Storage, Utilization},
+    message::{Certificate, Expiry, Host, Report, Role, Status, Storage, Utilization},
 };
 
 /// A member is reported once it has been behind for this long, so that a burst does not take it out of service.
@@ -26,9 +26,6 @@ const WARN_PERCENT: u64 = 80;
 const MANY_ELECTIONS_MIN: u64 = 5;
 /// A disk is nearly full if its free space is below both this many bytes and a tenth of the disk's size.
 const DISK_FREE_MIN: u64 = 10 << 30;
-/// How many seconds before a certificate expires the warning begins. This period is capped at a fifth of the
-/// certificate's lifetime.
-const EXPIRY_WARNING_SECONDS: u64 = 30 * 24 * 3600;
 
 /// A problem of one member that needs an operator's attention.
 #[derive(Debug)]
@@ -383,14 +380,11 @@ fn certificate_invalid(report: &Report) -> Option<String> {
 }
 
 fn certificate_expiring(report: &Report) -> Option<String> {
-    let (&Certificate { not_before, not_after, .. }, now) = certificate(report)?;
-    let warning_period = EXPIRY_WARNING_SECONDS.min(not_after.saturating_sub(not_before) / 5);
-    let seconds_left = not_after.checked_sub(now).filter(|left| *left < warning_period)?;
-    let time_left = match seconds_left.div_ceil(3600).max(1) {
-        hours @ ..=48 => format!("{hours} h"),
-        hours => format!("{} days", hours.div_ceil(24)),
-    };
-    Some(format!("its TLS certificate expires within {time_left}"))
+    let (&Certificate { not_before, not_after, ref others, .. }, now) = certificate(report)?;
+    let own = Expiry { not_before, not_after, ..Expiry::default() }.warning(now);
+    let own = own.filter(|_| (not_before..=not_after).contains(&now)).map(|it| format!("its TLS certificate {it}"));
+    let others = others.iter().filter_map(|other| Some(format!("{other} {}", other.warning(now)?)));
+    own.into_iter().chain(others).reduce(|all, next| format!("{all}; {next}"))
 }
 
 fn certificate_rejected(report: &Report) -> Option<String> {

@@ -1,6 +1,7 @@
 //! What Ios needs to know of X.509 certificates and revocation lists (RFC 5280). `rustls` does not expose some of their
 //! fields, and cannot read version 1 certificates at all.
 
+use iosdb_core::message::{Expiry, Holder};
 use rustls::{
     client::verify_server_name,
     pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm},
@@ -10,6 +11,10 @@ use x509_parser::{
     asn1_rs::{BitString, Sequence, ToDer},
     prelude::{ASN1Time, AlgorithmIdentifier, GeneralName, X509Certificate, X509Error, X509Version},
 };
+
+/// The end of the year 9999, which stands for "never" in RFC 5280.
+const NO_END: u64 = 253_402_300_799;
+const SHOWN_NAME_MAX: usize = 128;
 
 /// An extended key usage: `serverAuth` or `clientAuth`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,12 +66,32 @@ pub(super) struct Serial {
     issuer: Vec<u8>,
 }
 
-/// The certificates that a revocation list revokes; `None` if the list is malformed. The list's signature and dates are
-/// not checked: the list comes from the operator and is trusted, and an outdated list is safer than none.
-pub(super) fn revoked_serials(list: &[u8]) -> Option<Vec<Serial>> {
-    let ([], list) = x509_parser::parse_x509_crl(list).ok()? else { return None };
-    let numbers = list.iter_revoked_certificates().map(|entry| entry.raw_serial().to_vec());
-    Some(numbers.map(|number| Serial { number, issuer: list.issuer().as_raw().to_vec() }).collect())
+/// A list applies whatever its signature and dates: it comes from the operator and is trusted, and an outdated list is
+/// safer than none.
+pub(super) struct RevocationList {
+    pub serials: Vec<Serial>,
+    pub expiry: Expiry,
+}
+
+impl RevocationList {
+    /// Returns `None` if the list is malformed.
+    pub fn parse(der: &[u8]) -> Option<Self> {
+        let ([], list) = x509_parser::parse_x509_crl(der).ok()? else { return None };
+        let numbers = list.iter_revoked_certificates().map(|entry| entry.raw_serial().to_vec());
+        let serials = numbers.map(|number| Serial { number, issuer: list.issuer().as_raw().to_vec() }).collect();
+        let name = shown_name(list.issuer().iter_common_name().last().and_then(|name| name.as_str().ok()));
+        let (not_before, not_after) = (seconds(list.last_update()), list.next_update().map_or(NO_END, seconds));
+        Some(Self { serials, expiry: Expiry { holder: Holder::RevocationList, name, not_before, not_after } })
+    }
+}
+
+fn seconds(time: ASN1Time) -> u64 {
+    u64::try_from(time.timestamp()).unwrap_or(0)
+}
+
+/// A common name that is fit for a line of the log.
+fn shown_name(name: Option<&str>) -> String {
+    name.unwrap_or("(no name)").chars().filter(|it| !it.is_control()).take(SHOWN_NAME_MAX).collect()
 }
 
 /// An algorithm as `rustls` identifies it: encoded, but without tag and length.
@@ -94,7 +119,6 @@ impl Certificate {
             return None;
         }
         let (issuer, common_name) = (parsed.issuer().as_raw(), parsed.subject().iter_common_name().last());
-        let seconds = |time: ASN1Time| u64::try_from(time.timestamp()).unwrap_or(0);
         let mut certificate = Self {
             der: der.to_vec(),
             is_version_1,
@@ -153,6 +177,16 @@ impl Certificate {
     /// Whether the certificate is valid for a host name or an IP address.
     pub fn covers(der: &CertificateDer<'_>, host: &ServerName<'_>) -> bool {
         ParsedCertificate::try_from(der).is_ok_and(|parsed| verify_server_name(&parsed, host).is_ok())
+    }
+
+    pub fn expiry(&self) -> Expiry {
+        let holder = match self.is_ca {
+            true => Holder::Authority,
+            false if self.allows(Usage::Server) && !self.names.is_empty() => Holder::Member,
+            false => Holder::Client,
+        };
+        let name = shown_name(self.common_name.as_deref());
+        Expiry { holder, name, not_before: self.not_before, not_after: self.not_after }
     }
 
     pub fn is_self_issued(&self) -> bool {
@@ -226,12 +260,12 @@ hKdi9Nb4KKvsrMn5gx0p9snQMYlFKMw0yJ2Ivf5MO1Dpt74ALEdGO5O6fnLaymwC
         assert_eq!(authority.common_name().unwrap(), "ca");
         assert!(old.is_signed_by(&authority, super::super::provider().signature_verification_algorithms.all));
         let list = CertificateRevocationListDer::from_pem_slice(LIST_OF_VERSION_1).unwrap();
-        assert_eq!(revoked_serials(&list), Some(vec![authority.serial]));
+        assert_eq!(RevocationList::parse(&list).unwrap().serials, [authority.serial]);
         // An entry that cannot be read must not count as absent. This damages the tag of its date.
         let mut damaged = list.to_vec();
         let serial_end = damaged.windows(3).position(|bytes| bytes == [22, 23, 24]).unwrap() + 3;
         damaged[serial_end] = 4;
-        assert_eq!(revoked_serials(&damaged), None);
+        assert!(RevocationList::parse(&damaged).is_none());
     }
 
     #[test]

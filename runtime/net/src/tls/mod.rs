@@ -6,6 +6,7 @@
 
 mod certificate;
 mod client;
+mod expiry;
 mod peers;
 mod provider;
 mod reload;
@@ -15,13 +16,14 @@ mod tests;
 mod verify;
 
 pub use client::{ClientTls, client_config, connect};
+pub use expiry::Description;
 pub use peers::PeerRules;
 pub use provider::cipher_suites;
 pub use reload::{Certificates, TlsStatus};
 pub use session::Session;
 
 use crate::NATIVE_ALPN;
-use certificate::{Certificate, Serial, revoked_serials};
+use certificate::{Certificate, RevocationList};
 use provider::{provider, provider_without, signing_key};
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
@@ -30,7 +32,7 @@ use rustls::{
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fs::File,
     io::Read,
     path::{Path, PathBuf},
@@ -166,17 +168,18 @@ impl TlsSettings {
         let standard = standard.build().map_err(|error| file_error(ca, error.to_string()))?;
         let revoked = self.revoked.as_ref().map(|path| parse_revoked(path, &contents[path])).transpose()?;
         let peer_names = self.peers.as_ref().map(|rules| rules.names.clone());
-        Ok(Arc::new(ClientVerifier { standard, trusted, revoked: revoked.unwrap_or_default(), peer_names }))
+        let lists = revoked.iter().flatten().map(|list| list.expiry.clone()).collect();
+        let revoked = revoked.into_iter().flatten().flat_map(|list| list.serials).collect();
+        Ok(Arc::new(ClientVerifier { standard, trusted, revoked, lists, peer_names }))
     }
 }
 
-fn parse_revoked(path: &Path, text: &[u8]) -> Result<BTreeSet<Serial>, TlsFileError> {
+fn parse_revoked(path: &Path, text: &[u8]) -> Result<Vec<RevocationList>, TlsFileError> {
     let damaged = || file_error(path, "is not a revocation list in PEM or DER format, or is damaged".to_owned());
     let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(text).collect();
     let lists = Some(lists.map_err(|_| damaged())?).filter(|lists| !lists.is_empty());
     let lists = lists.unwrap_or_else(|| vec![text.into()]);
-    let serials: Option<Vec<Vec<Serial>>> = lists.iter().map(|list| revoked_serials(list)).collect();
-    Ok(serials.ok_or_else(damaged)?.into_iter().flatten().collect())
+    lists.iter().map(|list| RevocationList::parse(list).ok_or_else(damaged)).collect()
 }
 
 fn file_error(path: &Path, why: String) -> TlsFileError {

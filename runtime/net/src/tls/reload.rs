@@ -8,7 +8,9 @@
 use super::{
     Contents, LoadedFiles, Session, TlsFileError, TlsMode, TlsSettings,
     certificate::{Certificate, Usage, date},
-    connect, file_error,
+    connect,
+    expiry::RecentClients,
+    file_error,
     verify::{Side, explain},
 };
 use crate::{
@@ -70,6 +72,7 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
 pub struct Certificates {
     mode: TlsMode,
     shared: Arc<Mutex<Shared>>,
+    pub(super) clients: Arc<Mutex<RecentClients>>,
     /// Dropping the last clone ends the thread.
     _stop: Sender<()>,
 }
@@ -89,7 +92,7 @@ impl Certificates {
         };
         let started = thread::Builder::new().name("certificates".to_owned()).spawn(watch);
         started.map_err(|error| file_error(&certificate, format!("cannot start the reload thread: {error}")))?;
-        Ok(Self { mode, shared, _stop })
+        Ok(Self { mode, shared, clients: Arc::default(), _stop })
     }
 
     pub fn mode(&self) -> TlsMode {

@@ -3,17 +3,18 @@
 use super::{
     Certificates, LoadedFiles,
     certificate::Certificate,
+    expiry::ClientCertificate,
     verify::{self, Side},
 };
-use crate::tls_error::TlsError;
+use crate::{clock::unix_seconds, tls_error::TlsError};
 use rustls::{
-    AlertDescription, Connection, Error,
+    Connection, Error,
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::danger::ClientCertVerifier,
 };
 use std::{
     io::{BufRead, IoSlice, Write},
-    sync::{Arc, Weak},
+    sync::{Arc, PoisonError, Weak},
     time::Duration,
 };
 
@@ -48,6 +49,8 @@ struct Check {
     files: Weak<LoadedFiles>,
     /// The earliest Unix time at which a certificate of the chain will expire. `None` until the handshake is complete.
     expires: Option<u64>,
+    /// Keeps a client's certificate in the member's report.
+    client: Option<Arc<ClientCertificate>>,
 }
 
 impl Session {
@@ -68,14 +71,15 @@ impl Session {
 
     /// Records that the handshake is verified against `files`, the current contents of `certificates`.
     pub(super) fn with_certificate_check(self, certificates: &Certificates, files: &Arc<LoadedFiles>) -> Self {
-        let check = || Check { certificates: certificates.clone(), files: Arc::downgrade(files), expires: None };
+        let check =
+            || Check { certificates: certificates.clone(), files: Arc::downgrade(files), expires: None, client: None };
         Self { last_check: files.verifier.is_some().then(check), ..self }
     }
 
     /// Whether the other side's certificate has expired, or this side's TLS files have changed, since the last check.
     /// This call is much cheaper than [`Session::check_again`].
     pub fn needs_check(&self, unix_seconds: u64) -> bool {
-        let Some(Check { certificates, files, expires: Some(expires) }) = &self.last_check else { return false };
+        let Some(Check { certificates, files, expires: Some(expires), .. }) = &self.last_check else { return false };
         unix_seconds > *expires || files.as_ptr() != Arc::as_ptr(&certificates.loaded())
     }
 
@@ -91,7 +95,7 @@ impl Session {
         let verifier = files.verifier.as_ref().expect("a port with a CA keeps its verifier across reloads");
         let now = UnixTime::since_unix_epoch(Duration::from_secs(unix_seconds));
         verifier.verify_client_cert(leaf, intermediates, now).map_err(|error| verify::explain(&error, self.side))?;
-        (check.files, check.expires) = (Arc::downgrade(&files), Some(next_expiry(chain, unix_seconds)));
+        (check.files, check.expires) = (Arc::downgrade(&files), Some(next_expiry(&parse_chain(chain), unix_seconds)));
         Ok(())
     }
 
@@ -145,10 +149,15 @@ impl Session {
                 return Ok(());
             }
             self.connection.process_new_packets().map_err(|error| self.record_failure(&error))?;
-            if let Some(Check { expires: expires @ None, .. }) = &mut self.last_check
+            if let Some(Check { expires: expires @ None, certificates, client, .. }) = &mut self.last_check
                 && !self.connection.is_handshaking()
             {
-                *expires = Some(next_expiry(self.connection.peer_certificates().unwrap_or_default(), 0));
+                let chain = parse_chain(self.connection.peer_certificates().unwrap_or_default());
+                *expires = Some(next_expiry(&chain, 0));
+                if self.side == Side::Server {
+                    let mut clients = certificates.clients.lock().unwrap_or_else(PoisonError::into_inner);
+                    *client = clients.record(&chain, unix_seconds());
+                }
             }
             let mut reader = self.connection.reader();
             while let Ok(plain @ [_, ..]) = reader.fill_buf() {
@@ -161,11 +170,9 @@ impl Session {
     }
 
     fn record_failure(&mut self, error: &Error) -> TlsError {
-        let error = match (error, self.side) {
-            (Error::AlertReceived(AlertDescription::CertificateRequired), Side::Client) => {
-                TlsError::CertificateRequired
-            }
-            _ => TlsError::Other(verify::explain(error, self.side)),
+        let error = match self.side {
+            Side::Client => verify::client_error(error),
+            side => TlsError::Other(verify::explain(error, side)),
         };
         self.failure = Some(error.to_string());
         error
@@ -219,9 +226,13 @@ impl Session {
     }
 }
 
+fn parse_chain(chain: &[CertificateDer<'_>]) -> Vec<Certificate> {
+    chain.iter().filter_map(Certificate::parse).collect()
+}
+
 /// The earliest expiry time in `chain` at or after the Unix time `from`, or 0 if there is none.
-fn next_expiry(chain: &[CertificateDer<'_>], from: u64) -> u64 {
-    let ends = chain.iter().filter_map(Certificate::parse).map(|certificate| certificate.not_after);
+fn next_expiry(chain: &[Certificate], from: u64) -> u64 {
+    let ends = chain.iter().map(|certificate| certificate.not_after);
     ends.filter(|end| *end >= from).min().unwrap_or(0)
 }
 

@@ -6,9 +6,11 @@
 
 use super::{
     HOW_TO_ISSUE, SERVER_NAME_OPTION,
-    certificate::{Certificate, Serial, Usage},
+    certificate::{Certificate, Serial, Usage, date},
     provider::provider,
 };
+use crate::TlsError;
+use iosdb_core::message::Expiry;
 use rustls::{
     AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, Error, InvalidMessage, OtherError,
     SignatureScheme,
@@ -23,7 +25,7 @@ use rustls::{
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 
 /// Verifies client certificates. It wraps the standard verifier of `rustls`, and keeps a list of the trusted
 /// certificates for this module's own checks.
@@ -32,6 +34,8 @@ pub(super) struct ClientVerifier {
     pub standard: Arc<dyn ClientCertVerifier>,
     pub trusted: Vec<Certificate>,
     pub revoked: BTreeSet<Serial>,
+    /// The dates of the revocation lists.
+    pub lists: Vec<Expiry>,
     /// The allowed common names. Present only if the other side must be a member: see
     /// [`PeerRules::names`](super::PeerRules::names).
     pub peer_names: Option<Vec<String>>,
@@ -66,8 +70,14 @@ fn parse(der: &CertificateDer<'_>) -> Result<Certificate, Error> {
 
 /// Checks the validity period and the extended key usage. Neither depends on the issuer.
 fn check_dates_and_usage(certificate: &Certificate, usage: Usage, now: UnixTime) -> Result<(), Error> {
-    if let Some(why) = certificate.validity_error(now.as_secs()) {
-        return refuse(why);
+    // These errors have an alert of their own, from which the other side learns the reason.
+    let [not_before, not_after] =
+        [certificate.not_before, certificate.not_after].map(|it| UnixTime::since_unix_epoch(Duration::from_secs(it)));
+    if now < not_before {
+        return Err(CertificateError::NotValidYetContext { time: now, not_before }.into());
+    }
+    if now > not_after {
+        return Err(CertificateError::ExpiredContext { time: now, not_after }.into());
     }
     if !certificate.allows(usage) {
         let name = if usage == Usage::Client { "clientAuth" } else { "serverAuth" };
@@ -98,7 +108,7 @@ impl ClientVerifier {
         // An intermediate certificate that cannot be parsed might be a revoked one, so it is refused too.
         for der in chain.iter().filter(|_| !self.revoked.is_empty()) {
             if self.revoked.contains(&parse(der)?.serial) {
-                return refuse("or one of its issuers is revoked");
+                return Err(CertificateError::Revoked.into());
             }
         }
         Ok(())
@@ -234,24 +244,57 @@ pub(super) enum Side {
     Peer,
 }
 
-/// Explains why a TLS session has failed. In the texts for [`Side::Client`], "it" is the server.
+/// Why the session of a client has failed.
+pub(super) fn client_error(error: &Error) -> TlsError {
+    let text = explain(error, Side::Client);
+    match error {
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => TlsError::Plaintext,
+        Error::AlertReceived(alert) => match alert {
+            AlertDescription::NoApplicationProtocol => TlsError::WrongPort,
+            AlertDescription::CertificateRequired => TlsError::CertificateRequired,
+            AlertDescription::CertificateExpired => TlsError::ClientDates,
+            AlertDescription::CertificateRevoked => TlsError::ClientRevoked,
+            AlertDescription::UnknownCA | AlertDescription::DecryptError => TlsError::ClientIssuer,
+            AlertDescription::CertificateUnknown
+            | AlertDescription::BadCertificate
+            | AlertDescription::UnsupportedCertificate => TlsError::ClientUnsuitable,
+            _ => TlsError::Other(format!("it has sent the alert {alert:?}")),
+        },
+        Error::InvalidCertificate(error) => match error {
+            CertificateError::UnknownIssuer => TlsError::ServerIssuer,
+            CertificateError::ExpiredContext { not_after, .. } => TlsError::ServerExpired(date(not_after.as_secs())),
+            CertificateError::NotValidYetContext { not_before, .. } => {
+                TlsError::ServerNotValidYet(date(not_before.as_secs()))
+            }
+            CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
+                TlsError::ServerName(text)
+            }
+            _ => TlsError::Other(text),
+        },
+        _ => TlsError::Other(text),
+    }
+}
+
+/// Explains why a TLS session has failed.
 pub(super) fn explain(error: &Error, side: Side) -> String {
     match error {
-        Error::InvalidMessage(InvalidMessage::InvalidContentType) if side == Side::Client => {
-            "it does not speak TLS".to_owned()
+        Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. }) => {
+            format!("the certificate has expired at {}; see `ios tls renew --help`", date(not_after.as_secs()))
         }
-        Error::AlertReceived(alert) if side == Side::Client => match alert {
-            AlertDescription::NoApplicationProtocol => "it is not a client port of Ios".to_owned(),
-            _ => format!("it refuses this client's certificate with the alert {alert:?}; its log says why"),
-        },
-        Error::InvalidCertificate(CertificateError::UnknownIssuer) if side == Side::Client => {
-            "the issuer of its certificate is not in this client's CA file".to_owned()
+        Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. }) => {
+            format!("the certificate is not valid before {}; check this machine's clock", date(not_before.as_secs()))
+        }
+        Error::InvalidCertificate(CertificateError::Revoked) => {
+            "the certificate or one of its issuers is revoked".to_owned()
         }
         Error::InvalidMessage(InvalidMessage::InvalidContentType) if side == Side::Peer => {
             "the other side does not speak TLS. If it is a member, check `peers` in [tls] on both members".to_owned()
         }
         Error::NoCertificatesPresented if side == Side::Peer => "the other side has sent no certificate".to_owned(),
         Error::NoApplicationProtocol if side == Side::Peer => "the other side is a client, not a member".to_owned(),
+        Error::AlertReceived(AlertDescription::CertificateExpired) => {
+            "by the other side's clock, this member's certificate has expired or is not valid yet".to_owned()
+        }
         Error::AlertReceived(alert) if side == Side::Peer => {
             format!("the other side has sent the TLS alert {alert:?}; its log says why")
         }

@@ -4,7 +4,7 @@ use super::{
     Subject,
     advice::{Advice, REBUILD, is_bootstrap_incomplete, other_endpoint, replace, replace_inline, restart},
 };
-use crate::members::leader_of;
+use crate::{access::RENEWAL_ADVICE, members::leader_of};
 use iosdb_config::shell_commands::quoted;
 use iosdb_core::message::{Report, Role, Storage};
 use iosdb_server::conditions::{smallest_voters, unreachable_peers};
@@ -243,6 +243,15 @@ pub(super) fn file_limit_low(subject: &Subject<'_>) -> Advice {
 pub(super) fn certificate(subject: &Subject<'_>) -> Advice {
     let files = format!("the files that [tls] names in {}", subject.config_file());
     format!("write a valid certificate and its key into {files}: the member reads them within seconds").into()
+}
+
+pub(super) fn invalid_certificate(subject: &Subject<'_>) -> Advice {
+    format!("if its clock is right, {RENEWAL_ADVICE}. [tls] in {} names its files", subject.config_file()).into()
+}
+
+pub(super) fn expiring_certificate(_: &Subject<'_>) -> Advice {
+    let users = "A member lists a user until it reconnects with new files, is revoked, or stays away for 25 hours";
+    format!("{RENEWAL_ADVICE}. {users}").into()
 }
 
 pub(super) fn unsuitable_certificate(_: &Subject<'_>) -> Advice {
