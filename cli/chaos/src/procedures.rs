@@ -84,10 +84,7 @@ pub fn await_learner(cluster: &mut TestCluster) -> Result<(), RunError> {
 }
 
 pub fn renew_certificates(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
-    reload_certificates(cluster, |cluster| {
-        cluster.ios("tls renew")?;
-        cluster.deployment().issue_certificates("tls")
-    })?;
+    reload_certificates(cluster, |cluster| cluster.ios("tls renew").map(drop))?;
     took_effect("every member uses new certificates at both ports, without a restart")
 }
 

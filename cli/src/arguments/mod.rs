@@ -291,7 +291,7 @@ pub enum Command {
     /// Show, check, create or convert a configuration file
     #[command(subcommand)]
     Config(Config),
-    /// Make, renew and revoke certificates for members and clients
+    /// Make, list, renew and revoke certificates for members and clients
     Tls(Certificates),
     /// Show the contents of a stopped member's data directory
     #[command(before_help = "Examples:\n  ios inspect /var/lib/ios\n  ios inspect ios-data-0 -o json")]
@@ -355,8 +355,8 @@ impl Command {
         use Command::{Claim, Completion, Dev, Init, Kv, Repl, Restore, Serve};
         match self {
             Claim(command) => matches!(command, ClaimCommand::Leader { .. } | ClaimCommand::Locks { .. }),
-            Command::Tls(_) => false,
             Command::Ui(_) => false,
+            Command::Tls(command) => command.is_list(),
             Command::Config(Config::Convert { .. } | Config::Example(_)) | Kv(KvCommand::Export { .. }) => false,
             _ => !matches!(self, Init(_) | Restore(_) | Serve(_) | Dev(_) | Repl | Completion { .. }),
         }

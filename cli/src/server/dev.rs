@@ -213,7 +213,7 @@ fn make_certificates(config: &Path) -> Result<[PathBuf; 3], CommandError> {
     let directory = config.with_file_name(certificates::DIRECTORY);
     let authority = if directory.exists() { Authority::open(&directory) } else { Authority::create(&directory) }?;
     for member in &ClusterFile::load(config)?.members {
-        authority.issue_member(member, &[], None, certificates::DAYS)?;
+        authority.issue_member(member.id, &certificates::Hosts::of(member), certificates::DAYS)?;
     }
     authority.issue_user(certificates::FIRST_USER, certificates::DAYS)
 }

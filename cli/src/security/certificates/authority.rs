@@ -1,7 +1,7 @@
 //! A directory with two certificate authorities, and everything that they have issued.
 //!
 //! ```text
-//! authority/   ca.key, peer-ca.key, and the lists of issued and of revoked certificates. No member needs it
+//! authority/   ca.key, peer-ca.key, the lists of issued and of revoked certificates, SERIAL.crt. No member needs it
 //! trust/       ca.crt, peer-ca.crt, revoked.crl. Every member needs it; clients need ca.crt
 //! n0/ ...      member.crt, member.key, peer.crt, peer.key. Only that member needs it
 //! users/       NAME.crt, NAME.key
@@ -9,21 +9,24 @@
 //! No certificate serves two purposes. `member.crt` is valid only for server authentication, and `peer.crt` comes from
 //! a separate CA. So a removed member cannot act as a client, and a client cannot act as a member.
 
-use crate::exit::{CommandError, Exit};
+use crate::{
+    exit::{CommandError, Exit},
+    options::node,
+};
 use iosdb_backup::durable;
 use iosdb_config::MemberConfig;
-use iosdb_core::message::is_wildcard;
-use iosdb_net::{clock::unix_seconds, names::host_of, random};
+use iosdb_core::{NodeId, message::is_wildcard};
+use iosdb_net::{clock::unix_seconds, names::host_of, random, tls::Description};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth},
     IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber, date_time_ymd,
 };
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     io::Write,
-    os::unix::fs::OpenOptionsExt,
+    os::unix::fs::{MetadataExt, OpenOptionsExt, fchown},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -34,6 +37,7 @@ const PEER_CA: &str = "peer-ca";
 /// The lists of issued and of revoked certificates. Each has one line `SERIAL AUTHORITY NAME` per certificate.
 const ISSUED: &str = "authority/issued";
 const REVOKED: &str = "authority/revoked";
+const REVOCATION_LIST: &str = "trust/revoked.crl";
 /// The lifetime of a CA, which is also the maximum lifetime of a certificate.
 pub const DAYS_MAX: u32 = 3650;
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -53,6 +57,47 @@ pub fn tls_table(directory: &Path) -> String {
     ];
     let line = |(key, file)| format!("{key} = {}\n", toml::Value::from(directory.join(file).display().to_string()));
     format!("\n[tls]\n{}", files.map(line).concat())
+}
+
+/// Whom a certificate is for.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Owner {
+    Member(NodeId),
+    User(String),
+}
+
+/// The hosts in a member's two certificates.
+#[derive(Clone, Default)]
+pub struct Hosts {
+    pub client: BTreeSet<String>,
+    pub peer: BTreeSet<String>,
+}
+
+impl Hosts {
+    /// The hosts of the member's addresses, and localhost for clients.
+    pub fn of(member: &MemberConfig) -> Self {
+        let addresses = [&member.client].into_iter().chain(&member.http).chain(&member.etcd);
+        let hosts = addresses.filter(|address| !is_wildcard(address)).map(|address| host_of(address));
+        let client = hosts.chain(["localhost", "127.0.0.1", "::1"]).map(str::to_owned).collect();
+        Self { client, peer: [host_of(&member.peer).to_owned()].into() }
+    }
+
+    /// Adds hosts for clients. A wildcard is for peers too.
+    pub fn with(mut self, hosts: impl IntoIterator<Item = String>) -> Self {
+        self.client.extend(hosts);
+        self.peer.extend(self.client.iter().filter(|host| host.starts_with("*.")).cloned());
+        self
+    }
+}
+
+/// The latest certificates of one owner.
+#[derive(Default)]
+pub struct Issued {
+    /// Each with the name of its file.
+    pub certificates: Vec<(String, Description)>,
+    pub hosts: Hosts,
+    pub days: Option<u32>,
+    pub is_revoked: bool,
 }
 
 pub struct Authority {
@@ -79,10 +124,7 @@ impl Authority {
         for ca in [CLIENT_CA, PEER_CA] {
             let key = new_key()?;
             authority.write(&format!("authority/{ca}.key"), &key.serialize_pem())?;
-            authority.write(
-                &format!("trust/{ca}.crt"),
-                &ca_params(ca, &key).self_signed(&key).map_err(certificate_error)?.pem(),
-            )?;
+            authority.write(&format!("trust/{ca}.crt"), &ca_certificate(ca, &key)?)?;
         }
         authority.write(ISSUED, "")?;
         authority.write_revoked("")?;
@@ -92,50 +134,103 @@ impl Authority {
     pub fn open(directory: &Path) -> Result<Self, CommandError> {
         let private = directory.join("authority");
         let lock = File::open(&private).and_then(|lock| lock.lock().map(|()| lock)).map_err(|error| {
-            let advice = "Set --dir to the directory that `ios tls init` has made";
+            let advice =
+                "Run this on the machine where `ios tls init` ran, with --dir set to the directory that it made";
             CommandError::new(Exit::Usage, format!("cannot open {}: {error}. {advice}", private.display()))
         })?;
         Ok(Self { directory: directory.to_owned(), _lock: lock })
     }
 
-    /// Issues a member's server and peer certificates. The server certificate also covers `more_hosts` and localhost.
-    /// Both also cover every host in `domain`.
-    pub fn issue_member(
-        &self,
-        member: &MemberConfig,
-        more_hosts: &[String],
-        domain: Option<&str>,
-        days: u32,
-    ) -> Result<(), CommandError> {
-        let name = member.id.to_string();
-        let wildcard = domain.map(|domain| format!("*.{domain}"));
-        let addresses = [&member.client].into_iter().chain(&member.http).chain(&member.etcd);
-        let hosts = addresses.filter(|address| !is_wildcard(address)).map(|address| host_of(address));
-        let hosts = hosts.chain(more_hosts.iter().chain(&wildcard).map(String::as_str)).chain([
-            "localhost",
-            "127.0.0.1",
-            "::1",
-        ]);
-        self.issue(&format!("{name}/member"), CLIENT_CA, params(&name, hosts.collect(), &[ServerAuth], days)?, &name)?;
-        let peer_hosts = wildcard.as_deref().into_iter().chain([host_of(&member.peer)]);
-        let peer_params = params(&name, peer_hosts.collect(), &[ServerAuth, ClientAuth], days)?;
-        self.issue(&format!("{name}/peer"), PEER_CA, peer_params, &name)
+    pub fn issued(&self) -> Result<BTreeMap<Owner, Issued>, CommandError> {
+        let (issued, revoked, mut latest) = (self.read(ISSUED)?, self.read(REVOKED)?, BTreeMap::new());
+        for line in issued.lines() {
+            let [serial, ca, name] = Vec::from_iter(line.splitn(3, ' '))[..] else {
+                return Err(CommandError::system(&format!("read {ISSUED}"), format!("the line {line:?} is damaged")));
+            };
+            latest.insert((name, ca), (serial, line));
+        }
+        let (revoked, mut all) = (BTreeSet::from_iter(revoked.lines()), BTreeMap::<_, Issued>::new());
+        for ((name, ca), (serial, line)) in latest {
+            let (owner, file) = match node(name).ok().filter(|_| name.starts_with('n')) {
+                Some(id) if ca == PEER_CA => (Owner::Member(id), format!("{name}/peer.crt")),
+                Some(id) => (Owner::Member(id), format!("{name}/member.crt")),
+                None => (Owner::User(name.to_owned()), format!("users/{name}.crt")),
+            };
+            let entry = all.entry(owner).or_default();
+            entry.is_revoked |= revoked.contains(line);
+            let text = self.read(&format!("authority/{serial}.crt")).or_else(|_| self.read(&file));
+            let Some(certificate) = text.ok().and_then(|text| Description::parse(text.as_bytes()).pop()) else {
+                if entry.is_revoked {
+                    continue;
+                }
+                let why = format!("it is lost or damaged. Run `ios tls revoke {name}`, and make a new one");
+                return Err(CommandError::system(&format!("read {}", self.directory.join(file).display()), why));
+            };
+            let hosts = if ca == PEER_CA { &mut entry.hosts.peer } else { &mut entry.hosts.client };
+            hosts.extend(certificate.hosts.clone());
+            entry.days = Some((certificate.expiry.lifetime() / DAY.as_secs()).clamp(1, DAYS_MAX.into()) as u32);
+            entry.certificates.push((file, certificate));
+        }
+        Ok(all)
     }
 
-    /// Issues a client certificate. Returns the paths of the CA certificate, the client certificate and its key.
+    /// Renews the CAs and revocation lists that would cause a warning within `days`. Returns whether there were any. A
+    /// CA keeps its key and name, so its old and its new certificate accept the same certificates.
+    pub fn renew_trust(&self, days: u32) -> Result<bool, CommandError> {
+        let (horizon, mut has_renewed) = (unix_seconds() + (DAY * days).as_secs(), false);
+        let first = |pem: &str| Description::parse(pem.as_bytes()).into_iter().next().map(|it| it.expiry);
+        let lasts = |pem: &str| first(pem).is_some_and(|expiry| expiry.warn_after() > horizon);
+        for ca in [CLIENT_CA, PEER_CA] {
+            let file = format!("trust/{ca}.crt");
+            let (old, new) = (self.read(&file)?, ca_certificate(ca, &self.key(ca)?)?);
+            // The operator may have added other authorities to the file.
+            let is_own = |pem: &&str| first(pem).map(|it| it.name) == first(&new).map(|it| it.name);
+            let (own, others): (Vec<_>, Vec<_>) = old.split_inclusive("-----END CERTIFICATE-----").partition(is_own);
+            if !own.is_empty() && !own.into_iter().any(lasts) {
+                self.write(&file, &format!("{new}{}", others.concat().trim_start()))?;
+                has_renewed = true;
+            }
+        }
+        if !lasts(&self.read(REVOCATION_LIST)?) {
+            self.write_revoked(&self.read(REVOKED)?)?;
+            has_renewed = true;
+        }
+        Ok(has_renewed)
+    }
+
+    /// Issues a member's server and peer certificates.
+    pub fn issue_member(&self, id: NodeId, hosts: &Hosts, days: u32) -> Result<(), CommandError> {
+        let name = id.to_string();
+        self.issue(&format!("{name}/member"), CLIENT_CA, params(&name, &hosts.client, &[ServerAuth], days)?, &name)?;
+        self.issue(
+            &format!("{name}/peer"),
+            PEER_CA,
+            params(&name, &hosts.peer, &[ServerAuth, ClientAuth], days)?,
+            &name,
+        )
+    }
+
+    /// Issues a client certificate. Returns [the files](Self::files_of) that the user needs.
     pub fn issue_user(&self, user: &str, days: u32) -> Result<[PathBuf; 3], CommandError> {
         let stem = format!("users/{user}");
-        self.issue(&stem, CLIENT_CA, params(user, BTreeSet::new(), &[ClientAuth], days)?, user)?;
-        Ok([format!("trust/{CLIENT_CA}.crt"), format!("{stem}.crt"), format!("{stem}.key")]
-            .map(|it| self.directory.join(it)))
+        self.issue(&stem, CLIENT_CA, params(user, &BTreeSet::new(), &[ClientAuth], days)?, user)?;
+        Ok(self.files_of(user))
+    }
+
+    /// The paths of the CA certificate, the user's certificate and its key.
+    pub fn files_of(&self, user: &str) -> [PathBuf; 3] {
+        [format!("trust/{CLIENT_CA}.crt"), format!("users/{user}.crt"), format!("users/{user}.key")]
+            .map(|it| self.directory.join(it))
     }
 
     /// Writes `STEM.crt` and `STEM.key`. Records the serial first, so that every certificate on disk can be revoked.
+    /// Keeps a copy for renewals, because the files may be moved to their holder.
     fn issue(&self, stem: &str, ca: &str, mut params: CertificateParams, name: &str) -> Result<(), CommandError> {
         let serial = random().map_err(|error| CommandError::system("generate a random number", error))? >> 1;
         params.serial_number = Some(serial_number(serial));
         let key = new_key()?;
         let certificate = params.signed_by(&key, &self.issuer(ca)?).map_err(certificate_error)?;
+        self.write(&format!("authority/{serial:032x}.crt"), &certificate.pem())?;
         self.write(ISSUED, &format!("{}{serial:032x} {ca} {name}\n", self.read(ISSUED)?))?;
         self.write(&format!("{stem}.key"), &key.serialize_pem())?;
         self.write(&format!("{stem}.crt"), &certificate.pem())
@@ -174,7 +269,7 @@ impl Authority {
             let list = CertificateRevocationListParams {
                 this_update: now - BACKDATING,
                 next_update: now + DAY * DAYS_MAX,
-                crl_number: (lines.lines().count() as u64 + 1).into(),
+                crl_number: (unix_seconds() + lines.lines().count() as u64).into(),
                 issuing_distribution_point: None,
                 revoked_certs,
                 key_identifier_method: KeyIdMethod::Sha256,
@@ -182,15 +277,17 @@ impl Authority {
             lists += &list.signed_by(&self.issuer(ca)?).and_then(|list| list.pem()).map_err(certificate_error)?;
         }
         self.write(REVOKED, lines)?;
-        self.write("trust/revoked.crl", &lists)
+        self.write(REVOCATION_LIST, &lists)
     }
 
     fn issuer(&self, ca: &str) -> Result<Issuer<'static, KeyPair>, CommandError> {
+        self.key(ca).map(|key| Issuer::new(ca_params(ca, &key), key))
+    }
+
+    fn key(&self, ca: &str) -> Result<KeyPair, CommandError> {
         let name = format!("authority/{ca}.key");
         let key = KeyPair::from_pem(&self.read(&name)?);
-        let key =
-            key.map_err(|error| CommandError::system(&format!("use {}", self.directory.join(name).display()), error))?;
-        Ok(Issuer::new(ca_params(ca, &key), key))
+        key.map_err(|error| CommandError::system(&format!("use {}", self.directory.join(name).display()), error))
     }
 
     fn read(&self, name: &str) -> Result<String, CommandError> {
@@ -198,13 +295,16 @@ impl Authority {
         fs::read_to_string(&path).map_err(|error| CommandError::system(&format!("read {}", path.display()), error))
     }
 
-    /// Replaces a file durably, and atomically because a member may be reading it. Only the owner can read a key file.
+    /// Replaces a file durably, and atomically because a member may be reading it. Only the owner can read a new key.
     fn write(&self, name: &str, text: &str) -> Result<(), CommandError> {
         let (path, new) = (self.directory.join(name), self.directory.join(format!("{name}.new")));
         let mode = if name.ends_with(".key") { 0o600 } else { 0o644 };
         let write = || {
             durable::create_ancestors(&path)?;
             let mut file = File::options().write(true).create(true).truncate(true).mode(mode).open(&new)?;
+            if let Ok(old) = fs::metadata(&path) {
+                keep_access(&old, &file)?;
+            }
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
             fs::rename(&new, &path)?;
@@ -212,6 +312,22 @@ impl Authority {
         };
         write().map_err(|error| CommandError::system(&format!("write {}", path.display()), error))
     }
+}
+
+/// Lets the readers of a file read its replacement, also if root renews the keys of a service.
+fn keep_access(old: &fs::Metadata, new: &File) -> std::io::Result<()> {
+    let made = new.metadata()?;
+    let has_other_owner = (old.uid(), old.gid()) != (made.uid(), made.gid());
+    if has_other_owner && made.uid() != 0 {
+        return Ok(());
+    } else if has_other_owner {
+        fchown(new, Some(old.uid()), Some(old.gid()))?;
+    }
+    if old.mode() == made.mode() { Ok(()) } else { new.set_permissions(old.permissions()) }
+}
+
+fn ca_certificate(ca: &str, key: &KeyPair) -> Result<String, CommandError> {
+    Ok(ca_params(ca, key).self_signed(key).map_err(certificate_error)?.pem())
 }
 
 fn certificate_error(error: rcgen::Error) -> CommandError {
@@ -250,12 +366,12 @@ fn ca_params(ca: &str, key: &KeyPair) -> CertificateParams {
 /// The parameters of a certificate for a member or a user.
 fn params(
     name: &str,
-    hosts: BTreeSet<&str>,
+    hosts: &BTreeSet<String>,
     usages: &[ExtendedKeyUsagePurpose],
     days: u32,
 ) -> Result<CertificateParams, CommandError> {
     let mut params = base_params(name, days);
-    let hosts = Vec::from_iter(hosts.into_iter().map(str::to_owned));
+    let hosts = Vec::from_iter(hosts.iter().cloned());
     params.subject_alt_names = CertificateParams::new(hosts).map_err(certificate_error)?.subject_alt_names;
     (params.is_ca, params.use_authority_key_identifier_extension) = (IsCa::ExplicitNoCa, true);
     (params.key_usages, params.extended_key_usages) = (vec![KeyUsagePurpose::DigitalSignature], usages.to_vec());

@@ -1,8 +1,10 @@
-//! `ios tls`: issues, renews and revokes certificates for clusters without an existing PKI.
+//! `ios tls`: issues, lists, renews and revokes certificates for clusters without an existing PKI.
 
 mod authority;
+mod list;
+mod plan;
 
-pub use authority::{Authority, tls_table};
+pub use authority::{Authority, Hosts, tls_table};
 
 use crate::{
     connection::file,
@@ -10,10 +12,11 @@ use crate::{
     options::{Global, node},
     process::output::{data, notice},
 };
-use authority::DAYS_MAX;
+use authority::{DAYS_MAX, Owner};
 use clap::{Args, Subcommand};
 use iosdb_config::shell_commands::quoted;
-use iosdb_core::{Caller, NodeId};
+use iosdb_core::Caller;
+use plan::Plan;
 use rustls::pki_types::ServerName;
 use std::{
     fs,
@@ -36,11 +39,26 @@ pub struct Certificates {
     action: Action,
 }
 
+impl Certificates {
+    pub fn is_list(&self) -> bool {
+        matches!(self.action, Action::List)
+    }
+}
+
 #[derive(Subcommand, Clone, Debug)]
 enum Action {
     /// Make the CAs, and certificates for all members and for the user named root; print the TLS table for ios.toml
     #[command(before_help = "Example:\n  ios tls init --config ios.toml >> ios.toml")]
-    Init(ForMembers),
+    Init {
+        /// To change the CAs: make certificates for the same users and hosts as in this directory
+        #[arg(long, value_name = "DIR")]
+        like: Option<PathBuf>,
+        #[command(flatten)]
+        options: ForMembers,
+    },
+    /// List the certificates and when they end. Without the authority, as on a member's machine, list the files there
+    #[command(alias = "ls", before_help = "Example:\n  ios tls list")]
+    List,
     /// Make the certificate of a client
     #[command(before_help = "Example:\n  ios tls issue billing")]
     Issue {
@@ -50,12 +68,21 @@ enum Action {
         #[command(flatten)]
         lifetime: Lifetime,
     },
-    /// Make new certificates for members, including any that were just added to the configuration file
-    #[command(before_help = "Examples:\n  ios tls renew --config ios.toml\n  ios tls renew 3 --config ios.toml")]
+    /// Make new certificates for all members and users that are not revoked, with the same hosts and lifetimes
+    ///
+    /// Run it on the machine that has tls/authority, and copy the files that it lists. It needs no cluster, so it also
+    /// works after everything has expired. It includes members that are new in the configuration file, and extends the
+    /// CAs and the revocation list before they end.
+    #[command(
+        before_help = "Examples:\n  ios tls renew --config ios.toml\n  ios tls renew n3 billing --config ios.toml"
+    )]
     Renew {
-        /// Ids of the members [default: all]
-        #[arg(value_name = "ID", value_parser = node)]
-        ids: Vec<NodeId>,
+        /// Users, or members such as n3 [default: all]
+        #[arg(value_name = "NAME", value_parser = owner)]
+        owners: Vec<Owner>,
+        /// Hosts that the members' certificates no longer need, as `ios tls list` shows them
+        #[arg(long, value_name = "HOST,...", value_delimiter = ',')]
+        drop_host: Vec<String>,
         #[command(flatten)]
         options: ForMembers,
     },
@@ -69,10 +96,10 @@ enum Action {
 
 #[derive(Args, Clone, Debug)]
 struct Lifetime {
-    /// For how many days the certificates are valid
-    #[arg(long, value_name = "N", default_value_t = DAYS)]
+    /// For how many days the certificates are valid [default: 365, or as before in a renewal]
+    #[arg(long, value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=DAYS_MAX.into()))]
-    days: u32,
+    days: Option<u32>,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -86,6 +113,23 @@ struct ForMembers {
     domain: Option<String>,
     #[command(flatten)]
     lifetime: Lifetime,
+}
+
+impl ForMembers {
+    fn plan(
+        &self,
+        members: Vec<iosdb_config::MemberConfig>,
+        earlier: Option<&Authority>,
+    ) -> Result<Plan, CommandError> {
+        let earlier = earlier.map(Authority::issued).transpose()?.unwrap_or_default();
+        let wildcard = self.domain.iter().map(|domain| format!("*.{domain}"));
+        let added_hosts = wildcard.chain(self.hosts.clone()).collect();
+        Ok(Plan { earlier, members, added_hosts, dropped_hosts: Vec::new(), days: self.lifetime.days })
+    }
+}
+
+fn owner(text: &str) -> Result<Owner, String> {
+    node(text).map(Owner::Member).or_else(|_| user(text).map(Owner::User))
 }
 
 fn host(text: &str) -> Result<String, String> {
@@ -117,39 +161,33 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
     let beside_config = global.config.as_deref().and_then(Path::parent).unwrap_or(Path::new("")).join(DIRECTORY);
     let directory = dir.as_ref().unwrap_or(&beside_config);
     let shown = directory.display();
+    let configured = || global.config.as_ref().map_or(Ok(Vec::new()), |_| file(global).map(|file| file.members));
     match action {
-        Action::Init(ForMembers { hosts, domain, lifetime }) => {
-            let (members, authority) = (file(global)?.members, Authority::create(directory)?);
-            members
-                .iter()
-                .try_for_each(|member| authority.issue_member(member, hosts, domain.as_deref(), lifetime.days))?;
-            let files = authority.issue_user(FIRST_USER, lifetime.days)?;
+        Action::List => return list::run(directory, global.output),
+        Action::Init { like, options } => {
+            let members = if like.is_some() { configured()? } else { file(global)?.members };
+            let plan = options.plan(members, like.as_deref().map(Authority::open).transpose()?.as_ref())?;
+            let (authority, mut owners) = (Authority::create(directory)?, plan.everybody());
+            owners.insert(Owner::User(FIRST_USER.to_owned()));
+            owners.iter().try_for_each(|owner| plan.issue(&authority, owner))?;
+            let files = authority.files_of(FIRST_USER);
             let path_in_table = dir.as_ref().map_or(Ok(DIRECTORY.into()), std::path::absolute);
             let table = tls_table(&path_in_table.map_err(|error| CommandError::system("find the directory", error))?);
             let advice = print_table(&table, global.config.as_deref())?;
             notice(format_args!(
                 "made {shown}. {advice}. Each member needs {shown}/trust and its own directory, such as \
-                 {shown}/{}.\nFor commands as {FIRST_USER}:  {}",
-                members[0].id,
+                 {shown}/n0.\nFor commands as {FIRST_USER}:  {}",
                 export_command(&files)
             ));
         }
         Action::Issue { user, lifetime } => {
-            let files = Authority::open(directory)?.issue_user(user, lifetime.days)?;
+            let files = Authority::open(directory)?.issue_user(user, lifetime.days.unwrap_or(DAYS))?;
             notice(format_args!("made the certificate of {user}. To use it:  {}", export_command(&files)));
         }
-        Action::Renew { ids, options: ForMembers { hosts, domain, lifetime } } => {
-            if global.config.is_none() && domain.is_none() {
-                return Err(CommandError::new(Exit::Usage, "the hosts of the members are missing: add --config FILE"));
-            }
-            let (file, authority) = (file(global)?, Authority::open(directory)?);
-            if let Some(id) = ids.iter().find(|id| file.member(**id).is_none()) {
-                return Err(CommandError::new(Exit::Usage, format!("the configuration has no [[member]] for {id}")));
-            }
-            for member in file.members.iter().filter(|member| ids.is_empty() || ids.contains(&member.id)) {
-                authority.issue_member(member, hosts, domain.as_deref(), lifetime.days)?;
-                notice(format_args!("made {shown}/{0}; copy it to member {0}. No restart is needed", member.id));
-            }
+        Action::Renew { owners, drop_host, options } => {
+            let authority = Authority::open(directory)?;
+            let plan = Plan { dropped_hosts: drop_host.clone(), ..options.plan(configured()?, Some(&authority))? };
+            renew(&authority, directory, &plan, owners)?;
         }
         Action::Revoke { name } => {
             let count = Authority::open(directory)?.revoke(name)?;
@@ -160,6 +198,32 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
     }
     notice(format_args!("Whoever has {shown}/authority can make any certificate. Keep it off the members' machines."));
     Ok(Exit::Ok)
+}
+
+/// Renews the certificates of `named`, or else of everybody, and says where each file goes.
+fn renew(authority: &Authority, directory: &Path, plan: &Plan, named: &[Owner]) -> Result<(), CommandError> {
+    named.iter().try_for_each(|owner| plan.check(owner))?;
+    let is_unknown = |host: &&String| !plan.earlier.values().any(|issued| issued.hosts.client.contains(*host));
+    if let Some(host) = plan.dropped_hosts.iter().find(is_unknown) {
+        return Err(CommandError::new(Exit::Usage, format!("no member has the host {host}; see `ios tls list`")));
+    }
+    let owners = if named.is_empty() { plan.everybody() } else { named.iter().cloned().collect() };
+    let shown = directory.display();
+    if authority.renew_trust(owners.iter().map(|owner| plan.days_of(owner)).fold(DAYS, u32::max))? {
+        notice(format_args!("made {shown}/trust; copy it to every member, and its ca.crt to every client"));
+    }
+    for owner in &owners {
+        plan.issue(authority, owner)?;
+        notice(match owner {
+            Owner::Member(id) => format!("made {shown}/{id}; copy it to member {id}"),
+            Owner::User(user) => format!("made {shown}/users/{user}.crt and .key; copy them to each client of {user}"),
+        });
+    }
+    notice(
+        "The old files stay valid until they end. Members and `ios` read the new ones without a restart, if they may: \
+         with the package, run `chown -R ios:ios /etc/ios/tls` after copying.",
+    );
+    Ok(())
 }
 
 /// Prints the TOML table `[tls]`, and returns advice on the user's next step. The configuration file is not read until

@@ -2,6 +2,7 @@
 
 mod clients;
 mod members;
+mod renewal;
 mod with_users;
 mod whole_cluster;
 

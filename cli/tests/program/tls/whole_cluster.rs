@@ -192,7 +192,7 @@ fn cluster_under_load_enables_tls_renews_certificates_and_rotates_cas() {
 
     let reloads = |id| cluster.log(id).matches("new connections use the renewed certificates").count();
     for step in [
-        "ios tls renew --config ios.toml; ios tls issue root",
+        "ios tls renew --config ios.toml",
         "ios tls init --config ios.toml --dir new; cp -r tls/users/root.crt tls/users/root.key .
          cat new/trust/ca.crt >> tls/trust/ca.crt; cat new/trust/peer-ca.crt >> tls/trust/peer-ca.crt",
         "cp -r new/n* new/users tls/",

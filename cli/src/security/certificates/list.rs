@@ -1,0 +1,82 @@
+//! `ios tls list`: what an authority has issued, or the files that a machine without the authority has.
+
+use super::Authority;
+use crate::{
+    exit::{CommandError, Exit},
+    options::Format,
+    process::output::{cell, columns, data, line, notice},
+};
+use iosdb_core::{UnixTime, message::Holder};
+use iosdb_net::{clock::unix_seconds, tls::Description};
+use iosdb_operator::access::RENEWAL_ADVICE;
+use serde_json::{Value, json};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+pub fn run(directory: &Path, format: Option<Format>) -> Result<Exit, CommandError> {
+    let mut found = Vec::new();
+    if directory.join("authority").exists() {
+        scan(&directory.join("trust"), 0, &mut found)?;
+        let issued = Authority::open(directory)?.issued()?.into_values().flat_map(|issued| issued.certificates);
+        found.extend(issued.map(|(file, certificate)| (directory.join(file), certificate)));
+    } else {
+        scan(directory, 1, &mut found)?;
+    }
+    if found.is_empty() {
+        return Err(CommandError::new(Exit::Usage, format!("{} has no certificates; set --dir", directory.display())));
+    }
+    found.sort_by_key(|(path, it)| (it.expiry.holder, path.clone()));
+    let (mut rows, mut values, mut is_due) = (Vec::new(), Vec::new(), false);
+    for (path, description @ Description { expiry, hosts, .. }) in &found {
+        let kind = match expiry.holder {
+            Holder::Authority => "authority",
+            Holder::RevocationList => "revocations",
+            Holder::Member => "member",
+            Holder::Client => "user",
+        };
+        let is_revoked = found.iter().any(|(_, list)| list.revokes(description));
+        let warning = expiry.warning(unix_seconds()).filter(|_| !is_revoked);
+        is_due |= warning.is_some();
+        let state = warning.as_deref().unwrap_or(if is_revoked { "revoked" } else { "valid" });
+        let (name, ends) = (&expiry.name, format!("{:.0}", UnixTime(expiry.not_after * 1000)));
+        let file = path.strip_prefix(directory).unwrap_or(path).display().to_string();
+        let shown_hosts = if hosts.is_empty() { "-".to_owned() } else { hosts.join(",") };
+        rows.push([kind, name, &ends, state, &file, &shown_hosts].map(|text| cell(text.as_bytes())).to_vec());
+        values.push(json!({"kind": kind, "name": name, "ends": ends, "state": state, "file": file, "hosts": hosts}));
+    }
+    match format {
+        Some(Format::Json) => line(Value::from(values)),
+        Some(Format::Simple) => rows.iter().try_for_each(|row| line(row.join("\t"))),
+        _ => data(columns(&["KIND", "NAME", "ENDS", "STATE", "FILE", "HOSTS"], &rows).as_bytes()),
+    }?;
+    if is_due {
+        notice(RENEWAL_ADVICE);
+    }
+    Ok(Exit::Ok)
+}
+
+/// Collects the certificates and lists in `directory`, and in `depth` levels below it.
+fn scan(directory: &Path, depth: u8, found: &mut Vec<(PathBuf, Description)>) -> Result<(), CommandError> {
+    let unreadable = |error| {
+        let why =
+            format!("cannot read {}: {error}. --dir names the directory of the certificates", directory.display());
+        CommandError::new(Exit::Usage, why)
+    };
+    for entry in fs::read_dir(directory).map_err(unreadable)? {
+        let path = entry.map_err(unreadable)?.path();
+        let extension = path.extension().and_then(|it| it.to_str());
+        if path.is_dir() && depth > 0 {
+            scan(&path, depth - 1, found)?;
+        } else if path.is_file() && matches!(extension, Some("crt" | "crl" | "pem")) {
+            let contents =
+                Description::read(&path).map_err(|error| CommandError::new(Exit::Error, error.to_string()))?;
+            if contents.is_empty() && extension != Some("pem") {
+                notice(format_args!("warning: {} is damaged, or not in PEM format", path.display()));
+            }
+            found.extend(contents.into_iter().map(|description| (path.clone(), description)));
+        }
+    }
+    Ok(())
+}

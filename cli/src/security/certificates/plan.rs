@@ -1,0 +1,89 @@
+//! Decides which certificates `ios tls init` and `ios tls renew` make, and what they keep of the earlier ones.
+
+use super::{
+    DAYS,
+    authority::{Authority, Hosts, Issued, Owner},
+};
+use crate::{
+    exit::{CommandError, Exit},
+    process::output::notice,
+};
+use iosdb_config::MemberConfig;
+use iosdb_core::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+
+pub struct Plan {
+    pub earlier: BTreeMap<Owner, Issued>,
+    /// Empty without a configuration file.
+    pub members: Vec<MemberConfig>,
+    pub added_hosts: Vec<String>,
+    pub dropped_hosts: Vec<String>,
+    pub days: Option<u32>,
+}
+
+impl Plan {
+    fn member(&self, id: NodeId) -> Option<&MemberConfig> {
+        self.members.iter().find(|member| member.id == id)
+    }
+
+    /// All members and users, except the revoked and the removed ones.
+    pub fn everybody(&self) -> BTreeSet<Owner> {
+        let mut owners: BTreeSet<_> = self.members.iter().map(|member| Owner::Member(member.id)).collect();
+        for (owner, Issued { is_revoked, .. }) in &self.earlier {
+            match owner {
+                Owner::Member(id) if *is_revoked && owners.remove(owner) => {
+                    notice(format_args!("skipped {id}, which is revoked; `ios tls renew {id}` admits it again"));
+                }
+                _ if *is_revoked => {}
+                Owner::Member(id) if !self.members.is_empty() && self.member(*id).is_none() => {
+                    notice(format_args!(
+                        "skipped {id}, which has no [[member]]; if it is gone, run `ios tls revoke {id}`"
+                    ));
+                }
+                _ => _ = owners.insert(owner.clone()),
+            }
+        }
+        owners
+    }
+
+    /// Checks an owner that the command line names.
+    pub fn check(&self, owner: &Owner) -> Result<(), CommandError> {
+        let why = match (owner, self.earlier.get(owner).map(|issued| issued.is_revoked)) {
+            (_, Some(false)) => return Ok(()),
+            (Owner::Member(id), _) if self.member(*id).is_some() => return Ok(()),
+            (Owner::Member(id), _) => format!("the hosts of {id} are missing: add --config FILE, with its [[member]]"),
+            (Owner::User(user), None) => format!("{user} has no certificate; `ios tls issue {user}` makes one"),
+            (Owner::User(user), _) => format!("{user} is revoked; `ios tls issue {user}` admits the user again"),
+        };
+        Err(CommandError::new(Exit::Usage, why))
+    }
+
+    pub fn days_of(&self, owner: &Owner) -> u32 {
+        self.days.or_else(|| self.earlier.get(owner)?.days).unwrap_or(DAYS)
+    }
+
+    pub fn issue(&self, authority: &Authority, owner: &Owner) -> Result<(), CommandError> {
+        match owner {
+            Owner::Member(id) => authority.issue_member(*id, &self.hosts_of(*id), self.days_of(owner)),
+            Owner::User(user) => authority.issue_user(user, self.days_of(owner)).map(drop),
+        }
+    }
+
+    fn hosts_of(&self, id: NodeId) -> Hosts {
+        let earlier = self.earlier.get(&Owner::Member(id)).map(|issued| issued.hosts.clone());
+        let mut kept = earlier.unwrap_or_else(|| Hosts::default().with(self.common_hosts()));
+        kept.client.retain(|host| !self.dropped_hosts.contains(host));
+        kept.peer.retain(|host| !host.starts_with("*.") || kept.client.contains(host));
+        // A member that has moved loses its old host among peers, where it could pass for that host's next member.
+        let hosts = self.member(id).map(|member| Hosts::of(member).with(kept.client.clone())).unwrap_or(kept);
+        hosts.with(self.added_hosts.clone())
+    }
+
+    /// The additional hosts that all members have, such as that of a load balancer. A new member needs them too.
+    fn common_hosts(&self) -> BTreeSet<String> {
+        let additional = self.members.iter().filter_map(|member| {
+            Some(&self.earlier.get(&Owner::Member(member.id))?.hosts.client - &Hosts::of(member).client)
+        });
+        additional.reduce(|common, hosts| &common & &hosts).unwrap_or_default()
+    }
+}

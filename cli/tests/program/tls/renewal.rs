@@ -1,0 +1,111 @@
+//! The end of certificates: the warnings before it, the errors after it, and what a renewal keeps.
+
+use super::{issue_certificate, run, secure};
+use crate::fixture::{Cluster, code_and_text, eventually};
+use iosdb_net::tls::Description;
+use rcgen::{CertificateParams, CertificateRevocationListParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
+use serde_json::Value;
+use std::{
+    fs,
+    time::{Duration, SystemTime},
+};
+
+fn ios(cluster: &Cluster, line: &str) -> String {
+    let mut command = cluster.command(&Vec::from_iter(line.split(' ')));
+    code_and_text(command.env("IOS_TIMEOUT", "15s").current_dir(cluster.root.path())).1
+}
+
+fn assert_prints(cluster: &Cluster, line: &str, parts: &[&str]) {
+    let text = ios(cluster, line);
+    assert!(parts.iter().all(|part| text.contains(part)), "{line}: {text}");
+}
+
+fn describe(cluster: &Cluster, file: &str) -> Description {
+    Description::read(&cluster.root.path().join(file)).unwrap().remove(0)
+}
+
+#[test]
+fn renewals_and_new_authorities_keep_users_hosts_and_lifetimes_but_not_the_revoked() {
+    let mut cluster = Cluster::prepare(3, "");
+    run(&cluster, "ios tls init --config ios.toml --host lb,old --domain a.b; ios tls issue ada --days 9");
+    run(&cluster, "ios tls issue gone; ios tls revoke gone; ios tls revoke n2; rm -r tls/users tls/n?");
+    cluster.add_machine();
+    run(&cluster, "ios tls renew --config ios.toml --drop-host old; ios tls init --dir new --like tls");
+    for directory in ["tls", "new"] {
+        run(&cluster, &format!("cd {directory}; test ! -e n2; test ! -e users/gone.crt"));
+        let file = |name: &str| describe(&cluster, &format!("{directory}/{name}.crt"));
+        assert_eq!(file("users/ada").expiry.lifetime() / (24 * 3600), 9);
+        for id in [0, 3] {
+            let hosts = [&cluster.addresses[id].to_string(), "*.a.b", "lb", "old"].map(String::from);
+            let covered = |name| hosts.each_ref().map(|host| file(&format!("n{id}/{name}")).hosts.contains(host));
+            assert_eq!(["member", "peer"].map(covered), [[true, true, true, false], [true, true, false, false]]);
+        }
+    }
+    assert_prints(&cluster, "tls renew gone", &["gone is revoked"]);
+    let rows: Vec<Value> = serde_json::from_str(&ios(&cluster, "tls list -ojson")).unwrap();
+    let revoked = rows.iter().filter(|row| row["state"] == "revoked").map(|row| row["name"].as_str().unwrap());
+    assert_eq!(Vec::from_iter(revoked), ["n2", "n2", "gone"]);
+    run(&cluster, "chmod 640 tls/n0/peer.key; ios tls renew n0; test $(stat -c %a tls/n0/peer.key) = 640");
+    run(&cluster, "rm -r tls/authority; ios tls list | grep 'ada .* valid'");
+}
+
+/// Makes the clients' authority, its revocation list and the certificate of `root` end tomorrow.
+fn age(cluster: &Cluster) {
+    let (tls, end) = (cluster.root.path().join("tls"), (SystemTime::now() + Duration::from_secs(24 * 3600)).into());
+    let key = KeyPair::from_pem(&fs::read_to_string(tls.join("authority/ca.key")).unwrap()).unwrap();
+    let mut ca = CertificateParams::default();
+    ca.distinguished_name.push(DnType::CommonName, describe(cluster, "tls/trust/ca.crt").expiry.name);
+    (ca.is_ca, ca.not_after) = (IsCa::Ca(rcgen::BasicConstraints::Unconstrained), end);
+    fs::write(tls.join("trust/ca.crt"), ca.self_signed(&key).unwrap().pem()).unwrap();
+    let list = CertificateRevocationListParams {
+        this_update: ca.not_before,
+        next_update: end,
+        crl_number: 1.into(),
+        issuing_distribution_point: None,
+        revoked_certs: Vec::new(),
+        key_identifier_method: rcgen::KeyIdMethod::Sha256,
+    };
+    fs::write(tls.join("trust/revoked.crl"), list.signed_by(&Issuer::new(ca, key)).unwrap().pem().unwrap()).unwrap();
+    issue_certificate(cluster, "ca", "root", 0, |it| (it.not_after, it.subject_alt_names) = (end, Vec::new()));
+    run(cluster, "mv tls/root.* tls/users");
+}
+
+#[test]
+fn clients_authorities_and_revocation_lists_cause_warnings_until_they_are_renewed() {
+    let mut cluster = Cluster::prepare(1, "");
+    secure(&mut cluster);
+    age(&cluster);
+    cluster.start_member(0);
+    eventually("it serves", || ios(&cluster, "put a 1").contains("OK"));
+    assert_prints(&cluster, "get a", &["root.crt: the certificate of the user root expires", "ca.crt: the certif"]);
+    let parts =
+        ["7200: the certificate of the authority", "; the revocation list", "; the certificate of the user root"];
+    assert_prints(&cluster, "doctor", &parts);
+    run(&cluster, "ios tls renew");
+    eventually("the warnings end", || !ios(&cluster, "doctor").contains("expires"));
+    assert_eq!(ios(&cluster, "get a"), "1\n");
+}
+
+#[test]
+fn an_expired_member_recovers_without_a_restart_and_each_refusal_has_its_own_advice() {
+    let mut cluster = Cluster::prepare(1, "");
+    secure(&mut cluster);
+    run(&cluster, "ios tls issue gone; ios tls revoke gone");
+    for name in ["n0/member", "expired"] {
+        issue_certificate(&cluster, "ca", name, 0, |it| it.not_after = date_time_ymd(2020, 1, 1));
+    }
+    cluster.start_member(0);
+    eventually("it answers", || {
+        ios(&cluster, "get a").contains("expired at 2020-01-01T00:00:00Z\nrun `ios tls renew`")
+    });
+    run(&cluster, "ios tls renew");
+    eventually("it serves", || ios(&cluster, "put a 1").contains("OK"));
+    for (stem, parts) in [
+        ("expired", ["which has expired", "ios tls renew USER"]),
+        ("users/gone", ["which is revoked", "ios tls issue USER"]),
+        ("n0/peer", ["whose issuer", "client_ca"]),
+        ("n0/member", ["not fit for a client", "tls/users"]),
+    ] {
+        assert_prints(&cluster, &format!("get a --cert tls/{stem}.crt --cert-key tls/{stem}.key"), &parts);
+    }
+}
