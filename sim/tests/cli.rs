@@ -430,9 +430,7 @@ fn an_exploration_is_complete_and_its_steps_are_replayed_and_drawn() {
 #[test]
 fn output_in_docs_matches_real_runs() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-    let page = ["docs/recipes/locks.md", "docs/testing/simulated-run.md"]
-        .map(|page| std::fs::read_to_string(root.join(page)).unwrap())
-        .concat();
+    let page = std::fs::read_to_string(root.join("docs/testing/simulated-run.md")).unwrap();
     let mut runs = 0;
     for block in page.split("```console\n$ cargo run -p sim -- ").skip(1) {
         let (command, rest) = block.split_once('\n').unwrap();
@@ -444,5 +442,5 @@ fn output_in_docs_matches_real_runs() {
         }
         runs += 1;
     }
-    assert_eq!(runs, 3);
+    assert_eq!(runs, 1);
 }

@@ -39,7 +39,7 @@ fn locks_page_runs_a_command() {
 
 #[test]
 fn cron_recipe_runs_the_job_once() {
-    let [crontab, trial] = claimed("docs/recipes/cron.md");
+    let [crontab, trial] = claimed("docs/recipes/jobs.md");
     let mut terminal = terminal_with_cluster();
     terminal.follow(&trial);
     terminal.write("/usr/local/bin/backup", "#!/bin/sh\necho run >> runs\n");
@@ -53,7 +53,7 @@ fn cron_recipe_runs_the_job_once() {
 
 #[test]
 fn discovery_recipe_lists_the_live_servers() {
-    let blocks: [_; 3] = claimed("docs/recipes/discovery.md");
+    let blocks: [_; 3] = claimed("docs/recipes/watching.md");
     let mut terminal = terminal_with_cluster();
     terminal.write("web-server", "#!/bin/sh\nexec sleep 600\n");
     blocks.iter().for_each(|block| terminal.follow(block));
@@ -75,7 +75,7 @@ fn configuration_recipe_reloads_after_each_change() {
 
 #[test]
 fn queue_recipe_runs_each_job_and_repeats_a_failed_one() {
-    let [add, worker, work] = claimed("docs/recipes/queue.md");
+    let [add, worker, work] = claimed("docs/recipes/jobs.md");
     let mut terminal = terminal_with_cluster();
     terminal.write("worker", &worker);
     terminal.follow(&add);

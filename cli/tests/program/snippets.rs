@@ -1,4 +1,4 @@
-//! Runs the fragments of Rust in `docs/recipes/elections.md`, `docs/recipes/watching.md` and
+//! Runs the fragments of Rust in `docs/recipes/locks.md`, `docs/recipes/watching.md` and
 //! `docs/recipes/rust-client.md`.
 
 use crate::fixture::{Cluster, TIMEOUT, pages::claimed};
@@ -28,7 +28,7 @@ fn lead(store: &Store, schedule: impl Fn(&Leadership) -> Result<(), StoreError>)
 
 #[test]
 fn election_snippet_runs() {
-    let [fragment] = claimed("docs/recipes/elections.md");
+    let [fragment] = claimed("docs/recipes/locks.md");
     assert_compiled(&fragment);
     let (cluster, store) = one_member();
     // The loop ends when the key of the leader is gone.
