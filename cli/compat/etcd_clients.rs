@@ -1,67 +1,334 @@
-//! Runs the example programs of `docs/recipes/etcd-clients.md` with the client libraries that they import.
+//! Runs the programs of `docs/examples`, which `docs/recipes/etcd-clients.md` shows, with TLS and users.
 
 use crate::{
-    etcd_python,
-    fixture::{Cluster, clean, pages::lines},
+    etcdctl::etcdctl_at,
+    fixture::{
+        Cluster, IOS, Process, assert_success, clean, eventually_within,
+        pages::{claimed, read},
+    },
     tools::{require, tool},
 };
-use std::{fs, path::Path, process::Command};
+use rustix::process::{Pid, Signal, kill_process};
+use std::{fs, path::PathBuf, process::Command, sync::LazyLock, time::Duration};
 
-const PAGE: &str = include_str!("../../docs/recipes/etcd-clients.md");
+const LANGUAGES: [&str; 3] = ["python", "node", "go"];
+/// In seconds, as in the examples and in `ios lock`.
+const TTL: usize = 10;
+const ROOT_FILES: [&str; 3] = ["tls/trust/ca.crt", "tls/users/root.crt", "tls/users/root.key"];
 
-/// Runs the page's example for `language` against a new cluster. `build_command` gets a directory and the example's
-/// source code, and returns the command that runs the example.
-fn run(language: &'static str, greeting: &str, build_command: impl FnOnce(&Path, String) -> Command) {
-    let cluster = Cluster::start(3, "");
-    cluster.leader();
-    let address = cluster.etcd_address(0);
-    let program = lines(PAGE, language).join("\n");
-    let program = program.replace("127.0.0.1", &address.ip().to_string()).replace("2379", &address.port().to_string());
-    let mut command = build_command(cluster.root.path(), program);
-    clean(&mut command);
-    let output = command.output().unwrap();
-    let (printed, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert_eq!(printed, format!("{greeting}\nnobody else deploys now\n"), "{errors}");
-    assert_eq!(cluster.ios(&["get", "greeting"]), format!("{greeting}\n"));
-}
+/// Built with Debian's copy of the library, which has older import paths.
+static GO_PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
+    let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("go-example");
+    fs::create_dir_all(&directory).unwrap();
+    for file in ["example.go", "coordination.go"] {
+        let source = read(&format!("docs/examples/go/{file}")).replace("etcd/api/v3", "etcd/etcdserver");
+        fs::write(directory.join(file), source.replace("etcd/client/v3", "etcd/clientv3")).unwrap();
+    }
+    let variables = [("GOPATH", "/usr/share/gocode"), ("GO111MODULE", "off"), ("GOFLAGS", "")];
+    require(tool("go").args(["build", "-o", "example"]).envs(variables).current_dir(&directory));
+    directory.join("example")
+});
 
-/// A command that passes the text of a program to its interpreter as an argument.
-fn interpret(interpreter: &str, option: &str, program: String) -> Command {
-    let mut command = tool(interpreter);
-    command.args([option, &program]);
-    command
-}
-
-#[test]
-fn the_program_in_python_runs() {
-    etcd_python::require_installation();
-    run("python", "hello from Python", |_, program| interpret("python3", "-c", program));
-}
-
-#[test]
-fn the_program_in_javascript_runs() {
-    require(&mut interpret("node", "-e", "require('etcd3')".to_owned()));
-    run("js", "hello from JavaScript", |_, program| interpret("node", "-e", program));
-}
-
-/// The directory in which Debian installs Go libraries.
-const GO_PATH: &str = "/usr/share/gocode";
-/// Two import paths of etcd's Go client: the path that [`PAGE`] uses, and the path of the older version in Debian.
-const GO_PACKAGES: [&str; 2] = ["go.etcd.io/etcd/client/v3", "go.etcd.io/etcd/clientv3"];
-
-fn go(arguments: &[&str]) -> Command {
-    let mut command = tool("go");
-    command.args(arguments).env("GOPATH", GO_PATH).env("GO111MODULE", "off").env("GOFLAGS", "");
-    command
-}
-
-#[test]
-fn the_program_in_go_runs() {
-    let [on_page, in_debian] = GO_PACKAGES;
-    require(&mut go(&["list", in_debian]));
-    run("go", "hello from Go", |directory, program| {
-        let path = directory.join("main.go");
-        fs::write(&path, program.replace(on_page, in_debian)).unwrap();
-        go(&["run", path.to_str().unwrap()])
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    eventually_within(Duration::from_secs(90), what, || {
+        std::thread::sleep(Duration::from_millis(200));
+        condition()
     });
+}
+
+fn send(process: &Process, signal: Signal) {
+    kill_process(Pid::from_child(&process.0), signal).unwrap();
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Setup {
+    Certificate,
+    Password,
+    /// The control. It has a password too, because etcd's JSON gateway takes no user from a certificate.
+    Etcd,
+}
+
+/// Three members, and the user `app` with the prefix `app/`.
+struct Trial {
+    members: Vec<Process>,
+    cluster: Cluster,
+    setup: Setup,
+    /// The first leader comes first, so that the examples begin with it.
+    endpoints: Vec<String>,
+}
+
+impl Trial {
+    fn start(setup: Setup) -> Self {
+        LazyLock::force(&GO_PROGRAM);
+        let mut cluster = Cluster::prepare(3, "");
+        let tls = |arguments: &[&str]| require(cluster.command(arguments).current_dir(&cluster.root));
+        cluster.edit_config(|text| text + &tls(&["tls", "init"]));
+        ["app", "stranger"].iter().for_each(|name| _ = tls(&["tls", "issue", name]));
+        cluster.use_tls(ROOT_FILES);
+        let endpoints = (0..3).map(|id| format!("https://{}", cluster.client_address(id))).collect();
+        let mut trial = Self { members: Vec::new(), cluster, setup, endpoints };
+        trial.restart();
+        let users = "user add root:secret; user add app:secret; role add app; user grant-role app app; \
+            role grant-permission app readwrite app/ --prefix; auth enable";
+        users.split("; ").for_each(|line| _ = trial.etcdctl(line));
+        let leader = trial.leader();
+        trial.endpoints.rotate_left(leader.into());
+        trial
+    }
+
+    fn start_member(&self, id: u8) -> Process {
+        let (client, peer) = (self.cluster.client_address(id), |id| self.cluster.peer_address(id));
+        let mut command = self.cluster.command(&["serve", "--id", &id.to_string()]);
+        command.arg("--data").arg(self.cluster.data(id));
+        if self.setup == Setup::Etcd {
+            let (own, all) = (peer(id), [0, 1, 2].map(|id| format!("n{id}=http://{}", peer(id))).join(","));
+            let flags = format!(
+                "--name n{id} --initial-cluster {all} --listen-peer-urls http://{own} --initial-advertise-peer-urls \
+                http://{own} --listen-client-urls https://{client} --advertise-client-urls https://{client} \
+                --cert-file tls/n{id}/member.crt --key-file tls/n{id}/member.key --bcrypt-cost 4"
+            );
+            command = tool("etcd");
+            command.args(flags.split(' '));
+        }
+        Process::start(command.current_dir(&self.cluster.root).stderr(self.append_to(&format!("n{id}.log"))))
+    }
+
+    fn restart(&mut self) {
+        self.members.clear();
+        self.members = (0..3).map(|id| self.start_member(id)).collect();
+        wait_until("the cluster serves", || self.as_root("endpoint health").output().unwrap().status.success());
+    }
+
+    fn as_root(&self, line: &str) -> Command {
+        let [ca, certificate, key] = ROOT_FILES;
+        let mut command = etcdctl_at(&self.endpoints.join(","), &["--cacert", ca, "--cert", certificate, "--key", key]);
+        command.args(["--dial-timeout=20s", "--command-timeout=20s"]).args(line.split(' '));
+        command.args((self.setup == Setup::Etcd).then_some("--user=root:secret")).current_dir(&self.cluster.root);
+        command
+    }
+
+    fn etcdctl(&self, line: &str) -> String {
+        let output = self.as_root(line).output().unwrap();
+        assert_success(&output);
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn leader(&self) -> u8 {
+        let mut leader = None;
+        wait_until("a member leads", || {
+            let status = self.etcdctl("endpoint status");
+            let row = status.lines().find(|row| row.contains("true")).unwrap_or_default();
+            leader = (0..3).find(|id| row.contains(&self.cluster.client_address(*id).to_string()));
+            leader.is_some()
+        });
+        leader.unwrap()
+    }
+
+    fn clients(&self) -> Vec<&'static str> {
+        (self.setup != Setup::Etcd).then_some("ios").into_iter().chain(LANGUAGES).collect()
+    }
+
+    fn append_to(&self, file: &str) -> fs::File {
+        fs::File::options().create(true).append(true).open(self.cluster.root.path().join(file)).unwrap()
+    }
+
+    fn lines(&self, file: &str) -> Vec<String> {
+        fs::read_to_string(self.cluster.root.path().join(file)).unwrap().lines().map(str::to_owned).collect()
+    }
+
+    /// Starts an example, or `ios` with the same meaning. Programs that share a `file` print in the order of time.
+    fn run(&self, client: &str, line: &str, file: &str) -> Process {
+        let (mut command, script) = match client {
+            "python" => (tool("python3"), Some("python/example.py")),
+            "node" => (tool("node"), Some("node/example.js")),
+            "go" => (Command::new(&*GO_PROGRAM), None),
+            _ => (Command::new(IOS), None),
+        };
+        command.args(script.map(|script| format!("{}/../docs/examples/{script}", env!("CARGO_MANIFEST_DIR"))));
+        let work = "for step in $(seq $0); do echo token $IOS_LOCK_TOKEN, step $step; sleep 1; done";
+        match (client, &line.split(' ').collect::<Vec<_>>()[..]) {
+            ("ios", ["lock", name, steps]) => command.args(["lock", name, "--", "sh", "-c", work, steps]),
+            ("ios", words @ ["elect", ..]) => command.args(words).args(["--", "sh", "-c", "echo ios leads; sleep 600"]),
+            ("ios", words) => command.args(words).arg("--watch"),
+            (_, words) => command.args(words),
+        };
+        clean(&mut command);
+        let mut user = "tls/users/app";
+        if self.setup != Setup::Certificate {
+            user = "tls/users/stranger";
+            command.env("IOS_USER", "app").env("IOS_PASSWORD", "secret");
+        }
+        command.env("IOS_ENDPOINTS", self.endpoints.join(",")).env("IOS_CACERT", ROOT_FILES[0]);
+        command.env("IOS_CERT", format!("{user}.crt")).env("IOS_CERT_KEY", format!("{user}.key"));
+        command.env("IOS_TIMEOUT", "20s").env("PYTHONDONTWRITEBYTECODE", "1").current_dir(&self.cluster.root);
+        Process::start(command.stdout(self.append_to(file)).stderr(self.append_to(&format!("{client}.errors"))))
+    }
+
+    fn wait_for_queue(&self, prefix: &str, length: usize) {
+        let keys = || self.etcdctl(&format!("get {prefix} --prefix --keys-only"));
+        wait_until(&format!("{prefix} has {length} keys"), || keys().split_whitespace().count() == length);
+    }
+
+    fn wait_for_line(&self, file: &str, end: &str) {
+        wait_until(&format!("{file} ends in {end}"), || self.lines(file).last().is_some_and(|it| it.ends_with(end)));
+    }
+
+    /// The token of each step. Panics if a holder has worked after its successor began.
+    fn tokens(&self, file: &str) -> Vec<u64> {
+        let token = |line: &String| line.split([' ', ',']).nth(1).unwrap().parse().unwrap();
+        let tokens: Vec<u64> = self.lines(file).iter().map(token).collect();
+        assert!(tokens.is_sorted(), "two holders of {file}: {tokens:?}");
+        tokens
+    }
+
+    fn assert_lost(&self, client: &str, holder: &mut Process) {
+        assert_eq!(holder.end().0, Some(if client == "ios" { 10 } else { 1 }), "{client}");
+        assert!(client == "ios" || self.lines(&format!("{client}.errors")).concat().contains(" lost"), "{client}");
+    }
+}
+
+impl Drop for Trial {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let _ = tool("sh").args(["-c", "tail -n 20 *.errors >&2"]).current_dir(&self.cluster.root).status();
+        }
+    }
+}
+
+/// Each client holds one lock, for which all clients wait.
+fn exclusion(setup: Setup) {
+    let mut trial = Trial::start(setup);
+    let (clients, mut processes) = (trial.clients(), Vec::new());
+    // This lease blocks all locks until everybody is queued, however long that takes.
+    let lease = trial.etcdctl("lease grant 600").split(' ').nth(1).unwrap().to_owned();
+    for holder in &clients {
+        trial.etcdctl(&format!("put app/{holder}/{lease} test --lease {lease}"));
+        processes.push(trial.run(holder, &format!("lock app/{holder} {}", 3 * TTL), holder));
+        trial.wait_for_queue(&format!("app/{holder}/"), 2);
+        processes.extend(clients.iter().map(|waiter| trial.run(waiter, &format!("lock app/{holder} 2"), holder)));
+    }
+    clients.iter().for_each(|holder| trial.wait_for_queue(&format!("app/{holder}/"), 2 + clients.len()));
+    let leader = trial.leader();
+    trial.etcdctl(&format!("lease revoke {lease}"));
+    wait_until("all holders work", || clients.iter().all(|holder| !trial.lines(holder).is_empty()));
+    trial.members[usize::from(leader)].stop(Signal::KILL);
+    let killed_at = trial.lines("go").len();
+    wait_until("the work goes on", || trial.tokens("go").len() > killed_at + 3);
+    trial.members[usize::from(leader)] = trial.start_member(leader);
+    wait_until("the work goes on", || trial.tokens("go").len() > killed_at + 8);
+    // Like a machine without power, this leader closes no connection.
+    send(&trial.members[usize::from(trial.leader())], Signal::STOP);
+    wait_until("all have ended", || processes.iter_mut().all(|process| process.0.try_wait().unwrap().is_some()));
+    clients.iter().for_each(|holder| assert_eq!(trial.tokens(holder).len(), 3 * TTL + 2 * clients.len(), "{holder}"));
+    assert!(processes.iter_mut().all(|process| process.end().0 == Some(0)));
+}
+
+fn late_write(setup: Setup) {
+    let trial = Trial::start(setup);
+    let pairs = [("python", "node"), ("node", "go"), ("go", "python")].map(|(first, second)| {
+        let holder = trial.run(first, &format!("lock app/{first} 600"), first);
+        wait_until("the holder works", || !trial.lines(first).is_empty());
+        send(&holder, Signal::STOP);
+        (first, holder, trial.run(second, &format!("lock app/{first} 1"), first))
+    });
+    for (name, mut holder, mut successor) in pairs {
+        wait_until("the successor has ended", || successor.0.try_wait().unwrap().is_some());
+        assert_eq!(successor.end().0, Some(0));
+        let token = trial.tokens(name).pop().unwrap();
+        send(&holder, Signal::CONT);
+        trial.assert_lost(name, &mut holder);
+        assert_eq!(trial.etcdctl(&format!("get app/{name}-result --print-value-only")), format!("token {token}\n"));
+    }
+}
+
+fn election(setup: Setup) {
+    let trial = Trial::start(setup);
+    let (clients, mut candidates) = (trial.clients(), Vec::new());
+    for client in clients.iter().chain(&clients[..1]) {
+        let file = format!("candidate{}", candidates.len());
+        candidates.push((client, trial.run(client, &format!("elect app/chair {client}"), &file), file));
+        trial.wait_for_queue("app/chair/", candidates.len());
+    }
+    let _observers: Vec<_> = clients.iter().map(|client| trial.run(client, "leader app/chair", client)).collect();
+    while !candidates.is_empty() {
+        let (leader, mut process, file) = candidates.remove(0);
+        trial.wait_for_line(&file, "leads");
+        clients.iter().for_each(|observer| trial.wait_for_line(observer, leader));
+        assert!(candidates.iter().all(|(_, _, file)| trial.lines(file).is_empty()), "{leader} does not lead alone");
+        let key = trial.etcdctl("get app/chair/ --prefix --keys-only --sort-by=CREATE --order=ASCEND --limit=1");
+        trial.etcdctl(&format!("del {}", key.trim()));
+        trial.assert_lost(leader, &mut process);
+    }
+    LANGUAGES.iter().for_each(|observer| trial.wait_for_line(observer, "nobody"));
+}
+
+fn watches(setup: Setup) {
+    let mut trial = Trial::start(setup);
+    let watchers = LANGUAGES.map(|language| trial.run(language, "config app/", language));
+    let all_show = |trial: &Trial, config: &str| {
+        wait_until(config, || LANGUAGES.iter().all(|file| trial.lines(file).last().is_some_and(|it| it == config)));
+    };
+    trial.etcdctl("put app/a 1");
+    all_show(&trial, "app/a=1");
+    trial.restart();
+    trial.etcdctl("put app/b grün");
+    all_show(&trial, "app/a=1 app/b=grün");
+
+    watchers.iter().for_each(|watcher| send(watcher, Signal::STOP));
+    trial.restart();
+    ["del app/a", "put app/b 0", "put other 1", "compact 6"].iter().for_each(|line| _ = trial.etcdctl(line));
+    watchers.iter().for_each(|watcher| send(watcher, Signal::CONT));
+    all_show(&trial, "app/b=0");
+    // A program that notices changes only by its read after each silence would time out.
+    let mut value = 0;
+    wait_until("the watches report changes", || {
+        value += 1;
+        trial.etcdctl(&format!("put app/b {value}"));
+        all_show(&trial, &format!("app/b={value}"));
+        value == 12
+    });
+}
+
+#[test]
+fn the_page_shows_the_examples() {
+    let files = ["python/example.py", "node/example.js", "go/example.go"];
+    assert_eq!(claimed("docs/recipes/etcd-clients.md"), files.map(|file| read(&format!("docs/examples/{file}"))));
+}
+
+#[test]
+fn late_write_of_a_paused_holder_is_refused() {
+    late_write(Setup::Certificate);
+}
+
+#[test]
+fn elections_agree_with_ios_elect() {
+    election(Setup::Certificate);
+}
+
+#[test]
+fn watches_survive_a_restart_and_a_compaction() {
+    watches(Setup::Password);
+}
+
+#[test]
+fn release_holders_exclude_each_other_through_two_failovers() {
+    exclusion(Setup::Password);
+}
+
+#[test]
+fn release_leaders_without_answers_stop_before_their_leases_end() {
+    let trial = Trial::start(Setup::Certificate);
+    let leaders = LANGUAGES.map(|language| trial.run(language, &format!("elect app/{language} me"), language));
+    LANGUAGES.iter().for_each(|language| trial.wait_for_line(language, "leads"));
+    trial.members.iter().for_each(|member| send(member, Signal::STOP));
+    let steps = LANGUAGES.map(|language| trial.lines(language).len());
+    for ((language, mut leader), before) in LANGUAGES.into_iter().zip(leaders).zip(steps) {
+        trial.assert_lost(language, &mut leader);
+        assert!(trial.lines(language).len() - before < TTL, "{language}");
+    }
+}
+
+#[test]
+fn release_examples_behave_the_same_on_etcd() {
+    [watches, election, late_write, exclusion].iter().for_each(|check| check(Setup::Etcd));
 }

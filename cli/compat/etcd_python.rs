@@ -18,7 +18,7 @@ fn python(arguments: &[&str]) -> Command {
 
 /// Returns the root directory (`sys.prefix`) of the Python installation that has the clients and their tests. Panics if
 /// the clients or their tests are missing.
-pub fn require_installation() -> String {
+fn require_installation() -> String {
     let program = "import aetcd, etcd3gw.tests, oslotest, pytest_asyncio, sys; print(sys.prefix)";
     require(&mut python(&["-c", program])).trim().to_owned()
 }
