@@ -149,11 +149,11 @@ fn jobs_example_gives_each_job_to_one_worker_until_the_workers_lease_ends() {
     assert_eq!(take("ada", ada), Some(b"jobs/1".to_vec()));
     assert_eq!(take("bob", bob), Some(b"jobs/2".to_vec()));
     assert_eq!(take("bob", bob), None);
-    assert!(jobs::finish(&store, "bob", b"jobs/2").unwrap());
+    assert!(jobs::finish(&store, bob, b"jobs/2").unwrap());
     // Ada dies. Her job is free again, and she can no longer finish it.
     store.revoke(ada).unwrap();
     assert_eq!(take("bob", bob), Some(b"jobs/1".to_vec()));
-    assert!(!jobs::finish(&store, "ada", b"jobs/1").unwrap() && jobs::finish(&store, "bob", b"jobs/1").unwrap());
+    assert!(!jobs::finish(&store, ada, b"jobs/1").unwrap() && jobs::finish(&store, bob, b"jobs/1").unwrap());
     assert_eq!(store.range("").count().unwrap(), 0);
 }
 

@@ -7,7 +7,7 @@
 //! cargo run -p iosdb-client --example jobs -- ada 127.0.0.1:8080
 //! ```
 
-use iosdb_client::{Compare, LeaseId, Operation, Store, StoreError, Transaction};
+use iosdb_client::{Compare, LeaseId, Operation, Relation, Store, StoreError, Transaction};
 use std::{error::Error, time::Duration};
 
 /// The key of a job, and its description.
@@ -34,10 +34,10 @@ pub fn take(store: &Store, worker: &str, lease: LeaseId) -> Result<Option<Job>, 
 
 /// Removes a job that is done. Returns false if this worker's lease has ended meanwhile, in which case another worker
 /// might have taken the job too.
-pub fn finish(store: &Store, worker: &str, job: &[u8]) -> Result<bool, StoreError> {
+pub fn finish(store: &Store, lease: LeaseId, job: &[u8]) -> Result<bool, StoreError> {
     let owner = owner_key(job);
     let done = Transaction::new()
-        .when(Compare::equals(&owner, worker))
+        .when(Compare::lease(&owner, Relation::Equal, lease))
         .then(Operation::delete(job))
         .then(Operation::delete(&owner));
     Ok(store.commit(&done)?.succeeded)
@@ -48,11 +48,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut arguments = std::env::args().skip(1);
     let worker = arguments.next().ok_or("usage: jobs WORKER_NAME MEMBER_ADDRESS...")?;
     let store = Store::new(arguments, Duration::from_secs(10))?;
-    let lease = store.grant(Duration::from_secs(30))?;
-    while let Some((job, description)) = take(&store, &worker, lease)? {
+    let lease = store.grant_with_keep_alive(Duration::from_secs(30))?;
+    while let Some((job, description)) = take(&store, &worker, lease.id())? {
         println!("{worker}: {}", String::from_utf8_lossy(&description));
-        finish(&store, &worker, &job)?;
-        store.refresh(lease)?;
+        if !finish(&store, lease.id(), &job)? {
+            return Err("the lease has ended, so another worker may repeat the job".into());
+        }
     }
     store.close();
     Ok(())
