@@ -30,11 +30,15 @@ fn ten_minutes_page_works() {
 
 #[test]
 fn locks_page_runs_a_command() {
-    let [lock] = claimed("docs/recipes/locks.md");
+    let [lock, fenced] = claimed("docs/recipes/locks.md");
     let mut terminal = terminal_with_cluster();
     terminal.write("backup.sh", "#!/bin/sh\nios count backup/ > holders\n");
     terminal.follow(&lock);
     assert_eq!(terminal.run("cat holders; ios count backup/"), "1\n0\n");
+    terminal.follow(&fenced);
+    let late = fenced.split('\'').nth(1).unwrap().replace("today", "late");
+    terminal.run(&format!("export $(ios lock backup -- env | grep ^IOS_LOCK_); {late}; [ $? = 3 ]"));
+    assert_eq!(terminal.run("ios get last-backup"), "today\n");
 }
 
 #[test]
@@ -71,6 +75,8 @@ fn configuration_recipe_reloads_after_each_change() {
         terminal.run(&format!("ios put conf/limit {limit}"));
         terminal.wait_for(&format!("grep -x 'reload app with conf/limit, {limit}' reloads"));
     }
+    let reload = watch.split('\'').nth(1).unwrap();
+    terminal.run(&format!("IOS_ENDPOINTS=127.0.0.1:1 IOS_TIMEOUT=100ms {reload}; grep 20 app.conf"));
 }
 
 #[test]
@@ -82,7 +88,8 @@ fn queue_recipe_runs_each_job_and_repeats_a_failed_one() {
     terminal.follow(&work);
 
     terminal.run("for job in 1 2 3; do ios put jobs/ $job --sequential; done");
-    assert_eq!(terminal.run("./worker > /dev/full 2>&1; ios count jobs/"), "3\n", "failed jobs stay");
+    assert_eq!(terminal.run("./worker > /dev/full 2>&1 || ios count jobs/"), "3\n", "failed jobs stay");
+    terminal.run("! IOS_ENDPOINTS=127.0.0.1:1 IOS_TIMEOUT=100ms ./worker");
     let done = terminal.run("{ ./worker & ./worker; wait; } | sort");
     assert_eq!(done, (1..=3).map(|job| format!("working on: {job}\n")).collect::<String>());
     terminal.start_server("ios watch jobs/ --exec ./worker");

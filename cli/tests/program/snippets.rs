@@ -2,7 +2,7 @@
 //! `docs/recipes/rust-client.md`.
 
 use crate::fixture::{Cluster, TIMEOUT, pages::claimed};
-use iosdb_client::{ClientOptions, Leadership, Store, StoreError, Tls};
+use iosdb_client::{ClientOptions, Entry, Operation, Store, StoreError, Tls, Transaction};
 use std::{error::Error, time::Duration};
 
 /// Asserts that a function in this file contains the fragment, which proves that the fragment compiles.
@@ -17,11 +17,12 @@ fn one_member() -> (Cluster, Store) {
     (cluster, store)
 }
 
-fn lead(store: &Store, schedule: impl Fn(&Leadership) -> Result<(), StoreError>) -> Result<(), StoreError> {
+fn lead(store: &Store, schedule: impl Fn() -> String) -> Result<(), StoreError> {
     let election = store.election("scheduler");
     let leadership = election.campaign("10.0.0.3:9000")?;
     while leadership.is_held() {
-        schedule(&leadership)?;
+        let plan = Operation::put("plan", schedule());
+        store.commit(&Transaction::new().when(leadership.condition()).then(plan))?;
     }
     Ok(())
 }
@@ -32,34 +33,37 @@ fn election_snippet_runs() {
     assert_compiled(&fragment);
     let (cluster, store) = one_member();
     // The loop ends when the key of the leader is gone.
-    lead(&store, |_| store.put("led", "yes").map(|_| _ = cluster.ios(&["delete", "--prefix", "scheduler/"]))).unwrap();
-    assert_eq!(cluster.ios(&["get", "led"]), "yes\n");
+    lead(&store, || match store.get("plan").unwrap() {
+        None => "in time".to_owned(),
+        Some(_) => format!("late, after {:?}", store.range("scheduler/").delete()),
+    })
+    .unwrap();
+    assert_eq!(cluster.ios(&["get", "plan"]), "in time\n");
 }
 
-fn follow(store: &Store, mut apply: impl FnMut(&[u8], Option<&[u8]>)) -> Result<(), StoreError> {
-    // Start the watch before the first read, so that no change is missed.
-    let changes = store.watch("conf/")?;
-    for (key, value) in store.range("conf/").entries()? {
-        apply(&key, Some(&value.bytes));
+fn follow(store: &Store, mut apply: impl FnMut(Vec<Entry>)) -> Result<(), StoreError> {
+    loop {
+        // Start the watch before the read, so that no change is missed.
+        let mut changes = store.watch("conf/")?;
+        apply(store.range("conf/").entries()?);
+        // A change and a compaction both lead to a new read.
+        changes.next();
     }
-    for change in changes {
-        let change = change?;
-        apply(&change.key, change.value.as_ref().map(|value| &value.bytes[..]));
-    }
-    Ok(())
 }
 
 #[test]
 fn watch_snippet_runs() {
     let [fragment] = claimed("docs/recipes/watching.md");
     assert_compiled(&fragment);
-    let (cluster, store) = one_member();
+    let (mut cluster, store) = one_member();
     store.put("conf/limit", "10").unwrap();
     let (sender, applied) = std::sync::mpsc::channel();
-    std::thread::spawn(move || follow(&store, |_, value| _ = sender.send(value.map(<[u8]>::to_vec))));
-    assert_eq!(applied.recv_timeout(TIMEOUT), Ok(Some(b"10".to_vec())));
+    std::thread::spawn(move || follow(&store, |entries| _ = sender.send(entries.len())));
+    assert_eq!(applied.recv_timeout(TIMEOUT), Ok(1));
+    cluster.kill(0);
+    cluster.start_member(0);
     cluster.ios(&["delete", "conf/limit"]);
-    assert_eq!(applied.recv_timeout(TIMEOUT), Ok(None));
+    assert_eq!(applied.recv_timeout(TIMEOUT), Ok(0));
 }
 
 fn connect([ca, certificate, key]: [&str; 3], address: &str) -> Result<Store, Box<dyn Error>> {
