@@ -132,7 +132,8 @@ fn page(store: &Store, prefix: &[u8], from: &[u8]) -> Option<(Vec<Vec<u8>>, bool
 /// A key as the user would type it, quoted if necessary. For a partial key, the closing quote is omitted.
 fn as_typed(key: &[u8], is_whole: bool) -> Option<String> {
     let key = str::from_utf8(key).ok().filter(|key| !key.contains(is_unprintable))?;
-    let is_plain = !key.starts_with(['"', '\'', '-']) && !key.contains(|c: char| c.is_whitespace() || c == ';');
+    let is_plain =
+        !key.starts_with(['"', '\'', '-', '{', '[']) && !key.contains(|c: char| c.is_whitespace() || c == ';');
     if is_plain && !["", "else", "end"].contains(&key) {
         return Some(key.to_owned());
     }

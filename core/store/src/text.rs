@@ -27,8 +27,8 @@
 //! # Words
 //! Words are separated by spaces. A word that starts with a quote ends with the next quote of the same kind, and may
 //! contain any character. Within double quotes, a backslash escapes a quote or a backslash. Within single quotes a
-//! backslash has no special meaning. In a word that does not start with a quote, quotes are ordinary characters, so
-//! `{"name":"Ada"}` needs no quotes around it.
+//! backslash has no special meaning. In a word that does not start with a quote, quotes are ordinary characters. A word
+//! that starts with `{` or `[` includes everything up to the matching bracket, so `{"name": "Ada"}` needs no quotes.
 //!
 //! So that a typing error is not stored as a key or a value, these words are accepted only in quotes:
 //! - the empty word;

@@ -30,6 +30,8 @@ pub(super) struct Parser<'l> {
     rest: &'l str,
     /// The number of transactions that enclose the next command.
     depth: usize,
+    /// Ends the search for closing brackets in this line, which keeps parsing linear.
+    is_unbalanced: bool,
 }
 
 /// A place in a line, as the text before it. Only an error counts the characters, which keeps parsing linear.
@@ -48,14 +50,14 @@ enum Terminator {
 
 /// Parses a line into the operations of one request.
 pub(super) fn parse(line: &str, request: &mut Vec<u8>) -> Result<(), InvalidCommand> {
-    let mut parser = Parser { line, rest: "", depth: 0 };
+    let mut parser = Parser { line, rest: "", depth: 0, is_unbalanced: false };
     parser.advance_to(line);
     parser.commands(request).map(drop)
 }
 
 /// Splits a line into words. The line must hold only one command.
 pub(super) fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
-    let mut parser = Parser { line, rest: "", depth: 0 };
+    let mut parser = Parser { line, rest: "", depth: 0, is_unbalanced: false };
     parser.advance_to(line);
     let mut words: Vec<Word<'_>> = Vec::new();
     loop {
@@ -243,7 +245,10 @@ impl<'l> Parser<'l> {
     /// Takes the next word. Returns `None` if a semicolon that separates commands comes next instead.
     fn word(&mut self) -> Result<Option<Word<'l>>, InvalidCommand> {
         let is_quoted = self.rest.starts_with(['"', '\'']);
-        let (word, rest) = if is_quoted { quoted_word(self.rest)? } else { unquoted_word(self.rest)? };
+        let bracketed = if self.is_unbalanced { None } else { bracketed_len(self.rest) };
+        self.is_unbalanced = bracketed.is_none();
+        let (word, rest) =
+            if is_quoted { quoted_word(self.rest)? } else { unquoted_word(self.rest, bracketed.unwrap_or(0))? };
         self.advance_to(rest);
         Ok(word.map(|word| Word { bytes: into_byte_cow(word), is_quoted }))
     }
@@ -282,12 +287,32 @@ fn check_visible(word: &str) -> Result<(), InvalidCommand> {
     }
 }
 
-/// Parses an unquoted word at the start of `rest`. Returns the word and the text after it. The word is `None` if
-/// `rest` begins with the semicolon that separates commands.
-fn unquoted_word(rest: &str) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
-    let whole = &rest[..rest.find(' ').unwrap_or(rest.len())];
+/// The length of the JSON object or array that begins `text`: zero without one, and `None` if it is not closed.
+fn bracketed_len(text: &str) -> Option<usize> {
+    if !text.starts_with(['{', '[']) {
+        return Some(0);
+    }
+    let (mut depth, mut is_in_string, mut bytes) = (0_usize, false, text.bytes().enumerate());
+    while let Some((at, byte)) = bytes.next() {
+        match (is_in_string, byte) {
+            (_, b'"') => is_in_string = !is_in_string,
+            (true, b'\\') => _ = bytes.next(),
+            (false, b'{' | b'[') => depth += 1,
+            (false, b'}' | b']') if depth == 1 => return Some(at + 1),
+            (false, b'}' | b']') => depth -= 1,
+            (false, b';') => break,
+            _ => {}
+        }
+    }
+    None
+}
+
+/// Parses an unquoted word at the start of `rest`, whose first `bracketed` bytes are taken as they are. Returns the
+/// word and the text after it. The word is `None` if `rest` begins with the semicolon that separates commands.
+fn unquoted_word(rest: &str, bracketed: usize) -> Result<(Option<Cow<'_, str>>, &str), InvalidCommand> {
+    let whole = &rest[..rest[bracketed..].find(' ').map_or(rest.len(), |space| bracketed + space)];
     let word = whole.strip_suffix(';').unwrap_or(whole);
-    check_visible(word)?;
+    check_visible(&word[bracketed..])?;
     let begins_command = |(_, after): (&str, &str)| VERBS.iter().any(|verb| verb.name.split(' ').next() == Some(after));
     if word.ends_with(';') || word.rsplit_once(';').is_some_and(begins_command) {
         return Err(InvalidCommand(format!(

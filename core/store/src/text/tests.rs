@@ -206,6 +206,8 @@ fn unquoted_words_are_literal() {
         ("update ;x a;b", "OK"),
         ("get ;x", "a;b"),
         (r#"update k {"a":"b"}; get k"#, r#"OK; {"a":"b"}"#),
+        (r#"put k {"a": [1, {}], "b": "c\"}; get d"}; get k"#, r#"OK; {"a": [1, {}], "b": "c\"}; get d"}"#),
+        ("put {k}:1 [1, 2]; get {k}:1; put k [; get k; get ]", "OK; [1, 2]; OK; [; key not found"),
         (r"update k C:\dir\; get k", r"OK; C:\dir\"),
         ("update k O'Brien; get k", "OK; O'Brien"),
         ("update k --1; get k", "OK; --1"),
