@@ -17,12 +17,12 @@ use bytes::Bytes;
 use clap::CommandFactory;
 use completion::LineHelper;
 use iosdb_client::Store;
-use iosdb_core::Span;
+use iosdb_core::{Span, service::Access};
 use iosdb_store::{
     split_rewrites,
     text::{self, VERBS, Verb},
 };
-use programs::{Interrupts, ParsedLine};
+use programs::{Interrupts, ParsedLine, Program};
 use rustyline::{CompletionType, Config, Editor, error::ReadlineError, history::FileHistory};
 use std::{
     io::{self, BufRead, IsTerminal, Read},
@@ -78,39 +78,46 @@ impl Interpreter<'_> {
         match non_request {
             Some(ParsedLine::Help(text)) => return line(text).map(|()| LineOutcome::Done),
             Some(ParsedLine::Invalid(why)) => return line(why).map(|()| LineOutcome::Failed(Exit::Usage)),
-            Some(ParsedLine::Program(program)) => {
-                let exit = program.run(self.global, &self.interrupts)?;
-                return Ok(if exit == Exit::Ok { LineOutcome::Done } else { LineOutcome::Failed(exit) });
-            }
+            Some(ParsedLine::Program(program)) => return self.run_program(&program),
             None => {}
         }
-        let (_, request) = match parsed {
+        let (access, request) = match parsed {
             Ok(parsed) => parsed,
             Err(invalid) => return line(invalid).map(|()| LineOutcome::Failed(Exit::Usage)),
         };
         let (mut text, mut outcome) = (Vec::new(), LineOutcome::Done);
-        for (position, part) in split_rewrites(&request).into_iter().enumerate() {
-            if position > 0 {
+        for part in split_rewrites(&request) {
+            if text.pop_if(|end| *end == b'\n').is_some() {
                 text.extend_from_slice(b"; ");
             }
-            outcome = self.execute(part, &mut text)?;
+            outcome = self.execute(part, (access == Access::Read).then_some(input_line.trim()), &mut text)?;
             if matches!(outcome, LineOutcome::Failed(_)) {
                 break;
             }
         }
-        text.push(b'\n');
         data(&text).map(|()| outcome)
     }
 
-    /// Executes one request and appends its answer to `text`. Prints long answers page by page.
-    fn execute(&mut self, mut request: Bytes, text: &mut Vec<u8>) -> Result<LineOutcome, CommandError> {
+    fn run_program(&self, program: &Program) -> Result<LineOutcome, CommandError> {
+        let exit = program.run(self.global, &self.interrupts)?;
+        Ok(if exit == Exit::Ok { LineOutcome::Done } else { LineOutcome::Failed(exit) })
+    }
+
+    /// Executes one request and appends its answer to `text`, with a line end. Prints long answers page by page. `read`
+    /// is the line of a request that writes nothing.
+    fn execute(
+        &mut self,
+        mut request: Bytes,
+        read: Option<&str>,
+        text: &mut Vec<u8>,
+    ) -> Result<LineOutcome, CommandError> {
         let mut revision = None;
         loop {
             let answer = match self.store.send(request.clone()) {
                 Ok(answer) => answer,
                 Err(error) => {
                     let error = explain_timeout(self.store, error.into());
-                    text.extend_from_slice(error.message.as_bytes());
+                    text.extend(error.message.bytes().chain(*b"\n"));
                     return Ok(LineOutcome::Failed(error.exit));
                 }
             };
@@ -123,9 +130,16 @@ impl Interpreter<'_> {
             }
             let (formatted, outcome) = match text::format_reply(&request, &answer.reply) {
                 Ok(formatted) => (formatted, LineOutcome::Done),
-                Err(formatted) => (formatted, LineOutcome::Failed(Exit::Error)),
+                // Where one reply is too short, as for `lease ls`, the command of `ios` reads all pages.
+                Err(formatted) => {
+                    match read.filter(|_| answer.outcomes().is_ok()).and_then(|it| programs::read(it, false)) {
+                        Some(ParsedLine::Program(program)) => return self.run_program(&program),
+                        _ => (formatted, LineOutcome::Failed(Exit::Error)),
+                    }
+                }
             };
             text.extend_from_slice(&formatted);
+            text.push(b'\n');
             return Ok(outcome);
         }
     }

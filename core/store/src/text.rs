@@ -43,7 +43,7 @@
 mod commands;
 mod parser;
 
-use crate::{BriefReply, List, Operation, OperationReply, Reply, paging, request};
+use crate::{BriefReply, List, Operation, OperationReply, Part, Reply, paging, request};
 use alloc::{
     borrow::Cow,
     format,
@@ -119,7 +119,8 @@ pub fn page(request: &[u8], revision: Revision, reply: &[u8]) -> Option<Page> {
     let Some(Some(Operation::Range(range))) = List::new(request).into_iter().next() else { return None };
     let Ok(Reply::Outcomes(outcomes)) = Reply::decode(reply) else { return None };
     let [OperationReply::Found(found)] = &outcomes[..] else { return None };
-    Some(Page { text: format_pairs(range.part, found), next })
+    // The counts of pages cannot be joined as text.
+    (range.part != Part::Count).then(|| Page { text: format_pairs(range.part, found), next })
 }
 
 #[cfg(test)]

@@ -302,11 +302,13 @@ fn format_outcome(operation: &Operation<'_>, outcome: &OperationReply<'_>, is_co
         (_, OperationReply::Lease { ttl, left, keys, rest, .. }) => {
             *is_complete &= rest.is_none();
             let text = format!("{} of {ttl} left", Span::millis(left.0 / 1_000_000)).into_bytes();
-            [&text[..]].into_iter().chain(keys.items()).collect::<Vec<_>>().join(&b'\n')
+            let error = rest.map(|_| &b"error: more keys follow; `ios lease show` lists all"[..]);
+            [&text[..]].into_iter().chain(keys.items()).chain(error).collect::<Vec<_>>().join(&b'\n')
         }
         (_, OperationReply::Leases { leases, more }) => {
             *is_complete &= !more;
-            leases.items().flat_map(|lease| format!("{lease}\n").into_bytes()).collect()
+            let error = if *more { "error: more leases follow; `ios lease ls` lists all" } else { "" };
+            leases.items().flat_map(|lease| format!("{lease}\n").into_bytes()).chain(error.bytes()).collect()
         }
         // Deleting an absent key succeeds too.
         _ => b"OK".to_vec(),
@@ -331,6 +333,7 @@ fn format_found(range: &Range<'_>, found: &Found<'_>, is_complete: &mut bool) ->
             return b"error: the value does not fit into this reply; read it separately".to_vec();
         }
         (_, Keys::One(_), None) => return b"key not found".to_vec(),
+        (Part::Count, ..) if is_truncated => return b"error: too many keys for one reply; use `ios count`".to_vec(),
         (Part::Count, ..) => found.count.to_string().into_bytes(),
         (part, ..) => format_pairs(part, found),
     };
