@@ -36,7 +36,7 @@ impl LoginOptions {
     }
 
     /// Sets the credentials for all later connections of this process, and returns them.
-    pub fn apply(&self) -> Result<Option<Credentials>, CommandError> {
+    pub fn apply(&mut self) -> Result<Option<Credentials>, CommandError> {
         let Some(text) = self.user.as_deref() else { return Ok(None) };
         let (user, password) = match (text.split_once(':'), &self.password) {
             (Some((user, password)), _) => (user, password.to_owned()),
@@ -49,7 +49,19 @@ impl LoginOptions {
         }
         let credentials = Credentials { user: user.to_owned(), password: checked(password)? };
         iosdb_client::set_default_credentials(credentials.clone());
+        self.password = Some(credentials.password.clone());
         Ok(Some(credentials))
+    }
+
+    /// The environment in which another `ios` has the same login. Call [`Self::apply`] first.
+    pub fn variables(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        let plaintext = self.plaintext_password.then_some("true");
+        let all = [
+            ("IOS_USER", self.name()),
+            ("IOS_PASSWORD", self.password.as_deref()),
+            ("IOS_PLAINTEXT_PASSWORD", plaintext),
+        ];
+        all.into_iter().filter_map(|(name, value)| Some((name, value?)))
     }
 }
 

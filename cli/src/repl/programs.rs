@@ -19,6 +19,7 @@ use signal_hook::consts::SIGINT;
 use std::{
     collections::BTreeSet,
     ffi::OsString,
+    io::{self, IsTerminal},
     os::unix::{ffi::OsStringExt, process::ExitStatusExt},
     process::{ExitStatus, Stdio},
     sync::{
@@ -132,19 +133,30 @@ impl Program {
     pub fn run(&self, global: &Global, interrupts: &Interrupts) -> Result<Exit, CommandError> {
         let to_error = |error| CommandError::system("run the command", error);
         let mut process = children::program::tied_to_parent(children::program::own_path()?.as_os_str(), Signal::TERM)?;
-        process.args(self.inherited_options(global)).args(&self.words).stdin(Stdio::null());
+        process.args(self.inherited_options(global)).args(&self.words);
+        // The login is not for another cluster or user.
+        if !self.sets(&["--config", "--endpoints", "--user"]) {
+            process.envs(global.login.variables());
+        }
+        process.envs(global.tls.variables());
+        // A command may ask a person, but must not consume the next lines of a pipe.
+        if !io::stdin().is_terminal() {
+            process.stdin(Stdio::null());
+        }
         interrupts.exits_client.store(false, Ordering::Release);
         let status = process.status();
         interrupts.exits_client.store(true, Ordering::Release);
         status.map(|status| outcome(&self.command, status)).map_err(to_error)
     }
 
+    /// Whether the line has one of these options.
+    fn sets(&self, names: &[&str]) -> bool {
+        let mut options = self.words.iter().take_while(|word| *word != "--").filter_map(|word| word.to_str());
+        options.any(|word| names.contains(&word.split('=').next().unwrap_or_default()))
+    }
+
     /// The interactive client's global options, except for those that the line sets itself.
     fn inherited_options(&self, global: &Global) -> Vec<OsString> {
-        let line_sets = |names: &[&str]| {
-            let mut options = self.words.iter().take_while(|word| *word != "--").filter_map(|word| word.to_str());
-            options.any(|word| names.contains(&word.split('=').next().unwrap_or_default()))
-        };
         let endpoints = Some(global.endpoints.join(",")).filter(|endpoints| !endpoints.is_empty());
         // The read mode is not passed to `txn`, because a transaction that writes would refuse it.
         let reads = self.command.accepts_read_mode() && !matches!(self.command, Command::Kv(KvCommand::Txn { .. }));
@@ -155,7 +167,7 @@ impl Program {
             (&["--read", "--consistency"], global.read.filter(|_| reads).map(|mode| mode.to_string().into())),
             (&["--log", "--debug"], global.log.clone().map(Into::into)),
         ];
-        let inherited = all.into_iter().filter(|(names, _)| !line_sets(names));
+        let inherited = all.into_iter().filter(|(names, _)| !self.sets(names));
         inherited.filter_map(|(names, value)| Some([names[0].into(), value?])).flatten().collect()
     }
 }
