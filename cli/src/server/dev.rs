@@ -365,23 +365,16 @@ fn announce(
         cluster.nodes,
         members.local_cluster.root().display()
     ))?;
-    for (member, etcd) in members.started().iter().zip(&cluster.etcd_ports) {
-        let (id, client, pid) = (member.id, member.client.port(), Pid::as_raw(member.pid()));
-        let (peer, http) = (client + PEER_PORT_OFFSET, client + HTTP_PORT_OFFSET);
-        line(format_args!(
-            "  n{id}  clients 127.0.0.1:{client}  peers 127.0.0.1:{peer}  http 127.0.0.1:{http}  \
-             etcd 127.0.0.1:{etcd}  pid {pid}"
-        ))?;
+    for member in members.started() {
+        line(format_args!("  n{}  {}  pid {}", member.id, member.client, Pid::as_raw(member.pid())))?;
     }
-    line("ios, etcdctl and curl all work at each of the `clients`, `http` and `etcd` addresses")?;
+    line("ios, etcdctl and curl all work at each of these addresses")?;
     if members.is_temporary {
         line(format_args!(
             "the data is temporary and removed at the end. To keep it:  {} --data DIR",
             cluster.command
         ))?;
     }
-    line("to restart a member after killing it, run in another terminal:")?;
-    members.restart_commands.iter().try_for_each(|command| line(format_args!("  {command}")))?;
     if let Some(files) = client_files {
         line(format_args!("before any ios command, run:  {}", certificates::export_command(files)))?;
     }
@@ -392,26 +385,16 @@ fn announce(
     }
     line(format_args!("interactive client:  ios --config {config}"))?;
     line(format_args!("state of the members:  ios status --config {config}"))?;
-    let (first_port, endpoints) = (iosdb_config::ETCD_PORT, etcd_endpoints(cluster));
-    if cluster.has_default_ports()
-        && cluster.etcd_ports[..] != (first_port..).take(cluster.etcd_ports.len()).collect::<Vec<_>>()
-    {
-        line(format_args!("default etcd ports ({first_port} and up) are in use, so etcd clients need other ports:"))?;
+    let paths = client_files.into_iter().flatten().map(|path| quoted(&path.display().to_string()));
+    let names = ["CACERT", "CERT", "KEY"].into_iter();
+    let variables: String = names.zip(paths).map(|(name, path)| format!(" ETCDCTL_{name}={path}")).collect();
+    let endpoints = Vec::from_iter(members.started().iter().map(|member| member.client.to_string())).join(",");
+    if cluster.has_default_ports() && cluster.etcd_ports.first() != Some(&iosdb_config::ETCD_PORT) {
+        line(format_args!("port {} is in use, so clients of etcd need the next line", iosdb_config::ETCD_PORT))?;
     }
-    let with_files = |names: [&str; 3]| -> String {
-        let paths = client_files.into_iter().flatten().map(|path| quoted(&path.display().to_string()));
-        names.into_iter().zip(paths).map(|(name, path)| format!(" {name}{path}")).collect()
-    };
-    let variables = with_files(["ETCDCTL_CACERT=", "ETCDCTL_CERT=", "ETCDCTL_KEY="]);
     line(format_args!("for clients of etcd:  export ETCDCTL_API=3 ETCDCTL_ENDPOINTS={endpoints}{variables}"))?;
-    let (options, scheme) =
-        (with_files(["--cacert ", "--cert ", "--key "]), if cluster.has_tls { "https" } else { "http" });
-    line(format_args!("health over HTTP:  curl{options} '{scheme}://127.0.0.1:{}/readyz?verbose'", cluster.base_port))?;
+    let scheme = if cluster.has_tls { "https" } else { "http" };
     line(format_args!("web console:  {scheme}://127.0.0.1:{}/ui/", cluster.base_port))
-}
-
-fn etcd_endpoints(cluster: &DevCluster) -> String {
-    cluster.etcd_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",")
 }
 
 /// Whether a member is running, but denies the status request for lack of credentials.

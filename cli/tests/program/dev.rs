@@ -32,8 +32,8 @@ fn explicit_data_directory_is_kept_and_config_settings_apply() {
     let dev = Dev::start(&["--data", data.to_str().unwrap(), "--config", config.to_str().unwrap()]);
     let ports = dev.port..dev.port + 3;
     for port in ports.clone() {
-        assert!(dev.printed.contains(&format!("clients 127.0.0.1:{port}")), "{}", dev.printed);
-        assert!(dev.printed.contains(&format!("http 127.0.0.1:{}", port + HTTP_PORT_OFFSET)), "{}", dev.printed);
+        assert!(dev.printed.contains(&format!("127.0.0.1:{port}  pid")), "{}", dev.printed);
+        assert!(!dev.printed.contains(&format!(":{}", port + HTTP_PORT_OFFSET)), "{}", dev.printed);
     }
     assert!(!dev.printed.contains("temporary"), "{}", dev.printed);
     let run_ios = |arguments: &[&str]| {
@@ -68,12 +68,10 @@ fn temporary_data_is_announced_and_removed() {
 
 #[test]
 fn data_of_a_manually_restarted_member_is_kept() {
-    let dev = Dev::start(&[]);
+    let mut dev = Dev::start(&[]);
     let root = dev.root();
-    let restart_commands = dev.commands("serve --id 0 ");
-    assert_eq!(restart_commands.len(), 1, "{}", dev.printed);
     kill_process(dev.pid(0), Signal::TERM).unwrap();
-    let member = shell(restart_commands[0]);
+    let member = shell(&dev.restart_command());
     let is_back = || shell(&format!("{IOS} health --endpoints 127.0.0.1:{}", dev.port)).wait_for_success();
     eventually("the member has rejoined", is_back);
     let printed = dev.stop();
