@@ -11,25 +11,41 @@ use iosdb_core::{Revision, UnixTime, units};
 use iosdb_net::clock::unix_ns;
 use iosdb_operator::members;
 use iosdb_store::{ExecutionError, Operation, archive::Until};
+use jiff::{SignedDuration, Timestamp, civil, tz::TimeZone};
 use std::{fmt, str::FromStr};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Moment {
     Revision(Revision),
     Time(UnixTime),
+    /// A time that was given without its date or its zone. See [`Moment::announce`].
+    Completed(UnixTime),
     /// The time that an age means by this machine's clock. See [`count_ages_by_cluster`].
     Age(UnixTime),
 }
 
 impl Moment {
-    fn parse(text: &str, now: UnixTime) -> Result<Self, String> {
+    fn parse(text: &str, now: UnixTime, zone: impl Fn() -> Result<TimeZone, String>) -> Result<Self, String> {
         if let Ok(revision) = text.parse() {
             Ok(Moment::Revision(Revision(revision)))
         } else if let Ok(age) = units::duration(text) {
             Ok(Moment::Age(now - age))
+        } else if let Ok(time) = text.parse() {
+            Ok(Moment::Time(time))
+        } else if text == "now" {
+            Ok(Moment::Age(now))
         } else {
-            let explain = |error| format!("expected a revision such as 17, an age such as 10m, or a time; {error}");
-            text.parse().map(Moment::Time).map_err(explain)
+            let time = complete(text, timestamp(now).ok_or("this machine's clock is wrong")?, zone)?;
+            Ok(Moment::Completed(UnixTime(time.as_millisecond().try_into().map_err(|_| "that is before 1970")?)))
+        }
+    }
+
+    /// Tells the user which date and zone were assumed.
+    pub fn announce(self) {
+        if let Moment::Completed(time) = self {
+            let local = Some(local_text(time)).filter(|text| !text.ends_with('Z'));
+            let local = local.map(|text| format!("{text} in this machine's time zone, which is "));
+            notice(format_args!("the time means {}{time} (UTC)", local.unwrap_or_default()));
         }
     }
 
@@ -37,7 +53,7 @@ impl Moment {
     pub fn revision(self, store: &Store) -> Result<Revision, CommandError> {
         let time = match self {
             Moment::Revision(revision) => return Ok(revision),
-            Moment::Time(time) | Moment::Age(time) => time,
+            Moment::Time(time) | Moment::Completed(time) | Moment::Age(time) => time,
         };
         let ((revision, current), future) = (search(store, time)?, future());
         // If the next change after `revision` has a timestamp in the future, a clock was wrong. That change may really
@@ -56,16 +72,75 @@ impl Moment {
     pub fn first_change(self, store: &Store) -> Result<Revision, CommandError> {
         match self {
             Moment::Revision(revision) => Ok(revision),
-            Moment::Time(_) | Moment::Age(_) => self.revision(store).map(Revision::next),
+            Moment::Time(_) | Moment::Completed(_) | Moment::Age(_) => self.revision(store).map(Revision::next),
         }
     }
+}
+
+const FORMS: &str = "expected a revision (17), an age (10m), a time in this machine's zone (14:33, 2026-12-28, \
+                     '2026-12-28 14:33:05'), or a time with its zone (14:33Z, 2026-12-28T14:33+01:00)";
+
+fn timestamp(time: UnixTime) -> Option<Timestamp> {
+    Timestamp::from_millisecond(time.0.try_into().ok()?).ok()
+}
+
+/// A machine that has no setting for its zone runs in UTC.
+fn local_zone() -> Result<TimeZone, String> {
+    TimeZone::try_system().or_else(|_| match std::env::var_os("TZ") {
+        Some(name) => Err(format!("the time zone TZ={} is unknown; add a zone, as in 14:33Z", name.display())),
+        None => Ok(TimeZone::UTC),
+    })
+}
+
+/// A time for people: in the zone that options such as `--to 14:33` assume, and with its offset.
+pub fn local_text(time: UnixTime) -> String {
+    let local =
+        timestamp(time).map(|time| time.to_zoned_datetime(TimeZone::system())).filter(|it| it.offset().seconds() != 0);
+    local.map_or_else(|| time.to_string(), |it| format!("{:.3}", it.timestamp().display_with_offset(it.offset())))
+}
+
+/// Parses a time that lacks its date, its zone, or both. Refuses it if two readings are likely.
+fn complete(text: &str, now: Timestamp, zone: impl Fn() -> Result<TimeZone, String>) -> Result<Timestamp, String> {
+    let text = if text.find(':') == Some(1) { format!("0{text}") } else { text.to_owned() };
+    let colon = text.find(':').unwrap_or(text.len());
+    let (text, zone) = match text[colon..].find(['Z', 'z', '+', '-']).map(|at| text.split_at(colon + at)) {
+        None => (&*text, zone()?),
+        Some((text, "Z" | "z")) => (text, TimeZone::UTC),
+        Some((text, offset)) => {
+            (text, jiff::fmt::temporal::DateTimeParser::new().parse_time_zone(offset).map_err(|_| FORMS)?)
+        }
+    };
+    // The parser would ignore a zone in another place or form.
+    if text.contains(['[', '+']) || text.matches('-').count() > 2 {
+        return Err(FORMS.to_owned());
+    }
+    let local: civil::DateTime = if colon == 2 {
+        let now = zone.to_datetime(now);
+        let today = now.date().to_datetime(text.parse().map_err(|_| FORMS)?);
+        let yesterday = today - SignedDuration::from_hours(24);
+        match today.duration_since(now).as_mins() {
+            ..30 => today,
+            720.. => yesterday,
+            // This is often a time from another zone, and a revert to yesterday would take back a whole day.
+            _ => {
+                return Err(format!(
+                    "it is only {:.0} in that time zone; for yesterday, write {yesterday}, and for UTC, {text}Z",
+                    now.time()
+                ));
+            }
+        }
+    } else {
+        text.parse().map_err(|_| FORMS)?
+    };
+    let time = zone.to_ambiguous_timestamp(local).unambiguous();
+    time.map_err(|_| format!("the clocks skip or repeat {local}; add the zone, as in {local}+01:00"))
 }
 
 impl From<Moment> for Until {
     fn from(moment: Moment) -> Self {
         match moment {
             Moment::Revision(revision) => Until::Revision(revision),
-            Moment::Time(time) | Moment::Age(time) => Until::Time(time),
+            Moment::Time(time) | Moment::Completed(time) | Moment::Age(time) => Until::Time(time),
         }
     }
 }
@@ -116,7 +191,7 @@ impl FromStr for Moment {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        Self::parse(text, UnixTime::from_nanos(unix_ns()))
+        Self::parse(text, UnixTime::from_nanos(unix_ns()), local_zone)
     }
 }
 
@@ -124,7 +199,7 @@ impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Moment::Revision(revision) => revision.fmt(f),
-            Moment::Time(time) | Moment::Age(time) => time.fmt(f),
+            Moment::Time(time) | Moment::Completed(time) | Moment::Age(time) => time.fmt(f),
         }
     }
 }
@@ -133,14 +208,32 @@ impl fmt::Display for Moment {
 mod tests {
     use super::*;
 
+    fn parse_at(text: &str, now: &str) -> Result<Moment, String> {
+        Moment::parse(text, now.parse().unwrap(), || Ok(TimeZone::posix("CET-1CEST,M3.5.0,M10.5.0/3").unwrap()))
+    }
+
+    fn parse(text: &str) -> Result<Moment, String> {
+        parse_at(text, "2026-12-28T12:00Z")
+    }
+
+    #[test]
+    fn a_time_gets_the_local_zone_of_its_date() {
+        for text in ["11:30", "11:30:00", "10:30Z", "5:30-05:00", "2026-12-28 11:30", "2026-12-28T11:30"] {
+            assert_eq!(parse(text).unwrap().to_string(), "2026-12-28T10:30:00.000Z", "{text}");
+        }
+        assert_eq!(parse("2026-07-01").unwrap().to_string(), "2026-06-30T22:00:00.000Z");
+        assert_eq!(parse_at("23:58", "2026-12-28T23:05Z").unwrap().to_string(), "2026-12-28T22:58:00.000Z");
+        assert!(parse("17:00").unwrap_err().contains("2026-12-27T17:00"));
+        assert!(parse("2026-10-25 02:30").unwrap_err().contains("skip or repeat"));
+    }
+
     #[test]
     fn a_bare_number_is_a_revision_and_a_number_with_a_unit_is_an_age() {
-        let parse = |text| Moment::parse(text, "2026-12-28T12:00Z".parse().unwrap());
         assert_eq!(parse("90"), Ok(Moment::Revision(Revision(90))));
         for text in ["90m", "1h30m", "2026-12-28T11:30+01:00"] {
             assert_eq!(parse(text).unwrap().to_string(), "2026-12-28T10:30:00.000Z");
         }
-        for text in ["", "-5", "1.5", "10:30", "2026-12-28T10:30", "yesterday"] {
+        for text in ["", "-5", "1.5", "25:30", "10:30[UTC]", "1969-01-01", "yesterday"] {
             assert!(parse(text).is_err(), "{text}");
         }
     }

@@ -87,7 +87,7 @@ fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Ex
     };
     let after = arguments.from.map(|from| match from {
         Moment::Revision(first) => Until::Revision(Revision(first.0.saturating_sub(1))),
-        Moment::Time(time) | Moment::Age(time) => Until::Time(time),
+        Moment::Time(time) | Moment::Completed(time) | Moment::Age(time) => Until::Time(time),
     });
     let (printer, mut range_end) = (Printer::new(global), Vec::new());
     let query = printer.query(arguments, &mut range_end)?;

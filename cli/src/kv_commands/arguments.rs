@@ -87,7 +87,7 @@ pub enum KvCommand {
         prefix_argument: Option<OsString>,
         #[command(flatten)]
         prefix: Prefix,
-        /// Count the keys that existed at this revision (17), age (10m) or time (2026-12-28T11:40Z)
+        /// Count the keys that existed at this revision (17), age (10m) or time (14:33 local, 2026-12-28T11:40Z)
         #[arg(long, visible_alias = "rev", value_name = "WHEN")]
         at: Option<Moment>,
     },
@@ -165,7 +165,7 @@ pub enum KvCommand {
         /// Only keys with this prefix
         #[arg(conflicts_with = "address")]
         prefix: Option<OsString>,
-        /// Print the state as it was at this revision (17), age (10m) or time (2026-12-28T11:40Z)
+        /// Print the state as it was at this revision (17), age (10m) or time (14:33 local, 2026-12-28T11:40Z)
         #[arg(long, visible_alias = "rev", value_name = "WHEN", conflicts_with = "address")]
         at: Option<Moment>,
         #[command(flatten)]
@@ -396,7 +396,7 @@ pub struct Revert {
     /// Revert all keys
     #[arg(long, conflicts_with = "prefix")]
     pub all: bool,
-    /// The state to return to: a revision, a time, or an age such as 10m
+    /// The state to return to: a revision (17), an age (10m) or a time (14:33 local, 2026-12-28T11:40Z)
     #[arg(long, value_name = "WHEN")]
     pub to: Moment,
     #[command(flatten)]
@@ -432,7 +432,7 @@ pub struct List {
 /// The state to read, and the part of it to print.
 #[derive(Args, Clone, Debug, Default)]
 pub struct Selection {
-    /// Read the state as it was at this revision (17), age (10m) or time (2026-12-28T11:40Z)
+    /// Read the state as it was at this revision (17), age (10m) or time (14:33 local, 2026-12-28T11:40Z)
     #[arg(long, visible_alias = "rev", value_name = "WHEN")]
     pub at: Option<Moment>,
     /// Print at most this many keys
@@ -481,7 +481,7 @@ pub struct History {
     pub key: Option<OsString>,
     #[command(flatten)]
     pub prefix: Prefix,
-    /// Show only changes since this revision (17), age (10m) or time (2026-12-28T11:40Z)
+    /// Show only changes since this revision (17), age (10m) or time (14:33 local, 2026-12-28T11:40Z)
     #[arg(long, value_name = "WHEN")]
     pub from: Option<Moment>,
     /// Show only changes up to this revision, age or time
@@ -501,7 +501,7 @@ pub struct Diff {
     pub prefix_argument: Option<OsString>,
     #[command(flatten)]
     pub prefix: Prefix,
-    /// The older state: a revision (17), an age (10m) or a time (2026-12-28T11:40Z)
+    /// The older state: a revision (17), an age (10m) or a time (14:33 local, 2026-12-28T11:40Z)
     #[arg(long, value_name = "WHEN")]
     pub from: Moment,
     /// The newer state; the current one by default

@@ -97,7 +97,7 @@ pub fn run(store: &Store, global: &Global, arguments: &History) -> Result<Exit, 
 }
 
 pub(super) fn time_text(change: &PastChange) -> String {
-    change.unix_time().map_or_else(|| "-".to_owned(), |time| time.to_string())
+    change.unix_time().map_or_else(|| "-".to_owned(), moment::local_text)
 }
 
 fn row(past: &PastChange, format: Format) -> Vec<String> {

@@ -44,12 +44,13 @@ use std::{
 };
 
 pub fn run(global: &Global, command: &KvCommand) -> Result<Exit, CommandError> {
-    if let Some(exit) = archived::run(global, command)? {
+    let mut command = command.clone();
+    moments(&mut command).into_iter().flatten().for_each(|moment| moment.announce());
+    if let Some(exit) = archived::run(global, &command)? {
         return Ok(exit);
     }
     // The value is read first, so that a missing file fails before connecting.
-    let value = value_to_put(command)?;
-    let mut command = command.clone();
+    let value = value_to_put(&command)?;
     moment::count_ages_by_cluster(global, moments(&mut command))?;
     with_store(global, |store| dispatch(store, global, &command, &value))
 }

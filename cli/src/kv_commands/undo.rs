@@ -75,7 +75,7 @@ fn revert_from(
         Some(source) => plan_from_source(store, source, Merge::new(keys, at, options.with_leases))?,
         None => plan_from_history(store, Planner::new(keys, Scope::after(at, options.with_leases)))?,
     };
-    if let Moment::Time(time) | Moment::Age(time) = to {
+    if let Moment::Time(time) | Moment::Completed(time) | Moment::Age(time) = to {
         // The notice gives an absolute time. In a second run, an age such as `10m` would mean a later moment, perhaps
         // one after the mistake that is being reverted.
         notice(format_args!("to repeat or continue this revert, use --to {time}"));
