@@ -99,7 +99,12 @@ pub fn resolve(text: &str) -> Result<SocketAddr, CommandError> {
 /// A client of the cluster given on the command line, with its read mode and timeout. It connects with the first
 /// request.
 pub fn open(global: &Global) -> Result<Store, CommandError> {
-    let store = Store::with_tls(endpoints(global)?, global.timeout.into(), client_options(), tls())?;
+    open_as(global, client_name(None))
+}
+
+pub fn open_as(global: &Global, program: String) -> Result<Store, CommandError> {
+    let options = ClientOptions { program, ..client_options() };
+    let store = Store::with_tls(endpoints(global)?, global.timeout.into(), options, tls())?;
     Ok(store.with_read_mode(global.read.unwrap_or_default()))
 }
 

@@ -74,9 +74,8 @@ struct Search<'a> {
     /// The bounds in the steady time of `catalog`.
     after: Option<Until>,
     until: Until,
-    /// `query.limit` is the number of changes that may still be printed.
     query: ChangeQuery<'a>,
-    printer: Printer,
+    printer: Printer<'a>,
 }
 
 fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Exit, CommandError> {
@@ -89,8 +88,9 @@ fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Ex
         Moment::Revision(first) => Until::Revision(Revision(first.0.saturating_sub(1))),
         Moment::Time(time) | Moment::Completed(time) | Moment::Age(time) => Until::Time(time),
     });
-    let (printer, mut range_end) = (Printer::new(global), Vec::new());
-    let query = printer.query(arguments, &mut range_end)?;
+    let mut range_end = Vec::new();
+    let printer = Printer::new(global, arguments);
+    let query = printer.query(&mut range_end)?;
     let until = arguments.to.map_or(Until::Revision(Revision(u64::MAX)), Until::from);
     let mut search = Search { archive, catalog, from: after, after, until, query, printer };
     for catalog in timelines.iter().rev() {
@@ -101,7 +101,7 @@ fn history(global: &Global, archive: &Archive, arguments: &History) -> Result<Ex
         search.after = after.map(|after| archive.resolve(catalog, after)).transpose()?;
         search.until = archive.resolve(catalog, until)?;
         search.print_timeline()?;
-        if search.query.limit == 0 {
+        if search.printer.is_full() {
             notice("older changes may follow; raise --limit to see them");
             break;
         }
@@ -120,12 +120,13 @@ impl Search<'_> {
                 notice(format_args!("warning: the archive has a gap from {gap}, whose changes are not shown"));
             }
             self.print(period)?;
+            self.printer.finish()?;
         }
         if let Some(end) = catalog.end().filter(|end| self.until.reaches(*end)) {
             notice(format_args!("the archive ends at {}, with revision {}", end.time_of_day(), end.revision));
         }
         let first = catalog.bases.first().filter(|first| !self.after.is_some_and(|it| it.reaches(**first)));
-        if let Some(first) = first.filter(|_| self.query.limit > 0) {
+        if let Some(first) = first.filter(|_| !self.printer.is_full()) {
             notice(format_args!("the archive begins at {}, with revision {}", first.time_of_day(), first.revision));
         }
         Ok(())
@@ -133,7 +134,7 @@ impl Search<'_> {
 
     /// Whether this period may hold changes that are still to be printed.
     fn needs(&self, Period { start, end }: Period) -> bool {
-        self.query.limit > 0 && self.until.reaches(start) && !self.after.is_some_and(|after| after.reaches(end))
+        !self.printer.is_full() && self.until.reaches(start) && !self.after.is_some_and(|after| after.reaches(end))
     }
 
     /// Prints the changes of one period, going backwards from base to base. For a key that changes often, the newest
@@ -159,7 +160,7 @@ impl Search<'_> {
     /// the older changes can be printed too.
     fn print_from(&mut self, base: Point, mut until: Until) -> Result<u64, CommandError> {
         let (mut bytes, mut needs_older) = (0, true);
-        while needs_older && self.query.limit > 0 {
+        while needs_older && !self.printer.is_full() {
             let backup = self.archive.replay(&self.catalog.plan_from(base, until), Some(self.query.keys))?;
             let oldest = backup.state.service().oldest();
             bytes += backup.state.service().history_size();
@@ -186,8 +187,10 @@ impl Search<'_> {
                 };
                 let (in_range, too_old) = changes.split_at(changes.partition_point(is_in_range));
                 needs_older &= too_old.is_empty();
-                self.query.limit -= in_range.len() as u32;
-                self.printer.print(in_range)?;
+                self.printer.add(in_range)?;
+                if self.printer.is_full() {
+                    break;
+                }
             }
             until = Until::Revision(Revision(oldest.0.saturating_sub(1)));
         }

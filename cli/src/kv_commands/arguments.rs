@@ -101,12 +101,13 @@ pub enum KvCommand {
     #[command(before_help = "Examples:\n  ios watch conf/\n  ios watch conf/ --exec 'systemctl reload app'\n  \
                        ios watch --key greeting --from 17 -o json")]
     Watch(Watch),
-    /// Show who changed a key, and when, newest first
+    /// Show who changed which keys, and when, newest first
     ///
     /// The author is the user who made the change. In a cluster without users, the author is the client's address and
-    /// its self-reported name, which is not verified. The table shortens long values; `-o wide` and `-o json` show
-    /// everything. Exits with 3 if no change is found.
-    #[command(before_help = "Examples:\n  ios history greeting\n  ios history --prefix conf/ --from 1h")]
+    /// its self-reported name, which is not verified. The table shortens long values, and has one row for an operation
+    /// on many keys; `-o wide` and `-o json` show everything. Exits with 3 if no change is found.
+    #[command(before_help = "Examples:\n  ios history\n  ios history greeting\n  \
+                             ios history --prefix conf/ --author ada --from 1h")]
     History(History),
     /// Show how keys differ between two moments
     #[command(before_help = "Examples:\n  ios diff --from 1h\n  ios diff conf/ --from 2h --to 10m")]
@@ -205,11 +206,11 @@ pub enum KvCommand {
         #[arg(long, requires = "replace", conflicts_with_all = ["address", "prefix"])]
         all: bool,
     },
-    /// Take back the changes of a revision
+    /// Take back your last change, or that of a revision
     ///
     /// Shows the planned writes, and asks for confirmation. Keys that have changed since, and keys that have or had a
     /// lease, are listed and left alone; the exit code is then 3. An undo of more than 1000 keys or 200 KiB needs
-    /// several requests. After a failure, run the same command again to write the rest.
+    /// several requests. After a failure, run it again with the same revision to write the rest.
     #[command(before_help = "Examples:\n  ios undo 17\n  ios undo 17..20 --prefix conf/ --yes")]
     Undo(Undo),
     /// Give the keys with a prefix the state that they had earlier
@@ -364,9 +365,10 @@ pub struct Delete {
 
 #[derive(Args, Clone, Debug)]
 pub struct Undo {
-    /// A revision as `ios history` shows it, or FIRST..LAST, which includes both
+    /// A revision from `ios history`, which stands for its whole operation, or exactly FIRST..LAST. By default, the
+    /// last change that `ios` has made from your login on this machine
     #[arg(value_name = "REVISION", value_parser = revisions)]
-    pub revisions: (Revision, Revision),
+    pub revisions: Option<Revisions>,
     /// Only keys with this prefix
     #[arg(long)]
     pub prefix: Option<OsString>,
@@ -380,10 +382,17 @@ pub struct Undo {
     pub options: UndoOptions,
 }
 
-fn revisions(text: &str) -> Result<(Revision, Revision), String> {
+#[derive(Clone, Copy, Debug)]
+pub enum Revisions {
+    Operation(Revision),
+    Range(Revision, Revision),
+}
+
+fn revisions(text: &str) -> Result<Revisions, String> {
     let (first, last) = text.split_once("..").unwrap_or((text, text));
     match (first.parse(), last.parse()) {
-        (Ok(first @ 1..), Ok(last)) if first <= last => Ok((Revision(first), Revision(last))),
+        (Ok(first @ 1..), _) if last == text => Ok(Revisions::Operation(Revision(first))),
+        (Ok(first @ 1..), Ok(last)) if first <= last => Ok(Revisions::Range(Revision(first), Revision(last))),
         _ => Err("expected revisions such as 17 or 17..20. For a time: ios revert PREFIX --to TIME".to_owned()),
     }
 }
@@ -476,18 +485,20 @@ pub struct Watch {
 
 #[derive(Args, Clone, Debug)]
 pub struct History {
-    /// Key whose changes to show. For all keys, use --prefix ''
-    #[arg(required_unless_present = "as_prefix")]
+    /// Key whose changes to show; all keys if it is left out
     pub key: Option<OsString>,
     #[command(flatten)]
     pub prefix: Prefix,
     /// Show only changes since this revision (17), age (10m) or time (14:33 local, 2026-12-28T11:40Z)
-    #[arg(long, value_name = "WHEN")]
+    #[arg(long, alias = "since", value_name = "WHEN")]
     pub from: Option<Moment>,
     /// Show only changes up to this revision, age or time
-    #[arg(long, value_name = "WHEN")]
+    #[arg(long, alias = "until", value_name = "WHEN")]
     pub to: Option<Moment>,
-    /// Show at most this many changes; 100 by default, unless there is --from
+    /// Show only changes by this user or address; without users, by this program, login or host
+    #[arg(long, value_name = "NAME")]
+    pub author: Option<String>,
+    /// Show at most this many entries; 100 by default, unless there is --from
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: Option<u32>,
     #[command(flatten)]

@@ -3,6 +3,7 @@
 use super::{
     arguments::{Delete, Selection},
     lists::{self, DELETE_BATCH_KEYS, print_number},
+    operations::Writer,
 };
 use crate::{
     connection::explain_timeout,
@@ -13,7 +14,7 @@ use crate::{
 use iosdb_client::{Store, StoreError};
 use iosdb_config::shell_commands::quoted;
 use iosdb_core::Revision;
-use iosdb_store::{ExecutionError, Keys};
+use iosdb_store::{ExecutionError, Keys, Operation, OperationReply, encode_list};
 use std::os::unix::ffi::OsStrExt;
 
 /// The prefix to delete, or `None` for a single key.
@@ -43,7 +44,8 @@ pub fn list(
 
 pub fn run(store: &Store, global: &Global, prefix: &[u8]) -> Result<Exit, CommandError> {
     let (mut deleted, mut revisions) = (0, Vec::new());
-    let result = store.range(prefix).delete_in_batches(DELETE_BATCH_KEYS, |count, revision| {
+    let mut writer = Writer::new(global, store);
+    let result = delete(&mut writer, prefix, |count, revision| {
         deleted += count;
         revisions.extend((count > 0).then_some(revision));
     });
@@ -51,7 +53,7 @@ pub fn run(store: &Store, global: &Global, prefix: &[u8]) -> Result<Exit, Comman
         return print_number(global, "deleted", prefix, 0, result?).map(|()| Exit::Ok);
     };
     let revision = result.map_err(|error| {
-        let error = explain_timeout(store, error.into());
+        let error = explain_timeout(writer.store(), error);
         // `Exit::NotDone` would be wrong: some of the keys are already deleted.
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
         CommandError::new(
@@ -73,6 +75,32 @@ pub fn run(store: &Store, global: &Global, prefix: &[u8]) -> Result<Exit, Comman
         notice(format_args!("to take this back: {command}"));
     }
     Ok(Exit::Ok)
+}
+
+fn delete(
+    writer: &mut Writer<'_>,
+    prefix: &[u8],
+    mut on_batch: impl FnMut(u64, Revision),
+) -> Result<Revision, CommandError> {
+    let mut end = Vec::new();
+    let first =
+        Operation::Delete { keys: Keys::with_prefix(prefix, b"", &mut end), limit: DELETE_BATCH_KEYS, previous: false };
+    let answer = writer.store().send(encode_list(&[first]))?;
+    // Only the reply to a full batch is too long to be kept for a retry.
+    let (count, more) = if answer.has_lost_results() {
+        (DELETE_BATCH_KEYS.into(), true)
+    } else {
+        let [OperationReply::Deleted(found)] = &answer.outcomes()?[..] else {
+            return Err(StoreError::UnexpectedReply.into());
+        };
+        (found.count, found.more)
+    };
+    on_batch(count, answer.revision);
+    if !more {
+        return Ok(answer.revision);
+    }
+    writer.on_written(answer.revision)?;
+    Ok(writer.store().range(prefix).delete_in_batches(DELETE_BATCH_KEYS, on_batch)?)
 }
 
 fn undo_command(prefix: &[u8], revisions: &[Revision]) -> Option<String> {

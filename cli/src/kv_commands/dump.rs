@@ -3,6 +3,7 @@
 //! An import checks the whole file before it writes anything. It leaves the keys of live leases alone, because their
 //! holders rely on them: a lock whose key is deleted, or moved to another lease, gets a second holder.
 
+use super::operations;
 use crate::{
     connection::endpoints,
     exit::{CommandError, Exit},
@@ -366,8 +367,9 @@ pub fn import(
         file_leases.clear();
     }
     let (leases, live) = (BTreeMap::new(), live_leases(store, file_leases).map_err(nothing_written)?);
+    let writer = operations::Writer::new(global, store);
     let mut import =
-        Import { store, written: 0, deleted: 0, leased: 0, has_lost_results: false, revision, leases, live };
+        Import { writer, written: 0, deleted: 0, leased: 0, has_lost_results: false, revision, leases, live };
     import.run(&mut reader, replace).map_err(|error| {
         let Import { written, .. } = import;
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
@@ -415,7 +417,7 @@ fn nothing_written(mut error: CommandError) -> CommandError {
 }
 
 struct Import<'c> {
-    store: &'c Store,
+    writer: operations::Writer<'c>,
     written: u64,
     deleted: u64,
     /// The number of keys that were left alone.
@@ -461,7 +463,7 @@ impl Import<'_> {
 
     /// Deletes those of `keys` that are not among `entries`.
     fn delete_others(&mut self, keys: Keys<'_>, entries: &[ExportEntry]) -> Result<(), CommandError> {
-        for page in self.store.select(keys).pages(Part::Keys) {
+        for page in self.writer.store().select(keys).pages(Part::Keys) {
             let mut others = page?.entries;
             others.retain(|(key, _)| entries.binary_search_by(|entry| entry.key.cmp(key)).is_err());
             let deletions = others.iter().map(|(key, _)| (&key[..], Operation::delete(key)));
@@ -478,7 +480,7 @@ impl Import<'_> {
             if key.len() <= CONDITION_KEY_BYTES_MAX {
                 let has_no_lease = Compare { target: Target::Lease(LeaseId::NONE), ..Compare::absent(key) };
                 transaction.when(has_no_lease).operation().encode(&mut batch);
-            } else if self.store.get(key)?.is_none_or(|value| value.lease == LeaseId::NONE) {
+            } else if self.writer.store().get(key)?.is_none_or(|value| value.lease == LeaseId::NONE) {
                 transaction.operation().encode(&mut batch);
             }
             let is_full = batch.len() >= REQUEST_BYTES || number % IMPORT_BATCH_KEYS == 0 || number == writes.len();
@@ -492,15 +494,20 @@ impl Import<'_> {
 
     /// Sends transactions as one request. Returns how many have succeeded.
     fn send(&mut self, batch: &[u8]) -> Result<u64, CommandError> {
-        let mut answer = self.store.send(batch.to_vec())?;
+        let mut answer = self.writer.store().send(batch.to_vec())?;
         // The batch is idempotent, so it can be repeated to get results.
         while answer.has_lost_results() {
             self.has_lost_results = true;
-            answer = self.store.send(batch.to_vec())?;
+            self.writer.on_written(answer.revision)?;
+            answer = self.writer.store().send(batch.to_vec())?;
         }
         self.revision = answer.revision;
         let outcomes = answer.outcomes()?.into_iter();
-        Ok(outcomes.filter(|outcome| matches!(outcome, OperationReply::Branch { succeeded: true, .. })).count() as u64)
+        let executed = outcomes.filter(|it| matches!(it, OperationReply::Branch { succeeded: true, .. })).count();
+        if executed > 0 {
+            self.writer.on_written(answer.revision)?;
+        }
+        Ok(executed as u64)
     }
 
     /// Grants or refreshes the leases that these entries need, so that each has its full TTL. The import uses a new
@@ -510,7 +517,7 @@ impl Import<'_> {
         let (file_leases, store_leases): (Vec<LeaseId>, Vec<LeaseId>) =
             needed.keys().filter_map(|lease| Some((*lease, *self.leases.get(lease)?))).unzip();
         if !store_leases.is_empty() {
-            let ttls = self.store.refresh_all(&store_leases)?;
+            let ttls = self.writer.store().refresh_all(&store_leases)?;
             for (lease, _) in file_leases.iter().zip(ttls).filter(|(_, ttl)| ttl.is_none()) {
                 self.leases.remove(lease);
             }
@@ -518,7 +525,7 @@ impl Import<'_> {
         let missing: Vec<(LeaseId, Span)> =
             needed.into_iter().filter(|(lease, _)| !self.leases.contains_key(lease)).collect();
         let grants = missing.iter().map(|(_, ttl)| Operation::Grant { lease: LeaseId::NONE, ttl: *ttl }.into());
-        for ((lease, _), executed) in missing.iter().zip(self.store.execute_all(grants.collect())) {
+        for ((lease, _), executed) in missing.iter().zip(self.writer.store().execute_all(grants.collect())) {
             let OperationResult::Granted { lease: granted, .. } = executed?.result else {
                 return Err(StoreError::UnexpectedReply.into());
             };

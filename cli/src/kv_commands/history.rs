@@ -1,6 +1,10 @@
 //! `ios history`: the changes of a key or a prefix, with their times and authors.
 
-use super::{arguments::History, watch};
+use super::{
+    arguments::History,
+    operations::{OperationId, widen},
+    watch,
+};
 use crate::{
     connection::moment,
     exit::{CommandError, Exit},
@@ -11,74 +15,190 @@ use iosdb_client::{Author, Change, PastChange, Store};
 use iosdb_core::Revision;
 use iosdb_store::{ChangeQuery, Keys};
 use serde_json::{Value, json};
-use std::os::unix::ffi::OsStrExt;
+use std::{
+    collections::{BTreeMap, VecDeque},
+    os::unix::ffi::OsStrExt,
+};
 
 /// The help text of `--limit` quotes this number.
 const DEFAULT_LIMIT: u32 = 100;
 /// The table shows at most this many bytes of a value.
 const SHOWN_BYTES: u32 = 60;
+/// An operation with more changes gets a single row.
+const LISTED_CHANGES_MAX: usize = 5;
+/// At most this many entries wait for the beginning of an operation. Beyond that, the operation gets a second row.
+const WAITING_ENTRIES_MAX: usize = 100_000;
 
-pub(super) struct Printer {
+/// The changes of one operation, or a single change if the format does not group them.
+struct Entry {
+    id: OperationId,
+    /// Up to one more than [`LISTED_CHANGES_MAX`].
+    newest: Vec<PastChange>,
+    counts: BTreeMap<&'static str, u64>,
+    keys: [Vec<u8>; 2],
+}
+
+impl Entry {
+    fn rows(&self, format: Format) -> Vec<Vec<String>> {
+        if self.newest.len() <= LISTED_CHANGES_MAX {
+            return self.newest.iter().map(|past| row(past, &self.id.author, format)).collect();
+        }
+        let [lowest, highest] = &self.keys;
+        let prefix = &lowest[..lowest.iter().zip(highest).take_while(|(a, b)| a == b).count()];
+        vec![vec![
+            self.newest[0].change.revision.to_string(),
+            time_text(&self.newest[0]),
+            self.id.author.to_string(),
+            Vec::from_iter(self.counts.keys().copied()).join("+"),
+            format!("{}...", cell(prefix)),
+            format!("({} keys)", Vec::from_iter(self.counts.values().map(u64::to_string)).join("+")),
+        ]]
+    }
+}
+
+pub(super) struct Printer<'a> {
+    arguments: &'a History,
     format: Format,
     widths: [usize; 6],
+    /// The entries that are not printed yet, because the first of them may still grow.
+    waiting: VecDeque<Entry>,
+    /// How many more entries `--limit` allows.
+    room: u32,
+    /// Whether a change was left out for lack of room.
+    is_limited: bool,
+    has_summary: bool,
     /// True until the first change is printed.
     pub is_empty: bool,
 }
 
-impl Printer {
-    pub fn new(global: &Global) -> Self {
-        Self { format: global.output.unwrap_or(Format::Table), widths: [0; 6], is_empty: true }
+impl<'a> Printer<'a> {
+    pub fn new(global: &Global, arguments: &'a History) -> Self {
+        Self {
+            arguments,
+            format: global.output.unwrap_or(Format::Table),
+            widths: [0; 6],
+            waiting: VecDeque::new(),
+            room: arguments.limit.unwrap_or(if arguments.from.is_some() { u32::MAX } else { DEFAULT_LIMIT }),
+            is_limited: false,
+            has_summary: false,
+            is_empty: true,
+        }
     }
 
-    /// Builds the query for `arguments`, over all revisions. The caller must still apply `--from` and `--to`.
-    pub fn query<'a>(
-        &self,
-        arguments: &'a History,
-        range_end: &'a mut Vec<u8>,
-    ) -> Result<ChangeQuery<'a>, CommandError> {
+    /// Builds the query over all revisions. The caller must still apply `--from` and `--to`.
+    pub fn query(&self, range_end: &'a mut Vec<u8>) -> Result<ChangeQuery<'a>, CommandError> {
+        let History { prefix, key, .. } = self.arguments;
         Ok(ChangeQuery {
-            keys: match arguments.prefix.of(arguments.key.as_ref())? {
-                Some(prefix) => Keys::with_prefix(prefix, b"", range_end),
-                None => Keys::One(arguments.key.as_deref().unwrap_or_default().as_bytes()),
+            keys: match (prefix.of(key.as_ref())?, key) {
+                (None, Some(key)) => Keys::One(key.as_bytes()),
+                (prefix, _) => Keys::with_prefix(prefix.unwrap_or_default(), b"", range_end),
             },
             first: Revision(0),
             last: Revision(u64::MAX),
             newest_first: true,
             cursor: None,
-            limit: arguments.limit.unwrap_or(if arguments.from.is_some() { u32::MAX } else { DEFAULT_LIMIT }),
+            limit: u32::MAX,
             value_bytes: if self.format == Format::Table { SHOWN_BYTES } else { u32::MAX },
             previous: self.format == Format::Json,
         })
     }
 
-    pub fn print(&mut self, changes: &[PastChange]) -> Result<(), CommandError> {
-        let format = self.format;
-        let is_first = !changes.is_empty() && std::mem::take(&mut self.is_empty);
+    /// Whether older changes would add nothing.
+    pub fn is_full(&self) -> bool {
+        self.room == 0 && self.waiting.is_empty()
+    }
+
+    /// Takes the next older changes, and prints the entries that are complete.
+    pub fn add(&mut self, changes: &[PastChange]) -> Result<(), CommandError> {
+        let groups = self.format == Format::Table;
+        // The positions of the entries that may still grow.
+        let mut open = Vec::from_iter(0..self.waiting.len());
+        for past in changes {
+            let (id, key) = (OperationId::of(past), &past.change.key);
+            if self.arguments.author.as_ref().is_some_and(|name| !is_named(&id.author, name)) {
+                continue;
+            }
+            open.retain(|at| groups && self.waiting[*at].id.first <= past.change.revision);
+            match open.iter().find(|at| self.waiting[**at].id.is(&id)) {
+                Some(at) => {
+                    let entry = &mut self.waiting[*at];
+                    entry.newest.extend((entry.newest.len() <= LISTED_CHANGES_MAX).then(|| past.clone()));
+                    *entry.counts.entry(verb(past)).or_default() += 1;
+                    widen(&mut entry.keys, key);
+                }
+                None if self.room == 0 => self.is_limited = true,
+                None => {
+                    let (newest, counts) = (vec![past.clone()], [(verb(past), 1)].into());
+                    open.push(self.waiting.len());
+                    self.waiting.push_back(Entry { id, newest, counts, keys: [key.clone(), key.clone()] });
+                    self.room -= 1;
+                }
+            }
+        }
+        let Some(oldest) = changes.last() else { return Ok(()) };
+        let complete = self.waiting.iter().take_while(|it| !groups || it.id.first > oldest.change.revision).count();
+        self.print(complete.max(self.waiting.len().saturating_sub(WAITING_ENTRIES_MAX)))
+    }
+
+    /// Prints the remaining entries.
+    pub fn finish(&mut self) -> Result<(), CommandError> {
+        self.print(self.waiting.len())?;
+        if std::mem::take(&mut self.has_summary) {
+            notice("-o wide lists each key, and `ios undo REVISION` takes back a whole operation");
+        }
+        Ok(())
+    }
+
+    fn print(&mut self, count: usize) -> Result<(), CommandError> {
+        let (format, entries) = (self.format, Vec::from_iter(self.waiting.drain(..count)));
+        let is_first = count > 0 && std::mem::take(&mut self.is_empty);
         if format == Format::Json {
             return data(
-                &changes.iter().flat_map(|change| format!("{}\n", to_json(change)).into_bytes()).collect::<Vec<_>>(),
+                entries.iter().map(|it| to_json(&it.newest[0]).to_string() + "\n").collect::<String>().as_bytes(),
             );
         }
+        self.has_summary |= entries.iter().any(|entry| entry.newest.len() > LISTED_CHANGES_MAX);
         let heading = ["REVISION", "TIME", "AUTHOR", "CHANGE", "KEY", "VALUE"].map(str::to_owned).to_vec();
         let heading = Some(heading).filter(|_| is_first && format != Format::Simple);
-        let rows: Vec<_> = heading.into_iter().chain(changes.iter().map(|change| row(change, format))).collect();
+        let rows: Vec<_> = heading.into_iter().chain(entries.iter().flat_map(|entry| entry.rows(format))).collect();
         data(aligned(&mut self.widths, &rows).as_bytes())
     }
 }
 
+/// Whether `name` is the author's user or address. Without a user, whole words of the program count too.
+fn is_named(author: &Author, name: &str) -> bool {
+    let words = |text: &str| format!(" {} ", text.replace(['@', '/', '[', ']', '(', ')'], " "));
+    let Author::Client { user, address, program } = author else {
+        return words(&author.to_string()).contains(&words(name));
+    };
+    user.as_deref() == Some(name)
+        || address.is_some_and(|address| name.parse() == Ok(address))
+        || user.is_none() && program.as_ref().is_some_and(|program| words(program).contains(&words(name)))
+}
+
 pub fn run(store: &Store, global: &Global, arguments: &History) -> Result<Exit, CommandError> {
-    let (mut printer, mut range_end) = (Printer::new(global), Vec::new());
+    let mut range_end = Vec::new();
+    let mut printer = Printer::new(global, arguments);
     let query = ChangeQuery {
         first: arguments.from.map_or(Ok(Revision(0)), |from| from.first_change(store))?,
         last: moment::resolve(arguments.to, store)?.unwrap_or(Revision(u64::MAX)),
-        ..printer.query(arguments, &mut range_end)?
+        ..printer.query(&mut range_end)?
     };
     let (mut is_limited, mut oldest) = (false, Revision(0));
     for page in store.changes(query) {
-        let page = page?;
-        printer.print(&page.changes)?;
-        (is_limited, oldest) = (page.more, page.oldest);
+        let page = page.map_err(CommandError::from).map_err(|mut error| {
+            if query.keys == Keys::ALL && error.is_denial() {
+                error.message += "; if you may read only some keys, add --prefix PREFIX";
+            }
+            error
+        })?;
+        printer.add(&page.changes)?;
+        (is_limited, oldest) = (page.more || printer.is_limited, page.oldest);
+        if printer.is_full() {
+            break;
+        }
     }
+    printer.finish()?;
     let is_empty = printer.is_empty;
     if is_empty {
         let is_folder = matches!(query.keys, Keys::One([.., b'/']));
@@ -100,23 +220,24 @@ pub(super) fn time_text(change: &PastChange) -> String {
     change.unix_time().map_or_else(|| "-".to_owned(), moment::local_text)
 }
 
-fn row(past: &PastChange, format: Format) -> Vec<String> {
-    let PastChange { change: Change { revision, key, value, .. }, author, value_len, .. } = past;
+fn verb(past: &PastChange) -> &'static str {
+    past.change.value.as_ref().map_or("delete", |value| if value.version == 1 { "create" } else { "update" })
+}
+
+fn row(past: &PastChange, author: &Author, format: Format) -> Vec<String> {
+    let PastChange { change: Change { revision, key, value, .. }, value_len, .. } = past;
     let author = match author {
         Author::Client { user: Some(user), address: Some(address), program } if format == Format::Wide => {
             format!("{user} at {address} {:?}", program.as_deref().unwrap_or_default())
         }
         _ => author.to_string(),
     };
-    let (verb, bytes) = match value {
-        None => ("delete", &[][..]),
-        Some(value) => (if value.version == 1 { "create" } else { "update" }, &value.bytes[..]),
-    };
+    let bytes = value.as_ref().map_or(&[][..], |value| &value.bytes);
     let mut value = cell(bytes);
     if bytes.len() < *value_len as usize {
         value += &format!("... ({value_len} bytes)");
     }
-    vec![revision.to_string(), time_text(past), author, verb.to_owned(), cell(key), value]
+    vec![revision.to_string(), time_text(past), author, verb(past).to_owned(), cell(key), value]
 }
 
 /// The JSON object that `ios watch` prints for a change, plus the time and the author of the change.

@@ -10,6 +10,7 @@ mod exec;
 mod history;
 mod leases;
 mod lists;
+mod operations;
 mod transactions;
 mod undo;
 mod watch;
@@ -146,6 +147,9 @@ fn run_single(store: &Store, global: &Global, command: &KvCommand, value: &[u8])
     data(&output.text)?;
     if let Some(remark) = output.notice {
         notice(remark);
+    }
+    if let (KeyResult::Deleted(false), (_, Some([.., b'/']))) = (&result, name_and_key(command)) {
+        notice("no key has this name; to delete all keys that start with it, add --prefix");
     }
     show_revision(global, revision, result.has_changed());
     Ok(output.exit)

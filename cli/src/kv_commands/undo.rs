@@ -6,7 +6,11 @@
 mod report;
 mod spool;
 
-use super::arguments::{Revert, Undo, UndoOptions};
+use super::{
+    arguments::{Revert, Revisions, Undo, UndoOptions},
+    history::time_text,
+    operations::{self, OperationId, Stretch, Writer},
+};
 use crate::{
     connection::moment::Moment,
     exit::{CommandError, Exit},
@@ -29,20 +33,59 @@ use std::{
 
 /// The command gives up on a request after this many timeouts in a row.
 const ATTEMPTS_MAX: u32 = 6;
+const USE_BACKUP: &str = "To use a backup: ios revert PREFIX --to TIME --archive TARGET";
 
 pub fn undo(store: &Store, global: &Global, arguments: &Undo) -> Result<Exit, CommandError> {
-    let Undo { revisions: (first, last), prefix, key, deleted, options } = arguments;
+    let Undo { prefix, key, options, .. } = arguments;
     let mut end = Vec::new();
     let prefix = prefix.as_deref().unwrap_or_default().as_bytes();
     let keys = key.as_ref().map_or(Keys::with_prefix(prefix, b"", &mut end), |key| Keys::One(key.as_bytes()));
-    let scope = Scope { first: *first, last: *last, deletions_only: *deleted, with_leases: options.with_leases };
-    let plan = plan_from_history(store, Planner::new(keys, scope)).map_err(|mut error| {
+    let (plan, is_partial) = plan_undo(store, global, arguments, keys).map_err(|mut error| {
         if keys == Keys::ALL && error.is_denial() {
             error.message += "; if you may read only some keys, add --prefix PREFIX or --key KEY";
         }
         error
     })?;
-    confirm_and_apply(store, global, options, plan)
+    if is_partial {
+        notice(format_args!(
+            "warning: this is only a part of the operation, whose beginning is compacted. {USE_BACKUP}"
+        ));
+    }
+    confirm_and_apply(store, global, options, plan).map(|exit| if is_partial { Exit::False } else { exit })
+}
+
+/// Also returns whether a compaction has removed a part of the operation.
+fn plan_undo(store: &Store, global: &Global, undo: &Undo, keys: Keys<'_>) -> Result<(Spool, bool), CommandError> {
+    let scope =
+        |first, last| Scope { first, last, deletions_only: undo.deleted, with_leases: undo.options.with_leases };
+    let plan_range = |first, last| plan_from_history(store, Planner::new(keys, scope(first, last)), Spool::default());
+    let not_done = |error| CommandError::from(error).into_preparation_error();
+    let revision = match undo.revisions {
+        Some(Revisions::Range(first, last)) => return Ok((plan_range(first, last)?, false)),
+        Some(Revisions::Operation(revision)) => revision,
+        None => {
+            let why =
+                "not done: the history has no change by you; choose one from `ios history`, and run: ios undo REVISION";
+            let past = operations::last_own_change(store, global, keys).map_err(not_done)?;
+            let past = past.ok_or_else(|| CommandError::new(Exit::NotDone, why))?;
+            let (revision, author, time) = (past.change.revision, OperationId::of(&past).author, time_text(&past));
+            notice(format_args!("your last change is revision {revision}, at {time}, as {author}"));
+            revision
+        }
+    };
+    let (stretches, is_partial) = operations::stretches(store, keys, revision).map_err(not_done)?;
+    let plan = match stretches[..] {
+        [] => plan_range(revision, revision)?,
+        [Stretch { first, last, .. }] => plan_range(first, last)?,
+        // A plan visits all keys in its range, so each stretch gets a narrow one.
+        _ => {
+            stretches.iter().try_fold(Spool::default(), |plan, Stretch { first, last, keys: [lowest, highest] }| {
+                let end = [highest, &b"\0"[..]].concat();
+                plan_from_history(store, Planner::new(Keys::Between(lowest, &end), scope(*first, *last)), plan)
+            })?
+        }
+    };
+    Ok((plan, is_partial && undo.key.is_none()))
 }
 
 pub fn revert(store: &Store, global: &Global, arguments: &Revert) -> Result<Exit, CommandError> {
@@ -73,7 +116,7 @@ fn revert_from(
     let keys = Keys::with_prefix(prefix, b"", &mut end);
     let plan = match source {
         Some(source) => plan_from_source(store, source, Merge::new(keys, at, options.with_leases))?,
-        None => plan_from_history(store, Planner::new(keys, Scope::after(at, options.with_leases)))?,
+        None => plan_from_history(store, Planner::new(keys, Scope::after(at, options.with_leases)), Spool::default())?,
     };
     if let Moment::Time(time) | Moment::Completed(time) | Moment::Age(time) = to {
         // The notice gives an absolute time. In a second run, an age such as `10m` would mean a later moment, perhaps
@@ -83,18 +126,14 @@ fn revert_from(
     confirm_and_apply(store, global, options, plan)
 }
 
-/// Builds a plan from the cluster's own history.
-fn plan_from_history(store: &Store, mut planner: Planner) -> Result<Spool, CommandError> {
-    let mut plan = Spool::default();
+/// Extends `plan` from the cluster's own history.
+fn plan_from_history(store: &Store, mut planner: Planner, mut plan: Spool) -> Result<Spool, CommandError> {
     while let Some(request) = planner.request() {
         let answer = read(store, &request, &plan)?;
         plan.push(planner.on_reply(answer.revision, &answer.reply).map_err(|error| match error {
             ReplyError::Refused(ExecutionError::Compacted(oldest)) => CommandError::new(
                 Exit::NotDone,
-                format!(
-                    "not done: the changes before revision {oldest} are compacted. To use a backup: \
-                     ios revert PREFIX --to TIME --archive TARGET"
-                ),
+                format!("not done: the changes before revision {oldest} are compacted. {USE_BACKUP}"),
             ),
             error => error.into(),
         })?)?;
@@ -145,9 +184,10 @@ fn confirm_and_apply(store: &Store, global: &Global, options: &UndoOptions, plan
             confirm()?;
         }
         report.begin_writing();
+        let mut writer = Writer::new(global, store);
         for page in plan.pages() {
             let page = page.map_err(|error| report.interrupted(error))?;
-            let applier = apply(store, &page).map_err(|error| report.interrupted(error))?;
+            let applier = apply(&mut writer, &page).map_err(|error| report.interrupted(error))?;
             report.add_applied(List::new(&page).items(), &applier)?;
         }
     }
@@ -167,13 +207,14 @@ fn confirm() -> Result<(), CommandError> {
     }
 }
 
-fn apply(store: &Store, page: &Bytes) -> Result<Applier, CommandError> {
+fn apply(writer: &mut Writer<'_>, page: &Bytes) -> Result<Applier, CommandError> {
     let (mut applier, mut failures) = (Applier::new(page), 0);
     while let Some((_, request)) = applier.request() {
-        match store.send(request) {
+        match writer.store().send(request) {
             Ok(Answer { revision, reply }) => {
                 failures = 0;
                 applier.on_reply(revision, &reply)?;
+                applier.revision().into_iter().try_for_each(|revision| writer.on_written(revision))?;
             }
             Err(StoreError::NotDone(WhyNotDone::Refused(Refusal::TooLarge { .. }))) => applier.on_too_large(),
             Err(

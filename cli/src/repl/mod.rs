@@ -157,7 +157,8 @@ fn help() -> String {
     let mut text: String = VERBS.iter().map(describe).collect();
     text += "    a; b; c: several commands as one atomic request\n    \
              if version(a) = 0 then put a 1 else get a: commands under conditions\n    \
-             \"two words\": quoted text is one argument\n\
+             \"two words\": quoted text is one argument, and so is JSON\n    \
+             undo: to take back your last change; `history` shows the revisions of others\n\
              Every command of ios works too, with its options, on a line of its own. Ctrl-C stops such a command:\n";
     let root = Arguments::command();
     let is_listed = |name: &str| VERBS.iter().any(|verb| verb.name == name);

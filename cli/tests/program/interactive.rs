@@ -138,6 +138,24 @@ fn undo_asks_for_confirmation_and_keeps_writes_made_during_the_prompt() {
 }
 
 #[test]
+fn undo_in_the_interactive_client_has_its_login_and_asks_on_its_terminal() {
+    let cluster = one_member_cluster();
+    assert_eq!(pipe(&mut cluster.command(&["user", "add", "root"]), "secret\n").1, Some(0));
+    cluster.ios(&["auth", "enable"]);
+    let mut terminal = Terminal::start(&cluster.command(&["--user", "root", "--timeout", "15s"]), cluster.root.path());
+    terminal.expect("Password: ");
+    for (typed, shown) in [
+        ("secret\r", "Enter command: "),
+        ("put k [1, 2]\r", "OK\nEnter command: "),
+        ("undo\r", "k: \"[1, 2]\" -> absent\n0 to restore, 1 to delete, 0 to leave alone\nWrite this? [y/N]"),
+        ("y\r", "1 deleted, 0 left alone; now at revision 3\nEnter command: "),
+    ] {
+        terminal.type_in(typed);
+        terminal.expect(shown);
+    }
+}
+
+#[test]
 fn every_command_of_ios_works_in_the_interactive_client_and_has_help() {
     let cluster = one_member_cluster();
     let run = |line: &str| pipe(&mut cluster.command(&["--timeout", "15s"]), line);

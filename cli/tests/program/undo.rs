@@ -1,6 +1,10 @@
 //! `ios undo`, `ios revert` and `ios lock ls` against real members, and their HTTP equivalents.
 
-use crate::fixture::{Cluster, IOS, clean, code_and_text, http::ask, undo::delete_and_undo_with_a_failover};
+use crate::fixture::{
+    Cluster, IOS, clean, code_and_text,
+    http::ask,
+    undo::{delete_and_undo_with_a_failover, fill},
+};
 use serde_json::{Value, json};
 
 /// Starts a cluster of one member, and runs each of `lines` as a transaction.
@@ -113,4 +117,40 @@ fn locks_of_all_kinds_are_listed_with_holders_and_waiters() {
     clean(&mut named_ls);
     named_ls.env("IOS_CONFIG", cluster.config()).args(["lock", "ls", "--", "echo", "held"]);
     assert_eq!(code_and_text(&mut named_ls), (0, "held\n".to_owned()));
+}
+
+#[test]
+fn an_operation_of_several_revisions_is_one_row_and_is_undone_whole() {
+    let cluster = cluster_after(&[]);
+    fill(&cluster, "a/", 2000);
+    fill(&cluster, "b/", 1500);
+    let file = cluster.config().with_file_name("export");
+    std::fs::write(&file, cluster.ios(&["export", "b/"])).unwrap();
+    for (line, code, part) in [
+        ("delete --prefix a/", 0, "9..10"),
+        ("delete --prefix b/", 0, "11..12"),
+        ("history --limit 1", 0, "delete  b/...  (1500 keys)\n"),
+        ("history --author nobody", 3, "no change found"),
+        ("undo 10..10 --dry-run", 0, "\n1000 to restore"),
+        ("undo 10 --dry-run", 0, "\n2000 to restore"),
+        ("undo 9 --yes", 0, "\n2000 restored"),
+        ("undo --yes", 0, "0 restored, 2000 deleted"),
+        (&format!("import {}", file.display()), 0, "1500 keys written"),
+        ("history --author ios --limit 1", 0, "create  b/...  (1500 keys)\n"),
+        ("compact 12", 0, "OK"),
+        ("undo 11 --yes", 3, "only a part of the operation"),
+    ] {
+        check(&cluster, line, code, part);
+    }
+}
+
+#[test]
+fn undo_of_an_operation_keeps_what_others_wrote_meanwhile() {
+    let cluster = cluster_after(&["put own 1"]);
+    for (agent, key) in [("job", "a"), ("other", "b"), ("#3 other", "c"), ("#3 job", "d")] {
+        ask(cluster.http_address(0), &format!("PUT /keys/{key}"), &format!("User-Agent: {agent}\r\n"), b"1");
+    }
+    check(&cluster, "undo --yes", 0, "your last change is revision 2");
+    check(&cluster, "undo 3 --yes", 0, "2 deleted");
+    assert_eq!(cluster.ios(&["ls"]), "b, 1\nc, 1\n");
 }

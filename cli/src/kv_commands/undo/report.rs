@@ -92,7 +92,9 @@ impl Report {
     pub fn interrupted(&self, error: CommandError) -> CommandError {
         // `Exit::NotDone` would be wrong, because an earlier request of this undo may have written keys.
         let exit = if error.exit == Exit::Unknown { Exit::Unknown } else { Exit::Error };
-        let why = format!("{error}. Some keys may have been written; run the same command again to write the others");
+        let why = format!(
+            "{error}. Some keys may have been written; for the others, run it again with the same revision or time"
+        );
         CommandError::new(exit, why)
     }
 

@@ -1,0 +1,158 @@
+//! An operation is all that one command has written. Most have one revision, but a large deletion, import or undo has
+//! many, with the writes of others in between. After its first revision, say 17, such a command puts `#17 ` before the
+//! name of its program. So the authors in the history tell which revisions belong together.
+//!
+//! `runtime/console/operations.js` follows the same convention.
+
+use crate::{connection, exit::CommandError, options::Global};
+use iosdb_client::{Author, PastChange, Store, StoreError};
+use iosdb_core::{Caller, Revision};
+use iosdb_store::{ChangeQuery, Keys};
+
+/// This much of a name is recorded even after the longest mark.
+const COMPARED_BYTES: usize = Caller::PROGRAM_MAX - 22;
+
+/// The client for the requests of one operation. A small operation adds no row to the store's table of authors.
+pub struct Writer<'a> {
+    global: &'a Global,
+    plain: &'a Store,
+    marked: Option<Store>,
+}
+
+impl<'a> Writer<'a> {
+    pub fn new(global: &'a Global, plain: &'a Store) -> Self {
+        Self { global, plain, marked: None }
+    }
+
+    pub fn store(&self) -> &Store {
+        self.marked.as_ref().unwrap_or(self.plain)
+    }
+
+    pub fn on_written(&mut self, revision: Revision) -> Result<(), CommandError> {
+        if self.marked.is_none() {
+            let name = format!("#{revision} {}", connection::client_name(None));
+            self.marked = Some(connection::open_as(self.global, name)?);
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Writer<'_> {
+    fn drop(&mut self) {
+        if let Some(store) = &self.marked {
+            store.with_timeout(connection::CLOSE_TIMEOUT.into()).close();
+        }
+    }
+}
+
+/// Identifies an operation. With the author in it, nobody can add changes to the operation of another user.
+pub struct OperationId {
+    pub first: Revision,
+    /// Without the mark.
+    pub author: Author,
+}
+
+impl OperationId {
+    pub fn of(past: &PastChange) -> Self {
+        let mut id = Self { first: past.change.revision, author: past.author.clone() };
+        if let Author::Client { program: Some(program), .. } = &mut id.author
+            && let Some((first, name)) = program.strip_prefix('#').and_then(|rest| rest.split_once(' '))
+            && let Some(first) = first.parse().ok().map(Revision).filter(|first| *first <= id.first)
+        {
+            (id.first, *program) = (first, name.to_owned());
+        }
+        id
+    }
+
+    pub fn is(&self, other: &Self) -> bool {
+        self.first == other.first && self.names() == other.names()
+    }
+
+    /// The user and the program. The address may change with the member that a command talks to.
+    fn names(&self) -> (Option<&str>, Option<&[u8]>) {
+        let Author::Client { user, program, .. } = &self.author else { return (None, None) };
+        (user.as_deref(), program.as_deref().map(|name| &name.as_bytes()[..name.len().min(COMPARED_BYTES)]))
+    }
+}
+
+/// Revisions of an operation with no other change between them.
+pub struct Stretch {
+    pub first: Revision,
+    pub last: Revision,
+    /// The bounds of their keys, both included.
+    pub keys: [Vec<u8>; 2],
+}
+
+pub fn widen([lowest, highest]: &mut [Vec<u8>; 2], key: &[u8]) {
+    if key < &lowest[..] {
+        key.clone_into(lowest);
+    } else if key > &highest[..] {
+        key.clone_into(highest);
+    }
+}
+
+fn query(keys: Keys<'_>) -> ChangeQuery<'_> {
+    let (first, last) = (Revision(0), Revision(u64::MAX));
+    ChangeQuery {
+        keys,
+        first,
+        last,
+        newest_first: true,
+        cursor: None,
+        limit: u32::MAX,
+        value_bytes: 0,
+        previous: false,
+    }
+}
+
+fn find(
+    store: &Store,
+    query: ChangeQuery<'_>,
+    is_wanted: impl Fn(&PastChange) -> bool,
+) -> Result<Option<PastChange>, StoreError> {
+    let mut found = store.changes(query).map(|page| Ok(page?.changes.into_iter().find(&is_wanted)));
+    found.find_map(Result::transpose).transpose()
+}
+
+/// The last change that `ios` has made from this login on this machine.
+pub fn last_own_change(store: &Store, global: &Global, keys: Keys<'_>) -> Result<Option<PastChange>, StoreError> {
+    let own_name = connection::client_name(None);
+    let is_recorded_as =
+        |name: &String, program: &str| Caller::ANONYMOUS.with_program(name).borrowed().program() == Some(program);
+    find(store, query(keys), |past| {
+        let Author::Client { user, program: Some(program), .. } = &past.author else { return false };
+        let names = [&own_name, &format!("#{} {own_name}", OperationId::of(past).first)];
+        names.iter().any(|name| is_recorded_as(name, program))
+            && global.login.name().zip(user.as_deref()).is_none_or(|(own, user)| own == user)
+    })
+}
+
+/// The stretches of the operation that includes `revision`, oldest first, and whether its beginning is compacted.
+pub fn stretches(store: &Store, keys: Keys<'_>, revision: Revision) -> Result<(Vec<Stretch>, bool), StoreError> {
+    let one = ChangeQuery { last: revision, limit: 1, ..query(keys) };
+    let mut id = find(store, one, |past| past.change.revision == revision)?.as_ref().map(OperationId::of);
+    let first = id.as_ref().map_or(revision, |id| id.first);
+    let (mut stretches, mut is_adjacent, mut is_compacted) = (Vec::<Stretch>::new(), false, false);
+    'scan: for page in store.changes(query(keys)) {
+        let page = page?;
+        is_compacted = first < page.oldest;
+        for past in page.changes {
+            let (its_id, revision, key) = (OperationId::of(&past), past.change.revision, &past.change.key);
+            if revision < first {
+                break 'scan;
+            }
+            let belongs = its_id.first == first && id.get_or_insert_with(|| OperationId::of(&past)).is(&its_id);
+            match stretches.last_mut() {
+                _ if !belongs => {}
+                Some(stretch) if is_adjacent => {
+                    stretch.first = revision;
+                    widen(&mut stretch.keys, key);
+                }
+                _ => stretches.push(Stretch { first: revision, last: revision, keys: [key.clone(), key.clone()] }),
+            }
+            is_adjacent = belongs;
+        }
+    }
+    stretches.reverse();
+    Ok((stretches, is_compacted))
+}
