@@ -8,6 +8,7 @@ use crate::fixture::{
     Cluster, Process, eventually,
     http::ask,
     incident::{DELETED, FLOODED, Incident, LOCK, REWRITTEN},
+    undo::fill,
 };
 use chromium::{Browser, Key};
 use rustix::process::Signal;
@@ -169,6 +170,39 @@ fn the_second_of_two_editors_sees_the_conflict() {
     browser.click("dialog button", "Change 1 key");
     browser.expect("dialog", "1 key restored");
     assert_eq!(cluster.ios(&["get", "app/größe"]), "theirs\n");
+}
+
+#[test]
+fn history_is_filtered_and_undoes_whole_operations() {
+    let cluster = Cluster::start(1, "");
+    let address = cluster.client_address(cluster.leader());
+    fill(&cluster, "jobs/", 2500);
+    cluster.ios(&["delete", "--prefix", "jobs/"]);
+    for (agent, key) in [("job", "a"), ("other", "b"), ("#10 job", "c")] {
+        ask(address, &format!("PUT /keys/{key}"), &format!("User-Agent: {agent}\r\n"), b"1");
+    }
+    let mut browser = Browser::open(&format!("{}/#/history", console_of(&cluster, 0)));
+    browser.expect("#revision-9", "2,500 keys with the prefix jobs/");
+    browser.click("[name=author]", "");
+    browser.fill("author", "other");
+    browser.press(Key::Enter);
+    browser.expect(".revision:only-of-type", "Revision 11");
+    for filter in ["to=1000", "from=9000000000000"] {
+        browser.view(&format!("/history?{filter}"));
+        browser.expect(".empty", "No changes");
+    }
+    // The first list ends within the deletion, and the second one has the undo of that deletion.
+    for (filter, result, count) in [
+        ("before=8", "2,500 keys restored", "2503\n"),
+        ("author=browser", "2,500 keys deleted", "3\n"),
+        ("author=job&from=1000&to=9000000000000", "2 keys deleted", "1\n"),
+    ] {
+        browser.view(&format!("/history?{filter}"));
+        browser.click(".revision button", "Undo");
+        browser.click("dialog button", "Change");
+        browser.expect("dialog .notice.good", result);
+        assert_eq!(cluster.ios(&["count"]), count);
+    }
 }
 
 #[test]

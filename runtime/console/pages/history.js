@@ -1,11 +1,13 @@
-// Who changed what, and when: the changes of a key or a prefix, by revision.
+// Who changed what, and when: the changes of a key or a prefix, by operation.
 
 import { call } from "../api.js";
-import { fromBase64 } from "../bytes.js";
+import { fromBase64, parse, show } from "../bytes.js";
+import { field, input } from "../dialog.js";
 import { diff } from "../diff.js";
 import { h } from "../dom.js";
 import { plural, size, timeOfDay } from "../format.js";
 import { icon } from "../icons.js";
+import { commonPrefix, operationOf, scan, selectionOf } from "../operations.js";
 import {
   ago,
   badge,
@@ -25,9 +27,11 @@ import {
 import { readableKeys } from "./access.js";
 import { revert, undo } from "./undo.js";
 
-const PAGE_REVISIONS = 20;
+const PAGE_OPERATIONS = 20;
 /** The rest of a larger revision is skipped, so that it does not hide older ones. */
 const REVISION_CHANGES_MAX = 50;
+/** The list counts an operation for this many requests. The dialog of its undo counts all of it. */
+const COUNTED_PAGES_MAX = 100;
 const FOLDED_CHANGES = 3;
 const LIVE_CHANGES = 7;
 
@@ -35,29 +39,82 @@ export const authorOf = ({ author }) => (author?.lease_expiry ? muted("the end o
 const kindOf = (it) =>
   it.deleted ? badge("deleted", "bad") : it.created ? badge("created", "good") : badge("changed", "info");
 
-/** The resource with the newest revisions of `key` or `prefix`, below `before` if that is set. */
-export function revisionsOf(view, { key, prefix, before }) {
-  const unfolded = new Set();
-  const selection = { key: btoa(key ?? prefix), prefix: key === undefined, limit: REVISION_CHANGES_MAX + 1 };
-  return view.poll("revisions", async ({ signal, progress }) => {
-    const revisions = [];
-    let position = { before_revision: before };
-    for (;;) {
-      signal.throwIfAborted();
-      const page = await call("ios/history", { ...selection, ...position });
-      for (const change of page.changes ?? []) {
-        if (revisions.at(-1)?.revision !== change.revision) revisions.push({ ...change, changes: [] });
-        revisions.at(-1).changes.push(change);
-      }
-      const hasOlder = revisions.length > PAGE_REVISIONS;
-      const list = { revisions: revisions.slice(0, PAGE_REVISIONS), hasOlder, unfolded, page };
-      if (hasOlder || !page.more) return list;
-      progress(revisions.length ? list : undefined);
-      const last = revisions.at(-1);
-      const skips = last?.changes.length > REVISION_CHANGES_MAX && position.before_revision !== last.revision;
-      position = skips ? { before_revision: last.revision } : { ...position, cursor: page.cursor };
+/** The rule of `ios history --author`. A browser goes by the name that the list shows. */
+function isNamed({ user, address, program = "", lease_expiry }, name) {
+  const words = (text) => ` ${text.replace(/[@/[\]()]/g, " ")} `;
+  const shown = lease_expiry ? "lease expired" : program.replace(/^Mozilla\/5.0 \(.*/, "browser");
+  return [user, address].includes(name) || (!user && words(shown).includes(words(name)));
+}
+
+/** The revision below which the list begins. */
+async function upperBound({ before, to }) {
+  if (!to) return before;
+  // The list shows whole seconds, and includes that of `to`.
+  const next = BigInt((await call("ios/revision", { time_ms: Number(to) + 999 })).revision ?? 0) + 1n;
+  return before && BigInt(before) < next ? before : `${next}`;
+}
+
+async function readOperations(filters, state, { signal, progress }) {
+  const [operations, author] = [new Map(), show(filters.author ?? "")];
+  const selection = { ...selectionOf(filters), limit: author ? 1000 : REVISION_CHANGES_MAX + 1 };
+  const isTooOld = (change) => Number(change.time_ms) < Number(filters.from);
+  let position = { before_revision: await upperBound(filters) };
+  for (;;) {
+    signal.throwIfAborted();
+    const page = await call("ios/history", { ...selection, ...position });
+    const { changes = [] } = page;
+    for (const change of changes) {
+      const operation = operationOf(change);
+      if (isTooOld(change) || (author && !isNamed(operation.author, author))) continue;
+      if (!operations.has(operation.id)) operations.set(operation.id, { ...change, ...operation, changes: [] });
+      const entry = Object.assign(operations.get(operation.id), { oldest: change.revision });
+      if (entry.changes.length <= REVISION_CHANGES_MAX) entry.changes.push(change);
     }
+    const hasOlder = operations.size > state.wanted;
+    const list = { revisions: [...operations.values()].slice(0, state.wanted), hasOlder, state, page };
+    if (hasOlder || !page.more || changes.some(isTooOld)) return list;
+    progress(operations.size ? list : undefined);
+    const last = changes.at(-1)?.revision;
+    const skips = last && changes.at(-1 - REVISION_CHANGES_MAX)?.revision === last;
+    position = skips ? { before_revision: last } : { ...position, cursor: page.cursor };
+  }
+}
+
+const needsCount = (entry) => entry.isMarked || entry.changes.length > REVISION_CHANGES_MAX;
+
+/** Counts the keys of the large operations, each once. The list does not wait for that. */
+async function countKeys(view, scope, entries, totals, { signal, progress }) {
+  totals.forEach((_, revision) => entries.some((it) => it.revision === revision) || totals.delete(revision));
+  for (const entry of entries.filter((it) => needsCount(it) && !totals.has(it.revision))) {
+    let [total, pageCount] = [undefined, 0];
+    for await (total of scan(scope, entry, `${BigInt(entry.revision) + 1n}`, signal)) {
+      progress();
+      if (++pageCount === COUNTED_PAGES_MAX) break;
+    }
+    totals.set(entry.revision, total);
+    view.redraw();
+  }
+}
+
+/** The resource with the newest operations on `key` or `prefix`. `before`, `author`, `from` and `to` narrow it. */
+export function revisionsOf(view, filters) {
+  const state = { wanted: PAGE_OPERATIONS, unfolded: new Set(), totals: new Map() };
+  let entries = [];
+  const counter = view.poll("totals", (run) => countKeys(view, filters, entries, state.totals, run));
+  return view.poll("revisions", async (run) => {
+    const [list, isFirst] = [await readOperations(filters, state, run), !entries.length];
+    entries = list.revisions;
+    if (isFirst && !run.signal.aborted) counter.refresh();
+    return list;
   });
+}
+
+function totalOf(total) {
+  if (!total?.keys) return muted("Counting the keys…");
+  const prefix = total.stretches.map((it) => it.prefix).reduce(commonPrefix);
+  if (total.more || total.isPartial) return h("b", `At least ${plural(total.keys, "key")}`);
+  const where = prefix && [" with the prefix ", h("span.key", show(prefix.slice(0, 300)))];
+  return h("div", h("b", plural(total.keys, "key")), where);
 }
 
 function changeOf(change, hasDiff) {
@@ -71,8 +128,9 @@ function changeOf(change, hasDiff) {
   ];
 }
 
-function revisionOf(view, scope, unfolded, entry) {
+function revisionOf(view, scope, { unfolded, totals }, entry) {
   const { revision, time_ms, compacted, changes } = entry;
+  const first = totals.get(revision)?.stretches.at(-1)?.first ?? entry.oldest;
   const isFolded = changes.length > FOLDED_CHANGES && !unfolded.has(revision);
   const isCut = changes.length > REVISION_CHANGES_MAX;
   const unfold = () => {
@@ -80,18 +138,20 @@ function revisionOf(view, scope, unfolded, entry) {
     view.redraw();
   };
   const actions = [
-    Boolean(scope.prefix) && button("Revert to before", () => revert(view, scope.prefix, revision), "small quiet"),
-    button([icon("undo"), "Undo"], () => undo(view, scope, revision), "small"),
+    Boolean(scope.prefix) && button("Revert to before", () => revert(view, scope, entry), "small quiet"),
+    button([icon("undo"), "Undo"], () => undo(view, scope, entry), "small"),
   ];
-  const total = isCut ? `more than ${REVISION_CHANGES_MAX} keys` : plural(changes.length, "key");
+  const total = isCut ? "more keys" : plural(changes.length, "key");
+  const title = first === revision ? `Revision ${revision}` : `Revisions ${first}–${revision}`;
   return h(
     "article.revision",
     { id: `revision-${revision}` },
-    h("div.when", h("b", `Revision ${revision}`), h("small", time_ms && `${timeOfDay(time_ms)} · `, ago(time_ms))),
+    h("div.when", h("b", title), h("small", time_ms && `${timeOfDay(time_ms)} · `, ago(time_ms))),
     authorOf(entry),
     h("div.actions", !compacted && actions),
     h(
       "div.changes",
+      needsCount(entry) && !scope.key && totalOf(totals.get(revision)),
       changes.slice(0, isFolded ? FOLDED_CHANGES : undefined).map((change) => changeOf(change, !isFolded)),
       isFolded
         ? button(`Show ${total}`, unfold, "small")
@@ -100,16 +160,15 @@ function revisionOf(view, scope, unfolded, entry) {
   );
 }
 
-export function revisionList(view, scope, { revisions, hasOlder, unfolded, page }) {
+export function revisionList(view, scope, { revisions, hasOlder, state, page }) {
   const compaction = page.oldest_revision > 1 && `The history before revision ${page.oldest_revision} is compacted.`;
-  if (!revisions.length) return empty("history", "No changes", compaction || "Nothing has been written here.");
-  const older = h(
-    "a.button.small",
-    { href: href("history", { ...scope, before: revisions.at(-1).revision }) },
-    "Older",
-  );
+  if (!revisions.length) return empty("history", "No changes", compaction || "The history has nothing that matches.");
+  const older = button("Older", () => {
+    state.wanted += PAGE_OPERATIONS;
+    view.refresh();
+  });
   return [
-    revisions.map((entry) => revisionOf(view, scope, unfolded, entry)),
+    revisions.map((entry) => revisionOf(view, scope, state, entry)),
     hasOlder ? h("div.more", older) : compaction && h("div.more", muted(compaction)),
   ];
 }
@@ -124,12 +183,37 @@ export function liveChanges(view, prefix) {
   return card("Live changes", h("a", { href: href("history", { prefix }) }, "History"), loaded(latest, draw));
 }
 
-export function history(view, { key, prefix = "", before }, caller) {
-  const scope = key ? { key } : { prefix };
-  const changes = revisionsOf(view, { ...scope, before });
+/** The address has times in milliseconds, so that a link means the same in every time zone. */
+function filterForm(filters, scope) {
+  const onsubmit = (event) => {
+    event.preventDefault();
+    const { author, from, to } = Object.fromEntries(new FormData(event.target));
+    const chosen = { author: parse(author.trim()), from: Date.parse(from), to: Date.parse(to) };
+    location.hash = href("history", { ...scope, ...chosen });
+  };
+  const time = (label, name) => {
+    const date = new Date(Number(filters[name]));
+    const value = new Date(date - date.getTimezoneOffset() * 60_000).toJSON()?.slice(0, 19);
+    const zone = Intl.DateTimeFormat().resolvedOptions().timeZone;
+    return field(`${label} (${zone})`, input(name, { type: "datetime-local", step: 1, value }));
+  };
+  return h(
+    "form.history-filters",
+    { onsubmit },
+    field("Author", input("author", { value: show(filters.author ?? ""), placeholder: "Name or address" })),
+    time("From", "from"),
+    time("To", "to"),
+    h("button.button", "Filter"),
+    Object.values(filters).some(Boolean) && h("a.button.quiet", { href: href("history", scope) }, "Clear"),
+  );
+}
+
+export function history(view, { key, prefix = "", before, author, from, to }, caller) {
+  const [scope, filters] = [key ? { key } : { prefix }, { author, from, to }];
+  const changes = revisionsOf(view, { ...scope, ...filters, before });
   const draw = (list) => {
     const pause = before ?? `${BigInt(list.page.revision ?? 0) + 1n}`;
-    const modes = tabs("history", { ...scope, before }, "before", [
+    const modes = tabs("history", { ...scope, ...filters, before }, "before", [
       ["", "Live"],
       [pause, "Paused"],
     ]);
@@ -139,8 +223,9 @@ export function history(view, { key, prefix = "", before }, caller) {
     heading(
       "History",
       key || prefix ? breadcrumbs("history", key ?? prefix) : "Who changed what, and when",
-      filter("Filter by prefix", key ?? prefix, (prefix) => href("history", { prefix })),
+      filter("Filter by prefix", key ?? prefix, (prefix) => href("history", { prefix, ...filters })),
     ),
+    filterForm(filters, scope),
     loaded(changes, draw, () => readableKeys(view, caller, "history")),
   ];
 }

@@ -125,7 +125,9 @@ impl Exchange {
                 self.method = Some(method);
                 // etcd's gateway forwards headers with the prefix `grpc-metadata-` as gRPC metadata.
                 let options = CallOptions::new(request.headers(), "grpc-metadata-hasleader");
-                let user_agent = request.headers().get(http::header::USER_AGENT).cloned();
+                // A script in a browser cannot set `User-Agent`. The other name is that of gRPC-Web.
+                let user_agent =
+                    ["x-user-agent", "user-agent"].iter().find_map(|it| request.headers().get(*it)).cloned();
                 let credentials = credentials_of(request.headers());
                 let (path, undecoded) = (method.path.clone(), messages.is_none().then_some(method));
                 events.push(Event::Open { stream, path, user_agent, credentials, options, undecoded });

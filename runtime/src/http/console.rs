@@ -14,7 +14,7 @@ macro_rules! files {
 }
 
 const FILES: &[(&str, &str)] = files! {
-    "index.html" "icon.svg" "style.css" "main.js"
+    "index.html" "icon.svg" "style.css" "main.js" "operations.js"
     "api.js" "bytes.js" "chart.js" "dialog.js" "diff.js" "dom.js" "format.js" "icons.js" "live.js" "widgets.js"
     "pages/access.js" "pages/clients.js" "pages/history.js" "pages/key.js" "pages/keys.js" "pages/locks.js"
     "pages/events.js" "pages/login.js" "pages/overview.js" "pages/undo.js"
