@@ -5,7 +5,7 @@ use super::{
     survey::{Surveyor, missing_to_json},
 };
 use crate::{
-    connection::moment::{Moment, count_ages_by_cluster},
+    connection::moment::{Moment, count_ages_by_cluster, local_text},
     exit::{CommandError, Exit},
     options::Global,
     process::output::{columns, data, is_unprintable, line, notice},
@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 const DEFAULT_ROWS: usize = 50;
 
 pub fn run(global: &Global, mut period: [Option<Moment>; 2], limit: Option<usize>) -> Result<Exit, CommandError> {
+    period.into_iter().flatten().for_each(Moment::announce);
     count_ages_by_cluster(global, period.each_mut().map(Option::as_mut))?;
     let [from, to] = period.map(|moment| match moment.map(Until::from) {
         None => Ok(None),
@@ -44,7 +45,7 @@ pub fn run(global: &Global, mut period: [Option<Moment>; 2], limit: Option<usize
 }
 
 fn row(MemberEvent { time_ms, member, kind, level, text }: &MemberEvent) -> Vec<String> {
-    [&UnixTime(*time_ms).to_string(), member, level, kind, text].map(|it| it.replace(is_unprintable, "?")).into()
+    [&local_text(UnixTime(*time_ms)), member, level, kind, text].map(|it| it.replace(is_unprintable, "?")).into()
 }
 
 fn to_json(MemberEvent { time_ms, member, kind, level, text }: &MemberEvent) -> Value {
