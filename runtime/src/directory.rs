@@ -10,6 +10,7 @@
 //! events                    what has happened to the member, for `ios events`
 //! FORGETFUL                 marker: the node ran without a journal, so the directory must not be used again
 //! JOINING                   marker: this directory has joined a running cluster, and has not voted yet
+//! DISPLACED                 marker: an older cluster has a member at this address; holds the commands to rejoin
 //! log/00000001.seg          segments of the journal
 //! snap/000000000001.snap    snapshots
 //! ```
@@ -34,7 +35,7 @@ pub use owner::Owner;
 
 use formatting::Step;
 use iosdb_core::{
-    Configuration, DiskError, FileId, NodeId, ReadDisk, UnixTime,
+    Configuration, DiskError, FileId, NodeId, ReadDisk, Span, UnixTime,
     journal::{Identity, identity_of, is_unfinished},
     recover::identity_in,
 };
@@ -60,6 +61,7 @@ pub(crate) const EVENTS: &str = "events";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snap";
 const FORGETFUL: &str = "FORGETFUL";
+const DISPLACED: &str = "DISPLACED";
 const JOINING: &str = "JOINING";
 /// How long to wait for a lock that another process holds. That process might be about to exit, as in
 /// `kill PID && ios serve ...`.
@@ -118,6 +120,15 @@ pub enum DirectoryError {
          votes and cannot rejoin its cluster. Set up a new cluster with new data directories"
     )]
     UsedWithoutJournal(PathBuf),
+    #[error(
+        "an older cluster has a member at this peer URL, but {path} began empty, and would serve a separate cluster. \
+         Check --data-dir, and whether its disk is mounted. If the data is lost, run:\n{commands}\
+         Then set the --initial-cluster that this prints and --initial-cluster-state=existing, move {path} away, and \
+         start.\nIf their quorum is lost for good, run `etcdctl snapshot save` at one of the others, stop them, and \
+         use `etcdutl snapshot restore`. That may lack the last writes: see `ios recover --help`.\n\
+         To use the separate cluster after all, stop the old members, and delete {path}/{DISPLACED}"
+    )]
+    Displaced { path: PathBuf, commands: String },
     /// The process runs as root, but the directory belongs to another user.
     #[error("data directory {path} belongs to {owner}, who could not use the files that root would write there")]
     OtherOwner { path: PathBuf, owner: Owner },
@@ -267,6 +278,25 @@ impl Directory {
         let content = retry_on_shortage(|| fs::read_to_string(self.path.join(INITIAL_CLUSTER))).ok()?;
         let (text, checksum) = content.trim_end().rsplit_once('\n')?;
         (checksum.parse() == Ok(crc32fast::hash(text.as_bytes()))).then(|| text.to_owned())
+    }
+
+    /// The time since [`Directory::record_initial_cluster`].
+    pub(crate) fn initial_cluster_age(&self) -> Option<Span> {
+        let written = u64::try_from(fs::metadata(self.path.join(INITIAL_CLUSTER)).ok()?.mtime()).ok()?;
+        Some(Span::secs(iosdb_net::clock::unix_seconds().saturating_sub(written)))
+    }
+
+    pub(crate) fn mark_displaced(&self, commands: &str) -> Result<(), DirectoryError> {
+        perform([Step::Write(self.path.join(DISPLACED), commands.into()), Step::Sync(self.path.clone())])
+    }
+
+    /// Fails if the member has given way to an older cluster.
+    pub fn check_not_displaced(path: &Path) -> Result<(), DirectoryError> {
+        match retry_on_shortage(|| fs::read_to_string(path.join(DISPLACED))) {
+            Ok(commands) => Err(DirectoryError::Displaced { path: path.to_owned(), commands }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            Err(error) => Err(unusable(&path.join(DISPLACED), "read")(error)),
+        }
     }
 
     /// Whether the `genesis` file is unreadable, or does not match the hash in the identity. A missing file is not

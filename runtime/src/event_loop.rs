@@ -36,7 +36,7 @@ use crate::{
 };
 use iosdb_core::{
     DiskAction, Epoch, Fault, Input, Node, Note, OpId, Output, Roster, Span, Time,
-    message::{ClientResponse, Host, PeerMessage, Refusal, Report},
+    message::{ClientResponse, Host, LinkRefusal, PeerMessage, Refusal, Report},
     service::Service,
     wire::Encoder,
 };
@@ -215,6 +215,9 @@ impl<S: Service> EventLoop<S> {
             let end = timed_step(|| {
                 self.mark_readiness(&events);
                 self.collect_inputs();
+                if let Some(displacement) = &self.peers.displacement {
+                    return Some(End::Fenced(Fault::Refused { by: displacement.by, why: LinkRefusal::Disk }));
+                }
                 self.step_all();
                 self.perform_outputs()
             });

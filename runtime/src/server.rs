@@ -10,7 +10,10 @@ use crate::{
     host_info::{self, ElectionCounter, HostInfo, UsageSampler},
     http::Router,
     leaders::Leaders,
-    links::peers::Peers,
+    links::{
+        founder::{Displacement, Founder},
+        peers::Peers,
+    },
     metrics::{GatewayMetrics, Registry, declare_etcd_version},
     notes::NoteLog,
     open_files,
@@ -214,6 +217,11 @@ impl Server {
                 }
             };
             let end = event_loop.run();
+            if let Some(Err(error)) =
+                event_loop.peers.displacement.as_ref().map(|it| directory.mark_displaced(&it.commands))
+            {
+                tracing::error!(%error, "do not start this member again: an older cluster has a member at its address");
+            }
             event_loop.event_log.record_stop(match &end {
                 End::Stopped => None,
                 End::Fenced(fault) => Some(fault.to_string()),
@@ -262,6 +270,7 @@ fn open<S: Service + Send>(
     Directory::check_owner(&config.data).map_err(ServerError::Directory)?;
     let certificates = watch_certificates(config)?;
     let mut directory = Directory::open(&config.data).map_err(ServerError::Directory)?;
+    Directory::check_not_displaced(&config.data).map_err(ServerError::Directory)?;
     let mut clock = Clock::default();
     let (mut poll, waker) = new_poll()?;
     let timer = Timer::new(poll.registry(), Source::Timer.token()).map_err(system_error("create a timer"))?;
@@ -284,23 +293,25 @@ fn open<S: Service + Send>(
     };
     let opened = opening::serve_meanwhile(&mut clients, &mut poll, &waker, |opening| {
         listen_while_opening(config, &certificates, opening)?;
-        let sockets = bind_peer_and_etcd(config)?;
-        Ok::<_, ServerError>((open_node(config, service, seed, clock.now(), &mut directory)?, sockets))
+        let (mut peers, etcd) = bind_peer_and_etcd(config)?;
+        let node = open_node(config, service, seed, clock.now(), &mut directory)?;
+        let mut founder = Founder::of(&mut directory, node.configuration(), &config.options, clock.now());
+        if let Some(founder) = &mut founder {
+            peers = listen_for_older_cluster(config, founder, peers, &certificates, &directory, &mut clock)?;
+        }
+        Ok::<_, ServerError>((node, founder, peers, etcd))
     });
-    let (node, (peer_sockets, etcd)) = opened.map_err(system_error("serve health checks"))??;
+    let (node, founder, peer_sockets, etcd) = opened.map_err(system_error("serve health checks"))??;
     if config.listen_peers.is_empty() {
-        host_info::check_loopback(
-            config.node,
-            peer_sockets[0].address,
-            &config.peers,
-            host_info.loopback_address.clone(),
-        );
+        let address = peer_sockets[0].address;
+        host_info::check_loopback(config.node, address, &config.peers, host_info.loopback_address.clone());
     }
     if has_no_journal {
         directory.mark_forgetful().map_err(ServerError::Directory)?;
     }
     let listener = listen(peer_sockets, certificates.peers.as_ref())?.expect("there is a port for peers");
     let mut peers = Peers::new(config.node, &config.peers, &config.options, listener, &waker, &metrics, clock.now());
+    peers.founder = founder;
     let registered = peers.listener().register(poll.registry(), Source::PeerListener.token());
     registered.map_err(system_error("poll a listening socket"))?;
     if let Some(etcd) = listen(etcd, certificates.clients.as_ref())? {
@@ -312,19 +323,40 @@ fn open<S: Service + Send>(
         .map_err(system_error("start a disk thread"))?;
     let workers = Workers::start(limits.threads, member_status(&node, &disk, clock.now()), &waker, new_clients);
     let workers = workers.map_err(system_error("start a worker thread"))?;
-    let resources = Resources {
-        event_log: EventLog::open(clock.now(), &directory, node.roster()).map_err(system_error("start a thread"))?,
-        clock,
-        poll,
-        timer,
-        disk,
-        stop: stop.clone(),
-        note_log: NoteLog::new(&metrics),
-        slow_log: SlowLog::new(config.options.slow_request),
-        host_info,
-        overview: Collector::new(doctor),
-    };
+    let event_log = EventLog::open(clock.now(), &directory, node.roster()).map_err(system_error("start a thread"))?;
+    let (note_log, slow_log) = (NoteLog::new(&metrics), SlowLog::new(config.options.slow_request));
+    let (stop, overview) = (stop.clone(), Collector::new(doctor));
+    let resources = Resources { event_log, clock, poll, timer, disk, stop, note_log, slow_log, host_info, overview };
     Ok((EventLoop::new(node, peers, (clients, workers), resources), directory, waker))
+}
+
+/// Fails if the founder is displaced. Otherwise binds `sockets` anew, so that all other callers connect again.
+fn listen_for_older_cluster(
+    config: &ServerConfig,
+    founder: &mut Founder,
+    sockets: Vec<BoundSocket>,
+    certificates: &PortCertificates,
+    directory: &Directory,
+    clock: &mut Clock,
+) -> Result<Vec<BoundSocket>, ServerError> {
+    let listener = listen(sockets, certificates.peers.as_ref())?.expect("there is a port for peers");
+    let ((mut poll, waker), metrics) = (new_poll()?, Registry::default());
+    let mut peers = Peers::new(config.node, &BTreeMap::new(), &config.options, listener, &waker, &metrics, clock.now());
+    peers.founder = Some(founder.clone());
+    peers.listen_for_callers(&mut poll, clock, founder.listening_time()).map_err(system_error("listen for peers"))?;
+    if let Some(Displacement { commands, .. }) = peers.displacement {
+        directory.mark_displaced(&commands).map_err(ServerError::Directory)?;
+        return Err(ServerError::Directory(DirectoryError::Displaced { path: config.data.clone(), commands }));
+    }
+    founder.has_begun = true;
+    drop(peers);
+    bind_peers(config)
+}
+
+fn bind_peers(config: &ServerConfig) -> Result<Vec<BoundSocket>, ServerError> {
+    let announced = [Port::tcp(config.peers.get(&config.node).ok_or(ServerError::NoAddress(config.node))?)];
+    let ports = if config.listen_peers.is_empty() { &announced } else { &config.listen_peers[..] };
+    ports.iter().map(|port| bind(config, port, "peers", &config.peer_tls)).collect()
 }
 
 fn new_poll() -> Result<(Poll, Arc<Waker>), ServerError> {
@@ -382,13 +414,9 @@ fn listen_while_opening(
 /// Binds the sockets for peers and for the `etcd` address. They listen only once the node is open, because etcd
 /// clients send calls to every address that accepts their connection.
 fn bind_peer_and_etcd(config: &ServerConfig) -> Result<(Vec<BoundSocket>, Vec<BoundSocket>), ServerError> {
-    let announced = [Port::tcp(config.peers.get(&config.node).ok_or(ServerError::NoAddress(config.node))?)];
-    let bind_all = |ports: &[Port], kind, tls| -> Result<Vec<_>, _> {
-        ports.iter().map(|port| bind(config, port, kind, tls)).collect()
-    };
-    let peers = if config.listen_peers.is_empty() { &announced } else { &config.listen_peers[..] };
-    let peers = bind_all(peers, "peers", &config.peer_tls)?;
-    let etcd = bind_all(&config.clients.etcd, "clients of etcd", &config.clients.tls)?;
+    let peers = bind_peers(config)?;
+    let etcd = config.clients.etcd.iter().map(|port| bind(config, port, "clients of etcd", &config.clients.tls));
+    let etcd = etcd.collect::<Result<_, _>>()?;
     let clients = config.clients.client.last().or(config.clients.etcd.last()).map(|port| &port.address);
     tracing::info!(
         node = %config.node, peers = %peers[0].address, clients,

@@ -2,6 +2,7 @@
 //!
 //! An empty directory bootstraps or joins, as the flags say. That is safe for a member that has lost its disk and still
 //! has the flags of its first start: its new disk has another nonce, so the other members refuse it (H12).
+//! If the flags list none of those, the server gives way when they dial it.
 
 use super::{etcd_data::Source, serve};
 use crate::{
@@ -98,9 +99,9 @@ fn run_member(flags: &Flags) -> Result<(), CommandError> {
         tracing::info!("even without --auto-compaction-retention, Ios compacts a history that outgrows its memory");
     }
     let Ports { clients, peers: listen_peers, peer_tls } = ports;
+    let config = file.server_config(&reserved, id, data.clone());
     // A port is plaintext only if its URL asks for that.
-    let config =
-        ServerConfig { clients, listen_peers, peer_tls, insecure: true, ..file.server_config(&reserved, id, data) };
+    let config = ServerConfig { clients, listen_peers, peer_tls, insecure: true, ..config };
     let server = serve::start(config, &reserved, &stopper, start_error)?;
     // Test libraries wait for these words of etcd.
     tracing::info!("ready to serve client requests");
@@ -108,6 +109,7 @@ fn run_member(flags: &Flags) -> Result<(), CommandError> {
         End::Stopped => {}
         End::Fenced(fault @ Fault::Removed { .. }) => tracing::info!("{fault}"),
         End::Fenced(fault) => {
+            Directory::check_not_displaced(&data).map_err(directory_error)?;
             let mut error = CommandError::from_fault(&fault);
             // The fault's own advice is for `ios serve`.
             let check = match fault {

@@ -69,6 +69,18 @@ impl Hosts {
         Process::start(command.arg0("/usr/bin/etcd").env("NOTIFY_SOCKET", self.path("notify")).stderr(log))
     }
 
+    fn log(&self, member: usize) -> String {
+        fs::read_to_string(self.path(&format!("m{member}.log"))).unwrap()
+    }
+
+    /// Adds a voter through the member `at`.
+    fn add(&self, at: usize, member: usize) -> Process {
+        self.call(at, "cluster/member/add", &format!(r#"{{"peerURLs": ["{}"]}}"#, self.peer_url(member)));
+        let process = self.start(member, &[at, member], "--initial-cluster-state existing");
+        eventually("the member votes", || get(self.plain(member), "/readyz").0 == 200);
+        process
+    }
+
     /// Repeats a call until it succeeds.
     fn call(&self, member: usize, path: &str, body: &str) -> serde_json::Value {
         let mut reply = Default::default();
@@ -135,7 +147,7 @@ fn a_restart_needs_no_initial_cluster_and_a_lost_disk_is_refused() {
     for state in ["new", "existing"] {
         fs::remove_dir_all(hosts.path("m0.etcd")).unwrap();
         let code = hosts.start(0, &[0, 1, 2], &format!("--initial-cluster-state {state}")).end().0;
-        let log = fs::read_to_string(hosts.path("m0.log")).unwrap();
+        let log = hosts.log(0);
         assert!(code != Some(0) && log.contains("etcdctl member remove"), "{log}");
     }
 
@@ -215,4 +227,39 @@ fn peers_move_to_tls_by_a_restart_and_are_not_listed_so_before() {
     drop(before);
     let _members = [0, 1].map(|member| hosts.start(member, &[], ""));
     hosts.call(1, "cluster/member/update", &update);
+}
+
+#[test]
+fn a_first_member_without_its_disk_serves_no_empty_cluster_and_rejoins() {
+    let hosts = Hosts::new();
+    let (first, _others) = (hosts.start(0, &[0], ""), [1, 2].map(|member| hosts.add(0, member)));
+    hosts.call(0, "kv/put", r#"{"key": "YQ=="}"#);
+    drop(first);
+    fs::remove_dir_all(hosts.path("m0.etcd")).unwrap();
+    assert_eq!(hosts.start(0, &[0], "").end().0, Some(2));
+
+    // After its removal nobody dials it.
+    hosts.call(1, "cluster/member/remove", r#"{"ID": 1}"#);
+    let (code, log) = (hosts.start(0, &[0], "").end().0, hosts.log(0));
+    assert!(code == Some(2) && log.contains("member remove 1 ") && !log.contains("ready to serve"), "{log}");
+
+    fs::remove_dir_all(hosts.path("m0.etcd")).unwrap();
+    let _replacement = hosts.add(1, 0);
+    assert_eq!(hosts.call(0, "kv/range", r#"{"key": "YQ=="}"#)["count"], "1");
+}
+
+#[test]
+fn a_cluster_that_has_begun_gives_way_only_under_the_old_name_and_on_its_first_day() {
+    let hosts = Hosts::new();
+    drop((hosts.start(0, &[0], ""), hosts.add(0, 1)));
+    fs::remove_dir_all(hosts.path("m0.etcd")).unwrap();
+    let serve = |flags| (hosts.start(0, &[0], flags), hosts.call(0, "kv/put", r#"{"key": "YQ=="}"#)).0;
+    let (mut empty, _old) = (serve(""), hosts.start(1, &[], ""));
+    assert_eq!(empty.end().0, Some(2));
+
+    fs::remove_file(hosts.path("m0.etcd/DISPLACED")).unwrap();
+    drop(serve("--name other --data-dir m0.etcd"));
+    File::open(hosts.path("m0.etcd/initial-cluster")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
+    let _established = serve("");
+    eventually("the old member is refused", || hosts.log(0).contains("n1 is not a member"));
 }

@@ -19,10 +19,12 @@
 //! tolerates loss, whereas a reconnect would lose the whole queue and cost another exchange of Hellos. Reading needs no
 //! bound, because each message is consumed at once and at most one incomplete frame of each lane is kept.
 
+mod callers;
 mod hints;
 
 use super::{
     admission::Admission,
+    founder::{Displacement, Founder},
     peer_stream::{LinkEvent, PeerStream},
     reachability::Reachability,
     traffic::Traffic,
@@ -98,8 +100,12 @@ pub(crate) struct Peers {
     dials: BTreeMap<NodeId, Dial>,
     resolver: Resolver<NodeId>,
     hints: hints::Hints,
-    /// Connections of [new members](super::joining) that have asked for the roster.
+    /// Connections of [new members](super::joining) and founders that have asked for the roster.
     askers: BTreeSet<u64>,
+    /// Set while this member gives way to an older cluster.
+    pub(crate) founder: Option<Founder>,
+    pub(crate) displacement: Option<Displacement>,
+    is_only_listening: bool,
     /// Events from the connection being read. The buffer is kept to reuse its memory.
     received: Vec<LinkEvent>,
     /// Counts the messages that did not fit into a send queue.
@@ -176,6 +182,9 @@ impl Peers {
             resolver: Resolver::new(waker.clone()),
             hints: hints::Hints::default(),
             askers: BTreeSet::new(),
+            founder: None,
+            displacement: None,
+            is_only_listening: false,
             received: Vec::new(),
             dropped: metrics.counter("ios_peer_messages_dropped_total", help),
             traffic: Traffic::new(metrics),
@@ -199,6 +208,7 @@ impl Peers {
         reservations: BTreeMap<NodeId, Reservation>,
         is_voter: bool,
     ) {
+        self.founder.take_if(|_| members.len() > 1);
         let reserved = reservations.into_iter().map(|(id, reservation)| (id, reservation.addresses.peer));
         self.admission.set_members(&reserved.chain(members.clone()).collect());
         self.set_dials(now, members, is_voter);
@@ -573,8 +583,11 @@ impl Peers {
                 Err(error) => return self.close(now, number, &error.to_string(), inputs),
             },
             LinkState::Unidentified { deadline } if now >= deadline => {
-                let why =
-                    if socket.hello.is_some() { "its member is connected already" } else { "it sent no Hello in time" };
+                let why = if socket.hello.is_some() {
+                    "its member is connected already, or is of another cluster"
+                } else {
+                    "it sent no Hello in time"
+                };
                 return self.close(now, number, why, inputs);
             }
             LinkState::Unidentified { .. } | LinkState::Up { .. } => {}
@@ -658,6 +671,13 @@ impl Peers {
             self.hints.are_due |= socket.hello.replace(hello.clone()).is_none();
         }
         let (state, has_hello) = (socket.state, socket.hello.is_some());
+        if self.question_caller(now, number, &event) {
+            return Ok(());
+        }
+        if event.as_survey() == Some(&SurveyMessage::RosterAsk) {
+            self.askers.insert(number);
+            return Ok(());
+        }
         let from = match (state, hello_sender) {
             (LinkState::Up { peer }, None) => peer,
             (LinkState::Up { peer }, Some(node)) if node == peer => peer,
@@ -678,10 +698,6 @@ impl Peers {
             (_, Some(node)) => return Err(format!("it claims to be {node}, which is the id of this member")),
             // A newcomer does not know that it is held back.
             (_, None) if has_hello => return Ok(()),
-            (_, None) if event.as_survey() == Some(&SurveyMessage::RosterAsk) => {
-                self.askers.insert(number);
-                return Ok(());
-            }
             (_, None) => return Err("its first message is not a Hello".to_owned()),
         };
         if let Some(SurveyMessage::Hints(hints)) = event.as_survey() {
@@ -708,10 +724,14 @@ impl Peers {
         !self.askers.is_empty()
     }
 
-    /// Answers the connections that have asked for the roster, and closes them. A roster fits into the buffer of a new
-    /// socket.
+    /// Answers the connections that have asked for the roster, and closes those that are no links. A roster fits into
+    /// the buffer of a new socket.
     pub(crate) fn send_roster(&mut self, roster: &Roster) {
         for number in std::mem::take(&mut self.askers) {
+            if let Some(Socket { state: LinkState::Up { .. }, stream, has_unsent, .. }) = self.sockets.get_mut(number) {
+                stream.push_survey(SurveyMessage::Roster(Some(Box::new(roster.clone()))));
+                enqueue_once(&mut self.unsent, has_unsent, number);
+            }
             if !matches!(self.sockets.get(number), Some(Socket { state: LinkState::Unidentified { .. }, .. })) {
                 continue;
             }
