@@ -95,6 +95,7 @@ fn run_member(flags: &Flags) -> Result<(), CommandError> {
     if flags.text("quota-backend-bytes").parse().is_ok_and(|wanted: u64| wanted > quota) {
         tracing::warn!(quota, "memory and disk allow only a quota below --quota-backend-bytes");
     }
+    flags.shortfalls(&file).iter().for_each(|line| tracing::warn!("{line}"));
     if file.history_time == Span::ZERO {
         tracing::info!("even without --auto-compaction-retention, Ios compacts a history that outgrows its memory");
     }

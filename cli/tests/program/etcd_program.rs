@@ -263,3 +263,18 @@ fn a_cluster_that_has_begun_gives_way_only_under_the_old_name_and_on_its_first_d
     let _established = serve("");
     eventually("the old member is refused", || hosts.log(0).contains("n1 is not a member"));
 }
+
+#[test]
+fn high_limits_are_lowered_and_a_login_sets_the_lifetime_of_tokens() {
+    let (hosts, root) = (Hosts::new(), r#"{"name": "root", "password": "secret"}"#);
+    let _member = hosts.start(0, &[], "--auth-token-ttl 7 --max-request-bytes=33554432 --max-txn-ops=32768");
+    assert_eq!(hosts.call(0, "kv/range", r#"{"key": "YQ=="}"#).get("kvs"), None);
+    assert_eq!(ask(hosts.plain(0), "PUT /keys/a", "", &vec![0; 3 << 20]).0 / 100, 2);
+    assert!(hosts.log(0).contains("--max-txn-ops: lowered to 10000"));
+    hosts.call(0, "auth/user/add", root);
+    hosts.call(0, "auth/user/grant", r#"{"user": "root", "role": "root"}"#);
+    hosts.call(0, "auth/enable", "{}");
+    hosts.call(0, "auth/authenticate", root);
+    let mut show = hosts.command(&format!("auth token-ttl --user root --endpoints {}", hosts.plain(0)));
+    assert_eq!(code_and_text(show.env("IOS_PASSWORD", "secret")), (0, "7s\n".into()));
+}

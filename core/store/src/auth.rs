@@ -27,7 +27,7 @@ pub const BUILT_IN_ROLES: [(&str, Right); 4] = [
 pub const DEFAULT_TOKEN_TTL: Span = Span::secs(600);
 /// The allowed lifetimes of a token. With a shorter lifetime, a token could expire before a member can renew it,
 /// because log time advances in steps while the cluster is idle.
-pub(crate) const VALID_TOKEN_TTLS: RangeInclusive<Span> = Span::secs(2)..=Span::secs(24 * 3600);
+pub const VALID_TOKEN_TTLS: RangeInclusive<Span> = Span::secs(2)..=Span::secs(24 * 3600);
 
 /// Maximum number of users. The same limit applies to roles, and to quotas.
 pub(crate) const NAMES_MAX: usize = 4096;

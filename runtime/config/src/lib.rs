@@ -74,6 +74,8 @@ pub struct ClusterFile {
 
 /// With less disk space, a few of the largest requests can exceed the reserve.
 pub const DISK_MIN: u64 = 64 << 20;
+const REQUEST_BYTES_MAX: usize = 10 << 20;
+const TXN_OPS_MAX: usize = 10_000;
 
 /// Whether a member that has lost its disk rejoins with an empty data directory automatically, or only on an operator's
 /// command.

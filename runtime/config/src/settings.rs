@@ -151,11 +151,11 @@ settings! {
     advanced calls_max: number().within(1..=1_000_000, "a whole number from 1 to 1000000") => file.limits.calls;
     /// The largest value that a client may write, like etcd's `--max-request-bytes`. A whole request may be 512 KiB
     /// larger than this. Set this limit on all members.
-    promised max_request_bytes: size().within(1 << 10..=10 << 20, "a size from \"1KiB\" to \"10MiB\"")
+    promised max_request_bytes: size().within(1 << 10..=crate::REQUEST_BYTES_MAX, "a size from \"1KiB\" to \"10MiB\"")
         => file.limits.request_bytes;
     /// The maximum number of compares in an etcd transaction, and of operations in each branch, like etcd's
     /// `--max-txn-ops`.
-    promised max_txn_ops: number().within(1..=10_000, "a whole number from 1 to 10000")
+    promised max_txn_ops: number().within(1..=crate::TXN_OPS_MAX, "a whole number from 1 to 10000")
         => file.limits.transaction_operations;
     /// The storage quota. While keys and values take more bytes than this, the member refuses requests that add data.
     /// Deletions, leases and reads still work. The default follows from `memory` and the size of the disk. The lowest

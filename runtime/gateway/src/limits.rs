@@ -44,6 +44,8 @@ pub struct Limits {
     pub fragment_bytes: usize,
     /// How often a watch with `progress_notify` gets a notification while it has no events.
     pub progress_interval: Span,
+    /// The lifetime of tokens that a login at this member sets for the cluster.
+    pub token_ttl: Option<Span>,
     /// Streams that wait for their client are aborted once their HTTP/2 connection has made no progress for this long.
     pub stall_timeout: Span,
     /// How long a call waits for memory, or for its member to get on with a snapshot. Clients that stop reading keep
@@ -79,6 +81,7 @@ impl Default for Limits {
             watch_credit_bytes: 1 << 20,
             fragment_bytes: 1 << 20,
             progress_interval: Span::secs(5),
+            token_ttl: None,
             stall_timeout: Span::secs(300),
             wait_timeout: Span::secs(30),
             inbox_bytes_max: 16 << 20,

@@ -95,6 +95,8 @@ pub struct ClientLimits {
     pub transaction_operations: usize,
     /// How often an idle etcd watch gets a notification, if it asks for that.
     pub progress_interval: Span,
+    /// The lifetime of tokens that a login at this member sets for the cluster.
+    pub token_ttl: Option<Span>,
     /// Number of worker threads, which share the limits on connections and memory. With zero, the node's thread serves
     /// the clients.
     pub threads: usize,
@@ -113,6 +115,7 @@ impl Default for ClientLimits {
             request_bytes: 3 << 19,
             transaction_operations: 128,
             progress_interval: Limits::default().progress_interval,
+            token_ttl: None,
             threads: 0,
         }
     }
@@ -161,6 +164,7 @@ impl ClientLimits {
             message_bytes_max: self.message_bytes(),
             transaction_operations_max: self.transaction_operations,
             progress_interval: self.progress_interval,
+            token_ttl: self.token_ttl,
             ..Limits::default()
         }
     }

@@ -14,12 +14,15 @@ pub use members::{InitialCluster, Peer};
 pub use ports::Ports;
 pub use table::help;
 
-use crate::{ClusterFile, ConfigError, MemberConfig, single_member_file, variables};
+use crate::{ClusterFile, ConfigError, MemberConfig, REQUEST_BYTES_MAX, TXN_OPS_MAX, single_member_file, variables};
 use iosdb_core::{Addresses, Configuration, ConfigurationDraft, NodeId, Span, message::is_wildcard};
+use iosdb_server::ClientLimits;
+use iosdb_store::auth::VALID_TOKEN_TTLS;
 use std::path::PathBuf;
 
 /// With `--auto-compaction-mode revision`, etcd compacts at this interval. Ios keeps revisions at least this long.
 const REVISION_MODE_TIME: Span = Span::secs(300);
+const REQUEST_BYTES_VARIABLE: &str = "IOS_NODE_MAX_REQUEST_BYTES";
 const PROGRESS_INTERVAL_MIN: Span = Span::millis(100);
 const PROGRESS_INTERVAL_DEFAULT: Span = Span::secs(600);
 
@@ -44,11 +47,29 @@ impl Flags {
             file.members.push(MemberConfig { id: *member, peer: peer.address(), ..MemberConfig::default() });
             file.options.addresses.insert(*member, self.addresses(peer, *member == id)?);
         }
+        if variables().iter().all(|(name, _)| name != REQUEST_BYTES_VARIABLE) {
+            raise_request_limit(&mut file, self.number("max-request-bytes")?);
+        }
         // A member that cannot afford its settings reports that when it starts.
         let affordable = file.reservations().map_or(0, |reserved| reserved.store.quota_bytes);
         let quota = u64::try_from(self.number::<i64>("quota-backend-bytes")?).ok();
         file.max_state_bytes = file.max_state_bytes.or(quota.filter(|quota| (1..affordable).contains(quota)));
         Ok(file)
+    }
+
+    /// A warning for each flag that asks for more than `file` gives.
+    pub fn shortfalls(&self, file: &ClusterFile) -> Vec<ConfigError> {
+        let granted = [
+            ("max-request-bytes", file.limits.request_bytes as u64),
+            ("max-txn-ops", file.limits.transaction_operations as u64),
+            ("auth-token-ttl", file.limits.token_ttl.map_or(0, |ttl| ttl.0 / Span::secs(1).0)),
+        ];
+        let lowered = granted.into_iter().filter(|(flag, value)| self.number(flag).is_ok_and(|it: u64| it > *value));
+        let v2 = self.is_on("enable-v2").then(|| self.error("enable-v2", "clients of version 2 will fail"));
+        lowered
+            .map(|(flag, value)| self.error(flag, format!("lowered to {value}; see `ios etcd --help`")))
+            .chain(v2)
+            .collect()
     }
 
     /// Members learn the client URLs of the others when they connect.
@@ -85,14 +106,14 @@ impl Flags {
             _ => (self.duration(RETENTION, "h")?, 0),
         };
         let duration = |flag, unit, variable| self.duration(flag, unit).map(|it| (flag, variable, it.to_string()));
-        let number = |flag, variable| self.number(flag).map(|it: u64| (flag, variable, it.to_string()));
+        let number = |flag, max, variable| self.number(flag).map(|it: usize| (flag, variable, it.min(max).to_string()));
         let mut settings = vec![
             duration("heartbeat-interval", "ms", "IOS_TIMING_HEARTBEAT")?,
             duration("election-timeout", "ms", "IOS_TIMING_ELECTION_TIMEOUT")?,
             duration("warning-unary-request-duration", "ns", "IOS_NODE_SLOW_REQUEST")?,
-            number("max-request-bytes", "IOS_NODE_MAX_REQUEST_BYTES")?,
-            number("max-txn-ops", "IOS_NODE_MAX_TXN_OPS")?,
-            number("bcrypt-cost", "IOS_NODE_BCRYPT_COST")?,
+            number("max-request-bytes", ClientLimits::default().request_bytes, REQUEST_BYTES_VARIABLE)?,
+            number("max-txn-ops", TXN_OPS_MAX, "IOS_NODE_MAX_TXN_OPS")?,
+            number("bcrypt-cost", usize::MAX, "IOS_NODE_BCRYPT_COST")?,
             (RETENTION, "IOS_NODE_HISTORY_TIME", time.to_string()),
         ];
         if self.is_on("unsafe-no-fsync") {
@@ -112,11 +133,26 @@ impl Flags {
                 None => error,
             }
         })?;
+        file.limits.token_ttl = match Span::secs(self.number::<u32>("auth-token-ttl")?.into()) {
+            Span::ZERO => None,
+            ttl if ttl < *VALID_TOKEN_TTLS.start() => return Err(self.error("auth-token-ttl", "must be at least 2")),
+            ttl => Some(ttl.min(*VALID_TOKEN_TTLS.end())),
+        };
         file.history_revisions = Some(revisions);
         file.limits.progress_interval = match self.duration("watch-progress-notify-interval", "ns")? {
             Span::ZERO => PROGRESS_INTERVAL_DEFAULT,
             interval => interval.max(PROGRESS_INTERVAL_MIN),
         };
         Ok(file)
+    }
+}
+
+/// In etcd a high limit costs nothing, so many command lines have one. Here its buffers may take half of the quota.
+fn raise_request_limit(file: &mut ClusterFile, wanted: usize) {
+    let quota = |file: &ClusterFile| file.reservations().map_or(0, |reserved| reserved.store.quota_bytes);
+    let (usual, usual_quota) = (file.limits.request_bytes, quota(file));
+    file.limits.request_bytes = wanted.min(REQUEST_BYTES_MAX);
+    while file.limits.request_bytes > usual && quota(file) < usual_quota / 2 {
+        file.limits.request_bytes = file.limits.request_bytes.saturating_sub(1 << 20).max(usual);
     }
 }

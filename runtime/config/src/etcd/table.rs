@@ -33,17 +33,22 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
     (Honoured, "tls-min-version=TLS1.2 tls-max-version=TLS1.3 cipher-suites",
         "Of the listed suites of TLS 1.2, Ios has those with ECDHE and either GCM or ChaCha20"),
     (Honoured, "bcrypt-cost=10", "For the hashes of new passwords; at most 14"),
+    (Honoured, "auth-token-ttl=0",
+        "In seconds, from 2 to a day. A login stores it for the cluster, like `ios auth token-ttl`; 0 leaves that"),
     (Honoured, "heartbeat-interval=100 election-timeout=1000", "In milliseconds"),
     (Honoured, "quota-backend-bytes=0", "It can only lower the quota, which follows from memory and disk"),
     (Honoured, "auto-compaction-mode=periodic auto-compaction-retention=0",
         "Ios also compacts when the history does not fit into its memory"),
-    (Honoured, "max-request-bytes=1572864 max-txn-ops=128", "The limits of a value and of a transaction"),
+    (Honoured, "max-request-bytes=1572864 max-txn-ops=128",
+        "The limits of a value and of a transaction. They are lowered, with a warning, to 10 MiB or what memory \
+        allows, and to 10000"),
     (Honoured, "watch-progress-notify-interval=10m", "For watches that ask for notifications"),
     (Honoured, "log-level=info warning-unary-request-duration=300ms", "Slower requests are logged"),
     (Honoured, "unsafe-no-fsync=false", "Acknowledged writes do not survive a power loss"),
     (Honoured, "help=false h=false version=false", "Print and exit"),
 
     (Needless, "initial-cluster-token", "The id of a cluster comes from the random ids of its first disks"),
+    (Needless, "enable-v2=false", "Ios serves only version 3 of the API, so requests to `/v2` fail"),
     (Needless, "snapshot-count snapshot-catchup-entries max-snapshots max-wals",
         "Ios takes snapshots and trims its log by their sizes"),
     (Needless, "backend-batch-interval backend-batch-limit backend-bbolt-freelist-type memory-mlock=false \
@@ -74,7 +79,7 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
         discovery-cacert discovery-cert discovery-key discovery-user discovery-password \
         discovery-insecure-transport=true discovery-insecure-skip-tls-verify=false",
         "List the members in `--initial-cluster`"),
-    (Refused, "enable-v2=false enable-v2v3 proxy=off", "Ios serves only version 3 of the API"),
+    (Refused, "enable-v2v3 proxy=off", "Ios serves only version 3 of the API"),
     (Refused, "enable-grpc-gateway=true", "Every client URL serves JSON, with the same access control as gRPC"),
     (Refused, "auto-tls=false peer-auto-tls=false self-signed-cert-validity=1",
         "To make certificates that can be verified, see `ios tls init --help`"),
@@ -85,7 +90,6 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
     (Refused, "client-cert-allowed-hostname", "Restrict clients by users, or by an authority of their own"),
     (Refused, "cors=* host-whitelist=*", "Ios refuses all requests that a browser sends for another site"),
     (Refused, "auth-token=simple", "Tokens are replicated, so they are valid at all members without JWT"),
-    (Refused, "auth-token-ttl", "The cluster stores this setting. Set it once: `ios auth token-ttl 300s`"),
 ];
 
 #[derive(Clone, Copy, Debug)]

@@ -202,6 +202,12 @@ impl Call {
         let rate_check =
             self.with_caller(caller.clone()).execute(STALE, AuthRequest::Check(Right::User).to_bytes()).await;
         rate_check.map_err(|error| if error.is_denial() { error::AUTH_FAILED } else { error })?;
+        if let Some(ttl) = self.limits().token_ttl
+            && self.read_as_member(AuthRequest::TokenTtl, false).await? != Ok(AuthReply::TokenTtl(ttl))
+        {
+            let request = AuthRequest::SetTokenTtl(ttl).to_bytes();
+            auth_reply(&self.as_member().execute(ExecutionMode::Write, request).await?.1)??;
+        }
         let secret = format!("{:032x}", self.shared.borrow_mut().passwords.next_secret());
         let request =
             AuthRequest::IssueToken { name: &credentials.user, version, hash: Sha256::digest(&secret).into() };

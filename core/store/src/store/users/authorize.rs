@@ -94,9 +94,10 @@ impl Store {
     }
 }
 
-/// Members may compact the history and manage their gateways' sessions, but may not read keys.
+/// Members may compact the history and manage their gateways' sessions and tokens, but may not read keys.
 fn allows_member(action: Action<'_>) -> bool {
     match action {
+        _ if matches!(auth_request(action), Some(AuthRequest::TokenTtl | AuthRequest::SetTokenTtl(_))) => true,
         Action::Request(request) => {
             List::new(request).into_iter().all(|it| matches!(it, Some(Operation::Compact { .. })))
 // A gateway waits for the leader's state with this read, before it repeats a refused write.
