@@ -126,6 +126,8 @@ pub struct ClientPorts {
     pub aliases: Vec<String>,
     /// If set, native clients on this machine act as `root` unless they log in. Used to recover from a lost password.
     pub root_on_loopback: bool,
+    /// As in etcd, `/metrics` needs no login at any port.
+    pub has_public_metrics: bool,
 }
 
 /// Why a server cannot start. The messages say what to do.
@@ -387,7 +389,8 @@ fn client_side_builder(
         let has_peer_tls = config.peer_tls.as_ref().is_some_and(|tls| tls.mode >= TlsMode::Prefer);
         let gateway = gateway.with_peer_scheme(if has_peer_tls { "https" } else { "http" });
         let gateway = if thread == 0 { gateway.with_retention(config.retention) } else { gateway };
-        let router = Router::new(config.options.participant_read, config.etcd_version, metrics.1.clone(), thread);
+        let mut router = Router::new(config.options.participant_read, config.etcd_version, metrics.1.clone(), thread);
+        router.has_public_metrics = config.clients.has_public_metrics;
         let mut clients = Clients::new(limits, gateway, router, metrics.0.clone());
         clients.password_worker.bcrypt_cost = config.bcrypt_cost;
         clients.with_root_on_loopback(config.clients.root_on_loopback)

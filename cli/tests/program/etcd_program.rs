@@ -128,6 +128,7 @@ fn a_certificate_is_a_user_only_with_client_cert_auth() {
     }
     hosts.call(0, "auth/enable", "{}");
     assert_eq!(hosts.put(0, CLIENT_TLS).0, 0);
+    assert_eq!(["/metrics", "/overview"].map(|path| get(hosts.plain(0), path).0), [200, 401]);
     drop(member);
     let _member = hosts.start(0, &[], "");
     eventually("the member is ready", || get(hosts.plain(0), "/readyz").0 == 200);

@@ -262,6 +262,7 @@ impl ClusterFile {
             tls: self.tls.for_clients(id),
             aliases: self.members.iter().filter_map(|member| member.http.clone()).collect(),
             root_on_loopback: false,
+            has_public_metrics: false,
         };
         ServerConfig {
             node: id,

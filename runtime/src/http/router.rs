@@ -22,6 +22,7 @@ pub(crate) struct Router {
     /// leader.
     participant_read: bool,
     version: Version,
+    pub(crate) has_public_metrics: bool,
     /// The reply format of each command that has no outcome yet.
     pending_commands: BTreeMap<HttpRequestId, ReplyFormat>,
     /// Requests for a page, such as `/metrics`, that wait for the check of the caller's rights.
@@ -39,6 +40,7 @@ impl Router {
         Self {
             participant_read,
             version,
+            has_public_metrics: false,
             pending_commands: BTreeMap::new(),
             unchecked_pages: BTreeMap::new(),
             pending_pages: Vec::new(),
@@ -62,9 +64,10 @@ impl Router {
         }
         for HttpRequest { id, scope, caller, request } in gateway.take_requests() {
             let lacks_login = gateway.is_auth_enabled() && caller.borrowed().user().is_none();
+            let is_public = self.has_public_metrics && request.uri().path() == "/metrics";
             match pages::route(&request, scope, lacks_login, gateway.allowed_hosts(), self.version) {
                 Route::Respond(response) => gateway.respond_to(id, response.into_http()),
-                Route::Render(Some(right)) if gateway.is_auth_enabled() => {
+                Route::Render(Some(right)) if gateway.is_auth_enabled() && !is_public => {
                     self.unchecked_pages.insert(id, request.uri().clone());
                     let (mode, check) = (ExecutionMode::Read(ReadMode::Stale), AuthRequest::Check(right).to_bytes());
                     gateway.execute(now, id, caller, mode, check);

@@ -55,7 +55,8 @@ impl Flags {
         if let Some((name, _)) = unused.iter().find(|(_, is_unused)| *is_unused) {
             return Err(self.error(name, "would check nobody without TLS; use https:// URLs, or remove the flag"));
         }
-        Ok(Ports { clients: ClientPorts { etcd, metrics, tls, ..ClientPorts::default() }, peers, peer_tls })
+        let clients = ClientPorts { etcd, metrics, tls, has_public_metrics: true, ..ClientPorts::default() };
+        Ok(Ports { clients, peers, peer_tls })
     }
 
     pub(super) fn urls(&self, name: &str) -> Result<Vec<Port>, ConfigError> {
