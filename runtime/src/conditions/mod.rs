@@ -199,7 +199,11 @@ fn learner(Report { status, .. }: &Report) -> Option<String> {
     let is_member = status.members.contains(&status.node);
     describe_if(
         status.role == Role::Learner,
-        if is_member { "its disk is new and has no vote yet" } else { "it is not a member" },
+        if is_member {
+            "its disk is new and has no vote yet"
+        } else {
+            "it is a learner, and has no vote until it is promoted"
+        },
     )
 }
 

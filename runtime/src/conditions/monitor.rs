@@ -113,7 +113,9 @@ impl Monitor {
             }
             state.is_logged = true;
             let message = format!("this member has a problem: {sentence}. `ios doctor` prints the next step");
-            if condition.is_error && state.consecutive_checks >= error_from {
+            // A new member takes no vote from the cluster, however long it waits.
+            let is_joining = condition.name == LEARNER.name && !report.status.members.contains(&report.status.node);
+            if condition.is_error && !is_joining && state.consecutive_checks >= error_from {
                 tracing::error!(condition = condition.name, "{message}");
             } else {
                 tracing::warn!(condition = condition.name, "{message}");
