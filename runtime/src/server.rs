@@ -66,6 +66,8 @@ pub struct ServerConfig {
     pub listen_peers: Vec<Port>,
     /// TLS between members. If present, its field [`TlsSettings::peers`] must be set.
     pub peer_tls: Option<TlsSettings>,
+    /// A certificate for one of these hosts passes as that of any member.
+    pub admit_hosts: Vec<String>,
     /// Allows plaintext ports to listen on non-loopback addresses, and to accept passwords there.
     pub insecure: bool,
     pub clients: ClientPorts,
@@ -99,6 +101,7 @@ impl ServerConfig {
             peers,
             listen_peers: Vec::new(),
             peer_tls: None,
+            admit_hosts: Vec::new(),
             insecure: false,
             clients: ClientPorts { client: vec![Port::tcp(client)], ..ClientPorts::default() },
             limits: ClientLimits::default(),
@@ -314,6 +317,7 @@ fn open<S: Service + Send>(
     let listener = listen(peer_sockets, certificates.peers.as_ref())?.expect("there is a port for peers");
     let mut peers = Peers::new(config.node, &config.peers, &config.options, listener, &waker, &metrics, clock.now());
     peers.founder = founder;
+    peers.admit_hosts(&config.admit_hosts);
     let registered = peers.listener().register(poll.registry(), Source::PeerListener.token());
     registered.map_err(system_error("poll a listening socket"))?;
     if let Some(etcd) = listen(etcd, certificates.clients.as_ref())? {

@@ -65,6 +65,7 @@ pub struct ClusterFile {
     /// The storage quota in bytes. `None` means that the quota is derived from the memory budget.
     pub max_state_bytes: Option<u64>,
     pub tls: TlsTable,
+    pub admit_hosts: Option<Vec<String>>,
     pub etcd_version: Version,
     pub bcrypt_cost: Option<u32>,
     pub replace: Replace,
@@ -103,6 +104,7 @@ impl Default for ClusterFile {
             history_revisions: None,
             max_state_bytes: None,
             tls: TlsTable::default(),
+            admit_hosts: None,
             etcd_version: Version::default(),
             bcrypt_cost: None,
             replace: Replace::Manual,
@@ -272,6 +274,7 @@ impl ClusterFile {
             listen_peers: member.listen.peer.iter().map(Port::tcp).collect(),
             insecure: self.tls.insecure,
             peer_tls: self.tls.for_peers(id),
+            admit_hosts: self.admit_hosts.clone().unwrap_or_default(),
             clients,
             limits: reserved.clients,
             retention: reserved.retention,

@@ -118,6 +118,9 @@ settings! {
     /// With `replace = "auto"`, a new disk becomes the voter once a quorum of the other members has not heard from the
     /// old disk for this long.
     promised replace_after: duration() => file.replace_after;
+    /// For a member that was down while all others moved or were replaced: their new hosts. With TLS, a peer's
+    /// certificate for one of them passes as that of any member. Remove this when the member has caught up.
+    advanced admit_hosts: values::names().optional() => file.admit_hosts;
     /// The version that this member reports to etcd clients. Raise it for a client that refuses older versions. From
     /// 3.6 on, `/version` has `storage`, `Status` has `downgradeInfo`, and a learner refuses calls with code 9.
     promised etcd_version: parsed("a version of etcd in quotes, such as \"3.5.30\"") => file.etcd_version;

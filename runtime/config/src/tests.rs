@@ -96,6 +96,7 @@ slow_request = "22ms"
 max_state_bytes = 20
 etcd_version = "3.6.5"
 bcrypt_cost = 10
+admit_hosts = ["j"]
 clients_max = 21
 clients_memory = 22_000_000
 clients_idle = "23s"

@@ -10,6 +10,8 @@
 //!   catching up, or it started during a membership change that is not complete yet. In these cases the local member
 //!   may know the other members' hosts only from the file. Afterwards the file is ignored, because the file may still
 //!   list a removed member.
+//! - A host in the setting `admit_hosts`. A member that was down while all others moved cannot tell their new hosts
+//!   from those of strangers, so the operator has to name them.
 //!
 //! Here, a [reservation](iosdb_core::Reservation) counts as a member.
 
@@ -34,6 +36,8 @@ pub(super) struct Admission {
     /// From then on the member sees every change, so `former` gets every removed address.
     has_settled: bool,
     pub(super) is_catching_up: bool,
+    /// These may claim any id.
+    pub(super) extra_hosts: Vec<String>,
 }
 
 impl Admission {
@@ -48,6 +52,7 @@ impl Admission {
             is_changing: false,
             has_settled: false,
             is_catching_up: false,
+            extra_hosts: Vec::new(),
         }
     }
 
@@ -80,13 +85,16 @@ impl Admission {
     pub(super) fn check(&self, peer: NodeId, is_valid_for: impl Fn(&str) -> bool) -> Result<(), String> {
         let former = self.former.iter().filter(|(id, _)| *id == peer).map(|(_, address)| address);
         let in_file = self.in_file.get(&peer).filter(|_| self.is_changing && !self.has_settled || self.is_catching_up);
-        let mut hosts =
-            self.members.get(&peer).into_iter().chain(former).chain(in_file).map(|address| host_of(address));
-        if hosts.any(is_valid_for) {
+        let hosts = self.members.get(&peer).into_iter().chain(former).chain(in_file).map(|address| host_of(address));
+        if hosts.chain(self.extra_hosts.iter().map(String::as_str)).any(is_valid_for) {
             return Ok(());
         }
         Err(match self.members.get(&peer) {
-            Some(address) => format!("its certificate is not valid for {}, the host of {peer}", host_of(address)),
+            Some(address) => format!(
+                "its certificate is not valid for {}, the host of {peer}. If all others have moved while this member \
+                 was down, start it once with IOS_NODE_ADMIT_HOSTS=\"['HOST', 'HOST']\"",
+                host_of(address)
+            ),
             None => format!("{peer} is not a member. To let it join: ios member reserve {} --peer HOST:PORT", peer.0),
         })
     }
@@ -129,6 +137,12 @@ mod tests {
         assert!(!admits(&admission, 2, "c"));
         admission.is_catching_up = true;
         assert!(admits(&admission, 2, "c") && !admits(&admission, 2, "b"));
+    }
+
+    #[test]
+    fn extra_hosts_may_claim_any_id() {
+        let admission = Admission { extra_hosts: vec!["new".into()], ..voter() };
+        assert!(admits(&admission, 1, "new") && admits(&admission, 7, "new") && !admits(&admission, 1, "c"));
     }
 
     #[test]

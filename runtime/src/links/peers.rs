@@ -214,6 +214,10 @@ impl Peers {
         self.set_dials(now, members, is_voter);
     }
 
+    pub(crate) fn admit_hosts(&mut self, hosts: &[String]) {
+        self.admission.extra_hosts = hosts.to_vec();
+    }
+
     /// Records whether this member is a learner that has not caught up yet.
     pub(crate) fn set_catching_up(&mut self, is_catching_up: bool) {
         self.admission.is_catching_up = is_catching_up;
