@@ -472,7 +472,8 @@ fn watch_certificates(config: &ServerConfig) -> Result<PortCertificates, ServerE
         watched.transpose().map_err(ServerError::Tls)
     };
     let clients = watch(&config.clients.tls, own.etcd.or(own.client))?;
-    Ok(PortCertificates { clients, peers: watch(&config.peer_tls, own.peer)? })
+    let peer = own.peer.map(|first| config.peers.get(&config.node).cloned().unwrap_or(first));
+    Ok(PortCertificates { clients, peers: watch(&config.peer_tls, peer)? })
 }
 
 /// Runs `work`, which must finish before a server can start. Meanwhile health checks report that the member is alive

@@ -100,7 +100,11 @@ fn run_member(flags: &Flags) -> Result<(), CommandError> {
         tracing::info!("even without --auto-compaction-retention, Ios compacts a history that outgrows its memory");
     }
     let Ports { clients, peers: listen_peers, peer_tls } = ports;
-    let config = file.server_config(&reserved, id, data.clone());
+    let mut config = file.server_config(&reserved, id, data.clone());
+    // The member may have moved since its first start, and its certificate is checked against this address.
+    if flags.given("initial-advertise-peer-urls").is_some() {
+        config.peers.insert(id, flags.own_peer()?.address());
+    }
     // A port is plaintext only if its URL asks for that.
     let config = ServerConfig { clients, listen_peers, peer_tls, insecure: true, ..config };
     let server = serve::start(config, &reserved, &stopper, start_error)?;
