@@ -115,7 +115,7 @@ fn metrics_are_well_formed_and_change_with_load() {
     }
 }
 
-/// The manual is `docs/reference/metrics.md`. `UPDATE_EXPECT=1` rewrites the table at its end.
+/// The manual is `docs/operations/monitoring.md`. `UPDATE_EXPECT=1` rewrites the table at its end.
 #[test]
 fn manual_lists_all_metrics() {
     const HEADER: &str = "| metric | type | meaning |\n| --- | --- | --- |\n";
@@ -130,7 +130,7 @@ fn manual_lists_all_metrics() {
         format!("| `{name}` | {kind}{by}{} | {help} |\n", labels.join(", "))
     };
     let rows: String = parse_metrics(&page).into_iter().map(row).collect();
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/metrics.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/operations/monitoring.md");
     let manual = fs::read_to_string(&path).unwrap();
     let (prose, _) = manual.split_once(HEADER).expect("the manual has the table");
     expect_test::expect_file![path].assert_eq(&format!("{prose}{HEADER}{rows}"));

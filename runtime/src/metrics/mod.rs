@@ -10,7 +10,7 @@
 //!
 //! Names follow the conventions of Prometheus: they end with the unit (`_seconds`, `_bytes`), and counters end with
 //! `_total`. Alerts and dashboards rely on the names, so a metric that changes its meaning gets a new name. The help
-//! text is also the metric's entry in `docs/reference/metrics.md`:
+//! text is also the metric's entry in `docs/operations/monitoring.md`:
 //! `UPDATE_EXPECT=1 cargo test -p iosdb --test program metrics` regenerates those entries.
 //!
 //! Names that begin with `etcd_` or `grpc_` serve the alerts and dashboards that were written for etcd. Such a metric
