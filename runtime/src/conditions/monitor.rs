@@ -89,10 +89,13 @@ impl Monitor {
         self.log(now, report);
     }
 
-    /// Each condition, and whether it has held for longer than in a normal start or election.
-    pub(crate) fn confirmed(&self) -> impl Iterator<Item = (&'static Condition, bool)> {
+    /// Each condition, and for how long it has held, if that is longer than in a normal start or election.
+    pub(crate) fn confirmed(&self) -> impl Iterator<Item = (&'static Condition, Option<Span>)> {
         let checks_min = |condition: &Condition| if PART_OF_A_START.contains(&condition.name) { 5 } else { 2 };
-        ALL.iter().zip(&self.states).map(move |(it, state)| (it, state.consecutive_checks >= checks_min(it)))
+        ALL.iter().zip(&self.states).map(move |(it, state)| {
+            let checks = Some(state.consecutive_checks).filter(|checks| *checks >= checks_min(it));
+            (it, checks.map(|checks| CHECK_INTERVAL.times(checks - 1)))
+        })
     }
 
     fn log(&mut self, now: Time, report: &Report) {

@@ -123,21 +123,21 @@ impl EventLog {
             let text = format!("did not run for {}: it was suspended, or short of processor or memory", rounded(delay));
             self.record_past(delay, "pause", WARNING, text);
         }
-        for (condition, holds) in monitor.confirmed() {
-            self.observe_condition(now, condition, holds.then(|| condition.describe(report)).flatten());
+        for (condition, age) in monitor.confirmed() {
+            self.observe_condition(now, condition, age.and_then(|age| Some((age, condition.describe(report)?))));
         }
         self.is_outdated = true;
     }
 
-    /// `sentence` describes the condition while it holds.
-    fn observe_condition(&mut self, now: Time, condition: &Condition, sentence: Option<String>) {
+    /// `state` is the age and the description of a condition that holds.
+    fn observe_condition(&mut self, now: Time, condition: &Condition, state: Option<(Span, String)>) {
         let name = condition.name;
         let has_own_event = name == NO_LEADER.name && self.vacancy.previous.is_some()
             || name == PEER_UNREACHABLE.name && self.links.values().any(Option::is_some);
-        match (sentence, self.conditions.get(name).copied()) {
-            (Some(sentence), None) if !has_own_event => {
-                self.conditions.insert(name, now);
-                self.record(name, if condition.is_error { ERROR } else { WARNING }, sentence);
+        match (state, self.conditions.get(name).copied()) {
+            (Some((age, sentence)), None) if !has_own_event => {
+                self.conditions.insert(name, Time(now.0.saturating_sub(age.0)));
+                self.record_past(age, name, if condition.is_error { ERROR } else { WARNING }, sentence);
             }
             (None, Some(since)) => {
                 self.conditions.remove(name);
@@ -277,7 +277,8 @@ pub(crate) fn merge(parts: Parts) -> Vec<u8> {
     let missing = decode_parts(parts, |member, part: EventsResponse| {
         events.extend(part.events.into_iter().map(|event| MemberEvent { member: member.clone(), ..event }));
     });
-    events.sort_by_key(|event| event.time_ms);
+    // Others often follow a leader in the millisecond of its election.
+    events.sort_by_key(|event| (event.time_ms, event.kind == "leader"));
     EventsResponse { events, missing }.encode_to_vec()
 }
 
