@@ -157,6 +157,9 @@ fn a_certificate_logs_in_and_no_other_site_can_use_it() {
     browser.expect(".account b", "root");
     browser.expect(".account small", "Client certificate");
     browser.expect(".figure", "1 of 1 member up");
+    for name in ["of n0", "of the user root"] {
+        browser.expect("[aria-label=Certificates] tr:has(.good)", name);
+    }
 
     let post = |path: &str, body: &str| {
         let options = json!({"method": "POST", "mode": "no-cors", "credentials": "include", "body": body});

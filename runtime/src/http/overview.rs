@@ -68,7 +68,8 @@ fn member(overview: &Overview, node: NodeId) -> Value {
 fn certificates(node: NodeId, own: &Certificate) -> Vec<Value> {
     let millis = |seconds: u64| seconds.saturating_mul(1000);
     let row = |name: String, start, end| json!({"name": name, "start_ms": millis(start), "end_ms": millis(end)});
-    vec![row(format!("the certificate of {node}"), own.not_before, own.not_after)]
+    let others = own.others.iter().map(|it| row(it.to_string(), it.not_before, it.not_after));
+    others.chain([row(format!("the certificate of {node}"), own.not_before, own.not_after)]).collect()
 }
 
 /// One point of the timeline: the cluster's total reads and writes at one moment, and the memory of each member.
