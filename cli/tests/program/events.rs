@@ -8,7 +8,7 @@ fn events(cluster: &Cluster, options: &[&str]) -> (i32, String) {
 }
 
 fn expect(cluster: &Cluster, member: u8, text: &str) {
-    let is_match = |line: &str| line.contains(&format!("Z  n{member} ")) && line.contains(text);
+    let is_match = |line: &str| line.contains(&format!("  n{member}  ")) && line.contains(text);
     eventually(text, || events(cluster, &[]).1.lines().any(is_match));
 }
 
