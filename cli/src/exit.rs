@@ -167,7 +167,10 @@ impl CommandError {
         let is_unreachable = match why {
             WhyNotDone::Deadline { last: None } | WhyNotDone::OtherCluster(_) => true,
             WhyNotDone::Deadline { last: Some(last) } => {
-                matches!(last, Refusal::NotLeader { .. } | Refusal::NotReady | Refusal::Deposed { .. })
+                matches!(
+                    last,
+                    Refusal::NotLeader { .. } | Refusal::NotReady | Refusal::NoData | Refusal::Deposed { .. }
+                )
             }
             _ => false,
         };

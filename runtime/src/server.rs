@@ -476,12 +476,13 @@ fn watch_certificates(config: &ServerConfig) -> Result<PortCertificates, ServerE
     Ok(PortCertificates { clients, peers: watch(&config.peer_tls, peer)? })
 }
 
-/// Runs `work`, which must finish before a server can start. Meanwhile health checks report that the member is alive
+/// Runs `work` while the data directory is empty. Meanwhile health checks report that the member is alive
 /// but not ready, so that an orchestrator does not kill the process.
 pub fn answer_probes_during<T: Send>(config: &ServerConfig, work: impl FnOnce() -> T + Send) -> Result<T, ServerError> {
     let (mut poll, waker) = new_poll()?;
     let mut clients =
         client_side_builder(config, open_files::fit_client_limits(config.limits), 0, &Registry::default())(0);
+    clients.lacks_data = true;
     let certificates = watch_certificates(config)?;
     let work = |opening: &Opening<'_>| listen_while_opening(config, &certificates, opening).map(|()| work());
     opening::serve_meanwhile(&mut clients, &mut poll, &waker, work).map_err(system_error("serve health checks"))?

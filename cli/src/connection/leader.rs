@@ -65,7 +65,7 @@ pub fn command(global: &Global, request: &Admin) -> Result<(Leader, ClientRespon
         while let Some((endpoint, found)) = race.next() {
             let error = match found.map(|mut leader| (leader.follow_and_ask(request), leader)) {
                 Ok((Ok(ClientResponse::Refused { refusal, .. }), _))
-                    if matches!(refusal, Refusal::NotLeader { .. } | Refusal::NotReady) =>
+                    if matches!(refusal, Refusal::NotLeader { .. } | Refusal::NotReady | Refusal::NoData) =>
                 {
                     MemberError::Refused(refusal)
                 }

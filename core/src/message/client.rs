@@ -489,6 +489,8 @@ pub enum Refusal {
     RateLimited { limit: u32, retry_after: Span },
     /// The user has `limit` watches at this member already.
     TooManyWatches { limit: u32 },
+    /// Not queued: the member's data directory is empty, so it has no node yet. Only a driver sends this.
+    NoData,
 }
 
 impl Refusal {
@@ -523,6 +525,7 @@ impl fmt::Display for Refusal {
                 write!(f, "the user's limit of {limit} watches is reached; see `ios user limit --help`")
             }
             Refusal::NotReady => f.write_str("the member is still starting"),
+            Refusal::NoData => f.write_str("the member's data directory is empty; `ios doctor` says what to do"),
             Refusal::Overloaded { .. } => f.write_str("overloaded: too many requests are waiting"),
             Refusal::Invalid(why) => write!(f, "invalid request: {why}"),
             Refusal::TooLarge { limit, actual } => write!(f, "{actual} bytes are over the limit of {limit}"),

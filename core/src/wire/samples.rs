@@ -298,7 +298,7 @@ fn in_force() -> InForce {
     InForce { epoch: Epoch(2), first: Index(9), draft: ConfigurationDraft::default() }
 }
 
-fn refusals() -> [Refusal; 19] {
+fn refusals() -> [Refusal; 20] {
     [
         Refusal::NotLeader { leader: Some(NodeId(1)) },
         Refusal::NotReady,
@@ -319,6 +319,7 @@ fn refusals() -> [Refusal; 19] {
         Refusal::Denied(crate::rights::Denial::ForbiddenBecause("why".into())),
         Refusal::RateLimited { limit: 1000, retry_after: Span::millis(1) },
         Refusal::TooManyWatches { limit: 100 },
+        Refusal::NoData,
     ]
 }
 

@@ -230,7 +230,7 @@ impl From<AuthError> for Error {
 impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         match refusal {
-            Refusal::NotLeader { .. } | Refusal::NotReady => NO_LEADER,
+            Refusal::NotLeader { .. } | Refusal::NotReady | Refusal::NoData => NO_LEADER,
             Refusal::Overloaded { .. } => TOO_MANY_REQUESTS.at(Limit::Overload),
             Refusal::TooLarge { .. } => REQUEST_TOO_LARGE.at(Limit::MaxRequestBytes),
             Refusal::Full { .. } => NO_SPACE.at(Limit::MaxStateBytes),

@@ -96,6 +96,8 @@ pub(crate) struct Clients {
     pub(crate) root_on_loopback: bool,
     /// False while the node is still reading its state from disk.
     is_open: bool,
+    /// Whether the member waits with an empty data directory, instead of opening its node.
+    pub(crate) lacks_data: bool,
     /// Connections to read from. Some may be closed already.
     readable: ReadQueue,
     strangers: Strangers,
@@ -126,6 +128,7 @@ impl Clients {
             password_worker: PasswordWorker::default(),
             root_on_loopback: false,
             is_open: false,
+            lacks_data: false,
             readable: ReadQueue::default(),
             strangers: Strangers::while_opening(),
             unsent: Vec::new(),
@@ -267,7 +270,7 @@ impl Clients {
     pub(crate) fn serve_without_node(&mut self, now: Time) {
         while self.gateway.is_active() {
             self.gateway.turn_while_starting(now);
-            self.router.route_without_node(&mut self.gateway);
+            self.router.route_without_node(&mut self.gateway, self.lacks_data);
         }
     }
 

@@ -24,6 +24,8 @@ pub(super) enum Admission {
     StatusOnly,
     /// No request passes, because the node is not open yet.
     Nothing,
+    /// No request passes, because the data directory is empty.
+    NoData,
 }
 
 #[derive(Default)]
@@ -67,7 +69,7 @@ impl Native {
             request.set_caller(caller);
             if let Body::Login(credentials) = &request.body
                 && !self.is_known_to_node
-                && admission != Admission::Nothing
+                && matches!(admission, Admission::All | Admission::StatusOnly)
             {
                 (self.credentials, self.handshakes) = (Some(credentials.clone()), Some(Vec::new()));
                 (self.is_known_to_node, self.is_identified) = (true, admission == Admission::All);
@@ -82,6 +84,7 @@ impl Native {
             }
             let refusal = match admission {
                 Admission::StatusOnly if !asks_for_status(&request) => Refusal::OVERLOADED,
+                Admission::NoData => Refusal::NoData,
                 _ if admission == Admission::Nothing || self.handshakes.is_some() => Refusal::NotReady,
                 _ => {
                     self.is_known_to_node = true;

@@ -231,6 +231,7 @@ impl Clients {
         let Self { table, gateway, read_buffer: ReadBuffer { scratch, payloads }, .. } = self;
         let connection = table.get_mut(id).expect("the caller has looked up the connection");
         let admission = match (self.is_open, connection.is_surplus) {
+            (false, _) if self.lacks_data => Admission::NoData,
             (false, _) => Admission::Nothing,
             (true, true) => Admission::StatusOnly,
             (true, false) => Admission::All,

@@ -127,17 +127,20 @@ pub(super) fn render(uri: &Uri, diagnostics: &Diagnostics, calls: &CallCounts, r
 
 /// The response to any request while the member is opening: it is still reading its state, or cannot bind its address
 /// yet. Metrics are not served, because they are not valid yet.
-pub(super) fn while_opening(request: &Request<Bytes>, etcd_version: Version) -> Response {
-    const WHY: &str = "opening: this member is reading its state or waiting for its own address";
+pub(super) fn while_opening(request: &Request<Bytes>, etcd_version: Version, lacks_data: bool) -> Response {
+    let why = match lacks_data {
+        true => "the data directory is empty: this member waits for a cluster to join",
+        false => "opening: this member is reading its state or waiting for its own address",
+    };
     match request.uri().path() {
         path if probes::is_subpath(path, "/livez") => probes::livez(request.uri()),
         "/version" => version(etcd_version),
-        "/health" => Response::text(503, format!("{{\"health\":\"false\",\"reason\":\"{WHY}\"}}"))
+        "/health" => Response::text(503, format!("{{\"health\":\"false\",\"reason\":\"{why}\"}}"))
             .with_content_type("application/json"),
         path if path.starts_with("/request") || path.starts_with(keys::PREFIX) => {
-            Response::text(503, format!("not done: {WHY}"))
+            Response::text(503, format!("not done: {why}"))
         }
-        _ => Response::text(503, format!("not ready: {WHY}")),
+        _ => Response::text(503, format!("not ready: {why}")),
     }
 }
 

@@ -88,9 +88,9 @@ impl Router {
     }
 
     /// Answers the new requests while the member is starting.
-    pub(crate) fn route_without_node(&self, gateway: &mut Gateway) {
+    pub(crate) fn route_without_node(&self, gateway: &mut Gateway, lacks_data: bool) {
         for HttpRequest { id, request, .. } in gateway.take_requests() {
-            gateway.respond_to(id, pages::while_opening(&request, self.version).into_http());
+            gateway.respond_to(id, pages::while_opening(&request, self.version, lacks_data).into_http());
         }
     }
 

@@ -74,7 +74,7 @@ kinds! {
     Refusal {
         NotLeader NotReady Overloaded Invalid TooLarge Deposed Expired Stale NotServed NoTransfer NoStorage Compacted
         NoChange Full Alarm Denied RateLimited TooManyWatches
-    };
+    } never { NoData };
     Denial { NoUser Credentials Forbidden } never { ForbiddenBecause };
     ReadMode { Leader Participant Stale };
     Verb { Get Exists Count List Put Delete Cas } never { Append };

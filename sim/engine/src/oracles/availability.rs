@@ -806,6 +806,7 @@ fn is_outage(refusal: &Refusal) -> bool {
         refusal,
         Refusal::NotLeader { .. }
             | Refusal::NotReady
+            | Refusal::NoData
             | Refusal::Overloaded { .. }
             | Refusal::Deposed { .. }
             | Refusal::NoStorage
