@@ -56,7 +56,7 @@ const USE_PREFIX: &str = "to delete several keys: ios delete --prefix PREFIX, or
 /// words wins. In a tie, the translation wins.
 const ADVICE: &[(&str, &str)] = &[
     // Commands of etcdctl.
-    ("alarm", "an alarm clears when its cause is gone. To see all problems and their remedies: ios doctor"),
+    ("alarm", "to see all problems: ios doctor. To clear the alarm of an operator: ios cluster disarm"),
     ("acl", "to give a user access to the keys with a prefix: ios user add NAME --prefix PREFIX"),
     ("check", "to measure a cluster: ios bench run. To check it: ios doctor"),
     ("defrag", "Ios needs no defragmentation. To forget old revisions: ios compact REVISION"),

@@ -6,6 +6,7 @@ pub mod quorum;
 pub mod transfer;
 
 use crate::{
+    connection::with_store,
     exit::{CommandError, Exit},
     options::{Format, Global},
     process::output::line,
@@ -13,7 +14,11 @@ use crate::{
 use clap::Subcommand;
 use iosdb_client::{ChangeError, EditOutcome};
 use iosdb_core::{Edit, EditError, Setting, message::InForce};
-use iosdb_operator::ClusterError;
+use iosdb_operator::{
+    ClusterError,
+    members::{ask_all, leader},
+};
+use iosdb_store::{Operation, encode_list};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Cluster {
@@ -33,6 +38,9 @@ pub enum Cluster {
     /// Upgrade the program of every member first.
     #[command(before_help = "Example:\n  ios cluster upgrade")]
     Upgrade,
+    /// Clear the alarms that were raised through the API of etcd
+    #[command(before_help = "Example:\n  ios cluster disarm")]
+    Disarm,
 }
 
 pub fn run(global: &Global, command: &Cluster) -> Result<Exit, CommandError> {
@@ -43,7 +51,28 @@ pub fn run(global: &Global, command: &Cluster) -> Result<Exit, CommandError> {
             print(&changed.after.in_force, global)
         }
         Cluster::Upgrade => upgrade(global),
+        Cluster::Disarm => disarm(global),
     }
+}
+
+fn disarm(global: &Global) -> Result<Exit, CommandError> {
+    // This waits for a leader, and explains a denial.
+    global.cluster().operator()?.roster()?;
+    let members = ask_all(&global.cluster())?;
+    let report = leader(&members).and_then(|leader| leader.answer.as_ref().ok());
+    let no_leader = || CommandError::new(Exit::Unreachable, "no leader answers; see `ios doctor`");
+    let alarms = &report.ok_or_else(no_leader)?.usage.alarms;
+    with_store(global, |store| {
+        for &alarm in alarms {
+            store.send(encode_list(&[Operation::Alarm { alarm, is_active: false }]))?.outcomes()?;
+        }
+        Ok(())
+    })?;
+    match global.output {
+        Some(Format::Json) => line(serde_json::json!({ "cleared": alarms.len() }))?,
+        _ => line(format_args!("alarms cleared: {}", alarms.len()))?,
+    }
+    Ok(Exit::Ok)
 }
 
 /// Changes the configuration, and waits until the new one is in force.

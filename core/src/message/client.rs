@@ -548,7 +548,7 @@ impl fmt::Display for Refusal {
                 write!(f, "the store is full: it holds more than {limit} bytes; delete keys, or see `ios doctor`")
             }
             Refusal::Alarm(kind) => {
-                write!(f, "an operator has raised the alarm {kind}; `etcdctl alarm disarm` clears it")
+                write!(f, "an operator has raised the alarm {kind}; `ios cluster disarm` clears it")
             }
             Refusal::Compacted { oldest } => {
                 write!(f, "events before revision {oldest} are compacted; read the keys again, then watch")
