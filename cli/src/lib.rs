@@ -16,6 +16,7 @@ pub mod exit;
 mod kv_commands;
 mod monitoring;
 pub mod options;
+mod package;
 mod process;
 mod repl;
 mod security;
@@ -73,6 +74,7 @@ fn run(Arguments { mut global, mut command, .. }: Arguments) -> Result<Exit, Com
     if global.config.is_none() && !matches!(command, Some(Command::Dev(_) | Command::Bench(_))) {
         global.config = options::system_config();
     }
+    package::adopt_variables(&global, &mut command)?;
     start_tls(&mut global, &mut command)?;
     let credentials = if command.as_ref().is_none_or(Command::connects) { global.login.apply()? } else { None };
     let Some(command) = command else { return repl::run(&global) };

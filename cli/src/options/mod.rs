@@ -20,9 +20,6 @@ pub const GLOBAL_HEADING: &str = "Global options";
 /// The names of all environment variables of Ios begin with this.
 pub const ENV_PREFIX: &str = "IOS_";
 
-/// The path of the configuration file on a machine that runs a member as a system service.
-const SYSTEM_CONFIG: &str = "/etc/ios/ios.toml";
-
 /// Options that every command accepts.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = GLOBAL_HEADING)]
@@ -80,7 +77,7 @@ impl Global {
 /// file is the default even if it cannot be read, or if its existence cannot be checked. The command then fails instead
 /// of using another cluster.
 pub fn system_config() -> Option<PathBuf> {
-    let path = PathBuf::from(SYSTEM_CONFIG);
+    let path = PathBuf::from(iosdb_operator::package::CONFIG);
     let is_turned_off = std::env::var_os("IOS_CONFIG").is_some_and(|value| value.is_empty());
     (!is_turned_off && path.try_exists().unwrap_or(true)).then_some(path)
 }
@@ -115,7 +112,7 @@ pub struct MemberArguments {
     /// Id of the member. Required if the configuration lists several
     #[arg(long, value_name = "N", value_parser = node, env = "IOS_ID")]
     pub id: Option<NodeId>,
-    /// Data directory of the member [default: ./ios-data-N]
+    /// Data directory of the member [default: ./ios-data-N; with the package, /var/lib/ios]
     #[arg(long, value_name = "DIR", env = "IOS_DATA")]
     pub data: Option<PathBuf>,
 }

@@ -12,6 +12,7 @@ pub mod health;
 mod lost_quorum;
 pub mod members;
 pub mod new_disk;
+pub mod package;
 // Public for the tests of `ios status`.
 #[doc(hidden)]
 pub mod sample;

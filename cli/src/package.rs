@@ -1,0 +1,140 @@
+//! On a host with the package, commands use the variables of its services: the member's id, settings and certificate.
+//! Options, and variables that are set already, take precedence.
+
+use crate::{
+    arguments::Command,
+    connection,
+    exit::{CommandError, Exit},
+    options::{Global, MemberArguments, node},
+    server::config::Config,
+};
+use iosdb_config::shell_commands::quoted;
+use iosdb_operator::{package, serve_command::systemctl};
+use std::{collections::BTreeMap, env, fs, io::ErrorKind, os::unix::process::CommandExt, path::Path};
+
+type Variables = BTreeMap<String, String>;
+
+const CERTIFICATE: [&str; 2] = ["IOS_CERT", "IOS_CERT_KEY"];
+const LOGIN: [&str; 3] = ["IOS_USER", "IOS_PASSWORD", "IOS_PLAINTEXT_PASSWORD"];
+
+/// If variables are missing, this program starts anew with them, because safe Rust cannot set one.
+pub fn adopt_variables(global: &Global, command: &mut Option<Command>) -> Result<(), CommandError> {
+    if !package::is_config(global.config.as_deref()) || names_other_cluster(global) {
+        return Ok(());
+    }
+    let (mut credentials, mut wanted): (Variables, Variables) =
+        read(package::MEMBER_VARIABLES)?.into_iter().partition(|(name, _)| is_credential(name));
+    let needs_settings = match command {
+        Some(Command::Init(member)) => select_member(member, &wanted)?,
+        Some(Command::Restore(restore)) => select_member(&mut restore.member, &wanted)?,
+        Some(Command::Serve(serve)) if !serve.init => select_member(&mut serve.member, &wanted)?,
+        Some(Command::Config(Config::Check { .. })) => true,
+        _ => false,
+    };
+    wanted.retain(|name, _| needs_settings && name.starts_with("IOS_"));
+    if matches!(command, Some(Command::Backup(_) | Command::Restore(_))) {
+        let (user, storage): (Variables, Variables) =
+            read(package::BACKUP_VARIABLES)?.into_iter().partition(|(name, _)| is_credential(name));
+        credentials = if user.is_empty() { credentials } else { user };
+        let has_own_key = env::var_os("AWS_ACCESS_KEY_ID").is_some();
+        wanted.extend(storage.into_iter().filter(|(name, _)| !has_own_key && name != "BACKUP_ARGUMENTS"));
+    }
+    let connects = match command {
+        Some(Command::Backup(backup)) => backup.command.is_none(),
+        Some(Command::Health { probe: Some(_), .. } | Command::Manual { .. }) => false,
+        other => other.as_ref().is_none_or(Command::connects),
+    };
+    if connects {
+        wanted.extend(usable_credentials(global, credentials)?);
+    }
+    wanted.retain(|name, _| env::var_os(name).is_none());
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    let mut words = env::args_os();
+    let mut again = std::process::Command::new(crate::own_path()?);
+    let error = again.arg0(words.next().unwrap_or_default()).args(words).envs(wanted).exec();
+    Err(CommandError::system("start with the variables of /etc/ios", error))
+}
+
+/// Another cluster must not get the password of this one, and may have no TLS.
+fn names_other_cluster(global: &Global) -> bool {
+    let is_listed = |endpoint: &String| {
+        let address = endpoint.trim_start_matches("https://");
+        connection::file(global).is_ok_and(|file| file.members.iter().any(|member| member.client == address))
+    };
+    !global.endpoints.iter().all(is_listed)
+}
+
+fn is_credential(name: &str) -> bool {
+    name == "IOS_CACERT" || CERTIFICATE.contains(&name) || LOGIN.contains(&name)
+}
+
+/// Makes the directory of the service the default, and returns whether the command uses it.
+fn select_member(member: &mut MemberArguments, variables: &Variables) -> Result<bool, CommandError> {
+    let is_service = package::is_data(member.data.get_or_insert_with(|| package::DATA.into()));
+    match (member.id, variables.get("IOS_ID").and_then(|id| node(id).ok())) {
+        (Some(given), Some(own)) if is_service && given != own => {
+            let file = package::MEMBER_VARIABLES;
+            let why =
+                format!("{file} says that this machine runs {own}. Run the command on that of {given}, or omit --id");
+            Err(CommandError::new(Exit::Usage, why))
+        }
+        _ => Ok(is_service),
+    }
+}
+
+/// A caller who names a user must not become another one.
+fn usable_credentials(global: &Global, mut credentials: Variables) -> Result<Variables, CommandError> {
+    let is_denied = |path: &&Path| fs::File::open(path).is_err_and(|it| it.kind() == ErrorKind::PermissionDenied);
+    let own_key = global.tls.cert_key.as_deref().filter(|key| key.starts_with("/etc/ios/tls")).filter(is_denied);
+    if let (Some(key), Some(restart)) = (own_key, systemctl("restart")) {
+        let key = key.display();
+        let why = format!("the service cannot read {key}. As root:\n  chown -R ios:ios /etc/ios/tls && {restart}");
+        return Err(CommandError::new(Exit::Usage, why));
+    }
+    let has_certificate = global.tls.cert.is_some() || global.tls.cert_key.is_some();
+    let has_user = has_certificate || global.login.name().is_some();
+    let denied_key = credentials.get("IOS_CERT_KEY").filter(|key| is_denied(&Path::new(key))).map(|key| quoted(key));
+    if let Some(key) = denied_key.as_ref().filter(|_| !has_user && global.tls.cacert.is_none()) {
+        let why = format!(
+            "you may not read {key}, the key of this machine. Repeat the command with sudo, or name your own \
+             certificate with --cacert, --cert and --cert-key"
+        );
+        return Err(CommandError::new(Exit::Usage, why));
+    }
+    let omits_certificate = has_certificate || denied_key.is_some();
+    credentials.retain(|name, _| {
+        !(has_user && LOGIN.contains(&name.as_str()) || omits_certificate && CERTIFICATE.contains(&name.as_str()))
+    });
+    Ok(credentials)
+}
+
+/// A file with secrets is only for root. Other users bring their own credentials.
+fn read(path: &str) -> Result<Variables, CommandError> {
+    match fs::read_to_string(path) {
+        Ok(text) => Ok(parse(&text)),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => Ok(Variables::new()),
+        Err(error) => Err(CommandError::new(Exit::Usage, format!("cannot read {path}: {error}"))),
+    }
+}
+
+/// Reads lines `NAME=VALUE`. Libraries for such files expand `$`, which systemd does not.
+fn parse(text: &str) -> Variables {
+    let assignment = |line: &str| {
+        let (name, value) = line.split_once('=').map(|(name, value)| (name.trim(), value.trim()))?;
+        let unquoted = ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+        let is_name = !name.is_empty() && name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_');
+        is_name.then(|| (name.to_owned(), unquoted.unwrap_or(value).to_owned()))
+    };
+    text.replace("\\\n", "").lines().filter_map(assignment).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn comments_are_skipped_and_the_last_value_counts() {
+        let variables = super::parse("#A=0\nB=1\n B = \"x $y\"\r\n;C=2\n=3\nD=a\\\n=b\n");
+        assert_eq!(format!("{variables:?}"), r#"{"B": "x $y", "D": "a=b"}"#);
+    }
+}
