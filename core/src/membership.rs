@@ -129,7 +129,8 @@ pub enum EditError {
     /// No learner with this id is connected.
     #[error(
         "no new disk waits for a vote as {0}; unless `ios status` shows that {0} already works, run on its \
-         machine: ios serve --id {id} --config FILE --data DIR --join HOST:PORT",
+         machine: ios serve --id {id} --config FILE --data DIR --join HOST:PORT (with the package: \
+         systemctl restart ios)",
         id = .0.0
     )]
     NotJoined(NodeId),

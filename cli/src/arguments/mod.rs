@@ -258,13 +258,13 @@ pub enum Command {
     /// It also reads the directory of a refused copy, or of a member that a forked log has stopped. That needs no seal,
     /// and the other members may keep running. Run `build` with `--accept-loss` on the disks of one side. Compare
     /// `ios export --archive recovered.ios` with `ios export`, and write what is missing. Then move the forked
-    /// directory aside, and start its member with `--join HOST:PORT --replace`.
+    /// directory aside, and start its member: as a service, or with `--join HOST:PORT --replace`.
     #[command(subcommand)]
     #[command(
-        before_help = "Run these steps in order. Run the first step on every machine that still has its disk:\n  \
-                             ios recover seal /var/lib/ios --config ios.toml\n  \
-                             ios recover build DIRECTORIES --to recovered.ios --config ios.toml\n  \
-                             ios restore recovered.ios --id 0 --config ios.toml --data DIRECTORY"
+        before_help = "Run the first step on every machine that still has its disk. Each step prints the next one:\n  \
+                             ios recover seal /var/lib/ios\n  \
+                             ios recover build DIRECTORIES --to recovered.ios\n  \
+                             ios restore recovered.ios"
     )]
     Recover(Recover),
     /// Transfer leadership to another member

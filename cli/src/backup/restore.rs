@@ -8,7 +8,7 @@ use crate::{
     process::output::notice,
     server::{
         etcd_data,
-        serve::{data, member_id, write_for_owner},
+        serve::{data, member_id, occupied_advice, write_for_owner},
     },
 };
 use iosdb_backup::{
@@ -21,7 +21,7 @@ use iosdb_core::{
     service::Rights,
 };
 use iosdb_net::clock::unix_ns;
-use iosdb_operator::serve_command::ServeCommand;
+use iosdb_operator::{package, serve_command::ServeCommand};
 use iosdb_server::{DirectoryError, ServerError};
 use iosdb_store::files::backup::{Head, utc};
 use std::{net::TcpStream, path::Path, time::Duration};
@@ -52,17 +52,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     let mut origin = Origin::Empty;
     let write =
         || iosdb_server::restore(&data, id, &config.configuration, state, policy).map(|restored| origin = restored);
-    write_for_owner(&data, write).map_err(|error| match error {
-        ServerError::Directory(DirectoryError::Formatted(path)) => {
-            let path = path.display();
-            let message = format!(
-                "data directory {path} holds a member's data already, so nothing was restored. Use a new directory, \
-                 or move the existing directory away first"
-            );
-            CommandError::new(Exit::Usage, message)
-        }
-        error => CommandError::server(error),
-    })?;
+    write_for_owner(&data, write).map_err(|error| write_error(error, global, &data))?;
     let (config_file, listen) = (global.config.as_deref(), Listen::default());
     let command = ServeCommand { id, config: config_file, data: &data, listen: &listen, log: None };
     let restored_keys = if arguments.drop_leases { keys - leased_keys } else { keys };
@@ -91,8 +81,11 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         };
         notice(format_args!("the cluster bootstraps when all its members have been restored {source} and started"));
     }
-    let start = command.text().unwrap_or_else(|| "ios serve".to_owned());
-    if is_running {
+    let start = command.start_text().unwrap_or_else(|| "ios serve".to_owned());
+    if package::is_service(config_file, &data) {
+        notice("once the cluster runs, restart its clients, and start ios-backup on the machine that takes backups");
+        notice(format_args!("start this member, after all members of the old cluster have stopped:\n  {start}"));
+    } else if is_running {
         notice(format_args!(
             "a process listens at {address} already. If it is {id} and waits for this data directory, it continues by \
              itself. Otherwise stop it, and run: {start}"
@@ -101,6 +94,17 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         notice(format_args!("start this member: {start}"));
     }
     Ok(Exit::Ok)
+}
+
+fn write_error(error: ServerError, global: &Global, data: &Path) -> CommandError {
+    let advice = occupied_advice(&error, global, data);
+    if advice.is_none() && !matches!(error, ServerError::Directory(DirectoryError::Formatted(_))) {
+        return CommandError::server(error);
+    }
+    let advice = advice.as_deref().unwrap_or(". Use a new directory, or move the existing directory away first");
+    let why =
+        format!("data directory {} holds a member's data already, so nothing was restored{advice}", data.display());
+    CommandError::new(Exit::Usage, why)
 }
 
 fn restore_for_etcd(arguments: &Restore, data: &Path) -> Result<Exit, CommandError> {

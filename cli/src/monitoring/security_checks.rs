@@ -31,7 +31,7 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
     let anonymous_tls = anonymous_tls.map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
     let mut all: Vec<(Option<NodeId>, Check)> = vec![(None, authentication_check(global)), (None, reservations)];
     all.extend(
-        check_members(&members, file.as_ref(), &polled, anonymous_tls.as_ref())
+        check_members(&members, file.as_ref(), &polled, anonymous_tls.as_ref(), global.timeout)
             .into_iter()
             .map(|(id, check)| (Some(id), check)),
     );
@@ -74,7 +74,8 @@ fn reservations_check(roster: Result<&Roster, &ClusterError>) -> Check {
 }
 
 fn authentication_check(global: &Global) -> Check {
-    let why = "every client may do everything; run `ios user add root`, and `ios auth enable`";
+    let why = "every client may do everything; add root and the users in ios.env and backup.env with \
+        `ios user add`, then run `ios auth enable`";
     let verdict = users::is_enabled(global).map(|is_enabled| Verdict::fail_if(!is_enabled, why.to_owned()));
     ("-", "authentication is on", verdict.unwrap_or_else(|error| Verdict::Unknown(error.message)))
 }

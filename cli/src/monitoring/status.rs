@@ -7,7 +7,7 @@ use crate::{
 };
 use iosdb_core::{Index, message::Report};
 use iosdb_operator::{
-    diagnosis::{Finding, diagnose},
+    diagnosis::{Finding, diagnose, merge_shared},
     members::{PolledMember, ask_all, statuses},
 };
 use serde_json::{Value, json};
@@ -68,8 +68,8 @@ impl StatusReport<'_> {
         self.findings.iter().find(|finding| finding.member == Some(position))
     }
 
-    fn problems(&self) -> impl Iterator<Item = &Finding> {
-        (0..self.members.len()).filter_map(|position| self.problem(position))
+    fn problems(&self) -> impl Iterator<Item = Finding> {
+        merge_shared((0..self.members.len()).filter_map(|position| self.problem(position).cloned())).into_iter()
     }
 
     /// A table of the first `column_count` columns, then the problems.

@@ -20,7 +20,7 @@ use iosdb_core::{
     recover::identity_in,
 };
 use iosdb_net::{ListenError, LogLimiter, clock::Clock};
-use iosdb_operator::new_disk::advice;
+use iosdb_operator::{new_disk::advice, serve_command::describe_etcd};
 use iosdb_server::{Directory, DirectoryError, End, ReservationError, ServerConfig, ServerError};
 use std::{env, ffi::OsString, io, path::Path, time::Duration};
 
@@ -43,7 +43,8 @@ pub fn run(words: Vec<OsString>) -> Result<Exit, CommandError> {
     let variables = env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"ETCD_"));
     let variables: Result<Vec<_>, CommandError> =
         variables.map(|(name, value)| Ok((text(name)?, text(value)?))).collect();
-    let flags = Flags::read(&words.into_iter().map(text).collect::<Result<Vec<_>, _>>()?, &variables?)?;
+    let mut variables = variables?;
+    let flags = Flags::read(&words.into_iter().map(text).collect::<Result<Vec<_>, _>>()?, &variables)?;
     if flags.is_on("help") || flags.is_on("h") {
         output::data(etcd::help().as_bytes())?;
     } else if flags.is_on("version") {
@@ -54,7 +55,10 @@ pub fn run(words: Vec<OsString>) -> Result<Exit, CommandError> {
         logging::start(flags.log_level()?)?;
         flags.needless().for_each(|line| tracing::info!("{line}"));
         flags.unknown.iter().for_each(|name| tracing::warn!("{name} is ignored: etcd has no such flag"));
-        run_member(&flags)?;
+        // Variables that are no flags, such as ETCD_ROOT_PASSWORD, may be secrets.
+        let has_file = !flags.text("config-file").is_empty();
+        variables.retain(|(name, _)| if has_file { name == "ETCD_CONFIG_FILE" } else { !flags.unknown.contains(name) });
+        run_member(&flags, &variables)?;
     }
     Ok(Exit::Ok)
 }
@@ -75,7 +79,7 @@ impl Member {
     }
 }
 
-fn run_member(flags: &Flags) -> Result<(), CommandError> {
+fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), CommandError> {
     let (data, stopper) = (flags.data(), serve::prepare_process()?);
     Directory::check_owner(&data).map_err(directory_error)?;
     if let Some(source) = Source::find(flags, &data)? {
@@ -89,6 +93,7 @@ fn run_member(flags: &Flags) -> Result<(), CommandError> {
         (false, _) => restart(flags, &data)?,
     };
     serve::warn_if_readable_by_all(&data);
+    file.options.launch = describe_etcd(&data, variables).map(Box::new);
     serve::measure_disk(&mut file, &data).map_err(directory_error)?;
     let reserved = serve::reservations(&file)?;
     let quota = reserved.store.quota_bytes;

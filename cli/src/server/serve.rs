@@ -9,14 +9,15 @@ use crate::{
 };
 use iosdb_config::{
     ClusterFile, DISK_MIN, Listen, Replace, Reservations,
-    shell_commands::{absolute_text, as_user, find_listener, own_command, program, quoted},
+    shell_commands::{absolute_text, as_user, find_listener, move_aside, own_command, program, quoted},
 };
-use iosdb_core::{Fault, NodeId};
+use iosdb_core::{Fault, NodeId, message::LinkRefusal};
 use iosdb_net::{ListenError, tls::TlsMode};
 use iosdb_operator::{
     access::TLS_ADVICE,
     doctor,
     new_disk::{self, AwaitError, JoinError, NewDisk},
+    package,
     serve_command::{ServeCommand, systemctl},
 };
 use iosdb_server::{Directory, DirectoryError, End, Server, ServerConfig, ServerError, Stopper};
@@ -41,10 +42,32 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Comman
     let (config, listen) = (global.config.as_deref(), Listen::default());
     let command = ServeCommand { id, config, data: &data, listen: &listen, log: None };
     let formatted = write_for_owner(&data, || iosdb_server::format(&data, id, &file.configuration));
-    formatted.map_err(|error| start_error(error, &file, &command))?;
+    formatted.map_err(|error| {
+        let advice = occupied_advice(&error, global, &data);
+        let mut error = start_error(error, &file, &command);
+        error.message.extend(advice);
+        error
+    })?;
     notice(format_args!("formatted {} for member {id} of a cluster of {}", data.display(), file.members.len()));
     address_checks::warn_about_other_machine(&file, id);
+    if package::is_service(config, &data) {
+        notice(format_args!("start this member: {}", package::ENABLE));
+    }
     Ok(Exit::Ok)
+}
+
+/// Lines to append to the error of a command that needs the directory of the package's service to be empty.
+pub fn occupied_advice(error: &ServerError, global: &Global, data: &Path) -> Option<String> {
+    let is_occupied =
+        matches!(error, ServerError::Directory(DirectoryError::Formatted(_) | DirectoryError::Locked { .. }));
+    (is_occupied && package::is_service(global.config.as_deref(), data)).then(|| {
+        let (stop, empty) = (package::STOP, move_aside(package::DATA));
+        format!(
+            "\nOnly to give up that cluster, stop all its members. Then move the data aside:\n  \
+             {stop} && {empty} && {}",
+            own_command()
+        )
+    })
 }
 
 /// Calls `write` to change a data directory, for example to format it. If this process runs as root and the directory
@@ -205,10 +228,27 @@ fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Res
         End::Stopped => Ok(Exit::Ok),
         End::Fenced(fault @ Fault::Removed { .. }) => {
             tracing::info!("{fault}");
+            if let Some(disable) = systemctl("disable") {
+                tracing::info!("so that a reboot does not start it again, run: {disable}");
+            }
             Ok(Exit::Ok)
         }
         End::Fenced(fault) => {
             let mut error = CommandError::from_fault(&fault);
+            // The fault's own advice needs `--join`, which a service or a container is not given.
+            if let (Fault::Refused { by, why }, Replace::Auto) = (&fault, file.replace) {
+                use LinkRefusal::{Cluster, Disk, Genesis, Incarnation, OldCopy, Stranger};
+                let advice = match why {
+                    Genesis | Stranger | Cluster => Some(
+                        "All members of a new cluster need the same configuration and the same backup, and all members \
+                         of an earlier one must have stopped. To join a running cluster, empty the data directory",
+                    ),
+                    Disk | Incarnation | OldCopy => Some("Start this member with the data directory that it used last"),
+                    _ => None,
+                };
+                error.message =
+                    advice.map_or(error.message, |advice| format!("{by} refuses this member: {why}. {advice}"));
+            }
             if matches!(fault, Fault::Disk { .. }) {
                 error.message.extend(command.start_text().map(|text| format!(": {text}")));
             }

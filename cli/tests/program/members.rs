@@ -68,7 +68,7 @@ fn a_cluster_grows_to_five_and_then_removes_its_leader_and_a_follower() {
     let mut cluster = Cluster::start(3, "");
     let load = Load::start(&cluster);
     assert_eq!([join(&mut cluster), join(&mut cluster)], [3, 4]);
-    eventually("doctor advises adding n3", || doctor(&cluster).contains("`ios member add 3 --endpoints"));
+    eventually("doctor advises adding n3", || doctor(&cluster).contains("ios member add 3 --endpoints"));
     assert!(cluster.ios(&["member", "add", "3", "4"]).contains("n4 is a member now"));
     assert!(cluster.ios(&["member", "add", "3"]).contains("n3 is a member already"));
     assert_eq!(voters(&cluster), [0, 1, 2, 3, 4]);
@@ -141,7 +141,7 @@ fn every_member_moves_to_other_ports() {
     cluster.kill(2);
     cluster.edit_config(|text| text.replace(&old, &new));
     cluster.start_member(2);
-    let advice = format!("`ios member move 2 --client {new}`");
+    let advice = format!("ios member move 2 --client {new}");
     eventually("doctor advises the move", || doctor(&cluster).contains(&advice));
     cluster.ios(&["member", "move", "2", "--client", &new]);
     eventually("doctor no longer complains", || !doctor(&cluster).contains("wrong"));

@@ -207,21 +207,23 @@ impl fmt::Display for AlarmKind {
 pub struct Launch {
     /// The host name of the member's machine.
     pub machine: String,
-    /// The full shell command that restarts the member, with absolute paths.
+    /// The full shell command that restarts the member, with absolute paths. Empty in an unknown container.
     pub start: String,
     /// A shell command that shuts the member down.
     pub stop: String,
-    /// The absolute path of the member's configuration file; empty if the member has none.
+    /// The absolute path of the member's configuration file; empty if the member has none, or [`Self::ETCD_FLAGS`].
     pub config: String,
     /// The absolute path of the member's data directory.
     pub data: String,
-    /// The member's client address according to its own configuration, as `host:port`.
+    /// The member's client address according to its own configuration, as `host:port`. May be empty.
     pub client: String,
 }
 
 tagged!(Launch { 1 machine, 2 start, 3 stop, 4 config, 5 data, 6 client });
 
 impl Launch {
+    /// The `config` of a member that is started with the flags of etcd.
+    pub const ETCD_FLAGS: &str = "etcd";
     /// Maximum bytes of all texts together.
     pub const BYTES_MAX: usize = 8 << 10;
 

@@ -39,9 +39,11 @@ pub fn program() -> String {
     if is_on_path { "ios".to_owned() } else { own_path.display().to_string() }
 }
 
-/// Whether `start`, the command that starts a member, goes through systemd.
-pub fn is_service(start: &str) -> bool {
-    start.starts_with("systemctl ")
+/// A command that empties a data directory, and keeps its files in a new one beside it. The directory itself stays,
+/// because it may be a mount point, and has the right owner.
+pub fn move_aside(data: &str) -> String {
+    let data = quoted(data.trim_end_matches('/'));
+    format!("mv {data}/* \"$(mktemp -d {data}.old.{})\"", "X".repeat(4))
 }
 
 /// Wraps `command` so that root can run it as another user. That user needs no entry in `/etc/passwd`.

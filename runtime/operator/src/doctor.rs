@@ -2,7 +2,7 @@
 
 use crate::{
     Cluster,
-    diagnosis::{Finding, MEMBER_DOWN, diagnose, format_span},
+    diagnosis::{Finding, MEMBER_DOWN, diagnose, format_span, merge_shared},
     health::{ClusterHealth, NoCommit, why_no_leader},
     lost_quorum::lost_quorum,
     members::{PolledMember, from_overview, leader, statuses},
@@ -10,7 +10,7 @@ use crate::{
 use iosdb_config::ConfigError;
 use iosdb_core::Span;
 use iosdb_server::{
-    conditions::{COMMITS_STALLED, NO_LEADER},
+    conditions::{COMMITS_STALLED, LEARNER, NO_LEADER},
     overview::Overview,
 };
 use serde_json::{Value, json};
@@ -39,8 +39,12 @@ fn all_findings(
     commit: &Result<Span, NoCommit>,
     quorum_loss: Option<Finding>,
 ) -> Vec<Finding> {
-    let may_be_stopped =
-        |member: &PolledMember| member.answer.is_err() && !member.has_wrong_port() && member.access_error().is_none();
+    let may_be_stopped = |member: &PolledMember| {
+        member.answer.is_err()
+            && !member.waits_without_data()
+            && !member.has_wrong_port()
+            && member.access_error().is_none()
+    };
     let no_commit_finding = |why: &NoCommit| Finding {
         name: match leader(members) {
             Some(_) => COMMITS_STALLED.name,
@@ -59,15 +63,11 @@ fn all_findings(
         .to_owned(),
         commands: Vec::new(),
     };
-    // If the quorum is lost for good, no disk can be replaced. So the findings about members with a lost disk are
-    // left out.
-    let has_lost_disk =
-        |member: &PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|start| start.is_blank);
+    // If the quorum is lost for good, it does not help to start members or to replace disks.
     let is_redundant = |finding: &Finding| {
-        quorum_loss.is_some() && finding.member.is_some_and(|position| has_lost_disk(&members[position]))
+        quorum_loss.is_some() && [MEMBER_DOWN, NO_LEADER.name, LEARNER.name].contains(&finding.name)
     };
-    let member_findings: Vec<Finding> =
-        diagnose(members).into_iter().filter(|finding| !is_redundant(finding)).collect();
+    let member_findings = merge_shared(diagnose(members).into_iter().filter(|finding| !is_redundant(finding)));
     let no_commit = quorum_loss.or_else(|| commit.as_ref().err().map(no_commit_finding));
     let mut findings: Vec<Finding> = no_commit.into_iter().chain(member_findings).collect();
     findings.sort_by_key(|finding| !finding.is_current);

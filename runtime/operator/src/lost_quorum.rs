@@ -2,66 +2,103 @@
 
 use crate::{
     Cluster,
-    diagnosis::Finding,
-    members::{PolledMember, StartInfo, member_names},
+    diagnosis::{
+        Finding,
+        advice::{Advice, is_new_cluster},
+    },
+    members::{PolledMember, StartInfo, leader, member_names, statuses},
+    serve_command::Manager,
 };
-use iosdb_config::shell_commands::{program, quoted};
-use iosdb_core::{Configuration, NodeSet, message::Storage};
+use iosdb_config::{
+    ClusterFile,
+    shell_commands::{program, quoted},
+};
+use iosdb_core::{
+    Configuration, NodeSet,
+    message::{Role, Storage},
+};
 
-/// The finding for a permanently lost quorum. A member counts as lost only if its data directory is known to be gone.
-/// Returns `None` if the remaining members form both a phase 1 and a phase 2 quorum.
+/// The finding for a permanently lost quorum. A member counts as lost only if its data directory is known to be gone,
+/// or if it runs with a new disk. Returns `None` if the remaining members form both a phase 1 and a phase 2 quorum.
 pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Finding> {
+    if members.iter().all(PolledMember::lacks_data) {
+        let text = "if the disks are not mounted, mount them and restart the members. If they are lost, run \
+            `ios restore BACKUP` for each member on its machine, with the same backup or archive. Only for a new \
+            cluster, run `ios init` there instead";
+        return Some(finding("no member has any data", text.into()));
+    }
     let has_lost_disk =
-        |member: &&PolledMember| member.answer.is_err() && member.start.as_ref().is_some_and(|start| start.is_blank);
+        |member: &&PolledMember| member.lacks_data() || member.status().is_some_and(|it| it.role == Role::Learner);
     let lost_members: NodeSet = members.iter().filter(has_lost_disk).filter_map(|member| member.node).collect();
     // If a running member has lost its directory, its memory might hold the only copy of the data. Recovery is then not
     // advised, because it would stop that member.
     let runs_without_directory = |member: &PolledMember| {
         member.answer.as_ref().is_ok_and(|report| matches!(report.host.storage, Storage::Gone(_)))
     };
-    if lost_members.is_empty() || members.iter().any(runs_without_directory) {
+    if leader(members).is_some() || is_new_cluster(members) || members.iter().any(runs_without_directory) {
         return None;
     }
-    let configuration = Configuration::new(cluster.in_force().ok()?.draft).ok()?;
+    // A recovery has begun here, and that member never starts again.
+    let is_sealed = |it: &&PolledMember| !it.is_connected && it.start.as_ref().is_some_and(StartInfo::is_sealed);
+    let sealed: NodeSet = members.iter().filter(is_sealed).filter_map(|member| member.node).collect();
+    let configuration = match statuses(members).next() {
+        Some(_) if !lost_members.is_empty() => Configuration::new(cluster.in_force().ok()?.draft).ok()?,
+        None if !sealed.is_empty() => ClusterFile::load(cluster.config.as_ref()?).ok()?.configuration,
+        _ => return None,
+    };
     let quorums = configuration.quorums();
-    let remaining_members = quorums.members().difference(lost_members);
+    let remaining_members = quorums.members().difference(lost_members).difference(sealed);
     let is_quorum_lost = !quorums.has_phase1_quorum(remaining_members) || !quorums.has_phase2_quorum(remaining_members);
-    is_quorum_lost.then(|| recovery_finding(lost_members, members))
+    (is_quorum_lost && !lost_members.is_empty()).then(|| recovery_finding(lost_members, members))
 }
 
-/// A finding with the commands that make a new cluster from the disks of the members that still answer. The commands
-/// first *seal* each disk, which prevents its member from ever voting again.
+fn finding(cause: &str, Advice { text: next_step, commands }: Advice) -> Finding {
+    let (name, description) = (iosdb_server::conditions::NO_LEADER.name, format!("nothing is committed: {cause}"));
+    Finding { name, member: None, is_current: true, description, next_step, commands }
+}
+
+/// A finding with the commands that make a new cluster from the disks that are left. The commands first *seal* each
+/// disk, which prevents its member from ever voting again.
 fn recovery_finding(lost_members: NodeSet, members: &[PolledMember]) -> Finding {
-    let survivors = members.iter().filter(|member| member.answer.is_ok());
-    let survivors: Vec<&StartInfo> = survivors.filter_map(|member| member.start.as_ref()).collect();
-    let program = quoted(&program());
-    let disks: Vec<String> = survivors.iter().map(|start| quoted(&start.launch.data)).collect();
-    let config = survivors.first().map(|start| quoted(&start.launch.config)).unwrap_or_default();
-    let seal = |(start, disk): (&&StartInfo, &String)| {
-        format!("{} && {program} recover seal {disk} --config {config}", start.launch.stop)
-    };
-    let mut commands: Vec<String> = survivors.iter().zip(&disks).map(seal).collect();
-    commands.push(format!("{program} recover build {} --to recovered.ios --config {config}", disks.join(" ")));
-    let remote_machines: Vec<&str> =
-        survivors.iter().filter(|start| !start.is_local).map(|start| start.launch.machine.as_str()).collect();
-    let copy_advice = match remote_machines.join(", ").as_str() {
-        "" => String::new(),
-        machines => format!(" Seal each remote disk on its machine ({machines}), then copy all disks to one machine."),
-    };
-    Finding {
-        name: iosdb_server::conditions::NO_LEADER.name,
-        member: None,
-        is_current: true,
-        description: format!(
-            "nothing is committed: the data of {} is gone, and the remaining members are not a quorum",
-            member_names(lost_members)
-        ),
-        next_step: format!(
-            "if that data cannot be brought back, make a new cluster from the disks that are left.{copy_advice} Each \
-             command says what comes next"
-        ),
-        commands,
+    let cause =
+        format!("the data of {} is gone, and the remaining members are not a quorum", member_names(lost_members));
+    let mut text = "if that data cannot be brought back, make a new cluster from the disks that are left.".to_owned();
+    let survivors = members.iter().filter(|member| !member.lacks_data());
+    let survivors: Vec<_> = survivors.filter_map(|member| Some((member, member.start.as_ref()?))).collect();
+    if survivors.is_empty() || survivors.iter().any(|(_, start)| start.launch.stop.is_empty()) {
+        text += " Stop their members, mount their volumes in one container or machine, and follow `ios recover --help`";
+        return finding(&cause, text.into());
     }
+    let recover = |(member, start): &(&PolledMember, &StartInfo), step: String| {
+        let program = if start.is_local { quoted(&program()) } else { "ios".to_owned() };
+        let cluster = match start.has_etcd_flags() {
+            true => {
+                let endpoints: Vec<_> = members.iter().map(|member| member.endpoint.as_str()).collect();
+                format!("--endpoints {}", quoted(&endpoints.join(",")))
+            }
+            false => format!("--config {}", quoted(&start.launch.config)),
+        };
+        let place = member.machine_suffix().replace("its machine, ", "");
+        format!("{program} recover {step} {cluster}{}{place}", if place.is_empty() { "" } else { "  #" })
+    };
+    let seal = |survivor @ (member, start): &(&PolledMember, &StartInfo)| {
+        let seal = recover(survivor, format!("seal {}", quoted(&start.launch.data)));
+        let may_run = member.is_connected || start.manager() == Manager::Systemd;
+        if may_run { format!("{} && {seal}", start.launch.stop) } else { seal }
+    };
+    let mut commands: Vec<String> = survivors.iter().map(seal).collect();
+    let home = &survivors[0].1.launch.machine;
+    let mut disks = Vec::new();
+    for (member, StartInfo { launch, .. }) in &survivors {
+        let is_copied = launch.machine != *home;
+        let disk = quoted(&if is_copied { format!("{}.{}", launch.data, member.name()) } else { launch.data.clone() });
+        if is_copied {
+            text += &format!(" After its seal, copy {}:{} to {home}:{disk}.", launch.machine, quoted(&launch.data));
+        }
+        disks.push(disk);
+    }
+    commands.push(recover(&survivors[0], format!("build {} --to recovered.ios", disks.join(" "))));
+    finding(&cause, Advice { text: text + " Each command says what comes next", commands })
 }
 
 #[cfg(test)]
@@ -72,16 +109,15 @@ mod tests {
 
     #[test]
     fn surviving_disks_are_sealed_on_their_machines() {
-        let mut members = [silent(0), member(1, |_| ())];
-        members[1].start.as_mut().unwrap().is_local = false;
+        let mut members = [silent(0), member(1, |_| ()), member(2, |_| ())];
+        members[0].start.as_mut().unwrap().is_blank = true;
+        let remote = members[2].start.as_mut().unwrap();
+        (remote.is_local, remote.launch.machine) = (false, "there".to_owned());
         let finding = recovery_finding(NodeSet::only(NodeId(0)), &members);
         assert!(finding.description.contains("the data of n0 is gone"), "{finding:?}");
-        assert!(finding.next_step.contains("on its machine (here), then copy all disks"), "{finding:?}");
-        let [seal, build] = &finding.commands[..] else { panic!("{finding:?}") };
-        assert!(
-            seal.starts_with("kill 101 && ") && seal.ends_with(" recover seal /d/n1 --config /c/ios.toml"),
-            "{seal}"
-        );
-        assert!(build.ends_with(" recover build /d/n1 --to recovered.ios --config /c/ios.toml"), "{build}");
+        assert!(finding.next_step.contains("copy there:/d/n2 to here:/d/n2.n2."), "{finding:?}");
+        let [_, seal, build] = &finding.commands[..] else { panic!("{finding:?}") };
+        assert_eq!(seal, "kill 102 && ios recover seal /d/n2 --config /c/ios.toml  # on there");
+        assert!(build.ends_with(" recover build /d/n1 /d/n2.n2 --to recovered.ios --config /c/ios.toml"), "{build}");
     }
 }

@@ -1,18 +1,23 @@
 //! Collects the reports of all members, for `ios status`, `ios health` and `ios doctor`.
 
-use crate::{Cluster, access::access_advice};
+use crate::{
+    Cluster,
+    access::access_advice,
+    package,
+    serve_command::{Manager, pod_of},
+};
 use iosdb_client::{
     MemberError,
     driver::{AskError, Race, ask},
 };
 use iosdb_config::{
     ClusterFile, ConfigError,
-    shell_commands::{as_user, is_service, machine},
+    shell_commands::{as_user, machine},
 };
 use iosdb_core::{
     ClusterId, Epoch, FileId, Incarnation, NodeId, NodeSet, Span, Time, UnixTime,
-    journal::identity_of,
-    message::{Admin, Body, ClientRequest, ClientResponse, Launch, Report, Role, Status, is_address},
+    journal::{UnsealedDisk, identity_of},
+    message::{Admin, Body, ClientRequest, ClientResponse, Launch, Refusal, Report, Role, Status, is_address},
 };
 use iosdb_net::{
     clock::{Clock, unix_ns},
@@ -82,9 +87,28 @@ impl StartInfo {
         // a socket to the member's IP address, which succeeds only for a local address.
         let has_local_address =
             || names::resolve(endpoint).is_ok_and(|address| UdpSocket::bind((address.ip(), 0)).is_ok());
-        let is_local = launch.machine == machine() && has_local_address();
+        let is_local = [&machine(), names::host_of(endpoint)].contains(&launch.machine.as_str()) && has_local_address();
         let is_blank = is_local && Directory::is_blank(Path::new(&launch.data)).unwrap_or(false);
         Self { launch: launch.clone(), is_local, is_blank }
+    }
+
+    pub fn manager(&self) -> Manager {
+        Manager::of(&self.launch)
+    }
+
+    /// The command `systemctl` with its options, and the member's unit.
+    pub fn service(&self) -> Option<(&str, &str)> {
+        self.launch.start.split_once(" restart ").filter(|_| self.manager() == Manager::Systemd)
+    }
+
+    pub fn has_etcd_flags(&self) -> bool {
+        self.launch.config == Launch::ETCD_FLAGS
+    }
+
+    /// Whether the disk of this stopped member is sealed, and can be read from here.
+    pub fn is_sealed(&self) -> bool {
+        let open = || Directory::open_to_read(Path::new(&self.launch.data));
+        self.is_local && open().is_ok_and(|mut disk| UnsealedDisk::new(&mut disk).is_sealed())
     }
 
     /// The mark of the member's disk, if that is retired and can be read from here.
@@ -97,8 +121,9 @@ impl StartInfo {
     /// of the data directory, because root must not run a member in another user's directory.
     pub fn command(&self) -> String {
         let Launch { start, data, .. } = &self.launch;
-        let owner =
-            (self.is_local && !is_service(start)).then(|| Owner::to_preserve_as_root(Path::new(data))).flatten();
+        let owner = (self.is_local && self.manager() == Manager::Shell)
+            .then(|| Owner::to_preserve_as_root(Path::new(data)))
+            .flatten();
         owner.map_or_else(|| start.clone(), |owner| as_user(owner, start))
     }
 }
@@ -170,7 +195,10 @@ pub fn ask_all(cluster: &Cluster) -> Result<Vec<PolledMember>, ConfigError> {
         }
     }
     members.sort_by_key(|member| (member.node.is_none(), member.node));
-    let starts: Vec<Option<StartInfo>> = members.iter().map(|member| find_start(&members, member)).collect();
+    let starts: Vec<Option<StartInfo>> = members
+        .iter()
+        .map(|member| find_start(&members, member).or_else(|| infer_start(cluster, &members, member)))
+        .collect();
     members.iter_mut().zip(starts).for_each(|(member, start)| member.start = start);
     Ok(members)
 }
@@ -212,6 +240,24 @@ fn find_start(members: &[PolledMember], member: &PolledMember) -> Option<StartIn
     let mut reports = member.answer.as_ref().ok().into_iter().chain(others);
     let launch = reports.find_map(|report| report.launches.get(&node)).filter(|launch| launch.is_printable())?;
     Some(StartInfo::of(launch, &member.endpoint))
+}
+
+/// Members forget the starts of others when they restart. But those of a package or a chart all start alike.
+fn infer_start(cluster: &Cluster, members: &[PolledMember], member: &PolledMember) -> Option<StartInfo> {
+    member.node?;
+    let reports = members.iter().filter_map(|other| other.answer.as_ref().ok());
+    let is_packaged = match reports.flat_map(|report| report.launches.values()).next() {
+        Some(other) => Manager::of(other) == Manager::Systemd && other.data == package::DATA,
+        None => package::is_service(cluster.config.as_deref(), Path::new(package::DATA)),
+    };
+    let (machine, start, stop) = match pod_of(&member.endpoint) {
+        Some((kubectl, pod)) => (pod.clone(), format!("{kubectl} delete pod {pod}"), ""),
+        None if is_packaged => (names::host_of(&member.endpoint).into(), package::RESTART.into(), package::STOP),
+        None => return None,
+    };
+    let [stop, config, data, client] = [stop, package::CONFIG, package::DATA, &member.endpoint].map(str::to_owned);
+    let launch = Some(Launch { machine, start, stop, config, data, client }).filter(Launch::is_printable)?;
+    Some(StartInfo::of(&launch, &member.endpoint))
 }
 
 /// The members' client addresses, collected from all reports.
@@ -275,6 +321,20 @@ impl PolledMember {
         if let Err(NoReport::Failed(error)) = &self.answer { Some(error) } else { None }
     }
 
+    /// Whether the member runs with an empty data directory, and waits for a cluster to join.
+    pub fn waits_without_data(&self) -> bool {
+        matches!(self.error(), Some(MemberError::Refused(Refusal::NoData)))
+    }
+
+    /// Whether its data directory is known to be empty or missing.
+    pub fn lacks_data(&self) -> bool {
+        self.waits_without_data() || self.answer.is_err() && self.start.as_ref().is_some_and(|start| start.is_blank)
+    }
+
+    pub fn manager(&self) -> Option<Manager> {
+        self.start.as_ref().map(StartInfo::manager)
+    }
+
     /// Whether the endpoint answers, but is not a client port.
     pub fn has_wrong_port(&self) -> bool {
         matches!(self.error(), Some(MemberError::WrongPort(_)))
@@ -308,10 +368,15 @@ impl PolledMember {
         self.status().map(|status| (status.cluster, status.node))
     }
 
-    /// The text " on its machine, NAME", to be appended to advice. Empty if the member runs on this machine.
+    /// Where and as whom to run a command for this member, to be appended to advice. Empty if this shell will do.
     pub fn machine_suffix(&self) -> String {
-        let elsewhere = self.start.as_ref().filter(|start| !start.is_local);
-        elsewhere.map(|start| format!(" on its machine, {}", start.launch.machine)).unwrap_or_default()
+        let Some(start) = &self.start else { return String::new() };
+        let Launch { machine, start: command, .. } = &start.launch;
+        match start.manager() {
+            Manager::Systemd if !command.contains(" --user ") => format!(" as root on its machine, {machine}"),
+            Manager::Systemd | Manager::Shell if !start.is_local => format!(" on its machine, {machine}"),
+            _ => String::new(),
+        }
     }
 
     pub fn status(&self) -> Option<&Status> {

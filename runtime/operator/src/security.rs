@@ -15,8 +15,6 @@ use iosdb_core::{
 };
 use std::{fs, os::unix::fs::MetadataExt, path::Path};
 
-const PROBE_TIMEOUT: Span = Span::secs(2);
-
 pub enum Verdict {
     Pass,
     /// The problem and its remedy.
@@ -49,6 +47,7 @@ pub fn check_members(
     file: Option<&ClusterFile>,
     polled: &[PolledMember],
     anonymous_tls: Option<&Tls>,
+    timeout: Span,
 ) -> Vec<(NodeId, Check)> {
     let mut all = Vec::new();
     for member in members {
@@ -61,7 +60,7 @@ pub fn check_members(
             (None, Some(why)) => vec![("-", "the member says where its files are", Verdict::Unknown(why))],
             (None, None) => Vec::new(),
         };
-        let checks = port_checks(member, anonymous_tls).into_iter().chain([login_check(polled)]).chain(files);
+        let checks = port_checks(member, anonymous_tls, timeout).into_iter().chain([login_check(polled)]).chain(files);
         all.extend(checks.chain(polled.and_then(authority_check)).map(|check| (member.id, check)));
     }
     all
@@ -83,15 +82,19 @@ fn login_check(member: Option<&PolledMember>) -> Check {
     ("-", "local programs need a login", verdict)
 }
 
-/// The data directory of a member, if it runs on this machine.
+/// The data directory of a member, if it runs on this machine and has a file that names its keys.
 fn local_data(member: &PolledMember) -> Option<&Path> {
-    member.start.as_ref().filter(|start| start.is_local).map(|start| Path::new(&start.launch.data))
+    member
+        .start
+        .as_ref()
+        .filter(|start| start.is_local && !start.has_etcd_flags())
+        .map(|start| Path::new(&start.launch.data))
 }
 
-fn port_checks(member: &MemberConfig, anonymous_tls: Option<&Tls>) -> [Check; 3] {
+fn port_checks(member: &MemberConfig, anonymous_tls: Option<&Tls>, timeout: Span) -> [Check; 3] {
     let at_client_ports = |tls: Option<&Tls>, problem_and_remedy: &str| {
         let addresses = [&member.client].into_iter().chain(&member.http).chain(&member.etcd);
-        let mut verdicts = addresses.map(|address| probe(address, tls, problem_and_remedy));
+        let mut verdicts = addresses.map(|address| probe(address, tls, timeout, problem_and_remedy));
         verdicts.find(|verdict| !matches!(verdict, Verdict::Pass)).unwrap_or(Verdict::Pass)
     };
     let without_tls = at_client_ports(None, "without TLS; set certificate in [tls], and clients = \"require\"");
@@ -100,7 +103,8 @@ fn port_checks(member: &MemberConfig, anonymous_tls: Option<&Tls>) -> [Check; 3]
         (_, None) => Verdict::Unknown("add --cacert FILE".to_owned()),
         (_, tls) => at_client_ports(tls, "without a certificate; set client_ca in [tls]"),
     };
-    let peer = probe(&member.peer, None, "without TLS; set peer_certificate in [tls], and peers = \"require\"");
+    let peer =
+        probe(&member.peer, None, timeout, "without TLS; set peer_certificate in [tls], and peers = \"require\"");
     [
         ("2.1", "clients need TLS", without_tls),
         ("2.2", "clients need a certificate", without_certificate),
@@ -110,9 +114,9 @@ fn port_checks(member: &MemberConfig, anonymous_tls: Option<&Tls>) -> [Check; 3]
 
 /// Passes if the port rejects a plaintext client or, if `tls` is set, a TLS client without a certificate.
 /// On failure, `problem_and_remedy` completes the message "ADDRESS answers ...".
-fn probe(address: &str, tls: Option<&Tls>, problem_and_remedy: &str) -> Verdict {
+fn probe(address: &str, tls: Option<&Tls>, timeout: Span, problem_and_remedy: &str) -> Verdict {
     let target = Target { address: address.into(), tls: tls.cloned() };
-    let error = ask(target, &ClientRequest::new(0, Body::Members), PROBE_TIMEOUT).err();
+    let error = ask(target, &ClientRequest::new(0, Body::Members), timeout).err();
     match error.map(MemberError::from) {
         Some(MemberError::TlsRequired | MemberError::Tls(TlsError::CertificateRequired)) => Verdict::Pass,
         // A wrong-port error shows that a peer port has read the request, so it counts as an answer.

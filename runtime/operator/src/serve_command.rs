@@ -3,6 +3,7 @@
 //! `ios dev` prints these commands. Each member also sends its own start and stop commands to its peers, so that
 //! `ios doctor` can print how to restart a member that is down.
 
+use crate::package;
 use iosdb_config::{
     Listen,
     shell_commands::{absolute_text, machine, program, quoted},
@@ -55,7 +56,8 @@ impl ServeCommand<'_> {
     /// The command that restarts this member. If the member runs as a systemd service, the command uses `systemctl`, so
     /// that the member keeps the service's user account and resource limits.
     pub fn start_text(&self) -> Option<String> {
-        systemctl("restart").or_else(|| self.text())
+        let packaged = || package::is_service(self.config, self.data).then(|| package::ENABLE.to_owned());
+        systemctl("restart").or_else(packaged).or_else(|| self.text())
     }
 
     /// The command that formats the data directory for a new cluster.
@@ -68,15 +70,56 @@ impl ServeCommand<'_> {
     /// Describes for the other members where this process runs, and how to start and stop it. `client` is the member's
     /// client address.
     pub fn describe(&self, client: Option<&String>) -> Option<Launch> {
-        let launch = Launch {
-            machine: machine(),
-            start: self.start_text()?,
-            stop: systemctl("stop").unwrap_or_else(|| format!("kill {}", std::process::id())),
-            config: self.config.map_or(Some(String::new()), absolute_text)?,
-            data: absolute_text(self.data)?,
-            client: client.cloned().unwrap_or_default(),
-        };
-        Some(launch).filter(Launch::is_printable)
+        let config = self.config.map_or(Some(String::new()), absolute_text)?;
+        describe(self.text()?, config, self.data, client.cloned().unwrap_or_default())
+    }
+}
+
+/// Like [`ServeCommand::describe`], for a member with the flags of etcd. They may have relative paths. The client
+/// address is left out, because such a member tells the cluster of a new one by itself.
+pub fn describe_etcd(data: &Path, variables: &[(String, String)]) -> Option<Launch> {
+    let settings = iosdb_config::persistent_variables();
+    let variables = variables.iter().chain(&settings).map(|(name, value)| quoted(&format!("{name}={value}")));
+    let words: Vec<_> = variables.chain(env::args_os().map(|word| quoted(&word.to_string_lossy()))).collect();
+    let command = format!("env -C {} {}", quoted(env::current_dir().ok()?.to_str()?), words.join(" "));
+    describe(command, Launch::ETCD_FLAGS.to_owned(), data, String::new())
+}
+
+fn describe(command: String, config: String, data: &Path, client: String) -> Option<Launch> {
+    let (machine, process) = (machine(), std::process::id());
+    let (start, stop) = match (systemctl("restart").zip(systemctl("stop")), pod_of(&client)) {
+        (Some(commands), _) => commands,
+        (_, Some((kubectl, pod))) if pod == machine => (format!("{kubectl} delete pod {pod}"), String::new()),
+        _ if process == 1 => Default::default(),
+        _ => (command, format!("kill {process}")),
+    };
+    Some(Launch { machine, start, stop, config, data: absolute_text(data)?, client }).filter(Launch::is_printable)
+}
+
+/// `kubectl` with a namespace, and the name of a pod, if `address` is that of a pod in a StatefulSet.
+pub(crate) fn pod_of(address: &str) -> Option<(String, String)> {
+    let [pod, _service, namespace, "svc", ..] = address.split(['.', ':']).collect::<Vec<_>>()[..] else { return None };
+    Some((format!("kubectl -n {}", quoted(namespace)), quoted(pod)))
+}
+
+/// What starts and stops a member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Manager {
+    Shell,
+    Systemd,
+    StatefulSet,
+    /// The member does not know the name of its container, nor the engine, so there are no commands.
+    Container,
+}
+
+impl Manager {
+    pub fn of(launch: &Launch) -> Self {
+        match launch.start.split_whitespace().next() {
+            Some("systemctl") => Self::Systemd,
+            Some("kubectl") => Self::StatefulSet,
+            Some(_) => Self::Shell,
+            None => Self::Container,
+        }
     }
 }
 

@@ -249,7 +249,7 @@ fn many_elections(report: &Report) -> Option<String> {
 /// Clients are sent to the address that the cluster has recorded, but the member's configuration file has a different
 /// address.
 fn address_changed(report: &Report) -> Option<String> {
-    let configured = &report.launches.get(&report.status.node)?.client;
+    let configured = Some(&report.launches.get(&report.status.node)?.client).filter(|client| !client.is_empty())?;
     let recorded = report.client_addresses.get(&report.status.node).filter(|recorded| *recorded != configured)?;
     Some(format!("the cluster knows it as {recorded}, but its configuration says {configured}"))
 }

@@ -23,7 +23,7 @@ use crate::{
 };
 use arguments::{Build, Recover};
 use iosdb_backup::{Target, file};
-use iosdb_config::shell_commands::{absolute_text, program, quoted};
+use iosdb_config::shell_commands::{absolute_text, move_aside, own_command, program, quoted};
 use iosdb_core::{
     ClusterId, NodeId, NodeSet, UnixTime,
     journal::{
@@ -32,8 +32,12 @@ use iosdb_core::{
     },
     recover::{Recovery, RecoveryError, SurvivingDisk, identity_in},
 };
-use iosdb_operator::members::{self, PolledMember, leader_of, member_names};
-use iosdb_server::{Directory, ServerError};
+use iosdb_net::names::host_of;
+use iosdb_operator::{
+    members::{self, PolledMember, leader_of, member_names},
+    package,
+};
+use iosdb_server::{Directory, DirectoryError, ServerError};
 use iosdb_store::{Store, files::backup::Head};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
@@ -65,7 +69,7 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
         true => line(json!({ "id": node.0, "sealed": true }))?,
         false => line(format_args!("{node} is sealed: it never votes again"))?,
     }
-    notice("once all surviving disks are sealed, pass them all to one command:");
+    notice("once all surviving disks are sealed, copy any others to this machine, and add them to this command:");
     notice(format_args!("  {}", build_command(global, &[path.to_owned()], Path::new("recovered.ios"))));
     Ok(Exit::Ok)
 }
@@ -122,7 +126,19 @@ fn ensure_members_listed(global: &Global, identity: &Identity) -> Result<(), Com
 }
 
 fn open(path: &Path) -> Result<Directory, CommandError> {
-    Directory::open_to_read(path).map_err(|error| CommandError::server(ServerError::Directory(error)))
+    Directory::open_to_read(path).map_err(|error| match error {
+        DirectoryError::Locked { .. } if package::is_service(Some(Path::new(package::CONFIG)), path) => {
+            let why = format!("the member still runs. Stop it first:\n  {} && {}", package::STOP, own_command());
+            CommandError::new(Exit::Usage, why)
+        }
+        // The error's own advice is to format the directory.
+        DirectoryError::Blank(_) | DirectoryError::Missing(_) => {
+            let why =
+                format!("{} holds no data, so it needs no seal. Name only the disks that are left", path.display());
+            CommandError::new(Exit::Usage, why)
+        }
+        error => CommandError::server(ServerError::Directory(error)),
+    })
 }
 
 fn unreadable(path: &Path, error: JournalError) -> CommandError {
@@ -131,11 +147,24 @@ fn unreadable(path: &Path, error: JournalError) -> CommandError {
 
 /// The `ios recover build` command line, with each path made absolute if possible.
 fn build_command(global: &Global, disks: &[PathBuf], to: &Path) -> String {
-    let text = |path: &Path| quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()));
-    let disks: Vec<String> = disks.iter().map(|disk| text(disk)).collect();
-    let config = global.config.as_deref().map_or("FILE".to_owned(), text);
-    let to = if to.as_os_str() == "-" { "-".to_owned() } else { text(to) };
-    format!("{} recover build {} --to {to} --config {config}", quoted(&program()), disks.join(" "))
+    let disks: Vec<String> = disks.iter().map(|disk| path_text(disk)).collect();
+    let to = if to.as_os_str() == "-" { "-".to_owned() } else { path_text(to) };
+    format!("{} recover build {} --to {to}{}", quoted(&program()), disks.join(" "), cluster_options(global))
+}
+
+fn path_text(path: &Path) -> String {
+    quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()))
+}
+
+/// The options with which the next command reaches the same cluster.
+fn cluster_options(global: &Global) -> String {
+    let config = global.config.iter().map(|path| format!(" --config {}", path_text(path)));
+    let endpoints = global.endpoints.iter().map(|endpoint| format!(" --endpoints {}", quoted(endpoint)));
+    let files = ["--cacert", "--cert", "--cert-key"].into_iter().zip(global.tls.variables());
+    let given =
+        files.filter(|(_, (variable, path))| !path.is_empty() && std::env::var_os(variable).as_ref() != Some(path));
+    let tls = given.map(|(option, (_, path))| format!(" {option} {}", path_text(Path::new(&path))));
+    config.chain(endpoints).chain(tls).collect()
 }
 
 // ---- Reading.
@@ -150,8 +179,8 @@ struct Disks {
     cluster: ClusterId,
     /// False if every disk has lost its identity.
     is_cluster_known: bool,
-    /// The member whose disk is given first on the command line.
-    first_member: NodeId,
+    /// The member of each disk, with its directory.
+    given: Vec<(NodeId, PathBuf)>,
     /// Members whose disks are missing.
     missing: NodeSet,
     /// Whether the disks are certain to hold every acknowledged write.
@@ -166,7 +195,7 @@ impl Disks {
     fn read(global: &Global, paths: &[PathBuf]) -> Result<Self, CommandError> {
         let config = connection::file(global)?;
         let mut recovery = Recovery::default();
-        let (mut rows, mut objects, mut nodes, mut last_written) = (Vec::new(), Vec::new(), Vec::new(), None);
+        let (mut rows, mut objects, mut given, mut last_written) = (Vec::new(), Vec::new(), Vec::new(), None);
         let mut directories = paths.iter().map(|path| open(path)).collect::<Result<Vec<_>, _>>()?;
         let lacks_identity: Vec<bool> = directories.iter_mut().map(|disk| identity_in(disk).is_err()).collect();
         let mut order = Vec::from_iter(paths.iter().enumerate());
@@ -193,7 +222,7 @@ impl Disks {
                 "id": disk.identity.node.0, "sealed": disk.is_sealed, "committed": disk.commit_index().0,
                 "last": disk.last().0, "written": written_at.map(utc), "directory": path.display().to_string(),
             }));
-            nodes.push(disk.identity.node);
+            given.push((disk.identity.node, path.clone()));
             last_written = last_written.max(written_at);
             recovery.add(disk).map_err(|error| CommandError::new(Exit::Usage, error.to_string()))?;
         }
@@ -206,7 +235,7 @@ impl Disks {
             recovery,
             cluster,
             is_cluster_known: lacks_identity.contains(&false),
-            first_member: nodes[0],
+            given,
             missing,
             is_complete,
             are_retired,
@@ -298,10 +327,14 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         }
     }
     let (mut state, history) = disks.recovery.finish().map_err(|error| {
-        let command = format!("{} recover seal DIRECTORY", program());
-        CommandError::new(Exit::NotDone, format!("nothing was written: {error}. To seal it: {command}"))
+        let mut message = format!("nothing was written: {error}");
+        if let Some((_, path)) = disks.given.iter().find(|(node, _)| error == RecoveryError::NotSealed(*node)) {
+            let seal = format!("{} recover seal {}{}", quoted(&program()), path_text(path), cluster_options(global));
+            message += &format!(". Seal it, and if this is a copy, also the original:\n  {seal}");
+        }
+        CommandError::new(Exit::NotDone, message)
     })?;
-    let Head { revision, index, .. } = file::write(&target, (disks.cluster, disks.first_member), &mut state, &history)?;
+    let Head { revision, index, .. } = file::write(&target, (disks.cluster, disks.given[0].0), &mut state, &history)?;
     report["file"] = json!({ "path": to.display().to_string(), "revision": revision.0, "index": index.0 });
     match is_json(global) {
         true => print_beside(&target, &report.to_string())?,
@@ -310,15 +343,34 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     if disks.are_retired {
         notice("if the cluster still runs, compare `ios export --archive FILE` with `ios export`. Only if it is lost,");
     }
-    notice("bootstrap the new cluster with this file. Run on the machine of each member, with an empty directory:");
-    let text = |path: &Path| quoted(&absolute_text(path).unwrap_or_else(|| path.display().to_string()));
-    for member in connection::file(global)?.members {
-        let file = if target.is_stream() { "FILE".to_owned() } else { text(to) };
-        let config = global.config.as_deref().map_or("FILE".to_owned(), text);
-        let program = quoted(&program());
-        notice(format_args!("  {program} restore {file} --id {} --config {config} --data DIRECTORY", member.id.0));
-    }
+    advise_restore(global, &if target.is_stream() { "FILE".to_owned() } else { path_text(to) }, &disks.given)?;
     Ok(Exit::Ok)
+}
+
+fn advise_restore(global: &Global, file: &str, disks: &[(NodeId, PathBuf)]) -> Result<(), CommandError> {
+    let restore = format!("{} restore {file}", quoted(&program()));
+    let is_packaged = package::is_service(global.config.as_deref(), Path::new(package::DATA));
+    notice(
+        "bootstrap the new cluster with this file. Copy it to the same path on the machine of each member, and run:",
+    );
+    if open(&disks[0].1)?.initial_cluster().is_some() {
+        notice(format_args!("  {restore} --for-etcd --data EMPTY_DIRECTORY"));
+        return Ok(());
+    }
+    for member in connection::file(global)?.members {
+        let (id, host) = (member.id.0, host_of(&member.client));
+        if is_packaged {
+            let has_disk = disks.iter().any(|(node, _)| *node == member.id);
+            let empty = if has_disk { move_aside(package::DATA) + " && " } else { String::new() };
+            let (stop, start) = (package::STOP, package::ENABLE);
+            notice(format_args!("  {stop} && {empty}{restore} --id {id} && {start}  # as root on {host}"));
+        } else {
+            let config =
+                global.config.as_deref().map(|path| format!(" --config {}", path_text(path))).unwrap_or_default();
+            notice(format_args!("  {restore} --id {id}{config} --data EMPTY_DIRECTORY  # on {host}"));
+        }
+    }
+    Ok(())
 }
 
 /// Executes all that retired disks hold. The other members need not be dead.
@@ -355,12 +407,19 @@ fn data_loss_error(global: &Global, Build { data, to, dead, .. }: &Build, missin
 /// Fails if a member of the old cluster might still be running.
 fn ensure_cluster_is_down(global: &Global, cluster: Option<ClusterId>) -> Result<(), CommandError> {
     for member in members::ask_all(&global.cluster())? {
+        if let Some(why) = member.access_error() {
+            return Err(CommandError::new(
+                Exit::NotDone,
+                format!("nothing was written: a member may still run; {why}"),
+            ));
+        }
         let is_of_cluster = member.status().is_some_and(|status| cluster.is_none() || status.cluster == cluster);
-        // A hung member accepts connections without answering, so that counts as running too.
-        if is_of_cluster || member.answer.is_err() && member.is_connected {
+        // A hung member accepts connections without answering, so that counts as running too. A member without data
+        // cannot vote, and no leader is left that could give it a vote.
+        if is_of_cluster || member.answer.is_err() && member.is_connected && !member.waits_without_data() {
             let message = format!(
                 "nothing was written: {} at {} still runs. Stop it, seal its disk and add that disk, which reduces \
-                 or avoids the loss",
+                 or avoids the loss. If its directory is empty, only stop it",
                 member.node.map_or("a process".to_owned(), |node| node.to_string()),
                 member.endpoint
             );

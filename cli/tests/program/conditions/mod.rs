@@ -63,8 +63,11 @@ fn assert_finding(cluster: &Cluster, id: u8, name: &str) {
         let output = cluster.command(&["doctor", "-o", "json", "--timeout", "1s"]).output().unwrap();
         let findings: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
         println!("{findings:?}");
-        let is_match =
-            |it: &Value| it["name"] == name && it["node"] == id && it["what"].as_str().unwrap().contains(&text);
+        // All members report these alike, so they are findings about the cluster.
+        let is_shared = name.starts_with("quota-") || ["alarm", "backup-overdue"].contains(&name);
+        let is_match = |it: &Value| {
+            it["name"] == name && (it["node"] == id || is_shared) && it["what"].as_str().unwrap().contains(&text)
+        };
         !output.status.success() && findings.iter().any(is_match)
     });
 }

@@ -1,8 +1,12 @@
 //! Advice on what to do about a finding of `ios doctor`: a sentence and, if possible, complete shell commands.
 
 use super::statuses;
-use crate::members::PolledMember;
-use iosdb_config::shell_commands::{is_service, quoted};
+use crate::{
+    members::{PolledMember, StartInfo},
+    package,
+    serve_command::{Manager, pod_of},
+};
+use iosdb_config::shell_commands::{move_aside, quoted};
 use iosdb_core::{View, message::Role};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -20,6 +24,11 @@ impl<T: Into<String>> From<T> for Advice {
 }
 
 impl Advice {
+    /// A step with commands that run where `member` does.
+    pub fn at(member: &PolledMember, text: &str, commands: impl IntoIterator<Item = String>) -> Self {
+        Self { text: format!("{text}{}", member.machine_suffix()), commands: commands.into_iter().collect() }
+    }
+
     /// Prepends the step `first` to this advice.
     pub fn preceded_by(mut self, first: &str) -> Self {
         self.text = format!("{first}, then {}", self.text);
@@ -30,11 +39,16 @@ impl Advice {
 /// Advice to start a stopped member.
 pub fn start(member: &PolledMember) -> Advice {
     match (&member.start, member.node) {
-        (Some(start), _) => {
-            Advice { text: format!("start it again{}", member.machine_suffix()), commands: vec![start.command()] }
-        }
+        (Some(start), _) => match (start.manager(), pod_of(&start.launch.client)) {
+            (Manager::Container, _) => "start its container; if that stops again, its log says why".into(),
+            (Manager::StatefulSet, Some((kubectl, pod))) => {
+                let commands = [format!("{kubectl} describe pod {pod}"), format!("{kubectl} logs {pod} --tail 20")];
+                Advice::at(member, "Kubernetes starts it again; if this lasts, see why", commands)
+            }
+            _ => Advice::at(member, "start it again", [start.command()]),
+        },
         (None, Some(node)) => format!(
-            "start it on its machine with its own configuration file and data directory: `ios serve --id {} --config \
+            "start it on its machine as before: by its service or container, or as in `ios serve --id {} --config \
              FILE --data DIRECTORY`",
             node.0
         )
@@ -48,11 +62,45 @@ pub fn start(member: &PolledMember) -> Advice {
 /// Advice to restart a running member.
 pub fn restart(member: &PolledMember) -> Advice {
     let Some(start) = &member.start else { return "restart it".into() };
-    let command = match start.command() {
-        command if is_service(&command) && command.contains(" restart ") => command,
-        command => format!("{} && {command}", start.launch.stop),
+    let command = match start.manager() {
+        Manager::Container => return "restart its container".into(),
+        Manager::Systemd | Manager::StatefulSet => start.command(),
+        Manager::Shell => format!("{} && {}", start.launch.stop, start.command()),
     };
-    Advice { text: format!("restart it{}", member.machine_suffix()), commands: vec![command] }
+    Advice::at(member, "restart it", [command])
+}
+
+/// Advice to run `ios` with these arguments. The host of a package and the pod of a chart have an operator's
+/// certificate, so the command runs there.
+pub fn operate(member: &PolledMember, text: &str, arguments: &str) -> Advice {
+    match member.start.as_ref().map(|start| (start.manager(), &*start.launch.config, pod_of(&start.launch.client))) {
+        Some((Manager::Systemd, package::CONFIG, _)) => Advice::at(member, text, [format!("ios {arguments}")]),
+        Some((Manager::StatefulSet, _, Some((kubectl, pod)))) => {
+            Advice::at(member, text, [format!("{kubectl} exec {pod} -- ios {arguments}")])
+        }
+        _ => {
+            let commands = vec![format!("ios {arguments} --endpoints {}", quoted(member.route()))];
+            Advice { text: text.to_owned(), commands }
+        }
+    }
+}
+
+/// Whether members answer, and all of them wait for the first start of the others.
+pub fn is_new_cluster(all: &[PolledMember]) -> bool {
+    statuses(all).next().is_some() && statuses(all).all(|status| status.cluster.is_none())
+}
+
+/// Advice to prepare the empty directory of a member of a new cluster.
+fn prepare(member: &PolledMember, id: &str) -> Advice {
+    let text = "if the others were restored from a backup, repeat that `ios restore` for this member; otherwise, if it \
+        has never run, format its directory";
+    match &member.start {
+        Some(start) if start.manager() == Manager::StatefulSet => operate(member, text, "init"),
+        Some(start) if start.manager() == Manager::Systemd && start.launch.data == package::DATA => {
+            Advice::at(member, text, [format!("ios init --id {id} && {}", package::ENABLE)])
+        }
+        _ => format!("{text}: `ios init --id {id} --config FILE --data DIRECTORY`").into(),
+    }
 }
 
 /// The only way on if a disk is lost while [`is_bootstrap_incomplete`] holds.
@@ -71,32 +119,44 @@ pub fn is_bootstrap_incomplete(all: &[PolledMember]) -> bool {
 /// `ios init`, or a recovery if the cluster id already names the lost disk.
 pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
     let id = member.node.map_or("ID".to_owned(), |node| node.0.to_string());
-    if statuses(all).next().is_some() && statuses(all).all(|status| status.cluster.is_none()) {
-        return format!(
-            "if it has never run, first prepare its directory like the others: `ios init --id {id} --config FILE \
-             --data DIRECTORY`, or `ios restore` if the others were restored from a backup"
-        )
-        .into();
+    if member.start.as_ref().is_some_and(StartInfo::has_etcd_flags) {
+        return "if its data is lost, run `etcdctl member remove` and `etcdctl member add` for it, and start it with an \
+            empty directory and --initial-cluster-state=existing"
+            .into();
+    }
+    if is_new_cluster(all) {
+        return prepare(member, &id);
     }
     if is_bootstrap_incomplete(all) {
         return REBUILD.into();
     }
     let join_options = format!("--join {} --replace", other_endpoint(member, all));
-    let text = format!("if its data is lost, let an empty directory take its place{}", member.machine_suffix());
-    match (&member.start, member.node) {
-        // A system service cannot be given `--join`, and no process outside the service may use its directory.
-        (Some(start), _) if is_service(&start.launch.start) => {
-            let text = format!(
-                "{text} (the service needs `replace = \"auto\"` in [node], or IOS_NODE_REPLACE=auto in \
-                 /etc/ios/ios.env)"
-            );
-            let replace_command =
-                format!("ios member replace {id} --endpoints {} --timeout 600s", other_endpoint(member, all));
-            Advice { text, commands: vec![format!("{} && {replace_command}", start.launch.start)] }
+    let text = "if its data is lost, let an empty directory take its place";
+    let Some(start) = &member.start else {
+        return format!("{text}: `ios serve --id {id} --config FILE --data DIRECTORY {join_options}`").into();
+    };
+    // Only a shell can add `--join`, and no process outside a service may use its directory.
+    match start.manager() {
+        Manager::Shell => Advice::at(member, text, [format!("{} {join_options}", start.command())]),
+        Manager::Systemd => {
+            let vote = operate(member, "", &format!("member replace {id} --timeout 10m")).commands.concat();
+            let text = format!("{text} (that needs `replace = \"auto\"`, as in the package)");
+            Advice::at(member, &text, [format!("{} && {vote}", start.launch.start)])
         }
-        (Some(start), _) => Advice { text, commands: vec![format!("{} {join_options}", start.command())] },
-        _ => format!("{text}: `ios serve --id {id} --config FILE --data DIRECTORY {join_options}`").into(),
+        Manager::StatefulSet | Manager::Container => {
+            "if its data is lost, start it with an empty volume: with `replace = \"auto\"`, it joins by itself".into()
+        }
     }
+}
+
+/// Like [`replace`], for a member that still runs, and whose directory may have files.
+pub fn stop_and_replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
+    let mut advice = replace(member, all);
+    if let Some(StartInfo { launch, .. }) = member.start.as_ref().filter(|_| !advice.commands.is_empty()) {
+        let empty = format!("[ -z \"$(ls {})\" ] || {}", quoted(&launch.data), move_aside(&launch.data));
+        advice.commands.splice(0..0, [launch.stop.clone(), empty]);
+    }
+    advice
 }
 
 /// The advice of [`replace`] as a single clause that includes the command. Use it to mention a lost disk as an aside,
@@ -109,7 +169,7 @@ pub fn replace_inline(member: &PolledMember, all: &[PolledMember]) -> String {
 }
 
 /// The client address of another member that answers, quoted for a shell.
-pub fn other_endpoint(member: &PolledMember, all: &[PolledMember]) -> String {
+fn other_endpoint(member: &PolledMember, all: &[PolledMember]) -> String {
     let running = all.iter().filter(|other| other.endpoint != member.endpoint).find(|other| other.answer.is_ok());
     running.map_or("HOST:PORT".to_owned(), |running| quoted(&running.endpoint))
 }

@@ -5,17 +5,22 @@
 //! because later ones usually follow from it. All problems that [`INDEPENDENT_CHECKS`] find are reported.
 
 mod addresses;
-mod advice;
+pub(crate) mod advice;
 mod remedies;
 mod text;
 
 pub use text::format_span;
 
-use crate::members::{NoReport, PolledMember, StartInfo, leader_of, statuses};
+use crate::{
+    members::{NoReport, PolledMember, StartInfo, leader, leader_of, statuses},
+    serve_command::Manager,
+};
 use Check::{CrossMember, Local};
-use advice::{Advice, replace, replace_inline, restart, start};
+use advice::{
+    Advice, is_bootstrap_incomplete, is_new_cluster, replace, replace_inline, restart, start, stop_and_replace,
+};
 use iosdb_client::MemberError;
-use iosdb_config::shell_commands::{find_listener, is_service, quoted};
+use iosdb_config::shell_commands::{find_listener, move_aside, quoted};
 use iosdb_core::{
     Incarnation, NodeId, Span,
     message::{Refusal, Report, Role, Status, Storage},
@@ -43,6 +48,23 @@ pub struct Finding {
     pub next_step: String,
     /// Complete shell commands for the next step, to be run in this order.
     pub commands: Vec<String>,
+}
+
+/// Conditions of the replicated state, which all members report alike.
+const SHARED: [&Condition; 4] =
+    [&conditions::QUOTA_EXCEEDED, &conditions::QUOTA_NEARLY_FULL, &conditions::ALARM, &conditions::BACKUP_OVERDUE];
+
+/// Turns the findings of several members about their replicated state into one about the cluster.
+pub fn merge_shared(findings: impl IntoIterator<Item = Finding>) -> Vec<Finding> {
+    let mut merged: Vec<Finding> = Vec::new();
+    for finding in findings {
+        let is_shared = SHARED.iter().any(|condition| condition.name == finding.name);
+        match merged.iter_mut().find(|earlier| is_shared && earlier.name == finding.name) {
+            Some(earlier) => earlier.member = None,
+            None => merged.push(finding),
+        }
+    }
+    merged
 }
 
 /// A sentence that describes a problem, and the next step.
@@ -186,8 +208,16 @@ impl Subject<'_> {
 
     /// The member's configuration file, worded for use in a sentence.
     fn config_file(&self) -> String {
-        let file = self.member.start.as_ref().map(|start| &start.launch.config).filter(|file| !file.is_empty());
-        file.map_or_else(|| "its configuration".to_owned(), |file| quoted(file))
+        match &self.member.start {
+            Some(start) if start.has_etcd_flags() => "its flags or IOS_ variables".to_owned(),
+            Some(start) if start.manager() == Manager::StatefulSet => "the values of its chart".to_owned(),
+            Some(start) if !start.launch.config.is_empty() => quoted(&start.launch.config),
+            _ => "its configuration".to_owned(),
+        }
+    }
+
+    fn service(&self) -> Option<(&str, &str)> {
+        self.member.start.as_ref()?.service()
     }
 
     /// The member's data directory, worded for use in a sentence.
@@ -217,6 +247,9 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
     if let Some(problem) = addresses::wrong_port(member) {
         return problem;
     }
+    if member.waits_without_data() {
+        return ("it runs, but its data directory is empty".to_owned(), without_data(member, all));
+    }
     if matches!(error, NoReport::Failed(MemberError::Refused(Refusal::NotReady))) {
         let advice = "wait until the member has read its data; if this persists, its log says what it is waiting for";
         return ("it is still starting".to_owned(), advice.into());
@@ -242,16 +275,17 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
     if let Some(start_info) = member.start.as_ref().filter(|start| start.is_blank) {
         let description =
             format!("it does not run, and its data directory {} is missing or empty", start_info.launch.data);
-        let first_step = format!(
-            "if the directory was moved or its disk is not mounted, put it back and run `{}`",
-            start_info.command()
-        );
+        let first_step = "if the directory was moved or its disk is not mounted, put it back and start the member";
         let mut advice = replace(member, all);
         advice.text = format!("{first_step}; {}", advice.text);
         return (description, advice);
     }
     if let Some(mark) = member.start.as_ref().and_then(StartInfo::retirement) {
         return retired(member, mark, all);
+    }
+    if !member.is_connected && member.start.as_ref().is_some_and(StartInfo::is_sealed) {
+        let advice = "go on with the recovery: see `ios recover build --help`";
+        return ("it never starts again, because its disk is sealed".to_owned(), advice.into());
     }
     let port = member.endpoint.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     if let Some(port) = port.filter(|_| member.is_connected) {
@@ -261,7 +295,13 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
         return (description, advice);
     }
     let mut advice = start(member);
-    if statuses(all).next().is_none() {
+    if let Some((systemctl, unit)) = member.start.as_ref().and_then(StartInfo::service) {
+        let journalctl = systemctl.replace("systemctl", "journalctl");
+        advice.text += &format!(
+            " (if that does not help, `{journalctl} -u {unit} -n 20` says what to do; set up a lost machine as \
+             before, but with an empty directory)"
+        );
+    } else if statuses(all).next().is_none() {
         // No member answers, so nothing more is known. The advice does not mention a lost disk, because a new disk
         // would have no cluster to join.
     } else if all.iter().any(|other| other.answer.as_ref().is_ok_and(|report| report.host.loopback.is_some())) {
@@ -273,14 +313,20 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
             " (if its log speaks of a copy or a fork, do what it says instead; {})",
             replace_inline(member, all)
         );
-    } else if let Some(start_info) = member.start.as_ref().filter(|start| is_service(&start.launch.start)) {
-        // A service that runs with `--init` formats an empty directory. If the member has served before, the other
-        // members refuse it when it comes back with the newly formatted directory.
-        let (stop, data) = (&start_info.launch.stop, &start_info.launch.data);
-        advice.text +=
-            &format!(" (if its log says that its data is refused: run `{stop}`, delete {data}, and repeat this check)");
     }
     (format!("it does not answer ({error})"), advice)
+}
+
+fn without_data(member: &PolledMember, all: &[PolledMember]) -> Advice {
+    if is_new_cluster(all) || is_bootstrap_incomplete(all) {
+        return replace(member, all);
+    }
+    let joining = match leader(all) {
+        Some(_) => "within seconds, or its log says why not: it needs a user with the role ios:operator",
+        None => "once the other members have a leader",
+    };
+    format!("if its disk is not mounted, mount it and restart the member; otherwise it joins by itself {joining}")
+        .into()
 }
 
 fn retired(member: &PolledMember, mark: Incarnation, all: &[PolledMember]) -> Diagnosis {
@@ -288,11 +334,12 @@ fn retired(member: &PolledMember, mark: Incarnation, all: &[PolledMember]) -> Di
         let advice = "keep its data directory, which may hold the only copy of writes, and follow `ios recover --help`";
         return ("it has stopped for good, because its log has forked".to_owned(), advice.into());
     }
-    let advice = format!(
-        "move that directory aside, and start the member with the one that it used last; {}",
-        replace_inline(member, all)
-    );
-    ("it cannot start, because its data directory is a refused copy".to_owned(), advice.into())
+    let mut advice = replace(member, all);
+    let data = member.start.as_ref().map_or("", |start| &start.launch.data);
+    advice.commands.iter_mut().for_each(|command| *command = format!("{} && {command}", move_aside(data)));
+    advice.text =
+        format!("move that directory aside, and start the member with the one that it used last; {}", advice.text);
+    ("it cannot start, because its data directory is a refused copy".to_owned(), advice)
 }
 
 fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
@@ -307,6 +354,14 @@ fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
         .get(&subject.status.node)
         .filter(|_| other.client_addresses.get(&subject.status.node) == Some(&subject.member.endpoint));
     match (expected_launch, &subject.member.start) {
+        // A restart would bring the same data back.
+        (Some(expected), Some(own)) if expected.start == own.launch.start || own.launch.stop.is_empty() => {
+            let mut advice = stop_and_replace(subject.member, subject.members);
+            let (file, node) = (subject.config_file(), other.status.node);
+            advice.text =
+                format!("make {file} equal to that of {node}, and put its own directory back; {}", advice.text);
+            Some((description, advice))
+        }
         (Some(expected_launch), Some(own_start)) => {
             let text = format!(
                 "stop it, and start the member that should listen at this address{}",
@@ -391,7 +446,8 @@ fn version_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
         format!("it runs {}, {} runs {}", subject.report.host.version, other.status.node, other.host.version);
     problem(
         description,
-        "finish the upgrade: install the same version on all machines, and restart one member after the other",
+        "finish the upgrade: install the same version on all machines, and restart one member after the other; the \
+         last step is `ios cluster upgrade`",
     )
 }
 

@@ -2,9 +2,9 @@
 
 use super::{
     Subject,
-    advice::{Advice, REBUILD, is_bootstrap_incomplete, other_endpoint, replace, replace_inline, restart},
+    advice::{Advice, REBUILD, is_bootstrap_incomplete, operate, restart, stop_and_replace},
 };
-use crate::{access::RENEWAL_ADVICE, members::leader_of};
+use crate::{access::RENEWAL_ADVICE, members::leader_of, package, serve_command::Manager};
 use iosdb_config::shell_commands::quoted;
 use iosdb_core::message::{Report, Role, Storage};
 use iosdb_server::conditions::{smallest_voters, unreachable_peers};
@@ -16,15 +16,15 @@ const RECOVERS: &str = "the member recovers automatically";
 pub(super) fn data_directory_gone(subject: &Subject<'_>) -> Advice {
     let put_back = format!("if {} was moved or unmounted, put it back, and {RECOVERS}", subject.data_directory());
     if !has_writable_leader(subject) {
-        let save = format!("ios ls --read stale --endpoints {} -o json", quoted(&subject.member.endpoint));
         let text = format!(
-            "do not stop it: its memory may hold the last copy of the data; {put_back}. Otherwise save the data first"
+            "do not stop it: its memory may hold the last copy of the data; {put_back}. Otherwise save the data for \
+             `ios restore` first, as a user with the role ios:backup"
         );
-        return format!("{text}: `{save}`").into();
+        let save = format!("ios backup rescued.backup --stale --endpoints {}", quoted(&subject.member.endpoint));
+        return Advice { text, commands: vec![save] };
     }
-    let mut advice = replace(subject.member, subject.members);
+    let mut advice = stop_and_replace(subject.member, subject.members);
     advice.text = format!("{put_back}; {}", advice.text);
-    advice.commands.splice(0..0, subject.member.start.as_ref().map(|start| start.launch.stop.clone()));
     advice
 }
 
@@ -42,12 +42,21 @@ pub(super) fn disk_full(subject: &Subject<'_>) -> Advice {
 
 pub(super) fn disk_read_only(subject: &Subject<'_>) -> Advice {
     let data = subject.data_directory();
-    format!("find the reason in the system's log (`dmesg`), then mount the disk of {data} writable: {RECOVERS}").into()
+    let mount = format!("find the reason in the system's log (`dmesg`), and mount the disk of {data} writable");
+    match subject.member.manager() {
+        // Services and containers have their own mounts, which stay read-only.
+        Some(Manager::Shell) | None => format!("{mount}: {RECOVERS}").into(),
+        Some(_) => restart(subject.member).preceded_by(&mount),
+    }
 }
 
 pub(super) fn disk_permission_denied(subject: &Subject<'_>) -> Advice {
-    let chown =
-        format!("make the member's user the owner of {} and its contents (`chown -R`)", subject.data_directory());
+    let data = subject.data_directory();
+    if subject.member.manager() == Some(Manager::Systemd) && data == package::DATA {
+        let command = format!("chown -R ios:ios {data}/ && chmod -R u+rwX {data}/");
+        return Advice::at(subject.member, &format!("{RECOVERS} once you give it its files back"), [command]);
+    }
+    let chown = format!("make the member's user the owner of {data} and its contents (`chown -R`)");
     format!("{chown}, and let that user write there (`chmod -R u+rwX`): {RECOVERS}").into()
 }
 
@@ -61,7 +70,14 @@ pub(super) fn out_of_resources(_: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn root_on_loopback(subject: &Subject<'_>) -> Advice {
-    restart(subject.member).preceded_by("remove --root-on-loopback from the command that starts it")
+    restart_changed(subject, "remove --root-on-loopback from the command that starts it")
+}
+
+fn restart_changed(subject: &Subject<'_>, change: &str) -> Advice {
+    let mut advice = restart(subject.member).preceded_by(change);
+    // Otherwise systemd would start the unit as it was before the change.
+    advice.commands.splice(0..0, subject.service().map(|(systemctl, _)| format!("{systemctl} daemon-reload")));
+    advice
 }
 
 pub(super) fn not_durable(subject: &Subject<'_>) -> Advice {
@@ -106,16 +122,14 @@ pub(super) fn learner(subject: &Subject<'_>) -> Advice {
     if subject.status.leader.is_none() {
         return no_leader(subject);
     }
-    let (id, endpoint) = (subject.status.node.0, other_endpoint(subject.member, subject.members));
+    let id = subject.status.node.0;
     if !subject.status.members.contains(&subject.status.node) {
-        let add = format!("ios member add {id} --endpoints {endpoint}");
-        return format!("a removed member stops automatically; to add a new member: `{add}`").into();
+        let text = "a removed member stops automatically; if it is a new member, add it";
+        return operate(subject.member, text, &format!("member add {id}"));
     }
-    format!(
-        "if the member runs with `--replace` or `replace = \"auto\"`, it becomes a voter automatically, and its log \
-         says when; to make it a voter now: `ios member replace {id} --endpoints {endpoint}`"
-    )
-    .into()
+    let text = "with `--replace` or `replace = \"auto\"`, it becomes a voter automatically, and its log says when; if \
+        the old disk is lost for good, make it a voter now";
+    operate(subject.member, text, &format!("member replace {id} --timeout 10m"))
 }
 
 pub(super) fn no_leader(subject: &Subject<'_>) -> Advice {
@@ -145,12 +159,7 @@ pub(super) fn repairing(subject: &Subject<'_>) -> Advice {
     if subject.status.leader.is_none() {
         return no_leader(subject);
     }
-    format!(
-        "wait until the repair is complete; if it happens again, stop the member and move its directory to another \
-         disk; {}",
-        replace_inline(subject.member, subject.members)
-    )
-    .into()
+    "wait until the repair is complete; if it happens again, stop the member and move its files to another disk".into()
 }
 
 pub(super) fn commits_stalled(_: &Subject<'_>) -> Advice {
@@ -159,7 +168,7 @@ pub(super) fn commits_stalled(_: &Subject<'_>) -> Advice {
 
 pub(super) fn many_elections(_: &Subject<'_>) -> Advice {
     "look for a leader that crashed, or for a disk, network or processor that stalls; on a slow network, raise \
-     `election_timeout`"
+     `election_timeout` and restart the members in turn"
         .into()
 }
 
@@ -168,13 +177,12 @@ pub(super) fn address_changed(subject: &Subject<'_>) -> Advice {
     // address.
     let node = subject.status.node;
     let (configured, recorded) = (&subject.report.launches[&node].client, &subject.report.client_addresses[&node]);
-    format!(
-        "if it has moved, tell the cluster: `ios member move {} --client {configured}`, and add --peer if the \
-         peer address has changed too; otherwise write {recorded} into {}, and restart the member",
-        node.0,
+    let text = format!(
+        "if that is a mistake, write {recorded} into {}, and restart the member; if it has moved, tell the cluster \
+         (with --peer, if that address has changed too)",
         subject.config_file()
-    )
-    .into()
+    );
+    operate(subject.member, &text, &format!("member move {} --client {}", node.0, quoted(configured)))
 }
 
 // ---- Limits.
@@ -189,8 +197,8 @@ pub(super) fn quota(subject: &Subject<'_>) -> Advice {
     let smallest = smallest_voters(subject.report).join(" and ");
     let members = if smallest.is_empty() { "each member in turn" } else { &smallest };
     format!(
-        "delete keys (`ios delete --prefix PREFIX`), or restart {members} with more `memory`, disk space or \
-         `max_state_bytes`"
+        "as a user who may write them, find large keys (`ios du`) and delete them (`ios delete --prefix PREFIX`), or \
+         restart {members} with more `memory`, disk space or `max_state_bytes`"
     )
     .into()
 }
@@ -204,8 +212,8 @@ pub(super) fn smallest_member(subject: &Subject<'_>) -> Advice {
     .into()
 }
 
-pub(super) fn alarm(_: &Subject<'_>) -> Advice {
-    "once the cause is fixed, run `etcdctl alarm disarm` with the `client` address of any member".into()
+pub(super) fn alarm(subject: &Subject<'_>) -> Advice {
+    operate(subject.member, "once the cause is fixed, clear the alarm", "cluster disarm")
 }
 
 pub(super) fn overloaded(_: &Subject<'_>) -> Advice {
@@ -214,16 +222,25 @@ pub(super) fn overloaded(_: &Subject<'_>) -> Advice {
 
 pub(super) fn connections(subject: &Subject<'_>) -> Advice {
     let file = subject.config_file();
-    format!("let programs share connections, or raise `clients_max` in {file}").into()
+    format!("let programs share connections, or raise `clients_max` in {file} and restart the member").into()
 }
 
 pub(super) fn client_memory(subject: &Subject<'_>) -> Advice {
-    let raise = format!("you can also raise `clients_memory` in {}", subject.config_file());
+    let raise = format!("you can also raise `clients_memory` in {} and restart the member", subject.config_file());
     format!("find the clients that do not read their answers (`ss -tn` there shows a long Send-Q); {raise}").into()
 }
 
-pub(super) fn backup_overdue(_: &Subject<'_>) -> Advice {
-    "read the messages of `ios backup`, and start it again; a backup with `--warn-after 0` ends this warning".into()
+pub(super) fn backup_overdue(subject: &Subject<'_>) -> Advice {
+    let unplanned = "if no more backups are planned, take one with `--warn-after 0`";
+    if subject.service().is_none() || subject.config_file() != package::CONFIG {
+        return format!("read the messages of `ios backup`, and start it again; {unplanned}").into();
+    }
+    let text = format!(
+        "{unplanned}; otherwise read `journalctl -u ios-backup`, correct {}, and start the backups as root on the \
+         machine that takes them",
+        package::BACKUP_VARIABLES
+    );
+    Advice { text, commands: vec!["systemctl enable ios-backup && systemctl restart ios-backup".to_owned()] }
 }
 
 pub(super) fn memory_nearly_full(_: &Subject<'_>) -> Advice {
@@ -231,13 +248,9 @@ pub(super) fn memory_nearly_full(_: &Subject<'_>) -> Advice {
 }
 
 pub(super) fn file_limit_low(subject: &Subject<'_>) -> Advice {
-    format!(
-        "raise the hard limit to {} (`ulimit -Hn`, or LimitNOFILE of systemd), or lower `clients_max` in {}; then \
-         restart the member",
-        subject.report.host.files.used,
-        subject.config_file()
-    )
-    .into()
+    let (needed, file) = (subject.report.host.files.used, subject.config_file());
+    let how = subject.service().map_or("`ulimit -Hn`".to_owned(), |(_, unit)| format!("LimitNOFILE of {unit}"));
+    restart_changed(subject, &format!("raise the hard limit to {needed} ({how}), or lower `clients_max` in {file}"))
 }
 
 pub(super) fn certificate(subject: &Subject<'_>) -> Advice {

@@ -1,8 +1,14 @@
 //! Tests that each check detects its problem, and that a healthy cluster has no findings.
 
 use super::*;
-use crate::sample::{member, silent};
-use iosdb_core::{ClusterId, Index, NodeId, View, message::Utilization};
+use crate::{
+    package,
+    sample::{member, silent},
+};
+use iosdb_core::{
+    ClusterId, Index, NodeId, View,
+    message::{Launch, Utilization},
+};
 
 /// Changes the report of the second member, and returns the findings about that member as `(is_current, text)`.
 fn findings_after_change(change: impl FnOnce(&mut Report)) -> Vec<(bool, String)> {
@@ -46,6 +52,30 @@ fn every_condition_is_a_finding_and_every_finding_has_an_alert_with_a_runbook() 
 }
 
 #[test]
+fn members_of_a_chart_or_with_the_flags_of_etcd_get_no_advice_for_ios_serve() {
+    let pod = "kubectl -n db delete pod ios-1";
+    for (start, config, expected) in [
+        (pod, package::CONFIG, "kubectl -n db logs ios-1"),
+        ("", package::CONFIG, "start its container"),
+        ("", Launch::ETCD_FLAGS, "`etcdctl member add`"),
+    ] {
+        let mut members = [member(0, |report| report.status.reachable = vec![NodeId(0)]), silent(1)];
+        let (start, config, client) = (start.into(), config.into(), "ios-1.ios-members.db.svc:8080".into());
+        let launch = Launch { start, config, client, ..Launch::default() };
+        members[1].start = Some(StartInfo { launch, is_local: false, is_blank: false });
+        let advice = findings_for(&members).remove(0).1;
+        assert!(advice.contains(expected) && !advice.contains("ios serve") && !advice.contains("--join"), "{advice}");
+    }
+}
+
+#[test]
+fn a_full_quota_is_one_finding() {
+    let full = |report: &mut Report| report.usage.state = Utilization { used: 11, limit: 10 };
+    let findings = merge_shared(diagnose(&[member(0, full), member(1, full)]));
+    assert!(matches!(findings[..], [Finding { name: "quota-exceeded", member: None, .. }]), "{findings:?}");
+}
+
+#[test]
 fn every_current_problem_comes_with_advice() {
     check(true, "another cluster than n0", |report| report.status.cluster = Some(ClusterId(8)));
     check(true, "waiting until all 2 members have been up once; missing: n0", |report| {
@@ -55,12 +85,12 @@ fn every_current_problem_comes_with_advice() {
     check(true, "no link to n0: start the stopped members", |report| {
         (report.status.leader, report.status.reachable) = (None, vec![NodeId(1)]);
     });
-    check(true, "`ios member replace 1 --endpoints 127.0.0.1:8080`", |report| report.status.role = Role::Learner);
+    check(true, "ios member replace 1 --timeout 10m --endpoints", |report| report.status.role = Role::Learner);
     check(true, "lost records", |report| {
         (report.status.log_incomplete, report.scrub.unrepaired) = (true, Some("log".into()));
     });
     check(true, "lost records", |report| report.status.log_incomplete = true);
-    check(true, "--data /d/n1 --join 127.0.0.1:8080 --replace`", |report| report.status.unknown = 1);
+    check(true, "until the repair is complete", |report| report.status.unknown = 1);
     check(true, "it has no link to n0", |report| report.status.reachable = vec![NodeId(1)]);
     check(false, "900 of at most 1000 requests", |report| report.queued = Utilization { used: 900, limit: 1000 });
     check(true, "it is in view 0.n1, while n0 leads view 1.n0", |report| {
@@ -210,7 +240,7 @@ fn advice_for_a_stopped_member_has_its_original_start_command() {
         (start.is_blank, start.launch.start) = (true, "systemctl restart ios".to_owned());
     });
     assert!(
-        service.contains(": systemctl restart ios && ios member replace 1 --endpoints 127.0.0.1:8080"),
+        service.contains(": systemctl restart ios && ios member replace 1 --timeout 10m --endpoints 127.0.0.1:8081"),
         "{service}"
     );
     assert!(!service.contains("ios serve"), "`ios serve` as root would leave root-owned files: {service}");
@@ -235,6 +265,8 @@ fn advice_for_a_foreign_cluster_at_a_member_address_has_stop_and_start_commands(
     let expected_launch = members[1].start.clone().unwrap().launch;
     members[0].answer.as_mut().unwrap().launches.insert(NodeId(1), expected_launch);
     members[1].start.as_mut().unwrap().launch.stop = "kill 999".to_owned();
+    assert!(findings_for(&members)[0].1.ends_with("--replace"), "the same command would bring the same data back");
+    members[1].start.as_mut().unwrap().launch.start = "ios serve --data /other".to_owned();
     let findings = findings_for(&members);
     assert!(findings[0].1.ends_with("kill 999 && ios serve --id 1 --config /c/ios.toml --data /d/n1"), "{findings:?}");
 }
@@ -300,5 +332,5 @@ fn refused_connection_is_not_reported_as_a_hang() {
     assert!(advice.contains("`getent hosts db1`") && !advice.contains("restart"), "{advice}");
     members[1].is_connected = true;
     members[1].start.as_mut().unwrap().launch.start = "systemctl restart ios".to_owned();
-    assert!(findings_for(&members)[0].1.ends_with("restart it: systemctl restart ios"));
+    assert!(findings_for(&members)[0].1.ends_with("restart it as root on its machine, here: systemctl restart ios"));
 }

@@ -8,7 +8,7 @@ use iosdb_client::{
 };
 use iosdb_config::{
     ClusterFile, Replace,
-    shell_commands::{absolute_text, quoted},
+    shell_commands::{absolute_text, move_aside, quoted},
 };
 use iosdb_core::{Fault, OpenError, Span, journal::JournalError, message::LinkRefusal};
 use iosdb_server::{DirectoryError, ServerError};
@@ -69,7 +69,8 @@ pub fn is_beyond_repair(error: &OpenError) -> bool {
 
 /// Like [`for_start_error`], for a member that stopped itself because of a fault.
 pub fn for_fault(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>, tls: Option<Tls>) -> Option<String> {
-    needs_new_disk(fault).then(|| replacement_advice(Leftovers::Files, file, command, tls))?
+    let is_foreign = matches!(fault, Fault::Refused { why: LinkRefusal::Cluster, .. });
+    (needs_new_disk(fault) || is_foreign).then(|| replacement_advice(Leftovers::Files, file, command, tls))?
 }
 
 pub fn needs_new_disk(fault: &Fault) -> bool {
@@ -97,15 +98,18 @@ fn replacement_advice(
     let at = |address: &str| Target { address: address.into(), tls: tls.clone() };
     let running_address = others.clone().find(|address| ask_status(at(address), STATUS_TIMEOUT).is_ok());
     let endpoint = quoted(running_address.or(others.next())?);
+    if std::process::id() == 1 && file.replace == Replace::Auto {
+        return Some("\nIf the data of this member is lost for good, start it with an empty volume".to_owned());
+    }
     let (condition, join_command) = match systemctl("restart") {
         Some(restart) => (service_condition(file.replace), restart),
         None => ("", format!("{} --join {endpoint} --replace", command.text()?)),
     };
     let data = absolute_text(command.data)?;
-    let data = data.trim_end_matches('/');
+    let stop = systemctl("stop").map(|stop| stop + " && ").unwrap_or_default();
     let line = match leftovers {
         Leftovers::Nothing => join_command,
-        Leftovers::Files => format!("mv {} {} && {join_command}", quoted(data), quoted(&format!("{data}.lost"))),
+        Leftovers::Files => format!("{stop}{} && {join_command}", move_aside(&data)),
     };
     Some(format!(
         "\nIf the data of this member is lost for good, an empty directory can take its place{condition}:\n  {line}"

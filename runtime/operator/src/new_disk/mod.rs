@@ -95,7 +95,7 @@ pub fn await_cluster(
             } else {
                 wait_log.log(format!(
                     "this member waits: its data directory is empty, and no other member leads a cluster that it could \
-                     join. If the disks of a quorum are lost, see `ios recover --help` and `ios restore --help`. Only \
+                     join. If the disks of a quorum are lost, `ios doctor` prints what to do. Only \
                      to bootstrap a new cluster, run: {}",
                     command.init_text()
                 ));
