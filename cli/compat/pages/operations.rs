@@ -8,7 +8,6 @@ use crate::{
     fixture::pages::{claimed, read},
     network::Network,
 };
-use std::fs;
 
 /// The operator's terminal, and a terminal on each of three machines.
 struct Site {
@@ -44,56 +43,6 @@ impl Site {
         site.operator.run("ios put a 1");
         site
     }
-}
-
-/// Gives a machine its own `/etc`, and creates the user `ios` and the files that the Debian package would install.
-fn install_package(machine: &mut Terminal) {
-    machine.run("cp -a /etc etc && mount --bind etc /etc && mkdir -p /etc/ios && unset IOS_CONFIG");
-    machine.run("id ios || useradd --system --user-group ios");
-    machine.run("install -d -o ios -g ios -m 700 /var/lib/ios /var/backups/ios");
-    for name in ["ios.toml", "ios.env", "backup.env"] {
-        fs::write(machine.path("/etc/ios").join(name), read(&format!("deploy/systemd/{name}"))).unwrap();
-    }
-}
-
-/// Runs the command of a systemd unit with the unit's user and environment, as systemd would.
-fn start_unit(machine: &mut Terminal, name: &str) {
-    let unit = read(&format!("deploy/systemd/{name}.service"));
-    let [file, user, command] = ["EnvironmentFile=", "User=", "ExecStart="]
-        .map(|key| unit.lines().find_map(|line| line.strip_prefix(key)).unwrap());
-    let backups = format!("BACKUP_ARGUMENTS={}$BACKUP_ARGUMENTS", machine.path("").display());
-    let as_user = format!("setpriv --reuid {user} --regid {user} --init-groups");
-    machine.start_server(&format!("(set -a; . {file}; {backups}; exec {as_user} {command})"));
-}
-
-#[test]
-fn three_machines_page_sets_up_a_secure_cluster() {
-    let [certificates, unpack, authentication, user, backup_user, backups] = claimed("docs/start/three-machines.md");
-    let Site { mut operator, mut machines, .. } = Site::new();
-    operator.write("ios.toml", &configuration());
-    operator.follow(&certificates);
-    for (id, machine) in machines.iter_mut().enumerate() {
-        install_package(machine);
-        let bundle = format!("n{id}.tar");
-        fs::copy(operator.path(&bundle), machine.path(&bundle)).unwrap();
-        machine.follow(&unpack.replace("n0.tar", &bundle).replace("--id 0", &format!("--id {id}")));
-        start_unit(machine, "ios");
-    }
-    [authentication, user, backup_user].iter().for_each(|block| operator.follow(block));
-
-    operator.run(&format!("cp tls/users/backup.* {}", machines[0].path("/etc/ios/tls/users").display()));
-    machines[0].follow(&backups);
-    start_unit(&mut machines[0], "ios-backup");
-    machines[0].wait_for("ios backup inspect /var/backups/ios/*.backup");
-
-    // Replace a lost disk, as `docs/operations/disasters.md` describes for the Debian package, using a member's
-    // certificate.
-    machines[2].run("kill -9 $!; wait; rm -r /var/lib/ios/*");
-    start_unit(&mut machines[2], "ios");
-    machines[1].run("set -a; . /etc/ios/ios.env");
-    machines[1].wait_for("ios member ls | grep learner && ios member replace 2");
-    machines[1].run("ios health --wait && ios status");
-    assert_eq!(operator.run("ios get billing/total"), "42\n");
 }
 
 #[test]

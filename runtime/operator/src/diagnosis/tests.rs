@@ -52,6 +52,24 @@ fn every_condition_is_a_finding_and_every_finding_has_an_alert_with_a_runbook() 
 }
 
 #[test]
+fn every_finding_with_a_command_has_a_case_on_packaged_hosts() {
+    let script = include_str!("../../../../deploy/debian/findings");
+    let list = script.split_once("without_command=(").unwrap().1.split_once(')').unwrap().0;
+    let mut members = [member(0, |_| ()), member(1, |_| ())];
+    let launch = &mut members[1].start.as_mut().unwrap().launch;
+    (launch.start, launch.config, launch.data) =
+        (package::RESTART.into(), package::CONFIG.into(), package::DATA.into());
+    let report = members[1].answer.as_ref().unwrap();
+    let subject = Subject { position: 1, member: &members[1], report, status: &report.status, members: &members };
+    let has_case = |check: &&Check| script.contains(&format!("\ncase_{}() {{", check.name()));
+    for check in ROOT_CAUSE_CHECKS.iter().chain(INDEPENDENT_CHECKS).filter(|check| !has_case(check)) {
+        let Advice { text, commands } = if let Local(_, remedy) = check { remedy(&subject) } else { Advice::default() };
+        let is_exempt = list.split_whitespace().any(|name| name == check.name());
+        assert!(is_exempt && commands.is_empty() && !text.contains("`ios "), "{} needs a case", check.name());
+    }
+}
+
+#[test]
 fn members_of_a_chart_or_with_the_flags_of_etcd_get_no_advice_for_ios_serve() {
     let pod = "kubectl -n db delete pod ios-1";
     for (start, config, expected) in [
