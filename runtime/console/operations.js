@@ -31,10 +31,11 @@ export function commonPrefix(one, other) {
 
 /**
  * Reads an operation backwards, and yields what is known after each page. Its `stretches` are revisions with no other
- * change between them, newest first.
+ * change between them, newest first. It `isOverwritten` if two of them change the same key.
  */
 export async function* scan(scope, { id, start }, before_revision, signal) {
   const found = { stretches: [], keys: 0 };
+  const stretchOfKey = new Map();
   let stretch;
   const message = { ...selectionOf(scope), before_revision, limit: 1000, value_bytes: 1 };
   for await (const { changes = [], more, oldest_revision = 0 } of pages("ios/history", message, signal)) {
@@ -47,6 +48,8 @@ export async function* scan(scope, { id, start }, before_revision, signal) {
       if (!stretch) found.stretches.push((stretch = { last: change.revision, prefix: key, lowest: key }));
       Object.assign(stretch, { first: change.revision, prefix: commonPrefix(stretch.prefix, key) });
       if (key < stretch.lowest) stretch.lowest = key;
+      found.isOverwritten ||= (stretchOfKey.get(key) ?? stretch) !== stretch;
+      stretchOfKey.set(key, stretch);
       found.keys += 1;
     }
     found.more = more && BigInt(changes.at(-1)?.revision ?? start) >= start;

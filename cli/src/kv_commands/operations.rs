@@ -7,7 +7,13 @@
 use crate::{connection, exit::CommandError, options::Global};
 use iosdb_client::{Author, PastChange, Store, StoreError};
 use iosdb_core::{Caller, Revision};
+use iosdb_net::tls::Description;
 use iosdb_store::{ChangeQuery, Keys};
+use std::{
+    collections::BTreeMap,
+    fs,
+    hash::{BuildHasher, RandomState},
+};
 
 /// This much of a name is recorded even after the longest mark.
 const COMPARED_BYTES: usize = Caller::PROGRAM_MAX - 22;
@@ -81,6 +87,8 @@ pub struct Stretch {
     pub last: Revision,
     /// The bounds of their keys, both included.
     pub keys: [Vec<u8>; 2],
+    /// Whether a later stretch changes one of these keys again.
+    pub is_overwritten: bool,
 }
 
 pub fn widen([lowest, highest]: &mut [Vec<u8>; 2], key: &[u8]) {
@@ -117,13 +125,16 @@ fn find(
 /// The last change that `ios` has made from this login on this machine.
 pub fn last_own_change(store: &Store, global: &Global, keys: Keys<'_>) -> Result<Option<PastChange>, StoreError> {
     let own_name = connection::client_name(None);
+    let in_certificate =
+        || Some(Description::parse(&fs::read(global.tls.cert.as_ref()?).ok()?).first()?.expiry.name.clone());
+    // Anybody can claim the name of a program. Without credentials, only `--root-on-loopback` gives a user.
+    let own_user = global.login.name().map(str::to_owned).or_else(in_certificate).unwrap_or("root".to_owned());
     let is_recorded_as =
         |name: &String, program: &str| Caller::ANONYMOUS.with_program(name).borrowed().program() == Some(program);
     find(store, query(keys), |past| {
         let Author::Client { user, program: Some(program), .. } = &past.author else { return false };
         let names = [&own_name, &format!("#{} {own_name}", OperationId::of(past).first)];
-        names.iter().any(|name| is_recorded_as(name, program))
-            && global.login.name().zip(user.as_deref()).is_none_or(|(own, user)| own == user)
+        names.iter().any(|name| is_recorded_as(name, program)) && user.as_ref().is_none_or(|user| *user == own_user)
     })
 }
 
@@ -133,6 +144,7 @@ pub fn stretches(store: &Store, keys: Keys<'_>, revision: Revision) -> Result<(V
     let mut id = find(store, one, |past| past.change.revision == revision)?.as_ref().map(OperationId::of);
     let first = id.as_ref().map_or(revision, |id| id.first);
     let (mut stretches, mut is_adjacent, mut is_compacted) = (Vec::<Stretch>::new(), false, false);
+    let (hasher, mut stretch_of_key) = (RandomState::new(), BTreeMap::new());
     'scan: for page in store.changes(query(keys)) {
         let page = page?;
         is_compacted = first < page.oldest;
@@ -148,7 +160,17 @@ pub fn stretches(store: &Store, keys: Keys<'_>, revision: Revision) -> Result<(V
                     stretch.first = revision;
                     widen(&mut stretch.keys, key);
                 }
-                _ => stretches.push(Stretch { first: revision, last: revision, keys: [key.clone(), key.clone()] }),
+                _ => stretches.push(Stretch {
+                    first: revision,
+                    last: revision,
+                    keys: [key.clone(), key.clone()],
+                    is_overwritten: false,
+                }),
+            }
+            if belongs {
+                let index = stretches.len() - 1;
+                stretches[index].is_overwritten |=
+                    *stretch_of_key.entry(hasher.hash_one(key)).or_insert(index) != index;
             }
             is_adjacent = belongs;
         }

@@ -77,13 +77,22 @@ fn plan_undo(store: &Store, global: &Global, undo: &Undo, keys: Keys<'_>) -> Res
     let plan = match stretches[..] {
         [] => plan_range(revision, revision)?,
         [Stretch { first, last, .. }] => plan_range(first, last)?,
+        // Separate plans would restore a value from the middle of the operation.
+        [Stretch { first, .. }, .., Stretch { last, .. }] if stretches.iter().any(|it| it.is_overwritten) => {
+            let why = format!(
+                "not done: this operation changed a key twice, and others wrote in between. To take back their \
+                 changes too, give the revisions {first}..{last}; --prefix or --key narrows that"
+            );
+            return Err(CommandError::new(Exit::NotDone, why));
+        }
         // A plan visits all keys in its range, so each stretch gets a narrow one.
-        _ => {
-            stretches.iter().try_fold(Spool::default(), |plan, Stretch { first, last, keys: [lowest, highest] }| {
+        _ => stretches.iter().try_fold(
+            Spool::default(),
+            |plan, Stretch { first, last, keys: [lowest, highest], .. }| {
                 let end = [highest, &b"\0"[..]].concat();
                 plan_from_history(store, Planner::new(Keys::Between(lowest, &end), scope(*first, *last)), plan)
-            })?
-        }
+            },
+        )?,
     };
     Ok((plan, is_partial && undo.key.is_none()))
 }

@@ -154,3 +154,14 @@ fn undo_of_an_operation_keeps_what_others_wrote_meanwhile() {
     check(&cluster, "undo 3 --yes", 0, "2 deleted");
     assert_eq!(cluster.ios(&["ls"]), "b, 1\nc, 1\n");
 }
+
+#[test]
+fn undo_never_restores_a_value_from_the_middle_of_an_operation() {
+    let cluster = cluster_after(&["put k old"]);
+    for (agent, key, value) in [("job", "k", b"bad"), ("other", "b", b"any"), ("#3 job", "k", b"new")] {
+        ask(cluster.http_address(0), &format!("PUT /keys/{key}"), &format!("User-Agent: {agent}\r\n"), value);
+    }
+    check(&cluster, "undo 3 --yes", 4, "give the revisions 3..5");
+    check(&cluster, "undo 3..5 --key k --yes", 0, "1 restored");
+    assert_eq!(cluster.ios(&["ls"]), "b, any\nk, old\n");
+}

@@ -100,6 +100,8 @@ export function undo(view, scope, operation) {
     let whole;
     for await (const found of scan(scope, operation, undefined, signal)) whole = found;
     if (!whole.keys) throw new Error("its changes are compacted");
+    // Separate plans would restore a value from the middle of the operation.
+    if (whole.isOverwritten) throw new Error("it changed a key twice, and others wrote in between; revert instead");
     return { messages: whole.stretches.toReversed().map(messageOf), isPartial: whole.isPartial };
   });
 }
