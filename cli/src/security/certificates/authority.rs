@@ -22,11 +22,12 @@ use rcgen::{
     ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth},
     IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SerialNumber, date_time_ymd,
 };
+use rustix::fs::{AtFlags, Mode, OFlags, openat, renameat, unlinkat};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File},
-    io::Write,
-    os::unix::fs::{MetadataExt, OpenOptionsExt, fchown},
+    io::{self, Write},
+    os::unix::fs::{MetadataExt, PermissionsExt, fchown},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -127,7 +128,7 @@ impl Authority {
             authority.write(&format!("trust/{ca}.crt"), &ca_certificate(ca, &key)?)?;
         }
         authority.write(ISSUED, "")?;
-        authority.write_revoked("")?;
+        authority.write_revoked(&BTreeSet::new())?;
         Ok(authority)
     }
 
@@ -142,14 +143,14 @@ impl Authority {
     }
 
     pub fn issued(&self) -> Result<BTreeMap<Owner, Issued>, CommandError> {
-        let (issued, revoked, mut latest) = (self.read(ISSUED)?, self.read(REVOKED)?, BTreeMap::new());
+        let (issued, revoked, mut latest) = (self.read(ISSUED)?, self.revoked()?, BTreeMap::new());
         for line in issued.lines() {
             let [serial, ca, name] = Vec::from_iter(line.splitn(3, ' '))[..] else {
                 return Err(CommandError::system(&format!("read {ISSUED}"), format!("the line {line:?} is damaged")));
             };
             latest.insert((name, ca), (serial, line));
         }
-        let (revoked, mut all) = (BTreeSet::from_iter(revoked.lines()), BTreeMap::<_, Issued>::new());
+        let mut all = BTreeMap::<_, Issued>::new();
         for ((name, ca), (serial, line)) in latest {
             let (owner, file) = match node(name).ok().filter(|_| name.starts_with('n')) {
                 Some(id) if ca == PEER_CA => (Owner::Member(id), format!("{name}/peer.crt")),
@@ -174,6 +175,26 @@ impl Authority {
         Ok(all)
     }
 
+    /// The lines of [`ISSUED`] that the revocation list covers. `None` if it is lost or damaged.
+    fn published(&self) -> Result<Option<BTreeSet<String>>, CommandError> {
+        let lists = Description::parse(self.read(REVOCATION_LIST).unwrap_or_default().as_bytes());
+        let serials =
+            BTreeSet::from_iter(lists.iter().flat_map(Description::revoked_numbers).map(|it| format!("{it:032x}")));
+        let issued = self.read(ISSUED)?;
+        let lines = issued.lines().filter(|line| line.split_once(' ').is_some_and(|it| serials.contains(it.0)));
+        Ok((lists.len() >= [CLIENT_CA, PEER_CA].len()).then(|| lines.map(str::to_owned).collect()))
+    }
+
+    /// The lines of all revoked certificates. Both files count, so that an old copy of one admits nobody again.
+    fn revoked(&self) -> Result<BTreeSet<String>, CommandError> {
+        Ok(self.read(REVOKED)?.lines().map(str::to_owned).chain(self.published()?.unwrap_or_default()).collect())
+    }
+
+    /// It is incomplete after an interrupted revocation, for example.
+    pub fn is_revocation_list_complete(&self) -> Result<bool, CommandError> {
+        Ok(self.published()? == Some(self.revoked()?))
+    }
+
     /// Renews the CAs and revocation lists that would cause a warning within `days`. Returns whether there were any. A
     /// CA keeps its key and name, so its old and its new certificate accept the same certificates.
     pub fn renew_trust(&self, days: u32) -> Result<bool, CommandError> {
@@ -191,8 +212,8 @@ impl Authority {
                 has_renewed = true;
             }
         }
-        if !lasts(&self.read(REVOCATION_LIST)?) {
-            self.write_revoked(&self.read(REVOKED)?)?;
+        if !self.is_revocation_list_complete()? || !lasts(&self.read(REVOCATION_LIST)?) {
+            self.write_revoked(&self.revoked()?)?;
             has_renewed = true;
         }
         Ok(has_renewed)
@@ -238,24 +259,24 @@ impl Authority {
 
     /// Revokes all certificates that were issued for a user or a member so far. Returns how many.
     pub fn revoke(&self, name: &str) -> Result<usize, CommandError> {
-        let (issued, revoked) = (self.read(ISSUED)?, self.read(REVOKED)?);
+        let (issued, mut revoked) = (self.read(ISSUED)?, self.revoked()?);
         let lines_to_revoke: Vec<&str> =
             issued.lines().filter(|line| line.splitn(3, ' ').nth(2) == Some(name)).collect();
         if lines_to_revoke.is_empty() {
             let why = format!("{} lists no certificate of {name}", self.directory.join(ISSUED).display());
             return Err(CommandError::new(Exit::Usage, why));
         }
-        let all_revoked: BTreeSet<&str> = revoked.lines().chain(lines_to_revoke.iter().copied()).collect();
-        self.write_revoked(&all_revoked.into_iter().flat_map(|line| [line, "\n"]).collect::<String>())?;
+        revoked.extend(lines_to_revoke.iter().copied().map(str::to_owned));
+        self.write_revoked(&revoked)?;
         Ok(lines_to_revoke.len())
     }
 
     /// Writes `lines` to the file [`REVOKED`]. Also writes them to `trust/revoked.crl`, as one signed CRL per CA.
-    fn write_revoked(&self, lines: &str) -> Result<(), CommandError> {
+    fn write_revoked(&self, lines: &BTreeSet<String>) -> Result<(), CommandError> {
         let (now, mut lists) = (date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_seconds()), String::new());
         for ca in [CLIENT_CA, PEER_CA] {
             let mut revoked_certs = Vec::new();
-            for line in lines.lines().filter(|line| line.split(' ').nth(1) == Some(ca)) {
+            for line in lines.iter().filter(|line| line.split(' ').nth(1) == Some(ca)) {
                 let serial = u128::from_str_radix(line.split(' ').next().unwrap_or_default(), 16);
                 let serial = serial.map_err(|error| CommandError::system(&format!("read the entry {line}"), error))?;
                 let (serial_number, reason_code, invalidity_date) = (serial_number(serial), None, None);
@@ -269,14 +290,14 @@ impl Authority {
             let list = CertificateRevocationListParams {
                 this_update: now - BACKDATING,
                 next_update: now + DAY * DAYS_MAX,
-                crl_number: (unix_seconds() + lines.lines().count() as u64).into(),
+                crl_number: (unix_seconds() + lines.len() as u64).into(),
                 issuing_distribution_point: None,
                 revoked_certs,
                 key_identifier_method: KeyIdMethod::Sha256,
             };
             lists += &list.signed_by(&self.issuer(ca)?).and_then(|list| list.pem()).map_err(certificate_error)?;
         }
-        self.write(REVOKED, lines)?;
+        self.write(REVOKED, &String::from_iter(lines.iter().flat_map(|line| [line.as_str(), "\n"])))?;
         self.write(REVOCATION_LIST, &lists)
     }
 
@@ -290,32 +311,60 @@ impl Authority {
         key.map_err(|error| CommandError::system(&format!("use {}", self.directory.join(name).display()), error))
     }
 
+    /// Opens the directory of the file `name`, and returns it with the rest of the name. Root may work among files that
+    /// a service owns, so neither a link nor a name from [`ISSUED`] may lead elsewhere.
+    fn locate<'a>(&self, name: &'a str) -> io::Result<(File, &'a str)> {
+        let (parent, file) =
+            name.split_once('/').filter(|it| !it.1.contains('/')).ok_or(io::ErrorKind::InvalidFilename)?;
+        let (path, flags) = (self.directory.join(parent), OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC);
+        let parent = openat(rustix::fs::CWD, &path, flags, Mode::empty()).map_err(|error| open_error(&path, error))?;
+        Ok((parent.into(), file))
+    }
+
     fn read(&self, name: &str) -> Result<String, CommandError> {
         let path = self.directory.join(name);
-        fs::read_to_string(&path).map_err(|error| CommandError::system(&format!("read {}", path.display()), error))
+        let text = self.locate(name).and_then(|(parent, name)| {
+            let file = openat(parent, name, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty());
+            io::read_to_string(File::from(file.map_err(|error| open_error(&path, error))?))
+        });
+        text.map_err(|error| CommandError::system(&format!("read {}", path.display()), error))
     }
 
     /// Replaces a file durably, and atomically because a member may be reading it. Only the owner can read a new key.
     fn write(&self, name: &str, text: &str) -> Result<(), CommandError> {
-        let (path, new) = (self.directory.join(name), self.directory.join(format!("{name}.new")));
-        let mode = if name.ends_with(".key") { 0o600 } else { 0o644 };
+        let path = self.directory.join(name);
+        let mode = Mode::from_raw_mode(if name.ends_with(".key") { 0o600 } else { 0o644 });
         let write = || {
-            durable::create_ancestors(&path)?;
-            let mut file = File::options().write(true).create(true).truncate(true).mode(mode).open(&new)?;
-            if let Ok(old) = fs::metadata(&path) {
+            durable::create_directory(&self.directory.join(name.split('/').next().unwrap_or(name)), 0o777)?;
+            let (parent, name) = self.locate(name)?;
+            let new = format!("{name}.new");
+            // A leftover may be a link, or open in another process. If it stays, the exclusive creation fails.
+            _ = unlinkat(&parent, &new, AtFlags::empty());
+            let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+            let mut file = File::from(openat(&parent, &new, flags, mode)?);
+            if let Ok(old) = fs::metadata(&path)
+                && old.is_file()
+            {
                 keep_access(&old, &file)?;
             }
             file.write_all(text.as_bytes())?;
             file.sync_all()?;
-            fs::rename(&new, &path)?;
+            renameat(&parent, &new, &parent, name)?;
             durable::sync_parent(&path)
         };
         write().map_err(|error| CommandError::system(&format!("write {}", path.display()), error))
     }
 }
 
+fn open_error(path: &Path, error: rustix::io::Errno) -> io::Error {
+    if !path.is_symlink() {
+        return error.into();
+    }
+    io::Error::other(format!("{} is a symbolic link, which is not followed; move its target there", path.display()))
+}
+
 /// Lets the readers of a file read its replacement, also if root renews the keys of a service.
-fn keep_access(old: &fs::Metadata, new: &File) -> std::io::Result<()> {
+fn keep_access(old: &fs::Metadata, new: &File) -> io::Result<()> {
     let made = new.metadata()?;
     let has_other_owner = (old.uid(), old.gid()) != (made.uid(), made.gid());
     if has_other_owner && made.uid() != 0 {
@@ -323,7 +372,7 @@ fn keep_access(old: &fs::Metadata, new: &File) -> std::io::Result<()> {
     } else if has_other_owner {
         fchown(new, Some(old.uid()), Some(old.gid()))?;
     }
-    if old.mode() == made.mode() { Ok(()) } else { new.set_permissions(old.permissions()) }
+    if old.mode() == made.mode() { Ok(()) } else { new.set_permissions(fs::Permissions::from_mode(old.mode() & 0o777)) }
 }
 
 fn ca_certificate(ca: &str, key: &KeyPair) -> Result<String, CommandError> {

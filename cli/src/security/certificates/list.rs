@@ -11,16 +11,33 @@ use iosdb_net::{clock::unix_seconds, tls::Description};
 use iosdb_operator::access::RENEWAL_ADVICE;
 use serde_json::{Value, json};
 use std::{
+    collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
 };
 
 pub fn run(directory: &Path, format: Option<Format>) -> Result<Exit, CommandError> {
-    let mut found = Vec::new();
+    let (mut found, mut meant_revoked) = (Vec::new(), BTreeSet::new());
     if directory.join("authority").exists() {
         scan(&directory.join("trust"), 0, &mut found)?;
-        let issued = Authority::open(directory)?.issued()?.into_values().flat_map(|issued| issued.certificates);
-        found.extend(issued.map(|(file, certificate)| (directory.join(file), certificate)));
+        let authority = Authority::open(directory)?;
+        for issued in authority.issued()?.into_values() {
+            for (file, recorded) in issued.certificates {
+                // After an interrupted renewal, the file is older than the authority's record.
+                let path = directory.join(file);
+                let actual = path.is_file().then(|| Description::read(&path).ok()?.into_iter().next()).flatten();
+                meant_revoked.extend(issued.is_revoked.then(|| path.clone()));
+                found.push((path, actual.unwrap_or(recorded)));
+            }
+        }
+        if authority.is_revocation_list_complete()? {
+            meant_revoked.clear();
+        } else {
+            notice(
+                "warning: trust/revoked.crl is missing or incomplete, so revoked certificates may still work. \
+                 Run `ios tls renew`, and copy that file to every member",
+            );
+        }
     } else {
         scan(directory, 1, &mut found)?;
     }
@@ -37,7 +54,12 @@ pub fn run(directory: &Path, format: Option<Format>) -> Result<Exit, CommandErro
             Holder::Client => "user",
         };
         let is_revoked = found.iter().any(|(_, list)| list.revokes(description));
-        let warning = expiry.warning(unix_seconds()).filter(|_| !is_revoked);
+        let fault = match expiry.holder {
+            Holder::Authority | Holder::RevocationList => None,
+            _ if meant_revoked.contains(path) => Some("revocation unfinished"),
+            _ => Description::fault_of_pair(path, &path.with_extension("key")),
+        };
+        let warning = fault.map(str::to_owned).or_else(|| expiry.warning(unix_seconds())).filter(|_| !is_revoked);
         is_due |= warning.is_some();
         let state = warning.as_deref().unwrap_or(if is_revoked { "revoked" } else { "valid" });
         let (name, ends) = (&expiry.name, format!("{:.0}", UnixTime(expiry.not_after * 1000)));

@@ -79,7 +79,7 @@ enum Action {
     Renew {
         /// Users, or members such as n3 [default: all]
         #[arg(value_name = "NAME", value_parser = owner)]
-        owners: Vec<Owner>,
+        owners: Vec<String>,
         /// Hosts that the members' certificates no longer need, as `ios tls list` shows them
         #[arg(long, value_name = "HOST,...", value_delimiter = ',')]
         drop_host: Vec<String>,
@@ -128,8 +128,8 @@ impl ForMembers {
     }
 }
 
-fn owner(text: &str) -> Result<Owner, String> {
-    node(text).map(Owner::Member).or_else(|_| user(text).map(Owner::User))
+fn owner(text: &str) -> Result<String, String> {
+    node(text).map(|_| text.to_owned()).or_else(|_| user(text))
 }
 
 fn host(text: &str) -> Result<String, String> {
@@ -187,7 +187,7 @@ pub fn run(global: &Global, Certificates { dir, action }: &Certificates) -> Resu
         Action::Renew { owners, drop_host, options } => {
             let authority = Authority::open(directory)?;
             let plan = Plan { dropped_hosts: drop_host.clone(), ..options.plan(configured()?, Some(&authority))? };
-            renew(&authority, directory, &plan, owners)?;
+            renew(&authority, directory, &plan, &Vec::from_iter(owners.iter().map(|name| plan.owner(name))))?;
         }
         Action::Revoke { name } => {
             let count = Authority::open(directory)?.revoke(name)?;

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, Exit},
+    options::node,
     process::output::notice,
 };
 use iosdb_config::MemberConfig;
@@ -44,6 +45,12 @@ impl Plan {
             }
         }
         owners
+    }
+
+    /// A bare number means a member only if no user has that name.
+    pub fn owner(&self, name: &str) -> Owner {
+        let user = Owner::User(name.to_owned());
+        node(name).ok().filter(|_| !self.earlier.contains_key(&user)).map_or(user, Owner::Member)
     }
 
     /// Checks an owner that the command line names.

@@ -109,3 +109,42 @@ fn an_expired_member_recovers_without_a_restart_and_each_refusal_has_its_own_adv
         assert_prints(&cluster, &format!("get a --cert tls/{stem}.crt --cert-key tls/{stem}.key"), &parts);
     }
 }
+
+#[test]
+fn a_renewal_touches_nothing_outside_its_directory() {
+    let cluster = Cluster::prepare(1, "");
+    run(&cluster, "ios tls init --config ios.toml; echo precious > victim; mkdir outside");
+    run(&cluster, "ln -s ../../victim tls/n0/member.crt.new; ln victim tls/n0/peer.key.new; ios tls renew");
+    run(&cluster, "rm -r tls/n0; ln -s ../outside tls/n0");
+    assert_prints(&cluster, "tls renew", &["n0 is a symbolic link"]);
+    run(&cluster, "rm tls/n0; sed 's, root$, ../../outside/x,' tls/authority/issued > i; mv i tls/authority/issued");
+    assert_prints(&cluster, "tls renew", &["invalid filename"]);
+    run(&cluster, "ln -sf ../../victim tls/authority/issued");
+    assert_prints(&cluster, "tls issue ada", &["issued is a symbolic link"]);
+    run(&cluster, "grep -x precious victim; rmdir outside");
+}
+
+#[test]
+fn interrupted_commands_are_listed_and_a_renewal_completes_them() {
+    let cluster = Cluster::prepare(1, "");
+    run(&cluster, "ios tls init --config ios.toml; ios tls issue bob; cp -r tls old; ios tls revoke bob");
+    for damage in ["cp old/trust/revoked.crl tls/trust", "rm tls/trust/revoked.crl"] {
+        run(&cluster, damage);
+        assert_prints(&cluster, "tls list", &["revocation unfinished", "may still work"]);
+        run(&cluster, "ios tls renew; ios tls list | grep 'bob .* revoked'");
+    }
+    run(&cluster, "cp old/authority/revoked tls/authority; ios tls renew; ios tls list | grep 'bob .* revoked'");
+    run(&cluster, "cp old/n0/member.crt tls/n0");
+    assert_prints(&cluster, "tls list", &["key does not fit", "ios tls renew"]);
+    run(&cluster, "ios tls renew");
+    assert!(!ios(&cluster, "tls list").contains("ios tls renew"));
+}
+
+#[test]
+fn a_number_names_a_user_before_a_member() {
+    let cluster = Cluster::prepare(3, "");
+    run(&cluster, "ios tls init --config ios.toml; ios tls issue 1");
+    for (name, made) in [("1", "users/1.crt"), ("n1", "member n1"), ("2", "member n2")] {
+        assert_prints(&cluster, &format!("tls renew {name}"), &[made]);
+    }
+}

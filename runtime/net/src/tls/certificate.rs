@@ -61,7 +61,7 @@ pub(super) struct Certificate {
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Serial {
     /// The serial number, big-endian.
-    number: Vec<u8>,
+    pub number: Vec<u8>,
     /// The encoded name of the issuer.
     issuer: Vec<u8>,
 }

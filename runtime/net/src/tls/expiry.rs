@@ -3,7 +3,7 @@
 use super::{
     Certificates, TlsFileError,
     certificate::{Certificate, HostName, RevocationList, Serial},
-    read,
+    certificates, identity, read,
 };
 use iosdb_core::message::{Expiry, Holder};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, pem::PemObject};
@@ -48,6 +48,19 @@ impl Description {
             Some(Self { expiry, hosts: Vec::new(), serial: None, revoked: serials })
         });
         certificates.chain(lists).collect()
+    }
+
+    /// Why a certificate file and its key are unusable. A file that is absent or private is not judged.
+    pub fn fault_of_pair(certificate: &Path, key: &Path) -> Option<&'static str> {
+        let text = |path: &Path| path.is_file().then(|| read(path).ok()).flatten();
+        let Ok(chain) = certificates(certificate, &text(certificate)?) else { return Some("damaged") };
+        identity((certificate, &chain), (key, &text(key)?)).err().map(|_| "key does not fit")
+    }
+
+    /// The serial numbers in a revocation list, except those of more than 128 bits.
+    pub fn revoked_numbers(&self) -> impl Iterator<Item = u128> {
+        let append = |number: u128, byte: &u8| Some(number.checked_mul(256)? | u128::from(*byte));
+        self.revoked.iter().filter_map(move |serial| serial.number.iter().try_fold(0, append))
     }
 
     pub fn revokes(&self, other: &Self) -> bool {

@@ -222,7 +222,8 @@ fn identity(
     })?;
     if key.public_key().is_none_or(|public| *public != chain[0].key_info) {
         let why = format!(
-            "does not fit the certificate {}: the first certificate in that file is for another key",
+            "does not fit the certificate {}: the first certificate in that file is for another key. Copy both \
+             files again, or repeat `ios tls renew` if it was interrupted",
             chain_path.display()
         );
         return Err(file_error(key_path, why));
