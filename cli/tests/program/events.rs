@@ -59,3 +59,19 @@ fn transfers_changes_of_members_and_conditions_are_events() {
     cluster.ios(&["member", "remove", &old.to_string()]);
     expect(&cluster, new, &format!("n{old} was removed"));
 }
+
+#[test]
+fn a_garbled_file_is_reported_once() {
+    let mut cluster = Cluster::start(1, "");
+    for is_garbled in [true, false] {
+        cluster.ios(&["health", "--wait"]);
+        cluster.signal(0, Signal::TERM);
+        cluster.wait(0);
+        if is_garbled {
+            std::fs::write(cluster.data(0).join("events"), vec![7; 128 << 10]).unwrap();
+        }
+        cluster.start_member(0);
+        expect(&cluster, 0, "file events damaged");
+    }
+    assert_eq!(events(&cluster, &[]).1.matches("file events damaged").count(), 1);
+}

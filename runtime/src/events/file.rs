@@ -4,7 +4,7 @@
 //! slot  crc32 u32  sequence u64  length-delimited `MemberEvent`  zeros
 //! ```
 //! All slots are written when the file is created, so a full disk can still be recorded. A thread does the writing,
-//! because the disk may hang. It never syncs: nothing depends on events, and a damaged slot counts as empty.
+//! because the disk may hang. It never syncs: nothing depends on events, and a damaged slot is reported and cleared.
 
 use crate::directory::{EVENTS, Folder};
 use iosdb_gateway::messages::iospb::MemberEvent;
@@ -33,6 +33,8 @@ pub(super) struct EventFile {
     /// Each event with its slot, by sequence number.
     events: BTreeMap<u64, (usize, MemberEvent)>,
     free_slots: Vec<usize>,
+    /// Whether the file was unreadable, cut short or garbled when it was opened.
+    pub(super) was_damaged: bool,
     /// What the file should hold.
     image: Arc<Mutex<Vec<u8>>>,
     wake_writer: Option<SyncSender<()>>,
@@ -41,20 +43,26 @@ pub(super) struct EventFile {
 
 impl EventFile {
     pub(super) fn open(folder: Folder) -> io::Result<Self> {
-        let mut image = Vec::new();
+        let (mut image, mut was_damaged) = (Vec::new(), false);
         let file = folder.named_file(EVENTS, OFlags::RDONLY);
         if let Err(error) = file.and_then(|file| file.take((SLOTS * SLOT_BYTES) as u64).read_to_end(&mut image))
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!(%error, "the events of earlier runs cannot be read");
+            was_damaged = true;
         }
+        was_damaged |= (1..SLOTS * SLOT_BYTES).contains(&image.len());
         let stored = image.clone();
         image.resize(SLOTS * SLOT_BYTES, 0);
         let (mut events, mut free_slots) = (BTreeMap::new(), Vec::new());
-        for (slot, bytes) in image.chunks(SLOT_BYTES).enumerate().rev() {
+        for (slot, bytes) in image.chunks_mut(SLOT_BYTES).enumerate().rev() {
             match decode(bytes) {
                 Some((sequence, event)) => _ = events.insert(sequence, (slot, event)),
-                None => free_slots.push(slot),
+                None => {
+                    was_damaged |= bytes.iter().any(|byte| *byte != 0);
+                    bytes.fill(0);
+                    free_slots.push(slot);
+                }
             }
         }
         let image = Arc::new(Mutex::new(image));
@@ -63,7 +71,7 @@ impl EventFile {
             write_changes(folder, stored, &shared, wakes);
             _ = ended.send(());
         })?;
-        Ok(Self { events, free_slots, image, wake_writer: Some(wake_writer), writer_ended })
+        Ok(Self { events, free_slots, was_damaged, image, wake_writer: Some(wake_writer), writer_ended })
     }
 
     /// In the order in which they were added.

@@ -65,6 +65,8 @@ impl EventLog {
         let age = |time| rounded(UnixTime::from_nanos(unix_ns()).since(time));
         let (level, after) = match file.events().next_back() {
             None => (INFO, String::new()),
+            // The record of the stop may be among the lost ones.
+            Some(_) if file.was_damaged => (INFO, String::new()),
             Some(last) if last.kind == "stop" => (INFO, format!(", {} after it stopped", age(UnixTime(last.time_ms)))),
             Some(last) => {
                 let silence = age(directory.last_write().max(UnixTime(last.time_ms)));
@@ -84,6 +86,11 @@ impl EventLog {
             is_outdated: false,
         };
         log.record("start", level, format!("started version {VERSION}{after}"));
+        if log.file.was_damaged {
+            let text = "found its file events damaged, so earlier events may be missing";
+            tracing::warn!("this member {text}");
+            log.record("repair", WARNING, text.into());
+        }
         Ok(log)
     }
 
