@@ -75,3 +75,25 @@ fn a_garbled_file_is_reported_once() {
     }
     assert_eq!(events(&cluster, &[]).1.matches("file events damaged").count(), 1);
 }
+
+#[test]
+fn a_stale_call_changes_neither_members_nor_leader_nor_alarms() {
+    let cluster = Cluster::start(3, "");
+    cluster.ios(&["health", "--wait"]);
+    let leader = cluster.leader();
+    let post = |id, path: &str, body: &str| {
+        let reply =
+            ask(cluster.client_address(id), &format!("POST /v3/{path}"), "Ios-Read: stale\r\n", body.as_bytes());
+        serde_json::from_slice::<serde_json::Value>(&reply.2).unwrap()
+    };
+    let other = &post((leader + 1) % 3, "maintenance/status", "{}")["header"]["member_id"];
+    for (path, body) in [
+        ("cluster/member/add", r#"{"peerURLs": ["http://127.0.0.1:9"], "isLearner": true}"#.to_owned()),
+        ("cluster/member/remove", format!(r#"{{"ID": {other}}}"#)),
+        ("maintenance/transfer-leadership", format!(r#"{{"targetID": {other}}}"#)),
+        ("maintenance/alarm", format!(r#"{{"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": {other}}}"#)),
+    ] {
+        let reply = post(leader, path, &body).to_string();
+        assert!(reply.contains("nothing can be changed"), "{path}: {reply}");
+    }
+}

@@ -26,7 +26,7 @@ pub(crate) const LENGTH_MAX: usize = i32::MAX as usize;
 pub(crate) struct CallOptions {
     /// The client wants an error if this member has no leader.
     pub needs_leader: bool,
-    /// With `ios-read: stale`, the call reads this member's own state, and cannot write to the store.
+    /// With `ios-read: stale`, the call reads this member's own state, and can change nothing.
     pub is_stale: bool,
     /// How long the client waits; zero without a valid `grpc-timeout`.
     pub timeout: Span,

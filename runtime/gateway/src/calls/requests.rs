@@ -16,7 +16,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Revision, Span, Time,
     client::{ExecutionMode, Outcome},
-    message::{Body, ClientRequest, ClientResponse, ReadMode},
+    message::{Admin, Body, ClientRequest, ClientResponse, ReadMode},
 };
 use std::{
     future::poll_fn,
@@ -28,6 +28,10 @@ use std::{
 pub const REQUEST_TIMEOUT: Span = Span::secs(7);
 /// The limit for a slow cluster or a patient caller. A request stays in its session after its caller has gone.
 const REQUEST_TIMEOUT_MAX: Span = Span::secs(60);
+
+fn read_only() -> Error {
+    Error::with_text(Code::FailedPrecondition, "nothing can be changed while reads are stale")
+}
 
 impl Shared {
     /// How long a request may take whose caller waits for `patience`. That counts only at a member with a leader, so
@@ -103,9 +107,7 @@ impl Call {
         let execution_mode = match execution_mode {
             _ if !self.is_stale => execution_mode,
             ExecutionMode::Read(_) => ExecutionMode::Read(ReadMode::Stale),
-            _ => {
-                return Err(Error::with_text(Code::FailedPrecondition, "nothing can be changed while reads are stale"));
-            }
+            _ => return Err(read_only()),
         };
         if execution_mode != ExecutionMode::Read(ReadMode::Stale) && self.with_member(MemberStatus::is_learner) {
             let code = if self.version().is_at_least_3_6() { Code::FailedPrecondition } else { Code::Unavailable };
@@ -127,6 +129,9 @@ impl Call {
 
     /// Submits a write without waiting for its outcome. The write is not cancelled when this call ends.
     pub fn execute_detached(&self, payload: Bytes, deadline: Time) {
+        if self.is_stale {
+            return;
+        }
         self.start_request(|shared, id| {
             shared.sessions.submit(
                 shared.now,
@@ -152,6 +157,14 @@ impl Call {
             Completion::Node(response) => Ok(response),
             _ => Err(error::UNEXPECTED_REPLY),
         }
+    }
+
+    /// Like [`Call::ask_node`], for a request that changes the cluster.
+    pub async fn change_cluster(&self, request: Admin) -> Result<ClientResponse, Error> {
+        if self.is_stale {
+            return Err(read_only());
+        }
+        self.ask_node(|tag| ClientRequest::new(tag, request)).await
     }
 
     /// Whether the driver answers `/readyz` with success.

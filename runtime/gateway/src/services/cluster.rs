@@ -148,7 +148,7 @@ async fn change(call: &Call, edit: impl Fn(&Roster) -> Result<Edit, Error>) -> R
 }
 
 async fn propose(call: &Call, change: &Change, force: bool) -> Result<ClientResponse, Error> {
-    call.ask_node(|tag| ClientRequest::new(tag, Admin::ChangeMembers { change: Box::new(change.clone()), force })).await
+    call.change_cluster(Admin::ChangeMembers { change: Box::new(change.clone()), force }).await
 }
 
 /// Waits until the epoch of `change` is in force at this member. A failover can lose the change, so the change is

@@ -65,7 +65,7 @@ pub async fn move_leader(call: &Call, transfer: MoveLeaderRequest) -> Result<Mov
     if call.with_member(|member| member.status.node == target && member.status.leader == Some(target)) {
         return Ok(MoveLeaderResponse::default());
     }
-    match call.ask_node(|tag| ClientRequest::new(tag, Admin::Transfer { to: Some(target) })).await? {
+    match call.change_cluster(Admin::Transfer { to: Some(target) }).await? {
         ClientResponse::Done { .. } => Ok(MoveLeaderResponse::default()),
         ClientResponse::Refused { refusal: Refusal::NotLeader { .. }, .. } => Err(error::NOT_LEADER),
         ClientResponse::Refused { refusal, .. } => Err(refusal.into()),
