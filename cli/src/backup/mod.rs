@@ -13,11 +13,13 @@ use crate::{
     options::{Format, Global},
     process::{
         output::{data, notice},
-        signals,
+        signals, systemd,
     },
 };
 use arguments::{Backup, BackupCommand};
-use iosdb_backup::{BackupError, Job, Location, RequestError, SERIES_RETRY_DELAY, Schedule, Taken, Target, follow};
+use iosdb_backup::{
+    BackupError, Job, Location, Notice, RequestError, SERIES_RETRY_DELAY, Schedule, Taken, Target, follow,
+};
 use iosdb_client::StoreError;
 use iosdb_net::clock::{Clock, until};
 use iosdb_store::files::backup::Head;
@@ -42,7 +44,13 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
         every,
         keep,
         warn_after,
-        notify: Arc::new(|it| notice(it)),
+        notify: Arc::new(|it| {
+            // Only now may `systemctl start` succeed: the cluster has accepted the user, and the target is usable.
+            if matches!(it, Notice::ArchiveBegins { .. } | Notice::ArchiveContinues { .. }) {
+                systemd::notify_ready(&it.to_string());
+            }
+            notice(it)
+        }),
         checksums: Default::default(),
     };
     if arguments.follow {
@@ -51,6 +59,7 @@ pub fn run(global: &Global, arguments: &Backup) -> Result<Exit, CommandError> {
         signals::survive_reloads(move |signal| _ = stop.send(signal))?;
         signals::clean_up_and_exit(follow(&job, folder, Schedule { flush_every, keep_for }, &stops)?);
     }
+    systemd::notify_ready("taking full backups");
     let Some(every) = every else {
         signals::clean_up_on_stop()?;
         return take_backup(global, &job, path).map(|()| Exit::Ok);

@@ -84,6 +84,7 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     let start = command.start_text().unwrap_or_else(|| "ios serve".to_owned());
     if package::is_service(config_file, &data) {
         notice("once the cluster runs, restart its clients, and start ios-backup on the machine that takes backups");
+        notice("if that machine is new, it first needs the archive, backup.env and the certificate named there");
         notice(format_args!("start this member, after all members of the old cluster have stopped:\n  {start}"));
     } else if is_running {
         notice(format_args!(
