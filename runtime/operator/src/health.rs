@@ -33,16 +33,21 @@ const WAIT_POLL_INTERVAL: Duration = Duration::from_millis(250);
 const CHECK_TIMEOUT_MIN: Span = Span::secs(1);
 /// `--probe` reads no more of an answer. That of a member has a few lines.
 const PROBE_BYTES_MAX: usize = 64 << 10;
+/// Members load renewed certificates within this time, so waiting may end an error of TLS.
+const RELOAD_TIME: Span = Span::secs(5);
 
 /// Checks the cluster. If `wait` is given, repeats the check until it passes or `wait` has elapsed.
 pub fn check(cluster: &Cluster, wait: Option<Span>) -> Result<(ClusterHealth, Vec<HealthLine>), ConfigError> {
     let mut clock = Clock::default();
     let deadline = wait.map(|wait| clock.now() + wait);
+    let reloaded_at = clock.now() + RELOAD_TIME;
     loop {
         let left = deadline.map_or(cluster.timeout, |deadline| deadline.since(clock.now()).max(CHECK_TIMEOUT_MIN));
         let (health, lines) = check_once(&Cluster { timeout: cluster.timeout.min(left), ..cluster.clone() })?;
         let is_last_check = deadline.is_none_or(|deadline| clock.now() >= deadline);
-        if is_last_check || have_permanent_errors(&health.members) || lines.iter().all(|line| line.problem.is_none()) {
+        let has_tls_error = health.members.iter().any(|member| matches!(member.error(), Some(MemberError::Tls(_))));
+        let is_hopeless = have_permanent_errors(&health.members) && !(has_tls_error && clock.now() < reloaded_at);
+        if is_last_check || is_hopeless || lines.iter().all(|line| line.problem.is_none()) {
             return Ok((health, lines));
         }
         pause(WAIT_POLL_INTERVAL);
