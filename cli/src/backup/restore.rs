@@ -65,7 +65,15 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
         };
         notice(format_args!("{leases} leases with {leased_keys} keys {lease_handling}"));
     }
-    for other in archive.other_clusters(head.cluster) {
+    // A cluster that the restored one has replaced is no sign of a wrong choice.
+    let timelines = archive.timelines().unwrap_or_default();
+    let ancestors = &timelines[..timelines.iter().position(|it| it.cluster == head.cluster).unwrap_or(0)];
+    let mut others = archive.other_clusters(head.cluster);
+    others.retain(|other| ancestors.iter().all(|ancestor| ancestor.cluster != *other));
+    if !ancestors.is_empty() {
+        notice("this cluster began with a restore; `ios backup inspect` lists the earlier ones, for --timeline");
+    }
+    for other in others {
         notice(format_args!("warning: the folder also holds another cluster. To restore that one: --timeline {other}"));
     }
     check_clock(origin, &head);

@@ -92,6 +92,9 @@ fn recovery_finding(lost_members: NodeSet, members: &[PolledMember]) -> Finding 
     for (member, StartInfo { launch, .. }) in &survivors {
         let is_copied = launch.machine != *home;
         let disk = quoted(&if is_copied { format!("{}.{}", launch.data, member.name()) } else { launch.data.clone() });
+        if member.node.is_some_and(|id| lost_members.contains(id)) {
+            text += &format!(" The new disk of {} has no vote, but may hold late writes.", member.name());
+        }
         if is_copied {
             text += &format!(" After its seal, copy {}:{} to {home}:{disk}.", launch.machine, quoted(&launch.data));
         }

@@ -69,7 +69,7 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
         true => line(json!({ "id": node.0, "sealed": true }))?,
         false => line(format_args!("{node} is sealed: it never votes again"))?,
     }
-    notice("once all surviving disks are sealed, copy any others to this machine, and add them to this command:");
+    notice("once all surviving disks are sealed, copy them to one machine, and name them all in this command:");
     notice(format_args!("  {}", build_command(global, &[path.to_owned()], Path::new("recovered.ios"))));
     Ok(Exit::Ok)
 }
