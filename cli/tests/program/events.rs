@@ -39,6 +39,8 @@ fn a_lost_quorum_is_explained_while_it_lasts_and_after_all_members_have_restarte
     expect(&cluster, first, "after a crash, kill or power loss");
     assert!(events(&cluster, &["--from", "1h"]).1.contains(&format!("because the link to the leader n{first} broke")));
     assert!(!events(&cluster, &["--to", "1h"]).1.contains("started"));
+    let errors = events(&cluster, &["--errors"]).1;
+    assert!(errors.contains("lost the quorum") && errors.contains("a quorum again") && !errors.contains("started"));
     assert_eq!(events(&cluster, &["--from", "17"]).0, 2);
 }
 

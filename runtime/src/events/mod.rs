@@ -7,7 +7,7 @@ mod file;
 
 use crate::{
     Directory, VERSION,
-    conditions::{Condition, Monitor, NO_LEADER, PEER_UNREACHABLE},
+    conditions::{CERTIFICATE_EXPIRING, CERTIFICATE_INVALID, Condition, Monitor, NO_LEADER, PEER_UNREACHABLE},
     survey::Parts,
     usage::decode_parts,
 };
@@ -148,7 +148,11 @@ impl EventLog {
             }
             (None, Some(since)) => {
                 self.conditions.remove(name);
-                self.record(name, OK, format!("ended after {}", rounded(now.since(since))));
+                let has_worsened =
+                    name == CERTIFICATE_EXPIRING.name && self.conditions.contains_key(CERTIFICATE_INVALID.name);
+                if !has_worsened {
+                    self.record(name, OK, format!("ended after {}", rounded(now.since(since))));
+                }
             }
             _ => {}
         }

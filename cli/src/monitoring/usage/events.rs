@@ -14,10 +14,16 @@ use iosdb_core::{UnixTime, message::Topic};
 use iosdb_gateway::messages::iospb::{EventsResponse, MemberEvent, MissingMember};
 use iosdb_store::archive::Until;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 const DEFAULT_ROWS: usize = 50;
 
-pub fn run(global: &Global, mut period: [Option<Moment>; 2], limit: Option<usize>) -> Result<Exit, CommandError> {
+pub fn run(
+    global: &Global,
+    mut period: [Option<Moment>; 2],
+    only_errors: bool,
+    limit: Option<usize>,
+) -> Result<Exit, CommandError> {
     period.into_iter().flatten().for_each(Moment::announce);
     count_ages_by_cluster(global, period.each_mut().map(Option::as_mut))?;
     let [from, to] = period.map(|moment| match moment.map(Until::from) {
@@ -27,6 +33,14 @@ pub fn run(global: &Global, mut period: [Option<Moment>; 2], limit: Option<usize
     });
     let times = from?.unwrap_or(0)..=to?.unwrap_or(u64::MAX);
     let EventsResponse { mut events, missing } = Surveyor::new(global)?.ask(Topic::Events)?;
+    if only_errors {
+        let mut open = BTreeSet::new();
+        events.retain(|MemberEvent { member, kind, level, .. }| {
+            let subject = (member.clone(), kind.clone());
+            open.extend((level == "error").then(|| subject.clone()));
+            level == "error" || level == "ok" && open.remove(&subject)
+        });
+    }
     events.retain(|event| times.contains(&event.time_ms));
     let limit = limit.unwrap_or(if is_json(global) || period[0].is_some() { usize::MAX } else { DEFAULT_ROWS });
     let (older, shown) = events.split_at(events.len().saturating_sub(limit));
@@ -36,7 +50,7 @@ pub fn run(global: &Global, mut period: [Option<Moment>; 2], limit: Option<usize
         data(columns(&["TIME", "AT", "LEVEL", "KIND", "EVENT"], &Vec::from_iter(shown.iter().map(row))).as_bytes())?;
     }
     if !older.is_empty() {
-        notice(format_args!("these are the last {limit} of {} events; see --from and --limit", events.len()));
+        notice(format_args!("these are the last {limit} of {} events; see --errors, --from and --limit", events.len()));
     }
     for MissingMember { name, reason } in &missing {
         notice(format_args!("the events of {name} are missing: {reason}; see `ios doctor`"));

@@ -33,6 +33,9 @@ pub enum UsageCommand {
         /// End at this age or time
         #[arg(long, value_name = "WHEN", alias = "until")]
         to: Option<Moment>,
+        /// Show only errors, such as a lost quorum or a full quota, and their ends
+        #[arg(long)]
+        errors: bool,
         /// Show only the last N events [default: 50, or all with --from or in JSON]
         #[arg(long, value_name = "N")]
         limit: Option<usize>,
@@ -78,7 +81,7 @@ pub fn run(global: &Global, command: &UsageCommand) -> Result<Exit, CommandError
     let rows_max = |limit: &Option<usize>| limit.unwrap_or(if is_json(global) { usize::MAX } else { 20 });
     match command {
         UsageCommand::Top { once, every, limit } => top::run(global, (!once).then_some(*every), rows_max(limit)),
-        UsageCommand::Events { from, to, limit } => events::run(global, [*from, *to], *limit),
+        UsageCommand::Events { from, to, errors, limit } => events::run(global, [*from, *to], *errors, *limit),
         UsageCommand::Clients => clients::run(global),
         UsageCommand::Du { prefix, depth, limit } => {
             du::run(global, prefix.as_deref().unwrap_or_default().as_bytes(), *depth, rows_max(limit))
