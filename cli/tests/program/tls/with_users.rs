@@ -44,6 +44,8 @@ fn password_takes_precedence_over_client_certificate() {
         ("ada", "put a 1 --user ada:marker", "is wrong"),
         ("nobody", "get a", "permission denied"),
         ("nobody", "put b 1 --user bob:marker", "OK"),
+        ("ada", "undo --key a --dry-run", "your last change"),
+        ("root", "undo --dry-run", "no change by you"),
     ] {
         assert_prints(&cluster, &format!("{command} {}", certificate(&format!("users/{name}"))), expected);
     }
