@@ -6,7 +6,8 @@ import { fromText } from "./bytes.js";
 
 /** Whether `ios ui` has served the page. It adds the credentials, and the token is its own secret. */
 export const isLocal = "local" in document.body.dataset;
-const storage = isLocal ? localStorage : sessionStorage;
+// Not `localStorage`: a tab that an earlier owner of this port has served could read that.
+const storage = sessionStorage;
 const STALE = { "Ios-Read": "stale" };
 /** A request may take this long, unless the member stops answering `whoAmI`. */
 const TIMEOUT_MAX_MS = 300_000;

@@ -30,7 +30,8 @@ fn only_the_first_user_of_the_link_gets_in_and_outlives_the_member() {
     assert_eq!(browser.run("document.cookie + location.hash"), "#/");
 
     let bearer = |secret: &str| format!("Authorization: Bearer {secret}\r\n");
-    let secret = bearer(browser.run("localStorage.token").as_str().unwrap());
+    assert_eq!(browser.run("localStorage.length"), 0);
+    let secret = bearer(browser.run("sessionStorage.token").as_str().unwrap());
     for (line, headers, status) in [
         ("GET /keys/color", secret.clone(), 200),
         ("GET /keys/color", String::new(), 401),

@@ -155,7 +155,7 @@ impl Console {
             return respond_with_text(socket, 401, "this link is not valid, or was used before");
         }
         *link = Link::new(self.address)?;
-        output::notice(format_args!("A browser has used the link. For another browser:\n{}", link.url));
+        output::notice(format_args!("A browser has used the link. For another tab:\n{}", link.url));
         drop(link);
         respond_with_text(socket, 200, &self.secret)
     }
