@@ -133,7 +133,11 @@ fn complete(text: &str, now: Timestamp, zone: impl Fn() -> Result<TimeZone, Stri
         text.parse().map_err(|_| FORMS)?
     };
     let time = zone.to_ambiguous_timestamp(local).unambiguous();
-    time.map_err(|_| format!("the clocks skip or repeat {local}; add the zone, as in {local}+01:00"))
+    time.map_err(|_| {
+        let earlier = zone.to_ambiguous_timestamp(local).earlier().unwrap_or(now);
+        let example = earlier.display_with_offset(zone.to_offset(earlier));
+        format!("the clocks skip or repeat {local}; add the zone, as in {example}")
+    })
 }
 
 impl From<Moment> for Until {
@@ -224,7 +228,7 @@ mod tests {
         assert_eq!(parse("2026-07-01").unwrap().to_string(), "2026-06-30T22:00:00.000Z");
         assert_eq!(parse_at("23:58", "2026-12-28T23:05Z").unwrap().to_string(), "2026-12-28T22:58:00.000Z");
         assert!(parse("17:00").unwrap_err().contains("2026-12-27T17:00"));
-        assert!(parse("2026-10-25 02:30").unwrap_err().contains("skip or repeat"));
+        assert!(parse("2026-10-25 02:30").unwrap_err().ends_with("02:30:00+02:00"));
     }
 
     #[test]
