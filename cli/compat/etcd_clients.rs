@@ -332,3 +332,17 @@ fn release_leaders_without_answers_stop_before_their_leases_end() {
 fn release_examples_behave_the_same_on_etcd() {
     [watches, election, late_write, exclusion].iter().for_each(|check| check(Setup::Etcd));
 }
+
+/// That is what a restore does to the key of a lock.
+#[test]
+fn a_holder_whose_key_gets_another_lease_cannot_write() {
+    let trial = Trial::start(Setup::Certificate);
+    let lease = trial.etcdctl("lease grant 600").split(' ').nth(1).unwrap().to_owned();
+    for name in LANGUAGES {
+        let mut holder = trial.run(name, &format!("lock app/{name} 20"), name);
+        wait_until("the holder works", || !trial.lines(name).is_empty());
+        let key = trial.etcdctl(&format!("get app/{name}/ --prefix --keys-only"));
+        trial.etcdctl(&format!("put {} restored --lease {lease}", key.trim()));
+        trial.assert_lost(name, &mut holder);
+    }
+}

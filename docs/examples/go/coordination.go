@@ -211,7 +211,9 @@ func (lock *Lock) Put(ctx context.Context, key, value string) error {
 
 func (lock *Lock) ifHeld(ctx context.Context, operations ...clientv3.Op) error {
 	fence := clientv3.Compare(clientv3.CreateRevision(lock.Key), "=", lock.Token)
-	answer, err := lock.cluster.Do(ctx, clientv3.OpTxn([]clientv3.Cmp{fence}, operations, nil))
+	// A restore can bring the key back, with another lease.
+	lease := clientv3.Compare(clientv3.LeaseValue(lock.Key), "=", lock.lease)
+	answer, err := lock.cluster.Do(ctx, clientv3.OpTxn([]clientv3.Cmp{fence, lease}, operations, nil))
 	if err == nil && !answer.Txn().Succeeded {
 		return ErrLockLost
 	}

@@ -101,7 +101,9 @@ async function withLock(name, value, work) {
 
   // Writes only if the lock is still held when the write arrives.
   async function put(target, text) {
-    const write = (etcd) => etcd.if(key, "Create", "==", token).then(etcd.put(target).value(text)).commit();
+    // A restore can bring the key back, with another lease.
+    const ifHeld = (etcd) => etcd.if(key, "Create", "==", token).and(key, "Lease", "==", ID);
+    const write = (etcd) => ifHeld(etcd).then(etcd.put(target).value(text)).commit();
     if (!(await retry(write)).succeeded) throw new LockLost("the write is refused: the lock is lost");
   }
 

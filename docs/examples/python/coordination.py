@@ -120,9 +120,13 @@ class Lock:
 
     def put(self, key, value):
         """Writes only if the lock is still held when the write arrives."""
-        fence = {"key": encode(self.key), "target": "CREATE", "result": "EQUAL", "create_revision": self.token}
+        own = {"key": encode(self.key), "result": "EQUAL"}
+        fence = [
+            {**own, "target": "CREATE", "create_revision": self.token},
+            {**own, "target": "LEASE", "lease": self._lease.id},  # A restore can bring the key back, with another lease.
+        ]
         write = {"request_put": {"key": encode(key), "value": encode(value)}}
-        if not retry(lambda etcd: etcd.transaction({"compare": [fence], "success": [write]})).get("succeeded"):
+        if not retry(lambda etcd: etcd.transaction({"compare": fence, "success": [write]})).get("succeeded"):
             raise LockLost("the write is refused: the lock is lost")
 
     def _create_revision(self):
