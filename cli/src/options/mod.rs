@@ -60,15 +60,16 @@ pub struct Global {
 impl Global {
     /// The values of `IOS_CONFIG` and `IOS_ENDPOINTS` for a user's command that this process runs, as in `ios lock`. An
     /// `ios` call inside that command must use the same cluster as this process, even if an option has overridden the
-    /// inherited variables. Returns nothing if this process has inherited neither variable and this machine has no
-    /// default configuration. An empty variable counts as unset. The TLS variables are passed on as well.
+    /// inherited variables. Returns nothing if no option, variable or default configuration names a cluster.
+    /// An empty variable counts as unset. The TLS variables are passed on as well.
     pub fn cluster_variables(&self) -> Vec<(&'static str, OsString)> {
         let config = self.config.as_ref().map(|path| std::path::absolute(path).unwrap_or_else(|_| path.clone()));
         let all =
             [("IOS_CONFIG", config.unwrap_or_default().into()), ("IOS_ENDPOINTS", self.endpoints.join(",").into())];
         let inherited = variables();
         let is_inherited = all.iter().any(|(name, _)| inherited.iter().any(|it| it == name));
-        let is_needed = is_inherited || system_config().is_some();
+        let is_needed =
+            is_inherited || self.config.is_some() || !self.endpoints.is_empty() || system_config().is_some();
         all.into_iter().chain(self.tls.variables()).filter(|_| is_needed).collect()
     }
 }

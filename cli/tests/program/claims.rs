@@ -102,6 +102,7 @@ fn lock_passes_a_token_to_its_command_and_returns_the_exit_code() {
     let echo = |name: &str| stdout_of(&cluster, &["lock", "job", "--", "sh", "-c", &format!("echo ${name}")]);
     let token = || echo("IOS_LOCK_TOKEN").trim().parse::<u64>().unwrap();
     assert!(token() < token());
+    assert!(echo("IOS_CONFIG").contains("ios.toml"), "the command must reach the cluster of its lock");
     let shown = echo("IOS_LOCK_KEY");
     assert!(shown.starts_with("job/"), "{shown}");
     assert_eq!(RunningCommand::start(&cluster, &["lock", "job", "--", "sh", "-c", "exit 42"]).exit_code(), Some(42));
