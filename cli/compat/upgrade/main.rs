@@ -13,7 +13,7 @@ mod cluster;
 
 use clients::{Clients, send_etcd_transaction};
 use cluster::Cluster;
-use fixture::{IOS, eventually};
+use fixture::IOS;
 use iosdb_core::NEWEST_LEVEL;
 use std::path::{Path, PathBuf};
 
@@ -37,13 +37,17 @@ fn start_old_cluster(old: &Path) -> Cluster {
 /// Restarts a member with another program. While it is stopped, the member misses so many writes that it needs the
 /// snapshot of another member.
 fn replace_program(cluster: &mut Cluster, clients: &Clients, id: u8, program: &Path) {
-    let member = cluster.members.get_mut(id);
-    assert!(member.stop().unwrap().success(), "{}", member.log());
-    clients.await_writes(3 * cluster::SNAPSHOT_INTERVAL);
-    member.program = program.to_owned();
-    member.start(&[], &[]).unwrap();
-    eventually("it installs a snapshot", || member.log().contains("installed a peer's snapshot"));
-    cluster.ios(program, "health --wait");
+    // A member that has just sent a snapshot keeps its log for a while, and a quick restart then needs none.
+    let has_installed = [3, 10, 30, 90].into_iter().any(|intervals| {
+        let member = cluster.members.get_mut(id);
+        assert!(member.stop().unwrap().success(), "{}", member.log());
+        (0..intervals).for_each(|_| clients.await_writes(cluster::SNAPSHOT_INTERVAL));
+        member.program = program.to_owned();
+        member.start(&[], &[]).unwrap();
+        cluster.ios(program, "health --wait");
+        cluster.members.get_mut(id).log().contains("installed a peer's snapshot")
+    });
+    assert!(has_installed, "n{id} has installed no snapshot");
     eprintln!("n{id} runs {} after {} writes", program.display(), clients.writes());
 }
 
