@@ -91,8 +91,8 @@ fn a_connection_ends_when_its_certificate_expires_or_is_revoked() {
         let [brief, billing, mut root] = ["brief", "users/billing", "users/root"].map(|files| open(files).unwrap());
         assert_ends(brief, "an expired certificate");
         // Update the revocation list as Kubernetes updates a volume: by swapping a symbolic link.
-        run(&cluster, "cd tls; mv trust old; ln -s old trust; cp -r old new; mkdir next; ln -s ../authority next/");
-        run(&cluster, "cd tls; ln -s ../new next/trust; ios tls revoke billing --dir next; ln -s new t; mv -T t trust");
+        run(&cluster, "cd tls; mkdir next; cp -r authority trust next; mv trust old; ln -s old trust");
+        run(&cluster, "cd tls; ios tls revoke billing --dir next; ln -s next/trust t; mv -T t trust");
         assert_ends(billing, "a revoked certificate");
         assert!(open("users/billing").is_none());
         // The connection of `root` must still work. `try_protocol` has read one byte of the first response, so drain
