@@ -1,6 +1,7 @@
 //! Runs the programs of `docs/examples`, which `docs/recipes/etcd-clients.md` shows, with TLS and users.
 
 use crate::{
+    etcd_import::etcd_command,
     etcdctl::etcdctl_at,
     fixture::{
         Cluster, IOS, Process, assert_success, clean, eventually_within,
@@ -85,9 +86,9 @@ impl Trial {
             let flags = format!(
                 "--name n{id} --initial-cluster {all} --listen-peer-urls http://{own} --initial-advertise-peer-urls \
                 http://{own} --listen-client-urls https://{client} --advertise-client-urls https://{client} \
-                --cert-file tls/n{id}/member.crt --key-file tls/n{id}/member.key --bcrypt-cost 4"
+                --cert-file tls/n{id}/member.crt --key-file tls/n{id}/member.key"
             );
-            command = tool("etcd");
+            command = etcd_command();
             command.args(flags.split(' '));
         }
         Process::start(command.current_dir(&self.cluster.root).stderr(self.append_to(&format!("n{id}.log"))))

@@ -18,6 +18,18 @@ use std::{
     process::{Command, Stdio},
 };
 
+/// Starts the command line of an etcd that a test compares with.
+///
+/// etcd 3.5 may read a stale slot past the end of its buffer of uncommitted writes (`bucketBuffer.Range`, mended in
+/// 3.6). It then sees an old version of a user, and denies even `root`. A commit after each write avoids that. No test
+/// cuts etcd's power, so these commits need no sync.
+pub fn etcd_command() -> Command {
+    let mut command = tool("etcd");
+    clean(&mut command);
+    command.args(["--backend-batch-limit", "1", "--unsafe-no-fsync", "--bcrypt-cost", "4"]);
+    command
+}
+
 /// A running etcd server.
 pub struct Etcd {
     pub address: String,
@@ -43,9 +55,8 @@ impl Etcd {
 
     fn serve(address: Ipv4Addr, scheme: &str, directory: &Path, tls_options: Vec<String>) -> Self {
         let (url, peers) = (format!("{scheme}://{address}:2379"), format!("http://{address}:2380"));
-        let mut command = tool("etcd");
-        clean(&mut command);
-        command.args(["--log-level", "error", "--bcrypt-cost", "4", "--data-dir"]).arg(directory.join("etcd"));
+        let mut command = etcd_command();
+        command.args(["--log-level", "error", "--data-dir"]).arg(directory.join("etcd"));
         command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
         command.args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers]);
         command.args(["--initial-cluster", &format!("default={peers}")]);
