@@ -33,7 +33,7 @@ pub fn stage(data: &Path, mut backup: Backup, configuration: Configuration) -> R
     let (owner, is_new, staged) = (Owner::to_preserve_as_root(data), !data.exists(), data.join(STAGED));
     durable::create_ancestors(data).and_then(|()| durable::create_directory(data, 0o700)).map_err(unwritable(data))?;
     let (origin, history) = ((backup.head.cluster, backup.head.member), ConfigurationHistory::new(configuration));
-    file::write(&Target::File(staged.clone()), origin, &mut backup.state, &history)?;
+    file::write(&Target::File(staged.clone()), origin, None, &mut backup.state, &history)?;
     if let Some(Owner { user, group }) = owner {
         let mut created = is_new.then_some(data).into_iter().chain([&*staged]);
         created.try_for_each(|path| lchown(path, Some(user), Some(group))).map_err(unwritable(data))?;

@@ -126,6 +126,22 @@ fn a_disk_with_an_old_identity_file_serves_only_a_recovery_with_loss() {
 }
 
 #[test]
+fn a_recovered_file_has_the_date_of_its_data() {
+    let mut cluster = Cluster::start(1, "");
+    let now = || iosdb_store::files::backup::utc(iosdb_net::clock::unix_ns());
+    cluster.ios(&["put", "a", "1"]);
+    cluster.kill(0);
+    let killed_at = now();
+    eventually("the next second begins", || now() > killed_at);
+    run_ok(&cluster, &format!("{IOS} recover seal n0 --config ios.toml"));
+    let (report, _) = recover(&cluster, "build n0 --to new.ios");
+    let file: serde_json::Value =
+        serde_json::from_str(&run_ok(&cluster, &format!("{IOS} backup inspect new.ios --json"))).unwrap();
+    let time = file["time"].as_str().unwrap();
+    assert!(*time <= *killed_at && time > "2025", "{time}, killed at {killed_at}: {report}");
+}
+
+#[test]
 fn a_disk_without_a_usable_state_points_only_to_a_backup() {
     let mut cluster =
         Cluster::start(1, "[node]\nsnapshot_interval = 5\n[journal]\nsegment_records = 16\nsegment_bytes = 65536");

@@ -8,7 +8,7 @@ use crate::{
     target::{Checksums, Target, Writer},
 };
 use iosdb_core::{
-    ClusterId, Configuration, ConfigurationDraft, ConfigurationHistory, LeaseId, NodeId,
+    ClusterId, Configuration, ConfigurationDraft, ConfigurationHistory, LeaseId, NodeId, UnixTime,
     service::{Costs, Machine, Restorer, Service, Snapshotter},
 };
 use iosdb_gateway::database::{MAGIC_END, State, is_database};
@@ -26,14 +26,17 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 const CHUNK_BYTES: usize = 1 << 18;
 
 /// Writes a backup of a state held in memory, rather than of a member's snapshot. The backup records `cluster` and
-/// `member` as its origin.
+/// `member` as its origin, and `time` as its date. The default is now.
 pub fn write(
     target: &Target,
     (cluster, member): (ClusterId, NodeId),
+    time: Option<UnixTime>,
     state: &mut Machine<Store>,
     history: &ConfigurationHistory,
 ) -> Result<Head, BackupError> {
-    let head = Head::new(cluster, member, unix_ns(), state.revision(), state.applied());
+    // The clocks of the old cluster may have been ahead.
+    let time_ns = time.map_or(u64::MAX, |time| time.0.saturating_mul(1_000_000)).min(unix_ns());
+    let head = Head::new(cluster, member, time_ns, state.revision(), state.applied());
     let (mut encoder, head_bytes) = Encoder::begin(&head);
     let mut writer = Writer::open(target, &[])?;
     writer.write(&head_bytes)?;

@@ -31,6 +31,7 @@ use iosdb_core::{
         salvage::{PooledSnapshots, guess_identity},
     },
     recover::{Recovery, RecoveryError, SurvivingDisk, identity_in},
+    service::Timed,
 };
 use iosdb_net::names::host_of;
 use iosdb_operator::{
@@ -334,7 +335,9 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         }
         CommandError::new(Exit::NotDone, message)
     })?;
-    let Head { revision, index, .. } = file::write(&target, (disks.cluster, disks.given[0].0), &mut state, &history)?;
+    // The date tells the operator whether another backup is newer.
+    let (origin, time) = ((disks.cluster, disks.given[0].0), state.service().time_of_day().filter(|it| it.is_known()));
+    let Head { revision, index, .. } = file::write(&target, origin, time, &mut state, &history)?;
     report["file"] = json!({ "path": to.display().to_string(), "revision": revision.0, "index": index.0 });
     match is_json(global) {
         true => print_beside(&target, &report.to_string())?,
