@@ -2,11 +2,14 @@
 
 use super::{chromium::Browser, users::require_password};
 use crate::fixture::{
-    Cluster, Process, code_and_text, connect,
+    Cluster, Process, code_and_text, connect, eventually,
     http::{ask, exchange, split},
 };
+use rustix::process::{Pid, Signal, kill_process};
 use std::{
+    fs,
     io::{BufRead, BufReader},
+    os::unix::fs::MetadataExt,
     process::Stdio,
 };
 
@@ -49,4 +52,19 @@ fn only_the_first_user_of_the_link_gets_in_and_outlives_the_member() {
     browser.expect(".figure", "2 of 3 members up");
     browser.view("/key?key=color");
     browser.expect("main:not([data-stale]) .value", "blue");
+}
+
+#[test]
+fn the_file_with_the_link_is_private_and_goes_with_the_command() {
+    let (cluster, temporary) = (Cluster::start(1, ""), tempfile::tempdir().unwrap());
+    cluster.leader();
+    let mut command = cluster.command(&["ui"]);
+    command.env("BROWSER", "true").env("TMPDIR", temporary.path());
+    let mut ui = Process::start(command.stdout(Stdio::null()).stderr(Stdio::null()));
+    let file = || fs::read_dir(&temporary).unwrap().next().map(Result::unwrap);
+    eventually("the file exists", || file().is_some());
+    assert_eq!(file().unwrap().metadata().unwrap().mode() & 0o777, 0o600);
+    kill_process(Pid::from_child(&ui.0), Signal::TERM).unwrap();
+    ui.0.wait().unwrap();
+    assert!(file().is_none());
 }

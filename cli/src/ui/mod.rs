@@ -13,21 +13,22 @@ use crate::{
     process::{output, signals},
 };
 use clap::Args;
+use iosdb_backup::temporary::TemporaryPath;
 use iosdb_core::Credentials;
 use members::Members;
 use request::{Request, respond, respond_with_text};
 use std::{
     collections::VecDeque,
     env,
+    fs::File,
     io::{self, BufReader, Write},
     net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream},
-    os::unix::process::CommandExt,
+    os::unix::{fs::OpenOptionsExt, process::CommandExt},
     process::{Command, Stdio},
     sync::{Arc, Mutex, PoisonError, Weak},
     thread,
 };
 use subtle::ConstantTimeEq;
-use tempfile::NamedTempFile;
 
 /// Of more connections that have not shown the secret, the oldest is closed. So idle ones cannot lock the user out.
 const STRANGERS_MAX: usize = 64;
@@ -53,11 +54,11 @@ struct Link {
     code: String,
     url: String,
     /// A page that leads to `url`.
-    file: Option<NamedTempFile>,
+    file: Option<TemporaryPath>,
 }
 
 pub fn run(global: &Global, options: &Ui, credentials: Option<Credentials>) -> Result<Exit, CommandError> {
-    signals::exit_on_stop()?;
+    signals::clean_up_on_stop()?;
     let members = Members::find(global, credentials)?;
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, options.port.unwrap_or(0)));
     let failed = |error: io::Error| CommandError::system(&format!("serve the console at {address}"), error);
@@ -90,14 +91,16 @@ impl Link {
         let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
         let desktop = variable("DISPLAY").or(variable("WAYLAND_DISPLAY")).map(|_| "xdg-open".into());
         let Some(program) = variable("BROWSER").or(desktop) else { return Ok(()) };
-        let mut file = tempfile::Builder::new().prefix("ios-ui-").suffix(".html").tempfile()?;
+        let path = env::temp_dir().join(format!("ios-ui-{}.html", new_secret()?));
+        let (page, mut file) =
+            TemporaryPath::create(path, |path| File::options().write(true).create_new(true).mode(0o600).open(path))?;
         write!(file, r#"<!doctype html><meta http-equiv="refresh" content="0;url={}">"#, self.url)?;
         let mut command = Command::new(program);
-        command.arg(file.path()).env_remove("IOS_USER").env_remove("IOS_PASSWORD");
+        command.arg(page.path()).env_remove("IOS_USER").env_remove("IOS_PASSWORD");
         // Ctrl-C must not end the browser.
         command.process_group(0);
         let mut browser = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        self.file = Some(file);
+        self.file = Some(page);
         thread::Builder::new().spawn(move || browser.wait()).map(drop)
     }
 }
