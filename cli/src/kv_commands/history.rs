@@ -145,6 +145,10 @@ impl<'a> Printer<'a> {
         self.print(self.waiting.len())?;
         if std::mem::take(&mut self.has_summary) {
             notice("-o wide lists each key, and `ios undo REVISION` takes back a whole operation");
+            let History { from, to, prefix, key, .. } = self.arguments;
+            if from.is_some() || to.is_some() || key.is_some() || prefix.of(None)?.is_some() {
+                notice("a row counts only the changes that you selected, so its operation may have more");
+            }
         }
         Ok(())
     }

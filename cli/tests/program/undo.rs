@@ -130,6 +130,8 @@ fn an_operation_of_several_revisions_is_one_row_and_is_undone_whole() {
         ("delete --prefix a/", 0, "9..10"),
         ("delete --prefix b/", 0, "11..12"),
         ("history --limit 1", 0, "delete  b/...  (1500 keys)\n"),
+        ("history --from 12", 0, "its operation may have more"),
+        ("history --prefix b/ --limit 1", 0, "its operation may have more"),
         ("history --author nobody", 3, "no change found"),
         ("undo 10..10 --dry-run", 0, "\n1000 to restore"),
         ("undo 10 --dry-run", 0, "\n2000 to restore"),
