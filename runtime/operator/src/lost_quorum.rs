@@ -17,6 +17,8 @@ use iosdb_core::{
     Configuration, NodeSet,
     message::{Role, Storage},
 };
+use iosdb_net::names::host_of;
+use std::net::IpAddr;
 
 /// The finding for a permanently lost quorum. A member counts as lost only if its data directory is known to be gone,
 /// or if it runs with a new disk. Returns `None` if the remaining members form both a phase 1 and a phase 2 quorum.
@@ -69,6 +71,10 @@ fn recovery_finding(lost_members: NodeSet, members: &[PolledMember]) -> Finding 
         text += " Stop their members, mount their volumes in one container or machine, and follow `ios recover --help`";
         return finding(&cause, text.into());
     }
+    let place = |member: &PolledMember| match member.machine_suffix().replace("its machine, ", "") {
+        place if place.is_empty() => place,
+        place => format!("  #{place}"),
+    };
     let recover = |(member, start): &(&PolledMember, &StartInfo), step: String| {
         let program = if start.is_local { quoted(&program()) } else { "ios".to_owned() };
         let cluster = match start.has_etcd_flags() {
@@ -78,8 +84,7 @@ fn recovery_finding(lost_members: NodeSet, members: &[PolledMember]) -> Finding 
             }
             false => format!("--config {}", quoted(&start.launch.config)),
         };
-        let place = member.machine_suffix().replace("its machine, ", "");
-        format!("{program} recover {step} {cluster}{}{place}", if place.is_empty() { "" } else { "  #" })
+        format!("{program} recover {step} {cluster}{}", place(member))
     };
     let seal = |survivor @ (member, start): &(&PolledMember, &StartInfo)| {
         let seal = recover(survivor, format!("seal {}", quoted(&start.launch.data)));
@@ -87,21 +92,35 @@ fn recovery_finding(lost_members: NodeSet, members: &[PolledMember]) -> Finding 
         if may_run { format!("{} && {seal}", start.launch.stop) } else { seal }
     };
     let mut commands: Vec<String> = survivors.iter().map(seal).collect();
-    let home = &survivors[0].1.launch.machine;
+    let (home, beside) = (&survivors[0].1.launch.machine, survivors[0].1.launch.data.trim_end_matches('/'));
     let mut disks = Vec::new();
     for (member, StartInfo { launch, .. }) in &survivors {
         let is_copied = launch.machine != *home;
-        let disk = quoted(&if is_copied { format!("{}.{}", launch.data, member.name()) } else { launch.data.clone() });
+        let disk = quoted(&if is_copied { format!("{beside}.{}", member.name()) } else { launch.data.clone() });
         if member.node.is_some_and(|id| lost_members.contains(id)) {
             text += &format!(" The new disk of {} has no vote, but may hold late writes.", member.name());
         }
         if is_copied {
-            text += &format!(" After its seal, copy {}:{} to {home}:{disk}.", launch.machine, quoted(&launch.data));
+            let data = quoted(&launch.data);
+            text += &format!(" Without ssh, copy {}:{data} to {home}:{disk} in another way.", launch.machine);
+            // Only a whole copy gets the name. gzip notices a transfer that broke off between two files.
+            let pack = quoted(&format!("cd {data} && tar -czf - ."));
+            let (host, place) = (quoted(ssh_host(&member.endpoint, &launch.machine)), place(survivors[0].0));
+            let copy = format!(r#"ssh -- {host} {pack} | tar -C "$part" -xzf -"#);
+            let create = format!(r#"part=$(mktemp -d -p "$(dirname {disk})")"#);
+            commands.push(format!(r#"{create} && {copy} && mv -T "$part" {disk}{place}"#));
         }
         disks.push(disk);
     }
     commands.push(recover(&survivors[0], format!("build {} --to recovered.ios", disks.join(" "))));
     finding(&cause, Advice { text: text + " Each command says what comes next", commands })
+}
+
+/// The host in a member's `endpoint`, unless that is loopback. Other machines may not know the name of its `machine`.
+fn ssh_host<'a>(endpoint: &'a str, machine: &'a str) -> &'a str {
+    let host = host_of(endpoint);
+    let is_loopback = host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified());
+    if is_loopback || matches!(host, "" | "localhost") { machine } else { host }
 }
 
 #[cfg(test)]
@@ -114,13 +133,16 @@ mod tests {
     fn surviving_disks_are_sealed_on_their_machines() {
         let mut members = [silent(0), member(1, |_| ()), member(2, |_| ())];
         members[0].start.as_mut().unwrap().is_blank = true;
+        members[1].start.as_mut().unwrap().launch.data.push('/');
+        members[2].endpoint = "127.0.0.1:7200".to_owned();
         let remote = members[2].start.as_mut().unwrap();
         (remote.is_local, remote.launch.machine) = (false, "there".to_owned());
         let finding = recovery_finding(NodeSet::only(NodeId(0)), &members);
         assert!(finding.description.contains("the data of n0 is gone"), "{finding:?}");
-        assert!(finding.next_step.contains("copy there:/d/n2 to here:/d/n2.n2."), "{finding:?}");
-        let [_, seal, build] = &finding.commands[..] else { panic!("{finding:?}") };
+        assert!(finding.next_step.contains("copy there:/d/n2 to here:/d/n1.n2 "), "{finding:?}");
+        let [_, seal, copy, build] = &finding.commands[..] else { panic!("{finding:?}") };
         assert_eq!(seal, "kill 102 && ios recover seal /d/n2 --config /c/ios.toml  # on there");
-        assert!(build.ends_with(" recover build /d/n1 /d/n2.n2 --to recovered.ios --config /c/ios.toml"), "{build}");
+        assert!(copy.contains("ssh -- there 'cd /d/n2 && tar ") && copy.ends_with(" /d/n1.n2"), "{copy}");
+        assert!(build.ends_with(" recover build /d/n1/ /d/n1.n2 --to recovered.ios --config /c/ios.toml"), "{build}");
     }
 }
