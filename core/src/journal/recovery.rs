@@ -1,4 +1,4 @@
-//! Recovery: reads the log back after a restart, and compares it with the [manifest](super::manifest).
+//! Recovery: reads the log back after a restart, and compares it with the [manifest].
 //!
 //! A record's header comes from its slot, or else from the data area. The headers of a segment's sealed records must
 //! give the hash in the manifest. Otherwise records are lost, and the manifest bounds their indexes.
