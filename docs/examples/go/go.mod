@@ -1,5 +1,5 @@
 module example
 
-go 1.24
+go 1.25.0
 
 require go.etcd.io/etcd/client/v3 v3.6.17
