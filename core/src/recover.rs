@@ -165,6 +165,12 @@ impl<S: Service> SurvivingDisk<S> {
         self.answer.commit_index
     }
 
+    /// Whether the disk lacks a snapshot or records that it once had, or cannot show that it has them all.
+    pub fn is_damaged(&self) -> bool {
+        let Answer { has_lost_state, lost_through, compacted_through, entries, .. } = &self.answer;
+        *has_lost_state || lost_through > compacted_through || entries.values().any(|entry| entry.unknown.is_some())
+    }
+
     /// The time of day of the newest batch that has one.
     pub fn written(&self) -> Option<UnixTime> {
         let stamps = self.answer.entries.values().rev().filter_map(|entry| entry.accepted.as_ref()?.1.stamp());

@@ -126,6 +126,20 @@ fn a_disk_with_an_old_identity_file_serves_only_a_recovery_with_loss() {
 }
 
 #[test]
+fn an_incomplete_copy_is_named_although_another_disk_is_missing() {
+    let mut cluster = Cluster::start(3, "");
+    let leader = cluster.leader();
+    (0..10).for_each(|_| drop(cluster.ios(&["put", "a", &"1".repeat(9000)])));
+    (0..3).for_each(|id| cluster.kill(id));
+    run_ok(&cluster, &format!("cp -r n{leader} copy"));
+    let (printed, _) = recover(&cluster, "show copy");
+    assert!(printed.contains("were not given") && !printed.contains("damaged"), "{printed}");
+    run_ok(&cluster, "find copy -type f -size +100k -exec truncate -s 20000 {} +");
+    let (printed, _) = recover(&cluster, "show copy");
+    assert!(printed.contains("were not given") && printed.contains("copy is damaged or incomplete"), "{printed}");
+}
+
+#[test]
 fn a_recovered_file_has_the_date_of_its_data() {
     let mut cluster = Cluster::start(1, "");
     let now = || iosdb_store::files::backup::utc(iosdb_net::clock::unix_ns());

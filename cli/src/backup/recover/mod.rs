@@ -182,6 +182,8 @@ struct Disks {
     is_cluster_known: bool,
     /// The member of each disk, with its directory.
     given: Vec<(NodeId, PathBuf)>,
+    /// The directories of damaged disks, except for retired ones.
+    damaged: Vec<String>,
     /// Members whose disks are missing.
     missing: NodeSet,
     /// Whether the disks are certain to hold every acknowledged write.
@@ -201,7 +203,7 @@ impl Disks {
         let lacks_identity: Vec<bool> = directories.iter_mut().map(|disk| identity_in(disk).is_err()).collect();
         let mut order = Vec::from_iter(paths.iter().enumerate());
         order.sort_by_key(|(own, _)| lacks_identity[*own]);
-        let mut are_retired = true;
+        let (mut are_retired, mut damaged) = (true, Vec::new());
         for (own, path) in order {
             let genesis = directories[own].genesis(&config.configuration);
             let mut directory = PooledSnapshots { disks: &mut directories, own };
@@ -215,6 +217,7 @@ impl Disks {
             })?;
             if !disk.identity.incarnation.is_retired() {
                 are_retired = false;
+                damaged.extend(disk.is_damaged().then(|| path.display().to_string()));
                 ensure_members_listed(global, &disk.identity)?;
             }
             let written_at = disk.written();
@@ -237,6 +240,7 @@ impl Disks {
             cluster,
             is_cluster_known: lacks_identity.contains(&false),
             given,
+            damaged,
             missing,
             is_complete,
             are_retired,
@@ -274,9 +278,11 @@ impl Disks {
             .last_written
             .map(|at| format!(". Later writes may be lost, and those after {} certainly are", utc(at)))
             .unwrap_or_default();
+        let advice = |path| format!("\n{path} is damaged or incomplete. If it is a copy, copy the original again");
+        let damage: String = self.damaged.iter().map(advice).collect();
         format!(
             "acknowledged writes may be missing, because {why}. If you can read another disk, add it\neverything up to \
-             index {certain_index} is certain{lost_writes}"
+             index {certain_index} is certain{lost_writes}{damage}"
         )
     }
 }
