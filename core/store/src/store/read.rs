@@ -7,7 +7,8 @@ use super::{
 };
 use crate::{
     Compare, ExecutionError, Keys, List, Metadata, Operation, Order, Part, Range, Relation, SortBy, Target, WorkLimits,
-    reply::Writer, stream::BackupRequest,
+    reply::{PairsWriter, Writer},
+    stream::BackupRequest,
 };
 use alloc::vec::Vec;
 use core::{cmp::Ordering, ops::Bound};
@@ -189,7 +190,7 @@ impl Store {
                         found.add_to_count(1);
                         true
                     }
-                    (Some(entry), part) => found.push(self.part_of(key, entry, part)).is_ok(),
+                    (Some(entry), part) => self.push_part(&mut found, key, entry, part).is_ok(),
                 };
             if !is_processed {
                 if !is_at_limit && pagination == Pagination::Forbidden {
@@ -253,7 +254,8 @@ impl Store {
         }
         writer.meter.charge(pass_work * Work::from(entries.len().max(1).ilog2()));
         writer.check_work()?;
-        if range.order.by == SortBy::Value {
+        // A single value is compared with nothing, and has not paid for a check.
+        if range.order.by == SortBy::Value && entries.len() > 1 {
             entries.iter().for_each(|(key, entry)| self.check_use(key.as_slice(), entry, usize::MAX));
         }
         // The sort is stable, so ties stay in ascending order of their keys, even in a descending sort.
@@ -264,15 +266,24 @@ impl Store {
             if range.part == Part::Count {
                 found.add_to_count(1);
             } else {
-                found.push(self.part_of(key, entry, range.part))?;
+                self.push_part(&mut found, key, entry, range.part)?;
             }
         }
         found.end(entries.len() > range.limit as usize, b"")
     }
 
-    fn part_of<'a>(&self, key: &'a Key, entry: &'a Entry, part: Part) -> crate::Pair<'a> {
+    fn push_part(
+        &self,
+        found: &mut PairsWriter<'_, '_>,
+        key: &Key,
+        entry: &Entry,
+        part: Part,
+    ) -> Result<(), ExecutionError> {
         let value: &[u8] = if part == Part::Keys { b"" } else { &entry.value };
-        crate::Pair { value, ..self.checked_pair(key.as_slice(), entry, value.len()) }
+        found.push(crate::Pair { value, ..entry.pair(key.as_slice()) })?;
+        // Only a value that fits into the reply has paid for its check.
+        self.check_use(key.as_slice(), entry, value.len());
+        Ok(())
     }
 
     /// Iterates over `keys` in order, with their entries in `view`. All changes after `view` must still be in memory.

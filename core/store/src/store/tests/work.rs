@@ -30,6 +30,25 @@ fn long_keys_and_values_count_against_the_limit_of_a_write() {
 }
 
 #[test]
+fn a_range_hashes_only_the_values_that_it_pays_for() {
+    // The damage shows whether the second value is hashed.
+    let key = [2; 4000];
+    let is_hashed = |range: Range<'_>, reply_bytes| {
+        let mut store = filled(4000, 100_000_000).store;
+        store.entries.get_mut(&key, xxh3_64(&key)).unwrap().1.value = [0; 4000].into();
+        store.work_limits.reply_bytes = reply_bytes;
+        store.query(&encode_list(&[Operation::Range(range)]), &mut Vec::new());
+        store.is_corrupt()
+    };
+    let sorted = |by, range| Range { order: Order { by, descending: false }, ..range };
+    for range in [Range::new(Keys::ALL), sorted(SortBy::Version, Range::new(Keys::ALL))] {
+        assert_eq!([10_000, 20_000].map(|bytes| is_hashed(range, bytes)), [false, true]);
+    }
+    let by_value = |keys| sorted(SortBy::Value, Range { part: Part::Count, ..Range::new(keys) });
+    assert_eq!([Keys::One(&key), Keys::ALL].map(|keys| is_hashed(by_value(keys), 20_000)), [false, true]);
+}
+
+#[test]
 fn a_read_that_is_out_of_work_continues_at_its_revision() {
     let (mut harness, mut counts) = (filled(4000, 100_000), Vec::new());
     let range = Range { part: Part::Keys, ..Range::new(Keys::ALL) };
