@@ -10,11 +10,12 @@
 //!
 //! The core reports the waiting times, and the event loop measures the computation. Lines are rate-limited, because a
 //! slow disk makes all requests slow, and these lines usually go to that same disk. Each line reports how many lines
-//! were suppressed before it.
+//! of its kind were suppressed before it.
 
 use crate::usage::Sample;
 use iosdb_core::{Index, Note, Span, Time};
 use iosdb_net::{LogLimiter, clock::thread_processor_time};
+use std::collections::BTreeMap;
 use tracing::{Level, field::display};
 
 /// The log target `steps` shows steps of at least this processor time at the level `debug`, and the others at `trace`.
@@ -36,7 +37,9 @@ pub(crate) fn timed_step<T>(step: impl FnOnce() -> T) -> T {
 pub(crate) struct SlowLog {
     /// Shortest duration that counts as slow; zero turns this logging off.
     threshold: Span,
-    limiter: LogLimiter,
+    step_limiter: LogLimiter,
+    /// One for each longest phase. With a shared limit, the most frequent cause would hide the others.
+    request_limiters: BTreeMap<&'static str, LogLimiter>,
 }
 
 /// The time that requests spent in each phase.
@@ -84,7 +87,7 @@ fn micros(length: Span) -> u64 {
 
 impl SlowLog {
     pub(crate) fn new(threshold: Span) -> Self {
-        Self { threshold, limiter: LogLimiter::default() }
+        Self { threshold, step_limiter: LogLimiter::default(), request_limiters: BTreeMap::new() }
     }
 
     /// Logs slow requests that the node reported. The node was busy from `started_at` until `now`, and that time counts
@@ -92,7 +95,7 @@ impl SlowLog {
     pub(crate) fn log_requests(&mut self, started_at: Time, now: Time, note: &Note) {
         if let Note::Slow { index, requests, ref first, queue, sync, consensus } = *note {
             let phases = Phases { queue, sync, consensus, apply: now.since(started_at) };
-            if let Some(suppressed) = self.limiter.record(now) {
+            if let Some(suppressed) = self.request_limiters.entry(phases.longest_phase()).or_default().record(now) {
                 phases.log(requests, &Sample::of_payload(&first.0, &first.1), index, suppressed);
             }
         }
@@ -105,7 +108,7 @@ impl SlowLog {
         let apply = now.since(started_at);
         if apply >= self.threshold
             && self.threshold > Span::ZERO
-            && let Some(suppressed) = self.limiter.record(now)
+            && let Some(suppressed) = self.step_limiter.record(now)
         {
             let (caller, operation) = heaviest.map(|it| (display(&it.caller), it.operation)).unzip();
             let (key, took_us) = (heaviest.and_then(Sample::escaped_key), micros(apply));
@@ -130,8 +133,19 @@ mod tests {
         let mut log = SlowLog::new(Span::millis(100));
         let at = |ms| Time::ZERO + Span::millis(ms);
         log.log_step(at(3000), at(3099), None);
-        assert_eq!(log.limiter.record(at(3100)), Some(0), "the step was not slow, so nothing was logged");
+        assert_eq!(log.step_limiter.record(at(3100)), Some(0), "the step was not slow, so nothing was logged");
         log.log_step(at(4000), at(4200), None);
-        assert_eq!(log.limiter.record(at(4201)), None, "a slow step has just been logged");
+        assert_eq!(log.step_limiter.record(at(4201)), None, "a slow step has just been logged");
+    }
+
+    #[test]
+    fn one_cause_does_not_hide_another() {
+        let (mut log, slow, now) = (SlowLog::new(Span::millis(100)), Span::secs(1), Time::ZERO + Span::secs(1));
+        log.log_step(Time::ZERO, now, None);
+        for (queue, sync) in [(slow, Span::ZERO), (slow, Span::ZERO), (Span::ZERO, slow)] {
+            let (index, first) = Default::default();
+            log.log_requests(now, now, &Note::Slow { index, requests: 1, first, queue, sync, consensus: Span::ZERO });
+        }
+        assert_eq!(["queue", "sync"].map(|phase| log.request_limiters[phase].suppressed()), [1, 0]);
     }
 }

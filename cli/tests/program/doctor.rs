@@ -169,7 +169,7 @@ fn slow_request_log_blames_consensus_when_followers_are_stopped() {
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
     // The request goes to the leader, because a stopped follower would not forward it.
     let endpoint = cluster.client_address(leader).to_string();
-    // On a busy machine the put may start late, or another slow step may use up the log's rate. So it is repeated.
+    // On a busy machine the put may start late, so it is repeated.
     eventually("the slow request is logged", || {
         followers.into_iter().for_each(|id| cluster.signal(id, Signal::STOP));
         let mut put = cluster.command(&["put", "a", "1", "--timeout", "15s", "--endpoints", &endpoint]);
