@@ -10,7 +10,7 @@ use iosdb_core::{
     Addresses, Change, NodeId, Roster, Span,
     message::{Body, ClientRequest, ClientResponse},
 };
-use iosdb_net::names::Address;
+use iosdb_net::names::{Address, is_loopback};
 use std::{
     cell::LazyCell,
     collections::BTreeSet,
@@ -131,7 +131,7 @@ fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
     }
     // Loopback is allowed for `etcd`, because etcd clients may run on each member's machine. A host name that
     // resolves to loopback here is allowed too, because other machines may resolve it to a different address.
-    if port == Port::Etcd || !ip.is_loopback() || !is_loopback_everywhere(address) {
+    if port == Port::Etcd || !is_loopback(address) {
         return Ok(());
     }
     let mut others =
@@ -140,12 +140,6 @@ fn check_host(roster: &Roster, id: NodeId, port: Port, address: &str) -> Result<
         Some(other) => Err(format!("it is a loopback address, which the member at {other} cannot reach")),
         None => Ok(()),
     }
-}
-
-/// Whether `address`, which resolves to loopback here, resolves to loopback on every machine. That is true of a literal
-/// IP address and of `localhost`.
-fn is_loopback_everywhere(address: &str) -> bool {
-    matches!(Address::from(address), Address::Fixed(_)) || address.starts_with("localhost:")
 }
 
 /// Probes `address`, and fails if it is unreachable or the wrong server answers. A closed port is acceptable for an

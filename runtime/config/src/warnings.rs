@@ -1,9 +1,11 @@
 //! The warnings of `ios config check`.
 
 use crate::ClusterFile;
-use iosdb_net::tls::{TlsMode, TlsSettings};
+use iosdb_net::{
+    names::is_loopback,
+    tls::{TlsMode, TlsSettings},
+};
 use iosdb_server::Persistence;
-use std::net::{IpAddr, SocketAddr};
 
 impl ClusterFile {
     /// Warnings about settings that are valid but unsafe in production.
@@ -16,10 +18,7 @@ impl ClusterFile {
             warnings.push("[unsafe] persistence: acknowledged writes do not survive a power loss".to_owned());
         }
         warnings.extend(self.reservations().err().map(|error| format!("on this machine, {error}")));
-        let is_exposed = |address: &&String| {
-            let ip = address.parse().map(|address: SocketAddr| address.ip());
-            !ip.is_ok_and(|ip: IpAddr| ip.is_loopback()) && !address.starts_with("localhost:")
-        };
+        let is_exposed = |address: &&String| !is_loopback(address);
         let allows_plaintext = |tls: Option<TlsSettings>| tls.is_none_or(|tls| tls.mode != TlsMode::Require);
         let unencrypted = self.members.iter().flat_map(|member| {
             let for_peers =

@@ -8,7 +8,7 @@ use mio::Waker;
 use std::{
     collections::{BTreeMap, btree_map::Entry},
     fmt, io,
-    net::{SocketAddr, ToSocketAddrs},
+    net::{IpAddr, SocketAddr, ToSocketAddrs},
     sync::{
         Arc,
         mpsc::{Receiver, RecvTimeoutError, Sender, channel},
@@ -70,6 +70,12 @@ fn wait_for(results: &Receiver<io::Result<Vec<SocketAddr>>>, timeout: Duration) 
 /// The host in `host:port`, without the brackets of an IPv6 address.
 pub fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+/// Whether `host:port` means loopback on every machine. Names other than `localhost` depend on the resolver.
+pub fn is_loopback(address: &str) -> bool {
+    let host = host_of(address);
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 /// Resolves `host:port` and returns the first address. Blocks without a timeout.

@@ -17,8 +17,7 @@ use iosdb_core::{
     Configuration, NodeSet,
     message::{Role, Storage},
 };
-use iosdb_net::names::host_of;
-use std::net::IpAddr;
+use iosdb_net::names::{host_of, is_loopback};
 
 /// The finding for a permanently lost quorum. A member counts as lost only if its data directory is known to be gone,
 /// or if it runs with a new disk. Returns `None` if the remaining members form both a phase 1 and a phase 2 quorum.
@@ -119,8 +118,7 @@ fn recovery_finding(lost_members: NodeSet, members: &[PolledMember]) -> Finding 
 /// The host in a member's `endpoint`, unless that is loopback. Other machines may not know the name of its `machine`.
 fn ssh_host<'a>(endpoint: &'a str, machine: &'a str) -> &'a str {
     let host = host_of(endpoint);
-    let is_loopback = host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified());
-    if is_loopback || matches!(host, "" | "localhost") { machine } else { host }
+    if is_loopback(endpoint) || matches!(host, "" | "0.0.0.0" | "::") { machine } else { host }
 }
 
 #[cfg(test)]

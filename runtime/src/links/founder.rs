@@ -13,8 +13,7 @@ use crate::Directory;
 use iosdb_core::{
     Addresses, Configuration, DiskNonce, NodeId, Options, Roster, Span, Time, message::Hello, recover::identity_in,
 };
-use iosdb_net::names::host_of;
-use std::net::IpAddr;
+use iosdb_net::names::is_loopback;
 
 /// For how long after its bootstrap a sole member gives way.
 const PROBATION: Span = Span::secs(24 * 3600);
@@ -55,8 +54,7 @@ impl Founder {
     /// How long to listen before serving. Members dial once a second. If the whole machine was down, their kernels
     /// pause for up to two seconds.
     pub(crate) fn listening_time(&self) -> Span {
-        let host = host_of(self.own.peer.as_deref().unwrap_or_default());
-        let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let is_local = self.own.peer.as_deref().is_some_and(is_loopback);
         Span::millis(if is_local { 1250 } else { 2500 })
     }
 
