@@ -208,6 +208,17 @@ fn disturbs(action: &Action) -> bool {
     !matches!(action, Load(_) | Throttle(_) | Members(_) | Disconnect(_) | SetDate(_) | CloneMember(_) | Client { .. })
 }
 
+/// A leader that is to be removed first transfers its leadership.
+fn asks_for_another_leader(event: &Event<'_>, request: &Body) -> bool {
+    match request {
+        Body::Admin(Admin::Transfer { .. }) => true,
+        Body::Admin(Admin::ChangeMembers { change, .. }) => {
+            event.leader().is_some_and(|leader| !change.draft.members.contains(&leader))
+        }
+        _ => false,
+    }
+}
+
 /// Whether the resources, rather than the settings, limit throughput. With a tiny window, queue or log, or with clients
 /// that time out before a queue drains, no protocol could saturate a link.
 fn has_generous_limits(Scenario { cluster, .. }: &Scenario) -> bool {
@@ -240,7 +251,7 @@ impl Overload {
             Kind::LoadSample { has_fault } => self.check_overload(event, has_fault)?,
             Kind::FaultActed(action) if disturbs(action) => self.observe_disturbance(event),
             Kind::Starts(_) if self.has_other_disturbance => self.observe_disturbance(event),
-            Kind::Requested { request, .. } if matches!(request.body, Body::Admin(Admin::Transfer { .. })) => {
+            Kind::Requested { request, .. } if asks_for_another_leader(event, &request.body) => {
                 self.observe_disturbance(event)
             }
             // A session or lease may end long after the fault that kept its owner from refreshing it.
