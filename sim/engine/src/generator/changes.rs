@@ -228,7 +228,8 @@ pub(super) fn settings(draw: &mut Draw, scenario: &Scenario) -> Settings {
     let window_max = if cluster.index_exclusivity { 32 } else { 64 };
     let window = draw.coin().then(|| if draw.one_in(4) { 1 } else { draw.log_uniform(1, window_max) });
     let lease = cluster.lease.filter(|_| draw.coin()).map(|lease| draw.coin().then_some(lease));
-    let quorum = draw.coin().then(|| quorum(draw, cluster.nodes)).filter(|quorum| is_viable(scenario, quorum));
+    let members = cluster.nodes - cluster.spares;
+    let quorum = draw.coin().then(|| quorum(draw, members)).filter(|quorum| is_viable(scenario, quorum));
     let level = draw.one_in(if cluster.upgrades { 2 } else { 4 }).then_some(iosdb_core::SYNTHETIC_LEVEL);
     let other = draw.one_in(3).then(|| other_setting(draw, scenario)).flatten();
     let values = [quorum.map(Setting::Quorum), window.map(Setting::Window), lease.map(Setting::Lease), other];
