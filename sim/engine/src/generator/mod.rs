@@ -408,10 +408,24 @@ fn extend_timeouts(scenario: &mut Scenario, has_slow_links: bool) {
 pub(super) mod tests {
     use super::*;
     use crate::{
-        coverage::{CoverageCounts, Mark},
+        coverage::{
+            CoverageCounts, Mark,
+            lowered::{Cost, LOWERED},
+        },
         outcome::Counter,
-        scenario::{Condition, Line, NodeSelector, check},
+        scenario::{Line, check, fields::Record},
     };
+
+    /// A scenario to which a test adds faults. Some faults bring reads whose clients expect whole replies. So the
+    /// generator shortens replies only after it has added all faults, and this function takes that back.
+    pub(super) fn with_whole_replies(seed: u64) -> Scenario {
+        let mut scenario = generate(Profile::Swarm, seed);
+        for limit in LOWERED.iter().filter(|limit| matches!(limit.cost, Cost::ShortReplies)) {
+            let default = Cluster::default().get(limit.key).unwrap();
+            scenario.cluster.set(limit.key, &default).unwrap().unwrap();
+        }
+        scenario
+    }
 
     /// Adds faults to a range of seeds, runs them, and checks how many runs reach each situation.
     pub(super) fn check_situations(add_faults: fn(&mut Draw, &mut Scenario), expected: &[(Mark, u64)]) {
@@ -421,7 +435,7 @@ pub(super) mod tests {
     pub(super) fn check_situations_in(seeds: u64, add_faults: fn(&mut Draw, &mut Scenario), expected: &[(Mark, u64)]) {
         let (mut world, mut reached) = (crate::world::World::default(), CoverageCounts::default());
         for seed in 0..seeds {
-            let mut scenario = generate(Profile::Swarm, seed);
+            let mut scenario = with_whole_replies(seed);
             if scenario.cluster.nodes == 1 || rare::has_long_timeouts(&scenario) {
                 continue;
             }
@@ -468,31 +482,13 @@ pub(super) mod tests {
     #[ignore = "nightly"]
     fn faults_at_dry_run_points_fire() {
         // A point is a protocol event that occurred in a dry run of the scenario without a fault plan.
-        let has_few_points = |scenario: &Scenario| {
-            let at_point = |line: &Line| match &line.condition {
-                Condition::Event(trigger) => {
-                    matches!(trigger.who, NodeSelector::Node(_)) && trigger.delay == Span::ZERO
-                }
-                _ => false,
-            };
-            // Limits are lowered after the dry run, so a run with lowered limits may miss the recorded points.
-            let has_default_limits = scenario.cluster.options.limits == iosdb_core::Limits::DEFAULT;
-            // So may a run to which operators were added.
-            let has_operators =
-                scenario.cluster.restored || scenario.workload.archive > Span::ZERO || scenario.workload.undo;
-            has_default_limits
-                && !has_operators
-                && (1..=4).contains(&scenario.plan.len())
-                && scenario.plan.iter().all(at_point)
-        };
         let mut world = crate::world::World::default();
-        let runs = (0..900)
-            .filter(|seed| !is_variation(*seed))
-            .map(|seed| generate(Profile::Swarm, seed))
-            .filter(has_few_points);
-        let any_fired: Vec<bool> = runs.map(|scenario| world.run(&scenario).fired.contains(&true)).collect();
-        assert!(any_fired.len() > 10, "{} of 900", any_fired.len());
-        assert!(any_fired.iter().all(|fired| *fired), "at least the first fault of each plan fires");
+        for seed in 0..40 {
+            let draw = &mut Draw::new(seed);
+            let mut scenario = swarm(draw, seed);
+            faults_at_points(draw, &mut scenario);
+            assert!(world.run(&scenario).fired.contains(&true), "at least the first fault fires: {scenario}");
+        }
     }
 
     #[test]

@@ -237,7 +237,7 @@ fn override_all(scenario: &mut Scenario, kind: MessageKind, to: Option<NodeId>, 
 mod tests {
     use super::*;
     use crate::{
-        generator::{Profile, draw::Substream, generate},
+        generator::{draw::Substream, tests::with_whole_replies},
         outcome::{Counter, Counters},
         world::World,
     };
@@ -245,7 +245,7 @@ mod tests {
     /// Runs a range of seeds, with the faults of `add_faults` added to each.
     fn run_seeds(add_faults: fn(&mut Draw, &mut Scenario)) -> (Vec<Scenario>, Counters) {
         let (mut world, mut sum) = (World::default(), Counters::default());
-        let mut scenarios: Vec<Scenario> = (0..60).map(|seed| generate(Profile::Swarm, seed)).collect();
+        let mut scenarios: Vec<Scenario> = (0..60).map(with_whole_replies).collect();
         scenarios.retain(|scenario| scenario.cluster.nodes > 1);
         for scenario in &mut scenarios {
             add_faults(&mut Draw::substream(scenario.seed, Substream::NonStableMember), scenario);
