@@ -333,15 +333,11 @@ mod tests {
     }
 
     fn sweep(seeds: Range<u64>, shard: Shard, jobs: usize) -> Campaign {
-        Sweep { source: Profile::Swarm.into(), seeds, shard, jobs }.run(
-            &|| FakeRunner(fake_outcome),
-            &|| false,
-            &|_| {},
-        )
+        // Each scenario of this profile has its own seed, and needs no dry run.
+        Sweep { source: Profile::Calm.into(), seeds, shard, jobs }.run(&|| FakeRunner(fake_outcome), &|| false, &|_| {})
     }
 
     #[test]
-    #[ignore = "nightly"]
     fn result_is_independent_of_threads_and_shards() {
         let whole = sweep(3..40, Shard::WHOLE, 1);
         assert_eq!(whole.runs, 37);

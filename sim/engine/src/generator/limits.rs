@@ -90,6 +90,7 @@ mod tests {
         "batch_interval",
         "segment_bytes",
         "seal_idle",
+        "scrub_pause",
         "clock_comparison",
         "local_rights",
         "idle_snapshot",
@@ -102,6 +103,7 @@ mod tests {
         "think",
         "bank_clients",
         "random_clients",
+        "archive",
         "quota_bytes",
         "etcd_clients",
         "etcd_calls",
@@ -114,8 +116,7 @@ mod tests {
     ];
 
     #[test]
-    #[ignore = "nightly"]
-    fn seeds_cover_limits_of_all_numeric_settings() {
+    fn each_numeric_setting_is_listed_once() {
         let is_number =
             |value: String| value.starts_with(|first: char| first.is_ascii_digit()) && !value.ends_with('%');
         let (cluster, workload) = (Cluster::default(), Workload::default());
@@ -127,6 +128,11 @@ mod tests {
                 || LOWERED.iter().any(|limit| limit.key == *key);
             assert!(listed != UNLISTED_KEYS.contains(key), "{key}");
         }
+    }
+
+    #[test]
+    #[ignore = "nightly"]
+    fn seeds_cover_limits_of_all_numeric_settings() {
         let mut runs = [0; COUNT];
         (0..2000).for_each(|seed| covered(&generate(Profile::Swarm, seed)).for_each(|limit| runs[limit] += 1));
         let rare: Vec<(String, i32)> = names().zip(runs).filter(|(_, runs)| *runs < 7).collect();
