@@ -1,21 +1,17 @@
-//! `sim diagram`: draws the run of a scenario, or the steps of an exploration, as an HTML page.
+//! `sim diagram`: draws the run of a scenario as an HTML page.
 
 use crate::source::SeedArgs;
 use clap::Args;
 use iosdb_core::Span;
-use iosdb_sim::{
-    Trail,
-    internals::{
-        diagram::{SHOWN_EVENTS_MAX, Window, diagram, diagram_of_steps, html},
-        explore::{Program, is_trail},
-        world::World,
-    },
+use iosdb_sim::internals::{
+    diagram::{SHOWN_EVENTS_MAX, Window, diagram, html},
+    world::World,
 };
 use std::path::PathBuf;
 
 #[derive(Args)]
 pub struct DiagramArgs {
-    /// The scenario file, or a file of steps from `sim explore`
+    /// The scenario file
     #[arg(required_unless_present = "seed")]
     file: Option<PathBuf>,
     #[command(flatten)]
@@ -42,30 +38,14 @@ pub fn draw(args: &DiagramArgs) -> Result<String, String> {
     if window.from > window.to {
         return Err("--from is later than --to".into());
     }
-    let read = |file: &PathBuf| {
-        std::fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))
+    let (name, scenario) = args.seed.load(args.file.as_deref())?;
+    // The page shows the scenario's text, which must reproduce this run. `--seed` overrides the file's seed, so in that
+    // case the scenario is printed anew instead of copied from the file.
+    let text = match args.file.as_ref().filter(|_| args.seed.seed.is_none()) {
+        Some(file) => std::fs::read_to_string(file).map_err(|error| format!("cannot read {name}: {error}"))?,
+        None => scenario.to_string(),
     };
-    let (name, diagram) = match args.file.as_ref().zip(args.file.as_ref().map(read).transpose()?) {
-        Some((_, text)) if is_trail(&text) && args.seed.seed.is_some() => {
-            return Err("the steps of an exploration have no seed".into());
-        }
-        Some((file, text)) if is_trail(&text) => {
-            let name = file.display().to_string();
-            let trail: Trail = text.parse().map_err(|error| format!("{name}: {error}"))?;
-            let diagram = diagram_of_steps(&Program::default(), &name, &text, &trail, window);
-            (name.clone(), diagram.map_err(|error| format!("{name}: {error}"))?)
-        }
-        file_and_text => {
-            let (name, scenario) = args.seed.load(args.file.as_deref())?;
-            // The page shows the scenario's text, which must reproduce this run. `--seed` overrides the file's seed, so
-            // in that case the scenario is printed anew instead of copied from the file.
-            let text = file_and_text
-                .filter(|_| args.seed.seed.is_none())
-                .map_or_else(|| scenario.to_string(), |(_, text)| text);
-            let (diagram, _) = diagram(&mut World::default(), &name, &text, &scenario, window);
-            (name, diagram)
-        }
-    };
+    let (diagram, _) = diagram(&mut World::default(), &name, &text, &scenario, window);
     let stem = args.file.as_ref().and_then(|file| file.file_stem());
     let stem = stem.map_or_else(|| name.replace(' ', "-"), |stem| stem.to_string_lossy().into_owned());
     let path = args.output.clone().unwrap_or_else(|| format!("{stem}.html").into());

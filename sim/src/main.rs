@@ -10,7 +10,6 @@
 mod check_command;
 mod diagram_command;
 mod endurance_command;
-mod explore_command;
 mod failing;
 mod failover_command;
 mod floors;
@@ -30,7 +29,6 @@ use check_command::CheckArgs;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use diagram_command::DiagramArgs;
 use endurance_command::EnduranceArgs;
-use explore_command::ExploreArgs;
 use failover_command::FailoverArgs;
 use indicatif::{ProgressBar, ProgressStyle};
 use iosdb_sim::{
@@ -126,8 +124,6 @@ enum Command {
     /// Commit a million requests in one cluster that takes snapshots; succeeds if neither cost nor memory grows with
     /// time
     Endurance(EnduranceArgs),
-    /// Search every behaviour of a small cluster; succeeds if none breaks a property
-    Explore(ExploreArgs),
     /// Check histories of any system for linearizability
     Check(CheckArgs),
     /// Draw the run of a scenario file or a seed as an HTML page
@@ -150,7 +146,7 @@ const EXIT_INCOMPLETE: u8 = 3;
 fn main() -> ExitCode {
     let cli =
         Cli::from_arg_matches(&with_grouped_help(Cli::command()).get_matches()).unwrap_or_else(|error| error.exit());
-    if let Some(Command::Study(_) | Command::Endurance(_) | Command::Explore(_)) = cli.command {
+    if let Some(Command::Study(_) | Command::Endurance(_)) = cli.command {
         warn_if_unoptimised();
     }
     let result = match cli.command {
@@ -166,7 +162,6 @@ fn main() -> ExitCode {
         Some(Command::Explain { file, seed, events }) => explain(file.as_deref(), &seed, events),
         Some(Command::Study(args)) => study(&args),
         Some(Command::Endurance(args)) => endurance(&args),
-        Some(Command::Explore(args)) => explore_command::run(&args),
         Some(Command::Check(args)) => check(&args),
         Some(Command::Diagram(args)) => diagram_command::draw(&args).map(|text| {
             print(&text);
@@ -191,7 +186,7 @@ fn main() -> ExitCode {
 
 /// `clap` has only one heading for all commands.
 fn with_grouped_help(root: clap::Command) -> clap::Command {
-    const FOR_MAINTAINERS: [&str; 7] = ["merge", "covers", "failover", "study", "endurance", "explore", "planted"];
+    const FOR_MAINTAINERS: [&str; 6] = ["merge", "covers", "failover", "study", "endurance", "planted"];
     let style = *root.get_styles().get_header();
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (heading, is_for_maintainers) in [("Commands", false), ("Commands for maintainers of Ios", true)] {

@@ -15,13 +15,10 @@ pub struct PlantedArgs {
     #[arg(long, value_name = "DIR", default_value = "target/planted/tree")]
     scratch: PathBuf,
     /// Only check that every bug can be planted, without building anything
-    #[arg(long, conflicts_with_all = ["scratch", "explore", "keep", "sample", "by", "table"])]
+    #[arg(long, conflicts_with_all = ["scratch", "keep", "sample", "by", "table"])]
     check: bool,
-    /// Search for the bugs with `sim explore --gate` instead of with random seeds
-    #[arg(long, conflicts_with_all = ["table", "keep"])]
-    explore: bool,
     /// Search with only the oracle `refinement`. If no bug is named, run all bugs that break a rule of the proved model
-    #[arg(long, conflicts_with_all = ["table", "keep", "explore"])]
+    #[arg(long, conflicts_with_all = ["table", "keep"])]
     refinement: bool,
     /// Leave the bugs of the last build in the copy of the source tree, for inspection
     #[arg(long)]
@@ -54,8 +51,8 @@ pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String>
         _ => specs,
     };
     let bench = Bench::new(root, &args.scratch, cargo())?;
-    let all_passed = if args.explore || args.refinement {
-        search_with_one_method(args, &bench, &specs, print)
+    let all_passed = if args.refinement {
+        check_refinement(&bench, &specs, print)
     } else {
         run_trials(args, &bench, root, &specs, print)
     };
@@ -65,18 +62,13 @@ pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String>
     all_passed
 }
 
-/// Searches by exploration, or with only the oracle `refinement`.
-fn search_with_one_method(
-    args: &PlantedArgs,
-    bench: &Bench,
-    specs: &[Spec],
-    print: &dyn Fn(&str),
-) -> Result<bool, String> {
+/// Searches with only the oracle `refinement`.
+fn check_refinement(bench: &Bench, specs: &[Spec], print: &dyn Fn(&str)) -> Result<bool, String> {
     let mut all_passed = true;
-    let search = |simulator: &Simulator| if args.explore { simulator.explore() } else { simulator.check_refinement() };
+    let search = |simulator: &Simulator| simulator.check_refinement();
     bench.for_each(specs, search, |spec, found| {
         all_passed &= found.is_some() != spec.harmless;
-        let text = found.map_or("nothing found".to_string(), |(oracle, file)| format!("{oracle}, {}", file.display()));
+        let text = found.map_or("nothing found".to_string(), |file| format!("refinement, {}", file.display()));
         print(&format!("{}: {text}\n", spec.name));
         Ok(())
     })?;

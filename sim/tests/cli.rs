@@ -44,9 +44,8 @@ fn unusable_input_is_refused_with_exit_2() {
     for conflicting_args in [
         &["--seeds", "0..9", "--scenario", "a.ios", "--profile", "calm"][..],
         &["check", "a.log", "--profile", "calm"],
-        &["explore", "--replay", "a.steps", "--views", "3"],
         &["planted", "--check", "--table", "a.md"],
-        &["planted", "--explore", "--keep"],
+        &["planted", "--refinement", "--keep"],
     ] {
         check(folder, conflicting_args, 2, "cannot be used with");
     }
@@ -411,20 +410,6 @@ fn checking_histories_of_other_systems_sets_the_exit_code() {
     check(folder, &["check", "absent.edn"], 2, "cannot read absent.edn");
     check(folder, &["check", "--format", "csv", "good.log"], 2, "jepsen, edn, json");
     check(folder, &["check", "--model", "queue", "good.log"], 2, "kv-append");
-}
-
-#[test]
-fn an_exploration_is_complete_and_its_steps_are_replayed_and_drawn() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    check(folder, &["explore", "--views", "1"], 0, "complete: ");
-    check(folder, &["explore", "--cluster", "nodes=9"], 2, "1 to 5 machines");
-    let steps = "ios-exploration 1\nexpect ok\nstand 1.n0\ndeliver n0>n1 Prepare view=1.n0 index=1\n";
-    std::fs::write(folder.join("a.steps"), steps).unwrap();
-    check(folder, &["explore", "--replay", "a.steps"], 0, "a.steps: as expected");
-    check(folder, &["diagram", "a.steps", "-o", "a.html"], 0, "a.steps: ok");
-    std::fs::write(folder.join("a.steps"), steps.replace("expect ok", "expect violation agreement")).unwrap();
-    check(folder, &["explore", "--replay", "a.steps"], 1, "not as expected");
 }
 
 #[test]

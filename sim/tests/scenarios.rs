@@ -6,10 +6,9 @@
 //! run matches the description again. If no such seed exists, find out why.
 
 use iosdb_sim::{
-    Scenario, Trail,
+    Scenario,
     internals::{
-        SHRINK_BUDGET_EVENTS, expectation_mismatch, explore::Program, first_ineffective_line, narrate,
-        scenario::Expect, shrink, world,
+        SHRINK_BUDGET_EVENTS, expectation_mismatch, first_ineffective_line, narrate, scenario::Expect, shrink, world,
     },
 };
 use std::{
@@ -17,17 +16,17 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The files with this extension in the folders of `scenarios/`, except `failing`, which is not committed.
-fn committed(extension: &str) -> Vec<PathBuf> {
+/// The scenario files in the folders of `scenarios/`, except `failing`, which is not committed.
+fn committed() -> Vec<PathBuf> {
     let list = |folder: PathBuf| {
         let entries = fs::read_dir(&folder).unwrap_or_else(|_| panic!("move {} into a folder", folder.display()));
         entries.map(|entry| entry.expect("a folder can be read").path())
     };
-    let has_extension = |file: &PathBuf| file.extension().is_some_and(|found| found == extension);
+    let is_scenario = |file: &PathBuf| file.extension().is_some_and(|found| found == "ios");
     let folders = list(concat!(env!("CARGO_MANIFEST_DIR"), "/../scenarios").into())
-        .filter(|path| path.is_dir() && !path.ends_with("failing") || has_extension(path));
-    let mut files: Vec<PathBuf> = folders.flat_map(list).filter(has_extension).collect();
-    assert!(!files.is_empty(), "no file ends in .{extension}");
+        .filter(|path| path.is_dir() && !path.ends_with("failing") || is_scenario(path));
+    let mut files: Vec<PathBuf> = folders.flat_map(list).filter(is_scenario).collect();
+    assert!(!files.is_empty(), "no file ends in .ios");
     files.sort();
     files
 }
@@ -38,7 +37,7 @@ fn is_failure(file: &Path) -> bool {
 
 #[test]
 fn each_failure_of_the_gallery_has_a_twin_and_its_cause_survives_shrinking() {
-    let failures: Vec<PathBuf> = committed("ios").into_iter().filter(|file| is_failure(file)).collect();
+    let failures: Vec<PathBuf> = committed().into_iter().filter(|file| is_failure(file)).collect();
     assert!(failures.len() >= 6);
     for file in failures {
         let [failing, twin] = [file.clone(), file.with_extension("fixed.ios")].map(|file| {
@@ -57,7 +56,7 @@ fn each_failure_of_the_gallery_has_a_twin_and_its_cause_survives_shrinking() {
 
 #[test]
 fn every_committed_scenario_passes_and_every_line_has_an_effect() {
-    let files = committed("ios");
+    let files = committed();
     assert!(files.len() >= 12, "there are {} scenarios", files.len());
 
     let mut mismatches = Vec::new();
@@ -78,18 +77,4 @@ fn every_committed_scenario_passes_and_every_line_has_an_effect() {
         );
     }
     assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
-}
-
-#[test]
-fn every_committed_exploration_trail_replays_without_a_violation() {
-    for file in committed("steps") {
-        let trail: Trail = fs::read_to_string(&file).expect("readable file").parse().expect("valid steps");
-        assert_eq!(trail.scenario.expect, Expect::Ok, "{}: a committed trail must expect no violation", file.display());
-        assert_eq!(
-            trail.replay(&Program::default()).expect("every step is possible").finding,
-            None,
-            "{}",
-            file.display()
-        );
-    }
 }

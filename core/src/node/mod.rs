@@ -123,7 +123,7 @@ const INLINE_APPLY_MAX: usize = 8;
 /// A batch that waits for execution counts as at least this many bytes, so that their number is bounded too.
 const WAITING_BATCH_BYTES_MIN: usize = 4 << 10;
 
-/// One member: a replica with its journal, sessions and service. It can be cloned and compared between steps.
+/// One member: a replica with its journal, sessions and service. It can be cloned between steps.
 #[derive(Clone, Debug)]
 pub struct Node<S> {
     config: NodeConfig,

@@ -41,7 +41,6 @@ use crate::{
 };
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
-use core::fmt;
 use hashbrown::HashTable;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -199,18 +198,11 @@ impl BatchCapacity {
 }
 
 /// Maps requests to their queue numbers. It has no iterator, so no behaviour can depend on the hash table's order.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 struct RequestNumbers {
     table: HashTable<(RequestKey, u64)>,
     /// Clients choose the keys, so they must not know the hashes. The seed collects readings of this node's clock.
     seed: u64,
-}
-
-/// Prints in the order of the keys, because the explorer compares states by this text.
-impl fmt::Debug for RequestNumbers {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(self.table.iter().copied().collect::<BTreeMap<_, _>>()).finish()
-    }
 }
 
 impl RequestNumbers {

@@ -37,12 +37,6 @@ fn guarded<R>(run: impl FnOnce() -> R) -> (Option<R>, String) {
     (result.ok(), PANIC_MESSAGE.take().unwrap_or_default().replace('\n', " "))
 }
 
-/// Calls `run`. A panic becomes an error that holds the panic's message.
-pub fn catch_panic<R>(run: impl FnOnce() -> R) -> Result<R, String> {
-    let (result, message) = guarded(run);
-    result.ok_or(message)
-}
-
 /// Runs a scenario. A panic, such as a failed assertion in a node, is reported as a violation.
 pub fn run_catching_panics(run: &mut impl FnMut(&Scenario) -> Outcome, scenario: &Scenario) -> Outcome {
     let (result, message) = guarded(|| run(scenario));

@@ -14,14 +14,12 @@
 //! assert_eq!(simulation.run(&scenario).violation, None);
 //! ```
 //!
-//! [`Simulation::find`] tries random scenarios, [`Simulation::shrink`] minimizes a failing one, and
-//! [`Simulation::explore`] searches every behaviour of a small cluster. `docs/recipes/your-own-service.md` shows how to
-//! find a bug with them.
+//! [`Simulation::find`] tries random scenarios, and [`Simulation::shrink`] minimizes a failing one.
+//! `docs/recipes/your-own-service.md` shows how to find a bug with them.
 
 mod choice;
 mod coverage;
 mod diagram;
-mod explore;
 mod failover;
 mod generator;
 mod guard;
@@ -38,12 +36,11 @@ mod subject;
 mod sweep;
 mod world;
 
-pub use explore::{Bounds, Trail};
 pub use oracle::{Oracle, Violation};
 pub use outcome::{Counter, Outcome};
 pub use scenario::{ParseError, Scenario};
 pub use shrink::Shrunk;
-pub use simulation::{Counterexample, Exploration, Simulation};
+pub use simulation::Simulation;
 pub use subject::{Random, Request};
 pub use sweep::FailedRun;
 
@@ -61,13 +58,8 @@ pub mod internals {
     }
     pub mod diagram {
         pub use crate::diagram::{
-            SHOWN_EVENTS_MAX, Window, diagram, diagram_of_steps, html,
+            SHOWN_EVENTS_MAX, Window, diagram, html,
             model::{Counts, Diagram},
-        };
-    }
-    pub mod explore {
-        pub use crate::explore::{
-            Explored, Limits, Program, Replayed, Setup, Verdict, explore, is_trail, parse_scenario_lines,
         };
     }
     pub mod scenario {

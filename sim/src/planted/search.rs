@@ -6,10 +6,10 @@ use crate::{
     report::Summary,
 };
 use iosdb_sim::{
-    Oracle, Trail,
+    Oracle,
     internals::{
         Profile,
-        scenario::{Expect, Refinement},
+        scenario::Refinement,
         sweep::{Shard, Sweep},
         world::World,
     },
@@ -106,30 +106,11 @@ impl Simulator<'_> {
         Ok(Trial { spec: spec.clone(), results, is_exercised, shrunk })
     }
 
-    /// Runs the explorations that CI runs (`sim explore --gate`). If there is a violation, returns the violated oracle
-    /// and the file with the steps that lead to the violation.
-    pub fn explore(&self) -> Result<Option<(Oracle, PathBuf)>, String> {
-        let steps = self.out_dir.with_extension("steps");
-        let (output, _) = self.run(&["explore".as_ref(), "--gate".as_ref(), "--output".as_ref(), steps.as_ref()])?;
-        match output.status.code() {
-            Some(0) => Ok(None),
-            Some(1) => {
-                let trail: Trail = read(&steps)?.parse()?;
-                let Expect::Violation(oracle) = trail.scenario.expect else {
-                    return Err("the saved steps do not expect a violation".into());
-                };
-                Ok(Some((oracle, steps)))
-            }
-            _ => Err(format!("the exploration failed: {}", String::from_utf8_lossy(&output.stderr).trim_end())),
-        }
-    }
-
-    /// Runs one campaign with only the oracle `refinement`. Returns that oracle and the scenario file, if there is a
-    /// violation.
-    pub fn check_refinement(&self) -> Result<Option<(Oracle, PathBuf)>, String> {
+    /// Runs one campaign with only the oracle `refinement`. Returns the scenario file, if there is a violation.
+    pub fn check_refinement(&self) -> Result<Option<PathBuf>, String> {
         let result = self.campaign(0..self.spec.seeds, Refinement::Only, None)?;
         let caught = result.caught.filter(|(oracle, _)| oracle == Oracle::Refinement.name());
-        Ok(caught.map(|(_, scenario)| (Oracle::Refinement, scenario)))
+        Ok(caught.map(|(_, scenario)| scenario))
     }
 
     /// Runs seeds on a single processor core until a seed fails. If none fails and the file `figures` is given,

@@ -2,7 +2,7 @@
 
 use crate::{Site, bank, bank::Bank, eventually, own_loop, transfer};
 use iosdb_embed::{Client, CodecError, NodeId, Saved, StateMachine, decode, encode};
-use iosdb_sim::{Bounds, Random, Request, Simulation};
+use iosdb_sim::{Random, Request, Simulation};
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeMap,
@@ -144,13 +144,6 @@ fn the_simulator_shrinks_the_bug_to_one_typed_command() {
     assert_eq!(text.matches("propose Transfer from=").count(), 1, "{text}");
     assert!(simulation.run(&text.parse().unwrap()).violation.unwrap().text.contains("the invariant is false"));
     assert!(simulation.diagram(&shrunk.scenario).contains(r#""asked":"propose Transfer from="#));
-}
-
-#[test]
-fn exploration_checks_the_invariant() {
-    let simulation = Simulation::typed(|_| Request::Write(transfer(1, 1, 5)), |bank: &Variant| bank.0[&1] == 100);
-    let explored = simulation.explore("", Bounds { views: 1, indexes: 2, crashes: 0 }, 1).unwrap();
-    assert!(explored.counterexample.unwrap().text.contains("the invariant is false"));
 }
 
 #[test]

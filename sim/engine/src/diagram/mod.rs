@@ -18,17 +18,14 @@ mod tests;
 mod text;
 
 use crate::{
-    explore::{Program, Replayed, Trail},
-    oracle::Violation,
     outcome::Outcome,
-    scenario::{Cluster, Scenario},
+    scenario::Scenario,
     world::{
         World,
         timeline::{Part, Timeline},
     },
 };
 use build::Builder;
-use iosdb_core::Time;
 use model::{Diagram, WriteStatus};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -70,27 +67,6 @@ pub fn diagram(world: &mut World, name: &str, text: &str, scenario: &Scenario, w
     }
     trim_to_window(&mut diagram, window);
     (diagram, outcome)
-}
-
-/// Converts the steps of an exploration to a diagram. `name` and `text` are the name and contents of the steps file.
-pub fn diagram_of_steps(
-    program: &Program,
-    name: &str,
-    text: &str,
-    trail: &Trail,
-    window: Window,
-) -> Result<Diagram, String> {
-    let Replayed { finding, trace } = trail.replay(program)?;
-    let scenario =
-        Scenario { cluster: Cluster { clients: 0, ..trail.scenario.cluster.clone() }, ..trail.scenario.clone() };
-    let mut builder = Builder::new(name, text, &scenario);
-    trace.iter().for_each(|(time, event)| builder.on_event(*time, event));
-    let ended = trace.last().map_or(Time::ZERO, |(time, _)| *time);
-    let violation = finding.map(|(_, (oracle, text))| Violation { oracle, time: ended, text });
-    let outcome = Outcome { events: trace.len() as u64, end_time: ended, violation, ..Outcome::default() };
-    let mut diagram = builder.finish(&scenario, &outcome);
-    trim_to_window(&mut diagram, window);
-    Ok(diagram)
 }
 
 /// Removes everything outside the time window, and the oldest events in excess of `window.events_max`.

@@ -15,7 +15,6 @@ pub struct Diagram {
     pub lines: Vec<ScenarioLine>,
     /// The scenario's `run`: the latest time that a line may name.
     pub plan_ends: u64,
-    /// Empty for the steps of an exploration.
     pub timeline: Timeline,
     pub verdict: Verdict,
     /// The first and the last time shown.

@@ -32,7 +32,6 @@ impl Commentary {
 
     /// What became of each line of the plan and each override in `text`.
     pub fn lines(&self, text: &str, outcome: &Outcome) -> Vec<ScenarioLine> {
-        // The steps of an exploration are no scenario, and have no such lines.
         let (_, plan, overrides) = with_line_numbers(text).unwrap_or_default();
         let mut lines = Vec::new();
         for (number, (position, fired)) in plan.into_iter().zip(outcome.fired.iter().enumerate()) {

@@ -1,24 +1,20 @@
-//! Simulates and explores your own replicated service. `docs/recipes/your-own-service.md` shows how, with an example.
+//! Simulates your own replicated service. `docs/recipes/your-own-service.md` shows how, with an example.
 
 mod requests;
 #[cfg(test)]
 mod tests;
 
 use crate::{
-    choice::Chooser,
     diagram::{self, Window},
-    explore::{self, Bounds, Explored, Limits, Program, Setup, Trail, Verdict},
     generator::Profile,
-    oracle::Oracle,
     outcome::Outcome,
-    scenario::{Scenario, check::TIME_MAX},
+    scenario::Scenario,
     shrink::{self, Runner, Shrunk},
     story,
     subject::{AnyService, Checked, Model, Notation, Random, Request, ServiceUnderTest, duplicate},
     sweep::{FailedRun, Shard, Sweep},
     world::World,
 };
-use bytes::Bytes;
 use iosdb_core::service::Service;
 use iosdb_typed::{Request as TypedRequest, StateMachine, Typed, encode_reply};
 use std::{
@@ -29,31 +25,6 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
 };
-
-/// The number of random requests that are drawn to find writes for an exploration.
-const SAMPLED_REQUESTS: u32 = 1000;
-
-/// The result of [`Simulation::explore`].
-#[derive(Clone, PartialEq, Debug, Default)]
-pub struct Exploration {
-    /// The number of states visited.
-    pub states: u64,
-    /// The number of states whose successors were not explored. Zero means that the search is complete.
-    pub unexpanded_states: u64,
-    pub counterexample: Option<Counterexample>,
-}
-
-/// A violation found by an exploration, with the steps that lead to it.
-#[derive(Clone, PartialEq, Debug)]
-pub struct Counterexample {
-    pub oracle: Oracle,
-    /// What the oracle observed, and which known fact the observation contradicts.
-    pub text: String,
-    /// The shortest list of steps that leads to the violation.
-    pub trail: Box<Trail>,
-    /// The steps as an HTML page.
-    pub diagram: String,
-}
 
 /// Runs clusters of your own replicated service, with every fault that the simulator knows.
 ///
@@ -159,46 +130,6 @@ impl Simulation {
     pub fn diagram(&self, scenario: &Scenario) -> String {
         let text = scenario.to_string();
         diagram::html(&diagram::diagram(&mut self.world(), "scenario", &text, scenario, Window::default()).0)
-    }
-
-    /// Searches *every* behaviour of a small cluster of your service: each order, loss, delay and repetition of
-    /// messages, elections at any time, and a crash at any write. `docs/testing/simulator.md` says what is left out.
-    ///
-    /// `cluster` holds settings in the syntax of a scenario, such as `snapshot_interval=1`. `millions` limits the
-    /// number of states, in millions. A million states take about 60 MB.
-    pub fn explore(&self, cluster: &str, bounds: Bounds, millions: u64) -> Result<Exploration, String> {
-        let mut cluster = explore::parse_scenario_lines(&format!("cluster {cluster}"))?.cluster;
-        // Sessions must not expire; otherwise the leader would fill the log with batches that only advance time.
-        cluster.session_ttl = TIME_MAX;
-        let program = self.program()?;
-        let limits = Limits { states: millions * 1_000_000, time: None, jobs: jobs() };
-        let mut exploration = Exploration::default();
-        for setup in Setup::all(&cluster, &program, bounds) {
-            let Explored { report, verdict } = explore::explore(&setup, limits)?;
-            exploration.states += report.states;
-            exploration.unexpanded_states += report.unexpanded_states;
-            if let Verdict::Violated((oracle, text), trail) = verdict {
-                let page = diagram::diagram_of_steps(&program, "steps", &trail.to_string(), &trail, Window::default())?;
-                exploration.counterexample =
-                    Some(Counterexample { oracle, text, trail, diagram: diagram::html(&page) });
-                break;
-            }
-        }
-        Ok(exploration)
-    }
-
-    /// The program for an exploration: the service, and the first writes among the random requests. Each log index
-    /// gets one of these writes.
-    fn program(&self) -> Result<Program, String> {
-        let requests =
-            (1..=SAMPLED_REQUESTS).map(|number| (self.subject.request)(&mut Random::new(Chooser::new(0), 0, number)));
-        let writes = requests.filter_map(|request| match request {
-            Request::Write(bytes) => Some(bytes.into()),
-            Request::Read(_) => None,
-        });
-        let writes: Vec<Bytes> = writes.take(usize::from(u8::MAX)).collect();
-        let service = self.subject.service.clone();
-        if writes.is_empty() { Err("no random request is a write".into()) } else { Ok(Program { service, writes }) }
     }
 
     fn world(&self) -> World {

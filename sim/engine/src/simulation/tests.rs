@@ -130,22 +130,6 @@ fn each_bug_is_found_and_shrunk() {
 }
 
 #[test]
-fn exploration_completes_or_finds_shortest_counterexample() {
-    let bounds = Bounds { views: 1, indexes: 2, crashes: 0 };
-    let explored = simulation(None).explore("", bounds, 1).unwrap();
-    assert_eq!((explored.unexpanded_states, &explored.counterexample), (0, &None), "{} states", explored.states);
-    let counterexample =
-        simulation(Some(Bug::FailsAssertion)).explore("", Bounds { indexes: 3, ..bounds }, 1).unwrap().counterexample;
-    let counterexample = counterexample.unwrap();
-    assert!(
-        counterexample.oracle == Oracle::Health && counterexample.text.contains("the total is 5"),
-        "{}",
-        counterexample.text
-    );
-    assert!(counterexample.diagram.contains("<html"));
-}
-
-#[test]
 fn replies_are_checked_against_the_model_in_log_order() {
     let subject = simulation(None).subject;
     // Each call is (operation number, request, start, end, total that the client received).
