@@ -157,7 +157,7 @@ impl Simulator<'_> {
         let script = format!(r#"ulimit -c 0; ulimit -S -t {limit}; "$0" "$@"; code=$?; times >&2; exit $code"#);
         let mut command = Command::new("sh");
         command.args(["-c", &script]).arg(self.program).args(arguments);
-        command.envs(self.switch.map(|switch| ("IOS_MUTANT", switch.to_string())));
+        command.envs(self.switch.map(|switch| ("IOS_PLANTED", switch.to_string())));
         let output = command.output().map_err(|error| format!("cannot run {}: {error}", self.program.display()))?;
         if output.status.code() == Some(EXIT_TIMEOUT) {
             return Err(format!("{arguments:?} timed out after {limit} s of processor time"));
@@ -257,7 +257,7 @@ pub(super) mod tests {
         let spec = trial("bug", &[], &[]).spec;
         let shell = Simulator { spec: &spec, program: Path::new("sh"), switch: Some(7), out_dir: PathBuf::new() };
         let run = |script: &str| shell.run(&["-c".as_ref(), script.as_ref()]);
-        let (output, seconds) = run("echo $IOS_MUTANT; ulimit -t; sleep 1; exit 1").unwrap();
+        let (output, seconds) = run("echo $IOS_PLANTED; ulimit -t; sleep 1; exit 1").unwrap();
         assert_eq!((output.status.code(), &output.stdout[..]), (Some(1), &b"7\n610\n"[..]));
         assert!(seconds < 1.0);
         assert!(run("kill -XCPU $$").unwrap_err().ends_with("timed out after 610 s of processor time"));

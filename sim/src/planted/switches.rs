@@ -3,8 +3,23 @@
 //! A function that a bug changes gets a second body, which runs while the switch of that bug is on. A bug that changes
 //! anything else, such as a type or a signature, needs a build of its own.
 
-use super::{Spec, read, tree::SWITCH_MODULE};
+use super::{Spec, read};
 use std::{collections::BTreeMap, path::Path};
+
+/// A file, and the text to append to it, so that the copy has the switches. `IOS_PLANTED` holds the number of the
+/// active one.
+const SWITCH_MODULE: (&str, &str) = (
+    "core/src/lib.rs",
+    r#"
+extern crate self as iosdb_core;
+pub mod planted {
+    extern crate std;
+    pub static ACTIVE: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
+        std::env::var("IOS_PLANTED").ok().and_then(|text| text.parse().ok()).expect("IOS_PLANTED is a number")
+    });
+}
+"#,
+);
 
 /// Whether the spec changes only the bodies of functions.
 pub fn is_switchable(root: &Path, spec: &Spec) -> Result<bool, String> {
@@ -40,7 +55,7 @@ fn merge(original: &str, versions: &[(usize, String)]) -> String {
     for (position, part) in split(original).into_iter().enumerate() {
         let bodies = versions.iter().map(|(switch, parts)| (switch, parts[position])).filter(|(_, body)| *body != part);
         let branches: String = bodies
-            .map(|(switch, body)| format!("if iosdb_core::mutant::is_active({switch}, true) {{\n{body}}} else "))
+            .map(|(switch, body)| format!("if *iosdb_core::planted::ACTIVE == {switch} {{\n{body}}} else "))
             .collect();
         merged += &if branches.is_empty() { part.to_string() } else { format!("{branches}{{\n{part}}}\n") };
     }
@@ -129,9 +144,9 @@ pub(super) fn last(_: impl Counter) -> u8 {
         let (before, after) = SOURCE.split_once("    6\n").unwrap();
         let merged = merge(SOURCE, &versions);
         expect![[r"
-            if iosdb_core::mutant::is_active(0, true) {
+            if *iosdb_core::planted::ACTIVE == 0 {
                 60
-            } else if iosdb_core::mutant::is_active(7, true) {
+            } else if *iosdb_core::planted::ACTIVE == 7 {
                 67
             } else {
                 6

@@ -15,16 +15,6 @@ const SKIPPED_FOLDERS: [&str; 4] = ["target", "corpus", "artifacts", "planted"];
 /// Files that the root of a workspace must contain. They are copied too.
 const MANIFESTS: [&str; 2] = ["Cargo.toml", "Cargo.lock"];
 
-/// A file, and the text to append to it, so that the copy has the run-time switches of `iosdb_core::mutant`.
-pub const SWITCH_MODULE: (&str, &str) = (
-    "core/src/lib.rs",
-    concat!(
-        "extern crate self as iosdb_core;\npub mod mutant {\n",
-        include_str!("../../mutants/inserted/switch.rs"),
-        "}\n"
-    ),
-);
-
 #[derive(Clone, Debug)]
 pub struct Tree {
     root: PathBuf,

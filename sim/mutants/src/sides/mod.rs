@@ -3,10 +3,12 @@
 
 mod corpus;
 mod probes;
+mod sources;
 
-use crate::{build::cargo, mutant::source_files, read, tree::Tree, write};
+use crate::{read, tree::Tree, write};
 use clap::Args;
 use probes::{Kind, Side};
+use sources::source_files;
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
@@ -86,7 +88,10 @@ fn build(root: &Path, tree: &Tree) -> Result<(Vec<Side>, PathBuf), String> {
         text.insert_str(0, "#![allow(warnings)] ");
     }
     tree.update(&edited)?;
-    let status = cargo(tree, &["build", "-p", "sim", "--bin", "sim", "--profile", "planted"]).status();
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.current_dir(tree.scratch()).env("CARGO_TARGET_DIR", tree.scratch().join("target"));
+    let status =
+        cargo.args(["build", "--quiet", "--locked", "-p", "sim", "--bin", "sim", "--profile", "planted"]).status();
     if !status.map_err(|error| format!("cannot start cargo: {error}"))?.success() {
         return Err("the copy does not compile".into());
     }

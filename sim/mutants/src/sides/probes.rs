@@ -1,7 +1,22 @@
 //! Finds the sides of the conditions in a source file, and inserts a *probe* that counts each.
 
-use crate::mutant::{PREDICATE_METHODS, for_each_function};
+use super::sources::for_each_function;
 use syn::{BinOp, Block, Expr, Stmt, UnOp, spanned::Spanned, visit, visit::Visit};
+
+/// Methods whose argument is a closure that returns a condition.
+const PREDICATE_METHODS: [&str; 11] = [
+    "all",
+    "any",
+    "filter",
+    "find",
+    "is_none_or",
+    "is_some_and",
+    "pop_front_if",
+    "position",
+    "retain",
+    "take_if",
+    "take_while",
+];
 
 /// A function is a decoder if a word of its name or its result type is in this list.
 const DECODER_WORDS: [&str; 6] = ["decode", "deserialize", "FrameError", "ReplyError", "RequestError", "SnapshotError"];
