@@ -9,7 +9,6 @@
 
 mod check_command;
 mod diagram_command;
-mod endurance_command;
 mod failing;
 mod failover_command;
 mod floors;
@@ -22,13 +21,10 @@ mod report;
 mod run_command;
 mod shrink_command;
 mod source;
-mod study;
-mod study_command;
 
 use check_command::CheckArgs;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use diagram_command::DiagramArgs;
-use endurance_command::EnduranceArgs;
 use failover_command::FailoverArgs;
 use indicatif::{ProgressBar, ProgressStyle};
 use iosdb_sim::{
@@ -51,7 +47,6 @@ use std::{
     path::{Path, PathBuf},
     process::ExitCode,
 };
-use study_command::StudyArgs;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -118,12 +113,6 @@ enum Command {
         #[arg(long)]
         events: bool,
     },
-    /// Measure, in simulated time, the cost of quorum sizes and replication modes; succeeds if the results are as
-    /// expected
-    Study(Box<StudyArgs>),
-    /// Commit a million requests in one cluster that takes snapshots; succeeds if neither cost nor memory grows with
-    /// time
-    Endurance(EnduranceArgs),
     /// Check histories of any system for linearizability
     Check(CheckArgs),
     /// Draw the run of a scenario file or a seed as an HTML page
@@ -146,9 +135,6 @@ const EXIT_INCOMPLETE: u8 = 3;
 fn main() -> ExitCode {
     let cli =
         Cli::from_arg_matches(&with_grouped_help(Cli::command()).get_matches()).unwrap_or_else(|error| error.exit());
-    if let Some(Command::Study(_) | Command::Endurance(_)) = cli.command {
-        warn_if_unoptimised();
-    }
     let result = match cli.command {
         Some(Command::Replay { files, seed }) => replay(&files, &seed),
         Some(Command::Merge { files }) => merge(&files),
@@ -160,8 +146,6 @@ fn main() -> ExitCode {
         }
         Some(Command::Shrink(args)) => shrink_command::run(&args, &print).map(|()| EXIT_OK),
         Some(Command::Explain { file, seed, events }) => explain(file.as_deref(), &seed, events),
-        Some(Command::Study(args)) => study(&args),
-        Some(Command::Endurance(args)) => endurance(&args),
         Some(Command::Check(args)) => check(&args),
         Some(Command::Diagram(args)) => diagram_command::draw(&args).map(|text| {
             print(&text);
@@ -186,7 +170,7 @@ fn main() -> ExitCode {
 
 /// `clap` has only one heading for all commands.
 fn with_grouped_help(root: clap::Command) -> clap::Command {
-    const FOR_MAINTAINERS: [&str; 6] = ["merge", "covers", "failover", "study", "endurance", "planted"];
+    const FOR_MAINTAINERS: [&str; 4] = ["merge", "covers", "failover", "planted"];
     let style = *root.get_styles().get_header();
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for (heading, is_for_maintainers) in [("Commands", false), ("Commands for maintainers of Ios", true)] {
@@ -258,18 +242,6 @@ fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
         }
     }
     Ok(code)
-}
-
-fn study(args: &StudyArgs) -> Result<u8, String> {
-    let (text, as_expected) = study_command::study(args, &progress_bar)?;
-    print(&text);
-    Ok(if as_expected { EXIT_OK } else { EXIT_VIOLATION })
-}
-
-fn endurance(args: &EnduranceArgs) -> Result<u8, String> {
-    let (text, as_expected) = endurance_command::endurance(args);
-    print(&text);
-    Ok(if as_expected { EXIT_OK } else { EXIT_VIOLATION })
 }
 
 fn check(args: &CheckArgs) -> Result<u8, String> {

@@ -39,8 +39,6 @@ fn unusable_input_is_refused_with_exit_2() {
     check(folder, &["--seed", "1", "--first"], 2, "--seeds");
     check(folder, &["--seed", "1", "--json", "--shard", "1/2"], 2, "--seeds");
     check(folder, &["--seed", "1", "--scenario", "a.ios", "--no-shrink"], 2, "saves nothing");
-    check(folder, &["study", "--parts", "outages", "--nodes", "3"], 2, "only applies to the `grid` part");
-    check(folder, &["study", "--parts", "grid", "--tries", "3"], 2, "only applies to the `outages` part");
     for conflicting_args in [
         &["--seeds", "0..9", "--scenario", "a.ios", "--profile", "calm"][..],
         &["check", "a.log", "--profile", "calm"],
@@ -82,53 +80,6 @@ fn bug_that_cannot_be_planted_is_reported_with_its_file() {
     check(&[], 2, "not the root of the workspace: it has no Cargo.toml");
     write_spec("two");
     check(&["--check"], 2, "sim/planted/bug.toml: its `find` text occurs 2 times in a.rs, not once");
-}
-
-#[test]
-#[ignore = "nightly"]
-fn a_study_prints_and_writes_its_figures() {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
-    let small = ["study", "--parts", "grid,followers", "--nodes", "3,5", "--modes", "simple", "--measure", "2s"];
-    let files = ["--csv", "study.csv", "--html", "study.html"];
-    let text = check(folder, &[&small[..], &files[..]].concat(), 0, "findings");
-    for part in ["commits/s", "leader out", "holds  simple: Q2 = 1", "follower slow", "digest"] {
-        assert!(text.contains(part), "{part} is missing:\n{text}");
-    }
-    assert_eq!(
-        text,
-        check(folder, &[&small[..], &["--jobs", "1"]].concat(), 0, "digest"),
-        "the output does not depend on the number of threads"
-    );
-    let csv = std::fs::read_to_string(folder.join("study.csv")).unwrap();
-    assert_eq!(csv.lines().count(), 1 + 5 + 9, "{csv}");
-    assert!(std::fs::read_to_string(folder.join("study.html")).unwrap().contains("<svg"));
-
-    let saturated = ["--nodes", "3", "--rate", "100", "--outstanding", "100", "--measure", "100ms"];
-    check(folder, &[&["study", "--parts", "grid"], &saturated[..]].concat(), 1, "FAILS");
-    check(folder, &["study", "--help"], 0, "--outstanding");
-    check(folder, &["study", "--nodes", "17"], 2, "17 is not in 1..=16");
-    check(folder, &["study", "--modes", "quick"], 2, "modes are simple, thrifty, delegated, forwarder");
-    check(folder, &["study", "--parts", "all"], 2, "parts are grid, outages, followers");
-    check(folder, &["study", "--measure", "1ms"], 2, "at least 100ms");
-    let one_node = ["study", "--parts", "grid", "--nodes", "1", "--measure", "100ms"];
-    check(folder, &[&one_node[..], &["--csv", "absent/study.csv"]].concat(), 2, "cannot write absent/study.csv");
-}
-
-#[test]
-#[ignore = "nightly"]
-fn endurance_compares_first_and_last_interval() {
-    let folder = tempfile::tempdir().unwrap();
-    // The command fails if the 99th percentile of the latency grows too much between the first and the last interval
-    // (each is a tenth of the run). Many commits are needed to keep random variation below that limit: with 30000
-    // commits, each interval has 30 requests above the percentile.
-    let short_run = ["endurance", "--seed", "2", "--commits", "30000", "--snapshot-interval", "100"];
-    let text = check(folder.path(), &short_run, 0, "snapshots");
-    for part in ["tenth", "holds  events", "holds  disk"] {
-        assert!(text.contains(part), "{part} is missing:\n{text}");
-    }
-    check(folder.path(), &["endurance", "--commits", "3000", "--snapshot-interval", "0"], 1, "FAILS  disk");
-    check(folder.path(), &["endurance", "--commits", "10"], 2, "10 is not in 1000..");
 }
 
 #[test]

@@ -70,7 +70,7 @@ pub(super) struct CommitTracker {
     /// index. See [`Replica::next_in_ring`].
     ring_position: u8,
     /// Until when the ring skips each slow member. Otherwise the missing batches pile up during each wait for it, and
-    /// the member that finally sends them all at once overloads its link. `sim study --parts followers` shows that.
+    /// the member that finally sends them all at once overloads its link.
     skipped: BTreeMap<NodeId, Time>,
     /// An answer is overdue after this time or after the retry interval, whichever is longer. The value is twice the
     /// time that the last answer took.

@@ -48,7 +48,7 @@ pub use sweep::FailedRun;
 #[doc(hidden)]
 pub mod internals {
     pub mod choice {
-        pub use crate::choice::{Chooser, Stream, mix};
+        pub use crate::choice::mix;
     }
     pub mod coverage {
         pub use crate::coverage::{
@@ -63,18 +63,13 @@ pub mod internals {
         };
     }
     pub mod scenario {
-        pub use crate::scenario::{Cluster, Expect, MessageKind, Refinement, parse};
+        pub use crate::scenario::{Expect, Refinement, parse};
     }
     pub mod sweep {
         pub use crate::sweep::{Campaign, ScenarioSource, Shard, Sweep, check_determinism, failure};
     }
     pub mod world {
-        pub use crate::world::{
-            Moment, World,
-            bench::{Bench, BenchEvent, Frame},
-            event_queue::{Class, EventQueue},
-            run,
-        };
+        pub use crate::world::{Moment, World, run};
     }
     pub use crate::{
         failover::FailoverTimes,

@@ -11,7 +11,7 @@ impl World {
     }
 
     /// The link on which an item travels. `None` for other items, such as the notification that a link is up or down.
-    pub(super) fn link_of(&self, item: &Scheduled) -> Option<(u8, u8)> {
+    fn link_of(&self, item: &Scheduled) -> Option<(u8, u8)> {
         match item {
             Scheduled::Deliver { from, to, .. } => Some((from.0, to.0)),
             Scheduled::Request { connection, .. }

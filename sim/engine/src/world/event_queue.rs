@@ -85,19 +85,6 @@ impl<T> EventQueue<T> {
         self.now
     }
 
-    /// No item is due before this time.
-    pub fn next_time(&self) -> Time {
-        self.heap.peek().map_or(Time::NEVER, |Reverse(key)| key.time())
-    }
-
-    pub fn len(&self) -> usize {
-        self.slots.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.slots.is_empty()
-    }
-
     /// Schedules an item. A time in the past counts as now.
     pub fn put(&mut self, time: Time, class: Class, item: T) -> Handle {
         let handle = Handle::new(class, self.sequence, self.slots.vacant_key());
@@ -158,7 +145,7 @@ mod tests {
         queue.put(Time(5), Class::Ready, "second");
         let taken: Vec<_> = std::iter::from_fn(|| queue.take(Time(5))).collect();
         assert_eq!(taken, ["first", "second", "turn"]);
-        assert_eq!((queue.now(), queue.len()), (Time(5), 1));
+        assert_eq!((queue.now(), queue.slots.len()), (Time(5), 1));
         assert_eq!(queue.take(Time::NEVER), Some("late"));
     }
 
@@ -170,7 +157,7 @@ mod tests {
         queue.put(Time(2), Class::Ready, "kept");
         assert_eq!(queue.cancel(gone), None, "the slot belongs to another item by now");
         assert_eq!(queue.take(Time::NEVER), Some("kept"));
-        assert_eq!((queue.take(Time::NEVER), queue.is_empty()), (None, true));
+        assert_eq!((queue.take(Time::NEVER), queue.slots.is_empty()), (None, true));
     }
 
     #[test]

@@ -26,10 +26,6 @@ impl World {
 
     /// Emits an event. Returns false if it is a violation.
     pub(super) fn passes(&mut self, kind: Kind<'_>) -> bool {
-        if let Some(tap) = &mut self.tap {
-            tap.observe(kind);
-            return true;
-        }
         let (now, is_safety_phase) = (self.now(), self.phase == Phase::Safety);
         let World { scenario, processes, clients, connections, network, history, records, tally, .. } = self;
         let cluster = &Parts { now, scenario, processes, clients, connections, network, history, records };

@@ -71,7 +71,6 @@ impl World {
     pub(super) fn check(&mut self, check: impl FnOnce(&mut Ghost)) {
         let ghost = self.ghost.as_mut().expect("a run has a ghost from its beginning");
         match &mut self.meter {
-            _ if self.tap.is_some() => {}
             None => check(ghost),
             Some(meter) => meter.measure(|| check(ghost)),
         }

@@ -26,7 +26,6 @@
 //! | `store_clients` | clients that send all kinds of store requests |
 //! | `users` | user accounts, and the client that administers them |
 //! | `etcd` | the gateways of members, and clients that speak etcd's protocol |
-//! | `bench` | the world of `sim study` and `sim endurance` |
 //! | `subject` | clients of a service other than the store |
 //! | `frames` | messages encoded as bytes, intact and damaged |
 //! | `notes` | counters of the trace events that nodes report |
@@ -47,7 +46,6 @@
 mod archiver;
 mod audit;
 mod backups;
-pub mod bench;
 mod bit_flips;
 mod bit_rot;
 mod bulk_lane;
@@ -62,7 +60,7 @@ pub mod disk;
 mod drills;
 mod driver;
 mod etcd;
-pub mod event_queue;
+mod event_queue;
 mod events;
 mod extents;
 pub mod fault_budget;
@@ -208,8 +206,6 @@ pub struct World {
     moments: Vec<Moment>,
     /// Present in runs that measure the time spent in checks.
     meter: Option<Meter>,
-    /// Present in the world of a [`bench::Bench`]. Neither the oracles nor the ghost then see an event.
-    tap: Option<bench::Tap>,
 }
 
 /// A protocol event that occurred in a run and could serve as the trigger of a plan line.
@@ -499,6 +495,8 @@ fn max_clock_skew(scenario: &Scenario) -> u32 {
     scenario.clocks.iter().map(|(_, ppm)| *ppm).chain(planned_skews).max().unwrap_or(0).max(0).unsigned_abs()
 }
 
+#[cfg(test)]
+mod replication_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
