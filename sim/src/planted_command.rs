@@ -34,8 +34,9 @@ pub struct PlantedArgs {
     table: Option<PathBuf>,
 }
 
-/// Plants the bugs, and searches for each. Returns whether every bug was found. Some specs describe a harmless change
-/// instead of a bug; the result is also false if such a change caused a violation.
+/// Plants the bugs, and searches for each. Returns whether every bug was found, except those that are marked as not
+/// found yet. Some specs describe a harmless change instead of a bug; the result is also false if such a change caused
+/// a violation.
 pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String> {
     let root = Path::new(".");
     let mut specs = planted::load(&args.dir, root, &args.names)?;

@@ -63,7 +63,7 @@ pub struct Trial {
     /// One result per campaign.
     pub results: Vec<CampaignResult>,
     /// False if the bug was missed and the digest is the same as without the bug. Then either no seed reaches the
-    /// changed code, or the change has no effect.
+    /// changed code, or the change has no effect. A bug that is marked as not found yet is not compared.
     pub is_exercised: bool,
     /// The shrunk scenario of the first campaign that found the bug.
     pub shrunk: Option<ShrunkScenario>,
@@ -97,7 +97,7 @@ impl Simulator<'_> {
                 break;
             }
         }
-        let missed = results.last().filter(|result| result.caught.is_none() && !spec.harmless);
+        let missed = results.last().filter(|result| result.caught.is_none() && !spec.harmless && !spec.not_found_yet);
         // The first seed of the last campaign that ran. Only that campaign can have missed the bug.
         let start = FIRST_SEEDS[results.len() - 1];
         let is_exercised = missed.is_none_or(|result| result.digest != digest_without_bug(start..start + spec.seeds));
@@ -184,12 +184,16 @@ fn digest_without_bug(seeds: Range<u64>) -> String {
 }
 
 impl Trial {
-    /// The problem with this result, if there is one: a campaign missed the bug, an unexpected oracle found it, or a
-    /// harmless change caused a violation.
+    /// The problem with this result, if there is one: a campaign missed the bug, an unexpected oracle found it, a
+    /// harmless change caused a violation, or the mark `not_found_yet` is out of date.
     pub fn error(&self) -> Option<String> {
         let caught: Vec<&str> = self.oracles().collect();
         if self.spec.harmless {
             return caught.first().map(|oracle| format!("the change is harmless, but {oracle} fires"));
+        }
+        if self.spec.not_found_yet {
+            let is_found = caught.len() == self.results.len();
+            return is_found.then(|| format!("caught by {}, so remove `not_found_yet`", caught.join(", ")));
         }
         if !self.is_exercised {
             return Some("never exercised: the runs have the same digest as without the bug".to_string());
@@ -236,6 +240,7 @@ pub(super) mod tests {
             history: "A | family.".into(),
             harmless: oracles.is_empty(),
             oracles: oracles.iter().map(|oracle| oracle.to_string()).collect(),
+            not_found_yet: false,
             refinement: false,
             seeds: 100,
             edits: Vec::new(),

@@ -31,6 +31,9 @@ pub struct Spec {
     /// Whether the change breaks nothing. If so, every seed must pass.
     #[serde(default)]
     pub harmless: bool,
+    /// Marks a known gap of the simulator: a campaign may miss this bug. Once all campaigns find it, the mark must go.
+    #[serde(default)]
+    pub not_found_yet: bool,
     /// The oracles of which one must be the first to report the bug. An entry may also be [`FAILOVER`].
     #[serde(default)]
     pub oracles: Vec<String>,
@@ -71,6 +74,9 @@ impl Spec {
         }
         if self.harmless != self.oracles.is_empty() {
             return Err("a bug must list the oracles that find it; a harmless change must list none".into());
+        }
+        if self.harmless && self.not_found_yet {
+            return Err("a harmless change has nothing to find; remove `not_found_yet`".into());
         }
         if !(1..=SEEDS_MAX).contains(&self.seeds) {
             return Err(format!("`seeds` must be from 1 to {SEEDS_MAX}"));
@@ -175,6 +181,8 @@ mod tests {
         assert_refused(&format!("{HEADER}colour = 3\n{edit}"), "unknown field `colour`");
         assert_refused(&format!("{HEADER}harmless = true\n{edit}"), "a harmless change must list none");
         assert_refused(&format!("{HEADER}{edit}").replace("[\"commit\"]", "[]"), "must list the oracles");
+        let both_marks = format!("{HEADER}harmless = true\nnot_found_yet = true\n{edit}");
+        assert_refused(&both_marks.replace("[\"commit\"]", "[]"), "nothing to find");
         assert_refused(&format!("{HEADER}{edit}").replace("commit", "comit"), "unknown oracle \"comit\"");
         assert_refused(&format!("{HEADER}{edit}").replace("= 9", "= 0"), "from 1 to");
         assert_refused(&format!("{HEADER}{edit}").replace("\"a.rs\"", "\"../a.rs\""), "not a path from the root");
