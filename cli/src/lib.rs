@@ -7,11 +7,11 @@
 
 mod arguments;
 mod backup;
-pub mod bench;
+mod bench;
 mod children;
 mod claims;
 mod cluster;
-pub mod connection;
+mod connection;
 pub mod exit;
 mod kv_commands;
 mod monitoring;
@@ -23,6 +23,7 @@ mod security;
 mod server;
 mod ui;
 
+pub use bench::local::TempDir;
 pub use children::program::own_path;
 pub use kv_commands::EtcdClient;
 pub use process::{logging, output, signals, temp_dir};

@@ -6,7 +6,7 @@
 use crate::cgroup::Cgroup;
 use clap::Args;
 use iosdb::{
-    bench::{local::TempDir, memory},
+    TempDir,
     exit::{CommandError, Exit},
     options::{Format, Global, span},
     output::line,
@@ -263,10 +263,11 @@ impl Report {
 
     /// Reads the peaks of memory. Returns whether all members are alive.
     fn observe(&mut self, cluster: &LocalCluster) -> bool {
-        cluster.members().iter().zip(&mut self.peak_mib).all(|(member, peak)| {
-            let bytes = member.pid().and_then(|pid| memory::peak(pid.as_raw_nonzero().get().cast_unsigned()));
-            bytes.inspect(|bytes| *peak = (bytes >> 20).max(*peak)).is_some()
-        })
+        cluster
+            .members()
+            .iter()
+            .zip(&mut self.peak_mib)
+            .all(|(member, peak)| peak_memory(member).inspect(|bytes| *peak = (bytes >> 20).max(*peak)).is_some())
     }
 
     fn finish(self, global: &Global) -> Result<Exit, CommandError> {
@@ -293,4 +294,11 @@ impl Report {
             Err(CommandError::new(Exit::Unhealthy, violations.join("; ")))
         }
     }
+}
+
+/// The highest resident memory of a member in bytes. `None` once its process has ended.
+fn peak_memory(member: &MemberProcess) -> Option<u64> {
+    let status = fs::read_to_string(format!("/proc/{}/status", member.pid()?.as_raw_nonzero())).ok()?;
+    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
+    line.trim().strip_suffix(" kB")?.parse::<u64>().ok().map(|kb| kb << 10)
 }

@@ -20,9 +20,8 @@
 //! The seed decides the faults and their targets. Everything else depends on real time, so a seed reproduces the
 //! faults but not the run. Only the simulator reproduces a run exactly.
 //!
-//! Three subcommands run benchmarks instead of injecting faults: [`abuse`] adds badly behaved clients, [`costly`] sends
-//! the most costly requests, and [`overload`] sends more writes than the cluster can handle. A fourth, [`slow`],
-//! delays all links or all disks.
+//! Two subcommands inject no faults: [`costly`] sends the most costly requests, and [`slow`] delays all links or all
+//! disks.
 
 mod arguments;
 mod plan;
@@ -52,13 +51,10 @@ mod files;
 mod report;
 mod outcome;
 mod run;
-mod abuse;
 mod cgroup;
 mod costly;
-mod overload;
 mod slow;
 
-use abuse::AbuseOptions;
 use arguments::ChaosOptions;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use costly::CostlyOptions;
@@ -68,7 +64,6 @@ use iosdb::{
     options::{Format, GLOBAL_HEADING, Global, without_empty_variable},
     output,
 };
-use overload::OverloadOptions;
 use std::{path::Path, process::ExitCode};
 
 const EXAMPLES: &str = "\
@@ -95,13 +90,6 @@ struct Arguments {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Measure how much all other clients slow down when some clients of one member misbehave
-    ///
-    /// The misbehaving clients hold idle connections, send garbage, or do not read their answers. The exit code is 8 if
-    /// the slowdown is too high.
-    #[command(before_help = "Examples:\n  ios-chaos abuse\n  ios-chaos abuse --idle 1000 --garbage 100 --turns 1\n  \
-                             ios-chaos abuse --deaf 0 --rate 5000 --endpoints 10.0.0.1:8080,10.0.0.2:8080")]
-    Abuse(AbuseOptions),
     /// Send the most costly requests of a limited user and a stranger to three members with limited memory
     ///
     /// Each member runs in a cgroup, which needs root. The exit code is 8 if a member is killed or does not restart, if
@@ -109,13 +97,6 @@ enum Command {
     #[command(before_help = "Examples:\n  ios-chaos costly\n  \
                              ios-chaos costly --memory 2GiB --quota 40MiB --for 1m --ios target/release/ios")]
     Costly(CostlyOptions),
-    /// Throttle the links or the disks of a temporary cluster, and measure the cluster at 0.5 to 10 times its capacity
-    ///
-    /// --timeout sets the deadline of each write. The exit code is 8 if goodput falls, if refreshes of a lease are
-    /// slow, if the load causes an election, or if the outcomes of writes are unknown or wrong.
-    #[command(before_help = "Examples:\n  ios-chaos overload --plot overload.svg\n  \
-                             ios-chaos overload --bottleneck disk --mbits 40 --timeout 2s")]
-    Overload(OverloadOptions),
     /// Check that clusters of 3 and 5 start, take writes and fail over with round trips of 2 s, and with syncs of 5 s
     ///
     /// A minute after the delays have ended, a failover must be quick again. The exit code is 8 if a step fails.
@@ -151,9 +132,7 @@ fn run(Arguments { chaos, mut global, json, command }: Arguments) -> Result<Exit
     }
     match command {
         None => run::run(&global, &chaos.with_possible_faults()?),
-        Some(Command::Abuse(bench)) => abuse::abuse(&global, &bench),
         Some(Command::Costly(bench)) => costly::costly(&global, &bench),
-        Some(Command::Overload(bench)) => overload::overload(&global, &bench),
         Some(Command::Slow) => slow::run(),
     }
 }

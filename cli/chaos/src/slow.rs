@@ -2,7 +2,7 @@
 
 use crate::{access::Access, members, slow_disk::SlowDisks};
 use iosdb::{
-    bench::local::TempDir,
+    TempDir,
     exit::{CommandError, Exit},
     output::line,
 };

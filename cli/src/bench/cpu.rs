@@ -26,7 +26,7 @@ const TICK: Span = Span::millis(10);
 
 /// The processes of the members that run on this machine.
 pub struct Servers {
-    pub pids: BTreeSet<u32>,
+    pids: BTreeSet<u32>,
     /// The number of members whose processes were found.
     pub found_members: usize,
     /// The number of members of the cluster.

@@ -12,16 +12,15 @@
 
 pub mod arguments;
 mod probe;
-pub mod workload;
-pub mod load;
+mod workload;
+mod load;
 mod background;
-pub mod schedule;
-pub mod measurement;
-pub mod cpu;
-pub mod report;
+mod schedule;
+mod measurement;
+mod cpu;
+mod report;
 mod csv;
 pub mod local;
-pub mod memory;
 
 pub use probe::{disk, put};
 

@@ -119,7 +119,7 @@ fn describe_cpu_time(servers: &Servers, measurement: &Measurement) -> String {
 }
 
 /// A table of percentiles in microseconds, one row per histogram.
-pub fn times_table(rows: &[(&str, &Histogram<u64>)]) -> String {
+fn times_table(rows: &[(&str, &Histogram<u64>)]) -> String {
     let mut heading = vec!["TIMES IN us", "COUNT"];
     heading.extend(QUANTILES.map(|(name, _)| name));
     let rows: Vec<Vec<String>> = rows
@@ -134,7 +134,7 @@ pub fn times_table(rows: &[(&str, &Histogram<u64>)]) -> String {
 }
 
 /// The count, the mean and the percentiles of one histogram. Times are in nanoseconds.
-pub fn times_json(name: &str, times: &Histogram<u64>) -> Value {
+fn times_json(name: &str, times: &Histogram<u64>) -> Value {
     let mut row = json!({"name": name, "count": times.len(), "mean_ns": times.mean() as u64});
     for (label, quantile) in QUANTILES {
         row[format!("{label}_ns")] = times.value_at_quantile(quantile).into();

@@ -27,6 +27,8 @@ mod usage;
 mod users;
 mod doctor;
 mod addresses;
+#[cfg(target_os = "linux")]
+mod many_connections;
 mod ownership;
 mod etcd_import;
 mod etcd_metrics;

@@ -37,7 +37,7 @@ fn metric(cluster: &Cluster, id: u8, name: &str) -> f64 {
 /// The peak resident memory of a member. The program's code is not counted, because the code is several times larger in
 /// a debug build than in a release build.
 #[cfg(target_os = "linux")]
-fn peak_memory(cluster: &Cluster, id: u8) -> usize {
+pub fn peak_memory(cluster: &Cluster, id: u8) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(id).as_raw_nonzero())).unwrap();
     let bytes = |name| {
         let kib = status.lines().find_map(|line| line.strip_prefix(name)?.strip_suffix("kB")).unwrap();

@@ -125,19 +125,6 @@ impl ClientLimits {
     /// The memory of an idle HTTP connection.
     pub const CONNECTION_BYTES: usize = 40 << 10;
 
-    /// An upper bound on the memory, in bytes, that native connections use. The arguments are numbers of
-    /// connections: `idle` ones are silent, `unidentified` ones never complete a request, and `not_reading` ones do not
-    /// read their responses.
-    pub fn memory_bound(&self, idle: usize, unidentified: usize, not_reading: usize) -> usize {
-        // The budget does not count the `Connection` struct itself, nor the buffers that it keeps for the next request.
-        const CONNECTION_BYTES: usize = 16 << 10;
-        const RESPONSE_MAX: usize = 2 << 20;
-        const ITERATION_BYTES: usize = 32 << 20;
-        let requests = if unidentified > 0 { self.memory / UNIDENTIFIED_DIVISOR } else { 0 };
-        let responses = (not_reading * (QUEUE_MAX + RESPONSE_MAX)).min(self.memory);
-        (idle + unidentified + not_reading) * CONNECTION_BYTES + requests + responses + ITERATION_BYTES
-    }
-
     /// Maximum bytes of a whole request. As in etcd, this allows an extra 512 KiB for keys and encoding.
     pub fn message_bytes(&self) -> usize {
         self.request_bytes + (512 << 10)

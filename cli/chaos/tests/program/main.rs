@@ -1,9 +1,7 @@
 //! End-to-end tests of the program `ios-chaos`, and the search for costly requests.
 
-mod abuse;
 mod costly;
 mod faults;
-mod overload;
 
 use serde_json::Value;
 use std::{
