@@ -61,7 +61,7 @@ use costly::CostlyOptions;
 use iosdb::{
     exit::{CommandError, Exit},
     logging,
-    options::{Format, GLOBAL_HEADING, Global, without_empty_variable},
+    options::{Format, GLOBAL_HEADING, Global, with_global_options_once, without_empty_variable},
     output,
 };
 use std::{path::Path, process::ExitCode};
@@ -111,7 +111,7 @@ fn main() -> ExitCode {
         return iosdb::main();
     }
     output::detect_terminals();
-    let matches = Arguments::command().mut_args(without_empty_variable).get_matches();
+    let matches = with_global_options_once(Arguments::command().mut_args(without_empty_variable)).get_matches();
     let exit =
         run(Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())).unwrap_or_else(|error| {
             if !error.message.is_empty() {

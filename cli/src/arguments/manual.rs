@@ -1,6 +1,9 @@
 //! `ios manual`: writes a man page for each command, from the definition of the command line.
 
-use crate::exit::{CommandError, Exit};
+use crate::{
+    exit::{CommandError, Exit},
+    options::with_global_options_once,
+};
 use clap::{Command, builder::StyledStr};
 use clap_mangen::{
     Man,
@@ -9,8 +12,7 @@ use clap_mangen::{
 use std::{fs, io, path::Path};
 
 pub fn run(program: Command, directory: &Path) -> Result<Exit, CommandError> {
-    let mut program = program.disable_help_subcommand(true);
-    program.build();
+    let program = with_global_options_once(program.disable_help_subcommand(true));
     let written = fs::create_dir_all(directory).and_then(|()| write_pages(&program, directory));
     written.map(|()| Exit::Ok).map_err(|error| CommandError::system(&format!("write {}", directory.display()), error))
 }

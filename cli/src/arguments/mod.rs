@@ -19,7 +19,7 @@ use crate::{
     monitoring::usage::UsageCommand,
     options::{
         ENV_PREFIX, Format, GLOBAL_HEADING, Global, MemberArguments, Serve, node, span, variables,
-        without_empty_variable,
+        with_global_options_once, without_empty_variable,
     },
     process::output,
     security::{certificates::Certificates, users::UsersCommand},
@@ -108,9 +108,10 @@ impl Arguments {
             .map_err(|advice| clap::Error::raw(ErrorKind::InvalidSubcommand, format!("{advice}\n")))?;
         let matches = command.try_get_matches_from_mut(line);
         let matches = matches.map_err(|error| match error.kind() {
-            // The groups of commands appear only in the help, so they are built only when help is requested.
-            ErrorKind::DisplayHelp => {
-                groups::with_groups(Self::command()).try_get_matches_from(line).err().unwrap_or(error)
+            // Laying out the help takes time, so it is done only when help is shown.
+            ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+                let program = groups::with_groups(Self::command().mut_args(without_empty_variable));
+                with_global_options_once(program).try_get_matches_from(line).err().unwrap_or(error)
             }
             _ => spellings::with_advice(&Self::command(), line, error),
         })?;

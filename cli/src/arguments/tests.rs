@@ -217,3 +217,42 @@ fn a_misspelt_environment_variable_is_refused() {
         assert_eq!(error_for(name), None, "{name}");
     }
 }
+
+fn help_of(line: &str) -> String {
+    Arguments::parse_from(&Vec::from_iter(line.split_whitespace().map(OsString::from)), &[]).unwrap_err().to_string()
+}
+
+/// Whether `help` has an entry for this option. Examples and descriptions may mention any option.
+fn lists(help: &str, option: &str) -> bool {
+    let mut entries = help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --"));
+    entries.any(|line| line.split([' ', '[']).find_map(|word| word.strip_prefix("--")) == Some(option))
+}
+
+fn options_of(command: &clap::Command) -> Vec<&str> {
+    command.get_arguments().filter(|option| !option.is_hide_set()).filter_map(clap::Arg::get_long).collect()
+}
+
+fn check_help_below(path: &str, parent: &clap::Command, global: &[&str]) {
+    for command in parent.get_subcommands().filter(|command| !command.is_hide_set()) {
+        let (path, own) = (format!("{path} {}", command.get_name()), options_of(command));
+        let bare = command.is_arg_required_else_help_set().then(|| path.clone());
+        for line in [format!("{path} -h"), format!("{path} --help"), format!("help {path}")].into_iter().chain(bare) {
+            let help = help_of(&format!("ios {line}"));
+            assert!(help.contains("`ios --help` lists the global options"), "{line}: {help}");
+            for option in own.iter().chain(global) {
+                assert_eq!(lists(&help, option), own.contains(option), "{line}: --{option}: {help}");
+            }
+        }
+        check_help_below(&path, command, global);
+    }
+}
+
+#[test]
+fn help_of_a_command_lists_its_own_options_and_points_to_the_global_ones() {
+    let program = Arguments::command();
+    let (global, help) = (options_of(&program), help_of("ios --help"));
+    assert!(global.iter().all(|option| lists(&help, option)), "{help}");
+    check_help_below("", &program, &global);
+    assert!(lists(&help_of("ios tls renew --help"), "dir"), "`ios --help` lacks the options of `ios tls`");
+    assert_eq!(help_of("ios --timeout 1s put --json --help"), help_of("ios put --help"));
+}

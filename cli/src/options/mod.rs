@@ -1,7 +1,10 @@
 //! The options that several commands share, and the parsers of their values.
 
 pub(crate) mod client_tls;
+mod help;
 pub(crate) mod login;
+
+pub use help::with_global_options_once;
 
 use clap::{Arg, Args, ValueEnum};
 use client_tls::{TlsOptions, endpoint};
@@ -13,8 +16,7 @@ use iosdb_core::{
 use iosdb_store::{TTL_MAX, TTL_MIN};
 use std::{ffi::OsString, path::PathBuf};
 
-/// The heading of the global options in each command's help. A separate heading puts them after the command's own
-/// options.
+/// The heading of the global options in the program's help.
 pub const GLOBAL_HEADING: &str = "Global options";
 
 /// The names of all environment variables of Ios begin with this.

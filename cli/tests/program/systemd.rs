@@ -65,4 +65,5 @@ fn man_pages_have_the_examples_and_omit_hidden_commands() {
     assert!(page("ios.1").unwrap().contains("\n.SH \"EXIT CODES\"\n.nf\n"));
     assert!(page("ios-tls-issue.1").unwrap().contains("\n.SH EXAMPLE\n.nf\n  ios tls issue billing\n"));
     assert!(page("ios-guard.1").is_err() && page("ios-manual.1").is_err());
+    assert!(page("ios.1").unwrap().contains("cacert") && !page("ios-put.1").unwrap().contains("cacert"));
 }
