@@ -1,8 +1,10 @@
-//! Commands that run as root leave no root-owned files in another user's data directory.
+//! Root works in another user's directory: it hands over what it creates, and nothing else, and follows no link.
 
 use crate::{
     fixture::{
-        Cluster, clean, code_and_text, eventually,
+        Cluster, Process,
+        archive::Archive,
+        clean, code_and_text, eventually,
         pages::commands,
         shell,
         users::{as_service, unprivileged},
@@ -10,7 +12,55 @@ use crate::{
     tools::{require_root, tool},
 };
 use rustix::process::Signal;
-use std::{os::unix::fs::chown, process::Command};
+use std::{fs, os::unix::fs::chown, process::Command};
+
+const AS_OWNER: &str = "setpriv --reuid 61234 --regid 61234 --clear-groups";
+const SERVE: &str = "./ios serve --config ios.toml --data n0 --init";
+
+/// A cluster of one member that does not run. Its folder belongs to the owner, and has the program as `./ios`.
+fn site() -> Cluster {
+    require_root();
+    tool("setpriv");
+    unprivileged(1).0
+}
+
+fn sh(cluster: &Cluster, line: &str) -> Command {
+    let mut command = Command::new("sh");
+    clean(&mut command);
+    command.args(["-ec", line]).current_dir(cluster.root.path());
+    command
+}
+
+#[track_caller]
+fn run(cluster: &Cluster, line: &str) -> String {
+    let (code, text) = code_and_text(&mut sh(cluster, line));
+    assert_eq!(code, 0, "{line}: {text}");
+    text
+}
+
+#[track_caller]
+fn assert_refused(cluster: &Cluster, line: &str, why: &str) -> String {
+    let (code, text) = code_and_text(&mut sh(cluster, &format!("timeout -s KILL 20 {line}")));
+    assert!(code != 0 && text.contains(why), "{line}: exit {code} without {why:?}: {text}");
+    text
+}
+
+/// Starts a member, and waits until it has taken a write.
+#[track_caller]
+fn start(cluster: &Cluster, line: &str) -> Process {
+    let member = Process::start(&mut sh(cluster, &format!("exec {line} 2>member.log")));
+    run(cluster, "./ios incr starts --config ios.toml --timeout 20s || { cat member.log; false; }");
+    member
+}
+
+fn as_etcd(cluster: &Cluster) -> String {
+    let (client, peer) = (cluster.client_address(0), cluster.peer_address(0));
+    format!(
+        "./ios etcd --data-dir n0 --listen-client-urls http://{client} --advertise-client-urls http://{client} \
+         --listen-peer-urls http://{peer} --initial-advertise-peer-urls http://{peer} \
+         --initial-cluster default=http://{peer}"
+    )
+}
 
 fn root_owned_files(cluster: &Cluster) -> String {
     code_and_text(Command::new("find").arg(cluster.root.path()).args(["-user", "0", "-not", "-name", "*.backup"])).1
@@ -26,16 +76,12 @@ fn root_leaves_no_root_owned_files_in_the_directory_of_a_service() {
         clean(&mut command);
         code_and_text(command.args(line.split(' ')).args(["--config", "ios.toml"]).current_dir(cluster.root.path()))
     };
-    // `serve` refuses to run as root, and prints a command that starts the member as the owner of the directory.
     let start = |id: u8| {
-        let (code, text) = as_root(&format!("serve --id {id} --data {}", cluster.data(id).display()));
-        assert!(code == 2 && text.contains("belongs to user 61234") && text.contains("systemctl restart"), "{text}");
-        let command = text.lines().find(|line| line.contains("setpriv")).unwrap();
-        shell(&format!("cd {} && {command}", cluster.root.path().display()))
+        let serve = format!("{AS_OWNER} ./ios serve --config ios.toml --id {id} --data n{id}");
+        shell(&format!("cd {} && {serve}", cluster.root.path().display()))
     };
     let members = [start(0), start(1)];
     cluster.ios(&["health", "--wait"]);
-    assert_eq!(as_root("serve --id 0 --init --data new").0, 2);
     let (code, text) = as_root("dev --base-port 19310 --data .");
     assert!(code == 2 && text.contains("belongs to user 61234"), "{text}");
     let (code, text) = as_root("serve --id 0 --data .");
@@ -56,7 +102,7 @@ fn root_leaves_no_root_owned_files_in_the_directory_of_a_service() {
     cluster.ios(&["health", "--wait"]);
     drop((members, restarted));
 
-    for line in ["init --id 0 --data new", "restore a.backup --id 0 --data restored", "recover seal n0"] {
+    for line in ["init --id 0 --data above/new", "restore a.backup --id 0 --data restored", "recover seal n0"] {
         let (code, text) = as_root(line);
         assert!(code == 0 && text.contains("belong to user 61234"), "{line}: {text}");
     }
@@ -73,4 +119,167 @@ fn error_reports_a_root_owned_file_and_the_repair_command() {
     assert!(text.contains("identity belongs to user root") && text.contains("runs as user 61234"), "{text}");
     assert!(shell(text.lines().last().unwrap()).wait_for_success(), "{text}");
     assert_eq!(root_owned_files(&cluster), "");
+}
+
+#[test]
+fn root_and_the_owner_take_turns_to_run_a_member() {
+    let cluster = site();
+    for serve in [SERVE, &as_etcd(&cluster)] {
+        run(&cluster, "rm -r n0/*");
+        for user in ["", AS_OWNER, ""] {
+            let member = start(&cluster, &format!("{user} {serve}"));
+            run(&cluster, "./ios backup a.backup --config ios.toml");
+            drop(member);
+            assert_eq!(run(&cluster, "find n0 -user 0 -not -name '.*'"), "");
+        }
+    }
+    run(&cluster, "rm -r n0; ./ios restore a.backup --data n0 --for-etcd");
+    let _member = start(&cluster, &format!("{AS_OWNER} {}", as_etcd(&cluster)));
+    assert_eq!(cluster.ios(&["get", "starts"]), "4\n");
+}
+
+#[test]
+fn a_member_of_root_survives_a_chown_and_hands_over_only_new_files() {
+    let cluster = site();
+    for (chown, serve) in [("chown -R", SERVE), ("chown", SERVE), ("chown", &as_etcd(&cluster))] {
+        run(&cluster, "rm -r n0; mkdir n0");
+        let member = start(&cluster, serve);
+        run(&cluster, &format!("{chown} 61234:61234 n0; ./ios backup a.backup --config ios.toml"));
+        assert_ne!(run(&cluster, "find n0/snap -type f -user 61234"), "");
+        drop(member);
+        drop(start(&cluster, serve));
+        if chown == "chown" {
+            assert_eq!(run(&cluster, "stat -c %u n0/identity n0/log"), "0\n0\n");
+            let error = assert_refused(&cluster, &format!("{AS_OWNER} {serve}"), "belongs to user root");
+            run(&cluster, error.lines().last().unwrap());
+        }
+        let _member = start(&cluster, &format!("{AS_OWNER} {serve}"));
+        assert_eq!(cluster.ios(&["get", "starts"]), "3\n");
+    }
+}
+
+/// Commands that plant something at a path, and what root says about it.
+const TRAPS: [(&str, &str); 4] = [
+    ("ln -s $PWD/vault/secret", "is a symbolic link"),
+    ("ln -s $PWD/vault/missing", "is a symbolic link"),
+    ("ln vault/secret", "is a hard link"),
+    ("mkfifo", "is a special file"),
+];
+const MAKE_VAULT: &str = "mkdir -m 700 vault; echo precious > vault/secret";
+
+fn assert_vault_is_untouched(cluster: &Cluster) {
+    assert_eq!(run(cluster, "ls -A vault; cat vault/secret; find vault -not -user 0"), "secret\nprecious\n");
+}
+
+#[test]
+fn root_opens_nothing_that_the_owner_has_planted_in_a_data_directory() {
+    let cluster = site();
+    drop(start(&cluster, &format!("{AS_OWNER} {SERVE}")));
+    run(&cluster, &format!("{MAKE_VAULT}; mv n0 intact"));
+    let names = "LOCK identity identity.new genesis initial-cluster space events JOINING log snap member \
+                 restored.backup log/00000001.seg snap/000000000009.snap";
+    for name in names.split(' ') {
+        for (plant, why) in TRAPS {
+            run(&cluster, &format!("rm -rf n0; cp -al intact n0; rm -rf n0/{name}; {plant} n0/{name}"));
+            for line in [SERVE, &as_etcd(&cluster), "./ios fsck n0", "./ios recover seal n0", "./ios init --data n0"] {
+                assert_refused(&cluster, line, why);
+            }
+        }
+    }
+    // Hard links to the owner's own files do no harm.
+    run(&cluster, "rm -r n0; cp -al intact n0");
+    drop(start(&cluster, SERVE));
+    run(&cluster, "ln -s ../vault/secret n0/DISPLACED");
+    assert_refused(&cluster, SERVE, "is a symbolic link");
+    assert_vault_is_untouched(&cluster);
+}
+
+/// An `emptyDir` of Kubernetes has the mode 777, and OpenShift puts its users into root's group.
+#[test]
+fn root_follows_no_link_in_its_own_directory_if_others_may_write_there() {
+    let cluster = site();
+    run(&cluster, MAKE_VAULT);
+    for mode in [777, 775] {
+        run(&cluster, &format!("rm -rf n0; mkdir -m {mode} n0; ln -s ../vault/secret n0/LOCK"));
+        assert_refused(&cluster, SERVE, "is a symbolic link");
+    }
+    assert_vault_is_untouched(&cluster);
+}
+
+#[test]
+fn root_follows_no_link_that_is_planted_while_its_member_runs() {
+    let cluster = site();
+    let _member = start(&cluster, SERVE);
+    run(&cluster, &format!("{MAKE_VAULT}; rmdir n0/snap; ln -s ../vault n0/snap"));
+    // A backup needs a new file.
+    let mut backup = Process::start(&mut sh(&cluster, "exec ./ios backup a.backup --config ios.toml --timeout 60s"));
+    eventually("the doctor reports the refusal", || {
+        code_and_text(&mut cluster.command(&["doctor"])).1.contains("link")
+    });
+    run(&cluster, "mkdir new; for n in $(seq -f %012g 0 99); do ln vault/secret new/$n.snap; done");
+    run(&cluster, "rm n0/snap; mv new n0/snap");
+    assert_eq!(backup.end().0, Some(0));
+    assert_vault_is_untouched(&cluster);
+}
+
+#[test]
+fn the_owner_can_start_after_root_was_killed_at_any_handover() {
+    let cluster = site();
+    tool("strace");
+    for call in 1.. {
+        let strace = format!("strace -f -o /dev/null -e trace=fchown -e inject=fchown:signal=KILL:when={call}");
+        let init = format!("rm -r n0; {strace} ./ios init --config ios.toml --data n0 || echo killed");
+        if !run(&cluster, &init).contains("killed") {
+            assert!(call > 5, "three directories, the lock and the identity are handed over");
+            break;
+        }
+        drop(start(&cluster, &format!("{AS_OWNER} {SERVE}")));
+    }
+}
+
+#[test]
+fn root_without_capabilities_keeps_its_files_and_says_so() {
+    let cluster = site();
+    run(&cluster, "chmod 777 . n0");
+    for dropped in ["-chown", "-dac_override", "-all"] {
+        let limited = format!("setpriv --bounding-set {dropped} --inh-caps -all");
+        let text = run(&cluster, &format!("rm -r n0/*; {limited} ./ios init --config ios.toml --data n0"));
+        assert!(text.contains("chown -R"), "{dropped}: {text}");
+        drop(start(&cluster, &format!("{limited} {SERVE}")));
+        let log = fs::read_to_string(cluster.root.path().join("member.log")).unwrap();
+        assert_eq!(log.matches("cannot hand new files over to user 61234").count(), 1, "{dropped}: {log}");
+    }
+}
+
+#[test]
+fn root_hands_over_an_archive_but_no_other_backup() {
+    let cluster = site();
+    let _member = start(&cluster, &format!("{AS_OWNER} {SERVE}"));
+    run(&cluster, &format!("{AS_OWNER} mkdir archive; ./ios backup a.backup --config ios.toml"));
+    drop(Archive { target: "archive".into(), variables: Vec::new() }.follow(&cluster, ""));
+    assert_eq!(run(&cluster, "find archive a.backup -user 0 -not -name '.*'"), "a.backup\n");
+    run(&cluster, &format!("{AS_OWNER} ./ios restore archive --config ios.toml --data restored"));
+}
+
+#[test]
+fn root_opens_nothing_that_the_owner_has_planted_among_backups_and_certificates() {
+    let cluster = site();
+    let _member = start(&cluster, &format!("{AS_OWNER} {SERVE}"));
+    run(
+        &cluster,
+        &format!("{MAKE_VAULT}; {AS_OWNER} ./ios tls init --config ios.toml; {AS_OWNER} mkdir -p old/member"),
+    );
+    for (name, line) in [
+        ("a.backup", "./ios backup a.backup --config ios.toml"),
+        ("a.backup", "./ios restore a.backup --data restored"),
+        ("old/member/snap", "./ios restore old/member/snap/db --data old --for-etcd"),
+        ("tls/authority/issued", "./ios tls renew"),
+        ("tls/authority", "./ios tls renew"),
+    ] {
+        for (plant, why) in TRAPS {
+            run(&cluster, &format!("rm -rf {name}; {plant} {name}"));
+            assert_refused(&cluster, line, why);
+        }
+    }
+    assert_vault_is_untouched(&cluster);
 }

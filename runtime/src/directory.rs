@@ -20,17 +20,19 @@
 //! content of the files. A *disk* is one formatted directory, with its own random id.
 //!
 //! Directories and files are created with permissions for their owner only. If other users can read an existing
-//! directory, the member uses it but logs a warning. Root must not leave root-owned files in another user's
-//! directory: see [`Owner`].
+//! directory, the member uses it but logs a warning. Root may work in the directory of another user:
+//! see [`GuardedPath`].
 
 mod folder;
 mod formatting;
+mod guarded;
 mod owner;
 mod space;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use folder::Folder;
+pub use guarded::GuardedPath;
 pub use owner::Owner;
 
 use formatting::Step;
@@ -63,6 +65,9 @@ const SNAPSHOTS: &str = "snap";
 const FORGETFUL: &str = "FORGETFUL";
 const DISPLACED: &str = "DISPLACED";
 const JOINING: &str = "JOINING";
+/// What a member may create before the directory is formatted.
+const NAMES_WHILE_BLANK: [&str; 9] =
+    [LOCK, GENESIS, INITIAL_CLUSTER, SPACE, EVENTS, LOG, SNAPSHOTS, JOINING, formatting::TEMPORARY_IDENTITY];
 /// How long to wait for a lock that another process holds. That process might be about to exit, as in
 /// `kill PID && ios serve ...`.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -129,9 +134,6 @@ pub enum DirectoryError {
          To use the separate cluster after all, stop the old members, and delete {path}/{DISPLACED}"
     )]
     Displaced { path: PathBuf, commands: String },
-    /// The process runs as root, but the directory belongs to another user.
-    #[error("data directory {path} belongs to {owner}, who could not use the files that root would write there")]
-    OtherOwner { path: PathBuf, owner: Owner },
     /// A system call failed.
     #[error(
         "cannot {operation} {path}: {error}{}",
@@ -157,7 +159,7 @@ fn advice_for(path: &Path, error: &io::Error) -> Option<String> {
         StorageFull | QuotaExceeded => Some("free some space there, and try again".to_owned()),
         ReadOnlyFilesystem => Some("mount it writable, or choose another directory".to_owned()),
         NotFound | NotADirectory => Some("check the path".to_owned()),
-        PermissionDenied => owner::explain_denial(path),
+        PermissionDenied if error.raw_os_error().is_some() => owner::explain_denial(path),
         _ => None,
     }
 }
@@ -174,24 +176,12 @@ impl Directory {
         Ok(directory)
     }
 
-    /// Fails if this process runs as root and the directory belongs to another user.
-    /// A member checks this before it writes anything.
-    pub fn check_owner(path: &Path) -> Result<(), DirectoryError> {
-        let Some(owner) = Owner::to_preserve_as_root(path) else { return Ok(()) };
-        Err(match contents(path)? {
-            // Foreign files mean that the path is wrong, so the error must not advise changing the owner of those
-            // files.
-            Contents::Foreign(found) => DirectoryError::Foreign { path: path.to_owned(), found },
-            _ => DirectoryError::OtherOwner { path: path.to_owned(), owner },
-        })
-    }
-
     /// Checks the permissions of all files up front, because the journal would treat an unreadable file as damaged.
     /// Other errors are left to the journal: a member can start on a read-only file system, for example.
     fn check_access(&self, access: Access) -> Result<(), DirectoryError> {
         let mut paths = vec![self.path.clone(), self.path.join(IDENTITY)];
         for directory in [LOG, SNAPSHOTS] {
-            let names = names_in(&self.path.join(directory)).unwrap_or_default();
+            let names = names_in(&self.folder, directory).unwrap_or_default();
             let files = names.iter().filter_map(|name| parse_file_name(directory, name));
             paths.push(self.path.join(directory));
             paths.extend(files.map(|file| self.path.join(file.to_string())));
@@ -200,7 +190,7 @@ impl Directory {
             Err(error @ Errno::ACCESS) => Err(unusable(path, "open")(error.into())),
             _ => Ok(()),
         };
-        check(&self.path.join(GENESIS), Access::READ_OK)?;
+        [GENESIS, INITIAL_CLUSTER].iter().try_for_each(|name| check(&self.path.join(name), Access::READ_OK))?;
         paths.iter().try_for_each(|path| check(path, access))
     }
 
@@ -208,7 +198,8 @@ impl Directory {
     /// meanwhile.
     pub fn open_to_read(path: &Path) -> Result<Self, DirectoryError> {
         check_formatted(path)?;
-        let lock = match File::open(path.join(LOCK)) {
+        let folder = open_folder(path)?;
+        let lock = match folder.named_file(LOCK, OFlags::RDONLY) {
             Ok(lock) => Some(lock),
             // Without a lock file there is no writer, because every writer creates that file first.
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
@@ -217,7 +208,7 @@ impl Directory {
         if let Some(lock) = &lock {
             lock_file(path, lock, FlockOperation::NonBlockingLockShared, LOCK_TIMEOUT)?;
         }
-        let directory = Self::with_lock(path, lock)?;
+        let directory = Self::with_lock(path, folder, lock);
         directory.check_access(Access::READ_OK)?;
         Ok(directory)
     }
@@ -257,7 +248,8 @@ impl Directory {
         if self.recorded_genesis().as_ref() == Some(genesis) {
             // The process that wrote the file may have been killed before its sync. The directory needs no sync here,
             // because it is synced when it is opened or formatted.
-            return perform([Step::Sync(self.path.join(GENESIS))]);
+            let synced = retry_on_shortage(|| self.folder.named_file(GENESIS, OFlags::RDONLY)?.sync_all());
+            return synced.map_err(unusable(&self.path.join(GENESIS), "sync"));
         }
         perform([Step::Write(self.path.join(GENESIS), genesis.encode()), Step::Sync(self.path.clone())])
     }
@@ -275,14 +267,14 @@ impl Directory {
 
     /// The text of [`Directory::record_initial_cluster`]. `None` if it is missing or damaged.
     pub fn initial_cluster(&self) -> Option<String> {
-        let content = retry_on_shortage(|| fs::read_to_string(self.path.join(INITIAL_CLUSTER))).ok()?;
+        let content = retry_on_shortage(|| self.folder.read_text(INITIAL_CLUSTER)).ok()?;
         let (text, checksum) = content.trim_end().rsplit_once('\n')?;
         (checksum.parse() == Ok(crc32fast::hash(text.as_bytes()))).then(|| text.to_owned())
     }
 
     /// The time since [`Directory::record_initial_cluster`].
     pub(crate) fn initial_cluster_age(&self) -> Option<Span> {
-        let written = u64::try_from(fs::metadata(self.path.join(INITIAL_CLUSTER)).ok()?.mtime()).ok()?;
+        let written = u64::try_from(self.folder.locate(INITIAL_CLUSTER).ok()?.stat().ok()?.st_mtime).ok()?;
         Some(Span::secs(iosdb_net::clock::unix_seconds().saturating_sub(written)))
     }
 
@@ -292,7 +284,7 @@ impl Directory {
 
     /// Fails if the member has given way to an older cluster.
     pub fn check_not_displaced(path: &Path) -> Result<(), DirectoryError> {
-        match retry_on_shortage(|| fs::read_to_string(path.join(DISPLACED))) {
+        match retry_on_shortage(|| Folder::open(path)?.read_text(DISPLACED)) {
             Ok(commands) => Err(DirectoryError::Displaced { path: path.to_owned(), commands }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             Err(error) => Err(unusable(&path.join(DISPLACED), "read")(error)),
@@ -307,7 +299,7 @@ impl Directory {
     }
 
     fn recorded_genesis(&self) -> Option<Configuration> {
-        Configuration::decode(&retry_on_shortage(|| fs::read(self.path.join(GENESIS))).ok()?)
+        Configuration::decode(&retry_on_shortage(|| self.folder.read(GENESIS)).ok()?)
     }
 
     /// Creates the directory if necessary and locks it. Call [`Directory::format`] next. The directory must be
@@ -365,6 +357,16 @@ impl Directory {
     /// and a backup. These are foreign files until [`Directory::record_initial_cluster`].
     pub const RESTORE_SOURCES: [&str; 3] = ["member", "member.etcd", "restored.backup"];
 
+    /// Creates the directory for [`Directory::RESTORE_SOURCES`], unless it exists.
+    pub fn create_for_sources(path: &Path) -> Result<(), DirectoryError> {
+        perform(formatting::top_directory(path))
+    }
+
+    /// Reads the identity without the lock, so the member may be running.
+    pub fn peek_identity(path: &Path) -> Option<Identity> {
+        identity_of(&Folder::open(path).ok()?.read(IDENTITY).ok()?).ok()
+    }
+
     /// Whether the directory is blank, apart from [`Directory::RESTORE_SOURCES`].
     pub fn has_only_sources(path: &Path) -> Result<bool, DirectoryError> {
         Ok(matches!(contents_except(path, &Self::RESTORE_SOURCES)?, Contents::Missing | Contents::Blank))
@@ -381,9 +383,8 @@ impl Directory {
         Self::lock_within(path, Duration::ZERO)
     }
 
-    fn with_lock(path: &Path, lock: Option<File>) -> Result<Self, DirectoryError> {
-        let folder = Folder::open(path).map_err(unusable(path, "open"))?;
-        Ok(Self { path: path.to_owned(), folder, _lock: lock, last_read: None })
+    fn with_lock(path: &Path, folder: Folder, lock: Option<File>) -> Self {
+        Self { path: path.to_owned(), folder, _lock: lock, last_read: None }
     }
 
     fn lock(path: &Path) -> Result<Self, DirectoryError> {
@@ -392,10 +393,10 @@ impl Directory {
 
     fn lock_within(path: &Path, timeout: Duration) -> Result<Self, DirectoryError> {
         let lock_path = path.join(LOCK);
-        let open = |writable| File::options().read(true).write(writable).create(writable).mode(0o600).open(&lock_path);
-        let lock = retry_on_shortage(|| match open(true) {
+        let folder = open_folder(path)?;
+        let lock = retry_on_shortage(|| match folder.named_file(LOCK, OFlags::RDWR | OFlags::CREATE) {
             // On a read-only file system a member can still start, and waits until it can write.
-            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => open(false),
+            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => folder.named_file(LOCK, OFlags::RDONLY),
             result => result,
         });
         let lock = lock.map_err(unusable(&lock_path, "open"))?;
@@ -404,7 +405,7 @@ impl Directory {
         if lock.set_len(0).and_then(|()| writeln!(&lock, "{}", std::process::id())).is_err() {
             tracing::debug!(path = %lock_path.display(), "cannot write the pid to the lock file");
         }
-        Self::with_lock(path, Some(lock))
+        Ok(Self::with_lock(path, folder, Some(lock)))
     }
 
     /// Whether all users may access the directory. Group permissions do not count, because container orchestrators
@@ -419,8 +420,9 @@ impl Directory {
 
     /// When the journal was last written, as far as the file system tells.
     pub(crate) fn last_write(&self) -> UnixTime {
-        let files = fs::read_dir(self.path.join(LOG)).into_iter().flatten().flatten();
-        let seconds = files.filter_map(|file| u64::try_from(file.metadata().ok()?.mtime()).ok()).max();
+        let names = names_in(&self.folder, LOG).unwrap_or_default();
+        let files = names.iter().filter_map(|name| self.folder.stat(parse_file_name(LOG, name)?).ok());
+        let seconds = files.filter_map(|file| u64::try_from(file.st_mtime).ok()).max();
         UnixTime(seconds.unwrap_or(0).saturating_mul(1000))
     }
 
@@ -428,6 +430,23 @@ impl Directory {
     pub(crate) fn folder(&self) -> &Folder {
         &self.folder
     }
+}
+
+fn open_folder(path: &Path) -> Result<Folder, DirectoryError> {
+    retry_on_shortage(|| Folder::open(path)).map_err(unusable(path, "open"))
+}
+
+/// Fails if a member's name leads to something that root must not open. Each later access checks again, but the journal
+/// would take that refusal for damage.
+fn check_links(path: &Path, folder: &Folder) -> Result<(), DirectoryError> {
+    let names = NAMES_WHILE_BLANK.into_iter().chain([IDENTITY]).chain(Directory::RESTORE_SOURCES).map(str::to_owned);
+    let files = [LOG, SNAPSHOTS].into_iter().flat_map(|directory| {
+        let names = names_in(folder, directory).unwrap_or_default();
+        names.into_iter().filter_map(|name| Some(parse_file_name(directory, &name)?.to_string()))
+    });
+    names.chain(files).try_for_each(|name| {
+        retry_on_shortage(|| folder.locate(&name)?.check()).map_err(unusable(&path.join(&name), "open"))
+    })
 }
 
 fn check_formatted(path: &Path) -> Result<(), DirectoryError> {
@@ -518,14 +537,16 @@ fn contents(path: &Path) -> Result<Contents, DirectoryError> {
 }
 
 fn contents_except(path: &Path, ignored: &[&str]) -> Result<Contents, DirectoryError> {
-    let names = match names_in(path) {
-        Ok(names) => names,
+    let folder = match retry_on_shortage(|| Folder::open(path)) {
+        Ok(folder) => folder,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Contents::Missing),
         Err(error) => return Err(unusable(path, "read data directory")(error)),
     };
+    let names = names_in(&folder, ".").map_err(unusable(path, "read data directory"))?;
+    check_links(path, &folder)?;
     let mut data_file = None;
     for directory in [LOG, SNAPSHOTS] {
-        match names_in(&path.join(directory)) {
+        match names_in(&folder, directory) {
             Ok(names) => data_file = data_file.or(names.into_iter().next().map(|name| format!("{directory}/{name}"))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(unusable(&path.join(directory), "read")(error)),
@@ -536,7 +557,7 @@ fn contents_except(path: &Path, ignored: &[&str]) -> Result<Contents, DirectoryE
             return Ok(Contents::Used);
         }
         // If the identity cannot be read, the directory counts as used, so that it is not formatted.
-        let Ok(content) = retry_on_shortage(|| fs::read(path.join(IDENTITY))) else { return Ok(Contents::Used) };
+        let Ok(content) = retry_on_shortage(|| folder.read(IDENTITY)) else { return Ok(Contents::Used) };
         return Ok(match identity_of(&content) {
             Ok(identity) => Contents::Unused(identity),
             Err(_) if is_unfinished(&content) => Contents::Blank,
@@ -554,29 +575,17 @@ fn contents_except(path: &Path, ignored: &[&str]) -> Result<Contents, DirectoryE
         // A member has lost its identity file.
         return Ok(Contents::Used);
     }
-    // The root of a file system contains `lost+found`, and the home of a service's user has files such as `.profile`.
-    let known_names = [
-        LOCK,
-        GENESIS,
-        INITIAL_CLUSTER,
-        SPACE,
-        EVENTS,
-        LOG,
-        SNAPSHOTS,
-        JOINING,
-        formatting::TEMPORARY_IDENTITY,
-        "lost+found",
-    ];
-    let known_names = [&known_names, ignored].concat();
-    let foreign = names.into_iter().find(|name| !name.starts_with('.') && !known_names.contains(&name.as_str()));
+    // The root of a file system contains `lost+found`.
+    let known_names = [&NAMES_WHILE_BLANK[..], &["lost+found"], ignored].concat();
+    let foreign = names.into_iter().find(|name| !known_names.contains(&name.as_str()));
     Ok(foreign.or(data_file).map_or(Contents::Blank, Contents::Foreign))
 }
 
-/// The names of a directory's entries, sorted.
-fn names_in(path: &Path) -> io::Result<Vec<String>> {
-    let read = || fs::read_dir(path)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect();
-    let mut names: Vec<String> = retry_on_shortage(read)?;
-    names.sort_unstable();
+/// The names of a directory's entries, sorted. Hidden ones are left out: the home of a service's user has files such as
+/// `.profile`, and a crash of root may leave a file that it was about to hand over.
+fn names_in(folder: &Folder, directory: &str) -> io::Result<Vec<String>> {
+    let mut names = retry_on_shortage(|| folder.locate(directory)?.list())?;
+    names.retain(|name| !name.starts_with('.'));
     Ok(names)
 }
 
@@ -602,7 +611,7 @@ impl ReadDisk for Directory {
             files.push((FileId::Identity, stat.st_size as u64));
         }
         for directory in [LOG, SNAPSHOTS] {
-            let names = match names_in(&self.path.join(directory)) {
+            let names = match names_in(&self.folder, directory) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 names => names.map_err(|error| disk_error(&error))?,
             };

@@ -44,7 +44,7 @@ mod survey;
 mod usage;
 
 pub use clients::{ClientLimits, THREADS_MAX};
-pub use directory::{Directory, DirectoryError, Owner};
+pub use directory::{Directory, DirectoryError, GuardedPath, Owner};
 pub use disk::{Files, Persistence};
 pub use event_loop::End;
 pub use host_info::memory_limit;
@@ -57,7 +57,7 @@ pub use open_files::raise_file_limit;
 pub use passwords::hash_password;
 pub use server::{
     ClientPorts, Server, ServerConfig, ServerError, Stopper, answer_probes_during, clock_warning, format,
-    format_to_join, restore, seal, write_for_owner,
+    format_to_join, restore, seal,
 };
 pub use survey::Silence;
 

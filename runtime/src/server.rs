@@ -3,7 +3,7 @@
 use crate::{
     certificates::PortCertificates,
     clients::{ClientLimits, ClientMetrics, Clients, Workers},
-    directory::{Directory, DirectoryError, Owner},
+    directory::{Directory, DirectoryError},
     disk::{Disk, Files, Persistence},
     event_loop::{End, EventLoop, Resources, member_status},
     events::EventLog,
@@ -272,7 +272,6 @@ fn open<S: Service + Send>(
 ) -> Result<(EventLoop<S>, Directory, Arc<Waker>), ServerError> {
     Configuration::new(config.configuration.draft().clone()).map_err(ServerError::Configuration)?;
     let limits = open_files::fit_client_limits(config.limits);
-    Directory::check_owner(&config.data).map_err(ServerError::Directory)?;
     let certificates = watch_certificates(config)?;
     let mut directory = Directory::open(&config.data).map_err(ServerError::Directory)?;
     Directory::check_not_displaced(&config.data).map_err(ServerError::Directory)?;
@@ -602,18 +601,6 @@ pub fn seal(data: &Path) -> Result<(), ServerError> {
     let action = journal::seal(&mut directory)
         .map_err(|error| ServerError::Open { data: data.to_owned(), error: OpenError::Journal(error) })?;
     perform(&directory, None, action)
-}
-
-/// Runs `write`, which formats or changes a data directory. If this process runs as root and the directory belongs to
-/// another user, that user becomes the owner of the files, even if `write` fails. Returns that user, if there is one.
-pub fn write_for_owner(
-    data: &Path,
-    write: impl FnOnce() -> Result<(), ServerError>,
-) -> Result<Option<Owner>, ServerError> {
-    let owner = Owner::to_preserve_as_root(data);
-    let written = write();
-    let chowned = owner.map_or(Ok(()), |owner| owner.chown_directory(data)).map_err(ServerError::Directory);
-    written.and(chowned).map(|()| owner)
 }
 
 /// Performs the operations that format or seal a directory. `files` is needed only to restore a backup, which also

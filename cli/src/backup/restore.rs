@@ -8,7 +8,7 @@ use crate::{
     process::output::notice,
     server::{
         etcd_data,
-        serve::{data, member_id, occupied_advice, write_for_owner},
+        serve::{data, member_id, occupied_advice, report_owner},
     },
 };
 use iosdb_backup::{
@@ -49,10 +49,9 @@ pub fn restore(global: &Global, arguments: &Restore) -> Result<Exit, CommandErro
     // data directory briefly closes its ports when the data appears.
     let address = config.member(id).expect("checked by `member_id`").client_listen_address();
     let is_running = accepts_connections(address);
-    let mut origin = Origin::Empty;
-    let write =
-        || iosdb_server::restore(&data, id, &config.configuration, state, policy).map(|restored| origin = restored);
-    write_for_owner(&data, write).map_err(|error| write_error(error, global, &data))?;
+    let origin = iosdb_server::restore(&data, id, &config.configuration, state, policy)
+        .map_err(|error| write_error(error, global, &data))?;
+    report_owner(&data);
     let (config_file, listen) = (global.config.as_deref(), Listen::default());
     let command = ServeCommand { id, config: config_file, data: &data, listen: &listen, log: None };
     let restored_keys = if arguments.drop_leases { keys - leased_keys } else { keys };

@@ -162,12 +162,11 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, CommandError> {
     let stop = signals::stop_flag()?;
     let root = match &dev.data {
         Some(data) => {
-            // Members that run as root refuse another user's directory. A directory that does not exist yet is fine,
-            // because root will own it.
-            if let Some(owner) = Owner::to_preserve_as_root(data).filter(|_| data.exists()) {
-                let error = DirectoryError::OtherOwner { path: data.clone(), owner };
+            // The members get their directories and settings by paths in there, which its owner could redirect.
+            if let Some(owner) = Owner::to_preserve_as_root(data) {
                 let command = shell_commands::as_user(owner, &shell_commands::own_command());
-                return Err(CommandError::new(Exit::Usage, format!("{error}. Run it as that user: {command}")));
+                let why = format!("directory {} belongs to {owner}. Run this as that user: {command}", data.display());
+                return Err(CommandError::new(Exit::Usage, why));
             }
             let failed = |error| CommandError::system(&format!("make {}", data.display()), error);
             fs::create_dir_all(data).map_err(failed)?;

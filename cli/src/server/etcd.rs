@@ -80,21 +80,21 @@ impl Member {
 }
 
 fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), CommandError> {
-    let (data, stopper) = (flags.data(), serve::prepare_process()?);
-    Directory::check_owner(&data).map_err(directory_error)?;
-    if let Some(source) = Source::find(flags, &data)? {
+    let (data, stopper) = (&flags.data(), serve::prepare_process()?);
+    if let Some(source) = Source::find(flags, data)? {
         // A mistake in the flags should be found before the directory changes.
         flags.ports(&source.cluster.0[&source.id].urls[0])?;
-        source.restore(&data, &flags.cluster_file(source.id, &source.cluster)?.configuration)?;
+        source.restore(data, &flags.cluster_file(source.id, &source.cluster)?.configuration)?;
     }
-    let Member { id, mut file, ports } = match (Directory::is_blank(&data).map_err(directory_error)?, flags.joins()?) {
-        (true, false) => bootstrap(flags, &data)?,
-        (true, true) => join(flags, &data)?,
-        (false, _) => restart(flags, &data)?,
-    };
-    serve::warn_if_readable_by_all(&data);
-    file.options.launch = describe_etcd(&data, variables).map(Box::new);
-    serve::measure_disk(&mut file, &data).map_err(directory_error)?;
+    let Member { id, mut file, ports } =
+        match (Directory::is_blank(data).map_err(directory_error(data))?, flags.joins()?) {
+            (true, false) => bootstrap(flags, data)?,
+            (true, true) => join(flags, data)?,
+            (false, _) => restart(flags, data)?,
+        };
+    serve::warn_if_readable_by_all(data);
+    file.options.launch = describe_etcd(data, variables).map(Box::new);
+    serve::measure_disk(&mut file, data).map_err(directory_error(data))?;
     let reserved = serve::reservations(&file)?;
     let quota = reserved.store.quota_bytes;
     if flags.text("quota-backend-bytes").parse().is_ok_and(|wanted: u64| wanted > quota) {
@@ -112,14 +112,14 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
     }
     // A port is plaintext only if its URL asks for that.
     let config = ServerConfig { clients, listen_peers, peer_tls, insecure: true, ..config };
-    let server = serve::start(config, &reserved, &stopper, start_error)?;
+    let server = serve::start(config, &reserved, &stopper, |error| start_error(error, data))?;
     // Test libraries wait for these words of etcd.
     tracing::info!("ready to serve client requests");
     match server.join().map_err(|_| CommandError::new(Exit::Invariant, "the member panicked"))? {
         End::Stopped => {}
         End::Fenced(fault @ Fault::Removed { .. }) => tracing::info!("{fault}"),
         End::Fenced(fault) => {
-            Directory::check_not_displaced(&data).map_err(directory_error)?;
+            Directory::check_not_displaced(data).map_err(directory_error(data))?;
             let mut error = CommandError::from_fault(&fault);
             // The fault's own advice is for `ios serve`.
             let check = match fault {
@@ -140,8 +140,8 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
 fn bootstrap(flags: &Flags, data: &Path) -> Result<Member, CommandError> {
     let (id, cluster) = flags.initial_cluster()?;
     let member = Member::new(flags, id, &cluster)?;
-    Directory::record_initial_cluster(data, &cluster.to_string()).map_err(directory_error)?;
-    iosdb_server::format(data, id, &member.file.configuration).map_err(start_error)?;
+    Directory::record_initial_cluster(data, &cluster.to_string()).map_err(directory_error(data))?;
+    iosdb_server::format(data, id, &member.file.configuration).map_err(|error| start_error(error, data))?;
     tracing::info!(%cluster, "the data directory was empty: a new cluster begins when all its members have started");
     Ok(member)
 }
@@ -160,8 +160,9 @@ fn join(flags: &Flags, data: &Path) -> Result<Member, CommandError> {
     // The ids of the others do not follow from their names, so each gets a line of its own.
     let others = member.file.members.iter().filter(|other| other.id != id);
     let record = others.fold(alone(id).to_string(), |text, other| format!("{text}\n{} {}", other.id.0, other.peer));
-    Directory::record_initial_cluster(data, &record).map_err(directory_error)?;
-    iosdb_server::format_to_join(data, id, &member.file.configuration, &roster).map_err(start_error)?;
+    Directory::record_initial_cluster(data, &record).map_err(directory_error(data))?;
+    iosdb_server::format_to_join(data, id, &member.file.configuration, &roster)
+        .map_err(|error| start_error(error, data))?;
     Ok(member)
 }
 
@@ -192,8 +193,9 @@ fn join_error(error: ReservationError) -> CommandError {
 
 /// As in etcd, `--initial-cluster` counts only at the first start. Tools change or drop it afterwards.
 fn restart(flags: &Flags, data: &Path) -> Result<Member, CommandError> {
-    let mut directory = Directory::open(data).map_err(directory_error)?;
-    let unreadable = |error| start_error(ServerError::Open { data: data.to_owned(), error: OpenError::Journal(error) });
+    let mut directory = Directory::open(data).map_err(directory_error(data))?;
+    let unreadable =
+        |error| start_error(ServerError::Open { data: data.to_owned(), error: OpenError::Journal(error) }, data);
     let id = identity_in(&mut directory).map_err(unreadable)?.node;
     let recorded = directory.initial_cluster().unwrap_or_default();
     let mut cluster = match recorded.lines().next().and_then(|text| text.parse().ok()) {
@@ -220,18 +222,17 @@ fn restart(flags: &Flags, data: &Path) -> Result<Member, CommandError> {
     Ok(member)
 }
 
-fn directory_error(error: DirectoryError) -> CommandError {
-    start_error(ServerError::Directory(error))
+fn directory_error(data: &Path) -> impl Fn(DirectoryError) -> CommandError {
+    |error| start_error(ServerError::Directory(error), data)
 }
 
-fn start_error(error: ServerError) -> CommandError {
+fn start_error(error: ServerError, data: &Path) -> CommandError {
     let advice = match &error {
         ServerError::Open { error, .. } if advice::is_beyond_repair(error) => Some(REPLACEMENT_ADVICE.to_owned()),
         ServerError::Listen(ListenError::Socket { address, error, .. }) if error.kind() == io::ErrorKind::AddrInUse => {
             Some(format!(": {}", find_listener(address.port())))
         }
-        ServerError::Directory(DirectoryError::OtherOwner { path, .. }) => serve::ownership_advice(&error, path),
-        _ => None,
+        _ => serve::ownership_advice(&error, data),
     };
     let mut error = CommandError::server(error);
     error.message.extend(advice);

@@ -12,11 +12,11 @@ use iosdb_config::{
     shell_commands::quoted,
 };
 use iosdb_core::{Configuration, ConfigurationHistory, NodeId, backup::RestoredLeases};
-use iosdb_server::{Directory, Owner, ServerError};
+use iosdb_server::{Directory, GuardedPath, ServerError};
+use rustix::fs::OFlags;
 use std::{
-    fs::{self, File},
-    io,
-    os::unix::fs::lchown,
+    fs,
+    io::{self, Write},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -29,15 +29,11 @@ const STAGED: &str = Directory::RESTORE_SOURCES[2];
 pub fn stage(data: &Path, mut backup: Backup, configuration: Configuration) -> Result<(), CommandError> {
     check_unused(data)?;
     let database = data.join(MEMBER).join(DATABASE);
-    let _lock = File::open(&database).ok().map(|file| etcd::lock(&Location::Local(database), file)).transpose()?;
-    let (owner, is_new, staged) = (Owner::to_preserve_as_root(data), !data.exists(), data.join(STAGED));
-    durable::create_ancestors(data).and_then(|()| durable::create_directory(data, 0o700)).map_err(unwritable(data))?;
+    let file = GuardedPath::below(data, &database).and_then(|database| database.open(OFlags::RDONLY));
+    let _lock = file.ok().map(|file| etcd::lock(&Location::Local(database), file)).transpose()?;
+    Directory::create_for_sources(data).map_err(|error| CommandError::server(ServerError::Directory(error)))?;
     let (origin, history) = ((backup.head.cluster, backup.head.member), ConfigurationHistory::new(configuration));
-    file::write(&Target::File(staged.clone()), origin, None, &mut backup.state, &history)?;
-    if let Some(Owner { user, group }) = owner {
-        let mut created = is_new.then_some(data).into_iter().chain([&*staged]);
-        created.try_for_each(|path| lchown(path, Some(user), Some(group))).map_err(unwritable(data))?;
-    }
+    file::write(&Target::ServiceFile(data.join(STAGED)), origin, None, &mut backup.state, &history)?;
     set_etcd_aside(data)
 }
 
@@ -125,7 +121,9 @@ fn set_etcd_aside(data: &Path) -> Result<(), CommandError> {
     let member = data.join(MEMBER);
     if member.is_dir() {
         fs::rename(&member, data.join(OLD_MEMBER)).map_err(unwritable(data))?;
-        fs::write(&member, "This file keeps etcd from starting empty. Ios has its data.\n")
+        GuardedPath::new(&member)
+            .and_then(|member| member.open(OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL))
+            .and_then(|mut file| file.write_all(b"This file keeps etcd from starting empty. Ios has its data.\n"))
             .map_err(unwritable(data))?;
     }
     durable::sync_parent(&member).map_err(unwritable(data))

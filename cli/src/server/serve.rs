@@ -9,7 +9,7 @@ use crate::{
 };
 use iosdb_config::{
     ClusterFile, DISK_MIN, Listen, Replace, Reservations,
-    shell_commands::{absolute_text, as_user, find_listener, move_aside, own_command, program, quoted},
+    shell_commands::{absolute_text, find_listener, move_aside, own_command, program, quoted},
 };
 use iosdb_core::{Fault, NodeId, message::LinkRefusal};
 use iosdb_net::{ListenError, tls::TlsMode};
@@ -20,7 +20,7 @@ use iosdb_operator::{
     package,
     serve_command::{ServeCommand, systemctl},
 };
-use iosdb_server::{Directory, DirectoryError, End, Server, ServerConfig, ServerError, Stopper};
+use iosdb_server::{Directory, DirectoryError, End, Owner, Server, ServerConfig, ServerError, Stopper};
 use iosdb_store::Store;
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -41,13 +41,13 @@ pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, Comman
     let data = data(arguments, id);
     let (config, listen) = (global.config.as_deref(), Listen::default());
     let command = ServeCommand { id, config, data: &data, listen: &listen, log: None };
-    let formatted = write_for_owner(&data, || iosdb_server::format(&data, id, &file.configuration));
-    formatted.map_err(|error| {
+    iosdb_server::format(&data, id, &file.configuration).map_err(|error| {
         let advice = occupied_advice(&error, global, &data);
         let mut error = start_error(error, &file, &command);
         error.message.extend(advice);
         error
     })?;
+    report_owner(&data);
     notice(format_args!("formatted {} for member {id} of a cluster of {}", data.display(), file.members.len()));
     address_checks::warn_about_other_machine(&file, id);
     if package::is_service(config, &data) {
@@ -70,13 +70,14 @@ pub fn occupied_advice(error: &ServerError, global: &Global, data: &Path) -> Opt
     })
 }
 
-/// Calls `write` to change a data directory, for example to format it. If this process runs as root and the directory
-/// belongs to another user, that user becomes the owner of the files, and a notice says so.
-pub fn write_for_owner(data: &Path, write: impl FnOnce() -> Result<(), ServerError>) -> Result<(), ServerError> {
-    if let Some(owner) = iosdb_server::write_for_owner(data, write)? {
-        notice(format_args!("the files in {} belong to {owner}, like their parent directory", data.display()));
+/// Says who has the files, after root has written into the data directory of another user.
+pub fn report_owner(data: &Path) {
+    let path = data.display();
+    if let Some(owner) = Owner::of_files_as_root(data) {
+        notice(format_args!("the new files in {path} belong to {owner}, like their parent directory"));
+    } else if let Some(owner) = Owner::to_preserve_as_root(data) {
+        notice(format_args!("warning: root cannot hand the files in {path} over to {owner}, who needs `chown -R`"));
     }
-    Ok(())
 }
 
 /// Runs a member until shutdown or a fatal fault.
@@ -96,7 +97,6 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let command = ServeCommand { id, config, data: &data, listen: &listen, log };
     check_replace_options(global, serve, &file, &command)?;
     let directory_error = |error| start_error(ServerError::Directory(error), &file, &command);
-    Directory::check_owner(&data).map_err(directory_error)?;
     let join_endpoint = match (&serve.join, file.replace) {
         (None, Replace::Auto) => await_cluster(global, &file, &command)?,
         (given, _) => given.clone(),
@@ -341,11 +341,6 @@ pub(super) fn ownership_advice(error: &ServerError, data: &Path) -> Option<Strin
     let (user, group) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let chown_command = format!("mkdir -p {data} && chown -R {user}:{group} {data}/ && chmod -R u+rwX,o-rwx {data}/");
     match error {
-        ServerError::Directory(DirectoryError::OtherOwner { owner, .. }) => Some(format!(
-            "\nIf systemd runs this member, use its service, such as:\n  systemctl restart ios\nOtherwise run it as \
-             {owner}:\n  {}\nOnly if root should run it from now on:\n  {chown_command}",
-            as_user(*owner, &own_command())
-        )),
         ServerError::Directory(DirectoryError::Unusable { error, .. })
             if error.kind() == io::ErrorKind::PermissionDenied && user != 0 =>
         {

@@ -275,7 +275,7 @@ fn may_depend(from: &str, to: &str) -> bool {
         "iosdb-server" => &["core", "store", "net", "gateway", "client"],
         "iosdb-config" => &["core", "store", "net", "gateway", "server"],
         "iosdb-operator" => &["core", "net", "client", "server", "config"],
-        "iosdb-backup" => &["core", "store", "net", "gateway", "client", "config", "operator"],
+        "iosdb-backup" => &["core", "store", "net", "gateway", "client", "server", "config", "operator"],
         "iosdb-sim" => &["core", "store", "checker", "gateway", "proof", "typed"],
         "sim" => &["core", "store", "checker", "sim"],
         // Programs and tests may use every library.

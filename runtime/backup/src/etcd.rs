@@ -2,11 +2,12 @@
 
 use crate::{
     error::{BackupError, Defect, io_error},
-    location::Location,
+    location::{Location, open_file},
 };
 use iosdb_core::{ClusterId, service::Machine};
 use iosdb_gateway::database::{Database, DatabaseError, MAGIC_END, State, Wal, is_database};
 use iosdb_store::Store;
+use rustix::fs::OFlags;
 use std::{
     fs::{File, TryLockError},
     io::{BufReader, Cursor, Read, Seek},
@@ -27,7 +28,7 @@ pub(crate) fn read(file: &Location, content: impl Read, empty: Machine<Store>) -
         && path.is_file()
         && !file.is_standard_stream()
     {
-        let (plain, mut start) = (File::open(path).map_err(file.error("read"))?, [0; MAGIC_END]);
+        let (plain, mut start) = (open_file(path, OFlags::RDONLY).map_err(file.error("read"))?, [0; MAGIC_END]);
         if plain.read_exact_at(&mut start, 0).is_ok() && is_database(&start) {
             let plain = lock(file, plain)?;
             let bytes = plain.metadata().map_err(file.error("read"))?.len();
@@ -86,7 +87,7 @@ fn read_wal(member: &Path) -> Result<Wal, BackupError> {
     let mut names = Location::Local(folder.clone()).list()?;
     names.sort();
     for path in names.iter().filter(|name| name.ends_with(".wal")).map(|name| folder.join(name)) {
-        let file = File::open(&path).map_err(io_error("read", &path))?;
+        let file = open_file(&path, OFlags::RDONLY).map_err(io_error("read", &path))?;
         wal.read(BufReader::new(file)).map_err(invalid(&Location::Local(path)))?;
     }
     Ok(wal)

@@ -239,7 +239,7 @@ impl Worker {
             Task::Read(request) | Task::Write(request) => done.reply = Some(self.ask(connection, *request)?),
             Task::Store(object, content) => {
                 let mut writer =
-                    Writer::open(&Target::new_file(self.folder.join(&object.name(self.cluster))), recipients)?;
+                    Writer::open(&Target::in_archive(self.folder.join(&object.name(self.cluster))), recipients)?;
                 writer.write(content)?;
                 writer.finish(&self.job.checksums)?;
             }

@@ -329,7 +329,7 @@ fn copy_from(
         Destination::Series(path) => &Target::of(&dated_path(path, &head.time, cluster, head.revision))?,
         Destination::Base(folder) => &loop {
             if let Some(point) = encoder.point() {
-                break Target::new_file(folder.join(&Object::Base(point).name(cluster)));
+                break Target::in_archive(folder.join(&Object::Base(point).name(cluster)));
             }
             let block = copy.next_block()?.filter(|_| first_bytes.len() < POINT_WITHIN_BYTES);
             let block = block.ok_or_else(|| io::Error::other("its snapshot is older than the archive"))?;

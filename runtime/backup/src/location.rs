@@ -5,6 +5,8 @@ use crate::{
     error::{BackupError, Defect, Mistake},
     s3::S3Path,
 };
+use iosdb_server::{Directory, GuardedPath};
+use rustix::fs::OFlags;
 use std::{
     fmt,
     fs::{self, File},
@@ -111,7 +113,7 @@ impl Location {
             _ if self.is_standard_stream() => Box::new(io::stdin()),
             Self::Local(path) => {
                 // A copy in the page cache would hide damage on the disk.
-                Box::new(File::open(path).inspect(drop_from_cache).map_err(self.error("read"))?)
+                Box::new(open_file(path, OFlags::RDONLY).inspect(drop_from_cache).map_err(self.error("read"))?)
             }
             Self::S3(path) => Box::new(path.open().map_err(self.error("read"))?),
         })
@@ -127,6 +129,14 @@ impl Location {
             |error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(self.error("delete")(error)) },
         )
     }
+}
+
+/// Opens a file by the rules of [`GuardedPath`]. For a file that a member restores from, such as `member/snap/db`, they
+/// cover the whole way from the data directory.
+pub(crate) fn open_file(path: &Path, flags: OFlags) -> io::Result<File> {
+    let is_source = |path: &&Path| Directory::RESTORE_SOURCES.iter().any(|name| path.ends_with(name));
+    let data = path.ancestors().take(3).find(is_source).and_then(Path::parent);
+    data.map_or_else(|| GuardedPath::new(path), |data| GuardedPath::below(data, path))?.open(flags)
 }
 
 pub(crate) fn drop_from_cache(_file: &File) {

@@ -5,12 +5,13 @@ use crate::{
     error::{BackupError, Mistake, io_error},
     input::{is_backup, is_encrypted},
     keys::{Output, Recipient},
-    location::{Location, drop_from_cache},
+    location::{Location, drop_from_cache, open_file},
     s3::{S3Path, Upload},
     series::Dated,
     temporary::TemporaryPath,
 };
 use flate2::{Compression, CrcWriter, write::GzEncoder};
+use iosdb_server::GuardedPath;
 use rustix::fs::{FlockOperation, OFlags, flock};
 use std::{
     collections::BTreeMap,
@@ -33,6 +34,9 @@ const LINKS_MAX: usize = 40;
 pub enum Target {
     /// A regular file, which may not exist yet. The path is not a symbolic link.
     File(PathBuf),
+    /// Like `File`, but a service has to read it, so root hands it over to the owner of its directory. Other backups
+    /// stay with root, because they hold all data, and their directory may be anybody's.
+    ServiceFile(PathBuf),
     /// A pipe or a character device.
     Stream(PathBuf),
     Stdout,
@@ -51,24 +55,22 @@ impl Target {
         if path.as_os_str() == "-" || existing.as_ref().is_some_and(is_stdout) {
             return if io::stdout().is_terminal() { invalid(Mistake::TerminalOutput) } else { Ok(Self::Stdout) };
         }
+        let place = checked_place(path)?;
         let is_directory_name = path.file_name().is_none() || path.as_os_str().as_encoded_bytes().ends_with(b"/");
         match existing {
             existing if is_directory_name || existing.as_ref().is_some_and(Metadata::is_dir) => {
                 invalid(Mistake::Directory)
             }
-            Some(existing) if existing.file_type().is_fifo() || existing.file_type().is_char_device() => {
+            Some(existing)
+                if !place.is_guarded() && (existing.file_type().is_fifo() || existing.file_type().is_char_device()) =>
+            {
                 Ok(Self::Stream(path.to_owned()))
             }
             // An empty file is safe to overwrite; `mktemp` creates such files.
             Some(existing) if !existing.is_file() || existing.len() > 0 && !holds_backup(path) => {
                 invalid(Mistake::WouldOverwrite)
             }
-            _ => {
-                let follow_link = |path: &PathBuf| Some(directory_of(path).join(fs::read_link(path).ok()?));
-                let resolved = std::iter::successors(Some(path.to_owned()), follow_link).take(LINKS_MAX).last();
-                let resolved = resolved.filter(|file| !file.is_symlink()).inspect(|file| remove_abandoned(file));
-                resolved.map_or_else(|| invalid(Mistake::LinkLoop), |file| Ok(Self::File(file)))
-            }
+            _ => follow_links(path).inspect(|file| remove_abandoned(file)).map(Self::File),
         }
     }
 
@@ -80,10 +82,17 @@ impl Target {
         }
     }
 
+    pub(crate) fn in_archive(location: Location) -> Self {
+        match location {
+            Location::Local(path) => Self::ServiceFile(path),
+            Location::S3(object) => Self::Object(object),
+        }
+    }
+
     /// Where the backup can be read back. `None` for a stream.
     pub(crate) fn location(&self) -> Option<Location> {
         match self {
-            Self::File(path) => Some(Location::Local(path.clone())),
+            Self::File(path) | Self::ServiceFile(path) => Some(Location::Local(path.clone())),
             Self::Object(object) => Some(Location::S3(object.clone())),
             Self::Stream(_) | Self::Stdout => None,
         }
@@ -94,11 +103,29 @@ impl Target {
     }
 }
 
+fn checked_place(path: &Path) -> Result<GuardedPath, BackupError> {
+    GuardedPath::new(path).and_then(|place| place.check().map(|()| place)).map_err(io_error("write", path))
+}
+
+/// The end of the chain of symbolic links that begins at `path`.
+fn follow_links(path: &Path) -> Result<PathBuf, BackupError> {
+    let mut file = path.to_owned();
+    for _ in 0..LINKS_MAX {
+        let place = checked_place(&file)?;
+        match fs::read_link(&file) {
+            // A link that was planted after the check is replaced by the backup.
+            Ok(next) if !place.is_guarded() => file = directory_of(&file).join(next),
+            _ => return Ok(file),
+        }
+    }
+    Err(Mistake::LinkLoop(path.to_owned()).into())
+}
+
 /// Whether the file is a backup. An encrypted file cannot be read without its key, so it counts as a backup if its name
 /// ends in `.backup`.
 fn holds_backup(path: &Path) -> bool {
-    File::open(path).is_ok_and(is_backup)
-        || path.extension() == Some("backup".as_ref()) && File::open(path).is_ok_and(is_encrypted)
+    open_file(path, OFlags::RDONLY).is_ok_and(is_backup)
+        || path.extension() == Some("backup".as_ref()) && open_file(path, OFlags::RDONLY).is_ok_and(is_encrypted)
 }
 
 fn stdout() -> io::Result<File> {
@@ -200,16 +227,19 @@ impl Sink {
             Target::Stdout => (stdout(), Path::new("to standard output"), None),
             Target::Stream(path) => {
                 // The only way to tell whether a device is a terminal is to open it first.
-                let file = File::options().write(true).custom_flags(OFlags::NOCTTY.bits().cast_signed()).open(path);
+                let file = open_file(path, OFlags::WRONLY | OFlags::NOCTTY);
                 if file.as_ref().is_ok_and(File::is_terminal) {
                     return Err(Mistake::TerminalOutput(path.to_owned()).into());
                 }
                 (file, path.as_path(), None)
             }
-            Target::File(path) => {
+            Target::File(path) | Target::ServiceFile(path) => {
                 let mut name = path.clone().into_os_string();
                 name.push(format!(".{}.part", std::process::id()));
-                let create = |part: &Path| File::options().write(true).create_new(true).mode(0o600).open(part);
+                let create = |part: &Path| match target {
+                    Target::ServiceFile(_) => open_file(part, OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL),
+                    _ => File::options().write(true).create_new(true).mode(0o600).open(part),
+                };
                 let (temporary_file, file) =
                     TemporaryPath::create(name.into(), create).map_err(io_error("make", path))?;
                 // The lock protects the file from `remove_abandoned`. A file system without locks is harmless:
@@ -272,7 +302,7 @@ pub(crate) fn remove_unlocked_parts(directory: &Path, is_ours: impl Fn(&str) -> 
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if is_unfinished(&entry.file_name().to_string_lossy())
             && entry.file_type().is_ok_and(|kind| kind.is_file())
-            && let Ok(file) = File::options().write(true).open(entry.path())
+            && let Ok(file) = open_file(&entry.path(), OFlags::WRONLY)
             && flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok()
             && let Err(error) = fs::remove_file(entry.path())
             && error.kind() != ErrorKind::NotFound

@@ -15,8 +15,8 @@ use iosdb_config::{
     shell_commands::{as_user, machine},
 };
 use iosdb_core::{
-    ClusterId, Epoch, FileId, Incarnation, NodeId, NodeSet, Span, Time, UnixTime,
-    journal::{UnsealedDisk, identity_of},
+    ClusterId, Epoch, Incarnation, NodeId, NodeSet, Span, Time, UnixTime,
+    journal::UnsealedDisk,
     message::{Admin, Body, ClientRequest, ClientResponse, Launch, Refusal, Report, Role, Status, is_address},
 };
 use iosdb_net::{
@@ -113,16 +113,16 @@ impl StartInfo {
 
     /// The mark of the member's disk, if that is retired and can be read from here.
     pub fn retirement(&self) -> Option<Incarnation> {
-        let path = self.is_local.then(|| Path::new(&self.launch.data).join(FileId::Identity.to_string()))?;
-        Some(identity_of(&std::fs::read(path).ok()?).ok()?.incarnation).filter(|mark| mark.is_retired())
+        let identity = self.is_local.then(|| Directory::peek_identity(Path::new(&self.launch.data)))??;
+        Some(identity.incarnation).filter(|mark| mark.is_retired())
     }
 
     /// The command that starts the member from this shell. If the current user is root, the command runs as the owner
-    /// of the data directory, because root must not run a member in another user's directory.
+    /// of the member's files, so that a restart gives the member no privileges.
     pub fn command(&self) -> String {
         let Launch { start, data, .. } = &self.launch;
         let owner = (self.is_local && self.manager() == Manager::Shell)
-            .then(|| Owner::to_preserve_as_root(Path::new(data)))
+            .then(|| Owner::of_files_as_root(Path::new(data)))
             .flatten();
         owner.map_or_else(|| start.clone(), |owner| as_user(owner, start))
     }

@@ -137,12 +137,12 @@ fn file_checks(file: &ClusterFile, id: NodeId, data: &Path) -> Vec<Check> {
             Verdict::fail_if(it.mode() & forbidden != 0, format!("chmod go-rwx {}", path.display()))
         })
     };
-    let owned_by_root = || format!("{} belongs to root; run the member as a user of its own", data.display());
+    let owned_by_root = || format!("{} belongs to root; give it to a user of its own with `chown -R`", data.display());
     let mut checks = vec![
         ("1.1.11", "the data directory is private", check_private(data)),
         (
             "1.1.12",
-            "the member does not run as root",
+            "root does not own the data directory",
             with_metadata(data, &|it| Verdict::fail_if(it.uid() == 0, owned_by_root())),
         ),
     ];

@@ -4,15 +4,15 @@
 //! file system is mounted there. A process that used paths would then write into the wrong directory. The handle always
 //! leads to the locked directory, even if that directory is moved. Once the directory is deleted, operations fail.
 
+use super::{GuardedPath, Owner};
 use iosdb_core::FileId;
-use rustix::{
-    fs::{AtFlags, Mode, OFlags, Stat, openat, renameat, statat, unlinkat},
-    io::retry_on_intr,
+use rustix::fs::{AtFlags, OFlags, Stat};
+use std::{
+    fs::File,
+    io::{self, Read},
+    path::Path,
+    sync::Arc,
 };
-use std::{fs::File, io, path::Path, sync::Arc};
-
-/// Only the owner may read and write files.
-const OWNER_ONLY: Mode = Mode::RUSR.union(Mode::WUSR);
 
 /// A handle to a data directory; clones share it.
 #[derive(Clone, Debug)]
@@ -20,11 +20,16 @@ pub(crate) struct Folder(Arc<File>);
 
 impl Folder {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
-        File::open(path).map(|directory| Self(Arc::new(directory)))
+        GuardedPath::plain(None, path).open_directory().map(|directory| Self(Arc::new(directory)))
     }
 
     pub(crate) fn handle(&self) -> &File {
         &self.0
+    }
+
+    /// Looks up the owner each time, because `chown` may run while a member does.
+    pub(super) fn locate(&self, name: impl AsRef<Path>) -> io::Result<GuardedPath> {
+        GuardedPath::with_owner(self.0.clone(), name.as_ref(), Owner::of_data)
     }
 
     /// Opens a file. With [`OFlags::CREATE`] it is created if it does not exist.
@@ -33,31 +38,35 @@ impl Folder {
     }
 
     pub(crate) fn named_file(&self, name: &str, flags: OFlags) -> io::Result<File> {
-        let file = retry_on_intr(|| openat(&*self.0, name, flags | OFlags::CLOEXEC, OWNER_ONLY))?;
-        Ok(File::from(file))
+        self.locate(name)?.open(flags)
+    }
+
+    pub(super) fn read(&self, name: &str) -> io::Result<Vec<u8>> {
+        let mut content = Vec::new();
+        self.named_file(name, OFlags::RDONLY)?.read_to_end(&mut content).map(|_| content)
+    }
+
+    pub(super) fn read_text(&self, name: &str) -> io::Result<String> {
+        io::read_to_string(self.named_file(name, OFlags::RDONLY)?)
     }
 
     pub(crate) fn rename(&self, old: FileId, new: FileId) -> io::Result<()> {
-        let (old, new) = (old.to_string(), new.to_string());
-        Ok(retry_on_intr(|| renameat(&*self.0, &old, &*self.0, &new))?)
+        self.locate(old.to_string())?.rename(&self.locate(new.to_string())?)
     }
 
     pub(crate) fn remove(&self, id: FileId) -> io::Result<()> {
-        let name = id.to_string();
-        Ok(retry_on_intr(|| unlinkat(&*self.0, &name, AtFlags::empty()))?)
+        self.locate(id.to_string())?.remove(AtFlags::empty())
     }
 
     /// The metadata of whichever file currently has this name.
     pub(crate) fn stat(&self, id: FileId) -> io::Result<Stat> {
-        let name = id.to_string();
-        Ok(retry_on_intr(|| statat(&*self.0, &name, AtFlags::empty()))?)
+        self.locate(id.to_string())?.stat()
     }
 
     /// The directory that contains a file: `log`, `snap`, or the data directory itself.
     pub(crate) fn parent_of(&self, id: FileId) -> io::Result<File> {
         let name = id.to_string();
         let parent = name.rsplit_once('/').map_or(".", |(parent, _)| parent);
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        Ok(File::from(retry_on_intr(|| openat(&*self.0, parent, flags, Mode::empty()))?))
+        self.locate(parent)?.open_directory()
     }
 }

@@ -8,11 +8,11 @@
 //! - The identity file is written under a temporary name and then renamed, so it appears atomically. Once it exists,
 //!   the directory counts as formatted.
 
-use super::{IDENTITY, LOG, SNAPSHOTS};
+use super::{Folder, GuardedPath, IDENTITY, LOG, SNAPSHOTS};
+use rustix::fs::{Mode, OFlags, RawMode};
 use std::{
-    fs::{self, DirBuilder, File},
+    fs,
     io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
 
@@ -23,10 +23,12 @@ pub(super) const TEMPORARY_IDENTITY: &str = "identity.new";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Step {
     /// Creates a directory with this mode, unless it exists. The umask applies.
-    CreateDirectory(PathBuf, u32),
-    /// Makes the entries of a directory, or the content of a file, durable.
+    CreateDirectory(PathBuf, RawMode),
+    /// Creates a private directory in the data directory, unless it exists.
+    CreateSubdirectory(PathBuf),
+    /// Makes the entries of a directory durable.
     Sync(PathBuf),
-    /// Writes a file, replacing an existing one, and makes its content durable.
+    /// Writes a file in the data directory, replacing an existing one, and makes its content durable.
     Write(PathBuf, Vec<u8>),
     /// Renames the file at the first path to the second.
     Rename(PathBuf, PathBuf),
@@ -34,6 +36,11 @@ pub(super) enum Step {
 
 /// The steps that create the directory at `path`, its missing ancestors and its subdirectories.
 pub(super) fn directories(path: &Path) -> Vec<Step> {
+    top_directory(path).into_iter().chain(subdirectories(path)).collect()
+}
+
+/// The steps that create the directory at `path` and its missing ancestors.
+pub(super) fn top_directory(path: &Path) -> Vec<Step> {
     // Strip a trailing `.`, because no directory can be created with that name.
     let path: PathBuf = path.components().collect();
     let mut steps = Vec::new();
@@ -43,14 +50,13 @@ pub(super) fn directories(path: &Path) -> Vec<Step> {
     }
     steps.push(Step::CreateDirectory(path.clone(), 0o700));
     steps.extend(path.parent().map(sync));
-    steps.extend(subdirectories(&path));
     steps
 }
 
 /// The steps that create missing subdirectories. They need no sync of their own: no file is created in a subdirectory
 /// until the subdirectory's name has been synced, either by [`mark`] or when the data directory is opened.
 pub(super) fn subdirectories(path: &Path) -> [Step; 2] {
-    [LOG, SNAPSHOTS].map(|name| Step::CreateDirectory(path.join(name), 0o700))
+    [LOG, SNAPSHOTS].map(|name| Step::CreateSubdirectory(path.join(name)))
 }
 
 /// The steps that mark the directory with an empty temporary identity file, which shows that formatting has begun.
@@ -73,7 +79,7 @@ impl Step {
     /// A verb and its object, for error messages.
     pub(super) fn describe(&self) -> (&'static str, &Path) {
         match self {
-            Self::CreateDirectory(path, _) => ("make", path),
+            Self::CreateDirectory(path, _) | Self::CreateSubdirectory(path) => ("make", path),
             Self::Sync(path) => ("sync", path),
             Self::Write(path, _) => ("write", path),
             Self::Rename(_, path) => ("make", path),
@@ -82,11 +88,9 @@ impl Step {
 
     pub(super) fn perform(&self) -> io::Result<()> {
         match self {
-            Self::CreateDirectory(path, mode) => match DirBuilder::new().mode(*mode).create(path) {
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
-                result => result,
-            },
-            Self::Sync(path) => match File::open(path).and_then(|directory| directory.sync_all()) {
+            Self::CreateDirectory(path, mode) => create_directory(path, GuardedPath::new(path), *mode),
+            Self::CreateSubdirectory(path) => create_directory(path, in_data_directory(path), 0o700),
+            Self::Sync(path) => match Folder::open(path).and_then(|directory| directory.handle().sync_all()) {
                 // Some directories and file systems cannot be synced, for example a directory without read permission.
                 Err(error) if matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput) => {
                     Ok(())
@@ -94,12 +98,22 @@ impl Step {
                 result => result,
             },
             Self::Write(path, content) => {
-                let mut options = File::options();
-                let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(path)?;
+                let mut file = in_data_directory(path)?.open(OFlags::WRONLY | OFlags::CREATE | OFlags::TRUNC)?;
                 file.write_all(content)?;
                 file.sync_all()
             }
             Self::Rename(old, new) => fs::rename(old, new),
         }
     }
+}
+
+fn in_data_directory(path: &Path) -> io::Result<GuardedPath> {
+    let (data, name) = path.parent().zip(path.file_name()).expect("the path ends with a name");
+    Folder::open(data)?.locate(name)
+}
+
+/// A directory that exists is no error, even if its parent cannot be opened.
+fn create_directory(path: &Path, guarded: io::Result<GuardedPath>, mode: RawMode) -> io::Result<()> {
+    let created = guarded.and_then(|guarded| guarded.create_directory(Mode::from_raw_mode(mode)));
+    created.or_else(|error| if path.is_dir() { Ok(()) } else { Err(error) })
 }

@@ -5,7 +5,7 @@
 
 use super::{Directory, DirectoryError, SPACE, Step, perform, unusable};
 use iosdb_core::ReadDisk;
-use std::{fs, io};
+use std::io;
 
 impl Directory {
     /// The space in bytes, which is recorded for later starts. `None` if the file system reports no size.
@@ -19,7 +19,7 @@ impl Directory {
         let [free, total] = [system.f_bavail, system.f_blocks].map(|blocks| blocks.saturating_mul(system.f_frsize));
         let current = files.iter().fold(free, |sum, (_, bytes)| sum.saturating_add(*bytes));
         let path = self.path.join(SPACE);
-        let recorded = fs::read_to_string(&path).ok().and_then(|text| text.trim().parse().ok());
+        let recorded = self.folder.read_text(SPACE).ok().and_then(|text| text.trim().parse().ok());
         let space = round_down(current.max(recorded.unwrap_or(0)).min(total));
         if recorded != Some(space)
             && let Err(error) = perform([Step::Write(path, format!("{space}\n").into()), Step::Sync(self.path.clone())])

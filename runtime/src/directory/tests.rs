@@ -168,7 +168,7 @@ fn the_parent_of_every_created_directory_is_synced() {
             .filter_map(|step| if let Step::Sync(path) = step { Some(path.as_path()) } else { None })
             .collect();
         for (index, step) in steps.iter().enumerate() {
-            let Step::CreateDirectory(directory, _) = step else { continue };
+            let (Step::CreateDirectory(directory, _) | Step::CreateSubdirectory(directory)) = step else { continue };
             let parent = directory.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
             assert!(synced.contains(parent), "{path}: {steps:?}");
             assert!(steps[index..].contains(&Step::Sync(parent.to_owned())), "{path}: {steps:?}");
@@ -198,7 +198,7 @@ fn opening_to_read_changes_nothing_and_locks_out_writers() {
     server::format(root.path(), N0, &configuration()).unwrap();
     fs::remove_dir(root.path().join(SNAPSHOTS)).unwrap();
     fs::remove_file(root.path().join(LOCK)).unwrap();
-    let names = || names_in(root.path()).unwrap();
+    let names = || names_in(&Folder::open(root.path()).unwrap(), ".").unwrap();
     let before = (names(), fs::metadata(root.path()).unwrap().modified().unwrap());
     let mut reader = Directory::open_to_read(root.path()).unwrap();
     assert_eq!(reader.files().unwrap().len(), 1);

@@ -19,7 +19,7 @@ use crate::{
         output::{columns, line, notice},
         signals,
     },
-    server::serve::write_for_owner,
+    server::serve::report_owner,
 };
 use arguments::{Build, Recover};
 use iosdb_backup::{Target, file};
@@ -65,7 +65,8 @@ fn seal(global: &Global, path: &Path) -> Result<Exit, CommandError> {
     if !identity.incarnation.is_retired() {
         ensure_no_quorum_runs(global, &identity)?;
     }
-    write_for_owner(path, || iosdb_server::seal(path)).map_err(CommandError::server)?;
+    iosdb_server::seal(path).map_err(CommandError::server)?;
+    report_owner(path);
     match is_json(global) {
         true => line(json!({ "id": node.0, "sealed": true }))?,
         false => line(format_args!("{node} is sealed: it never votes again"))?,

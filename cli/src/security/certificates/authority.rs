@@ -17,6 +17,7 @@ use iosdb_backup::durable;
 use iosdb_config::MemberConfig;
 use iosdb_core::{NodeId, message::is_wildcard};
 use iosdb_net::{clock::unix_seconds, names::host_of, random, tls::Description};
+use iosdb_server::GuardedPath;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, DistinguishedName, DnType,
     ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth},
@@ -134,7 +135,8 @@ impl Authority {
 
     pub fn open(directory: &Path) -> Result<Self, CommandError> {
         let private = directory.join("authority");
-        let lock = File::open(&private).and_then(|lock| lock.lock().map(|()| lock)).map_err(|error| {
+        let lock = GuardedPath::new(&private).and_then(|private| private.open_directory());
+        let lock = lock.and_then(|lock| lock.lock().map(|()| lock)).map_err(|error| {
             let advice =
                 "Run this on the machine where `ios tls init` ran, with --dir set to the directory that it made";
             CommandError::new(Exit::Usage, format!("cannot open {}: {error}. {advice}", private.display()))
@@ -324,8 +326,8 @@ impl Authority {
     fn read(&self, name: &str) -> Result<String, CommandError> {
         let path = self.directory.join(name);
         let text = self.locate(name).and_then(|(parent, name)| {
-            let file = openat(parent, name, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty());
-            io::read_to_string(File::from(file.map_err(|error| open_error(&path, error))?))
+            let file = GuardedPath::at(parent, name.as_ref())?.open(OFlags::NOFOLLOW | OFlags::NONBLOCK);
+            io::read_to_string(file.map_err(|error| open_error(&path, error))?)
         });
         text.map_err(|error| CommandError::system(&format!("read {}", path.display()), error))
     }
@@ -342,7 +344,7 @@ impl Authority {
             _ = unlinkat(&parent, &new, AtFlags::empty());
             let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
             let mut file = File::from(openat(&parent, &new, flags, mode)?);
-            if let Ok(old) = fs::metadata(&path)
+            if let Ok(old) = fs::symlink_metadata(&path)
                 && old.is_file()
             {
                 keep_access(&old, &file)?;
@@ -356,7 +358,7 @@ impl Authority {
     }
 }
 
-fn open_error(path: &Path, error: rustix::io::Errno) -> io::Error {
+fn open_error(path: &Path, error: impl Into<io::Error>) -> io::Error {
     if !path.is_symlink() {
         return error.into();
     }

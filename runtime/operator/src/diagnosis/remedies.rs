@@ -57,7 +57,8 @@ pub(super) fn disk_permission_denied(subject: &Subject<'_>) -> Advice {
         return Advice::at(subject.member, &format!("{RECOVERS} once you give it its files back"), [command]);
     }
     let chown = format!("make the member's user the owner of {data} and its contents (`chown -R`)");
-    format!("{chown}, and let that user write there (`chmod -R u+rwX`): {RECOVERS}").into()
+    let links = "If it runs as root, remove the links there";
+    format!("{chown}, and let that user write there (`chmod -R u+rwX`). {links}: {RECOVERS}").into()
 }
 
 pub(super) fn disk_stalled(subject: &Subject<'_>) -> Advice {

@@ -261,7 +261,7 @@ fn advice_for_a_stopped_member_has_its_original_start_command() {
         service.contains(": systemctl restart ios && ios member replace 1 --timeout 10m --endpoints 127.0.0.1:8081"),
         "{service}"
     );
-    assert!(!service.contains("ios serve"), "`ios serve` as root would leave root-owned files: {service}");
+    assert!(!service.contains("ios serve"), "`ios serve` would run as root, beside the service: {service}");
     let port_in_use = advice_after(|member| member.is_connected = true);
     assert!(port_in_use.ends_with(&format!("ss -ltnp 'sport = :8081'; {command}")), "{port_in_use}");
 }

@@ -1,0 +1,267 @@
+//! File access that is safe for root in a directory that another user controls.
+//!
+//! That user can replace any name at any time, to make root read, overwrite or hand over another file. So root:
+//! - follows no symbolic link there, and opens only regular files;
+//! - opens a file with several hard links only if it belongs to that user;
+//! - hands over only what it has just created, by descriptor. A file that exists keeps its owner.
+//!
+//! For other processes, and in root's own directories, each operation is the plain system call.
+
+use super::Owner;
+use rustix::{
+    fs::{
+        Access, AtFlags, CWD, Dir, FileType, Mode, OFlags, RenameFlags, Stat, accessat, fstat, mkdirat, openat,
+        renameat, renameat_with, statat, unlinkat,
+    },
+    io::{Errno, retry_on_intr},
+    process::geteuid,
+};
+use std::{
+    fs::{self, File, Metadata},
+    io::{self, ErrorKind},
+    os::{
+        fd::{AsFd, BorrowedFd},
+        unix::fs::{MetadataExt, fchown},
+    },
+    path::{Path, PathBuf},
+    sync::{Arc, Once},
+};
+
+/// Only the owner may read and write files.
+const OWNER_ONLY: Mode = Mode::RUSR.union(Mode::WUSR);
+
+/// The place of a file or directory, which need not exist.
+#[derive(Clone, Debug)]
+pub struct GuardedPath {
+    /// What `name` is relative to. `None` is the working directory.
+    parent: Option<Arc<File>>,
+    /// A single component, if the path is guarded.
+    name: PathBuf,
+    is_guarded: bool,
+    /// Who gets what root creates here.
+    owner: Option<Owner>,
+}
+
+#[derive(Clone, Copy)]
+enum Kind {
+    File,
+    Directory(Mode),
+}
+
+impl GuardedPath {
+    /// Guards the last component of `path`. The operator has chosen the way there, so that may have links.
+    pub fn new(path: &Path) -> io::Result<Self> {
+        Self::below(path.parent().unwrap_or(path), path)
+    }
+
+    /// Guards all components of `path` after its ancestor `top`.
+    pub fn below(top: &Path, path: &Path) -> io::Result<Self> {
+        let name = path.strip_prefix(top).expect("`top` is an ancestor");
+        let top = if top.as_os_str().is_empty() { Path::new(".") } else { top };
+        if !geteuid().is_root() || !fs::metadata(top).is_ok_and(|top| is_controlled_by_others(&top)) {
+            return Ok(Self::plain(None, path));
+        }
+        Self::at(Self::plain(None, top).open_directory()?, name)
+    }
+
+    /// Guards all components of `name` in the open directory `top`.
+    pub fn at(top: File, name: &Path) -> io::Result<Self> {
+        Self::with_owner(Arc::new(top), name, |top| Ok(Owner::unless_root(&fstat(top)?)))
+    }
+
+    pub(super) fn plain(parent: Option<Arc<File>>, name: &Path) -> Self {
+        Self { parent, name: name.to_owned(), is_guarded: false, owner: None }
+    }
+
+    pub(super) fn with_owner(
+        top: Arc<File>,
+        name: &Path,
+        owner_of: fn(&File) -> io::Result<Option<Owner>>,
+    ) -> io::Result<Self> {
+        if !geteuid().is_root() {
+            return Ok(Self::plain(Some(top), name));
+        }
+        let owner = owner_of(&top)?;
+        if owner.is_none() && !is_controlled_by_others(&top.metadata()?) {
+            return Ok(Self::plain(Some(top), name));
+        }
+        let mut names = name.iter().map(PathBuf::from);
+        let first = Self { parent: Some(top), name: names.next().unwrap_or_default(), is_guarded: true, owner };
+        names.try_fold(first, |path, name| Ok(Self { parent: Some(Arc::new(path.open_directory()?)), name, ..path }))
+    }
+
+    pub fn is_guarded(&self) -> bool {
+        self.is_guarded
+    }
+
+    /// Fails if something is here that root must not open. Other errors are left to the operation that meets them.
+    pub fn check(&self) -> io::Result<()> {
+        self.is_guarded.then(|| self.stat().ok()).flatten().map_or(Ok(()), |found| self.check_type(&found))
+    }
+
+    fn check_type(&self, found: &Stat) -> io::Result<()> {
+        let is_owners = self.owner.is_some_and(|owner| owner.user == found.st_uid);
+        let (what, remedy) = match FileType::from_raw_mode(found.st_mode) {
+            FileType::Directory => return Ok(()),
+            FileType::RegularFile if found.st_nlink <= 1 || is_owners => return Ok(()),
+            FileType::RegularFile => ("a hard link", "If you trust it, replace it with a copy"),
+            FileType::Symlink => ("a symbolic link", "If you trust its target, move or mount that there"),
+            _ => ("a special file", "Remove it"),
+        };
+        Err(self.refusal(&format!("is {what}, which root does not open in the directory of another user. {remedy}")))
+    }
+
+    fn refusal(&self, why: &str) -> io::Error {
+        io::Error::new(ErrorKind::PermissionDenied, format!("{} {why}", self.name.display()))
+    }
+
+    /// Opens a file. One that [`OFlags::CREATE`] creates is private, and root hands it over.
+    pub fn open(&self, flags: OFlags) -> io::Result<File> {
+        if !self.is_guarded {
+            return self.open_unchecked(flags);
+        }
+        if flags.contains(OFlags::CREATE) {
+            match self.create(Kind::File) {
+                Err(error) if error.kind() == ErrorKind::AlreadyExists && !flags.contains(OFlags::EXCL) => {}
+                result => result?,
+            }
+        }
+        // The file must not change before it is checked, and a FIFO must not block.
+        let harmless = flags.difference(OFlags::CREATE | OFlags::EXCL | OFlags::TRUNC);
+        let file = self.open_unchecked(harmless | OFlags::NONBLOCK | OFlags::NOCTTY)?;
+        // A hard link that was removed after the open would not be counted, so the name must still lead to the file.
+        let (opened, found) = (fstat(&file)?, self.stat()?);
+        if (opened.st_dev, opened.st_ino) != (found.st_dev, found.st_ino) {
+            return Err(self.refusal("was replaced while it was being opened"));
+        }
+        self.check_type(&opened).and(self.check_type(&found))?;
+        if flags.contains(OFlags::TRUNC) {
+            file.set_len(0)?;
+        }
+        Ok(file)
+    }
+
+    pub fn open_directory(&self) -> io::Result<File> {
+        self.open_unchecked(OFlags::RDONLY | OFlags::DIRECTORY)
+    }
+
+    fn open_unchecked(&self, mut flags: OFlags) -> io::Result<File> {
+        if self.is_guarded {
+            flags |= OFlags::NOFOLLOW;
+        }
+        let file = retry_on_intr(|| openat(self.parent(), &self.name, flags | OFlags::CLOEXEC, OWNER_ONLY));
+        file.map(File::from).or_else(|error| self.check().and(Err(error.into())))
+    }
+
+    /// The names in this directory, sorted.
+    pub(super) fn list(&self) -> io::Result<Vec<String>> {
+        names_in(self.open_directory()?)
+    }
+
+    pub(super) fn stat(&self) -> io::Result<Stat> {
+        let flags = if self.is_guarded { AtFlags::SYMLINK_NOFOLLOW } else { AtFlags::empty() };
+        Ok(retry_on_intr(|| statat(self.parent(), &self.name, flags))?)
+    }
+
+    pub(super) fn rename(&self, new: &Self) -> io::Result<()> {
+        Ok(retry_on_intr(|| renameat(self.parent(), &self.name, new.parent(), &new.name))?)
+    }
+
+    pub(super) fn remove(&self, flags: AtFlags) -> io::Result<()> {
+        Ok(retry_on_intr(|| unlinkat(self.parent(), &self.name, flags))?)
+    }
+
+    fn parent(&self) -> BorrowedFd<'_> {
+        self.parent.as_ref().map_or(CWD, AsFd::as_fd)
+    }
+
+    /// Creates a directory, which root hands over. Fails if the name exists.
+    pub(super) fn create_directory(&self, mode: Mode) -> io::Result<()> {
+        self.create(Kind::Directory(mode))
+    }
+
+    /// What root creates gets its name only after it was handed over. So a crash leaves nothing in the owner's way.
+    fn create(&self, kind: Kind) -> io::Result<()> {
+        if self.owner.is_none() {
+            return self.create_in_place(kind);
+        }
+        if self.stat().is_ok() {
+            return Err(Errno::EXIST.into());
+        }
+        let hidden = Self { name: format!(".{}.new", self.name.display()).into(), ..self.clone() };
+        // If a leftover cannot be removed, its creation fails.
+        let discard = || _ = hidden.remove(AtFlags::empty()).or_else(|_| hidden.remove(AtFlags::REMOVEDIR));
+        discard();
+        hidden.create_in_place(kind).inspect_err(|_| discard())?;
+        let renamed = renameat_with(self.parent(), &hidden.name, self.parent(), &self.name, RenameFlags::NOREPLACE);
+        match renamed.inspect_err(|_| discard()) {
+            // NFS lacks this flag, and a plain rename could replace the lock file of another process.
+            Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => self.create_in_place(kind),
+            result => Ok(result?),
+        }
+    }
+
+    fn create_in_place(&self, kind: Kind) -> io::Result<()> {
+        let Kind::Directory(mode) = kind else {
+            let file = self.open_unchecked(OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL)?;
+            return self.owner.map_or(Ok(()), |owner| self.hand_over(&file, owner));
+        };
+        mkdirat(self.parent(), &self.name, mode)?;
+        let Some(owner) = self.owner else { return Ok(()) };
+        // No call both creates and opens a directory. If another one has taken its place, it must hold nothing.
+        let directory = self.open_directory()?;
+        if !names_in(directory.try_clone()?)?.is_empty() {
+            return Err(self.refusal("was replaced while it was being created"));
+        }
+        self.hand_over(&directory, owner)
+    }
+
+    fn hand_over(&self, created: &File, owner: Owner) -> io::Result<()> {
+        static WARNING: Once = Once::new();
+        let before = created.metadata()?;
+        // Some file systems choose the owner themselves, as NFS does with `root_squash`.
+        if before.uid() != 0 {
+            return Ok(());
+        }
+        let error = match fchown(created, Some(owner.user), Some(owner.group)) {
+            Ok(()) if accessat(self.parent(), &self.name, Access::WRITE_OK, AtFlags::EACCESS) == Err(Errno::ACCESS) => {
+                // Without `CAP_DAC_OVERRIDE`, root could not open its own file again.
+                fchown(created, Some(before.uid()), Some(before.gid()))?;
+                Errno::ACCESS.into()
+            }
+            // Root lacks `CAP_CHOWN`, the owner is outside this user namespace, or the file system has no owners.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::PermissionDenied | ErrorKind::InvalidInput | ErrorKind::Unsupported
+                ) =>
+            {
+                error
+            }
+            result => return result,
+        };
+        WARNING.call_once(|| {
+            tracing::warn!(
+                %error,
+                "root cannot hand new files over to {owner}, who owns their directory: that needs CAP_CHOWN and \
+                 CAP_DAC_OVERRIDE. Run `chown -R` before that user takes over"
+            );
+        });
+        Ok(())
+    }
+}
+
+/// A volume of Kubernetes belongs to root, and a service writes there through its group, or because everybody may.
+/// In a sticky directory such as `/tmp`, nobody can replace root's names.
+fn is_controlled_by_others(directory: &Metadata) -> bool {
+    let is_like_tmp = directory.gid() == 0 && directory.mode() & 0o1000 != 0;
+    directory.uid() != 0 || directory.mode() & 0o022 != 0 && !is_like_tmp
+}
+
+fn names_in(directory: File) -> io::Result<Vec<String>> {
+    let names = Dir::new(directory)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let mut names = names.collect::<io::Result<Vec<_>>>()?;
+    names.retain(|name| name != "." && name != "..");
+    names.sort_unstable();
+    Ok(names)
+}
