@@ -732,3 +732,11 @@ fn a_limited_deletion_succeeds_if_it_stops_short_of_a_key_that_its_request_has_w
     harness.run(&[put(b"b", b"2"), Operation::Delete { keys: Keys::ALL, limit: 1, previous: false }]);
     assert_eq!(harness.store.iter().map(|pair| pair.key).collect::<Vec<_>>(), [b"b"]);
 }
+
+#[test]
+fn only_refreshes_skip_the_queue_of_an_overloaded_leader() {
+    let leases = encode_list(&[LeaseId(1)]);
+    let (refresh, put) = (Operation::Refresh { leases: List::new(&leases) }, Operation::put(b"k", b"v"));
+    let is_urgent = |operations: &[Operation<'_>]| Store::default().is_urgent(&encode(operations).unwrap());
+    assert!(is_urgent(&[refresh]) && !is_urgent(&[put]));
+}
