@@ -140,7 +140,8 @@ fn unwritable_disk_is_reported() {
         set_fault(&cluster, "");
         assert_clears(&cluster, 0, name);
     }
-    fs::remove_dir_all(cluster.data(0)).unwrap();
+    // The member opens its file of events again after a failed write, which may create it meanwhile.
+    eventually("the directory is removed", || fs::remove_dir_all(cluster.data(0)).is_ok());
     assert_not_ready(&cluster, 0, "data-directory-gone");
 }
 
