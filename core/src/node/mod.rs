@@ -673,6 +673,7 @@ impl<S: Service> Node<S> {
             self.clocks.receive(self.now, from, reading, self.config.options.durations.clock_comparison, out);
         } else if self.participates() {
             self.with_turn(out, |replica, turn| replica.receive(turn, from, message));
+            self.reply_with_reported_results(out);
         } else {
             out.push(Output::Note(Note::Ignored(Ignored::NotRunning)));
         }
@@ -845,6 +846,7 @@ impl<S: Service> Node<S> {
             for (position, waiter) in replica.take_forwarded_waiters(turn, index) {
                 reply(turn, latencies, waiter, answers[position].clone());
             }
+            replica.keep_early_results(index, answers);
             let waiters = replica.take_waiters(turn, index);
             assert!(waiters.len() == 0 || waiters.len() == answers.len(), "one answer per command");
             for (waiter, answer) in waiters.zip(answers.drain(..)) {

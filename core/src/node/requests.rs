@@ -369,6 +369,16 @@ impl<S: Service> Node<S> {
         if is_served { Ok(()) } else { Err(Refusal::NotLeader { leader: None }) }
     }
 
+    /// Answers forwarded commands that were executed before the leader's report of their position arrived.
+    #[inline]
+    pub(super) fn reply_with_reported_results(&mut self, out: &mut Vec<Output>) {
+        let Self { now, rng, journal, replica, latencies, .. } = self;
+        let turn = &mut Turn { now: *now, rng, journal, out };
+        for (waiter, result) in replica.take_reported_results() {
+            reply(turn, latencies, waiter, result);
+        }
+    }
+
     /// Sends pending events to watchers.
     pub(super) fn serve_watches(&mut self, out: &mut Vec<Output>) {
         if self.participates() && !self.watches.is_empty() {

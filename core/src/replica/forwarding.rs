@@ -4,6 +4,9 @@
 //! loop go to the leader as one batch. The leader queues them among its own, and reports the index and position that
 //! each command got. The follower replies to the client once the follower itself has executed that batch.
 //!
+//! The batch can arrive before the report, from a delegate or by a fetch. If the link from the leader is slow, it does
+//! so for every retry too. So the follower keeps the results that an outstanding report may name.
+//!
 //! Commands of local clients ([`ConnectionId::is_local`]) are always forwarded. These clients cannot connect to another
 //! member, and a user of HTTP need not know which member leads. The `participant` option decides only whether a
 //! command of any other client is refused or forwarded. All forwarded commands are handled alike, and equally safely.
@@ -44,8 +47,9 @@ use crate::{
     batch::{Batch, BatchBuilder, Stamp},
     ids::{ConnectionId, Digest, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, Output},
-    message::{ForwardOptions, ForwardOutcome, PeerMessage, Refusal},
+    message::{ForwardOptions, ForwardOutcome, PeerMessage, Refusal, RequestKey},
     options::{Delegate, Options, Participant},
+    service::CommandResult,
     time::{Span, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
@@ -67,6 +71,10 @@ pub(super) struct Forwards {
     sent: BTreeMap<u64, SentForward>,
     /// Commands whose index the leader has reported, keyed by that index.
     proposed: BTreeMap<Index, ProposedForward>,
+    /// Results that a report for a message in `sent` may still name, keyed by index and position.
+    early_results: BTreeMap<(Index, usize), EarlyResult>,
+    /// The early results that a report has just named. The node passes them on in the same step.
+    reported_results: Vec<(Waiter, CommandResult)>,
     /// Number of waiting clients in `sent` and `proposed`.
     waiting: usize,
     /// Every batch up to this index has been executed.
@@ -102,6 +110,17 @@ struct ProposedCommand {
     is_urgent: bool,
 }
 
+/// The result of a command that was executed while a report was outstanding. Only the report shows whether it belongs
+/// to a client's attempt: another copy of the same write may have another result.
+#[derive(Clone, Debug)]
+struct EarlyResult {
+    digest: Digest,
+    write: Option<RequestKey>,
+    /// The number of the last message that was sent before the execution.
+    last_message: u64,
+    result: CommandResult,
+}
+
 /// The state of a command that was sent to the leader.
 struct InFlight<'a> {
     waiter: &'a Waiter,
@@ -120,6 +139,8 @@ impl Forwards {
             counter: 0,
             sent,
             proposed,
+            early_results: BTreeMap::new(),
+            reported_results: Vec::new(),
             waiting: 0,
             applied: Index::ZERO,
             change: None,
@@ -160,6 +181,8 @@ impl Forwards {
         audit::require(is_window_released, "an answered message occupies the send window")?;
         let are_all_unexecuted = self.proposed.keys().all(|index| *index > self.applied);
         audit::require(are_all_unexecuted, "a client waits for a batch that was executed")?;
+        let is_awaited = self.early_results.is_empty() || !self.sent.is_empty();
+        audit::require(is_awaited && self.reported_results.is_empty(), "a result is kept for no forwarded command")?;
         self.backlog.audit(self.waiters())
     }
 
@@ -218,7 +241,24 @@ impl Forwards {
             respond(turn, change.client, Err(Refusal::Deposed { leader }));
         }
         self.sent.clear();
+        self.early_results.clear();
         self.backlog = Backlog::new(options);
+    }
+
+    /// The result of the command at `offset` of a report, if its batch has been executed.
+    fn early_result(&self, outcome: &ForwardOutcome, offset: usize, waiter: &Waiter) -> Option<CommandResult> {
+        let ForwardOutcome::Proposed { index, digest, at, .. } = *outcome else { return None };
+        let early = self.early_results.get(&(index, at as usize + offset))?;
+        ((early.digest, early.write) == (digest, waiter.write())).then(|| early.result.clone())
+    }
+
+    /// Drops the results that are older than all messages without a report.
+    fn drop_old_results(&mut self) {
+        while let Some(first) = self.early_results.first_entry()
+            && self.sent.range(..=first.get().last_message).next().is_none()
+        {
+            first.remove();
+        }
     }
 
     /// Removes message `number` from the send window. Acknowledging an urgent message does not acknowledge the ordinary
@@ -361,6 +401,7 @@ impl Replica {
             // at a time, and each such group would wait for the same timeout.
             forwards.backlog.refuse_all(turn, leader);
         }
+        forwards.drop_old_results();
     }
 
     pub(super) fn forward_outcome_received(
@@ -395,20 +436,46 @@ impl Replica {
             });
             if proposed.digest == digest {
                 let command = |(offset, waiter)| ProposedCommand { position: at as usize + offset, waiter, is_urgent };
-                return proposed.commands.extend(waiters.into_iter().map(command));
+                proposed.commands.extend(waiters.into_iter().map(command));
+                return forwards.drop_old_results();
             }
         }
         // Three cases remain: the leader refused the commands, another batch was already reported for their index, or
-        // this replica executed that index before the report arrived. In the last case the client has to retry, and
-        // then gets the reply that its session remembers.
+        // this replica executed that index before the report arrived.
         let refusal = match outcome {
             ForwardOutcome::Overloaded { retry_after, .. } => Refusal::Overloaded { retry_after },
             _ => Refusal::Deposed { leader },
         };
-        for (_, waiter) in waiters {
+        for (offset, waiter) in waiters {
             forwards.finish(&waiter);
-            refuse(turn, waiter, refusal.clone());
+            match forwards.early_result(&outcome, offset, &waiter) {
+                Some(result) => forwards.reported_results.push((waiter, result)),
+                None => refuse(turn, waiter, refusal.clone()),
+            }
         }
+        forwards.drop_old_results();
+    }
+
+    /// Keeps those results of the batch at `index` that may belong to commands without a report.
+    pub fn keep_early_results(&mut self, index: Index, results: &[CommandResult]) {
+        let Forwards { sent, backlog, early_results, counter, .. } = &mut self.forwards;
+        if sent.is_empty() {
+            return;
+        }
+        let batch = self.log.committed(index).expect("executed entries are committed");
+        for (position, (command, result)) in batch.commands().zip(results).enumerate() {
+            let write = command.write_key();
+            if write.is_none_or(|write| backlog.has(write)) {
+                let early =
+                    EarlyResult { digest: batch.digest(), write, last_message: *counter, result: result.clone() };
+                early_results.insert((index, position), early);
+            }
+        }
+    }
+
+    /// Removes and returns the clients whose commands were executed before their report arrived, each with its result.
+    pub fn take_reported_results(&mut self) -> Vec<(Waiter, CommandResult)> {
+        core::mem::take(&mut self.forwards.reported_results)
     }
 
     /// Removes and returns the clients that wait for the batch that was executed at `index`, each with the position of
