@@ -281,6 +281,9 @@ impl Client {
             _ => None,
         };
         self.links.record_success(endpoint, latency);
+        if !self.operations.get_mut(tag).is_read() {
+            self.links.clear_failures(endpoint);
+        }
         if self.operations.get_mut(tag).is_write() {
             self.links.limit_timeouts_to(endpoint);
         }

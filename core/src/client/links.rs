@@ -71,7 +71,7 @@ struct Link {
     is_misleading: bool,
     /// Whether the address is not that of the connected member alone, so that it may belong to a balancer.
     is_indirect: bool,
-    /// When the connected member first failed a request after its last success.
+    /// When the connected member first failed a request after it last served a command.
     failing_since: Option<Time>,
     wanted: Option<Wanted>,
     /// Whether the last connection could not be made, or did not lead to a member of the client's cluster.
@@ -241,6 +241,11 @@ impl Links {
     pub fn record_failure(&mut self, endpoint: EndpointId, now: Time) {
         let link = &mut self.links[endpoint.0];
         link.is_misleading |= link.is_indirect && now.since(*link.failing_since.get_or_insert(now)) >= self.try_timeout;
+    }
+
+    /// Records that the member has served a command. A read proves less: a member that is cut off serves stale reads.
+    pub fn clear_failures(&mut self, endpoint: EndpointId) {
+        self.links[endpoint.0].failing_since = None;
     }
 
     /// The current connection, if it is up.
@@ -428,7 +433,6 @@ impl Links {
     pub fn record_success(&mut self, endpoint: EndpointId, latency: Option<Span>) {
         self.redirects = 0;
         self.links.iter_mut().for_each(|link| _ = link.wanted.take_if(|wanted| *wanted == Wanted::UntilSuccess));
-        self.links[endpoint.0].failing_since = None;
         let timeout = &mut self.links[endpoint.0].timeout;
         if let Some(latency) = latency {
             *timeout = Span(timeout.0 / 2).max(latency.times(2)).max(self.try_timeout);

@@ -102,3 +102,23 @@ fn a_balancer_gets_a_new_connection_if_its_member_keeps_refusing() {
           connect e0
     "#]]);
 }
+
+#[test]
+fn a_balancer_gets_a_new_connection_if_its_member_serves_only_reads() {
+    let mut harness = racing(1);
+    harness.report_members(&[(0, "a0"), (1, "a0")]).start_session();
+    harness.refuse_write(0, 1, NO_LEADER).read(1).answer_read(0, 1);
+    harness.advance_time(Span::secs(1)).refuse_write(0, 1, NO_LEADER);
+    harness.check(expect![[r#"
+        > e0 says refused: no leader is known
+        > submit o1 Read
+          e0 <- read (4): p1
+        > e0 says o1 read
+          o1 done at 9: v
+        > 1s pass
+          (Retried { operation: OperationId(0), attempt: 2 })
+          e0 <- write 1/0 #1 acked 0: p0
+        > e0 says refused: no leader is known
+          disconnect e0
+    "#]]);
+}
