@@ -386,7 +386,7 @@ impl<S: Service> Node<S> {
             let (is_following_log, timeout) =
                 (self.replica.leader().is_some() && is_progressing, self.replica.timeout());
             self.watches.maintain(self.machine.service(), self.now, is_following_log, timeout, out);
-            self.watches.serve(self.machine.service(), &self.config.options.limits, out);
+            self.watches.serve(self.machine.service_mut(), &self.config.options.limits, out);
         }
     }
 

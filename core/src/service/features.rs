@@ -65,7 +65,10 @@ pub trait Watchable {
     ///
     /// A revision of several megabytes may take several calls. A call that ends inside such a revision adds no
     /// other events.
-    fn events(&self, _watch: &[u8], from: EventCursor, _room: usize, _events: &mut Vec<u8>) -> EventCursor {
+    ///
+    /// Each watch reads by itself, so the work should follow its events, and not the changes of other keys. The call
+    /// may update an index for that. It must not change the replicated state.
+    fn events(&mut self, _watch: &[u8], from: EventCursor, _room: usize, _events: &mut Vec<u8>) -> EventCursor {
         from.revision.max(self.revision().next()).into()
     }
 

@@ -27,7 +27,7 @@ pub struct WorkLimits {
     /// key. The lease that reaches the limit is still revoked in full. Leaving the remaining leases to later batches
     /// bounds the latency of a batch.
     pub expired_keys: usize,
-    /// Changes that are scanned in one read of a watch's events. The last revision is scanned in full, even beyond the
+    /// Changes that are visited in one read of a watch's events. The last revision is read in full, even beyond the
     /// limit. A page of the history scans ten times as many changes.
     pub scanned_changes: usize,
     /// Distinct authors of all keys, leases and retained changes. An author identifies the client that made a change.

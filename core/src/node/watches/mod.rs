@@ -442,7 +442,7 @@ impl Watches {
     // ---- Responses.
 
     /// Sends events, a bounded amount in each step.
-    pub fn serve<S: Service>(&mut self, service: &S, limits: &Limits, out: &mut Vec<Output>) {
+    pub fn serve<S: Service>(&mut self, service: &mut S, limits: &Limits, out: &mut Vec<Output>) {
         let mut step = Step { limits, work: 0, cached: None, has_scanned_in_vain: false };
         while step.has_room()
             && let Some(id) = self.queue.pop_front()
@@ -462,7 +462,7 @@ impl Watches {
         self.advance_scan(service);
     }
 
-    fn serve_one<S: Service>(&mut self, service: &S, id: WatchId, step: &mut Step<'_>, out: &mut Vec<Output>) {
+    fn serve_one<S: Service>(&mut self, service: &mut S, id: WatchId, step: &mut Step<'_>, out: &mut Vec<Output>) {
         if self.removed.remove(&id) {
             return;
         }
@@ -563,7 +563,7 @@ impl Watch {
     /// refusal if the events of one revision exceed [`EVENT_BYTES_MAX`].
     fn send<S: Service>(
         &mut self,
-        service: &S,
+        service: &mut S,
         seen: Revision,
         (connection, tag): WatchId,
         bytes_max: usize,

@@ -96,7 +96,7 @@ impl Watchable for HistoryService {
         end
     }
 
-    fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
+    fn events(&mut self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
         assert!(from.revision >= self.oldest);
         for changes in self.changes_from(from.revision).chunk_by(|one, other| one.0 == other.0) {
             if events.len() >= room || changes[0].0.0 >= from.revision.0 + REVISIONS_PER_SCAN {
@@ -198,7 +198,7 @@ impl World {
         let mut out = Vec::new();
         self.now = self.now + Span::millis(300);
         self.watches.maintain(&self.service, self.now, true, Span::secs(1), &mut out);
-        self.watches.serve(&self.service, &Limits::DEFAULT, &mut out);
+        self.watches.serve(&mut self.service, &Limits::DEFAULT, &mut out);
         for output in out.into_iter().filter(|output| !matches!(output, Output::Note(_))) {
             let Output::Reply { connection, response } = output else { panic!("{output:?}") };
             match response {
@@ -298,13 +298,13 @@ fn watches_that_resume_together_share_one_scan_and_do_not_delay_a_caught_up_watc
     };
     let (caught_up_tag, current) = (1000, world.service.revision.next());
     add(&mut world, caught_up_tag, b'a', current);
-    world.watches.serve(&world.service, &Limits::DEFAULT, &mut Vec::new());
+    world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut Vec::new());
     (0..1000).for_each(|tag| add(&mut world, tag, b'b' + (tag % 20) as u8, Revision(2)));
     world.service.write([(vec![b'a'], Vec::new())]);
     world.watches.observe_changes(&world.service);
     let mut out = Vec::new();
     while world.watches.wants_turn() {
-        world.watches.serve(&world.service, &Limits::DEFAULT, &mut out);
+        world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut out);
         world.watches.audit().unwrap();
     }
     let with_events = out.iter().filter_map(|output| match output {
@@ -332,9 +332,9 @@ fn the_watches_of_a_slow_client_take_turns() {
         world.watches.set_flow(ConnectionId(0), false);
         world.write();
         world.watches.observe_changes(&world.service);
-        world.watches.serve(&world.service, &limits, &mut out);
+        world.watches.serve(&mut world.service, &limits, &mut out);
         world.watches.set_flow(ConnectionId(0), true);
-        world.watches.serve(&world.service, &limits, &mut out);
+        world.watches.serve(&mut world.service, &limits, &mut out);
     }
     let tags = out.iter().filter_map(|output| match output {
         Output::Reply { response: ClientResponse::Events { tag, .. }, .. } => Some(*tag),
@@ -364,7 +364,7 @@ fn identical_watches_share_event_buffers() {
     world.write();
     world.watches.observe_changes(&world.service);
     let mut out = Vec::new();
-    world.watches.serve(&world.service, &Limits::DEFAULT, &mut out);
+    world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut out);
     let payload = |output: &Output| match output {
         Output::Reply { response: ClientResponse::Events { payload, .. }, .. } => payload.as_ptr(),
         other => panic!("{other:?}"),
@@ -395,7 +395,7 @@ fn oversized_revision_cancels_watch() {
     world.service.write((0..32).map(|key| (vec![key], vec![0; 1 << 20])));
     world.watches.observe_changes(&world.service);
     let mut out = Vec::new();
-    world.watches.serve(&world.service, &Limits::DEFAULT, &mut out);
+    world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut out);
     let [Output::Reply { response: ClientResponse::Refused { request, refusal }, .. }] = &out[..] else {
         panic!("{} outputs", out.len())
     };
@@ -414,7 +414,7 @@ fn compaction_triggers_progress_notification() {
         out.clear();
         world.watches.observe_changes(&world.service);
         world.watches.maintain(&world.service, Time::ZERO + Span::secs(seconds), true, Span::secs(1), &mut out);
-        world.watches.serve(&world.service, &Limits::DEFAULT, &mut out);
+        world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut out);
         out.len()
     };
     assert_eq!(count_responses(&mut world, 10), 1, "a new watch gets its first response");
@@ -434,7 +434,7 @@ fn user_who_exhausts_watch_memory_does_not_starve_another_user() {
     assert!((1..).take_while(|tag| add("eve", *tag).is_ok()).count() > 900);
     assert_eq!(add("ada", 0), Ok(()));
     let mut out = Vec::new();
-    world.watches.serve(&world.service, &Limits::DEFAULT, &mut out);
+    world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut out);
     let is_for_ada =
         |output: &Output| matches!(output, Output::Reply { response: ClientResponse::Events { tag: 0, .. }, .. });
     assert!(out[..40].iter().any(is_for_ada));

@@ -67,7 +67,7 @@ impl Store {
         let watch = Watch { previous: page.query.previous, ..Watch::new(page.query.keys) };
         for (visited, position) in positions.map(Position).enumerate() {
             let change = self.history.get(position).expect("only retained changes are read");
-            page.writer.meter.charge(work::SKIP + work::comparing(change.key.as_slice().len()));
+            page.writer.meter.charge(change.comparing_work());
             if visited == self.page_visits()
                 || page.writer.check_work().is_err()
                 || watch.keys.contains(change.key.as_slice())

@@ -2,7 +2,7 @@
 
 use super::{
     Store,
-    history::{Change, Position, ReadView, StateAfter},
+    history::{Candidates, Change, Position, ReadView, StateAfter},
 };
 use crate::{Event, Metadata, Pair, Watch, codec::Codec};
 use alloc::vec::Vec;
@@ -11,7 +11,7 @@ use iosdb_core::{LeaseId, Revision, service::EventCursor, work};
 impl Store {
     /// The events of a watch, as [`iosdb_core::service::Watchable::events`] returns them.
     pub(super) fn collect_events(
-        &self,
+        &mut self,
         watch: &Watch<'_>,
         from: EventCursor,
         bytes_max: usize,
@@ -21,7 +21,10 @@ impl Store {
         assert!(revision >= self.history.oldest_in_memory(), "revision {revision} is no longer in memory");
         let (mut revision_start, work_before) = (start, self.meter.reading());
         let first = Position(self.history.first_at(revision).0 + from.offset);
-        for (visited, (position, change)) in self.history.range(first..self.history.end()).enumerate() {
+        let mut candidates = Candidates::new(watch, first, &self.work_limits);
+        for visited in 0.. {
+            let Some(position) = candidates.next(&mut self.history, &self.meter) else { break };
+            let change = self.history.in_memory(position).expect("no change after `from` is freed");
             if change.revision != revision {
                 if out.len() - start >= bytes_max || self.has_scanned_enough(visited, work_before) {
                     return change.revision.into();
@@ -38,7 +41,7 @@ impl Store {
                 }
                 return EventCursor { revision, offset: position.0 - self.history.first_at(revision).0 };
             }
-            self.meter.charge(work::SKIP + work::comparing(change.key.as_slice().len()));
+            self.meter.charge(change.comparing_work());
             let is_wanted = if change.is_deletion { !watch.no_deletes } else { !watch.no_puts };
             if is_wanted && watch.keys.contains(change.key.as_slice()) {
                 self.event(watch, position, change, usize::MAX).encode(out);

@@ -9,11 +9,16 @@
 //! serve the reads and watches that were in progress. These changes are not part of the replicated state, and no write
 //! can observe them.
 
+mod blocks;
+
+pub(super) use blocks::Candidates;
+
 use super::{Entry, deletions::Deletions, key::Key, scrub::Summed, stamps::PackedStamp};
 use alloc::{
     collections::{BTreeMap, VecDeque},
     vec::Vec,
 };
+use blocks::Blocks;
 use core::ops::Range;
 use iosdb_core::{
     Revision,
@@ -137,6 +142,8 @@ pub(super) struct History {
     end: u64,
     compacted: Revision,
     deleted_keys: Deletions,
+    /// Watches read only between requests, so a rollback never removes a change of a block.
+    blocks: Blocks,
     bytes: u64,
     fingerprint: u64,
     /// The positions of the changes that a snapshot in progress has yet to write.
@@ -192,6 +199,7 @@ impl History {
             end: first,
             compacted,
             deleted_keys: Deletions::default(),
+            blocks: Blocks::new(),
             bytes: 0,
             fingerprint: 0,
             unwritten: 0..0,
@@ -273,7 +281,7 @@ impl History {
         positions.map_while(|position| Some((position, self.in_memory(position)?)))
     }
 
-    fn in_memory(&self, Position(position): Position) -> Option<&Change> {
+    pub fn in_memory(&self, Position(position): Position) -> Option<&Change> {
         let chunk = (position / CHUNK_SIZE).checked_sub(self.first_chunk)?;
         self.chunks.get(chunk as usize)?.changes.get((position % CHUNK_SIZE) as usize)?.as_ref()
     }
@@ -470,6 +478,8 @@ impl History {
         audit::require(has_snapshot || self.unwritten.is_empty(), "changes are kept for a snapshot that has ended")?;
         let freed = self.freed_until.min(self.unwritten.end).saturating_sub(self.unwritten.start);
         audit::compare("changes saved for a snapshot", self.saved.len() as u64, freed)?;
+        let are_blocks_freed = self.blocks.keys().all(|(start, _)| start / CHUNK_SIZE >= self.first_chunk);
+        audit::require(are_blocks_freed, "a block of the index has outlived its changes")?;
         audit::compare("bytes of compacted changes", self.compacted_bytes, compacted_bytes)?;
         audit::compare("bytes of the history", self.bytes(), bytes)?;
         audit::compare("hash of the history", self.fingerprint, fingerprint)
@@ -543,6 +553,7 @@ impl History {
             if self.freed_until.is_multiple_of(CHUNK_SIZE) {
                 self.chunks.pop_front();
                 self.first_chunk += 1;
+                self.blocks.extract_if(..(self.freed_until, 0), |_, _| true).for_each(drop);
             }
         }
     }

@@ -423,7 +423,7 @@ impl Watchable for Store {
         from.max(self.revision.next())
     }
 
-    fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
+    fn events(&mut self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
         let watch = Watch::from_bytes(watch).expect("`watched_keys` has validated the watch");
         self.collect_events(&watch, from, room, events)
     }

@@ -222,7 +222,7 @@ impl Store {
         // Each key that was deleted since `view` is added back, and each key that was created since is subtracted.
         let mut created = 0;
         for (_, change) in history.range(first..history.end()) {
-            meter.charge(work::SKIP + work::comparing(change.key.as_slice().len()));
+            meter.charge(change.comparing_work());
             if meter.reading() > work_max {
                 return None;
             }

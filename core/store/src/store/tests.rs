@@ -15,6 +15,7 @@ mod restore;
 mod sessions;
 mod snapshot;
 mod stamps;
+mod watches;
 mod work;
 
 const TOO_LARGE: &str = "refused: the request touches too many keys or bytes; split it, set limits, or use a \
@@ -647,7 +648,7 @@ fn malformed_requests_are_rejected() {
     assert_eq!(show(&harness.run_encoded(&half_valid)), "refused: the bytes are not a request of the store");
 }
 
-fn events(store: &Store, watch: Watch<'_>, from: u64, bytes_max: usize) -> String {
+fn events(store: &mut Store, watch: Watch<'_>, from: u64, bytes_max: usize) -> String {
     let mut bytes = Vec::new();
     let next = store.events(&watch.to_bytes(), Revision(from).into(), bytes_max, &mut bytes).revision;
     let mut text = String::new();
@@ -668,19 +669,23 @@ fn a_watch_sees_each_change_once_and_in_order() {
     harness.run(&[put(b"a", b"3")]);
     let all = Watch::new(Keys::ALL);
     assert_eq!(
-        events(&harness.store, all, 1, 9999),
+        events(&mut harness.store, all, 1, 9999),
         "2: a=1@2.2.1; 2: b=1@2.2.1; 3: a=2@2.3.2; 4: deleted a=@0.4.0; 4: c=1@4.4.1; 5: a=3@5.5.1; next 6"
     );
-    assert_eq!(events(&harness.store, all, 2, 1), "2: a=1@2.2.1; 2: b=1@2.2.1; next 3", "a revision is never split");
+    assert_eq!(
+        events(&mut harness.store, all, 2, 1),
+        "2: a=1@2.2.1; 2: b=1@2.2.1; next 3",
+        "a revision is never split"
+    );
     let previous = Watch { previous: true, no_puts: true, ..all };
-    assert_eq!(events(&harness.store, previous, 3, 9999), "4: deleted a=@0.4.0 was a=2@2.3.2; next 6");
+    assert_eq!(events(&mut harness.store, previous, 3, 9999), "4: deleted a=@0.4.0 was a=2@2.3.2; next 6");
     let one = Watch { no_deletes: true, ..Watch::new(Keys::One(b"a")) };
-    assert_eq!(events(&harness.store, one, 3, 9999), "3: a=2@2.3.2; 5: a=3@5.5.1; next 6");
-    assert_eq!(events(&harness.store, all, 6, 9999), "next 6");
-    assert_eq!(events(&harness.store, all, 100, 9999), "next 100", "a watch waits for a future start revision");
+    assert_eq!(events(&mut harness.store, one, 3, 9999), "3: a=2@2.3.2; 5: a=3@5.5.1; next 6");
+    assert_eq!(events(&mut harness.store, all, 6, 9999), "next 6");
+    assert_eq!(events(&mut harness.store, all, 100, 9999), "next 100", "a watch waits for a future start revision");
     harness.run(&[Operation::Compact { revision: Revision(4) }]);
     assert_eq!(harness.store.oldest(), Revision(4));
-    assert_eq!(events(&harness.store, one, 4, 9999), "5: a=3@5.5.1; next 6");
+    assert_eq!(events(&mut harness.store, one, 4, 9999), "5: a=3@5.5.1; next 6");
     let mut keys = Vec::new();
     harness.store.scan_changes(Revision(5), &mut |revision, key| keys.push((revision.0, key.to_vec())));
     assert_eq!(keys, [(5, b"a".to_vec())]);
@@ -719,7 +724,7 @@ fn allow_rewrites_permits_several_writes_to_one_key() {
     );
     harness.run(&rewrites);
     assert_eq!(
-        events(&harness.store, Watch { previous: true, ..Watch::new(Keys::ALL) }, 3, 9999),
+        events(&mut harness.store, Watch { previous: true, ..Watch::new(Keys::ALL) }, 3, 9999),
         "3: deleted a=@0.3.0 was a=1@2.2.1; 3: a=2@3.3.1; 3: deleted a=@0.3.0 was a=1@2.2.1; next 4"
     );
     assert_eq!(harness.run_one(Operation::Range(Range { at: Revision(2), ..Range::new(Keys::ALL) })), "a=1@2.2.1");

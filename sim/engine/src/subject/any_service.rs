@@ -148,7 +148,7 @@ impl Watchable for AnyService {
         delegate!(self, service => service.scan_changes(from, visit))
     }
 
-    fn events(&self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
+    fn events(&mut self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
         delegate!(self, service => service.events(watch, from, room, events))
     }
 
