@@ -52,11 +52,8 @@ pub trait Watchable {
     }
 
     /// Calls `visit` for each change at revision `from` or later, in order, with the change's revision and its
-    /// key. `from` is at least [`Watchable::oldest_in_memory`]. Stops between two revisions once its work budget is
-    /// spent. Returns the revision to resume at. That revision is above [`Watchable::revision`] if no change is left.
-    fn scan_changes(&self, from: Revision, _visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
-        from.max(self.revision().next())
-    }
+    /// key. `from` is at least [`Watchable::oldest_in_memory`].
+    fn scan_changes(&self, _from: Revision, _visit: &mut dyn FnMut(Revision, &[u8])) {}
 
     /// Appends the events of a watch, starting at `from`. The revision of `from` is at least
     /// [`Watchable::oldest_in_memory`]. The call adds whole revisions, and stops once it has added `room` bytes or

@@ -10,8 +10,6 @@
 //!   watch that has only just fallen behind is served before the watches that are *catching up*: those that started at
 //!   a past revision or need more than one read. Within each group, [tenants](crate::fair) take turns.
 //!
-//! When many watches are far behind, they are *parked* in a [shared scan](scan) until the scan finds a change for them.
-//!
 //! # Guarantees
 //! - *Ordered, unique, atomic*: events are read from the history only, in its order. Each read begins where the
 //!   previous one ended. `next` never passes a revision that is only partly sent.
@@ -26,7 +24,6 @@
 //!   data, so it is kept even if its member does not follow the log.
 
 mod index;
-mod scan;
 
 use crate::{
     audit::{self, AuditResult},
@@ -49,7 +46,6 @@ use alloc::{
 };
 use bytes::Bytes;
 use index::KeyIndex;
-use scan::SharedScan;
 
 /// Bytes of memory that a watch uses in addition to its request and its keys.
 const WATCH_OVERHEAD_BYTES: usize = 400;
@@ -66,7 +62,6 @@ type WatchId = (ConnectionId, u64);
 
 /// All watches of a node. Invariants:
 /// - `queue`, `backlog` and `slow` together contain the watches with `is_queued`, and those in `removed`.
-/// - `scan` contains the watches with `is_parked`.
 /// - For each tenant, `bytes` holds the memory use of its watches, and `counts` holds their number.
 /// - Every change up to revision `seen` was looked up in `index`, the index of watched keys.
 #[derive(Clone, Debug, Default)]
@@ -81,7 +76,6 @@ pub(super) struct Watches {
     slow: BTreeMap<ConnectionId, Vec<u64>>,
     /// Watches that have ended, but are still in a queue. Searching the queues for each would take quadratic time.
     removed: BTreeSet<WatchId>,
-    scan: SharedScan,
     /// The last revision whose changes were looked up in `index`.
     seen: Revision,
     bytes: Shares,
@@ -115,9 +109,6 @@ struct Watch {
     is_behind: bool,
     /// Set if the watch started at a past revision or needed more than one read. Cleared once the watch is synced.
     is_catching_up: bool,
-    /// The watch is catching up, and its next read might scan many changes without finding an event.
-    may_scan_in_vain: bool,
-    is_parked: bool,
     is_queued: bool,
     /// The watch has not been served yet.
     is_new: bool,
@@ -154,8 +145,6 @@ struct Step<'l> {
     limits: &'l Limits,
     work: Work,
     cached: Option<CachedResponse>,
-    /// Whether a read in this step has scanned many changes without finding an event.
-    has_scanned_in_vain: bool,
 }
 
 impl Step<'_> {
@@ -177,7 +166,7 @@ impl Watch {
     }
 
     fn can_read(&self) -> bool {
-        self.is_behind && self.credit > 0 && !self.is_parked
+        self.is_behind && self.credit > 0
     }
 }
 
@@ -210,7 +199,7 @@ impl Watches {
 
     /// Whether [`Watches::serve`] has work to do now.
     pub fn wants_turn(&self) -> bool {
-        !self.queue.is_empty() || !self.backlog.is_empty() || !self.scan.is_empty()
+        !self.queue.is_empty() || !self.backlog.is_empty()
     }
 
     pub fn deadline(&self, election_timeout: Span) -> Option<Time> {
@@ -241,7 +230,6 @@ impl Watches {
         let mut queued: Vec<_> = queued.chain(self.removed.iter().copied()).collect();
         queued.sort_unstable();
         audit::compare("queue of watches", queue, queued)?;
-        self.scan.audit(watches().filter(|(_, watch)| watch.is_parked).map(|(id, watch)| (watch.next, *id)))?;
         let are_queued = watches().all(|(_, watch)| watch.is_queued || !watch.wants_turn());
         audit::require(are_queued, "a watch has something to send, and is not queued")?;
         self.index.audit()
@@ -276,8 +264,6 @@ impl Watches {
             offset: 0,
             is_behind: true,
             is_catching_up: from <= service.revision(),
-            may_scan_in_vain: from <= service.revision(),
-            is_parked: false,
             is_queued: false,
             is_new: true,
             is_response_due: true,
@@ -315,7 +301,6 @@ impl Watches {
             self.bytes.subtract(watch.tenant, watch.memory_bytes());
             self.counts.subtract(watch.tenant, 1);
             self.index.remove(&watch.keys, id);
-            self.scan.remove(watch.next, id);
             if watch.is_queued {
                 self.removed.insert(id);
             }
@@ -405,12 +390,9 @@ impl Watches {
         }
         let mut affected = Vec::new();
         let mut search = self.index.search();
-        let mut from = self.seen.next();
-        while from <= service.revision() {
-            from = service.scan_changes(from, &mut |revision, key| {
-                search.find(key, &mut |id| affected.push((revision, id)));
-            });
-        }
+        service.scan_changes(self.seen.next(), &mut |revision, key| {
+            search.find(key, &mut |id| affected.push((revision, id)));
+        });
         self.seen = service.revision();
         for &(revision, id) in &affected {
             let watch = self.watches.get_mut(&id).expect("only existing watches are indexed");
@@ -443,7 +425,7 @@ impl Watches {
 
     /// Sends events, a bounded amount in each step.
     pub fn serve<S: Service>(&mut self, service: &mut S, limits: &Limits, out: &mut Vec<Output>) {
-        let mut step = Step { limits, work: 0, cached: None, has_scanned_in_vain: false };
+        let mut step = Step { limits, work: 0, cached: None };
         while step.has_room()
             && let Some(id) = self.queue.pop_front()
         {
@@ -459,7 +441,6 @@ impl Watches {
         if !self.queue.is_empty() || !self.backlog.is_empty() {
             Output::put_limit(out, Limit::WorkPerStep);
         }
-        self.advance_scan(service);
     }
 
     fn serve_one<S: Service>(&mut self, service: &mut S, id: WatchId, step: &mut Step<'_>, out: &mut Vec<Output>) {
@@ -488,18 +469,11 @@ impl Watches {
             step.work += service.work() - work_before;
             return self.refuse(id, Refusal::Compacted { oldest: service.oldest() }, out);
         }
-        if watch.can_read() && watch.may_scan_in_vain && (step.has_scanned_in_vain || !self.scan.is_empty()) {
-            watch.is_parked = true;
-            self.scan.insert(watch.next, id);
-        }
-        let (reads_history, tenant) = (watch.can_read(), watch.tenant);
+        let tenant = watch.tenant;
         let work = match watch.send(service, self.seen, id, step.limits.watch_response_bytes, &mut step.cached, out) {
             Ok(sent_bytes) => work::sending(sent_bytes) + service.work() - work_before,
             Err(refusal) => return self.refuse(id, refusal, out),
         };
-        if reads_history && watch.is_behind {
-            step.has_scanned_in_vain |= watch.may_scan_in_vain;
-        }
         step.work += work;
         self.enqueue(id);
         self.queue.charge(tenant, work::as_bytes(work));
@@ -590,7 +564,6 @@ impl Watch {
             self.is_response_due |= from.offset > 0;
             self.is_behind = self.next <= service.revision();
             self.is_catching_up = self.is_behind;
-            self.may_scan_in_vain = self.is_behind && self.offset == 0 && events.is_empty();
             if self.is_behind && events.len() >= bytes_max {
                 Output::put_limit(out, Limit::WatchResponseBytes);
             }

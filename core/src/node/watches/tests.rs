@@ -6,7 +6,6 @@ use crate::service::{
     Access, ApplyContext, Captured, Costs, Integrity, KeyRange, RequestError, Rights, Timed, Watchable,
 };
 use alloc::{collections::BTreeSet, vec};
-use core::cell::Cell;
 use rand_chacha::{
     ChaCha8Rng,
     rand_core::{RngCore, SeedableRng},
@@ -22,8 +21,6 @@ struct HistoryService {
     revision: Revision,
     /// The history before this revision counts as compacted.
     oldest: Revision,
-    /// The number of reads of the history.
-    reads: Cell<u64>,
 }
 
 const ALL_KEYS: Bytes = Bytes::from_static(&[0, 0xff]);
@@ -37,7 +34,6 @@ impl HistoryService {
     }
 
     fn changes_from(&self, revision: Revision) -> &[Change] {
-        self.reads.set(self.reads.get() + 1);
         &self.history[self.history.partition_point(|change| change.0 < revision)..]
     }
 }
@@ -88,12 +84,9 @@ impl Watchable for HistoryService {
         Ok(KeyRange { first: vec![watch[0]], end: Some(vec![watch[1]]) })
     }
 
-    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
+    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) {
         assert!(from >= self.oldest);
-        let end = Revision(from.0 + REVISIONS_PER_SCAN).min(self.revision.next()).max(from);
-        let changes = self.changes_from(from).iter().take_while(|(revision, ..)| *revision < end);
-        changes.for_each(|(revision, key, _)| visit(*revision, key));
-        end
+        self.changes_from(from).iter().for_each(|(revision, key, _)| visit(*revision, key));
     }
 
     fn events(&mut self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
@@ -148,12 +141,7 @@ impl World {
     fn new(seed: u64) -> Self {
         World {
             rng: ChaCha8Rng::seed_from_u64(seed),
-            service: HistoryService {
-                history: Vec::new(),
-                revision: Revision(1),
-                oldest: Revision(0),
-                reads: Cell::new(0),
-            },
+            service: HistoryService { history: Vec::new(), revision: Revision(1), oldest: Revision(0) },
             watches: Watches::new(usize::MAX),
             clients: BTreeMap::new(),
             now: Time(1),
@@ -288,9 +276,9 @@ fn events_arrive_once_in_order_and_in_whole_revisions() {
 }
 
 #[test]
-fn watches_that_resume_together_share_one_scan_and_do_not_delay_a_caught_up_watch() {
+fn watches_that_resume_together_do_not_delay_a_caught_up_watch() {
     let mut world = World::new(1);
-    (0..100 * REVISIONS_PER_SCAN).for_each(|_| world.service.write([(vec![b'z'], Vec::new())]));
+    (0..10 * REVISIONS_PER_SCAN).for_each(|_| world.service.write([(vec![b'z'], Vec::new())]));
     world.service.write([(vec![b'q'], Vec::new())]);
     let add = |world: &mut World, tag, key, from| {
         let (id, request) = ((ConnectionId(0), tag), Bytes::from(vec![key, key + 1]));
@@ -315,7 +303,6 @@ fn watches_that_resume_together_share_one_scan_and_do_not_delay_a_caught_up_watc
     });
     let with_events: Vec<_> = with_events.collect();
     assert_eq!((with_events[0], with_events.len()), (caught_up_tag, 1 + 1000 / 20));
-    assert!(world.service.reads.get() < 200, "{} reads of the history", world.service.reads.get());
 }
 
 #[test]

@@ -410,17 +410,11 @@ impl Watchable for Store {
         self.history.oldest_in_memory()
     }
 
-    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
-        let (mut revision, work_before) = (from, self.meter.reading());
-        for (visited, (_, change)) in self.history.range(self.history.first_at(from)..self.history.end()).enumerate() {
-            if change.revision != revision && self.has_scanned_enough(visited, work_before) {
-                return change.revision;
-            }
-            revision = change.revision;
+    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) {
+        for (_, change) in self.history.range(self.history.first_at(from)..self.history.end()) {
             self.meter.charge(work::SEARCH + work::copying(change.key.as_slice().len()));
-            visit(revision, change.key.as_slice());
+            visit(change.revision, change.key.as_slice());
         }
-        from.max(self.revision.next())
     }
 
     fn events(&mut self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {

@@ -144,7 +144,7 @@ impl Watchable for AnyService {
         delegate!(self, service => service.oldest_in_memory())
     }
 
-    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) -> Revision {
+    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) {
         delegate!(self, service => service.scan_changes(from, visit))
     }
 
