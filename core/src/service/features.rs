@@ -1,6 +1,6 @@
 //! The optional features of a [`Service`]. Every method has a default that does without the feature.
 
-use super::{ApplyContext, EventCursor, KeyRange, RequestError, Scrubbed, origin::RestoredLeases};
+use super::{ApplyContext, ChangeKind, EventCursor, KeyRange, RequestError, Scrubbed, origin::RestoredLeases};
 #[cfg(doc)]
 use super::{PREFETCH_MAX, Service};
 use crate::{
@@ -34,6 +34,11 @@ pub trait Watchable {
         Err(RequestError::Invalid("this service has nothing to watch".to_string()))
     }
 
+    /// Whether a change of this kind can be an event of the watch.
+    fn is_watched_kind(&self, _watch: &[u8], _kind: ChangeKind) -> bool {
+        true
+    }
+
     /// Whether a watch tolerates stale events. Such a watch stays open on a member that is partitioned from the
     /// leader, which helps a client that cannot switch to another member.
     fn is_stale_watch(&self, _watch: &[u8]) -> bool {
@@ -51,9 +56,9 @@ pub trait Watchable {
         self.oldest()
     }
 
-    /// Calls `visit` for each change at revision `from` or later, in order, with the change's revision and its
+    /// Calls `visit` for each change at revision `from` or later, in order, with the change's revision, kind and
     /// key. `from` is at least [`Watchable::oldest_in_memory`].
-    fn scan_changes(&self, _from: Revision, _visit: &mut dyn FnMut(Revision, &[u8])) {}
+    fn scan_changes(&self, _from: Revision, _visit: &mut dyn FnMut(Revision, ChangeKind, &[u8])) {}
 
     /// Appends the events of a watch, starting at `from`. The revision of `from` is at least
     /// [`Watchable::oldest_in_memory`]. The call adds whole revisions, and stops once it has added `room` bytes or

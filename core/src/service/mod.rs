@@ -102,6 +102,13 @@ pub struct KeyRange {
     pub end: Option<Vec<u8>>,
 }
 
+/// What a change does to its key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ChangeKind {
+    Write,
+    Deletion,
+}
+
 /// The position at which a watch resumes reading the changes of a service.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EventCursor {

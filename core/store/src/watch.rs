@@ -16,6 +16,7 @@ use crate::{
 };
 use alloc::vec::Vec;
 use bytes::Bytes;
+use iosdb_core::service::ChangeKind;
 
 /// The encoded size of a deletion event in bytes, without the previous entry.
 pub(super) fn deletion_bytes(key: &[u8]) -> usize {
@@ -40,6 +41,13 @@ impl<'a> Watch<'a> {
     /// A watch for all changes to these keys.
     pub const fn new(keys: Keys<'a>) -> Self {
         Self { keys, previous: false, no_puts: false, no_deletes: false, stale: false }
+    }
+
+    pub(crate) fn wants(&self, kind: ChangeKind) -> bool {
+        match kind {
+            ChangeKind::Write => !self.no_puts,
+            ChangeKind::Deletion => !self.no_deletes,
+        }
     }
 
     /// Encodes the watch as a request.

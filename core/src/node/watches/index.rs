@@ -68,13 +68,15 @@ pub(super) struct KeyIndex<W> {
     recent: Vec<Interval<W>>,
     /// Number of intervals in `sorted` without watchers.
     empty_intervals: usize,
+    /// How often searches have visited recent or empty intervals since the last rebuild.
+    avoidable_visits: usize,
     /// Number of searches so far.
     search_count: u64,
 }
 
 impl<W> Default for KeyIndex<W> {
     fn default() -> Self {
-        Self { sorted: Vec::new(), recent: Vec::new(), empty_intervals: 0, search_count: 0 }
+        Self { sorted: Vec::new(), recent: Vec::new(), empty_intervals: 0, avoidable_visits: 0, search_count: 0 }
     }
 }
 
@@ -128,7 +130,7 @@ impl<W: Ord + Copy> KeyIndex<W> {
     /// Starts a search for several keys.
     pub fn search(&mut self) -> Search<'_, W> {
         self.search_count += 1;
-        Search { index: self, recent_visits: 0 }
+        Search { index: self }
     }
 
     fn rebuild(&mut self) {
@@ -136,7 +138,7 @@ impl<W: Ord + Copy> KeyIndex<W> {
         self.sorted.retain(|interval| !interval.watchers.is_empty());
         // The old part is already sorted, which makes this sort fast.
         self.sorted.sort_by(|one, other| one.keys.cmp(&other.keys));
-        self.empty_intervals = 0;
+        (self.empty_intervals, self.avoidable_visits) = (0, 0);
         self.compute_last_ending(0, self.sorted.len());
     }
 
@@ -183,15 +185,14 @@ impl<W: Ord + Copy> KeyIndex<W> {
 /// later lookups, which avoids O(keys * intervals) time.
 pub(super) struct Search<'i, W> {
     index: &'i mut KeyIndex<W>,
-    recent_visits: usize,
 }
 
 impl<W: Ord + Copy> Search<'_, W> {
     /// Calls `visit` for each watcher whose interval contains `key`. Skips intervals that this search has found before.
     pub fn find(&mut self, key: &[u8], visit: &mut impl FnMut(W)) {
-        // A search for many keys pays for a rebuild, so that it need not visit all recent intervals for each key.
-        self.recent_visits += self.index.recent.len();
-        if !self.index.recent.is_empty() && self.recent_visits > 8 * self.index.sorted.len() {
+        // A rebuild is due once the visits that it would save have cost as much.
+        self.index.avoidable_visits += self.index.recent.len();
+        if self.index.avoidable_visits > 8 * self.index.sorted.len() {
             self.index.rebuild();
         }
         self.find_in(0, self.index.sorted.len(), key, visit);
@@ -208,7 +209,9 @@ impl<W: Ord + Copy> Search<'_, W> {
         let mut has_found = self.find_in(begin, middle, key, visit);
         let root = &mut self.index.sorted[middle];
         if *root.keys.first <= *key {
-            has_found |= root.visit_if_new_match(search_number, key, visit);
+            let is_match = root.visit_if_new_match(search_number, key, visit);
+            self.index.avoidable_visits += usize::from(is_match && root.watchers.is_empty());
+            has_found |= is_match;
             has_found |= self.find_in(middle + 1, end, key, visit);
         }
         if has_found {
@@ -244,6 +247,18 @@ mod tests {
         index.rebuild();
         index.search().find(&[255], &mut drop);
         assert!(!index.sorted[index.last_ending_unfound(0, 200).unwrap()].ends_after(&[201]));
+    }
+
+    #[test]
+    fn many_short_searches_get_rid_of_recent_and_empty_intervals() {
+        let (mut index, keys) = (KeyIndex::default(), |first| KeyRange { first: vec![first], end: None });
+        (0..200).for_each(|first| index.insert(keys(first), first));
+        for removed in [0, 90] {
+            (0..removed).for_each(|first| index.remove(&keys(first), first));
+            assert!(index.recent.len() + index.empty_intervals > 0);
+            (0..200).for_each(|_| index.search().find(&[99], &mut drop));
+            assert_eq!(index.recent.len() + index.empty_intervals, 0);
+        }
     }
 
     #[test]

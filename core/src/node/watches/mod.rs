@@ -10,6 +10,9 @@
 //!   watch that has only just fallen behind is served before the watches that are *catching up*: those that started at
 //!   a past revision or need more than one read. Within each group, [tenants](crate::fair) take turns.
 //!
+//! A change costs nothing for a watch that it cannot wake. Each filter has an index of its own, a watch enters its
+//! index only at its start revision, and a watch that stays behind leaves the index until it is synced again.
+//!
 //! # Guarantees
 //! - *Ordered, unique, atomic*: events are read from the history only, in its order. Each read begins where the
 //!   previous one ended. `next` never passes a revision that is only partly sent.
@@ -34,7 +37,7 @@ use crate::{
     limits::{Limit, Limits},
     message::{ClientResponse, Refusal, RequestKey},
     rights::Action,
-    service::{EventCursor, KeyRange, Service},
+    service::{ChangeKind, EventCursor, KeyRange, Service},
     time::{Span, Time},
     wire::Framed,
     work::{self, Work},
@@ -56,6 +59,11 @@ const SERVE_COST_BYTES: usize = work::as_bytes(SERVE_WORK);
 const SERVE_WORK: Work = 2 * work::RESPONSE;
 /// How often the node checks for watches that need a progress notification.
 const PROGRESS_INTERVAL: Span = Span::secs(1);
+/// A watch leaves the index when it is found this often while it is behind. Leaving and returning cost about as much.
+const IDLE_FINDS_MAX: u8 = 4;
+
+/// For each [`ChangeKind`], whether a watch wants it.
+type Filter = [bool; 2];
 
 /// Identifies a watch: its connection, and the tag of the client's request that created the watch.
 type WatchId = (ConnectionId, u64);
@@ -63,11 +71,14 @@ type WatchId = (ConnectionId, u64);
 /// All watches of a node. Invariants:
 /// - `queue`, `backlog` and `slow` together contain the watches with `is_queued`, and those in `removed`.
 /// - For each tenant, `bytes` holds the memory use of its watches, and `counts` holds their number.
-/// - Every change up to revision `seen` was looked up in `index`, the index of watched keys.
+/// - Every change up to revision `seen` was looked up in `indexes`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Watches {
     watches: BTreeMap<WatchId, Watch>,
-    index: KeyIndex<WatchId>,
+    /// The keys of the watches with [`Lookup::Indexed`].
+    indexes: BTreeMap<Filter, KeyIndex<WatchId>>,
+    /// The watches with [`Lookup::Future`], by their start revision.
+    future: BTreeSet<(Revision, WatchId)>,
     /// The watches that wait to be served, except for those in `backlog` and `slow`.
     queue: FairQueue<WatchId>,
     /// The queued watches that are catching up.
@@ -76,7 +87,7 @@ pub(super) struct Watches {
     slow: BTreeMap<ConnectionId, Vec<u64>>,
     /// Watches that have ended, but are still in a queue. Searching the queues for each would take quadratic time.
     removed: BTreeSet<WatchId>,
-    /// The last revision whose changes were looked up in `index`.
+    /// The last revision whose changes were looked up in `indexes`.
     seen: Revision,
     bytes: Shares,
     counts: Shares,
@@ -101,6 +112,8 @@ struct Watch {
     tenant: Tenant,
     request: Bytes,
     keys: KeyRange,
+    filter: Filter,
+    lookup: Lookup,
     /// Every event before this revision has been sent. In a synced watch, this field may lag behind the current
     /// revision.
     next: Revision,
@@ -120,6 +133,17 @@ struct Watch {
     credit: i64,
     /// The last value of `next` that was sent to the client.
     reported: Revision,
+}
+
+/// Whether new changes are looked up for a watch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Lookup {
+    /// Not before the service reaches this revision.
+    Future(Revision),
+    /// `idle_finds` counts how often the watch was found since it fell behind.
+    Indexed { idle_finds: u8 },
+    /// The watch is behind, so it reads all new changes anyway.
+    Suspended,
 }
 
 /// An open watch, as an operator sees it.
@@ -221,18 +245,26 @@ impl Watches {
         audit::compare("numbers of watches", &self.counts, &shares(|_| 1))?;
         let slow = self.slow.iter().flat_map(|(connection, tags)| tags.iter().map(|tag| (*connection, *tag)));
         let mut queue: Vec<_> = self.queue.iter().chain(self.backlog.iter()).copied().chain(slow).collect();
-        let mut indexed: Vec<_> = self.index.entries().collect();
+        let mut indexed: Vec<_> = self.indexes.values().flat_map(KeyIndex::entries).collect();
         indexed.sort_unstable();
         queue.sort_unstable();
         let watches = || self.watches.iter();
-        audit::compare("index of watches", indexed, watches().map(|(id, watch)| (*id, &watch.keys)).collect())?;
+        let in_index = watches().filter(|(_, watch)| matches!(watch.lookup, Lookup::Indexed { .. }));
+        audit::compare("index of watches", indexed, in_index.map(|(id, watch)| (*id, &watch.keys)).collect())?;
+        let future = watches().filter_map(|(id, watch)| match watch.lookup {
+            Lookup::Future(start) => Some((start, *id)),
+            Lookup::Indexed { .. } | Lookup::Suspended => None,
+        });
+        audit::compare("watches of future revisions", &self.future, &future.collect())?;
+        let can_wake = watches().all(|(_, watch)| watch.is_behind || watch.lookup != Lookup::Suspended);
+        audit::require(can_wake, "no change can wake a synced watch")?;
         let queued = watches().filter(|(_, watch)| watch.is_queued).map(|(id, _)| *id);
         let mut queued: Vec<_> = queued.chain(self.removed.iter().copied()).collect();
         queued.sort_unstable();
         audit::compare("queue of watches", queue, queued)?;
         let are_queued = watches().all(|(_, watch)| watch.is_queued || !watch.wants_turn());
         audit::require(are_queued, "a watch has something to send, and is not queued")?;
-        self.index.audit()
+        self.indexes.values().try_for_each(KeyIndex::audit)
     }
 
     // ---- Requests.
@@ -255,11 +287,14 @@ impl Watches {
         // alive.
         let request = Bytes::copy_from_slice(request);
         let tenant = caller.borrowed().tenant();
+        let filter = [ChangeKind::Write, ChangeKind::Deletion].map(|kind| service.is_watched_kind(&request, kind));
         let watch = Watch {
             caller,
             tenant,
             request,
             keys,
+            filter,
+            lookup: Lookup::Suspended,
             next: from,
             offset: 0,
             is_behind: true,
@@ -281,8 +316,10 @@ impl Watches {
         }
         self.bytes.add(tenant, watch.memory_bytes());
         self.counts.add(tenant, 1);
-        self.index.insert(watch.keys.clone(), id);
         self.watches.insert(id, Watch { is_queued: self.removed.remove(&id), ..watch });
+        if from > service.revision().next() {
+            self.set_lookup(id, Lookup::Future(from));
+        }
         self.enqueue(id);
         Ok(())
     }
@@ -297,10 +334,10 @@ impl Watches {
     }
 
     pub fn remove(&mut self, id: WatchId) {
+        self.set_lookup(id, Lookup::Suspended);
         if let Some(watch) = self.watches.remove(&id) {
             self.bytes.subtract(watch.tenant, watch.memory_bytes());
             self.counts.subtract(watch.tenant, 1);
-            self.index.remove(&watch.keys, id);
             if watch.is_queued {
                 self.removed.insert(id);
             }
@@ -331,6 +368,22 @@ impl Watches {
             }
             self.watches.get_mut(&(connection, tag)).expect("only existing watches are queued").is_queued = false;
             self.enqueue((connection, tag));
+        }
+    }
+
+    /// Moves a watch into or out of `indexes` and `future`, if it exists.
+    fn set_lookup(&mut self, id: WatchId, lookup: Lookup) {
+        let Some(watch) = self.watches.get_mut(&id) else { return };
+        let index = self.indexes.entry(watch.filter).or_default();
+        match core::mem::replace(&mut watch.lookup, lookup) {
+            Lookup::Future(start) => _ = self.future.remove(&(start, id)),
+            Lookup::Indexed { .. } => index.remove(&watch.keys, id),
+            Lookup::Suspended => {}
+        }
+        match lookup {
+            Lookup::Future(start) => _ = self.future.insert((start, id)),
+            Lookup::Indexed { .. } => index.insert(watch.keys.clone(), id),
+            Lookup::Suspended => {}
         }
     }
 
@@ -384,14 +437,19 @@ impl Watches {
 
     /// Returns the number of affected watches.
     fn look_up_changes<S: Service>(&mut self, service: &S) -> usize {
+        while let Some(&(_, id)) = self.future.first().filter(|(start, _)| *start <= service.revision()) {
+            self.set_lookup(id, Lookup::Indexed { idle_finds: 0 });
+        }
         if service.oldest_in_memory() > self.seen.next() {
             self.mark_all_behind(service.revision());
             return self.watches.len();
         }
         let mut affected = Vec::new();
-        let mut search = self.index.search();
-        service.scan_changes(self.seen.next(), &mut |revision, key| {
-            search.find(key, &mut |id| affected.push((revision, id)));
+        let mut searches: Vec<_> = self.indexes.iter_mut().map(|(filter, index)| (filter, index.search())).collect();
+        service.scan_changes(self.seen.next(), &mut |revision, kind, key| {
+            for (_, search) in searches.iter_mut().filter(|(filter, _)| filter[kind as usize]) {
+                search.find(key, &mut |id| affected.push((revision, id)));
+            }
         });
         self.seen = service.revision();
         for &(revision, id) in &affected {
@@ -401,6 +459,10 @@ impl Watches {
                 // for each watch, so a later change may affect this watch without being reported.
                 (watch.next, watch.is_behind) = (watch.next.max(revision), true);
                 self.enqueue(id);
+            } else if let Lookup::Indexed { idle_finds: idle_finds @ ..IDLE_FINDS_MAX } = &mut watch.lookup {
+                *idle_finds += 1;
+            } else {
+                self.set_lookup(id, Lookup::Suspended);
             }
         }
         affected.len()
@@ -474,6 +536,13 @@ impl Watches {
             Ok(sent_bytes) => work::sending(sent_bytes) + service.work() - work_before,
             Err(refusal) => return self.refuse(id, refusal, out),
         };
+        if !watch.is_behind {
+            match &mut watch.lookup {
+                Lookup::Future(_) => {}
+                Lookup::Indexed { idle_finds } => *idle_finds = 0,
+                Lookup::Suspended => self.set_lookup(id, Lookup::Indexed { idle_finds: 0 }),
+            }
+        }
         step.work += work;
         self.enqueue(id);
         self.queue.charge(tenant, work::as_bytes(work));

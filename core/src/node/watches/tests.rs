@@ -15,7 +15,7 @@ use rand_chacha::{
 type Change = (Revision, Vec<u8>, Vec<u8>);
 
 /// A service whose only state is its history. A watch request is two bytes: the first key, and the exclusive end of the
-/// range.
+/// range. A third byte leaves out writes, which all changes are.
 struct HistoryService {
     history: Vec<Change>,
     revision: Revision,
@@ -84,9 +84,13 @@ impl Watchable for HistoryService {
         Ok(KeyRange { first: vec![watch[0]], end: Some(vec![watch[1]]) })
     }
 
-    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) {
+    fn is_watched_kind(&self, watch: &[u8], kind: ChangeKind) -> bool {
+        watch.len() == 2 || kind == ChangeKind::Deletion
+    }
+
+    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, ChangeKind, &[u8])) {
         assert!(from >= self.oldest);
-        self.changes_from(from).iter().for_each(|(revision, key, _)| visit(*revision, key));
+        self.changes_from(from).iter().for_each(|(revision, key, _)| visit(*revision, ChangeKind::Write, key));
     }
 
     fn events(&mut self, watch: &[u8], from: EventCursor, room: usize, events: &mut Vec<u8>) -> EventCursor {
@@ -246,6 +250,9 @@ impl World {
             _ => self.serve(),
         }
         self.watches.observe_changes(&self.service);
+        if step_number.is_multiple_of(16) {
+            self.watches.audit().unwrap();
+        }
     }
 }
 
@@ -425,4 +432,24 @@ fn user_who_exhausts_watch_memory_does_not_starve_another_user() {
     let is_for_ada =
         |output: &Output| matches!(output, Output::Reply { response: ClientResponse::Events { tag: 0, .. }, .. });
     assert!(out[..40].iter().any(is_for_ada));
+}
+
+#[test]
+fn a_change_costs_nothing_for_watches_that_it_cannot_wake() {
+    let cases = [
+        ("a filter", Bytes::from_static(&[0, 0xff, 0]), Revision(2), u32::MAX),
+        ("a future start", ALL_KEYS, Revision(1000), u32::MAX),
+        ("no credit left", ALL_KEYS, Revision(2), 1),
+    ];
+    let works = cases.map(|(case, request, from, credit)| {
+        let mut world = World::new(1);
+        world.watches.add(&world.service, (ConnectionId(0), 0), Caller::ANONYMOUS, &request, from, credit).unwrap();
+        let [.., last_work] = [(); 10].map(|()| {
+            world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut Vec::new());
+            world.write();
+            world.watches.observe_changes(&world.service)
+        });
+        (case, last_work)
+    });
+    assert!(works.iter().all(|(_, work)| *work == 0), "{works:?}");
 }

@@ -42,8 +42,7 @@ impl Store {
                 return EventCursor { revision, offset: position.0 - self.history.first_at(revision).0 };
             }
             self.meter.charge(change.comparing_work());
-            let is_wanted = if change.is_deletion { !watch.no_deletes } else { !watch.no_puts };
-            if is_wanted && watch.keys.contains(change.key.as_slice()) {
+            if watch.wants(change.kind()) && watch.keys.contains(change.key.as_slice()) {
                 self.event(watch, position, change, usize::MAX).encode(out);
             }
         }

@@ -23,7 +23,7 @@ use core::ops::Range;
 use iosdb_core::{
     Revision,
     audit::{self, AuditResult},
-    service::{Captured, Scrubbed, hash_words},
+    service::{Captured, ChangeKind, Scrubbed, hash_words},
     work::{self, Work},
 };
 use xxhash_rust::xxh3::xxh3_64;
@@ -89,6 +89,10 @@ impl Change {
     fn weight(&self) -> u64 {
         let before = self.before.as_ref().map_or(0, |entry| entry.value.len());
         CHANGE_BYTES + (self.key.as_slice().len() + before) as u64
+    }
+
+    pub fn kind(&self) -> ChangeKind {
+        if self.is_deletion { ChangeKind::Deletion } else { ChangeKind::Write }
     }
 
     pub fn has_intact_entry(&self) -> bool {

@@ -50,8 +50,8 @@ use iosdb_core::{
     message::{Alarm, Usage, Utilization},
     rights::{Action, AuthStatus, Denial, UserLimits},
     service::{
-        Access, ApplyContext, Captured, Costs, EventCursor, Integrity, KeyRange, RequestError, Rights, Scrubbed,
-        Service, Timed, Watchable, hash_words,
+        Access, ApplyContext, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange, RequestError, Rights,
+        Scrubbed, Service, Timed, Watchable, hash_words,
     },
     work::{self, Meter, Work},
 };
@@ -398,6 +398,10 @@ impl Watchable for Store {
         Ok(keys.into())
     }
 
+    fn is_watched_kind(&self, watch: &[u8], kind: ChangeKind) -> bool {
+        Watch::from_bytes(watch).is_some_and(|watch| watch.wants(kind))
+    }
+
     fn is_stale_watch(&self, watch: &[u8]) -> bool {
         Watch::from_bytes(watch).is_some_and(|watch| watch.stale)
     }
@@ -410,10 +414,10 @@ impl Watchable for Store {
         self.history.oldest_in_memory()
     }
 
-    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) {
+    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, ChangeKind, &[u8])) {
         for (_, change) in self.history.range(self.history.first_at(from)..self.history.end()) {
             self.meter.charge(work::SEARCH + work::copying(change.key.as_slice().len()));
-            visit(change.revision, change.key.as_slice());
+            visit(change.revision, change.kind(), change.key.as_slice());
         }
     }
 

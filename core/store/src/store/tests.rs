@@ -687,7 +687,7 @@ fn a_watch_sees_each_change_once_and_in_order() {
     assert_eq!(harness.store.oldest(), Revision(4));
     assert_eq!(events(&mut harness.store, one, 4, 9999), "5: a=3@5.5.1; next 6");
     let mut keys = Vec::new();
-    harness.store.scan_changes(Revision(5), &mut |revision, key| keys.push((revision.0, key.to_vec())));
+    harness.store.scan_changes(Revision(5), &mut |revision, _, key| keys.push((revision.0, key.to_vec())));
     assert_eq!(keys, [(5, b"a".to_vec())]);
 }
 

@@ -10,8 +10,8 @@ use iosdb_core::{
     message::Usage,
     rights::{Action, AuthStatus, Denial, UserLimits},
     service::{
-        Access, ApplyContext, Captured, Costs, EventCursor, Integrity, KeyRange, RequestError, Rights, Service, Timed,
-        Watchable,
+        Access, ApplyContext, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange, RequestError, Rights,
+        Service, Timed, Watchable,
     },
 };
 use iosdb_store::Store;
@@ -128,6 +128,10 @@ impl Watchable for AnyService {
         delegate!(self, service => service.revision())
     }
 
+    fn is_watched_kind(&self, watch: &[u8], kind: ChangeKind) -> bool {
+        delegate!(self, service => service.is_watched_kind(watch, kind))
+    }
+
     fn is_stale_watch(&self, watch: &[u8]) -> bool {
         delegate!(self, service => service.is_stale_watch(watch))
     }
@@ -144,7 +148,7 @@ impl Watchable for AnyService {
         delegate!(self, service => service.oldest_in_memory())
     }
 
-    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, &[u8])) {
+    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, ChangeKind, &[u8])) {
         delegate!(self, service => service.scan_changes(from, visit))
     }
 
