@@ -87,7 +87,8 @@ pub trait Watchable {
 /// Users, their rights, and the audit log. By default everybody may do everything.
 pub trait Rights {
     /// Checks that `caller` may perform `action`. Called just before a write is executed or a read is answered, and
-    /// before each response to a watch. For a write, all replicas must make the same decision.
+    /// before a response to a watch if [`Rights::auth_status`] has changed. For a write, all replicas must make the
+    /// same decision.
     fn authorize(&self, _caller: CallerRef<'_>, _action: Action<'_>) -> Result<(), Denial> {
         Ok(())
     }

@@ -36,7 +36,7 @@ use crate::{
     interface::Output,
     limits::{Limit, Limits},
     message::{ClientResponse, Refusal, RequestKey},
-    rights::Action,
+    rights::{Action, AuthStatus},
     service::{ChangeKind, EventCursor, KeyRange, Service},
     time::{Span, Time},
     wire::Framed,
@@ -59,6 +59,9 @@ const SERVE_COST_BYTES: usize = work::as_bytes(SERVE_WORK);
 const SERVE_WORK: Work = 2 * work::RESPONSE;
 /// How often the node checks for watches that need a progress notification.
 const PROGRESS_INTERVAL: Span = Span::secs(1);
+/// After a check of the rights of all watches, the next one waits this long for each watch. So a series of changes to
+/// users and roles takes a small share of the node's time. No response is sent before its watch is checked.
+const RIGHTS_PAUSE_PER_WATCH: Span = Span::micros(50);
 /// A watch leaves the index when it is found this often while it is behind. Leaving and returning cost about as much.
 const IDLE_FINDS_MAX: u8 = 4;
 
@@ -102,8 +105,11 @@ pub(super) struct Watches {
     next_progress_check: Time,
     /// `seen` and `oldest` at the last check.
     revisions_at_last_check: (Revision, Revision),
-    /// The revision of users and roles at which the rights of all watches were last checked.
-    auth_revision: u64,
+    /// The status of users and roles at the last call of [`Watches::observe_changes`].
+    auth_status: AuthStatus,
+    /// Whether `auth_status` has changed since the rights of all watches were checked.
+    have_rights_changed: bool,
+    next_rights_check: Time,
 }
 
 #[derive(Clone, Debug)]
@@ -129,6 +135,8 @@ struct Watch {
     is_response_due: bool,
     /// Users or roles have changed since the watch was last served.
     is_check_due: bool,
+    /// The status at which the caller last had the right to this watch. A check may visit thousands of permissions.
+    authorized_at: Option<AuthStatus>,
     /// The flow-control credit in bytes. A large revision may make it negative.
     credit: i64,
     /// The last value of `next` that was sent to the client.
@@ -232,7 +240,8 @@ impl Watches {
         }
         let progress = ((self.seen, self.oldest) != self.revisions_at_last_check).then_some(self.next_progress_check);
         let not_following_deadline = self.not_following_since.map(|since| since + election_timeout);
-        Time::earlier(progress, not_following_deadline)
+        let rights = self.have_rights_changed.then_some(self.next_rights_check);
+        Time::earlier(Time::earlier(progress, rights), not_following_deadline)
     }
 
     pub fn connections(&self) -> impl Iterator<Item = ConnectionId> {
@@ -303,6 +312,7 @@ impl Watches {
             is_new: true,
             is_response_due: true,
             is_check_due: false,
+            authorized_at: None,
             credit: credit.into(),
             reported: from,
         };
@@ -419,17 +429,17 @@ impl Watches {
             if self.seen < service.revision() {
                 woken = self.look_up_changes(service);
             }
-            if self.auth_revision != service.auth_status().revision {
-                self.queue_checks(service);
-            }
+            self.have_rights_changed |= self.auth_status != service.auth_status();
+            self.auth_status = service.auth_status();
         }
         woken as Work * work::SEARCH
     }
 
     /// Queues all watches, so that those which are no longer authorized end even if their keys never change.
     #[cold]
-    fn queue_checks<S: Service>(&mut self, service: &S) {
-        self.auth_revision = service.auth_status().revision;
+    fn queue_checks(&mut self, now: Time) {
+        self.have_rights_changed = false;
+        self.next_rights_check = now + RIGHTS_PAUSE_PER_WATCH.times(self.watches.len() as u64);
         self.watches.values_mut().for_each(|watch| watch.is_check_due = true);
         let idle: Vec<_> = self.watches.iter().filter(|(_, watch)| !watch.is_queued).map(|(id, _)| *id).collect();
         idle.into_iter().for_each(|id| self.enqueue(id));
@@ -516,7 +526,10 @@ impl Watches {
         (watch.is_queued, watch.is_check_due) = (false, false);
         step.work += SERVE_WORK;
         let work_before = service.work();
-        if let Err(denial) = service.authorize(watch.caller.borrowed(), Action::Watch(&watch.request)) {
+        let status = service.auth_status();
+        if watch.authorized_at.replace(status) != Some(status)
+            && let Err(denial) = service.authorize(watch.caller.borrowed(), Action::Watch(&watch.request))
+        {
             Output::put_denial(
                 out,
                 watch.caller.borrowed(),
@@ -563,6 +576,7 @@ impl Watches {
     /// Ends the watches if this node has not followed the log for an election timeout, because it has no leader or
     /// cannot fetch missing batches. Watches that tolerate stale data are kept. Also schedules progress notifications.
     /// Without such notifications, a client that reconnects might have to resume from a compacted revision.
+    /// After a change of users or roles, schedules a check of each watch.
     pub fn maintain<S: Service>(
         &mut self,
         service: &S,
@@ -578,6 +592,9 @@ impl Watches {
             let ids: Vec<WatchId> = watches_to_end.map(|(id, _)| *id).collect();
             ids.into_iter().for_each(|id| self.refuse(id, Refusal::NotLeader { leader: None }, out));
             self.not_following_since = None;
+        }
+        if self.have_rights_changed && now >= self.next_rights_check {
+            self.queue_checks(now);
         }
         if now >= self.next_progress_check && (self.seen, self.oldest) != self.revisions_at_last_check {
             (self.next_progress_check, self.revisions_at_last_check) =

@@ -5,7 +5,9 @@ use super::*;
 use crate::service::{
     Access, ApplyContext, Captured, Costs, Integrity, KeyRange, RequestError, Rights, Timed, Watchable,
 };
+use crate::{caller::CallerRef, rights::Denial};
 use alloc::{collections::BTreeSet, vec};
+use core::cell::Cell;
 use rand_chacha::{
     ChaCha8Rng,
     rand_core::{RngCore, SeedableRng},
@@ -16,11 +18,16 @@ type Change = (Revision, Vec<u8>, Vec<u8>);
 
 /// A service whose only state is its history. A watch request is two bytes: the first key, and the exclusive end of the
 /// range. A third byte leaves out writes, which all changes are.
+#[derive(Default)]
 struct HistoryService {
     history: Vec<Change>,
     revision: Revision,
     /// The history before this revision counts as compacted.
     oldest: Revision,
+    auth_revision: u64,
+    is_forbidden: bool,
+    /// The number of checks of rights.
+    checks: Cell<u64>,
 }
 
 const ALL_KEYS: Bytes = Bytes::from_static(&[0, 0xff]);
@@ -107,7 +114,17 @@ impl Watchable for HistoryService {
     }
 }
 
-impl Rights for HistoryService {}
+impl Rights for HistoryService {
+    fn authorize(&self, _: CallerRef<'_>, _: Action<'_>) -> Result<(), Denial> {
+        self.checks.set(self.checks.get() + 1);
+        if self.is_forbidden { Err(Denial::Forbidden) } else { Ok(()) }
+    }
+
+    fn auth_status(&self) -> AuthStatus {
+        AuthStatus { is_enabled: true, revision: self.auth_revision }
+    }
+}
+
 impl Costs for HistoryService {}
 impl Timed for HistoryService {}
 impl Integrity for HistoryService {}
@@ -145,7 +162,7 @@ impl World {
     fn new(seed: u64) -> Self {
         World {
             rng: ChaCha8Rng::seed_from_u64(seed),
-            service: HistoryService { history: Vec::new(), revision: Revision(1), oldest: Revision(0) },
+            service: HistoryService { revision: Revision(1), ..HistoryService::default() },
             watches: Watches::new(usize::MAX),
             clients: BTreeMap::new(),
             now: Time(1),
@@ -452,4 +469,35 @@ fn a_change_costs_nothing_for_watches_that_it_cannot_wake() {
         (case, last_work)
     });
     assert!(works.iter().all(|(_, work)| *work == 0), "{works:?}");
+}
+
+#[test]
+fn rights_are_checked_neither_for_each_event_nor_for_each_change_of_a_series() {
+    let mut world = World::new(1);
+    for (tag, keys) in (0..1000).zip([b"ab", b"bc"].iter().cycle()) {
+        let (id, request) = ((ConnectionId(0), tag), Bytes::from_static(*keys));
+        world.watches.add(&world.service, id, Caller::ANONYMOUS, &request, Revision(2), u32::MAX).unwrap();
+    }
+    let turn = |world: &mut World| {
+        world.now = world.now + Span::millis(1);
+        world.watches.observe_changes(&world.service);
+        world.watches.maintain(&world.service, world.now, true, Span::secs(1), &mut Vec::new());
+        world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut Vec::new());
+        (world.service.checks.get(), world.watches.watches.len())
+    };
+    let write = |world: &mut World| world.service.write([(vec![b'a'], Vec::new())]);
+    for _ in 0..10 {
+        write(&mut world);
+        assert_eq!(turn(&mut world), (1000, 1000));
+    }
+    world.service.is_forbidden = true;
+    for _ in 0..10 {
+        world.service.auth_revision += 1;
+        assert_eq!(turn(&mut world), (1000, 1000));
+    }
+    write(&mut world);
+    assert_eq!(turn(&mut world), (1500, 500), "a watch with an event is checked at once");
+    world.now = world.watches.deadline(Span::secs(1)).unwrap();
+    assert!(world.now < Time::ZERO + Span::millis(100));
+    assert_eq!(turn(&mut world), (2000, 0));
 }
