@@ -26,6 +26,8 @@ const CLIENT_STREAMS: [&str; 2] = ["/etcdserverpb.Watch/Watch", "/etcdserverpb.L
 const COALESCE_MAX: usize = 4 << 10;
 /// The fixed cost of decompressing a message: the setup takes about as long as decompressing this many bytes.
 const GZIP_SETUP_COST: usize = 16 << 10;
+/// A call becomes [idle](super::idle) after this many polls in which it was quiet. Most unary calls end sooner.
+const QUIET_POLLS_MAX: u8 = 16;
 
 /// Whether a request is a gRPC call. Other requests must not get a gRPC response: gRPC uses the HTTP status 200
 /// even on failure, so a client without gRPC would mistake a failure for success.
@@ -60,6 +62,7 @@ pub(super) struct Stream {
     unsent_parts: VecDeque<Bytes>,
     /// The bytes that were sent of the first unsent part. Its rest keeps them allocated.
     sent_of_part: usize,
+    quiet_polls: u8,
     /// The result of the call, which is sent after its messages.
     pub end: Option<Result<(), Error>>,
 }
@@ -107,6 +110,7 @@ impl Stream {
             reply: None,
             unsent_parts: VecDeque::new(),
             sent_of_part: 0,
+            quiet_polls: 0,
             end,
         }
     }
@@ -243,6 +247,17 @@ impl Stream {
     pub fn waits_for_client(&self) -> bool {
         let is_incomplete = self.awaits_request || !self.buffer.is_empty();
         !self.unsent_parts.is_empty() || (self.body.is_some() && is_incomplete)
+    }
+
+    /// Whether there is nothing to do until the client or the service acts, and neither of them has to.
+    pub fn is_quiet(&self) -> bool {
+        self.buffer.is_empty() && self.end.is_none() && !self.waits_for_client()
+    }
+
+    /// Returns true once in [`QUIET_POLLS_MAX`] calls while the stream is quiet.
+    pub fn count_quiet_poll(&mut self) -> bool {
+        self.quiet_polls = if self.is_quiet() { self.quiet_polls % QUIET_POLLS_MAX + 1 } else { 0 };
+        self.quiet_polls == QUIET_POLLS_MAX
     }
 
     pub fn buffered_bytes(&self) -> usize {

@@ -3,7 +3,7 @@
 //! over TLS.
 //!
 //! The crate `h2` reads from and writes to a [`Pipe`]. [`Protocol::advance`] polls `h2` until it makes no more
-//! progress, so wakers are not needed.
+//! progress, so only [`idle`] calls need wakers.
 //!
 //! *Backpressure.* A message is sent only as far as the client's flow control allows, and the rest is buffered here.
 //! While the output buffer for the socket is full, `h2` stops writing and gets no more data.
@@ -13,6 +13,7 @@
 //! streams are aborted, and the others go on.
 
 mod call;
+mod idle;
 mod plain;
 
 use crate::{
@@ -29,6 +30,7 @@ use h2::{
     server::{self, Handshake},
 };
 use http::Response;
+use idle::IdleCalls;
 use iosdb_core::{
     Span, Time,
     work::{self, Work},
@@ -44,7 +46,7 @@ use std::{
 /// further calls.
 pub(crate) const STREAMS_MAX: u32 = 1 << 16;
 /// The limit on streams at the monitoring address. It is low, because unauthenticated clients may reach that address,
-/// and because each received frame makes the gateway poll all streams of the connection.
+/// and because each received frame makes the gateway poll all plain streams of the connection.
 pub(crate) const MONITORING_STREAMS_MAX: u32 = 32;
 /// Maximum number of streams that a client may reset before the gateway accepts them. A higher number counts as an
 /// attack (CVE-2023-44487).
@@ -75,7 +77,9 @@ pub(crate) struct Http2Connection {
     allowed_hosts: Rc<AllowedHosts>,
     body_max: usize,
     message_max: usize,
+    /// The calls that are polled, by stream number.
     calls: BTreeMap<u32, call::Stream>,
+    idle: IdleCalls,
     /// The streams whose requests are not gRPC, by stream number.
     plain: BTreeMap<u32, plain::Stream>,
     /// Bytes of replies that might still be buffered inside `h2`.
@@ -119,6 +123,7 @@ impl Http2Connection {
             body_max,
             message_max,
             calls: BTreeMap::new(),
+            idle: IdleCalls::default(),
             plain: BTreeMap::new(),
             h2_buffered_bytes: 0,
             has_resets: false,
@@ -149,9 +154,19 @@ impl Http2Connection {
         let has_resets = self.has_resets;
         // Keep the flag while the pipe is full: `h2` is then blocked on writing, and might not have read the resets.
         self.has_resets &= self.pipe.is_full();
-        for (number, stream) in &mut self.calls {
-            stream.receive(*number, has_resets, context, events);
-        }
+        self.calls.extend(self.idle.take_woken());
+        let becomes_idle = |number: &u32, stream: &mut call::Stream| {
+            if !stream.count_quiet_poll() {
+                stream.receive(*number, has_resets, context, events);
+                return false;
+            }
+            // A poll without news leaves the waker with `h2`, both for data and for a reset.
+            let event_count = events.len();
+            stream.receive(*number, true, &mut Context::from_waker(&self.idle.waker(*number)), events);
+            events.len() == event_count && stream.is_quiet()
+        };
+        let idle: Vec<_> = self.calls.extract_if(.., becomes_idle).collect();
+        self.idle.streams.extend(idle);
         self.plain.retain(|number, stream| {
             stream.receive(*number, has_resets, context, events);
             !stream.is_finished
@@ -198,6 +213,12 @@ impl Http2Connection {
         has_sent
     }
 
+    /// Looks up a call in order to change it. An idle call is polled again from now on.
+    fn activate_call(&mut self, number: u32) -> Option<&mut call::Stream> {
+        self.calls.extend(self.idle.streams.remove_entry(&number));
+        self.calls.get_mut(&number)
+    }
+
     fn stalled_streams(&self) -> impl Iterator<Item = u32> {
         let calls = self.calls.iter().filter(|(_, call)| call.waits_for_client()).map(|(number, _)| *number);
         calls.chain(self.plain.iter().filter(|(_, plain)| plain.waits_for_client()).map(|(number, _)| *number))
@@ -234,19 +255,19 @@ impl Protocol for Http2Connection {
             .values()
             .map(call::Stream::buffered_bytes)
             .chain(self.plain.values().map(plain::Stream::buffered_bytes));
-        let overhead = (self.calls.len() + self.plain.len()) * STREAM_OVERHEAD_BYTES;
+        let overhead = (self.calls.len() + self.idle.streams.len() + self.plain.len()) * STREAM_OVERHEAD_BYTES;
         self.pipe.unread_bytes() + self.h2_buffered_bytes + overhead + stream_bytes.sum::<usize>()
     }
 
     fn abortable_streams(&self) -> Vec<(u32, usize)> {
-        let calls = self.calls.iter().filter(|(_, call)| !call.has_ended());
+        let calls = self.calls.iter().chain(&self.idle.streams).filter(|(_, call)| !call.has_ended());
         let calls = calls.map(|(number, call)| (*number, call.buffered_bytes()));
         let plain = self.plain.iter().map(|(number, plain)| (*number, plain.buffered_bytes()));
         calls.chain(plain).map(|(number, bytes)| (number, STREAM_OVERHEAD_BYTES + bytes)).collect()
     }
 
     fn abort(&mut self, stream: u32, error: Error, events: &mut Vec<Event>) {
-        if let Some(call) = self.calls.get_mut(&stream) {
+        if let Some(call) = self.activate_call(stream) {
             call.cancel(stream, error, events);
         } else if let Some(plain) = self.plain.remove(&stream) {
             plain.reset();
@@ -267,7 +288,7 @@ impl Protocol for Http2Connection {
     }
 
     fn send(&mut self, stream: u32, part: ReplyPart, shared: &mut SharedReplies) {
-        if let Some(call) = self.calls.get_mut(&stream) {
+        if let Some(call) = self.activate_call(stream) {
             call.queue(part, shared);
         } else if let Some(plain) = self.plain.get_mut(&stream) {
             plain.exchange.send(part);
@@ -275,7 +296,7 @@ impl Protocol for Http2Connection {
     }
 
     fn finish(&mut self, stream: u32, result: Result<(), Error>) {
-        if let Some(call) = self.calls.get_mut(&stream) {
+        if let Some(call) = self.activate_call(stream) {
             call.end = Some(result);
         } else if let Some(plain) = self.plain.get_mut(&stream) {
             plain.exchange.finish(result);
@@ -300,7 +321,7 @@ impl Protocol for Http2Connection {
     }
 
     fn allow_decompression(&mut self, stream: u32, is_allowed: bool) -> bool {
-        let Some(call) = self.calls.get_mut(&stream) else { return false };
+        let Some(call) = self.activate_call(stream) else { return false };
         call.may_decompress = is_allowed;
         call.needs_decompression()
     }
