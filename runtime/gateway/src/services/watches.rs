@@ -90,8 +90,8 @@ struct WatchStream<'c> {
     requested_revision: Revision,
     /// When to send progress notifications.
     notify_at: Option<Time>,
-    /// When to reopen watches.
-    retry_at: Option<Time>,
+    /// The watches without a tag, by the time at which they are reopened.
+    closed_watches: BTreeSet<(Time, i64)>,
 }
 
 pub async fn watch(call: &Call) -> Result<(), Error> {
@@ -108,10 +108,10 @@ pub async fn watch(call: &Call) -> Result<(), Error> {
         pending_progress: None,
         requested_revision: Revision(0),
         notify_at: None,
-        retry_at: None,
+        closed_watches: BTreeSet::new(),
     };
     loop {
-        let deadline = [stream.retry_at, stream.notify_at].into_iter().flatten().min();
+        let deadline = Time::earlier(stream.closed_watches.first().map(|(at, _)| *at), stream.notify_at);
         match call.next_event(deadline).await {
             CallEvent::Message(message) => stream.handle(decode(message)?).await?,
             // The watches continue after the client's last message. A client of the JSON gateway, for example, sends
@@ -147,16 +147,19 @@ impl WatchStream<'_> {
         self.watches.contains_key(&id) || self.ended_watches.contains(&id)
     }
 
+    /// Passes each id only once, however many of them the client has chosen itself.
+    fn take_auto_id(&mut self) -> i64 {
+        let id = (self.next_auto_id..).find(|id| !self.is_id_in_use(*id)).expect("some id is free");
+        self.next_auto_id = id + 1;
+        id
+    }
+
     /// An empty response with the revision of this member.
     fn response(&self) -> WatchResponse {
         WatchResponse { header: self.call.local_header(), ..Default::default() }
     }
 
     async fn create(&mut self, create: WatchCreateRequest) -> Result<(), Error> {
-        let id = match create.watch_id {
-            0 => (self.next_auto_id..).find(|id| !self.is_id_in_use(*id)).expect("some id is free"),
-            id => id,
-        };
         let key = if create.key.is_empty() { b"\0" } else { &create.key[..] };
         let keys = keys(key, &create.range_end);
         let refusal = if let Some(denial) = self.denial(keys).await {
@@ -166,7 +169,8 @@ impl WatchStream<'_> {
         } else if matches!(keys, Keys::Between(first, end) if first >= end) {
             Some("mvcc: watcher range is empty".into())
         } else {
-            self.is_id_in_use(id).then(|| "mvcc: duplicate watch ID provided on the WatchStream".into())
+            let is_duplicate = create.watch_id != 0 && self.is_id_in_use(create.watch_id);
+            is_duplicate.then(|| "mvcc: duplicate watch ID provided on the WatchStream".into())
         };
         if let Some(why) = refusal {
             let (watch_id, cancel_reason) = (NO_WATCH, why.into_owned());
@@ -184,9 +188,7 @@ impl WatchStream<'_> {
         let has_filter = |filter| create.filters.contains(&(filter as i32));
         let (no_puts, no_deletes) = (has_filter(FilterType::Noput), has_filter(FilterType::Nodelete));
         let watch = Watch { keys, previous: create.prev_kv, no_puts, no_deletes, stale: true };
-        if create.watch_id == 0 {
-            self.next_auto_id = id + 1;
-        }
+        let id = if create.watch_id == 0 { self.take_auto_id() } else { create.watch_id };
         self.call.send(&WatchResponse { header, watch_id: id, created: true, ..Default::default() }).await;
         let watch = StreamWatch {
             tag: None,
@@ -255,6 +257,7 @@ impl WatchStream<'_> {
     fn remove_watch(&mut self, id: i64) -> bool {
         let Some(mut watch) = self.watches.remove(&id) else { return false };
         self.call.release_memory(watch.memory());
+        self.closed_watches.remove(&(watch.reopen_at, id));
         self.start_revisions.remove(&(watch.start_revision, id));
         watch.take_parts(self.call);
         if let Some(tag) = watch.tag {
@@ -337,7 +340,7 @@ impl WatchStream<'_> {
             _ => {
                 watch.reopen_at = self.call.now() + watch.backoff;
                 watch.backoff = Span((2 * watch.backoff.0).min(BACKOFF_MAX.0));
-                self.retry_at = Some(self.retry_at.map_or(watch.reopen_at, |other| other.min(watch.reopen_at)));
+                self.closed_watches.insert((watch.reopen_at, id));
                 return;
             }
         };
@@ -364,13 +367,8 @@ impl WatchStream<'_> {
     /// Reopens watches that are due, and asks for the progress of the watches whose clients want notifications.
     fn wake(&mut self) {
         let now = self.call.now();
-        if self.retry_at.is_some_and(|time| time <= now) {
-            let closed = self.watches.iter().filter(|(_, watch)| watch.tag.is_none());
-            let (due, later): (Vec<_>, Vec<_>) =
-                closed.map(|(id, watch)| (watch.reopen_at, *id)).partition(|(reopen_at, _)| *reopen_at <= now);
-            self.retry_at = later.into_iter().min().map(|(reopen_at, _)| reopen_at);
-            due.into_iter().for_each(|(_, id)| self.open(id));
-        }
+        let due: Vec<_> = self.closed_watches.extract_if(..=(now, i64::MAX), |_| true).collect();
+        due.into_iter().for_each(|(_, id)| self.open(id));
         if self.notify_at.is_some_and(|time| time <= now) {
             let revision = self.call.with_member(|member| member.status.revision);
             let mut notified = self.watches.values_mut().filter(|watch| watch.wants_progress).peekable();
