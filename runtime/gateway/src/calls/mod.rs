@@ -49,7 +49,7 @@ use iosdb_store::{Operation, Reply, auth::AuthRequest, encode_list};
 use state::{LEADER_CHECK_INTERVAL, Recipient, Shared, Slice};
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     pin::Pin,
     rc::Rc,
     task::{Context, Poll, Waker},
@@ -63,8 +63,6 @@ pub(crate) type CallFuture = Pin<Box<dyn Future<Output = Result<(), Error>>>>;
 struct Task {
     future: CallFuture,
     inbox: Rc<RefCell<Inbox>>,
-    /// Whether the client has asked, with the header `hasleader`, that the call fail if the member has no leader.
-    needs_leader: bool,
     /// Whether the call is in [`Calls::ready`].
     is_ready: bool,
     has_yielded: bool,
@@ -78,8 +76,8 @@ pub(crate) struct Calls {
     last_call: CallId,
     /// Bytes buffered by all calls.
     memory: Rc<Cell<usize>>,
-    /// Number of calls that require a leader.
-    leader_required_count: usize,
+    /// The calls whose clients have asked, with the header `hasleader`, that they fail if the member has no leader.
+    leader_required: BTreeSet<CallId>,
     leaderless_since: Option<Time>,
     pub compactor: Option<Compactor>,
 }
@@ -92,7 +90,7 @@ impl Calls {
             ready: FairQueue::default(),
             last_call: CallId::default(),
             memory: Rc::default(),
-            leader_required_count: 0,
+            leader_required: BTreeSet::new(),
             leaderless_since: None,
             compactor: None,
         }
@@ -198,8 +196,8 @@ impl Calls {
         if has_leader {
             self.leaderless_since = None;
         } else if now.since(*self.leaderless_since.get_or_insert(now)) >= NO_LEADER_TIMEOUT {
-            let streams = self.tasks.iter().filter(|(_, task)| task.needs_leader && task.inbox.borrow().is_stream);
-            for call in streams.map(|(call, _)| *call).collect::<Vec<_>>() {
+            let streams = self.leader_required.iter().filter(|call| self.tasks[call].inbox.borrow().is_stream);
+            for call in streams.copied().collect::<Vec<_>>() {
                 self.end(call, Err(error::NO_LEADER));
             }
         }
@@ -207,7 +205,7 @@ impl Calls {
 
     pub fn deadline(&self) -> Option<Time> {
         let shared = self.shared.borrow();
-        let leader_check = (self.leader_required_count > 0).then_some(shared.now + LEADER_CHECK_INTERVAL);
+        let leader_check = (!self.leader_required.is_empty()).then_some(shared.now + LEADER_CHECK_INTERVAL);
         let compaction = self.compactor.as_ref().map(Compactor::deadline);
         [shared.timers.first().map(|(time, _)| *time), leader_check, compaction, shared.sessions.deadline()]
             .into_iter()
@@ -289,8 +287,8 @@ impl Calls {
             inbox: inbox.clone(),
             shared: self.shared.clone(),
         });
-        self.tasks.insert(id, Task { future, inbox, needs_leader, is_ready: false, has_yielded: false });
-        self.leader_required_count += usize::from(needs_leader);
+        self.tasks.insert(id, Task { future, inbox, is_ready: false, has_yielded: false });
+        self.leader_required.extend(needs_leader.then_some(id));
         self.wake(id);
         id
     }
@@ -320,7 +318,7 @@ impl Calls {
     /// Drops a call and ends its watches, without reporting a result to its client.
     pub fn cancel(&mut self, call: CallId) {
         let Some(task) = self.tasks.remove(&call) else { return };
-        self.leader_required_count -= usize::from(task.needs_leader);
+        self.leader_required.remove(&call);
         let watches = std::mem::take(&mut task.inbox.borrow_mut().watches);
         let has_watch_connection = task.inbox.borrow().has_watch_connection;
         let Inbox { tenant, reserved_bytes, .. } = *task.inbox.borrow();
