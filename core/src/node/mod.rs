@@ -56,11 +56,7 @@ use crate::{
     unix_time::UnixTime,
     work::{Debts, Work},
 };
-use alloc::{
-    collections::{BTreeMap, BTreeSet},
-    string::String,
-    vec::Vec,
-};
+use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use announcements::Announcements;
 use freshness::Freshness;
 use long_batches::LongBatches;
@@ -167,7 +163,8 @@ pub struct Node<S> {
     block_requests: Vec<BlockRequest>,
     /// Trace events from opening the node. They are reported with the first output.
     opening_notes: Vec<Output>,
-    connections: BTreeSet<ConnectionId>,
+    /// The open connections, each with whether it has sent a request that is not about a watch.
+    connections: BTreeMap<ConnectionId, bool>,
     announcements: Announcements,
     freshness: Freshness,
     rate_limits: RateLimits,
@@ -284,7 +281,7 @@ impl<S: Service> Node<S> {
             started_snapshot_revision: revision,
             block_requests: Vec::new(),
             opening_notes,
-            connections: BTreeSet::new(),
+            connections: BTreeMap::new(),
             announcements: Announcements::default(),
             freshness: Freshness::default(),
             rate_limits: RateLimits::default(),
@@ -348,7 +345,7 @@ impl<S: Service> Node<S> {
                 }
             }
             Input::ClientClosed { connection } => self.forget_connection(connection),
-            Input::FlowControl { connection, open } if self.connections.contains(&connection) => {
+            Input::FlowControl { connection, open } if self.connections.contains_key(&connection) => {
                 self.ready_reads.set_flow(connection, open);
                 self.watches.set_flow(connection, open);
             }
@@ -385,11 +382,15 @@ impl<S: Service> Node<S> {
     }
 
     fn forget_connection(&mut self, connection: ConnectionId) {
-        self.connections.remove(&connection);
+        self.watches.forget(connection);
+        // Each stream of watches and each waiter for a lock has a connection, and thousands of them may end together.
+        // They must not each search the queues of requests.
+        if self.connections.remove(&connection) == Some(false) {
+            return self.ready_reads.set_flow(connection, true);
+        }
         self.announcements.subscribers.remove(&connection);
         self.ready_reads.forget(connection);
         self.block_requests.retain(|request| request.connection != connection);
-        self.watches.forget(connection);
         self.replica.forget(connection);
     }
 
@@ -580,7 +581,7 @@ impl<S: Service> Node<S> {
             .chain(self.watches.connections())
             .chain(self.block_requests.iter().map(|request| request.connection))
             .chain(self.announcements.subscribers.keys().copied());
-        let is_open = referenced.all(|connection| self.connections.contains(&connection));
+        let is_open = referenced.all(|connection| self.connections.contains_key(&connection));
         audit::require(is_open, "a closed connection still occupies memory")?;
         audit::compare("applied index", self.applied, self.machine.applied())?;
         self.ready_reads.audit()?;
@@ -693,7 +694,7 @@ impl<S: Service> Node<S> {
             self.with_turn(out, Replica::shut_down);
         }
         let why = CloseReason::Stopping;
-        out.extend(self.connections.iter().map(|connection| Output::Close { connection: *connection, why }));
+        out.extend(self.connections.keys().map(|connection| Output::Close { connection: *connection, why }));
         self.phase = Phase::Stopping;
         self.journal.seal_eagerly();
         self.cancel_snapshot();

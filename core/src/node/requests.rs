@@ -38,7 +38,8 @@ pub(super) type RequestOutcome = Result<Option<ClientResponse>, Refusal>;
 impl<S: Service> Node<S> {
     /// Handles a client's request. The reply may come later.
     pub(super) fn handle_request(&mut self, out: &mut Vec<Output>, connection: ConnectionId, request: ClientRequest) {
-        self.connections.insert(connection);
+        let is_about_watch = matches!(request.body, Body::Watch { .. } | Body::WatchCredit { .. } | Body::Unwatch);
+        *self.connections.entry(connection).or_default() |= !is_about_watch;
         let (key, ClientRequest { tag, caller, body }) = (request.key(), request);
         let waiter = Waiter::Client { connection, request: key, at: self.now };
         let caller = if connection.is_local() { self.local_caller(caller, &body) } else { caller };
