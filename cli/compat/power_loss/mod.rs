@@ -77,7 +77,6 @@ impl Machine {
             put(&mut client, &key, &value_of(&key));
             member.acknowledge(&key);
         }
-        assert!(!member.log().contains("refuses persistence"), "the file system must support O_DIRECT");
         recording.finish(member);
     }
 
@@ -172,28 +171,13 @@ fn assert_safe_with_kills(
     }
 }
 
-fn assert_writes_survive(persistence: &str) {
-    let (machine, mut recording) =
-        Machine::formatted(&format!("{SMALL_FILES}journal.persistence = \"{persistence}\"\n"));
+#[test]
+fn acknowledged_writes_survive_a_power_loss() {
+    let (machine, mut recording) = Machine::formatted(SMALL_FILES);
     machine.serve(&mut recording, "a", 36);
     machine.serve(&mut recording, "b", 4);
     assert_safe(&recording, verify_writes);
     assert!(recording.has_change("rename", ".seg") && recording.has_change("unlink", ".snap"));
-}
-
-#[test]
-fn acknowledged_writes_survive_with_dsync() {
-    assert_writes_survive("dsync");
-}
-
-#[test]
-fn acknowledged_writes_survive_with_odsync() {
-    assert_writes_survive("odsync");
-}
-
-#[test]
-fn acknowledged_writes_survive_with_direct() {
-    assert_writes_survive("direct");
 }
 
 #[test]

@@ -33,12 +33,6 @@ struct Change {
     durable_at: Option<usize>,
 }
 
-#[derive(Clone)]
-struct Descriptor {
-    offset: usize,
-    has_synchronous_writes: bool,
-}
-
 /// The history of a directory that was empty at first.
 #[derive(Clone, Default)]
 pub struct Recording {
@@ -46,7 +40,8 @@ pub struct Recording {
     changes: Vec<Change>,
     /// What processes see: the state with all changes, synced or not.
     page_cache: FileSystem,
-    descriptors: BTreeMap<usize, Descriptor>,
+    /// The file offset of each descriptor.
+    offsets: BTreeMap<usize, usize>,
     /// The facts acknowledged to the user so far, each with the position at which that happened.
     acknowledgements: Vec<(usize, String)>,
     /// Describes the first change that was not yet durable when its thread reported completion. See `check_completion`.
@@ -73,7 +68,7 @@ impl Running {
         Self { process, trace, log, acknowledgements: Vec::new() }
     }
 
-    pub fn log(&self) -> String {
+    fn log(&self) -> String {
         fs::read_to_string(self.log.path()).unwrap()
     }
 
@@ -151,8 +146,7 @@ impl Recording {
         let link_new = |path: &Path| Effect::Link { name: name(path), target: call.ended_at, old: None };
         match (&call.name[..], paths) {
             ("openat", [path]) => {
-                let has_synchronous_writes = call.has_flag("O_DSYNC") || call.has_flag("O_SYNC");
-                self.descriptors.insert(call.result, Descriptor { offset: 0, has_synchronous_writes });
+                self.offsets.insert(call.result, 0);
                 match self.page_cache.lookup(path) {
                     None if call.has_flag("O_CREAT") => {
                         self.push(call, path, call.ended_at, Effect::CreateFile);
@@ -177,8 +171,7 @@ impl Recording {
 
     fn add_call_on_descriptor(&mut self, call: &Call, path: &Path) {
         let inode = self.inode(path);
-        let descriptor = self.descriptors.get_mut(&call.descriptor().0).expect("the process has opened the file");
-        let is_synchronous = descriptor.has_synchronous_writes && call.name.contains("write");
+        let offset = self.offsets.get_mut(&call.descriptor().0).expect("the process has opened the file");
         let effect = match &call.name[..] {
             "fsync" | "fdatasync" => {
                 let is_covered = |change: &&mut Change| change.inode == inode && change.made_at < call.began_at;
@@ -187,10 +180,10 @@ impl Recording {
                 }
                 return;
             }
-            "lseek" => return descriptor.offset = call.result,
+            "lseek" => return *offset = call.result,
             "write" | "writev" => {
-                descriptor.offset += call.result;
-                Effect::Write { offset: descriptor.offset - call.result, bytes: call.data() }
+                *offset += call.result;
+                Effect::Write { offset: *offset - call.result, bytes: call.data() }
             }
             "pwrite64" => Effect::Write { offset: call.number_from_end(0), bytes: call.data() },
             // Preallocation changes neither length nor content.
@@ -199,10 +192,7 @@ impl Recording {
             "ftruncate" => Effect::SetLength(call.number_from_end(0)),
             name => panic!("the model does not know {name}"),
         };
-        let change = self.push(call, path, inode, effect);
-        if is_synchronous {
-            (change.made_at, change.durable_at) = (call.began_at, Some(call.ended_at));
-        }
+        self.push(call, path, inode, effect);
     }
 
     fn push(&mut self, call: &Call, path: &Path, inode: Inode, effect: Effect) -> &mut Change {

@@ -9,9 +9,8 @@ use std::path::PathBuf;
 #[derive(Subcommand, Clone, Debug)]
 pub enum Bench {
     /// Measure how long a disk takes for one synced write
-    #[command(before_help = "Examples:\n  ios bench disk --data /var/lib --size 4096 --count 2000\n  \
-                             ios bench disk --persistence dsync,odsync,direct")]
-    Disk(BenchDisk),
+    #[command(before_help = "Examples:\n  ios bench disk --data /var/lib --size 4096 --count 2000")]
+    Disk(ProbeOptions),
     /// Measure how long a put takes, compared with a synced write on the same disk
     #[command(before_help = "Examples:\n  ios bench put\n  ios bench put --nodes 1 --count 5000\n  \
                              ios bench put --endpoints 10.0.0.1:8080,10.0.0.2:8080")]
@@ -43,19 +42,10 @@ pub struct ProbeOptions {
 }
 
 #[derive(Args, Clone, Debug)]
-pub struct BenchDisk {
-    #[command(flatten)]
-    pub probe: ProbeOptions,
-    /// Sync mode: dsync, odsync, direct or none. Several modes are measured one after the other
-    #[arg(long, value_name = "MODE,...", value_delimiter = ',', default_value = "dsync", value_parser = persistence)]
-    pub persistence: Vec<Persistence>,
-}
-
-#[derive(Args, Clone, Debug)]
 pub struct BenchPut {
     #[command(flatten)]
     pub probe: ProbeOptions,
-    /// Sync mode of the disk measurement, and of the members that are started for the benchmark
+    /// Sync mode of the disk measurement, and of the members that are started for the benchmark: dsync or none
     #[arg(long, value_name = "MODE", default_value = "dsync", value_parser = persistence)]
     pub persistence: Persistence,
     /// Number of members to start for the measurement, unless --endpoints specifies a cluster

@@ -45,9 +45,11 @@ pub fn start(
     persistence: Persistence,
     directory: &TempDir,
 ) -> Result<LocalCluster, CommandError> {
-    let section = if persistence == Persistence::None { "unsafe" } else { "journal" };
-    let settings = format!("[{section}]\npersistence = \"{}\"\n", persistence.name());
-    let mut cluster = LocalCluster::prepare(&own_path()?, directory.path(), &settings, members)?;
+    let settings = match persistence {
+        Persistence::Dsync => "",
+        Persistence::None => "[unsafe]\npersistence = \"none\"\n",
+    };
+    let mut cluster = LocalCluster::prepare(&own_path()?, directory.path(), settings, members)?;
     cluster.start()?;
     cluster.await_leader(BOOTSTRAP_TIMEOUT)?;
     Ok(cluster)

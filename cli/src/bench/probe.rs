@@ -2,7 +2,7 @@
 //! with that of synced writes.
 
 use super::{
-    arguments::{BenchDisk, BenchPut},
+    arguments::{BenchPut, ProbeOptions},
     local::{self, TempDir},
     report::{histogram, print_latencies},
 };
@@ -24,29 +24,25 @@ use std::path::Path;
 /// Synced writes cycle through a file with this many slots, each the size of one write. Like a journal segment, the
 /// file is first filled with zeros. `ios bench put` cycles through the same number of keys.
 const SLOTS: u64 = 1024;
+const FILE: FileId = FileId::Segment(0);
 /// The number of puts that are sent before the measurement begins.
 const WARM_UP_PUTS: u64 = 100;
 
-/// `ios bench disk`: measures synced writes in each chosen sync mode. The modes are interleaved, so that other load on
-/// the disk affects all of them alike.
-pub fn disk(global: &Global, bench: &BenchDisk) -> Result<Exit, CommandError> {
-    let directory = TempDir::create(&bench.probe.data)?;
-    let probes = bench.persistence.iter().zip(0..);
-    let probes =
-        probes.map(|(persistence, file)| DiskProbe::new(directory.path(), *persistence, file, bench.probe.size));
-    let mut probes: Vec<DiskProbe> = probes.collect::<Result<_, _>>()?;
-    for _ in 0..bench.probe.count {
-        probes.iter_mut().try_for_each(DiskProbe::write_once)?;
+/// `ios bench disk`: measures synced writes.
+pub fn disk(global: &Global, options: &ProbeOptions) -> Result<Exit, CommandError> {
+    let directory = TempDir::create(&options.data)?;
+    let mut probe = DiskProbe::new(directory.path(), Persistence::Dsync, options.size)?;
+    for _ in 0..options.count {
+        probe.write_once()?;
     }
-    let rows: Vec<_> = probes.iter().map(|probe| (probe.name(), &probe.latencies)).collect();
-    print_latencies(global, &rows)?;
+    print_latencies(global, &[(probe.name(), &probe.latencies)])?;
     Ok(Exit::Ok)
 }
 
 /// `ios bench put`: measures single puts, and after each put one synced write of the same size.
 pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, CommandError> {
     let directory = TempDir::create(&bench.probe.data)?;
-    let mut probe = DiskProbe::new(directory.path(), bench.persistence, 0, bench.probe.size)?;
+    let mut probe = DiskProbe::new(directory.path(), bench.persistence, bench.probe.size)?;
     let mut global = global.clone();
     let cluster = if local::is_needed(&global) {
         let cluster = local::start(&Addresses::with_free_ports(bench.nodes)?, bench.persistence, &directory)?;
@@ -91,8 +87,7 @@ pub fn put(global: &Global, bench: &BenchPut) -> Result<Exit, CommandError> {
 /// Measures synced writes in one sync mode.
 struct DiskProbe {
     files: Files,
-    file: FileId,
-    requested_mode: Persistence,
+    persistence: Persistence,
     clock: Clock,
     latencies: Histogram<u64>,
     bytes: Bytes,
@@ -100,29 +95,23 @@ struct DiskProbe {
 }
 
 impl DiskProbe {
-    fn new(root: &Path, requested_mode: Persistence, file_number: u64, write_size: u32) -> Result<Self, CommandError> {
+    fn new(root: &Path, persistence: Persistence, write_size: u32) -> Result<Self, CommandError> {
         let mut probe = Self {
-            files: Files::new(root, requested_mode)
-                .map_err(|error| CommandError::system("open the directory", error))?,
-            file: FileId::Segment(file_number),
-            requested_mode,
+            files: Files::new(root, persistence).map_err(|error| CommandError::system("open the directory", error))?,
+            persistence,
             clock: Clock::default(),
             latencies: histogram(),
             bytes: Bytes::from(vec![0x5a; write_size as usize]),
             write_count: 0,
         };
         let file_size = SLOTS * u64::from(write_size);
-        probe.perform(&DiskAction::Create { file: probe.file, size: file_size, head: Bytes::new() })?;
+        probe.perform(&DiskAction::Create { file: FILE, size: file_size, head: Bytes::new() })?;
         Ok(probe)
     }
 
-    /// The label of the sync mode that was actually used. The system may have refused the requested one.
     fn name(&self) -> &'static str {
-        match self.files.persistence() {
-            Persistence::Dsync if self.requested_mode == Persistence::Direct => "write+fdatasync (O_DIRECT refused)",
+        match self.persistence {
             Persistence::Dsync => "write+fdatasync",
-            Persistence::Odsync => "write, O_DSYNC",
-            Persistence::Direct => "write, O_DIRECT+fdatasync",
             Persistence::None => "write alone",
         }
     }
@@ -130,7 +119,7 @@ impl DiskProbe {
     fn write_once(&mut self) -> Result<(), CommandError> {
         let offset = self.write_count % SLOTS * self.bytes.len() as u64;
         self.write_count += 1;
-        let write = DiskAction::Write { file: self.file, writes: vec![(offset, self.bytes.clone())] };
+        let write = DiskAction::Write { file: FILE, writes: vec![(offset, self.bytes.clone())] };
         let started = self.clock.now();
         self.perform(&write)?;
         self.latencies.saturating_record(self.clock.now().since(started).0);

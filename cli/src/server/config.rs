@@ -117,9 +117,12 @@ fn convert(file: &Path, to: Option<&Path>) -> Result<Exit, CommandError> {
     if !prototype::is_ini(&name, &text) {
         return Err(CommandError::new(Exit::Usage, format!("{name} already has the format of ios.toml")));
     }
-    let converted = prototype::convert(&name, &text)?;
+    let prototype::Converted { toml, dropped } = prototype::convert(&name, &text)?;
+    for sentence in dropped {
+        notice(format_args!("{name}: {sentence}"));
+    }
     let converted =
-        format!("# Converted from {name}. Missing settings have their defaults: see `ios config show`.\n\n{converted}");
+        format!("# Converted from {name}. Missing settings have their defaults: see `ios config show`.\n\n{toml}");
     let Some(to) = to else { return data(converted.as_bytes()).map(|()| Exit::Ok) };
     let written = File::create_new(to).and_then(|mut file| file.write_all(converted.as_bytes()));
     written.map_err(|error| CommandError::system(&format!("write {}", to.display()), error))?;

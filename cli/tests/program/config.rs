@@ -48,9 +48,9 @@ fn settings_are_shown_with_their_source_and_errors_with_their_position() {
     )))
     .unwrap();
     assert_eq!(checked, serde_json::json!({"file": file, "members": 1, "warnings": [], "advanced": []}));
-    let shown = stdout_of(&config(&["show", file, "--origin"], &[("IOS_JOURNAL_PERSISTENCE", "odsync")]));
-    let odsync = format!("{:<40} # advanced; IOS_JOURNAL_PERSISTENCE", "persistence = \"odsync\"");
-    for line in [&odsync, &format!("# {file}:4"), "# default"] {
+    let shown = stdout_of(&config(&["show", file, "--origin"], &[("IOS_JOURNAL_SEAL", "eager")]));
+    let eager = format!("{:<40} # advanced; IOS_JOURNAL_SEAL", "seal = \"eager\"");
+    for line in [&eager, &format!("# {file}:4"), "# default"] {
         assert!(shown.contains(line), "{line} is not in {shown}");
     }
     let json = config(&["show", file, "-o", "json"], &[("IOS_NODE_QUEUE_MAX", "77")]);
@@ -114,6 +114,15 @@ fn converting_never_overwrites_a_file() {
     let refused = config(&["convert", &from], &[]);
     assert_eq!((refused.status.code(), refused.stdout.len()), (Some(2), 0));
     assert!(String::from_utf8_lossy(&refused.stderr).contains("server.conf:4: PersistenceMode in [unsafe] must be"));
+}
+
+#[test]
+fn converting_says_what_it_drops() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "[servers]\naddress = 127.0.0.1:1:2\n[unsafe]\nPersistenceMode = direct\n").unwrap();
+    let output = config(&["convert", file.path().to_str().unwrap()], &[]);
+    assert_success(&output);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("PersistenceMode in line 4 is dropped"), "{output:?}");
 }
 
 #[test]

@@ -550,8 +550,6 @@ fn bench_compares_a_put_with_a_synced_write() {
     };
     assert_eq!(bench(&["put", "--nodes", "3", "--count", "50"]), ["put", "write+fdatasync"]);
     assert_eq!(bench(&["disk", "--count", "50"]), ["write+fdatasync"]);
-    let modes = bench(&["disk", "--count", "50", "--persistence", "none,odsync,dsync"]);
-    assert_eq!(modes, ["write alone", "write, O_DSYNC", "write+fdatasync"]);
-    assert_eq!(bench(&["put", "--count", "50", "--persistence", "odsync"]), ["put", "write, O_DSYNC"]);
+    assert_eq!(bench(&["put", "--count", "50", "--persistence", "none"]), ["put", "write alone"]);
     assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 0, "nothing is left behind");
 }

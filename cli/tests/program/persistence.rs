@@ -7,7 +7,6 @@ use iosdb_core::{
     client::{ClientOptions, Outcome},
     service::Access,
 };
-use iosdb_server::Persistence;
 use iosdb_store::{Operation, encode};
 use std::fs;
 
@@ -16,10 +15,9 @@ const WRITES: usize = 60;
 
 #[test]
 fn killed_member_keeps_its_writes_in_every_mode() {
-    for (name, persistence) in Persistence::ALL {
-        let section = if persistence == Persistence::None { "unsafe" } else { "journal" };
+    for (name, setting) in [("dsync", ""), ("none", "unsafe.persistence = \"none\"\n")] {
         let small_segments = "journal.segment_records = 16\njournal.segment_bytes = 40960\n";
-        let settings = format!("{small_segments}{section}.persistence = \"{name}\"\n");
+        let settings = format!("{small_segments}{setting}");
         let mut cluster = Cluster::start(1, &settings);
         let mut expected = String::new();
         for run in 0..3 {
@@ -43,6 +41,5 @@ fn killed_member_keeps_its_writes_in_every_mode() {
         }
         cluster.leader();
         assert_eq!(cluster.ios(&["ls"]), expected, "{name}, after the last kill");
-        assert!(!cluster.log(0).contains("refuses persistence"), "{name}");
     }
 }

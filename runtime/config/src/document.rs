@@ -4,7 +4,7 @@
 
 use super::{
     members::check_member,
-    settings::{Draft, SETTINGS, Setting, in_section, sections},
+    settings::{Draft, SETTINGS, Setting, in_section, removed, sections, variable},
 };
 use crate::spelling::closest_name;
 use toml::{
@@ -99,6 +99,11 @@ impl<'t> Document<'t> {
         let table = table.map_or(Some(&empty), |table| table.get_ref().as_table());
         let table =
             table.ok_or_else(|| self.error_at(table_line, format!("{section} must be a table: [{section}]")))?;
+        for (key, _) in table.iter() {
+            if let Some(message) = removed(|old_section, old_key| old_section == section && old_key == key.get_ref()) {
+                return Err(self.error_at(Some(self.line_of(key.span().start)), message));
+            }
+        }
         let keys: Vec<_> = in_section(section).map(|setting| setting.key).collect();
         self.check_keys(table, &keys, |key| format!("unknown key \"{key}\" in [{section}]"))?;
         for setting @ &Setting { section, key, .. } in in_section(section) {
@@ -148,12 +153,13 @@ impl<'t> Document<'t> {
     }
 
     fn check_variables(&self) -> Result<(), ConfigError> {
-        match self.variables.iter().find_map(|(name, _)| Some((name, variable_hint(name)?))) {
-            Some((name, hint)) => {
-                Err(self.error_from(&Origin::Variable(name.clone()), format!("unknown variable; {hint}")))
+        for (name, _) in self.variables {
+            let unknown = || variable_hint(name).map(|hint| format!("unknown variable; {hint}"));
+            if let Some(message) = removed(|section, key| variable(section, key) == *name).or_else(unknown) {
+                return Err(self.error_from(&Origin::Variable(name.clone()), message));
             }
-            None => Ok(()),
         }
+        Ok(())
     }
 
     /// Creates an error about the settings `keys`, each written as `key` or `section.key`. The error names the

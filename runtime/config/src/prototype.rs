@@ -14,7 +14,8 @@
 //! | `[application]` `Name` | no setting, because Ios always runs the store. `dummy` becomes a comment |
 //! | `[unsafe]` `DumpPersistentStorage` | `[unsafe] forget` |
 //! | `PersistenceMode` none | `[unsafe] persistence` none |
-//! | `PersistenceMode` fsync, dsync, osync, direct | `[journal] persistence` dsync, dsync, odsync, direct |
+//! | `PersistenceMode` fsync, dsync | no setting, because Ios syncs by default |
+//! | `PersistenceMode` osync, direct | dropped |
 //!
 //! Older files put the keys of `[algorithm]` and `[performance]` into `[options]`, and use `ParticipantResponse`
 //! instead of `ParticipantHandle`. Client configuration files have `[servers]` too. Most of their `[parameters]` have
@@ -49,10 +50,18 @@ pub fn is_ini(file: &str, text: &str) -> bool {
     Path::new(file).extension().is_none_or(|extension| extension != "toml") && ini::sections(text).any(is_known)
 }
 
+/// A converted file.
+#[derive(Debug)]
+pub struct Converted {
+    pub toml: String,
+    /// A sentence for each setting that asks for a feature which Ios lacks.
+    pub dropped: Vec<String>,
+}
+
 /// Converts `text` to an equivalent `ios.toml`. Line numbers in errors refer to `text`.
-pub fn convert(file: &str, text: &str) -> Result<String, ConfigError> {
-    let (converted, source_lines) = Translation::new(file, text)?.into_toml();
-    match ClusterFile::parse("ios.toml", &converted) {
+pub fn convert(file: &str, text: &str) -> Result<Converted, ConfigError> {
+    let (converted, source_lines) = Translation::new(file, text)?.finish();
+    match ClusterFile::parse("ios.toml", &converted.toml) {
         Ok(_) => Ok(converted),
         Err(ConfigError { line, message, .. }) => {
             let line = line.and_then(|line| source_lines.get(line - 1).copied()).filter(|line| *line > 0);
@@ -77,9 +86,9 @@ pub fn refusal(file: &str, text: &str) -> ConfigError {
 struct Translation {
     cluster: Vec<Line>,
     node: Vec<Line>,
-    journal: Vec<Line>,
     unsafe_table: Vec<Line>,
     members: Vec<Line>,
+    dropped: Vec<String>,
 }
 
 /// A line of the new file, and the number of the line in the old file that it comes from.
@@ -164,15 +173,10 @@ impl Translation {
         Ok(translation)
     }
 
-    /// Returns the text of the new file, and for each of its lines the number of the line in the old file that it
+    /// Returns the new file, and for each of its lines the number of the line in the old file that it
     /// comes from, or 0 if there is none.
-    fn into_toml(self) -> (String, Vec<usize>) {
-        let tables = [
-            ("[cluster]", self.cluster),
-            ("[node]", self.node),
-            ("[journal]", self.journal),
-            ("[unsafe]", self.unsafe_table),
-        ];
+    fn finish(self) -> (Converted, Vec<usize>) {
+        let tables = [("[cluster]", self.cluster), ("[node]", self.node), ("[unsafe]", self.unsafe_table)];
         let mut lines: Vec<Line> = Vec::new();
         for (heading, table) in tables.into_iter().filter(|(_, table)| !table.is_empty()) {
             lines.push(Line { text: heading.to_owned(), source_line: 0 });
@@ -180,8 +184,8 @@ impl Translation {
             lines.push(Line { text: String::new(), source_line: 0 });
         }
         lines.extend(self.members);
-        let text = lines.iter().map(|line| format!("{}\n", line.text)).collect();
-        (text, lines.iter().map(|line| line.source_line).collect())
+        let toml = lines.iter().map(|line| format!("{}\n", line.text)).collect();
+        (Converted { toml, dropped: self.dropped }, lines.iter().map(|line| line.source_line).collect())
     }
 
     fn add_members(&mut self, entries: &[IniEntry<'_>]) -> Result<(), ConfigError> {
@@ -257,13 +261,20 @@ impl Translation {
                 self.cluster.push(Line { text: format!("# {} has no equivalent", entry.key), source_line: entry.line });
             }
             "DumpPersistentStorage" => add(&mut self.unsafe_table, "forget", boolean()?),
-            "PersistenceMode" => match persistence(entry)? {
+            "PersistenceMode" => match entry.text()? {
                 "none" => add(&mut self.unsafe_table, "persistence", quoted("none")),
-                mode => add(&mut self.journal, "persistence", quoted(mode)),
+                // `fsync` also syncs the timestamps of files, which costs a write and protects nothing.
+                "fsync" | "dsync" => {}
+                "osync" | "o_sync" | "direct" => self.drop_setting(entry, "the log is synced with fdatasync"),
+                _ => return Err(entry.invalid_value("none, fsync, dsync, osync or direct")),
             },
             other => unreachable!("{other} is known and not translated"),
         }
         Ok(())
+    }
+
+    fn drop_setting(&mut self, entry: &IniEntry<'_>, instead: &str) {
+        self.dropped.push(format!("{} in line {} is dropped: {instead}", entry.key, entry.line));
     }
 
     /// Converts `MaxBatch`. In the prototype it had no effect without a `BatchInterval`: each batch then held one
@@ -299,17 +310,6 @@ fn delegate(entry: &IniEntry<'_>) -> Result<String, ConfigError> {
     })
 }
 
-fn persistence<'e>(entry: &'e IniEntry<'_>) -> Result<&'e str, ConfigError> {
-    match entry.text()? {
-        mode @ ("none" | "dsync" | "direct") => Ok(mode),
-        // In the prototype, the following modes also sync the timestamps of files. That costs a write and protects
-        // nothing, so each is converted to the mode that syncs only data.
-        "fsync" => Ok("dsync"),
-        "osync" | "o_sync" => Ok("odsync"),
-        _ => Err(entry.invalid_value("none, fsync, dsync, osync or direct")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -320,7 +320,7 @@ mod tests {
     const SERVERS: &str = "[servers]\naddress = 127.0.0.1:8090:8080\naddress = 127.0.0.1:8091:8081\n";
 
     fn file(text: &str) -> ClusterFile {
-        ClusterFile::parse("ios.toml", &convert("server.conf", text).unwrap()).unwrap()
+        ClusterFile::parse("ios.toml", &convert("server.conf", text).unwrap().toml).unwrap()
     }
 
     /// Checks that converting `text` fails with `error`, and that loading `text` as a configuration fails the same way.
@@ -354,7 +354,7 @@ SnapshotInterval = 6
 [application]
 Name = dummy
 [unsafe]
-PersistenceMode = osync
+PersistenceMode = none
 ";
 
     #[test]
@@ -368,7 +368,7 @@ PersistenceMode = osync
         let draft = file.configuration.draft();
         assert!(draft.index_exclusivity && draft.implicit_commit);
         assert_eq!((draft.quorum.to_string().as_str(), draft.window), ("non-strict-majority", 5));
-        assert_eq!(file.persistence, Persistence::Odsync);
+        assert_eq!(file.persistence, Persistence::None);
         let addresses: Vec<(&str, &str)> = file.members.iter().map(|m| (m.peer.as_str(), m.client.as_str())).collect();
         assert_eq!(addresses, [("10.0.0.1:8090", "10.0.0.1:8080"), ("[::1]:8091", "[::1]:8081")]);
 
@@ -391,8 +391,8 @@ PersistenceMode = osync
             max_batch = 34
             snapshot_interval = 6
 
-            [journal]
-            persistence = "odsync"
+            [unsafe]
+            persistence = "none"
 
             [[member]]
             id = 0
@@ -404,19 +404,13 @@ PersistenceMode = osync
             peer = "[::1]:8091"
             client = "[::1]:8081"
         "#]]
-        .assert_eq(&convert("server.conf", EVERY_KEY).unwrap());
+        .assert_eq(&convert("server.conf", EVERY_KEY).unwrap().toml);
     }
 
     #[test]
     fn persistence_modes_are_converted_or_refused() {
         let mode = |name: &str| file(&format!("{SERVERS}[unsafe]\nPersistenceMode = {name}")).persistence;
-        for (name, persistence) in Persistence::ALL.into_iter().filter(|(name, _)| *name != "odsync") {
-            assert_eq!(mode(name), persistence);
-        }
-        assert_eq!(
-            ["fsync", "osync", "o_sync"].map(mode),
-            [Persistence::Dsync, Persistence::Odsync, Persistence::Odsync]
-        );
+        assert_eq!(["none", "fsync", "dsync"].map(mode), [Persistence::None, Persistence::Dsync, Persistence::Dsync]);
         check(
             &format!("{SERVERS}[unsafe]\nPersistenceMode = sync"),
             expect![[
@@ -427,6 +421,22 @@ PersistenceMode = osync
         assert_eq!(forgets.options.journal.persistence, iosdb_core::Persistence::None);
         let keeps = file(&format!("{SERVERS}[unsafe]\nDumpPersistentStorage = false"));
         assert_eq!(keeps.options.journal.persistence, iosdb_core::Persistence::Durable);
+    }
+
+    #[test]
+    fn features_that_ios_lacks_are_dropped_and_reported() {
+        let plain = convert("server.conf", SERVERS).unwrap().toml;
+        for (section, key, on, off) in [
+            ("unsafe", "PersistenceMode", "osync", "fsync"),
+            ("unsafe", "PersistenceMode", "o_sync", "fsync"),
+            ("unsafe", "PersistenceMode", "direct", "dsync"),
+        ] {
+            let [on, off] = [on, off]
+                .map(|value| convert("server.conf", &format!("{SERVERS}[{section}]\n{key} = {value}")).unwrap());
+            assert!(on.dropped.concat().starts_with(&format!("{key} in line 5 is dropped: ")), "{on:?}");
+            assert!(off.dropped.is_empty(), "{off:?}");
+            assert_eq!([&on.toml, &off.toml], [&plain; 2]);
+        }
     }
 
     #[test]
@@ -517,7 +527,7 @@ PersistenceMode = osync
     #[test]
     fn client_files_are_converted_or_replaced_by_an_option() {
         let parameters = "[parameters]\nTimeout = 1500\nBackoff = 50\nConnectRandom = true\nBeforeForce = 4\n";
-        let client = convert("client.conf", &format!("{SERVERS}{parameters}Application = dummy\n")).unwrap();
+        let client = convert("client.conf", &format!("{SERVERS}{parameters}Application = dummy\n")).unwrap().toml;
         let file = ClusterFile::parse("ios.toml", &client).unwrap();
         assert_eq!(file.members.len(), 2);
         assert!(client.contains("# The `dummy` application is gone"), "{client}");

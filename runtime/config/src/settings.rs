@@ -256,8 +256,6 @@ settings! {
     promised election_timeout: duration() => file.options.election_timeout;
 
     ["journal"]
-    /// How log records are synced to the disk.
-    advanced persistence: values::sync_mode() => file.persistence;
     /// The size of a segment file, including header and id table.
     advanced segment_bytes: size() => file.options.journal.segment_bytes;
     /// The maximum number of records in one segment. Each record needs a slot in the segment's id table, which holds a
@@ -276,6 +274,21 @@ settings! {
     /// Nothing is written to the disk. A member that stops must never return, because it would break its promises.
     advanced forget: switch(iosdb_core::Persistence::Durable, iosdb_core::Persistence::None)
         => file.options.journal.persistence;
+}
+
+/// The section and key of each setting that no longer exists, and what Ios does instead.
+const REMOVED: &[(&str, &str, &str)] =
+    &[("journal", "persistence", "the log is synced with fdatasync, unless [unsafe] turns syncs off")];
+
+/// The error for a removed setting, if `is_set` holds for its section and key.
+pub(super) fn removed(is_set: impl Fn(&str, &str) -> bool) -> Option<String> {
+    let (section, key, instead) = REMOVED.iter().find(|(section, key, _)| is_set(section, key))?;
+    Some(format!("{key} in [{section}] no longer exists: {instead}. Remove this setting"))
+}
+
+/// The environment variable for a key of a section.
+pub(super) fn variable(section: &str, key: &str) -> String {
+    format!("IOS_{section}_{key}").to_uppercase()
 }
 
 /// The names of the sections, in the order of the table.
@@ -313,7 +326,7 @@ impl Setting {
 
     /// The environment variable that overrides this setting.
     pub fn variable(&self) -> String {
-        format!("IOS_{}_{}", self.section, self.key).to_uppercase()
+        variable(self.section, self.key)
     }
 }
 

@@ -116,7 +116,6 @@ insecure = true
 heartbeat = "16ms"
 election_timeout = "170ms"
 [journal]
-persistence = "odsync"
 segment_bytes = 0x2000000
 segment_records = 1900
 seal = "eager"
@@ -168,7 +167,6 @@ fn every_key_sets_its_option() {
     };
     assert_eq!(file.options, options);
     assert_eq!(*file.configuration.draft(), draft);
-    assert_eq!(file.persistence, Persistence::Odsync);
     assert_eq!(file.max_state_bytes, Some(20));
     let clients = file.reservations().unwrap().clients;
     assert_eq!(file.etcd_version.to_string(), "3.6.5");
@@ -196,13 +194,25 @@ fn unsynced_writes_need_the_unsafe_section() {
     check_with_members(
         "[journal]\npersistence = \"none\"",
         expect![[
-            r#"ios.toml:2: persistence in [journal] must be "dsync", "odsync" or "direct" ("none" only in [unsafe]): "none" is unknown"#
+            r#"ios.toml:2: persistence in [journal] no longer exists: the log is synced with fdatasync, unless [unsafe] turns syncs off. Remove this setting"#
         ]],
     );
     check_with_members(
         "[unsafe]\npersistence = \"odsync\"",
         expect![[r#"ios.toml:2: persistence in [unsafe] must be "none": "odsync" is unknown"#]],
     );
+}
+
+#[test]
+fn removed_settings_are_refused_in_files_and_variables() {
+    for (section, key, value) in [("journal", "persistence", "\"odsync\""), ("journal", "persistence", "\"direct\"")] {
+        let why = format!("{key} in [{section}] no longer exists: ");
+        let error = ClusterFile::parse("ios.toml", &format!("[{section}]\n{key} = {value}{MEMBERS}")).unwrap_err();
+        assert!(error.to_string().starts_with(&format!("ios.toml:2: {why}")), "{error}");
+        let name = format!("IOS_{section}_{key}").to_uppercase();
+        let error = ClusterFile::parse_with("ios.toml", MEMBERS, &[(name.clone(), value.to_owned())]).unwrap_err();
+        assert!(error.to_string().starts_with(&format!("{name}: {why}")), "{error}");
+    }
 }
 
 #[test]

@@ -2,7 +2,6 @@
 
 use iosdb_core::{Lease, NodeId, Span, units};
 use iosdb_net::tls::TlsMode;
-use iosdb_server::Persistence;
 use std::{fmt::Display, ops::RangeBounds, path::PathBuf, str::FromStr};
 use toml::de::DeValue;
 
@@ -175,11 +174,4 @@ pub(super) fn lease() -> ValueType<Option<Lease>> {
     let read = |value: &DeValue<'_>| Some(string(value)?).filter(|text| *text != "off").map(parse).transpose();
     let write = |lease: &Option<Lease>| Some(lease.map_or(quoted("off"), quoted));
     ValueType::new("\"off\", or a duration and a maximum clock error, such as \"300ms/500ppm\"", read, write)
-}
-
-/// A persistence mode that is durable: any except `"none"`.
-pub(super) fn sync_mode() -> ValueType<Persistence> {
-    let durable: Vec<_> = Persistence::ALL.into_iter().filter(|(_, mode)| *mode != Persistence::None).collect();
-    let ValueType { read, write, .. } = choice(&durable);
-    ValueType::new("\"dsync\", \"odsync\" or \"direct\" (\"none\" only in [unsafe])", read, write)
 }

@@ -1,7 +1,7 @@
 //! Performs disk operations on the files of a data directory, as specified by [`DiskAction`].
 
 use super::{
-    direct::{self, DirectFile},
+    direct,
     health::DiskHealth,
     persistence::Persistence,
     watch::{inode_of, is_linked, is_not_found},
@@ -57,10 +57,7 @@ pub struct Files {
 /// A file open for writing.
 #[derive(Debug)]
 pub(super) struct OpenFile {
-    /// For access through the page cache.
     file: File,
-    /// For writes that bypass the page cache.
-    direct: Option<DirectFile>,
     /// Device and inode.
     pub(super) inode: (u64, u64),
 }
@@ -78,11 +75,6 @@ impl Files {
 
     pub(super) fn health(&self) -> &Arc<DiskHealth> {
         &self.health
-    }
-
-    /// How written data is made durable: the configured mode, unless the system refused it.
-    pub fn persistence(&self) -> Persistence {
-        if self.health.state().is_direct_io_refused { Persistence::Dsync } else { self.persistence }
     }
 
     /// Performs an operation once, without retries. Every error is returned as a `DiskResult` for the core to handle.
@@ -206,8 +198,6 @@ impl Files {
             length if length > size => file.set_len(size)?,
             _ => {}
         }
-        // The file is opened without `O_DSYNC` and synced explicitly, because making each of the many small writes
-        // durable on its own would take much longer.
         let mut clock = Clock::default();
         self.write_in_pieces(&mut file, head, size, || clock.now())?;
         self.sync_directory(id)
@@ -291,7 +281,9 @@ impl Files {
 
     fn write(&self, id: FileId, writes: &[(u64, Bytes)]) -> io::Result<()> {
         let mut file = self.take(id)?;
-        file.write(writes)?;
+        for run in writes.chunk_by(|(offset, bytes), (next, _)| offset + bytes.len() as u64 == *next) {
+            write_run(&mut file.file, run)?;
+        }
         self.persistence.sync(&file.file)?;
         if !is_linked(&self.folder, id, &file.file)? {
             return Err(io::ErrorKind::NotFound.into());
@@ -360,25 +352,10 @@ impl Files {
         if let Some(index) = state.open_files.iter().position(|(open, _)| *open == id) {
             return Ok(state.open_files.remove(index).1);
         }
-        let is_direct_io_refused = state.is_direct_io_refused;
         drop(state);
-        let file = self.folder.file(id, OFlags::RDWR | self.persistence.flags())?;
+        let file = self.folder.file(id, OFlags::RDWR)?;
         let inode = inode_of(&fstat(&file)?);
-        if self.persistence != Persistence::Direct || is_direct_io_refused {
-            return Ok(OpenFile { file, direct: None, inode });
-        }
-        let direct = match DirectFile::open(&self.folder, id) {
-            Err(error) if is_shortage(&error) => return Err(error),
-            direct => direct,
-        };
-        if let Err(error) = &direct {
-            self.health.state().is_direct_io_refused = true;
-            tracing::warn!(
-                file = %id, %error,
-                "the file system refuses persistence = \"direct\"; using the page cache and fdatasync instead"
-            );
-        }
-        Ok(OpenFile { file, direct: direct.ok(), inode })
+        Ok(OpenFile { file, inode })
     }
 
     /// Closes a file that is about to be created, renamed or removed, and stops expecting it to exist.
@@ -386,21 +363,6 @@ impl Files {
         let mut state = self.health.state();
         state.open_files.retain(|(open, _)| *open != id);
         state.expected_files.remove(&id);
-    }
-}
-
-impl OpenFile {
-    /// Writes each piece at its offset. Data beyond the file's length always goes through the page cache, because
-    /// direct I/O writes whole blocks and would make the file too long.
-    fn write(&mut self, writes: &[(u64, Bytes)]) -> io::Result<()> {
-        let mut runs = writes.chunk_by(|(offset, bytes), (next, _)| offset + bytes.len() as u64 == *next);
-        match &mut self.direct {
-            Some(direct) if direct.has_room_for(writes) => runs.try_for_each(|run| direct.write_run(&self.file, run)),
-            direct => {
-                direct.iter_mut().for_each(DirectFile::evict);
-                runs.try_for_each(|run| write_run(&mut self.file, run))
-            }
-        }
     }
 }
 

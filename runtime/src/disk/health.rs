@@ -27,8 +27,6 @@ pub(super) struct DiskHealth {
 pub(super) struct HealthState {
     /// Files open for writing, most recently used last.
     pub(super) open_files: Vec<(FileId, OpenFile)>,
-    /// Whether the system has refused `O_DIRECT`. If so, writes go through the page cache.
-    pub(super) is_direct_io_refused: bool,
     /// The moving average of the bytes written per group commit.
     pub(super) average_commit_bytes: usize,
     /// The segment that was written last.

@@ -92,7 +92,7 @@ fn writes_keep_the_data_around_them_in_every_mode() {
         files[0].perform(&create);
         let mut expected = content(&root);
         let (mut slots_end, mut records_end) = (8192, 65536);
-        // Some writes end at a block boundary, some span several blocks, and one needs more than a single system call.
+        // Some writes end at a block boundary, and some span several blocks.
         for (round, length) in [100, 3996, 4096, 1, 9000, 3287, 5 << 18, 17, 4000, 200].into_iter().enumerate() {
             let bytes = Bytes::from(vec![round as u8 + 1; length]);
             let half = length / 2;
@@ -111,43 +111,6 @@ fn writes_keep_the_data_around_them_in_every_mode() {
         assert_eq!(files[0].perform(&DiskAction::Write { file: SEGMENT, writes }), DiskResult::Done);
         assert_eq!(content(&root).iter().filter(|byte| **byte != 0).count(), 7, "{name}");
     }
-}
-
-#[test]
-fn open_flags_match_the_persistence_mode() {
-    use rustix::fs::{OFlags, fcntl_getfl};
-    for (name, persistence) in Persistence::ALL {
-        let (root, _) = fixture();
-        let files = Files::new(root.path(), persistence).unwrap();
-        files.perform(&DiskAction::Create { file: SEGMENT, size: 4096, head: Bytes::new() });
-        let file = files.take(SEGMENT).unwrap();
-        let flags = fcntl_getfl(&file.file).unwrap() & OFlags::DSYNC;
-        let expected = match persistence {
-            Persistence::Odsync => OFlags::DSYNC,
-            _ => OFlags::empty(),
-        };
-        assert_eq!((flags, file.direct.is_some()), (expected, files.persistence() == Persistence::Direct), "{name}");
-    }
-}
-
-#[test]
-fn without_o_direct_the_page_cache_is_used_and_synced() {
-    let (root, _) = fixture();
-    let files = Files::new(root.path(), Persistence::Direct).unwrap();
-    assert_eq!(files.persistence(), Persistence::Direct);
-    // A device that refuses `O_DIRECT` and is always full.
-    std::os::unix::fs::symlink("/dev/full", path_of(&root, SEGMENT)).unwrap();
-    let write = DiskAction::Write { file: SEGMENT, writes: vec![(1, Bytes::from_static(b"x"))] };
-    assert_eq!(
-        files.perform(&write),
-        DiskResult::Failed(DiskError::Full),
-        "the file was opened without `O_DIRECT`, and the write failed"
-    );
-    assert_eq!(files.persistence(), Persistence::Dsync);
-    files.perform(&DiskAction::Remove { file: SEGMENT });
-    files.perform(&DiskAction::Create { file: SEGMENT, size: 4096, head: Bytes::new() });
-    assert_eq!(files.perform(&write), DiskResult::Done);
-    assert_eq!(&content(&root)[..3], b"\0x\0");
 }
 
 #[test]
