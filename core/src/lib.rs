@@ -90,7 +90,7 @@ pub use limits::{Durations, Limit, Limits};
 pub use lineage::{Lineage, RecoveredVotes, Sighting, Start};
 pub use membership::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting};
 pub use node::{Node, OpenError, WatchStatus};
-pub use options::{Delegate, JournalOptions, NodeConfig, OptionError, Options, Participant, Persistence, Seal};
+pub use options::{Delegate, JournalOptions, NodeConfig, OptionError, Options, Participant, Seal};
 pub use quorum::{MEMBERS_MAX, QuorumError, QuorumSpec, QuorumSystem};
 pub use ram_cluster::{Envelope, NodeStep, RamCluster, RamMember, StepObserver};
 pub use ram_disk::{InstantDisk, RamDisk};

@@ -17,7 +17,7 @@ use core::{fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 
 pub use crate::{
-    journal::{JournalOptions, Persistence, Seal},
+    journal::{JournalOptions, Seal},
     message::SNAPSHOT_BLOCK_MAX,
 };
 

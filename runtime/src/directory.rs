@@ -8,7 +8,6 @@
 //! initial-cluster           the members that `ios etcd` was given at its first start, and a checksum
 //! space                     the most disk space that the member has found at a start
 //! events                    what has happened to the member, for `ios events`
-//! FORGETFUL                 marker: the node ran without a journal, so the directory must not be used again
 //! JOINING                   marker: this directory has joined a running cluster, and has not voted yet
 //! DISPLACED                 marker: an older cluster has a member at this address; holds the commands to rejoin
 //! log/00000001.seg          segments of the journal
@@ -48,7 +47,7 @@ use rustix::{
 use std::{
     fs::{self, File},
     io::{self, Read, Write},
-    os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
+    os::unix::fs::{FileExt, MetadataExt},
     path::{Path, PathBuf},
     thread,
     time::Duration,
@@ -62,7 +61,6 @@ const SPACE: &str = "space";
 pub(crate) const EVENTS: &str = "events";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snap";
-const FORGETFUL: &str = "FORGETFUL";
 const DISPLACED: &str = "DISPLACED";
 const JOINING: &str = "JOINING";
 /// What a member may create before the directory is formatted.
@@ -119,12 +117,6 @@ pub enum DirectoryError {
         /// The process id from the lock file, if it has one.
         pid: Option<u32>,
     },
-    /// The directory's node kept no journal, so its promises and votes are lost.
-    #[error(
-        "data directory {0} was used without a journal (`forget` in [unsafe]), so this member has lost its \
-         votes and cannot rejoin its cluster. Set up a new cluster with new data directories"
-    )]
-    UsedWithoutJournal(PathBuf),
     #[error(
         "an older cluster has a member at this peer URL, but {path} began empty, and would serve a separate cluster. \
          Check --data-dir, and whether its disk is mounted. If the data is lost, run:\n{commands}\
@@ -211,19 +203,6 @@ impl Directory {
         let directory = Self::with_lock(path, folder, lock);
         directory.check_access(Access::READ_OK)?;
         Ok(directory)
-    }
-
-    /// Marks the directory as used without a journal: it cannot be opened again.
-    pub fn mark_forgetful(&self) -> Result<(), DirectoryError> {
-        let path = self.path.join(FORGETFUL);
-        File::options()
-            .write(true)
-            .create_new(true)
-            .mode(0o600)
-            .open(&path)
-            .and_then(|mark| mark.sync_all())
-            .and_then(|()| self.folder.handle().sync_all())
-            .map_err(unusable(&path, "make"))
     }
 
     /// The genesis configuration of this directory's cluster. `configured` is the configuration that the member was
@@ -454,9 +433,6 @@ fn check_formatted(path: &Path) -> Result<(), DirectoryError> {
         Contents::Missing => Err(DirectoryError::Missing(path.to_owned())),
         Contents::Blank => Err(DirectoryError::Blank(path.to_owned())),
         Contents::Foreign(found) => Err(DirectoryError::Foreign { path: path.to_owned(), found }),
-        Contents::Unused(_) | Contents::Used if path.join(FORGETFUL).exists() => {
-            Err(DirectoryError::UsedWithoutJournal(path.to_owned()))
-        }
         Contents::Unused(_) | Contents::Used => Ok(()),
     }
 }
@@ -553,7 +529,7 @@ fn contents_except(path: &Path, ignored: &[&str]) -> Result<Contents, DirectoryE
         }
     }
     if names.iter().any(|name| name == IDENTITY) {
-        if data_file.is_some() || names.iter().any(|name| name == FORGETFUL) {
+        if data_file.is_some() {
             return Ok(Contents::Used);
         }
         // If the identity cannot be read, the directory counts as used, so that it is not formatted.

@@ -285,10 +285,9 @@ fn open<S: Service + Send>(
     let mut clients = new_clients(0);
     clients.certificates = certificates.clone();
     clients.password_worker.waker = Some(waker.clone());
-    let has_no_journal = config.options.journal.persistence == iosdb_core::Persistence::None;
     let host_info = HostInfo {
         usage_sampler: UsageSampler::start(&config.data).map_err(system_error("start a thread"))?,
-        is_durable: !has_no_journal && config.persistence != Persistence::None,
+        is_durable: config.persistence != Persistence::None,
         peers: config.peers.clone(),
         open_files_needed: open_files::needed(config.limits),
         started_at: clock.now(),
@@ -309,9 +308,6 @@ fn open<S: Service + Send>(
     if config.listen_peers.is_empty() {
         let address = peer_sockets[0].address;
         host_info::check_loopback(config.node, address, &config.peers, host_info.loopback_address.clone());
-    }
-    if has_no_journal {
-        directory.mark_forgetful().map_err(ServerError::Directory)?;
     }
     let listener = listen(peer_sockets, certificates.peers.as_ref())?.expect("there is a port for peers");
     let mut peers = Peers::new(config.node, &config.peers, &config.options, listener, &waker, &metrics, clock.now());

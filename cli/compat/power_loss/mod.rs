@@ -17,7 +17,7 @@ use iosdb_core::{
     client::{ClientOptions, Outcome},
     service::Access,
 };
-use iosdb_server::{Directory, DirectoryError};
+use iosdb_server::Directory;
 use iosdb_store::{Operation, Store, encode};
 use recording::{Recording, Running};
 use std::{
@@ -299,16 +299,6 @@ fn a_new_member_keeps_its_genesis_and_is_marked_as_joining_until_it_votes() {
         }
         require(open(root)?.genesis(&edited_configuration()) == genesis(), "the genesis is lost")?;
         require(!facts.is_empty() || Directory::is_joining(&root.join(DATA)), "the joining marker is lost")
-    });
-}
-
-#[test]
-fn a_member_that_has_served_without_a_journal_never_starts_again() {
-    let (machine, mut recording) = Machine::formatted("unsafe.forget = true\n");
-    machine.serve(&mut recording, "a", 1);
-    assert_safe(&recording, |root, keys| {
-        let is_refused = matches!(Directory::open(&root.join(DATA)), Err(DirectoryError::UsedWithoutJournal(_)));
-        require(keys.is_empty() || is_refused, "the directory is not marked as used without a journal")
     });
 }
 

@@ -371,9 +371,6 @@ pub(super) fn prepare_memory(file: &ClusterFile) -> Result<(), CommandError> {
 
 /// Sets the default of `disk`, and says what the budget means for the quota.
 pub(super) fn measure_disk(file: &mut ClusterFile, data: &Path) -> Result<(), DirectoryError> {
-    if file.options.journal.persistence == iosdb_core::Persistence::None {
-        return Ok(());
-    }
     let Some(space) = Directory::open(data)?.measure_space()? else { return Ok(()) };
     let quota_with = |disk| Some(ClusterFile { disk, ..file.clone() }.reservations().ok()?.store.quota_bytes);
     let disk = file.disk.unwrap_or(space);

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use iosdb_core::{
-    Command, Configuration, ConfigurationDraft, ConfigurationHistory, ConnectionId, DiskNonce, EpochConfiguration,
-    Index, Input, NodeConfig, NodeId, NodeStep, Options, Output, Persistence, RamCluster, RamDisk, Replica, Request,
-    Sequence, SessionId, Span, StepObserver, Time, Turn, Waiter,
+    Command, Configuration, ConfigurationDraft, ConfigurationHistory, ConnectionId, DiskNonce, DiskResult,
+    EpochConfiguration, Index, Input, NodeConfig, NodeId, NodeStep, Options, Output, RamCluster, RamDisk, Replica,
+    Request, Sequence, SessionId, Span, StepObserver, Time, Turn, Waiter,
     journal::{self, Journal},
     message::{Body, ClientRequest, PeerMessage, RequestKey, Role},
 };
@@ -20,8 +20,7 @@ fn config(node: u8, batch_size: usize) -> NodeConfig {
     let members = (0..NODES).map(NodeId).collect();
     let draft =
         ConfigurationDraft { members, window: IN_FLIGHT_MAX, session_ttl: Span::secs(3600), ..Default::default() };
-    let mut options = Options { max_batch: batch_size, ..Options::default() };
-    options.journal.persistence = Persistence::None;
+    let options = Options { max_batch: batch_size, ..Options::default() };
     NodeConfig { node: NodeId(node), configuration: Configuration::new(draft).expect("the draft is valid"), options }
 }
 
@@ -49,8 +48,24 @@ impl BenchReplica {
         act(replica, &mut Turn { now, rng, journal, out })
     }
 
+    /// Completes the journal's writes, and discards their data.
+    fn sync(&mut self, now: Time) {
+        let mut actions = Vec::new();
+        loop {
+            self.journal.flush(now, &mut actions);
+            actions.extend(self.out.extract_if(.., |output| matches!(output, Output::Disk { .. })));
+            if actions.is_empty() {
+                return;
+            }
+            if let Output::Disk { op, .. } = actions.remove(0) {
+                self.journal.complete(now, op, DiskResult::Done, &mut actions).expect("no write fails");
+            }
+        }
+    }
+
     /// Drives the replica as a node would, except that it marks committed batches as applied without executing them.
     fn settle(&mut self, now: Time) {
+        self.sync(now);
         self.turn(now, Replica::release);
         while self.applied < self.replica.log().commit_index() {
             self.applied = self.applied.next();
@@ -208,8 +223,7 @@ impl NodeCluster {
         cluster.start_all();
         assert!(cluster.elect(LEADER));
         let session = cluster.register(LEADER);
-        // `run` sends the leader an `Input::Wake` after each batch of requests. Followers need no `Input::Wake`,
-        // because they have no disk to sync.
+        // `run` ends the turns, so that requests share a batch, and batches share a sync.
         cluster.defers_end_of_turn = true;
         Self { cluster, session }
     }
@@ -219,7 +233,8 @@ impl NodeCluster {
         let Self { cluster, session } = self;
         let session = *session;
         let value = [7; 64];
-        let target = cluster.observer.0 + commits * batch_size as u64;
+        let replies_before = cluster.observer.0;
+        let target = replies_before + commits * batch_size as u64;
         let mut sequence = 0;
         // A session has at most 64 requests in flight.
         let batches_in_flight = IN_FLIGHT_MAX / batch_size as u64;
@@ -239,7 +254,10 @@ impl NodeCluster {
                 }
                 cluster.feed(LEADER, Input::Wake);
             }
-            cluster.settle();
+            while cluster.observer.0 < replies_before + sequence {
+                cluster.settle();
+                (0..NODES).for_each(|node| cluster.finish_turn(NodeId(node)));
+            }
         }
     }
 }

@@ -2,8 +2,8 @@
 //! Run it with `cargo bench --workspace --bench agreement`.
 //!
 //! It measures two layers, each with batches of 1 and of 16 requests:
-//! - the replica alone, with 16-byte requests: proposing, replication and commit;
-//! - the whole node, with 64-byte puts: also sessions, the key-value store and replies.
+//! - the replica alone, with 16-byte requests: proposing, replication, the journal and commit;
+//! - the whole node, with 64-byte puts: also sessions, the key-value store, snapshots and replies.
 //!
 //! Each figure is the median of five runs, and all five are printed.
 #![expect(clippy::disallowed_types, reason = "a benchmark reads the clock")]

@@ -117,7 +117,7 @@ pub use error::JournalError;
 pub use facts::{Extent, Fact, batches, contents, durable_extents, extents, facts};
 pub use identity::{damaged_slots, identity_of, is_unfinished};
 pub use locations::{EvictedBatch, Location};
-pub use options::{JournalOptions, Persistence, Seal};
+pub use options::{JournalOptions, Seal};
 pub use record::Record;
 pub(crate) use scrub::SCRUB_BYTES;
 pub use seal::{UnsealedDisk, seal};
@@ -484,7 +484,7 @@ impl Journal {
 
     /// Whether the opening is complete: the recovered records and the new incarnation are durable.
     pub fn ready(&self) -> bool {
-        self.is_ready || self.is_volatile()
+        self.is_ready
     }
 
     /// The identity in memory. The node must honor its promise, even if that promise is not durable yet.
@@ -543,10 +543,8 @@ impl Journal {
 
     /// Starts an update of the identity that no ticket waits for.
     pub(crate) fn store_lineage(&mut self, now: Time, out: &mut Vec<Output>) {
-        if !self.is_volatile() {
-            self.identity.is_dirty = true;
-            self.proceed(now, out);
-        }
+        self.identity.is_dirty = true;
+        self.proceed(now, out);
     }
 
     /// Records the bootstrap of the cluster.
@@ -556,9 +554,6 @@ impl Journal {
     }
 
     pub fn append(&mut self, record: Record) {
-        if self.is_volatile() {
-            return;
-        }
         if let Record::Accepted { batch, .. } | Record::Committed { batch, .. } = &record {
             self.require_level(batch.level());
         }
@@ -603,14 +598,11 @@ impl Journal {
             Seal::Lazy => self.synced,
             Seal::Eager => self.sealed,
         };
-        self.is_volatile() || self.ready() && records >= ticket.records && self.identity.is_durable(ticket.identity)
+        self.ready() && records >= ticket.records && self.identity.is_durable(ticket.identity)
     }
 
     /// Starts the next group commit, if one is needed. Called at the end of the driver's loop iteration.
     pub fn flush(&mut self, now: Time, out: &mut Vec<Output>) {
-        if self.is_volatile() {
-            return;
-        }
         self.proceed(now, out);
         if self.wants_round() {
             self.begin_round(now, out);
@@ -622,7 +614,7 @@ impl Journal {
 
     /// Whether [`Journal::flush`] has something to do now.
     pub fn wants_flush(&self) -> bool {
-        self.stage == WriterStage::Unstarted && !self.is_volatile()
+        self.stage == WriterStage::Unstarted
             || self.may_write_identity() && self.identity.wants_update()
             || self.wants_round()
             || self.has_deferred_writes() && self.deferred_since.is_none()
@@ -723,7 +715,7 @@ impl Journal {
 
     /// Whether new records cannot become durable until the driver unblocks the disk.
     pub fn is_blocked(&self) -> bool {
-        self.is_disk_blocked && !self.is_volatile()
+        self.is_disk_blocked
     }
 
     /// The time when the disk was first found to be full. `None` if the disk is not full now.
@@ -773,18 +765,12 @@ impl Journal {
         audit::compare("staged bytes", self.staged_bytes, staged_bytes)?;
         audit::compare("appended records", self.appended, self.submitted + self.staged.len() as u64)?;
         audit::require(self.sealed <= self.synced && self.synced <= self.submitted, "a record has skipped a stage")?;
-        audit::require(!self.is_volatile() || self.staged.is_empty(), "records wait for a disk that is never written")?;
         // `unsealed_bytes` is reset only when the round that writes the slots completes.
         if !self.unsealed.is_empty() || self.round.is_none() {
             let unsealed_bytes = self.unsealed.iter().map(|header| (header.end() - header.offset) as usize).sum();
             audit::compare("unsealed bytes", self.unsealed_bytes, unsealed_bytes)?;
         }
         self.audit_files(files)
-    }
-
-    /// Whether persistence is off: nothing is ever written, and everything counts as durable.
-    fn is_volatile(&self) -> bool {
-        self.options.persistence == Persistence::None
     }
 
     /// Whether slots or commit index records are waiting, with no round in progress to write them.

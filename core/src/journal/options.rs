@@ -20,18 +20,6 @@ pub struct JournalOptions {
     /// How long the journal must be idle before it writes pending id slots in a separate write. While group commits
     /// continue, the slots wait four times as long, and are then written with the next group commit.
     pub seal_idle: Span,
-    /// Whether anything is written to disk.
-    pub persistence: Persistence,
-}
-
-/// Whether the journal writes to disk.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub enum Persistence {
-    /// Everything is durable before a message that depends on it is sent.
-    Durable,
-    /// Nothing is written. A node that stops must never rejoin, because it has forgotten its promises. This mode is for
-    /// benchmarks, and for clusters whose operator has explicitly accepted the risk of losing all data.
-    None,
 }
 
 /// When a record counts as durable.
@@ -62,7 +50,6 @@ impl Default for JournalOptions {
             log_bytes: None,
             seal: Seal::Lazy,
             seal_idle: Span::millis(5),
-            persistence: Persistence::Durable,
         }
     }
 }

@@ -140,7 +140,7 @@ impl Journal {
     }
 
     pub(crate) fn begin_scrub(&mut self) {
-        self.scrub.part = (!self.is_volatile()).then_some(Part::Identity(0));
+        self.scrub.part = Some(Part::Identity(0));
     }
 
     pub(crate) fn is_scrubbing(&self) -> bool {

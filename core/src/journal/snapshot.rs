@@ -289,12 +289,12 @@ impl Journal {
 
     /// Whether snapshots can be written now.
     pub fn can_write_snapshots(&self) -> bool {
-        !self.is_volatile() && self.ready() && self.may_create() && self.scrub.next_snapshot_at.is_none()
+        self.ready() && self.may_create() && self.scrub.next_snapshot_at.is_none()
     }
 
     /// Whether a new snapshot is unlikely to reach the disk.
     pub fn lacks_storage(&self) -> bool {
-        self.is_volatile() || self.is_blocked() || self.full_since().is_some() || self.scrub.next_snapshot_at.is_some()
+        self.is_blocked() || self.full_since().is_some() || self.scrub.next_snapshot_at.is_some()
     }
 
     /// Whether a snapshot was abandoned for a full or faulty disk. Each abandoned snapshot is reported once.

@@ -28,7 +28,6 @@ use crate::{
     interface::{Fault, Ignored, Note, Output},
     lineage::{Conflict, RecoveredVotes, Sighting, Start},
     message::{Hello, LinkRefusal, PeerMessage},
-    options::Persistence,
     time::{Span, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap};
@@ -69,10 +68,6 @@ impl From<Conflict> for LinkRefusal {
 }
 
 impl Replica {
-    pub(super) fn has_syncs(&self) -> bool {
-        self.options.has_syncs && self.options.journal.persistence == Persistence::Durable
-    }
-
     fn own_start(&self, turn: &Turn) -> Start {
         turn.journal.identity().lineage.start(self.incarnation)
     }
@@ -194,7 +189,7 @@ impl Replica {
         if self.copies.unstored_since.is_some_and(|since| since + delay() <= turn.now) {
             self.store_sightings(turn);
         }
-        if self.has_syncs() && self.may_vote() && turn.journal.covers(self.promise_ticket) {
+        if self.options.has_syncs && self.may_vote() && turn.journal.covers(self.promise_ticket) {
             let (promised, accepted, witnesses) = (self.promised, self.copies.accepted, self.links.verified());
             let (votes, informed) = core::mem::replace(&mut self.copies.reported, ((promised, accepted), witnesses));
             let to = if votes == (promised, accepted) { witnesses.difference(informed) } else { witnesses };

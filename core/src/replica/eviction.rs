@@ -39,7 +39,6 @@ use crate::{
     interface::{Ignored, Note},
     limits::Limit,
     message::PeerMessage,
-    options::Persistence,
 };
 use alloc::vec::Vec;
 
@@ -147,10 +146,7 @@ impl Replica {
     #[inline]
     pub(super) fn is_too_far_behind(&self, turn: &Turn, index: Index) -> bool {
         let excess = self.log.memory_bytes().saturating_sub(2 * self.options.limits.log_memory_bytes as u64);
-        let is_full = match self.options.journal.persistence {
-            Persistence::None => excess > 0,
-            _ => self.log.spilled_bytes() + excess >= self.spare_bytes(),
-        };
+        let is_full = self.log.spilled_bytes() + excess >= self.spare_bytes();
         is_full && index > self.log.commit_index().plus(2 * self.configuration.window())
             || self.is_gap_too_large(index) && (!self.is_catching_up_by_snapshot() || turn.journal.log_room() == 0)
     }

@@ -478,7 +478,7 @@ impl Replica {
             capacity: self.options.capacity,
             lineage: turn.journal.identity().lineage.clone(),
             recovered: self.copies.recovered,
-            has_syncs: self.has_syncs(),
+            has_syncs: self.options.has_syncs,
             prefix: self.log.prefix(),
             addresses: self.named_addresses().cloned().map(Box::new),
         };

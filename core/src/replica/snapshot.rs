@@ -46,7 +46,7 @@ use crate::{
     journal::{BlockRead, SnapshotSeal},
     limits::Limit,
     message::PeerMessage,
-    options::{Persistence, SNAPSHOT_BLOCK_MAX},
+    options::SNAPSHOT_BLOCK_MAX,
     time::Time,
     transfer_window::{PIECES_MAX, TransferWindow},
 };
@@ -571,8 +571,7 @@ impl Replica {
     /// Whether the log has reached its maximum length, so that no new commands are accepted.
     pub(super) fn is_log_full(&self) -> bool {
         let (entries, bytes) = self.log_usage();
-        self.options.journal.persistence != Persistence::None
-            && (entries >= self.options.length || bytes >= self.options.length_bytes)
+        entries >= self.options.length || bytes >= self.options.length_bytes
     }
 
     /// The entries and bytes of the log, without those that were kept only for a peer.

@@ -12,7 +12,7 @@
 //! | `[performance]` `WindowSize` | `[cluster] window` |
 //! | `BatchInterval` in ms, `MaxBatch`, `SnapshotInterval`, `Length` | `[node] batch_interval`, `max_batch`, `snapshot_interval`, `length` |
 //! | `[application]` `Name` | no setting, because Ios always runs the store. `dummy` becomes a comment |
-//! | `[unsafe]` `DumpPersistentStorage` | `[unsafe] forget` |
+//! | `[unsafe]` `DumpPersistentStorage` | dropped |
 //! | `PersistenceMode` none | `[unsafe] persistence` none |
 //! | `PersistenceMode` fsync, dsync | no setting, because Ios syncs by default |
 //! | `PersistenceMode` osync, direct | dropped |
@@ -260,7 +260,7 @@ impl Translation {
             "BeforeForce" | "Timeout" | "Backoff" | "ConnectRandom" => {
                 self.cluster.push(Line { text: format!("# {} has no equivalent", entry.key), source_line: entry.line });
             }
-            "DumpPersistentStorage" => add(&mut self.unsafe_table, "forget", boolean()?),
+            "DumpPersistentStorage" => self.drop_if_on(entry, "every member keeps a journal")?,
             "PersistenceMode" => match entry.text()? {
                 "none" => add(&mut self.unsafe_table, "persistence", quoted("none")),
                 // `fsync` also syncs the timestamps of files, which costs a write and protects nothing.
@@ -269,6 +269,13 @@ impl Translation {
                 _ => return Err(entry.invalid_value("none, fsync, dsync, osync or direct")),
             },
             other => unreachable!("{other} is known and not translated"),
+        }
+        Ok(())
+    }
+
+    fn drop_if_on(&mut self, entry: &IniEntry<'_>, instead: &str) -> Result<(), ConfigError> {
+        if entry.boolean()? {
+            self.drop_setting(entry, instead);
         }
         Ok(())
     }
@@ -417,10 +424,6 @@ PersistenceMode = none
                 r#"server.conf:5: PersistenceMode in [unsafe] must be none, fsync, dsync, osync or direct, not "sync""#
             ]],
         );
-        let forgets = file(&format!("{SERVERS}[unsafe]\nDumpPersistentStorage = true"));
-        assert_eq!(forgets.options.journal.persistence, iosdb_core::Persistence::None);
-        let keeps = file(&format!("{SERVERS}[unsafe]\nDumpPersistentStorage = false"));
-        assert_eq!(keeps.options.journal.persistence, iosdb_core::Persistence::Durable);
     }
 
     #[test]
@@ -430,6 +433,7 @@ PersistenceMode = none
             ("unsafe", "PersistenceMode", "osync", "fsync"),
             ("unsafe", "PersistenceMode", "o_sync", "fsync"),
             ("unsafe", "PersistenceMode", "direct", "dsync"),
+            ("unsafe", "DumpPersistentStorage", "true", "false"),
         ] {
             let [on, off] = [on, off]
                 .map(|value| convert("server.conf", &format!("{SERVERS}[{section}]\n{key} = {value}")).unwrap());
@@ -546,6 +550,6 @@ PersistenceMode = none
         let refused = |file: &str| ClusterFile::parse(file, SERVERS).unwrap_err().to_string();
         assert!(refused("my file.conf").ends_with(" config convert 'my file.conf' ios.toml"));
         assert!(refused("ios.toml").starts_with("ios.toml:2: "), "a .toml file gets TOML errors");
-        assert!(!is_ini("a.conf", "[[member]]\nid = 0") && !is_ini("a", "[unsafe]\nforget = true"));
+        assert!(!is_ini("a.conf", "[[member]]\nid = 0") && !is_ini("a", "[unsafe]\npersistence = \"none\""));
     }
 }

@@ -7,7 +7,7 @@
 use super::{
     ClusterFile, DISK_MIN, MemberConfig, Replace,
     memory::MEMORY_MIN,
-    values::{self, ValueType, boolean, choice, duration, number, parsed, path, size, switch},
+    values::{self, ValueType, boolean, choice, duration, number, parsed, path, size},
 };
 use iosdb_core::{ConfigurationDraft, Seal, Setting as Change};
 use iosdb_server::{Persistence, THREADS_MAX};
@@ -271,14 +271,13 @@ settings! {
     ["unsafe"]
     /// Records are written without a sync, so acknowledged writes do not survive a power loss.
     advanced persistence: choice(&[("none", Persistence::None)]) => file.persistence;
-    /// Nothing is written to the disk. A member that stops must never return, because it would break its promises.
-    advanced forget: switch(iosdb_core::Persistence::Durable, iosdb_core::Persistence::None)
-        => file.options.journal.persistence;
 }
 
 /// The section and key of each setting that no longer exists, and what Ios does instead.
-const REMOVED: &[(&str, &str, &str)] =
-    &[("journal", "persistence", "the log is synced with fdatasync, unless [unsafe] turns syncs off")];
+const REMOVED: &[(&str, &str, &str)] = &[
+    ("journal", "persistence", "the log is synced with fdatasync, unless [unsafe] turns syncs off"),
+    ("unsafe", "forget", "every member keeps a journal"),
+];
 
 /// The error for a removed setting, if `is_set` holds for its section and key.
 pub(super) fn removed(is_set: impl Fn(&str, &str) -> bool) -> Option<String> {

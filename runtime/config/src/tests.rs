@@ -189,8 +189,6 @@ fn unsynced_writes_need_the_unsafe_section() {
     let file = ClusterFile::parse("ios.toml", &format!("[unsafe]\npersistence = \"none\"{MEMBERS}")).unwrap();
     assert_eq!(file.persistence, Persistence::None);
     assert_eq!(file.options, default_options(), "there is a journal, although it is not synced");
-    let file = ClusterFile::parse("ios.toml", &format!("[unsafe]\nforget = true{MEMBERS}")).unwrap();
-    assert_eq!(file.options.journal.persistence, iosdb_core::Persistence::None);
     check_with_members(
         "[journal]\npersistence = \"none\"",
         expect![[
@@ -205,7 +203,11 @@ fn unsynced_writes_need_the_unsafe_section() {
 
 #[test]
 fn removed_settings_are_refused_in_files_and_variables() {
-    for (section, key, value) in [("journal", "persistence", "\"odsync\""), ("journal", "persistence", "\"direct\"")] {
+    for (section, key, value) in [
+        ("journal", "persistence", "\"odsync\""),
+        ("journal", "persistence", "\"direct\""),
+        ("unsafe", "forget", "true"),
+    ] {
         let why = format!("{key} in [{section}] no longer exists: ");
         let error = ClusterFile::parse("ios.toml", &format!("[{section}]\n{key} = {value}{MEMBERS}")).unwrap_err();
         assert!(error.to_string().starts_with(&format!("ios.toml:2: {why}")), "{error}");

@@ -111,13 +111,7 @@ pub(super) fn duration() -> ValueType<Span> {
 }
 
 pub(super) fn boolean() -> ValueType<bool> {
-    switch(false, true)
-}
-
-/// A boolean that selects one of two values.
-pub(super) fn switch<T: Copy + PartialEq + 'static>(off: T, on: T) -> ValueType<T> {
-    let read = move |value: &DeValue<'_>| Ok(if value.as_bool().ok_or_else(String::new)? { on } else { off });
-    ValueType::new("true or false", read, move |value| as_literal(&(*value == on)))
+    ValueType::new("true or false", |value| value.as_bool().ok_or_else(String::new), as_literal)
 }
 
 /// A string that is parsed as a `T`.

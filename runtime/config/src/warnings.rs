@@ -11,9 +11,6 @@ impl ClusterFile {
     /// Warnings about settings that are valid but unsafe in production.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        if self.options.journal.persistence == iosdb_core::Persistence::None {
-            warnings.push("[unsafe] forget: a member that stops can never return".to_owned());
-        }
         if self.persistence == Persistence::None {
             warnings.push("[unsafe] persistence: acknowledged writes do not survive a power loss".to_owned());
         }
@@ -54,9 +51,6 @@ mod tests {
             ClusterFile::parse("ios.toml", &text).unwrap().warnings().len()
         };
         assert_eq!((warning_count(""), warning_count("exposed")), (0, 1));
-        assert_eq!(
-            (warning_count("[unsafe]\nforget = true"), warning_count("[unsafe]\npersistence = \"none\"")),
-            (1, 1)
-        );
+        assert_eq!(warning_count("[unsafe]\npersistence = \"none\""), 1);
     }
 }

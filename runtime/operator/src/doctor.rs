@@ -120,7 +120,7 @@ mod tests {
             wrong  n1 at 127.0.0.1:8081: it runs, but does not answer from here (refused)
                    check that it listens on 127.0.0.1:8081 (`ss -ltn` there), and check the firewalls
             soon   n0 at 127.0.0.1:8080: a power loss destroys writes that it has acknowledged
-                   if [unsafe] in /c/ios.toml has `forget`, leave the member running and set up a new cluster; otherwise remove `persistence` from [unsafe], then restart it:
+                   remove `persistence` from [unsafe] in /c/ios.toml, then restart it:
                      kill 100 && ios serve --id 0 --config /c/ios.toml --data /d/n0
             3 problems found; members asked: 2; nothing is committed
         "#]]

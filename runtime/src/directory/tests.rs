@@ -54,8 +54,6 @@ fn only_blank_directories_are_formatted_and_only_formatted_ones_opened() {
     assert!(refusal(Directory::lock_for_removal(&path)).contains("Stop the other process first: kill "));
     drop(lock_holder);
     drop(Directory::lock_for_removal(&path).unwrap());
-    Directory::open(&path).unwrap().mark_forgetful().unwrap();
-    assert!(refusal(Directory::open(&path)).contains("cannot rejoin"));
 }
 
 #[test]
@@ -181,12 +179,11 @@ fn data_directory_has_owner_only_permissions() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("above/n0");
     server::format(&path, N0, &configuration()).unwrap();
-    Directory::open(&path).unwrap().mark_forgetful().unwrap();
     let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o777;
     for name in ["", LOG, SNAPSHOTS] {
         assert_eq!(mode(&path.join(name)), 0o700, "{name}");
     }
-    for name in [LOCK, IDENTITY, FORGETFUL] {
+    for name in [LOCK, IDENTITY] {
         assert_eq!(mode(&path.join(name)), 0o600, "{name}");
     }
     assert!(!Directory::is_open_to_all(&path) && Directory::is_open_to_all(Path::new("/")));

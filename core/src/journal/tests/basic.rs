@@ -1,10 +1,7 @@
 //! Tests that written records are read back: after restarts, across segments, and by the parser in `facts`.
 
 use super::*;
-use crate::{
-    ids::Epoch,
-    journal::{EnteredEpoch, Fact, RecoveredEntry, facts},
-};
+use crate::journal::{Fact, RecoveredEntry, facts};
 
 fn index_of(entry: &RecoveredEntry) -> u64 {
     entry.index.0
@@ -104,28 +101,6 @@ fn facts_are_parsed_from_the_bytes_of_a_write() {
     );
     let shares_payload = |(_, bytes): &(u64, Bytes)| bytes.as_ptr() == large.bytes().as_ptr();
     assert!(writes.iter().any(shares_payload), "large payloads are not copied");
-}
-
-#[test]
-fn without_persistence_nothing_is_written_and_everything_counts_as_durable() {
-    let options = JournalOptions { persistence: Persistence::None, ..options(64, 64 << 10) };
-    let mut harness = Harness::open(Disk::formatted(), &options);
-    harness.append(accepted(1, 1));
-    harness.journal.promise(view(3));
-    assert!(harness.journal.ready() && harness.journal.covers(harness.journal.ticket()));
-    assert!(!harness.journal.wants_flush());
-    harness.flush();
-    assert!(harness.pending.is_empty() && harness.journal.deadline().is_none());
-    assert_eq!(harness.journal.identity().promised, view(3));
-    let entered = EnteredEpoch {
-        first: Index(9),
-        draft: ConfigurationDraft::default(),
-        disks: vec![DiskNonce(1)],
-        is_removed: false,
-    };
-    harness.journal.enter(View::first_of(Epoch(1)), entered);
-    assert!(harness.journal.covers(harness.journal.ticket()));
-    assert_eq!(Harness::open(harness.disk, &options).recovered.entries, []);
 }
 
 /// If the hashes of the files change, the format has changed: increase `FORMAT_VERSION`.

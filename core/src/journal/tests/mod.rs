@@ -19,7 +19,7 @@ use crate::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{DiskNonce, Index, NodeId, Sequence, SessionId, View},
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
-    journal::{JournalOptions, Persistence, Seal},
+    journal::{JournalOptions, Seal},
     message::Unknown,
     time::{Span, Time},
 };
@@ -114,7 +114,6 @@ fn options(records: u32, bytes: u64) -> JournalOptions {
         log_bytes: None,
         seal: Seal::Lazy,
         seal_idle: Span::millis(5),
-        persistence: Persistence::Durable,
     }
 }
 

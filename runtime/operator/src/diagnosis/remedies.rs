@@ -82,11 +82,7 @@ fn restart_changed(subject: &Subject<'_>, change: &str) -> Advice {
 }
 
 pub(super) fn not_durable(subject: &Subject<'_>) -> Advice {
-    let first_step = format!(
-        "if [unsafe] in {} has `forget`, leave the member running and set up a new cluster; otherwise remove \
-         `persistence` from [unsafe]",
-        subject.config_file()
-    );
+    let first_step = format!("remove `persistence` from [unsafe] in {}", subject.config_file());
     restart(subject.member).preceded_by(&first_step)
 }
 

@@ -176,8 +176,6 @@ marks! {
     ArchivePruned = "archive_pruned",
     /// The client that writes an archive crashes, and one of its segments is stored after its successor has started.
     ArchiveLateSegment = "archive_late_segment",
-    /// The members keep no journal in a drill (a scripted test on a separate small cluster).
-    WithoutPersistence = "without_persistence",
     /// A member enters an epoch that has other members than the first.
     MembersChanged = "members_changed",
     /// A member that was removed stops.

@@ -7,7 +7,7 @@
 //! - After the correction, changes show the true time.
 //! - If all clocks were wrong from the start, there are answers again for the times from an hour after the correction.
 
-use super::{Drill, configuration_of, durable_options, encode};
+use super::{Drill, configuration_of, draw_options, encode};
 use crate::subject::{AnyService, Random};
 use iosdb_core::{
     Input, NodeId, QuorumSpec, Revision, Span, UnixTime,
@@ -33,7 +33,7 @@ struct Run {
 
 pub(super) fn run(random: &mut Random) -> AuditResult {
     let members = *random.pick(&[1, 2, 3, 3, 5]);
-    let drill = Drill::new(configuration_of(members, QuorumSpec::Majority), durable_options(random));
+    let drill = Drill::new(configuration_of(members, QuorumSpec::Majority), draw_options(random));
     let mut run = Run { drill, errors: vec![0; members.into()], truth: Vec::new() };
     if random.below(4) == 0 {
         return run.correct_for_good(*random.pick(&[45, -45]));

@@ -54,7 +54,7 @@ pub(super) fn run(scenario: &Cluster, options: Options, random: &mut Random) -> 
 
     // One member may be down for a while: the states must also be compared after a restart or a snapshot transfer.
     let others = drill.cluster.ids().without(absent_member);
-    let is_absent = drill.is_durable() && quorums.phase1(others) && quorums.phase2(others) && random.below(2) == 0;
+    let is_absent = quorums.phase1(others) && quorums.phase2(others) && random.below(2) == 0;
     if is_absent {
         drill.cluster.stop(absent_member);
     }

@@ -7,8 +7,7 @@
 //!
 //! The model of the store and the ghost follow only the run's own cluster, so they never see a drill.
 //!
-//! Each drill draws its own options, such as when a journal record counts as durable ([`Seal`]). A drill may also run
-//! without persistence, unless it uses backups.
+//! Each drill draws its own options, such as when a journal record counts as durable ([`Seal`]).
 
 mod change;
 mod copies;
@@ -36,8 +35,8 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     Caller, Configuration, ConfigurationDraft, ConnectionId, Fault, Index, Input, InstantDisk, Node, NodeConfig,
-    NodeId, NodeSet, NodeStep, Options, Output, Persistence, QuorumSpec, RamCluster, RamDisk, Revision, Seal, Sequence,
-    SessionId, Span, StepObserver,
+    NodeId, NodeSet, NodeStep, Options, Output, QuorumSpec, RamCluster, RamDisk, Revision, Seal, Sequence, SessionId,
+    Span, StepObserver,
     audit::{self, AuditResult, Inconsistency},
     journal,
     message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, PeerMessage, Role},
@@ -81,18 +80,18 @@ impl World {
             self.record_drill(Oracle::Restore, restore::run(backup, &mut random));
         }
         if let Some(mut random) = draw(CHANGE_PPM, 1) {
-            let options = self.draw_options(&mut random);
+            let options = draw_options(&mut random);
             self.record_drill(Oracle::Change, change::run(options, &mut random));
         }
         if let Some(mut random) = draw(DIVERGENCE_PPM, 2) {
-            let options = self.draw_options(&mut random);
+            let options = draw_options(&mut random);
             self.record_drill(Oracle::Divergence, divergence::run(&self.scenario.cluster, options, &mut random));
         }
         if let Some(mut random) = draw(COPIES_PPM, 40) {
-            self.record_drill(Oracle::Copies, copies::run(durable_options(&mut random), &mut random));
+            self.record_drill(Oracle::Copies, copies::run(draw_options(&mut random), &mut random));
         }
         if let Some(mut random) = draw(REQUESTS_PPM, 3) {
-            let options = self.draw_options(&mut random);
+            let options = draw_options(&mut random);
             self.record_drill(Oracle::Requests, requests::run(options, &mut random));
         }
         if let Some(mut random) = draw(SCRUB_PPM, 33) {
@@ -121,15 +120,6 @@ impl World {
         }
     }
 
-    fn draw_options(&mut self, random: &mut Random) -> Options {
-        let mut options = durable_options(random);
-        if random.below(3) == 0 {
-            self.outcome.marks.insert(Mark::WithoutPersistence);
-            options.journal.persistence = Persistence::None;
-        }
-        options
-    }
-
     fn record_drill(&mut self, oracle: Oracle, result: AuditResult) {
         self.outcome.checks.count(oracle);
         if let Err(problem) = result {
@@ -138,7 +128,7 @@ impl World {
     }
 }
 
-fn durable_options(random: &mut Random) -> Options {
+fn draw_options(random: &mut Random) -> Options {
     let mut options = Cluster::default().options;
     options.heartbeat = Span::millis(100);
     options.journal.seal = *random.pick(&[Seal::Lazy, Seal::Eager]);
@@ -164,7 +154,6 @@ struct Observer {
     faults: Vec<(NodeId, Fault)>,
     /// The members that a leader has told to stop, because their state has diverged.
     told_to_stop: NodeSet,
-    has_used_disk: bool,
     sent_kinds: BTreeSet<MessageKind>,
     responses: Vec<(ConnectionId, ClientResponse)>,
 }
@@ -181,7 +170,6 @@ impl StepObserver for Observer {
                     }
                 }
                 Output::Reply { connection, response } => self.responses.push((*connection, response.clone())),
-                Output::Disk { .. } => self.has_used_disk = true,
                 _ => {}
             }
         }
@@ -207,10 +195,6 @@ impl Drill {
 }
 
 impl<D: InstantDisk> Drill<D> {
-    fn is_durable(&self) -> bool {
-        self.cluster.options.journal.persistence == Persistence::Durable
-    }
-
     fn start(&mut self, id: NodeId, service: AnyService) -> AuditResult {
         let cluster = &mut self.cluster;
         let (configuration, options, now) = (cluster.configuration.clone(), cluster.options.clone(), cluster.now);
@@ -310,7 +294,6 @@ impl<D: InstantDisk> Drill<D> {
 
     /// Audits the members that still run.
     fn audit(&mut self) -> AuditResult {
-        audit::compare("use of the disk", self.cluster.observer.has_used_disk, self.is_durable())?;
         self.cluster.members.iter_mut().try_for_each(|member| {
             let files = member.disk.files().expect("a disk in memory can be listed");
             let files: Vec<_> = files.into_iter().map(|(file, _)| file).collect();

@@ -6,7 +6,7 @@
 //! - A promotion ends the reservation. A cancellation stops the learner, and nothing else does.
 //! - Every member lists the names and URLs of all as they were given.
 
-use super::{Drill, POLL_INTERVAL, configuration_of, durable_options};
+use super::{Drill, POLL_INTERVAL, configuration_of, draw_options};
 use crate::subject::{AnyService, Random};
 use iosdb_core::{
     Addresses, Edit, Fault, NodeId, NodeSet, QuorumSpec, Reservation, Setting,
@@ -17,7 +17,7 @@ use iosdb_store::Operation;
 
 pub(super) fn run(random: &mut Random) -> AuditResult {
     let size = 1 + random.below(3) as u8;
-    let drill = &mut Drill::new(configuration_of(size, QuorumSpec::Majority), durable_options(random));
+    let drill = &mut Drill::new(configuration_of(size, QuorumSpec::Majority), draw_options(random));
     let (members, new) = (drill.cluster.ids(), NodeId(size));
     members.iter().try_for_each(|id| start(drill, id))?;
     check(drill, members, None)?;

@@ -12,7 +12,7 @@
 //!   after the backup was taken.
 //! - The old session has expired, old leases cannot be refreshed, and old revisions are compacted.
 
-use super::{Drill, POLL_INTERVAL, configuration_of, durable_options, encode};
+use super::{Drill, POLL_INTERVAL, configuration_of, draw_options, encode};
 use crate::{
     oracles::backup::{Backup, Contents, filter_backup, first_outcome, lease_times, query},
     subject::{AnyService, Random},
@@ -96,7 +96,7 @@ pub(super) fn run(mut backup: Backup, random: &mut Random) -> AuditResult {
 /// Restores a cluster of one to three members, and waits until it has started.
 fn restore(backup: &Backup, leases: RestoredLeases, micros: u64, random: &mut Random) -> Result<Drill, Inconsistency> {
     let configuration = configuration_of(1 + random.below(3) as u8, QuorumSpec::Majority);
-    let mut drill = Drill::new(configuration.clone(), durable_options(random));
+    let mut drill = Drill::new(configuration.clone(), draw_options(random));
     drill.unix_ns = micros * 1000;
     let members = drill.cluster.ids();
     let mut restore_member = |drill: &mut Drill, id: NodeId, leases| {

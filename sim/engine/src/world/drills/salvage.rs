@@ -5,7 +5,7 @@
 //! - The member refuses to start, even if only an empty segment is newer than the identity.
 //! - A recovery does not call itself complete, but saves every key, because all records are intact.
 
-use super::{Drill, Observer, configuration_of, durable_options};
+use super::{Drill, Observer, configuration_of, draw_options};
 use crate::{
     subject::{AnyService, Random},
     world::users,
@@ -73,7 +73,7 @@ fn failure(error: impl Display) -> Inconsistency {
 }
 
 pub(super) fn run(random: &mut Random) -> AuditResult {
-    let mut options = durable_options(random);
+    let mut options = draw_options(random);
     options.snapshot_interval = *random.pick(&[0, 3, 8]);
     let cluster = RamCluster::formatted(
         configuration_of(1, QuorumSpec::Majority),

@@ -3,7 +3,7 @@
 //! - Their new snapshots are not stored as written. They must keep their logs, and report the damage.
 //! - A bit flips in any part of a store. That member must stop, and restart with all data.
 
-use super::{Drill, configuration_of, durable_options};
+use super::{Drill, configuration_of, draw_options};
 use crate::{
     oracles::scrub::check_intact,
     subject::{AnyService, Random},
@@ -20,7 +20,7 @@ const PAUSE: Span = Span::millis(10);
 const PAUSES_MAX: u64 = 600;
 
 pub(super) fn run(random: &mut Random) -> AuditResult {
-    let mut options = durable_options(random);
+    let mut options = draw_options(random);
     options.scrub_pause = PAUSE;
     let mut drill = Drill::new(configuration_of(*random.pick(&[1, 1, 3]), QuorumSpec::Majority), options);
     drill.start_all()?;

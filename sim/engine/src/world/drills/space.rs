@@ -4,7 +4,7 @@
 //! - After a restart of all members a backup has the whole state, even if another program has taken all free space.
 //! - Once the keys are deleted, writes work again on the same volumes.
 
-use super::{Drill, Observer, configuration_of, durable_options, encode, users};
+use super::{Drill, Observer, configuration_of, draw_options, encode, users};
 use crate::subject::{AnyService, Random};
 use iosdb_core::{
     ConnectionId, DiskAction, DiskError, DiskResult, FileId, Input, InstantDisk, NodeId, Options, QuorumSpec,
@@ -91,7 +91,7 @@ impl Filling {
         let options = Options {
             snapshot_block: *random.pick(&[4 << 10, 64 << 10]),
             max_batch_bytes: 24 << 10,
-            ..durable_options(random)
+            ..draw_options(random)
         };
         let configuration = configuration_of(*random.pick(&[1, 3, 3]), QuorumSpec::Majority);
         let cluster = RamCluster::formatted(configuration, options.clone(), AnyService::default(), Observer::default());
