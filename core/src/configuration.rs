@@ -28,12 +28,6 @@ pub struct ConfigurationDraft {
     pub quorum: QuorumSpec,
     /// How many indexes may be in progress: index i is proposed only when every index up to i - `window` is committed.
     pub window: u64,
-    /// Guarantees that no index ever carries two different client batches. With this setting, a new leader first fills
-    /// one window of indexes with no-ops.
-    pub index_exclusivity: bool,
-    /// Makes commits implicit: an `Accept` of index i also states that everything up to i - `window` is committed, and
-    /// carries no commit index.
-    pub implicit_commit: bool,
     /// Leader leases: for a bounded time, the leader answers reads without asking a quorum. This relies on clocks.
     pub lease: Option<Lease>,
     /// A session expires after this much log time without a request.
@@ -171,8 +165,6 @@ impl Default for ConfigurationDraft {
             members: Vec::from([NodeId(0)]),
             quorum: QuorumSpec::Majority,
             window: 64,
-            index_exclusivity: false,
-            implicit_commit: false,
             lease: None,
             session_ttl: Span::secs(60),
             history_bytes: DEFAULT_HISTORY_BYTES,
@@ -273,16 +265,6 @@ impl Configuration {
     /// The window W: how many indexes may be in progress.
     pub fn window(&self) -> u64 {
         self.draft.window
-    }
-
-    /// Whether no index may ever carry two different client batches.
-    pub fn index_exclusivity(&self) -> bool {
-        self.draft.index_exclusivity
-    }
-
-    /// Whether an `Accept` of index i also states that everything up to i - W is committed.
-    pub fn implicit_commit(&self) -> bool {
-        self.draft.implicit_commit
     }
 
     /// The settings of leader leases, if they are on.

@@ -80,8 +80,6 @@ pub enum Setting {
     /// got at registration.
     SessionTtl(Span),
     HistoryBytes(u64),
-    IndexExclusivity(bool),
-    ImplicitCommit(bool),
 }
 
 impl Setting {
@@ -93,8 +91,6 @@ impl Setting {
             Setting::Lease(lease) => draft.lease = lease,
             Setting::SessionTtl(ttl) => draft.session_ttl = ttl,
             Setting::HistoryBytes(bytes) => draft.history_bytes = bytes,
-            Setting::IndexExclusivity(on) => draft.index_exclusivity = on,
-            Setting::ImplicitCommit(on) => draft.implicit_commit = on,
         }
     }
 }

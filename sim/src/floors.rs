@@ -11,7 +11,6 @@ fn floor_percent(oracle: Oracle) -> f64 {
         Oracle::Availability => 70.0,
         Oracle::Wakeup => 50.0,
         Oracle::Lock => 20.0,
-        Oracle::Exclusivity => 15.0,
         Oracle::Watch => 30.0,
         Oracle::Rights | Oracle::Scrub => 10.0,
         Oracle::Undo => 1.5,

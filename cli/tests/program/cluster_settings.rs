@@ -25,7 +25,7 @@ fn cluster_settings_change_online_and_survive_a_full_crash() {
     let settings = ["quorum=all-in", "window=7", "lease=300ms/500ppm"];
     let set = [&["cluster", "set"][..], &settings].concat();
     let changed = cluster.ios(&set);
-    assert!(changed.starts_with(&settings.join(" ")) && changed.contains("epoch 1 is in force"), "{changed}");
+    assert!(changed.split_whitespace().take(3).eq(settings) && changed.contains("epoch 1 is in force"), "{changed}");
     assert_eq!(cluster.ios(&set), changed, "a repeated command changes nothing");
     cluster.ios(&["put", "a", "2"]);
     (0..3).for_each(|id| cluster.kill(id));
@@ -42,11 +42,8 @@ fn cluster_settings_change_online_and_survive_a_full_crash() {
 fn session_ttl_and_history_limit_apply_at_all_members() {
     let mut cluster = Cluster::start(3, "[cluster]\nsession_ttl = \"2s\"\n");
     cluster.leader();
-    let shown = cluster.ios(&["cluster", "set", "session_ttl=3600s", "history_bytes=1", "implicit_commit=true"]);
-    assert!(
-        shown.contains("session_ttl=3600s history_bytes=1 index_exclusivity=false implicit_commit=true"),
-        "{shown}"
-    );
+    let shown = cluster.ios(&["cluster", "set", "session_ttl=3600s", "history_bytes=1"]);
+    assert!(shown.contains("session_ttl=3600s history_bytes=1\n"), "{shown}");
     (0..3).for_each(|id| cluster.kill(id));
     (0..3).for_each(|id| cluster.start_member(id));
     let register =

@@ -327,9 +327,6 @@ pub enum Learned {
     Recovered,
     /// The replica's own journal had recorded the batch as committed.
     Journal,
-    /// The replica accepted the batch, and received an `Accept` of the same view for an index at least one window
-    /// higher.
-    Implied,
 }
 
 /// The reason for a deadline.

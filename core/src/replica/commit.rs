@@ -5,9 +5,6 @@
 //!   at k. With an older acceptance, or none, it only knows that k is chosen, and fetches the batch (H2); or
 //! - it receives a commit index >= k in a message of view v, and its own accepted view at k *equals* v: in one view an
 //!   index has one batch. Otherwise it fetches k; or
-//! - with *implicit commit*, it receives an `Accept` of index j in view v, k <= j - W (the window size), and its own
-//!   accepted view at k equals v. Such an `Accept` carries no commit index. The leader of v proposed j only after
-//!   everything up to j - W was committed, including the recovered range (H9); or
 //! - a peer sends k as committed, or in a snapshot. That overrides every acceptance and is never overwritten (H5).
 //!
 //! A leader advertises a commit index only for indexes known in its view to be committed. It advertises none before it
@@ -17,7 +14,6 @@
 //! later view has overtaken the leader, so the leader steps down before it stores the batch (H1). If the received batch
 //! equals the leader's proposal, the leader's commit index stays correct no matter which view chose the batch: a
 //! replica that accepted anything at that index in this leader's view accepted the same batch.
-//! With index exclusivity, the leader steps down in more cases: see [`super::proposing`].
 //!
 //! # Fetching
 //! An answer has the size of a [window](crate::transfer_window). If it is overdue, the replica asks another peer, and
@@ -261,23 +257,8 @@ impl Replica {
         }
     }
 
-    /// Advances the commit index from an `Accept` or `Delegate`. The message carries `commit_index`. With implicit
-    /// commit, it also implies that everything at least one window below `index` is committed.
-    pub(super) fn learn_from_accept(&mut self, turn: &mut Turn, view: View, index: Index, commit_index: Index) {
-        let implied = Index(index.0.saturating_sub(self.configuration.window()));
-        if self.configuration.implicit_commit() && implied > commit_index {
-            self.learn_commit_index_as(turn, view, implied, Learned::Implied);
-        } else {
-            self.learn_commit_index(turn, view, commit_index);
-        }
-    }
-
     /// Learns from the commit index in a message of `view`.
     pub(super) fn learn_commit_index(&mut self, turn: &mut Turn, view: View, commit_index: Index) {
-        self.learn_commit_index_as(turn, view, commit_index, Learned::CommitIndex);
-    }
-
-    fn learn_commit_index_as(&mut self, turn: &mut Turn, view: View, commit_index: Index, how: Learned) {
         let previous_commit_index = self.commits.commit_index_of(view);
         if commit_index <= previous_commit_index {
             return;
@@ -287,7 +268,7 @@ impl Replica {
         self.commits.note_chosen(commit_index);
         let first = previous_commit_index.max(self.log.commit_index()).next();
         for at in first.0..=commit_index.0.min(self.log.last().0) {
-            self.commit_if_accepted_in(turn, view, Index(at), how);
+            self.commit_if_accepted_in(turn, view, Index(at));
         }
         self.after_commit(turn);
         self.fetch_if_missing(turn, view.node);
@@ -296,16 +277,16 @@ impl Replica {
     /// Commits a batch that arrives late, if a commit index received earlier already covers it.
     pub(super) fn commit_if_covered(&mut self, turn: &mut Turn, view: View, index: Index) {
         if self.commits.view_commit_index.0 == view && index <= self.commits.view_commit_index.1 {
-            self.commit_if_accepted_in(turn, view, index, Learned::CommitIndex);
+            self.commit_if_accepted_in(turn, view, index);
         }
         self.after_commit(turn);
     }
 
-    fn commit_if_accepted_in(&mut self, turn: &mut Turn, view: View, index: Index, how: Learned) {
+    fn commit_if_accepted_in(&mut self, turn: &mut Turn, view: View, index: Index) {
         let entry = self.log.at(index);
         let in_view = entry.accepted.as_ref().is_some_and(|(accepted, _)| *accepted == view);
         if in_view && entry.unknown.is_none() {
-            self.mark_committed(turn, index, how);
+            self.mark_committed(turn, index, Learned::CommitIndex);
         }
     }
 
@@ -526,9 +507,7 @@ impl Replica {
         let latency = self.commits.fetches[&from].latency.unwrap_or(Span::ZERO);
         let round_trip = self.fetch_answered(turn.now, from).expect("checked above");
         if let Role::Leader(leader) = &self.role
-            && entries.iter().any(|(index, batch)| {
-                leader.is_overtaken_by(*index, batch) || self.may_break_exclusivity(leader, *index)
-            })
+            && entries.iter().any(|(index, batch)| leader.is_overtaken_by(*index, batch))
         {
             self.become_follower(turn, StepDown::Overtaken);
         }

@@ -265,7 +265,7 @@ impl Replica {
         let acceptors = targets.unwrap_or(self.others().difference(holders));
         turn.send(acceptors, PeerMessage::Accept { view, index, batch: batch.clone(), commit_index, coordinator: me });
         self.store(turn, view, index, batch, me);
-        self.learn_from_accept(turn, view, index, commit_index);
+        self.learn_commit_index(turn, view, commit_index);
     }
 
     /// Counts an acceptance of a proposal that this replica runs as a delegate for the leader of `view`.

@@ -141,8 +141,8 @@ impl Replica {
     }
 
     /// Whether a batch at `index` could neither be held nor be executed soon. The check allows a distance of two
-    /// windows from the commit index to `index`, because with `implicit_commit` even an up-to-date follower can be that
-    /// far behind. The disk sets a limit too.
+    /// windows from the commit index to `index`: one that is in flight, and one of commits that an up-to-date follower
+    /// may not know yet. The disk sets a limit too.
     #[inline]
     pub(super) fn is_too_far_behind(&self, turn: &Turn, index: Index) -> bool {
         let excess = self.log.memory_bytes().saturating_sub(2 * self.options.limits.log_memory_bytes as u64);

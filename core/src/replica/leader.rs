@@ -58,9 +58,6 @@ pub(super) struct Leader {
     /// The part of the recovered range that is still to be processed. The leader proposes each of these batches, unless
     /// the batch is already committed.
     pub(super) recovery_plan: VecDeque<(Index, Decision)>,
-    /// Up to this index an earlier leader may have made proposals that no promise reported. These indexes are filled
-    /// with no-ops before any request is proposed.
-    pub(super) gap_until: Index,
     pub(super) lease: LeaderLease,
     /// The leader fills the log up to this index, with empty batches if no requests wait. For example, a replica may
     /// need these indexes to be committed before it can complete the repair of its log.
@@ -124,7 +121,6 @@ impl Leader {
             latency: PeerLatency::default(),
             delegation_count: 0,
             recovery_plan: plan,
-            gap_until: Index::ZERO,
             lease: LeaderLease::default(),
             fill_until: Index::ZERO,
             is_disk_stalled: false,

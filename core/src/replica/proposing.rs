@@ -1,19 +1,8 @@
 //! Proposing: the leader gives each batch the next index.
 //!
 //! The leader proposes exactly once per (view, index), and only within the window: with a window of W, it proposes
-//! index j only when everything up to j - W is committed.
-//!
-//! # Index exclusivity
-//! With the setting `index_exclusivity`, no index ever carries two different client batches. The *recovered range* is
-//! the indexes that a new leader proposes again after phase 1. Above that range, an earlier leader may have proposed up
-//! to W batches that the new leader did not see in phase 1. So a new leader first proposes W no-ops there, as ordinary
-//! proposals that obey the window (H9).
-//!
-//! The new leader's phase 1 quorum has seen every commit of the earlier leader's view, but not necessarily those of
-//! later views. So W no-ops are enough only if the earlier leader advanced its window solely on commits of its own
-//! view. To ensure this, a leader steps down if it fetches a committed entry above its recovered range, because a later
-//! view may have committed that entry. This rule applies even if the entry equals a no-op that this leader has proposed
-//! there.
+//! index j only when everything up to j - W is committed (H9). The *recovered range* is the indexes that a new leader
+//! proposes again after phase 1.
 
 use super::{
     Replica, Role,
@@ -39,8 +28,6 @@ use alloc::collections::vec_deque;
 enum Next {
     /// The batch that starts a restored cluster.
     Start,
-    /// A no-op above the recovered range, for index exclusivity.
-    Gap,
     /// The capacities of the voters.
     Capacities,
     /// A change of the configuration.
@@ -125,8 +112,6 @@ impl Replica {
             (leader.start_batch.is_some() && self.window_has_room()).then_some(Next::Start)
         } else if !self.window_has_room() {
             None
-        } else if leader.gap_until >= next {
-            Some(Next::Gap)
         } else if leader.pending_capacities.is_some() {
             Some(Next::Capacities)
         } else if leader.pending_change.is_some() {
@@ -174,7 +159,6 @@ impl Replica {
                     let start = self.role.leader_mut().start_batch.take().expect("checked by `next_proposal`");
                     self.propose(turn, start, false, None);
                 }
-                Next::Gap => self.propose(turn, Batch::noop(), false, None),
                 Next::Capacities => {
                     let leader = self.role.leader_mut();
                     leader.capacities = leader.pending_capacities.take().expect("checked by `next_proposal`");
@@ -218,13 +202,6 @@ impl Replica {
             && self.epoch_boundary().is_none_or(|boundary| next <= boundary)
     }
 
-    /// Whether a committed entry at `index`, fetched from a peer, could move this leader's window beyond the no-ops
-    /// that the leader of a later view proposes. See the module comment.
-    pub(super) fn may_break_exclusivity(&self, leader: &Leader, index: Index) -> bool {
-        let is_new = || index > self.log.commit_index() && !self.log.at(index).committed;
-        self.configuration.index_exclusivity() && index > leader.recovered_until && is_new()
-    }
-
     // ---- Opening the window.
 
     /// Schedules the batch that starts a restored cluster. The window opens only after that batch is applied.
@@ -252,9 +229,6 @@ impl Replica {
             "the window opens once, after recovery"
         );
         leader.is_window_open = true;
-        if self.configuration.index_exclusivity() {
-            leader.gap_until = leader.recovered_until.plus(self.configuration.window());
-        }
         leader.clock = LogClock::new(log_time, turn.now, &self.options);
         leader.stamp_base_index = commit_index;
         if !self.log.history().epoch_after(commit_index).disks.is_empty() {

@@ -115,7 +115,7 @@ impl Replica {
     /// Proposes `batch` at the next index: stores it here, and sends it to the acceptors or to a delegate. `origin` is
     /// the follower that forwarded the batch's commands.
     pub(super) fn propose(&mut self, turn: &mut Turn, batch: Batch, recovered: bool, origin: Option<NodeId>) {
-        let commit_index = self.proposal_commit_index();
+        let commit_index = self.advertised_commit_index();
         let coordinator = if recovered { self.me } else { self.next_coordinator(turn.now, origin) };
         let leader = self.role.leader();
         let (view, index) = (leader.view, leader.window.next());
@@ -187,7 +187,7 @@ impl Replica {
 
     /// Handles the answer of a member that lacks the batch of a proposal.
     pub(super) fn missing_received(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, attempt: u32) {
-        let commit_index = self.proposal_commit_index();
+        let commit_index = self.advertised_commit_index();
         let leader = match &mut self.role {
             Role::Leader(leader) if leader.view == view => leader,
             _ => return self.delegated_missing(turn, from, view, index, attempt),
@@ -271,7 +271,7 @@ impl Replica {
 
     /// Sends one of the leader's own proposals to every member that has not accepted it.
     fn resend(&mut self, turn: &mut Turn, index: Index) {
-        let (me, others, commit_index) = (self.me, self.others(), self.proposal_commit_index());
+        let (me, others, commit_index) = (self.me, self.others(), self.advertised_commit_index());
         let batch = self.log.accepted_batch(index).clone();
         let leader = self.role.leader_mut();
         let slot = leader.window.get_mut(index).expect("a late batch is in flight");
@@ -291,7 +291,7 @@ impl Replica {
 
     /// Reassigns a proposal from the delegate `late` to another delegate, or to the leader itself.
     fn reassign(&mut self, turn: &mut Turn, index: Index, late: NodeId) {
-        let commit_index = self.proposal_commit_index();
+        let commit_index = self.advertised_commit_index();
         let batch = self.log.accepted_batch(index).clone();
         let leader = self.role.leader_mut();
         let slot = leader.window.at(index).expect("a late batch is in flight");
@@ -312,12 +312,6 @@ impl Replica {
         self.store(turn, view, index, batch, next);
     }
 
-    /// The commit index sent with a proposal. With `implicit_commit` the value is zero, because the receiver derives
-    /// the commit index from the proposal's own index.
-    fn proposal_commit_index(&self) -> Index {
-        if self.configuration.implicit_commit() { Index::ZERO } else { self.advertised_commit_index() }
-    }
-
     // ---- The acceptor.
 
     pub(super) fn accept_received(&mut self, turn: &mut Turn, from: NodeId, accept: Accept) {
@@ -328,7 +322,7 @@ impl Replica {
         if self.admit_proposal(turn, from, view, index, commit_index) {
             self.detect_unheard_acceptance(turn, from, view, index);
             self.store(turn, view, index, batch, coordinator);
-            self.learn_from_accept(turn, view, index, commit_index);
+            self.learn_commit_index(turn, view, commit_index);
         }
     }
 
@@ -347,7 +341,7 @@ impl Replica {
                 self.withheld.push(turn.journal, || Effect::Send { to: from, message });
             }
         }
-        self.learn_from_accept(turn, view, index, commit_index);
+        self.learn_commit_index(turn, view, commit_index);
     }
 
     /// Whether a proposal of `view`, sent by `from`, may be accepted now.

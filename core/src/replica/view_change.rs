@@ -509,8 +509,7 @@ impl Replica {
     }
 
     /// Proposes more of the recovered range, within the window of W indexes. So a leader that proposes index j knows
-    /// every batch up to j - W. With implicit commit, an `Accept` of j even tells its receiver that all indexes up to
-    /// j - W are committed (H9).
+    /// every batch up to j - W (H9).
     pub(super) fn propose_recovered_range(&mut self, turn: &mut Turn) {
         let Role::Leader(leader) = &mut self.role else { return };
         // The plan is moved out of `leader`, so that a nested call of this function does nothing.

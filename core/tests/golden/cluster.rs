@@ -89,8 +89,6 @@ impl Cluster {
                 "nodes" => nodes = value.parse::<u8>().map_err(|_| bad())?,
                 "quorum" => draft.quorum = value.parse::<QuorumSpec>().map_err(|error| error.to_string())?,
                 "window" => draft.window = value.parse().map_err(|_| bad())?,
-                "index_exclusivity" => draft.index_exclusivity = value == "on",
-                "implicit_commit" => draft.implicit_commit = value == "on",
                 "lease" => draft.lease = Some(value.parse().map_err(|_| bad())?),
                 "ttl" => draft.session_ttl = span()?,
                 "explicit_commit" => options.explicit_commit = value == "on",

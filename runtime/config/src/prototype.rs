@@ -6,7 +6,8 @@
 //! | `[servers]` `address = ip:peerport:clientport`, once per server | `[[member]]`, ids from 0 in this order |
 //! | older: `[peers]` and `[clients]`, `address = ip:port` each | `[[member]]`, as for `[servers]` |
 //! | `[algorithm]` `DelegateReplication` 0, n, -1 | `[node] delegate` none, n, forwarder |
-//! | `QuorumSystem`, `IndexExclusivity`, `ImplicitWindowCommit` | `[cluster] quorum`, `index_exclusivity`, `implicit_commit` |
+//! | `QuorumSystem` | `[cluster] quorum` |
+//! | `IndexExclusivity`, `ImplicitWindowCommit` | dropped |
 //! | `ParticipantHandle`, `ParticipantRead` | `[node] participant`, `participant_read` |
 //! | `ExplicitCommit`, `ThriftyQuorum` | `[node] explicit_commit`, `thrifty` |
 //! | `[performance]` `WindowSize` | `[cluster] window` |
@@ -240,8 +241,8 @@ impl Translation {
         match entry.key {
             "DelegateReplication" => add(&mut self.node, "delegate", quoted(delegate(entry)?)),
             "QuorumSystem" => add(&mut self.cluster, "quorum", quoted(entry.text()?)),
-            "IndexExclusivity" => add(&mut self.cluster, "index_exclusivity", boolean()?),
-            "ImplicitWindowCommit" => add(&mut self.cluster, "implicit_commit", boolean()?),
+            "IndexExclusivity" => self.drop_if_on(entry, "a new leader uses every free index")?,
+            "ImplicitWindowCommit" => self.drop_if_on(entry, "every proposal carries the commit index")?,
             "ParticipantHandle" => {
                 add(&mut self.node, "participant", quoted(if entry.boolean()? { "forward" } else { "redirect" }));
             }
@@ -373,7 +374,6 @@ PersistenceMode = none
         assert_eq!((options.batch_interval, options.max_batch), (Span::millis(12), 34));
         assert_eq!((options.length, options.snapshot_interval), (1000, 6));
         let draft = file.configuration.draft();
-        assert!(draft.index_exclusivity && draft.implicit_commit);
         assert_eq!((draft.quorum.to_string().as_str(), draft.window), ("non-strict-majority", 5));
         assert_eq!(file.persistence, Persistence::None);
         let addresses: Vec<(&str, &str)> = file.members.iter().map(|m| (m.peer.as_str(), m.client.as_str())).collect();
@@ -382,8 +382,6 @@ PersistenceMode = none
         expect![[r#"
             [cluster]
             quorum = "non-strict majority"
-            index_exclusivity = true
-            implicit_commit = true
             window = 5
             # The `dummy` application is gone: this cluster runs the key-value store, without ping
 
@@ -434,6 +432,8 @@ PersistenceMode = none
             ("unsafe", "PersistenceMode", "o_sync", "fsync"),
             ("unsafe", "PersistenceMode", "direct", "dsync"),
             ("unsafe", "DumpPersistentStorage", "true", "false"),
+            ("algorithm", "IndexExclusivity", "true", "false"),
+            ("algorithm", "ImplicitWindowCommit", "true", "false"),
         ] {
             let [on, off] = [on, off]
                 .map(|value| convert("server.conf", &format!("{SERVERS}[{section}]\n{key} = {value}")).unwrap());

@@ -79,12 +79,6 @@ settings! {
     /// A hard limit on the size of the history: above this many bytes, the store discards its oldest revisions. By
     /// default, `history_time` and `memory` in `[node]` cause a compaction long before the history reaches this limit.
     advanced history_bytes: size() => cluster.history_bytes, Change::HistoryBytes;
-    /// Guarantees that no index ever carries two different client batches. To ensure this, a new leader first proposes
-    /// a full window of no-ops.
-    advanced index_exclusivity: boolean() => cluster.index_exclusivity, Change::IndexExclusivity;
-    /// An `Accept` carries no commit index. Instead, an `Accept` of index i implies that everything up to i - `window`
-    /// is committed.
-    advanced implicit_commit: boolean() => cluster.implicit_commit, Change::ImplicitCommit;
 
     ["member"]
     /// The number of the member. It never changes.
@@ -275,6 +269,8 @@ settings! {
 
 /// The section and key of each setting that no longer exists, and what Ios does instead.
 const REMOVED: &[(&str, &str, &str)] = &[
+    ("cluster", "index_exclusivity", "a new leader uses every free index"),
+    ("cluster", "implicit_commit", "every proposal carries the commit index"),
     ("journal", "persistence", "the log is synced with fdatasync, unless [unsafe] turns syncs off"),
     ("unsafe", "forget", "every member keeps a journal"),
 ];
@@ -340,6 +336,8 @@ pub enum InvalidChange {
     Syntax,
     #[error("{0} cannot be changed while the cluster runs; only these settings can: {keys}", keys = changeable_keys())]
     Unchangeable(String),
+    #[error("{0}")]
+    Removed(String),
     /// The text says which values the setting takes.
     #[error("{0}")]
     Value(String),
@@ -351,7 +349,8 @@ pub fn parse_change(text: &str) -> Result<Change, InvalidChange> {
     let (key, mut draft) = (key.trim(), Draft::default());
     let Some((setting, change)) = SETTINGS.iter().filter(|it| it.key == key).find_map(|it| Some((it, it.change?)))
     else {
-        return Err(InvalidChange::Unchangeable(key.to_owned()));
+        let message = removed(|section, old_key| section == "cluster" && old_key == key);
+        return Err(message.map_or_else(|| InvalidChange::Unchangeable(key.to_owned()), InvalidChange::Removed));
     };
     setting.set_text(&mut draft, value.trim()).map(|()| change(&draft)).map_err(InvalidChange::Value)
 }

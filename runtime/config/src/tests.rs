@@ -70,8 +70,6 @@ const EVERY_KEY: &str = r#"
 [cluster]
 quorum = "fixed:2"
 window = 7
-index_exclusivity = true
-implicit_commit = true
 lease = "18ms/600ppm"
 session_ttl = "9s"
 history_bytes = 1048576
@@ -158,8 +156,6 @@ fn every_key_sets_its_option() {
         members: vec![NodeId(0), NodeId(2)],
         quorum: QuorumSpec::Fixed(2),
         window: 7,
-        index_exclusivity: true,
-        implicit_commit: true,
         lease: Some(Lease { duration: Span::millis(18), clock_error_ppm: 600 }),
         session_ttl: Span::secs(9),
         history_bytes: 1 << 20,
@@ -202,11 +198,13 @@ fn unsynced_writes_need_the_unsafe_section() {
 }
 
 #[test]
-fn removed_settings_are_refused_in_files_and_variables() {
+fn removed_settings_are_refused_in_files_variables_and_changes() {
     for (section, key, value) in [
         ("journal", "persistence", "\"odsync\""),
         ("journal", "persistence", "\"direct\""),
         ("unsafe", "forget", "true"),
+        ("cluster", "index_exclusivity", "true"),
+        ("cluster", "implicit_commit", "false"),
     ] {
         let why = format!("{key} in [{section}] no longer exists: ");
         let error = ClusterFile::parse("ios.toml", &format!("[{section}]\n{key} = {value}{MEMBERS}")).unwrap_err();
@@ -214,6 +212,10 @@ fn removed_settings_are_refused_in_files_and_variables() {
         let name = format!("IOS_{section}_{key}").to_uppercase();
         let error = ClusterFile::parse_with("ios.toml", MEMBERS, &[(name.clone(), value.to_owned())]).unwrap_err();
         assert!(error.to_string().starts_with(&format!("{name}: {why}")), "{error}");
+        if section == "cluster" {
+            let error = parse_change(&format!("{key}={value}")).unwrap_err();
+            assert!(error.to_string().starts_with(&why), "{error}");
+        }
     }
 }
 

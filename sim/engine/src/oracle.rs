@@ -60,7 +60,6 @@ oracles! {
     /// No proposal is more than one window ahead of the chosen prefix. A new leader re-proposes nothing beyond its own
     /// window.
     Window = "window", "No proposal is more than a window ahead of the chosen prefix.",
-    Exclusivity = "exclusivity", "With index_exclusivity, no index ever carries two batches of clients.",
     /// A node that answers a linearizable read has executed everything that any member had executed when the read
     /// arrived. The node must be one of these: a leader that a phase 2 quorum confirmed after the read arrived; a
     /// leader with a lease, while no phase 1 quorum has promised a higher view; or, for a quorum read, a member that

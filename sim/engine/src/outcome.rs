@@ -224,10 +224,6 @@ counters! {
     ForwardIndexesReported: Protocol = "forwards_placed",
     /// Proposals sent first to one quorum only (thrifty mode), and later to all members.
     ThriftyWidened: Protocol = "thrifty_widened",
-    /// No-ops that a new leader proposed before its first batch, because `index_exclusivity` is set.
-    GapsFilled: Protocol = "gaps_filled",
-    /// Commits implied by an `Accept` for an index one window higher.
-    ImplicitCommits: Protocol = "implicit_commits",
     /// Proposals handed to a delegate.
     Delegated: Protocol = "delegated",
     /// Proposals moved to another delegate because the first was too slow.

@@ -401,13 +401,13 @@ fn open_errors_state_cause_and_remedy() {
     check_open_error(
         |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Identity).unwrap())[..BLOCK_BYTES]),
         expect![[r#"
-            identity has format 8, and this version of Ios reads format 12 only. Start the
+            identity has format 8, and this version of Ios reads format 13 only. Start the
             version of Ios that wrote the file"#]],
     );
     check_open_error(
         |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Segment(1)).unwrap())[..BLOCK_BYTES]),
         expect![[r#"
-            log/00000001.seg has format 8, and this version of Ios reads format 12 only.
+            log/00000001.seg has format 8, and this version of Ios reads format 13 only.
             Start the version of Ios that wrote the file"#]],
     );
     check_open_error(
@@ -435,7 +435,7 @@ fn another_node_or_configuration_is_refused() {
     .assert_eq(&refusal(NodeId(2), configuration().genesis_hash()));
     expect![[r#"
         the data directory was formatted with other members or other settings in
-        [cluster] (hash af6e7405ba970638, now 0000000000000001). Give the configuration
+        [cluster] (hash 0a188ba5d844ec80, now 0000000000000001). Give the configuration
         that the directory was formatted with, or copy the file `genesis` from another
         member's data directory into this directory. Remove the directory and format it
         again only if this member has never been in a running cluster"#]]

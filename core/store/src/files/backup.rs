@@ -1,7 +1,7 @@
 //! The format of a backup, as written by `ios backup` and read by `ios restore`.
 //!
 //! ```text
-//! {"cluster":"5a0c...","format":"ios-backup-5","index":41,"member":0,"revision":42,"time":"2026-12-22T13:40:06Z"}
+//! {"cluster":"5a0c...","format":"ios-backup-6","index":41,"member":0,"revision":42,"time":"2026-12-22T13:40:06Z"}
 //! the snapshot taken by `member`           without history and sessions: see `core/store/src/backup.rs`
 //! a part of length 0                       4 bytes
 //! empty lines                              up to a multiple of 512 bytes
@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 /// The name of this format, in the first line.
-pub const FORMAT: &str = "ios-backup-5";
+pub const FORMAT: &str = "ios-backup-6";
 /// The maximum length of the first line in bytes, including its line break.
 pub const HEAD_MAX: usize = 1024;
 /// The bytes before the checksum are padded to a multiple of this length.

@@ -126,7 +126,7 @@ kinds! {
         HigherView NoQuorum DiskStalled HigherPromise Renewed TimedOut Overtaken Stopping Transferred
     };
     // `Journal` means that a member learns of a commit from its own journal. That case is too rare to require.
-    Learned { Counted Chosen CommitIndex Fetched Recovered Implied } never { Journal };
+    Learned { Counted Chosen CommitIndex Fetched Recovered } never { Journal };
     // The variants after `never` need a malicious member or a broken disk, which are not simulated.
     Ignored {
         NotRunning Unverified Unasked OldView NotProposed Duplicate OtherIncarnation Incomplete Leased OutOfRange

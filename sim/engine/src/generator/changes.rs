@@ -225,24 +225,22 @@ fn after_election(draw: &mut Draw) -> Condition {
 
 pub(super) fn settings(draw: &mut Draw, scenario: &Scenario) -> Settings {
     let cluster = &scenario.cluster;
-    let window_max = if cluster.index_exclusivity { 32 } else { 64 };
-    let window = draw.coin().then(|| if draw.one_in(4) { 1 } else { draw.log_uniform(1, window_max) });
+    let window = draw.coin().then(|| if draw.one_in(4) { 1 } else { draw.log_uniform(1, 64) });
     let lease = cluster.lease.filter(|_| draw.coin()).map(|lease| draw.coin().then_some(lease));
     let members = cluster.nodes - cluster.spares;
     let quorum = draw.coin().then(|| quorum(draw, members)).filter(|quorum| is_viable(scenario, quorum));
     let level = draw.one_in(if cluster.upgrades { 2 } else { 4 }).then_some(iosdb_core::SYNTHETIC_LEVEL);
-    let other = draw.one_in(3).then(|| other_setting(draw, scenario)).flatten();
+    let other = draw.one_in(3).then(|| other_setting(draw, scenario));
     let values = [quorum.map(Setting::Quorum), window.map(Setting::Window), lease.map(Setting::Lease), other];
     Settings { values: values.into_iter().flatten().collect(), level }
 }
 
 /// Draws a setting other than the quorum system, the window and the lease.
-fn other_setting(draw: &mut Draw, Scenario { cluster, .. }: &Scenario) -> Option<Setting> {
-    match draw.range(0, 3) {
-        0 => Some(Setting::SessionTtl(cluster.session_ttl.times(draw.range(2, 4)))),
-        1 => Some(Setting::HistoryBytes(draw.log_uniform(1, cluster.history_bytes.min(20_000)))),
-        2 => (cluster.window <= 32).then_some(Setting::IndexExclusivity(!cluster.index_exclusivity)),
-        _ => Some(Setting::ImplicitCommit(!cluster.implicit_commit)),
+fn other_setting(draw: &mut Draw, Scenario { cluster, .. }: &Scenario) -> Setting {
+    if draw.coin() {
+        Setting::SessionTtl(cluster.session_ttl.times(draw.range(2, 4)))
+    } else {
+        Setting::HistoryBytes(draw.log_uniform(1, cluster.history_bytes.min(20_000)))
     }
 }
 

@@ -26,8 +26,8 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
         _ => explicit(draw, cluster.nodes),
     };
     cluster.window = if draw.one_in(4) { 1 } else { draw.log_uniform(1, 64) };
-    cluster.index_exclusivity = draw.one_in(3);
-    cluster.implicit_commit = draw.one_in(3);
+    cluster.quick_start = !draw.one_in(3);
+    cluster.options.elect_at_bootstrap = draw.coin();
     cluster.clients = draw.log_uniform(1, 6) as u8;
     cluster.known_members = if draw.one_in(4) { 1 } else { cluster.known_members };
     if draw.one_in(3) {
@@ -72,8 +72,6 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
     if options.participant == Participant::Redirect && !substream.one_in(3) {
         options.participant = Participant::Refer;
     }
-    cluster.quick_start = !substream.one_in(3);
-    cluster.options.elect_at_bootstrap = substream.coin();
     if substream.one_in(3) {
         cluster.options.scrub_pause = Span(substream.log_uniform_nanos(Span::millis(2).0, Span::millis(20).0));
     }

@@ -30,11 +30,6 @@ pub(super) fn set_boundary_values(draw: &mut Draw, scenario: &mut Scenario) {
 
 /// Relaxes limits that would block progress, given the other settings.
 fn relax_blocking_limits(cluster: &mut Cluster, workload: &Workload) {
-    // With index exclusivity, every new leader proposes a whole window of no-ops. If the window is large and a single
-    // member is a phase 1 quorum, the next leader may take over before those no-ops are chosen.
-    if cluster.index_exclusivity {
-        cluster.window = cluster.window.min(64);
-    }
     let options = &mut cluster.options;
     // With the smallest queue limits, some clients would starve.
     let pending = (usize::from(cluster.clients) * usize::from(workload.in_flight)).min(workload.ops as usize);

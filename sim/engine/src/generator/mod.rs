@@ -537,8 +537,6 @@ pub(super) mod tests {
         "delegate=",
         "delegate=forwarder",
         "thrifty=on",
-        "index_exclusivity=on",
-        "implicit_commit=on",
         "stop ",
         "lease=",
         " participant=",

@@ -112,7 +112,6 @@ fn cluster_for_overload(draw: &mut Draw, seed: u64) -> Cluster {
     let mut cluster = Cluster {
         nodes: *draw.pick(&[3, 3, 3, 4, 5]),
         window: draw.log_uniform(8, 64),
-        implicit_commit: drawn.implicit_commit,
         clients: draw.range(2, 5) as u8,
         session_ttl: election_timeout.times(draw.range(12, 24)),
         client_retry: election_timeout.times(draw.range(1, 2)),

@@ -6,7 +6,6 @@
 //! - an index that a stable member has yet to execute
 //! - a new index
 //! - a client operation
-//! - a no-op that a new leader proposes because of `index_exclusivity`
 //! - an entry that is still in flight
 //!
 //! Each block of a snapshot that a member receives for the first time adds its request and itself.
@@ -38,9 +37,6 @@ pub struct Progress {
     /// Acceptances that became durable. On a slow disk, that may happen long after their indexes were executed.
     pub acceptances: u64,
     pub highest_applied: Index,
-    /// Proposals with which new leaders fill gaps in the log. These proposals might still be unexecuted when all
-    /// clients are done.
-    pub gap_proposals: u64,
     /// The highest index in any log. It may be above `highest_applied` when all work is done: a leader that is not a
     /// stable member may still be proposing the remaining indexes of an epoch.
     pub last_index: Index,
@@ -91,9 +87,8 @@ impl MessageBudget {
             .max(now.acceptances.saturating_sub(before.acceptances));
         let new_work = now.highest_applied.0.saturating_sub(before.highest_applied.0)
             + (now.operations_ended - before.operations_ended);
-        let gap_proposals = now.gap_proposals.saturating_sub(before.gap_proposals);
         let in_flight = now.last_index.0.saturating_sub(now.highest_applied.0);
-        let work = catch_up_work + 2 * new_work + gap_proposals + in_flight;
+        let work = catch_up_work + 2 * new_work + in_flight;
         MESSAGES_PER_UNIT * nodes * (EXTRA_UNITS + nodes * heartbeats + work)
             + before.clogged_messages
             + 2 * self.blocks.len() as u64

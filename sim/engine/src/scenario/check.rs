@@ -56,8 +56,6 @@ impl Cluster {
             members: self.initial_members(),
             quorum: self.quorum.clone(),
             window: self.window,
-            index_exclusivity: self.index_exclusivity,
-            implicit_commit: self.implicit_commit,
             lease: self.lease,
             session_ttl: self.session_ttl,
             history_bytes: self.history_bytes,

@@ -6,23 +6,12 @@ use iosdb_core::{ConfigurationDraft, Options};
 impl Cluster {
     /// The same machines and clients, with the default of every setting of members.
     pub(crate) fn with_default_settings(&self) -> Self {
-        let ConfigurationDraft {
-            quorum,
-            window,
-            index_exclusivity,
-            implicit_commit,
-            lease,
-            session_ttl,
-            history_bytes,
-            members: _,
-            application: _,
-        } = Default::default();
+        let ConfigurationDraft { quorum, window, lease, session_ttl, history_bytes, members: _, application: _ } =
+            Default::default();
         let Self { quota_bytes, store_limits, gateway_limits, retention, .. } = Self::default();
         Self {
             quorum,
             window,
-            index_exclusivity,
-            implicit_commit,
             lease,
             session_ttl,
             history_bytes,

@@ -220,8 +220,6 @@ record! { Cluster {
     "nodes" => nodes, "The number of machines. Also written `members`.";
     "quorum" => quorum, "[The quorum system](consistency.md#quorums).";
     "window" => window, "How many indexes may be in progress.";
-    "index_exclusivity" => index_exclusivity;
-    "implicit_commit" => implicit_commit;
     "clients" => clients, "The number of clients. It grows to include all that send a request.";
     "known_members" => known_members;
     "reach" => reach;

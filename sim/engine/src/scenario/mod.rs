@@ -150,10 +150,6 @@ pub struct Cluster {
     pub quorum: QuorumSpec,
     /// The number of indexes that may be proposed beyond the chosen prefix.
     pub window: u64,
-    /// Whether the protocol guarantees that no index ever carries two different client batches.
-    pub index_exclusivity: bool,
-    /// Whether an `Accept` for an index implies that the index one window lower is committed.
-    pub implicit_commit: bool,
     /// `Some` if leaders may answer reads under a lease. The value includes the assumed clock error.
     pub lease: Option<Lease>,
     /// The idle time, in log time, after which a session expires.
@@ -232,8 +228,6 @@ impl Default for Cluster {
             nodes: 3,
             quorum: QuorumSpec::Majority,
             window: 8,
-            index_exclusivity: false,
-            implicit_commit: false,
             lease: None,
             session_ttl: Span::secs(60),
             history_bytes: DEFAULT_HISTORY_BYTES,

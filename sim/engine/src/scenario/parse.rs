@@ -266,6 +266,10 @@ pub fn refinement(name: &str) -> Result<Refinement, String> {
 
 /// The error text for an unknown `name`. It suggests the closest word in `known`, or else lists all of them.
 pub(crate) fn unknown_word<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a str> + Clone) -> String {
+    // The closest word would be a setting with another meaning.
+    if ["implicit_commit", "index_exclusivity"].contains(&name) {
+        return format!("the setting \"{name}\" no longer exists; remove it");
+    }
     let lowercase = name.to_lowercase();
     let distances = known.clone().into_iter().map(|it| (strsim::osa_distance(&lowercase, &it.to_lowercase()), it));
     match distances.min().filter(|(distance, _)| *distance <= (name.chars().count() / 3).max(1)) {

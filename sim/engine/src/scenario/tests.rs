@@ -104,7 +104,7 @@ liveness core=n1,n2,n3,n4 within=5s
 "##;
 
 /// The lines `CLUSTER` and `WORKLOAD` are too long for the text above. They replace the placeholders of the same name.
-const CLUSTER: &str = "cluster nodes=5 quorum=fixed:2 window=1 index_exclusivity=on implicit_commit=on clients=3 \
+const CLUSTER: &str = "cluster nodes=5 quorum=fixed:2 window=1 clients=3 \
     known_members=2 session_ttl=500ms client_retry=100ms client_deadline=1s heartbeat=20ms \
     election_timeout=200ms max_batch=1 max_batch_bytes=512 batch_interval=1ms elect_at_bootstrap=on \
     explicit_commit=on \
@@ -166,6 +166,11 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
     refused("seed 1\nclutser nodes=3", "line 3: unknown directive \"clutser\"; did you mean \"cluster\"?");
     refused("cluster nodse=3", "line 2: unknown key \"nodse\"; did you mean \"nodes\"?");
     refused("cluster application=none", "line 2: unknown key \"application\"; see docs/reference/scenarios.md");
+    for key in ["implicit_commit", "index_exclusivity"] {
+        let error = format!("line 2: the setting \"{key}\" no longer exists; remove it");
+        refused(&format!("cluster {key}=on"), &error);
+        refused(&format!("at 1ms change leader {key}=off"), &error);
+    }
     refused("at 1ms crahs n1 power", "line 2: unknown action \"crahs\"; did you mean \"crash\"?");
     refused("at 1ms crash n1 pwoer", "line 2: unknown kind of crash \"pwoer\"; did you mean \"power\"?");
     refused("when n1 sneds Prepare crash n1 power", "line 2: unknown event \"sneds\"; did you mean \"sends\"?");

@@ -313,7 +313,6 @@ impl World {
             indexes_executed: self.stable_applied_indexes().map(|index| index.0).sum(),
             acceptances: self.outcome.counters.get(Counter::Accepted),
             highest_applied: self.stable_applied_indexes().max().unwrap_or(Index::ZERO),
-            gap_proposals: self.outcome.counters.get(Counter::GapsFilled),
             last_index: nodes.map(|node| node.status().last).max().unwrap_or(Index::ZERO),
         }
     }

@@ -2,7 +2,7 @@
 
 use super::World;
 use crate::outcome::Counter;
-use iosdb_core::{Batch, Ignored, Learned, Note, StepDown};
+use iosdb_core::{Ignored, Note, StepDown};
 
 impl World {
     pub(super) fn count_note(&mut self, note: &Note) {
@@ -18,13 +18,7 @@ impl World {
         }
         match note {
             Note::Proposed { recovered: true, .. } => self.outcome.counters.count(Counter::Recovered),
-            Note::Proposed { digest, .. }
-                if self.scenario.cluster.index_exclusivity && *digest == Batch::noop().digest() =>
-            {
-                self.outcome.counters.count(Counter::GapsFilled);
-            }
             Note::SteppedDown { why: StepDown::Transferred, .. } => self.outcome.counters.count(Counter::Transfers),
-            Note::Committed { how: Learned::Implied, .. } => self.outcome.counters.count(Counter::ImplicitCommits),
             Note::QuorumReadConfirmed { high, commit_index } if high > commit_index => {
                 self.outcome.counters.count(Counter::QuorumReadsWaited);
             }

@@ -31,8 +31,6 @@ struct Slot {
     proposals: Vec<Proposal>,
     /// Batches that leaders proposed here, each with the time of its first proposal.
     first_proposed: Vec<(Digest, Time)>,
-    /// The first non-empty batch that was sent for this index. Only recorded with index exclusivity.
-    client_batch: Option<Digest>,
     /// The result of executing the batch, as computed by the first member that executed it.
     outcome: Option<Outcome>,
 }
@@ -191,15 +189,6 @@ impl Log {
     /// Records that `view` proposed this batch at this index, as shown by a message.
     pub fn record_proposal(&mut self, view: View, index: Index, digest: Digest) -> Result<(), Finding> {
         self.proposal(view, index, digest).map(|_| ())
-    }
-
-    /// Records that a batch of client commands was sent for `index`. Fails if a different one was sent for it before.
-    pub fn record_client_batch(&mut self, index: Index, digest: Digest) -> Result<(), Finding> {
-        let first = *self.slot_mut(index)?.client_batch.get_or_insert(digest);
-        if first == digest {
-            return Ok(());
-        }
-        Err((Oracle::Exclusivity, format!("client batch {digest} is sent for {index}; earlier it was {first}")))
     }
 
     /// Records that `node` holds this acceptance durably. Returns whether the acceptance is new.

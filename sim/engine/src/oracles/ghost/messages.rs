@@ -203,8 +203,7 @@ impl Ghost {
         self.check_batch_size(node, batch)?;
         self.checks.count(Oracle::Proposal);
         self.log.record_proposal(view, index, batch.digest())?;
-        self.check_stamp(view, index, batch)?;
-        self.check_exclusivity(index, batch)
+        self.check_stamp(view, index, batch)
     }
 
     fn check_hello(&mut self, node: NodeId, hello: &Hello) -> Result<(), Finding> {
@@ -334,14 +333,6 @@ impl Ghost {
         // A single request above the limit gets a batch of its own.
         let limit = if commands > 1 { self.options.max_batch_bytes + BATCH_HEADER_BYTES } else { usize::MAX };
         self.check_bound(node, "batch bytes", bytes, limit)
-    }
-
-    fn check_exclusivity(&mut self, index: Index, batch: &Batch) -> Result<(), Finding> {
-        if batch.is_empty() || !self.log.epochs().range_at_index(index).draft.index_exclusivity {
-            return Ok(());
-        }
-        self.checks.count(Oracle::Exclusivity);
-        self.log.record_client_batch(index, batch.digest())
     }
 
     // ---- Replies to clients.

@@ -21,8 +21,7 @@ pub struct Settings {
 
 impl Settings {
     /// The keys, spelled as in the `cluster` line of a scenario.
-    const KEYS: [&'static str; 8] =
-        ["quorum", "window", "lease", "session_ttl", "history_bytes", "index_exclusivity", "implicit_commit", "level"];
+    const KEYS: [&'static str; 6] = ["quorum", "window", "lease", "session_ttl", "history_bytes", "level"];
 
     /// The configuration of `cluster` with these settings applied.
     fn applied_to(&self, cluster: &Cluster) -> Result<Configuration, String> {
@@ -42,8 +41,6 @@ impl Argument for Settings {
                 "lease" => Setting::Lease(Value::read(value)?),
                 "session_ttl" => Setting::SessionTtl(Value::read(value)?),
                 "history_bytes" => Setting::HistoryBytes(Value::read(value)?),
-                "index_exclusivity" => Setting::IndexExclusivity(Value::read(value)?),
-                "implicit_commit" => Setting::ImplicitCommit(Value::read(value)?),
                 "level" => {
                     settings.level = Some(Value::read(value)?);
                     continue;
@@ -61,8 +58,6 @@ impl Argument for Settings {
             Setting::Lease(lease) => ("lease", Value::write(lease)),
             Setting::SessionTtl(ttl) => ("session_ttl", Value::write(ttl)),
             Setting::HistoryBytes(bytes) => ("history_bytes", Value::write(bytes)),
-            Setting::IndexExclusivity(on) => ("index_exclusivity", Value::write(on)),
-            Setting::ImplicitCommit(on) => ("implicit_commit", Value::write(on)),
         });
         let level = self.level.as_ref().map(|level| ("level", Value::write(level)));
         pairs.chain(level).try_for_each(|(key, value)| write!(f, " {key}={value}"))

@@ -217,7 +217,6 @@ impl Mapping {
         match how {
             Learned::Counted | Learned::Chosen => self.model.step(Action::CommitChosen, &[m, i, b])?,
             Learned::CommitIndex => self.model.step(Action::CommitByIndex, &[m, v, i, b])?,
-            Learned::Implied => self.model.step(Action::CommitImplied, &[m, v, i, b])?,
             Learned::Recovered if !is_reported() => {
                 self.model.step(Action::Pick, &[v, i, b])?;
                 self.model.step(Action::CommitRecovered, &[v, i, b])?;

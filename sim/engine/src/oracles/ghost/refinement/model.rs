@@ -38,7 +38,6 @@ actions! {
     Count = "count(n, v, i, b)",
     CommitChosen = "commit_chosen(m, _, i, _, b)",
     CommitByIndex = "commit_by_index(m, v, i, b)",
-    CommitImplied = "commit_implied(m, v, i, b, _)",
     CommitRecovered = "commit_recovered(v, i, b)",
     Fetch = "fetch(m, _, i, b)",
     ExtendPrefix = "extend_prefix(m, c, i, b)",

@@ -114,21 +114,6 @@ fn detects_commit_index_above_chosen_prefix() {
 }
 
 #[test]
-fn detects_second_client_batch_at_an_index() {
-    for (second, valid) in [(client_batch(1), true), (batch(2), true), (Batch::noop(), true), (client_batch(2), false)]
-    {
-        let mut test = Fixture::with_leader(N0, N1, 1);
-        let (commit_index, index) = (Index::ZERO, Index(1));
-        let view = view(1, N0);
-        test.sends(N0, PeerMessage::Accept { view, index, batch: client_batch(1), commit_index, coordinator: N0 });
-        test.elect(N1, N2, 2, Vec::new());
-        let view = super::view(2, N1);
-        test.sends(N1, PeerMessage::Delegate { view, index, batch: second, commit_index });
-        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Exclusivity, "earlier it was") }
-    }
-}
-
-#[test]
 fn gap_ends_the_chosen_prefix() {
     let mut test = Fixture::with_leader(N0, N1, 1);
     test.chooses(2, 2);

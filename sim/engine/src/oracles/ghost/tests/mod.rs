@@ -51,13 +51,11 @@ impl Fixture {
     /// A fixture in which all members have started once.
     fn new(quorum: QuorumSpec) -> Fixture {
         let members = vec![N0, N1, N2];
-        let (session_ttl, index_exclusivity) = (Span::secs(1), true);
         let draft = ConfigurationDraft {
             members,
             quorum,
             window: 2,
-            session_ttl,
-            index_exclusivity,
+            session_ttl: Span::secs(1),
             lease: Some("100ms/100000ppm".parse().unwrap()),
             ..ConfigurationDraft::default()
         };
