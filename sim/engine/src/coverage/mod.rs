@@ -232,6 +232,8 @@ marks! {
     EtcdMemberRemoved = "etcd_member_removed",
     /// The lease of an etcd client ends while the client waits for a lock or for leadership.
     EtcdWaiterExpired = "etcd_waiter_expired",
+    /// A repeated `Lock` or `Campaign` wins with the key that an earlier call has created.
+    EtcdRetryWon = "etcd_retry_won",
 }
 
 /// Marks a situation as reached if the condition holds.

@@ -635,6 +635,7 @@ pub(super) mod tests {
         "etcd_calls=",
         "etcd_watch_requests=",
         "etcd_lease_calls=",
+        "etcd_lock_retries=on",
         "etcd_json=on",
         "etcd_members=on",
         "etcd_buffer=",

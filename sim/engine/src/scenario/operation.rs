@@ -287,6 +287,8 @@ pub struct EtcdWorkload {
     pub watch_requests: u32,
     /// The total number of calls to the services for leases, locks and elections.
     pub lease_calls: u32,
+    /// Whether a client whose `Lock` or `Campaign` has failed reconnects, and calls again with the same lease.
+    pub retries_locks: bool,
     /// The total number of calls that few programs make: to manage users, to the services that Ios adds, and others.
     pub rare_calls: u32,
     /// Whether some calls are compressed, or are JSON over HTTP/2, or come from a browser.

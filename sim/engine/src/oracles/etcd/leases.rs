@@ -1,6 +1,6 @@
 //! The replies of the services `Lease`, `Lock` and `Election`.
 //!
-//! A client gets a lease, and uses it for at most one lock or campaign. The checks are:
+//! A client gets a lease, and uses it to win at most one lock or campaign, perhaps after failed calls. The checks are:
 //! - Unless a client revokes it, a lease lasts for its TTL, counted from when the last acknowledged grant or keep-alive
 //!   was sent. After an acknowledged revocation, the lease and its keys are gone.
 //! - At the revision of a successful `Lock` or `Campaign`, the caller's key is the oldest in the *queue*, which
@@ -14,7 +14,7 @@ use super::{
     model::entry_of, or_check_failure, revision_of,
 };
 use crate::{
-    coverage::Mark,
+    coverage::{Mark, sometimes},
     oracles::{Event, claims::CLAIM_NAME},
     scenario::{ClaimKind, Scenario},
 };
@@ -45,6 +45,8 @@ pub struct Lease {
     pub is_revocation_sent: bool,
     /// When a client learned that the lease does not exist any more.
     pub ended_at: Option<Time>,
+    /// The number of calls of `Lock` and `Campaign` with this lease. They share one key.
+    pub lock_calls: u8,
     /// The key that won the lock or election with this lease. Cleared when the lease's client sends a release.
     pub held_key: Option<LeaderKey>,
 }
@@ -239,9 +241,16 @@ impl EtcdCheck {
         };
         let leader =
             LeaderKey { name: queue_name(event.scenario).into(), key: key.clone(), rev: head.create_revision, lease };
+        sometimes!(event.tally(), EtcdRetryWon, leader.rev <= context.executed);
         self.lease(lease).held_key = Some(leader.clone());
         self.check_holders(event)?;
         Ok(leader)
+    }
+
+    /// Whether a client has won with this key, and may still rely on it.
+    pub(super) fn is_held(&self, event: &Event<'_>, key: &[u8]) -> bool {
+        let mut held_keys = self.leases.values().filter_map(|lease| lease.held_key.as_ref());
+        held_keys.any(|held| held.key == key && self.must_exist(event, held.lease))
     }
 
     /// Checks that each lock holder's key is still the oldest, unless the holder's lease may have ended.
@@ -262,6 +271,10 @@ impl EtcdCheck {
     fn check_contender_failure(&mut self, event: &Event<'_>, lease: i64, failure: &Failure) -> Verdict {
         if !failure.is(Reason::LeaseNotFound) && !failure.is(Reason::SessionExpired) {
             return failure.check();
+        }
+        // As in etcd, the cancellation of one call may delete the key while another call waits with it.
+        if failure.is(Reason::SessionExpired) && self.lease(lease).lock_calls > 1 {
+            return Ok(());
         }
         event.tally().marks.insert(Mark::EtcdWaiterExpired);
         self.check_lease_ended(event, lease)

@@ -74,7 +74,13 @@ impl EtcdCheck {
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             _ if event.scenario.workload.etcd.clients == 0 => {}
-            Kind::Changed(change) => self.revisions.record(change),
+            Kind::Changed(change) => {
+                self.revisions.record(change);
+                if change.deleted && self.is_held(event, change.pair.key) {
+                    let key = change.pair.key.escape_ascii();
+                    return event.violation(Oracle::Lock, format!("{key} is deleted while its client holds the lock"));
+                }
+            }
             Kind::Note { note: Note::Installed { .. }, .. } => self.has_installed = true,
             Kind::ClientRestarted(client) => self.streams[usize::from(client)] = Default::default(),
             Kind::GatewayTurned { id, has_leader, oldest } => {
@@ -111,6 +117,7 @@ impl EtcdCheck {
     fn on_call(&mut self, context: &Context, question: Question) {
         match &question {
             Question::Revoke(id) => self.lease(*id).is_revocation_sent = true,
+            Question::Lock(id) | Question::Campaign(id) => self.lease(*id).lock_calls += 1,
             Question::Release(leader) => self.lease(leader.lease).held_key = None,
             _ => {}
         }

@@ -1,6 +1,6 @@
 //! The driver of an etcd client: its connection, its calls and their timeouts.
 //!
-//! A client has one gRPC connection, and opens it on demand. A JSON call has a connection of its own. The client never
+//! A client has one gRPC connection, and opens it on demand. A JSON call has a connection of its own. The driver never
 //! retries a call, so a write that takes effect twice is a bug in the gateway.
 
 use super::{EtcdStep, Timer, json, leases::LeaseHolder};
@@ -89,7 +89,7 @@ pub(super) struct EtcdClient {
     grpc: Option<(usize, Client)>,
     calls: Vec<Call>,
     /// The number of calls so far. A restart of the client does not reset it.
-    call_count: u32,
+    pub call_count: u32,
     pub timer: Timer,
     /// When the client opens a new watch stream.
     pub resume_at: Option<Time>,

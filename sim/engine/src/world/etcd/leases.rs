@@ -1,15 +1,18 @@
-//! Random calls of etcd's services `Lease`, `Lock` and `Election`. A client gets a lease, and uses it for at most one
-//! lock or campaign.
+//! Random calls of etcd's services `Lease`, `Lock` and `Election`. A client gets a lease, and uses it to win at most
+//! one lock or campaign.
 
-use super::calls::{Method, Timeout};
+use super::{
+    EtcdStep,
+    calls::{Method, Timeout},
+};
 use crate::{
     oracle::Oracle,
     oracles::etcd::{
-        Question, Reply,
+        Failure, Question, Reply,
         leases::{TTL, queue_name},
     },
     subject::Random,
-    world::World,
+    world::{World, scheduled::Scheduled},
 };
 use iosdb_core::Span;
 use iosdb_gateway::messages::{
@@ -24,13 +27,18 @@ use iosdb_gateway::messages::{
     v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
 
+/// How often a client calls `Lock` or `Campaign` with one lease.
+const LOCK_CALLS_MAX: u8 = 4;
+/// Keeps the random choices of retries apart from those of each [`Activity`](super::Activity).
+const RETRY_STREAM: u32 = 5 << 24;
+
 /// What one client knows about its own lease.
 #[derive(Default)]
 pub(super) struct LeaseHolder {
     /// The client's latest lease, or 0.
     pub lease: i64,
-    /// Whether the client has already used `lease` for a lock or a campaign.
-    has_contended: bool,
+    /// The number of calls of `Lock` and `Campaign` with `lease`.
+    lock_calls: u8,
     /// The key with which the client last won the lock or election. It may have been deleted since.
     won_key: Option<LeaderKey>,
 }
@@ -43,11 +51,11 @@ fn method(path: &'static str) -> Method {
 impl World {
     /// Makes one random call of these services for the client.
     pub(super) fn use_lease(&mut self, client: u8, random: &mut Random) {
-        let LeaseHolder { lease, has_contended, ref won_key } = self.etcd.clients[usize::from(client)].holder;
+        let LeaseHolder { lease, lock_calls, ref won_key } = self.etcd.clients[usize::from(client)].holder;
         let has_ended = self.oracles.etcd.leases.get(&lease).is_none_or(|lease| lease.ended_at.is_some());
         match (random.below(16), won_key.clone()) {
             (roll, _) if lease == 0 || has_ended && roll >= 4 || roll == 15 => self.call_grant(client, random),
-            (8.., _) if !has_contended => self.contend(client, lease, random),
+            (8.., _) if lock_calls == 0 => self.contend(client, lease, random),
             (0 | 1, Some(leader)) | (8..10, Some(leader)) => self.call_proclaim(client, leader),
             (10..13, Some(leader)) => self.release(client, leader, random),
             (2, _) => self.call_time_to_live(client, lease),
@@ -66,7 +74,7 @@ impl World {
         self.call_then(client, method, &[request], Question::Grant(id), move |world, reply| {
             if let Ok(LeaseGrantResponse { id, .. }) = reply {
                 let holder = &mut world.etcd_client(client).holder;
-                (holder.lease, holder.has_contended) = (id, false);
+                (holder.lease, holder.lock_calls) = (id, 0);
             }
         });
     }
@@ -101,19 +109,23 @@ impl World {
 
     /// Calls either `Lock` or `Campaign` with the lease.
     fn contend(&mut self, client: u8, lease: i64, random: &mut Random) {
-        self.etcd_client(client).holder.has_contended = true;
-        let end = move |world: &mut World, has_won: bool| {
-            if has_won {
-                world.etcd_client(client).holder.won_key = world.oracles.etcd.leases[&lease].held_key.clone();
+        self.etcd_client(client).holder.lock_calls += 1;
+        let retries = self.scenario.workload.etcd.retries_locks;
+        let end = move |world: &mut World, failure| match failure {
+            None => world.etcd_client(client).holder.won_key = world.oracles.etcd.leases[&lease].held_key.clone(),
+            Some(Failure::Refused(..) | Failure::Unknown(..)) if retries => {
+                world.schedule_after(Some(Span::ZERO), Scheduled::Etcd(EtcdStep::RetryLock { client, lease }));
             }
+            Some(_) => {}
         };
-        let timeout = if random.one_in(4) { Timeout::After(Span::millis(random.below(500))) } else { Timeout::Never };
+        let has_timeout = random.one_in(if retries { 2 } else { 4 });
+        let timeout = if has_timeout { Timeout::After(Span::millis(random.below(500))) } else { Timeout::Never };
         if random.one_in(2) {
             let (method, request) = (
                 Method { timeout, ..method("/v3lockpb.Lock/Lock") },
                 LockRequest { name: queue_name(&self.scenario).into(), lease },
             );
-            let then = move |world: &mut World, reply: Reply<LockResponse>| end(world, reply.is_ok());
+            let then = move |world: &mut World, reply: Reply<LockResponse>| end(world, reply.err());
             return self.call_then(client, method, &[request], Question::Lock(lease), then);
         }
         let request = CampaignRequest {
@@ -122,8 +134,19 @@ impl World {
             value: self.etcd_client(client).unique_value(client),
         };
         let method = Method { timeout, ..method("/v3electionpb.Election/Campaign") };
-        let then = move |world: &mut World, reply: Reply<CampaignResponse>| end(world, reply.is_ok());
+        let then = move |world: &mut World, reply: Reply<CampaignResponse>| end(world, reply.err());
         self.call_then(client, method, &[request], Question::Campaign(lease), then);
+    }
+
+    /// Does what `docs/reference/etcd.md` advises. The old member may learn of the cancellation much later.
+    pub(super) fn retry_lock(&mut self, client: u8, lease: i64) {
+        let holder = &self.etcd.clients[usize::from(client)].holder;
+        if holder.lease == lease && holder.lock_calls < LOCK_CALLS_MAX && !self.clients[usize::from(client)].paused {
+            let random = &mut Random::new(self.choose, client, RETRY_STREAM | self.etcd_client(client).call_count);
+            self.disconnect_etcd_client(client);
+            self.call_keep_alive(client, lease, random);
+            self.contend(client, lease, random);
+        }
     }
 
     fn release(&mut self, client: u8, leader: LeaderKey, random: &mut Random) {
