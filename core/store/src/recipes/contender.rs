@@ -2,25 +2,36 @@
 //! `Lock` and `Campaign` calls. So unlike a [`Claim`](super::Claim), it follows etcd in these points:
 //!
 //! - Every older key under `NAME/` is ahead of the contender in the queue, even a key without a lease.
-//! - If the contender's key already exists, the contender writes its value to that key, even before it has won.
-//! - If the key is deleted, the contender has lost, and does not queue again.
+//! - If the contender's key already exists, the contender *adopts* it: it keeps the place, and writes its own value.
+//! - If the key is deleted after the contender has written it, the contender has lost, and does not queue again.
 //! - Once the contender has won, the lease's owner is responsible for the key.
+//!
+//! # Why a cleanup never deletes a winner's key
+//! A caller that times out calls again with the same lease, so several contenders share one key. The cleanup of one may
+//! be executed at any later time. Three rules make that safe:
+//!
+//! 1. A contender wins only after a write of its own to the key, and then it never cleans up.
+//! 2. The key's creator deletes it only if it is unchanged. Then no other contender has written it, so none has won.
+//!    None wins later either: an adopter's write fails once the key is gone.
+//! 3. An adopter cannot know whether an earlier contender has won. So it deletes the key only while an older key is
+//!    ahead, which the same transaction checks. No older key appears later, so this key has never been the first.
+//!
+//! In doubt the key stays, until a new contender adopts it or the lease ends.
 
 use super::{
     Fence, Recipe, RecipeInput, RecipeOutput, Target,
     requests::StepContext,
-    waiter::{WaitError, Waiter},
+    waiter::{OwnKey, WaitError, Waiter},
 };
-use crate::{Operation, Transaction, codec::encode_list};
+use crate::{Compare, Keys, Operation, Relation, Transaction, codec::encode_list};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use iosdb_core::{
-    LeaseId, Span, Time,
+    LeaseId, Revision, Span, Time,
     client::{ExecutionMode, OperationId, Outcome, WhyNotDone},
 };
 
-/// The timeout for deleting the key. The deletion is submitted once: a retry could delete the key of a later contender
-/// with the same lease.
+/// The timeout for deleting the key. It outlasts an outage, because a key without a contender blocks the queue.
 const RELEASE_TIMEOUT: Span = Span::secs(600);
 
 /// The state of a contender. It changes only on the outcome of a request, and on [`RecipeInput::Release`].
@@ -38,27 +49,19 @@ pub enum ContenderState {
     Released,
 }
 
-/// Waits for a lock or for leadership. [`RecipeInput::Release`] deletes the contender's key, if the key is known
-/// to exist. If the write that creates the key has no known outcome yet, the deletion is skipped. Deferring the
-/// deletion would be unsafe: meanwhile the caller may have retried, and a new contender with the same lease may have
-/// won with that key. So, as with etcd, such a key stays until a new contender adopts it or the lease ends.
+/// Waits for a lock or for leadership. Until it has won, [`RecipeInput::Release`] makes it leave the queue.
 #[derive(Clone, Debug)]
 pub struct Contender {
     waiter: Waiter,
     lease: LeaseId,
-    key: Vec<u8>,
+    name: Bytes,
     state: ContenderState,
 }
 
 impl Contender {
     pub fn new(name: Bytes, value: Bytes, lease: LeaseId) -> Self {
-        let target = Target::election(name, value);
-        Self {
-            key: target.key(lease),
-            waiter: Waiter::etcd_compatible(target),
-            lease,
-            state: ContenderState::NotQueued,
-        }
+        let target = Target::election(name.clone(), value);
+        Self { name, waiter: Waiter::etcd_compatible(target), lease, state: ContenderState::NotQueued }
     }
 
     pub fn state(&self) -> &ContenderState {
@@ -70,9 +73,9 @@ impl Contender {
     }
 
     fn complete(&mut self, context: &mut StepContext, request: OperationId, outcome: &Outcome) -> ContenderState {
-        let key_before = self.waiter.own_key().cloned();
+        let has_written = self.waiter.own_key().is_some_and(|key| key.is_own_write);
         let result = self.waiter.complete(context, request, outcome);
-        if key_before.is_some() && key_before.as_ref() != self.waiter.own_key() {
+        if has_written && self.waiter.own_key().is_none() {
             return ContenderState::Lost;
         }
         let is_refused = matches!(outcome, Outcome::NotDone { why: WhyNotDone::Refused(_) });
@@ -80,15 +83,32 @@ impl Contender {
             (Err(WaitError::LeaseEnded | WaitError::Fatal(_)), _) => ContenderState::Failed,
             _ if is_refused => ContenderState::Failed,
             (_, Some(fence)) if self.waiter.is_idle() => ContenderState::Won(fence.clone()),
-            _ if self.waiter.may_have_key() => ContenderState::Queued,
+            _ if self.waiter.may_have_entered() => ContenderState::Queued,
             _ => ContenderState::NotQueued,
         }
     }
 
+    /// The transaction that deletes `key` if no contender can have won with it.
+    fn cleanup(&self, key: &OwnKey) -> Transaction {
+        // An adopter's write may still be on its way. Once it is done, a later write means that a retry has taken over.
+        let is_own = if key.is_own_write { key.is_unchanged() } else { key.fence.compare() };
+        let (if_own, delete) = (Transaction::default().when(is_own), Operation::delete(&key.fence.key));
+        let is_creator = key.is_own_write && key.modified == key.fence.token;
+        if is_creator {
+            return if_own.then(delete);
+        }
+        let (prefix, mut end) = ([&self.name[..], b"/"].concat(), Vec::new());
+        let none_is_older = Compare {
+            keys: Keys::with_prefix(&prefix, b"", &mut end),
+            relation: Relation::Greater,
+            target: crate::Target::Created(Revision(key.fence.token.0.saturating_sub(1))),
+        };
+        if_own.then(Transaction::default().when(none_is_older).otherwise(delete).operation())
+    }
+
     fn release(&mut self, context: &mut StepContext) {
-        if let Some(fence) = self.waiter.own_key().filter(|_| self.state != ContenderState::Lost) {
-            let transaction = Transaction::default().when(fence.compare());
-            let payload = encode_list(&[transaction.then(Operation::delete(&self.key)).operation()]).into();
+        if let Some(key) = self.waiter.own_key().filter(|_| !matches!(self.state, ContenderState::Won(_))) {
+            let payload = encode_list(&[self.cleanup(key).operation()]).into();
             // Id 0 is free, because the waiter's requests have odd ids.
             let (request, deadline) = (OperationId(0), context.now + RELEASE_TIMEOUT);
             context.out.push(RecipeOutput::Submit { request, execution_mode: ExecutionMode::Write, payload, deadline });
@@ -108,8 +128,7 @@ impl Recipe for Contender {
             RecipeInput::Outcome { request, outcome } => self.state = self.complete(context, request, &outcome),
             RecipeInput::Events { watch, payload } => self.waiter.on_deletions(watch, &payload),
             RecipeInput::WatchEnded { watch } => self.waiter.on_watch_ended(watch),
-            RecipeInput::Proclaim { value } => self.waiter.set_value(value),
-            RecipeInput::Wake | RecipeInput::Release => {}
+            RecipeInput::Wake | RecipeInput::Proclaim { .. } | RecipeInput::Release => {}
         }
         if self.is_waiting() {
             self.waiter.set_lease(context, Some(self.lease));

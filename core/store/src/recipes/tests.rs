@@ -14,6 +14,8 @@ use iosdb_core::{
     service::{ApplyContext, Service, Timed, Watchable},
 };
 
+mod contenders;
+
 const TTL: Span = Span::secs(9);
 
 /// A store, its clients, and the script so far. Requests are executed only when the test says so.

@@ -125,7 +125,7 @@ pub(super) struct Waiter {
     watched_keys: Vec<Bytes>,
     /// Whether a key ahead in the queue had a different number of permits.
     has_permit_conflict: bool,
-    /// Whether an attempt to put the key has an unknown outcome, and so may have taken effect.
+    /// Whether an attempt to put the key has been executed, or may have been.
     may_have_entered: bool,
     /// Whether the participant behaves like etcd's own recipes. [`super::contender`] lists what that means.
     is_etcd_compatible: bool,
@@ -133,11 +133,13 @@ pub(super) struct Waiter {
 
 /// The participant's key, which existed when the queue was last read.
 #[derive(Clone, Debug)]
-struct OwnKey {
-    fence: Fence,
+pub(super) struct OwnKey {
+    pub fence: Fence,
     value: Bytes,
     /// The revision of the key's last write.
-    modified: Revision,
+    pub modified: Revision,
+    /// Whether that write is known to be this participant's.
+    pub is_own_write: bool,
     is_holder: bool,
     /// The queue may have changed since it was read.
     is_stale: bool,
@@ -152,7 +154,21 @@ impl OwnKey {
     fn new(pair: &Pair<'_>, value: Bytes) -> Self {
         let fence = Fence { key: Bytes::copy_from_slice(pair.key), token: pair.metadata.created };
         let modified = pair.metadata.modified;
-        Self { fence, value, modified, is_holder: false, is_stale: true, has_unknown_write: false, refused_write: None }
+        Self {
+            fence,
+            value,
+            modified,
+            is_own_write: false,
+            is_holder: false,
+            is_stale: true,
+            has_unknown_write: false,
+            refused_write: None,
+        }
+    }
+
+    /// The condition that nobody has written or deleted the key since.
+    pub fn is_unchanged(&self) -> Compare<'_> {
+        Compare { target: crate::Target::Modified(self.modified), ..self.fence.compare() }
     }
 
     fn matches(&self, pair: &Pair<'_>) -> bool {
@@ -193,13 +209,12 @@ impl Waiter {
     }
 
     /// This participant's key, whether or not it holds a permit.
-    pub fn own_key(&self) -> Option<&Fence> {
-        self.own_key.as_ref().map(|own_key| &own_key.fence)
+    pub fn own_key(&self) -> Option<&OwnKey> {
+        self.own_key.as_ref()
     }
 
-    /// Whether the key exists, or may exist after an unknown outcome.
-    pub fn may_have_key(&self) -> bool {
-        self.own_key.is_some() || self.may_have_entered
+    pub fn may_have_entered(&self) -> bool {
+        self.may_have_entered
     }
 
     /// Whether the participant has no request to send.
@@ -207,8 +222,7 @@ impl Waiter {
         self.next_request().is_none()
     }
 
-    /// Sets a new value for the key. The value is written once the participant holds a permit. An etcd-compatible
-    /// participant writes the value even while waiting.
+    /// Sets a new value for the key. The value is written once the participant holds a permit.
     pub fn set_value(&mut self, value: Bytes) {
         self.target.value = value;
         if let Some(own_key) = &mut self.own_key {
@@ -232,9 +246,9 @@ impl Waiter {
         match &self.own_key {
             None => Some(RequestKind::Enter),
             Some(own_key) if own_key.is_stale => Some(RequestKind::Read),
+            Some(own_key) if self.is_etcd_compatible && !own_key.is_own_write => Some(RequestKind::Proclaim),
             Some(own_key)
-                if (own_key.is_holder || self.is_etcd_compatible)
-                    && (own_key.refused_write.is_some() || own_key.value != self.target.value) =>
+                if own_key.is_holder && (own_key.refused_write.is_some() || own_key.value != self.target.value) =>
             {
                 Some(RequestKind::Proclaim)
             }
@@ -290,10 +304,8 @@ impl Waiter {
             Some(own_key) => {
                 // A delayed retry must not restore an old value, so each attempt requires an unchanged modify revision.
                 let key = &own_key.fence.key[..];
-                let target = crate::Target::Modified(own_key.modified);
-                let last_write = Compare { keys: Keys::One(key), relation: Relation::Equal, target };
                 let put = Put { key, value, lease: PutLease::Keep, previous: false };
-                let transaction = Transaction::default().when(last_write).then(Operation::Put(put));
+                let transaction = Transaction::default().when(own_key.is_unchanged()).then(Operation::Put(put));
                 encode(transaction.otherwise(Operation::get(key)).operation())
             }
             None => {
@@ -332,6 +344,7 @@ impl Waiter {
             Answer::Refused(error) => return Err(WaitError::Fatal(error.to_string())),
             Answer::Fatal(why) => return Err(WaitError::Fatal(why)),
         };
+        self.may_have_entered = true;
         match (kind, &outcomes[..], &mut self.own_key) {
             (RequestKind::Read, [crate::OperationReply::Found(queue)], _) => {
                 return self.process_queue(context, revision, queue);
@@ -341,11 +354,12 @@ impl Waiter {
                 [crate::OperationReply::Written { .. }, crate::OperationReply::Found(queue)],
                 own_key,
             ) => {
-                *own_key = queue.first().map(|newest| OwnKey::new(&newest, value));
+                *own_key = queue.first().map(|newest| OwnKey { is_own_write: true, ..OwnKey::new(&newest, value) });
                 return self.process_queue(context, revision, queue);
             }
             (RequestKind::Proclaim, [crate::OperationReply::Written { .. }], Some(own_key)) => {
                 (own_key.value, own_key.modified, own_key.has_unknown_write) = (value, revision, false);
+                own_key.is_own_write = true;
                 context.report(match own_key.refused_write.take() {
                     Some((_, why)) => Report::NotProclaimed { why },
                     None => Report::Proclaimed { revision },
@@ -369,6 +383,7 @@ impl Waiter {
             return;
         }
         (own_key.value, own_key.modified, own_key.has_unknown_write) = (found.value.clone(), found.modified, false);
+        own_key.is_own_write = false;
         let (wanted, refusal) = match own_key.refused_write.take() {
             // The stored value stays, regardless of which attempt wrote it.
             Some((refused, why)) => {

@@ -26,18 +26,14 @@ pub async fn lock(call: &Call, lock: LockRequest) -> Result<LockResponse, Error>
 /// Waits until `contender` has won the lock or the election. Returns the current revision, and a [`Fence`] with the
 /// contender's key.
 ///
-/// Once the contender's key might have been created, a request that times out or finds no leader is retried. If this
-/// call failed instead, the client would call again with the same lease, and this call's delayed cleanup could delete
-/// the key of the new call.
+/// Once the contender's key might have been created, a request that times out or finds no leader is retried. So the
+/// caller keeps its place through an outage.
 pub(super) async fn acquire(call: &Call, contender: Contender) -> Result<(Revision, Fence), Error> {
     let mut driver = RecipeDriver::start(call, contender);
     loop {
         let result = driver.next_result().await?;
         match (driver.recipe.state().clone(), result) {
-            (ContenderState::Won(fence), Ok((revision, _))) => {
-                driver.finish_without_release();
-                return Ok((revision, fence));
-            }
+            (ContenderState::Won(fence), Ok((revision, _))) => return Ok((revision, fence)),
             (ContenderState::Queued, _) => {}
             (ContenderState::Lost, _) => return Err(error::SESSION_EXPIRED),
             (_, result) => return Err(result.err().unwrap_or(error::UNEXPECTED_REPLY)),

@@ -22,27 +22,21 @@ const RETRY_DELAY: Span = Span::millis(100);
 /// The revision and the store's reply, or the etcd error if the request failed.
 type RequestResult = Result<(Revision, Bytes), Error>;
 
-/// Drives a recipe that sends one request at a time. Dropping the driver makes the recipe release its key, so a call
-/// that fails or is cancelled while it waits leaves no key behind.
+/// Drives a recipe that sends one request at a time. Dropping the driver releases the recipe, so a call that fails or
+/// is cancelled while it waits leaves the queue.
 pub(super) struct RecipeDriver<'c, R: Recipe> {
     call: &'c Call,
     pub recipe: R,
     outputs: Vec<RecipeOutput>,
     /// The open watch: its id in the recipe, and the id of its request to the node.
     watch: Option<(WatchId, RequestId)>,
-    releases_on_drop: bool,
 }
 
 impl<'c, R: Recipe> RecipeDriver<'c, R> {
     pub fn start(call: &'c Call, recipe: R) -> Self {
-        let mut driver = Self { call, recipe, outputs: Vec::new(), watch: None, releases_on_drop: true };
+        let mut driver = Self { call, recipe, outputs: Vec::new(), watch: None };
         driver.step(RecipeInput::Wake);
         driver
-    }
-
-    /// Ends the recipe without releasing its key, which the client then owns.
-    pub fn finish_without_release(mut self) {
-        self.releases_on_drop = false;
     }
 
     fn step(&mut self, input: RecipeInput) {
@@ -109,9 +103,6 @@ impl<'c, R: Recipe> RecipeDriver<'c, R> {
 
 impl<R: Recipe> Drop for RecipeDriver<'_, R> {
     fn drop(&mut self) {
-        if !self.releases_on_drop {
-            return;
-        }
         self.outputs.clear();
         self.step(RecipeInput::Release);
         for output in self.outputs.drain(..) {

@@ -64,7 +64,7 @@ fn cancelled_lock_call_does_not_delete_the_key_of_its_retry() {
         let mut retry = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xa));
         world.resume_requests();
         assert_eq!(retry.next::<LockResponse>(&mut world).unwrap().key, "m/a");
-        assert_eq!(world.member().status.revision.0, 2, "the key was written once, and not deleted");
+        assert_eq!(world.store.get(b"m/a").unwrap().1.created.0, 2, "the key was created once, and not deleted");
         start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
     }
 }

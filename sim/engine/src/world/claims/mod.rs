@@ -569,9 +569,8 @@ fn is_final_refusal(outcome: &Outcome) -> bool {
     }
 }
 
-/// Whether a request proclaims a new value for a leader. Such a request is recognized by its comparison of a key's
-/// modification revision, which no other request of a recipe has.
+/// Whether a request proclaims a value. No other request of a recipe puts a key without naming a lease.
 fn is_proclamation(payload: &[u8]) -> bool {
-    let Some(Operation::If { compares, .. }) = List::<Operation<'_>>::new(payload).items().next() else { return false };
-    compares.items().any(|compare| matches!(compare.target, iosdb_store::Target::Modified(_)))
+    let Some(Operation::If { then, .. }) = List::<Operation<'_>>::new(payload).items().next() else { return false };
+    then.items().any(|operation| matches!(operation, Operation::Put(put) if put.lease == iosdb_store::PutLease::Keep))
 }

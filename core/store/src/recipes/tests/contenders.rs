@@ -1,0 +1,106 @@
+//! Several calls of `Lock` with one lease.
+
+use super::*;
+use crate::recipes::contender::ContenderState::{Queued, Won};
+use rand_chacha::{
+    ChaCha8Rng,
+    rand_core::{RngCore, SeedableRng},
+};
+
+const LEASE: LeaseId = LeaseId(7);
+const UNLOCK: Operation<'_> = Operation::delete(b"m/holder");
+
+fn contender() -> Contender {
+    Contender::new("m".into(), Bytes::new(), LEASE)
+}
+
+fn held_lock() -> Harness {
+    let mut harness = Harness::new();
+    harness.change(Operation::Grant { lease: LEASE, ttl: Span::secs(900) }).change(Operation::put(b"m/holder", b""));
+    harness
+}
+
+#[test]
+fn creator_leaves_the_queue_even_if_its_turn_has_come() {
+    let mut harness = held_lock();
+    harness.start(contender()).answer_all(0).release(0).change(UNLOCK).answer_all(0);
+    assert!(harness.keys().is_empty());
+}
+
+#[test]
+fn retry_keeps_the_place_until_it_is_cancelled_itself() {
+    let mut harness = held_lock();
+    harness.start(contender()).answer_all(0).release(0).start(contender()).answer_all(1).answer_all(0);
+    assert_eq!(harness.keys(), ["m/7", "m/holder"]);
+    assert_eq!(harness.release(1).answer_all(1).keys(), ["m/holder"]);
+}
+
+#[test]
+fn retry_queues_again_if_the_cleanup_overtakes_its_write() {
+    let mut harness = held_lock();
+    harness.start(contender()).answer_all(0).release(0).start(contender()).answer(1).answer_all(0).answer_all(1);
+    assert_eq!(harness.keys(), ["m/7", "m/holder"]);
+}
+
+#[test]
+fn retry_leaves_the_queue_if_it_is_cancelled_during_its_write() {
+    let mut harness = held_lock();
+    harness.start(contender()).answer_all(0).release(0).start(contender()).answer(1).answer(1).release(1);
+    assert_eq!(harness.answer_all(1).answer_all(0).keys(), ["m/holder"]);
+}
+
+/// What can happen next, in any order.
+enum Pending {
+    Input(usize, RecipeInput),
+    Request(usize, OperationId, Bytes),
+    Unlock,
+}
+
+/// Runs three calls, their cancellations and the unlock of the holder. Returns how many calls have won.
+fn run_in_random_order(seed: u64) -> usize {
+    let (mut harness, mut rng) = (held_lock(), ChaCha8Rng::seed_from_u64(seed));
+    let (mut calls, mut wins) = ([contender(), contender(), contender()], [None; 3]);
+    let mut pending = Vec::from_iter((0..3).map(|call| Pending::Input(call, RecipeInput::Wake)));
+    pending.push(Pending::Unlock);
+    while !pending.is_empty() {
+        let mut below = |limit: usize| rng.next_u32() as usize % limit;
+        match pending.swap_remove(below(pending.len())) {
+            Pending::Unlock => _ = harness.change(UNLOCK),
+            Pending::Request(call, request, payload) => {
+                let outcome = if below(8) == 0 {
+                    pending.push(Pending::Request(call, request, payload));
+                    Outcome::Unknown { why: WhyUnknown::Deadline }
+                } else {
+                    Outcome::Done { reply: harness.execute(&payload), revision: harness.store.revision() }
+                };
+                pending.push(Pending::Input(call, RecipeInput::Outcome { request, outcome }));
+            }
+            Pending::Input(call, input) => {
+                let mut out = Vec::new();
+                harness.now = harness.now + Span::secs(1);
+                calls[call].step(harness.now, input, &mut out);
+                pending.extend(out.into_iter().filter_map(|output| match output {
+                    RecipeOutput::Submit { request, payload, .. } => Some(Pending::Request(call, request, payload)),
+                    RecipeOutput::Watch { watch, .. } => Some(Pending::Input(call, RecipeInput::WatchEnded { watch })),
+                    _ => None,
+                }));
+                if let Won(fence) = calls[call].state() {
+                    wins[call] = Some(fence.token);
+                }
+                if matches!(calls[call].state(), Queued | Won(_)) && below(4) == 0 {
+                    pending.push(Pending::Input(call, RecipeInput::Release));
+                }
+            }
+        }
+        let oldest = harness.store.iter().map(|pair| pair.metadata.created).min();
+        assert!(wins.iter().all(|win| win.is_none() || *win == oldest), "seed {seed}: a winner has lost its key");
+    }
+    wins.iter().flatten().count()
+}
+
+#[test]
+fn winner_keeps_its_key_in_any_order_of_writes_and_cancellations() {
+    let mut runs_by_winners = [0; 4];
+    (0..3000).for_each(|seed| runs_by_winners[run_in_random_order(seed)] += 1);
+    assert!(runs_by_winners.iter().all(|runs| *runs > 30), "{runs_by_winners:?}");
+}
