@@ -253,6 +253,11 @@ impl Client {
         self.cluster.choose(cluster);
     }
 
+    /// Sends no further attempt of a write. It completes when its open attempt ends, or else in the next step.
+    pub fn abandon_write(&mut self, operation: OperationId) {
+        self.operations.abandon_write(operation);
+    }
+
     /// The latest time at which the driver must send [`ClientInput::Wake`].
     pub fn deadline(&self) -> Option<Time> {
         let session = self.session.as_ref().filter(|_| self.close_stage == CloseStage::Open);

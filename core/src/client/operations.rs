@@ -30,6 +30,8 @@ pub(super) struct Operation {
     /// The last refusal.
     pub refusal: Option<Refusal>,
     deadline: Time,
+    /// Whether nobody waits for the outcome. The operation then ends as soon as it has no open attempt.
+    is_abandoned: bool,
     phase: Phase,
 }
 
@@ -115,7 +117,7 @@ impl Operation {
     }
 
     pub fn deadline(&self) -> Time {
-        self.deadline
+        if self.is_abandoned && !self.is_open() { Time::ZERO } else { self.deadline }
     }
 
     pub fn is_read(&self) -> bool {
@@ -167,7 +169,7 @@ impl Operation {
             Phase::Open(Attempt { inquiry: Inquiry::Due(at), .. }) => at,
             Phase::Open(open) => open.until,
         };
-        (self.phase, self.deadline.min(end), !self.is_urgent())
+        (self.phase, self.deadline().min(end), !self.is_urgent())
     }
 
     /// Records that an attempt is sent. A quorum read is tried only once: its later attempts are leader reads.
@@ -224,6 +226,7 @@ impl Operations {
             was_redirected,
             refusal: None,
             deadline,
+            is_abandoned: false,
             phase,
         };
         self.add_to_lists(tag, operation.list_keys());
@@ -265,6 +268,14 @@ impl Operations {
         let tags: Vec<Tag> = self.iter().map(|(tag, _)| tag).collect();
         for tag in tags {
             self.change(tag, |operation| operation.deadline = operation.deadline.min(limit));
+        }
+    }
+
+    pub fn abandon_write(&mut self, id: OperationId) {
+        let is_it = |it: &Operation| matches!(it.kind, OperationKind::Write { operation, .. } if operation == id);
+        let tag = self.iter().find_map(|(tag, operation)| is_it(operation).then_some(tag));
+        if let Some(tag) = tag {
+            self.change(tag, |operation| operation.is_abandoned = true);
         }
     }
 

@@ -11,7 +11,7 @@ use crate::{
     exchange::refusal_of_stranger,
     grpc::CallOptions,
     http2::STREAM_OVERHEAD_BYTES,
-    ids::{CallId, HttpOrigin, HttpRequestId, StreamId},
+    ids::{CallId, HttpOrigin, HttpRequestId, RequestId, StreamId},
     json,
     limits::{Limits, ReachedLimits},
     passwords::{PasswordJob, PasswordResult},
@@ -99,8 +99,9 @@ pub struct Gateway {
     outcomes: Vec<(HttpRequestId, Outcome)>,
     unverified: BTreeMap<CallId, Unverified>,
     logins: Vec<(ConnectionId, Result<Caller, String>)>,
-    /// Requests that have no response yet, whether or not the driver has taken them.
-    unanswered_requests: BTreeSet<StreamId>,
+    /// Requests that have no response yet, whether or not the driver has taken them. Each has its last request to the
+    /// store, if any.
+    unanswered_requests: BTreeMap<StreamId, Option<RequestId>>,
     /// The number of calls and unanswered requests, by connection. Idle connections are not listed.
     in_flight_counts: BTreeMap<ConnectionId, usize>,
     response_counts: BTreeMap<u16, u64>,
@@ -130,7 +131,7 @@ impl Gateway {
             stream_by_call: BTreeMap::new(),
             call_by_stream: BTreeMap::new(),
             requests: Vec::new(),
-            unanswered_requests: BTreeSet::new(),
+            unanswered_requests: BTreeMap::new(),
             in_flight_counts: BTreeMap::new(),
             response_counts: BTreeMap::new(),
             refused_calls: 0,
@@ -419,7 +420,7 @@ impl Gateway {
     pub fn respond_to(&mut self, id: HttpRequestId, response: Response<Bytes>) {
         match id.0 {
             HttpOrigin::ReadinessCheck(check) => self.calls.readiness_checked(check, response.status().is_success()),
-            HttpOrigin::Client(stream) if self.unanswered_requests.remove(&stream) => {
+            HttpOrigin::Client(stream) if self.unanswered_requests.remove(&stream).is_some() => {
                 self.decrement_in_flight(stream.connection);
                 if let Some(protocol) = self.protocol_mut(stream.connection) {
                     protocol.respond(stream.number, response);
@@ -441,7 +442,14 @@ impl Gateway {
         payload: Bytes,
     ) {
         let deadline = now + self.calls.request_timeout();
-        self.calls.execute(now, id, StoreRequest { execution_mode, caller, payload, deadline, is_urgent: false });
+        let request =
+            self.calls.execute(now, id, StoreRequest { execution_mode, caller, payload, deadline, is_urgent: false });
+        if let HttpOrigin::Client(stream) = id.0 {
+            match self.unanswered_requests.get_mut(&stream) {
+                Some(last) => *last = Some(request),
+                None => self.calls.abandon_write(request),
+            }
+        }
     }
 
     /// The outcomes of [`Gateway::execute`].
@@ -716,7 +724,8 @@ impl Gateway {
 
     fn cancel_all(&mut self, connection: ConnectionId) {
         let calls = self.call_by_stream.range(StreamId::all_of(connection)).map(|(stream, _)| stream);
-        let streams = calls.chain(self.unanswered_requests.range(StreamId::all_of(connection)));
+        let streams =
+            calls.chain(self.unanswered_requests.range(StreamId::all_of(connection)).map(|(stream, _)| stream));
         for stream in streams.copied().collect::<Vec<_>>() {
             self.cancel(stream);
         }
@@ -726,7 +735,8 @@ impl Gateway {
         if let Some(call) = self.call_by_stream.get(&stream).copied() {
             self.detach(call, Some(&error::CANCELLED));
             self.calls.cancel(call);
-        } else if self.unanswered_requests.remove(&stream) {
+        } else if let Some(request) = self.unanswered_requests.remove(&stream) {
+            request.into_iter().for_each(|request| self.calls.abandon_write(request));
             self.decrement_in_flight(stream.connection);
         }
     }
@@ -762,7 +772,7 @@ impl Gateway {
             Event::Request { stream, request } => {
                 let caller = self.caller_of(connection, request.headers().get(http::header::USER_AGENT));
                 *self.in_flight_counts.entry(connection).or_default() += 1;
-                self.unanswered_requests.insert(stream_id(stream));
+                self.unanswered_requests.insert(stream_id(stream), None);
                 let (id, scope) = (HttpRequestId(HttpOrigin::Client(stream_id(stream))), self.scope(connection));
                 self.accept_request(connection, HttpRequest { id, scope, caller, request });
             }

@@ -350,7 +350,7 @@ impl Calls {
     // ---- The node.
 
     /// Executes a store request for the driver. The outcome is reported as [`CallOutput::Executed`].
-    pub fn execute(&mut self, now: Time, id: HttpRequestId, request: StoreRequest) {
+    pub fn execute(&mut self, now: Time, id: HttpRequestId, request: StoreRequest) -> RequestId {
         // A follower would forward an unauthenticated write into the log. To prevent that, submit a read instead, which
         // gets the same denial.
         let is_write = request.execution_mode == ExecutionMode::Write;
@@ -363,6 +363,12 @@ impl Calls {
         let mut shared = self.shared.borrow_mut();
         let id = shared.new_request(recipient);
         shared.sessions.submit(now, id, request);
+        id
+    }
+
+    /// Ends the retries of a write of [`Calls::execute`]. Its outcome is still reported.
+    pub fn abandon_write(&mut self, request: RequestId) {
+        self.shared.borrow_mut().sessions.abandon_write(request);
     }
 
     pub fn take_inputs(&mut self, node: &mut impl Extend<Input>) {

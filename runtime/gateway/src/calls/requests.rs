@@ -26,11 +26,23 @@ use std::{
 
 /// How long the cluster may take to execute a request, as in etcd with its default settings.
 pub const REQUEST_TIMEOUT: Span = Span::secs(7);
-/// The limit for a slow cluster or a patient caller. A request stays in its session after its caller has gone.
+/// The limit for a slow cluster or a patient caller. A request may stay in its session after its caller has gone.
 const REQUEST_TIMEOUT_MAX: Span = Span::secs(60);
 
 fn read_only() -> Error {
     Error::with_text(Code::FailedPrecondition, "nothing can be changed while reads are stale")
+}
+
+/// Ends the retries of a write when its call stops waiting for it.
+struct AbandonOnDrop<'c> {
+    call: &'c Call,
+    request: RequestId,
+}
+
+impl Drop for AbandonOnDrop<'_> {
+    fn drop(&mut self) {
+        self.call.shared.borrow_mut().sessions.abandon_write(self.request);
+    }
 }
 
 impl Shared {
@@ -121,6 +133,8 @@ impl Call {
                 StoreRequest { execution_mode, caller: self.caller.clone(), payload, deadline, is_urgent },
             );
         });
+        // A late keep-alive does no harm, and may save the lease.
+        let _guard = (!is_urgent).then(|| AbandonOnDrop { call: self, request });
         match self.completion(request).await {
             Completion::Store(outcome) => Ok(outcome),
             _ => Err(error::UNEXPECTED_REPLY),

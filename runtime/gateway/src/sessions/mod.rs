@@ -67,13 +67,14 @@ pub(crate) struct StoreRequest {
     pub is_urgent: bool,
 }
 
-/// A write that has not been sent a second time.
+/// The progress of a write.
 #[derive(Debug)]
-enum RetryableWrite {
+enum WriteStage {
     /// The first attempt has no outcome yet.
     Sent(StoreRequest),
     /// The first attempt was refused, and the linearizable read has no outcome yet.
     AwaitsRead(StoreRequest),
+    SentAgain,
 }
 
 #[derive(Debug)]
@@ -86,11 +87,12 @@ pub(crate) struct Sessions {
     seed: u64,
     outbox: Outbox,
     /// The tenant and the size of each large request that has no outcome yet. This memory is counted here, not per
-    /// call, because a request stays in its session after its call is cancelled.
+    /// call, because a request may stay in its session after its call is cancelled.
     large_requests: BTreeMap<RequestId, (Tenant, usize)>,
     /// The total size of `large_requests` for each tenant.
     large_bytes: Shares,
-    writes: BTreeMap<RequestId, RetryableWrite>,
+    /// Each pending write, with the index of its session.
+    writes: BTreeMap<RequestId, (usize, WriteStage)>,
 }
 
 impl Sessions {
@@ -134,13 +136,19 @@ impl Sessions {
             self.large_requests.insert(id, (tenant, bytes));
             self.large_bytes.add(tenant, bytes);
         }
-        if request.execution_mode == ExecutionMode::Write {
-            self.writes.insert(id, RetryableWrite::Sent(request.clone()));
-        }
-        self.submit_to_session(now, id, request);
+        let stage = (request.execution_mode == ExecutionMode::Write).then(|| WriteStage::Sent(request.clone()));
+        self.submit_to_session(now, id, request, stage);
     }
 
-    fn submit_to_session(&mut self, now: Time, id: RequestId, request: StoreRequest) {
+    /// Stops retrying a write whose caller has gone. The caller may continue at another member, and a retry after an
+    /// outage would undo what it does there. An attempt that the node already has may still take effect.
+    pub fn abandon_write(&mut self, id: RequestId) {
+        if let Some((index, _)) = self.writes.remove(&id) {
+            self.pool[index].abandon_write(id);
+        }
+    }
+
+    fn submit_to_session(&mut self, now: Time, id: RequestId, request: StoreRequest, stage: Option<WriteStage>) {
         let StoreRequest { execution_mode, caller, payload, deadline, is_urgent } = request;
         let Limits { session_requests_max, sessions_max, .. } = self.limits;
         let tenant = caller.borrowed().tenant();
@@ -158,6 +166,7 @@ impl Sessions {
         }
         self.tenant_and_urgency.resize(self.pool.len(), Default::default());
         self.tenant_and_urgency[index] = (tenant, is_urgent);
+        self.writes.extend(stage.map(|stage| (id, (index, stage))));
         // `StoreRequest::is_urgent` only selects the session. `is_urgent` in `ClientInput::Submit` gives a request
         // priority within its session, and only lease refreshes get that priority.
         let is_urgent = iosdb_store::is_refresh(&payload);
@@ -219,8 +228,8 @@ impl Sessions {
     pub fn next_outcome(&mut self, now: Time) -> Option<(RequestId, Outcome)> {
         loop {
             let (id, outcome) = self.outbox.outcomes.pop_front()?;
-            if let Some(request) = self.next_request(id, &outcome) {
-                self.submit_to_session(now, id, request);
+            if let Some((request, stage)) = self.next_request(id, &outcome) {
+                self.submit_to_session(now, id, request, Some(stage));
                 continue;
             }
             if let Some((tenant, bytes)) = self.large_requests.remove(&id) {
@@ -232,17 +241,17 @@ impl Sessions {
 
     /// The request that follows `outcome`, or `None` if that outcome is final. If the read fails, its error is the
     /// outcome of the write: the refusal may be stale.
-    fn next_request(&mut self, id: RequestId, outcome: &Outcome) -> Option<StoreRequest> {
-        match (self.writes.remove(&id)?, outcome) {
+    fn next_request(&mut self, id: RequestId, outcome: &Outcome) -> Option<(StoreRequest, WriteStage)> {
+        match (self.writes.remove(&id)?.1, outcome) {
             (
-                RetryableWrite::Sent(write),
+                WriteStage::Sent(write),
                 Outcome::NotDone { why: WhyNotDone::Refused(Refusal::Alarm(_) | Refusal::Full { .. }) },
             ) => {
-                self.writes.insert(id, RetryableWrite::AwaitsRead(write.clone()));
+                let stage = WriteStage::AwaitsRead(write.clone());
                 let execution_mode = ExecutionMode::Read(ReadMode::Leader);
-                Some(StoreRequest { execution_mode, payload: empty_request(), ..write })
+                Some((StoreRequest { execution_mode, payload: empty_request(), ..write }, stage))
             }
-            (RetryableWrite::AwaitsRead(write), Outcome::Done { .. }) => Some(write),
+            (WriteStage::AwaitsRead(write), Outcome::Done { .. }) => Some((write, WriteStage::SentAgain)),
             _ => None,
         }
     }

@@ -10,7 +10,7 @@
 use crate::ids::RequestId;
 use iosdb_core::{
     ClusterId, ConnectionId, Input, NodeId, Time,
-    client::{Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, Outcome},
+    client::{Client, ClientInput, ClientNote, ClientOptions, ClientOutput, EndpointId, OperationId, Outcome},
     message::{Body, ClientRequest, ClientResponse, ClusterInfo},
 };
 use std::collections::{BTreeMap, VecDeque};
@@ -63,6 +63,10 @@ impl Session {
 
     pub fn receive(&mut self, now: Time, response: ClientResponse, outbox: &mut Outbox) {
         self.step(now, ClientInput::Received { endpoint: NODE, response }, outbox);
+    }
+
+    pub fn abandon_write(&mut self, id: RequestId) {
+        self.client.abandon_write(OperationId(id.0));
     }
 
     /// The node has closed the connection.

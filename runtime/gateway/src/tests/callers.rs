@@ -70,3 +70,17 @@ fn reads_watches_and_administration_have_their_caller() {
     let callers: Vec<_> = requests.map(|request| request.caller.clone()).collect();
     assert_eq!(callers, vec![alice.with_program("etcdctl"); 3]);
 }
+
+#[test]
+fn write_of_the_driver_is_not_sent_once_its_caller_has_gone() {
+    let mut world = World::new();
+    world.gateway.connect(OTHER_CONNECTION);
+    post(&mut world, "/request", "wget");
+    let request = world.gateway.take_requests().remove(0);
+    let payload = encode_list(&[Operation::put(b"a", b"")]).into();
+    // The write has to wait for a session.
+    world.gateway.execute(world.now, request.id, request.caller, ExecutionMode::Write, payload);
+    world.gateway.disconnect(OTHER_CONNECTION);
+    world.run();
+    assert_eq!((world.gateway.take_outcomes().len(), world.store.get(b"a")), (1, None));
+}

@@ -11,6 +11,10 @@ use crate::{
         response_op::Response,
     },
 };
+use iosdb_core::{
+    Span,
+    message::{ClientResponse, Refusal},
+};
 use iosdb_store::{List, Operation};
 
 fn all() -> RangeRequest {
@@ -224,4 +228,27 @@ fn values_and_requests_may_be_as_large_as_in_etcd() {
     assert_eq!(put(&mut world, VALUE_MAX + 1), failure(Code::InvalidArgument, "etcdserver: request is too large"));
     let error = "grpc: received message larger than max (2097160 vs. 2097152)";
     assert_eq!(put(&mut world, 2 << 20), failure(Code::ResourceExhausted, error));
+}
+
+/// The mutex of etcd's Go client unlocks by a plain deletion, and takes the same key the next time.
+#[test]
+fn write_is_retried_only_while_its_caller_waits() {
+    for is_cancelled in [false, true] {
+        let mut world = World::new();
+        world.put("m/a", "");
+        world.stalled_requests = Some(Vec::new());
+        let mut call = world.open("/etcdserverpb.KV/DeleteRange", &[]);
+        call.send(&DeleteRangeRequest { key: bytes("m/a"), ..Default::default() });
+        call.close();
+        world.run();
+        if is_cancelled {
+            call.sender.send_reset(h2::Reason::CANCEL);
+            world.run();
+        }
+        let (connection, lost) = world.stalled_requests.take().unwrap().remove(0);
+        let refused = ClientResponse::Refused { request: lost.key(), refusal: Refusal::Deposed { leader: None } };
+        world.gateway.node_responded(world.now, connection, refused);
+        world.wait(Span::secs(1));
+        assert_eq!(world.store.get(b"m/a").is_some(), is_cancelled);
+    }
 }
