@@ -1,7 +1,7 @@
 //! etcd's `Election` service, with which clients elect a leader among themselves. In this file, *leader* means the
 //! winning client, not the leader of the cluster.
 
-use super::{OperationResult, decode, key_value, locks, only_result, recipes::RecipeDriver, request};
+use super::{OperationResult, decode, key_value, locks, only_result, recipes::RecipeDriver};
 use crate::{
     calls::Call,
     error::{self, Error},
@@ -10,7 +10,7 @@ use crate::{
         ResignRequest, ResignResponse,
     },
 };
-use iosdb_core::{LeaseId, Revision, client::ExecutionMode};
+use iosdb_core::{LeaseId, Revision};
 use iosdb_store::{
     Operation, Transaction,
     recipes::{Contender, Fence, Observer},
@@ -27,24 +27,20 @@ pub async fn campaign(call: &Call, campaign: CampaignRequest) -> Result<Campaign
 pub async fn proclaim(call: &Call, proclaim: ProclaimRequest) -> Result<ProclaimResponse, Error> {
     let leader = proclaim.leader.ok_or(error::MISSING_LEADER_KEY)?;
     let put = Operation::put_with_lease(&leader.key, &proclaim.value, LeaseId(leader.lease.cast_unsigned()));
-    let (revision, is_leader) = write_if_leader(call, &leader, put).await?;
+    let (revision, is_leader) = locks::write_if(call, fence_of(&leader).compare(), put).await?;
     if is_leader { Ok(ProclaimResponse { header: call.header(revision) }) } else { Err(error::NOT_ELECTED) }
 }
 
 /// Gives up the leadership. It is not an error if the leadership is already lost.
 pub async fn resign(call: &Call, resign: ResignRequest) -> Result<ResignResponse, Error> {
     let leader = resign.leader.ok_or(error::MISSING_LEADER_KEY)?;
-    let (revision, _) = write_if_leader(call, &leader, Operation::delete(&leader.key)).await?;
+    let deletion = Transaction::default().when(fence_of(&leader).compare()).then(Operation::delete(&leader.key));
+    let revision = locks::release(call, &leader.key, deletion.operation()).await?;
     Ok(ResignResponse { header: call.header(revision) })
 }
 
-/// Executes an operation if the leader's key still exists. Returns the current revision, and whether the key existed.
-async fn write_if_leader(call: &Call, leader: &LeaderKey, operation: Operation<'_>) -> Result<(Revision, bool), Error> {
-    let fence = Fence { key: leader.key.clone(), token: Revision(leader.rev.cast_unsigned()) };
-    let transaction = Transaction::default().when(fence.compare()).then(operation);
-    let (revision, reply) = call.execute(ExecutionMode::Write, request(transaction.operation())).await?;
-    let OperationResult::Branch { succeeded, .. } = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
-    Ok((revision, succeeded))
+fn fence_of(leader: &LeaderKey) -> Fence {
+    Fence { key: leader.key.clone(), token: Revision(leader.rev.cast_unsigned()) }
 }
 
 /// Waits for the result of the observer's next read, and returns the leader in that result, if any.

@@ -10,7 +10,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, Span, client::ExecutionMode};
 use iosdb_store::{
-    Operation,
+    Compare, Keys, Operation, Relation, Target, Transaction,
     recipes::{Contender, ContenderState, Fence},
 };
 
@@ -53,7 +53,39 @@ pub(super) async fn lease_or_grant(call: &Call, lease: i64) -> Result<LeaseId, E
 }
 
 pub async fn unlock(call: &Call, unlock: UnlockRequest) -> Result<UnlockResponse, Error> {
-    let (revision, reply) = call.execute(ExecutionMode::Write, request(Operation::delete(&unlock.key))).await?;
-    only_result(&reply)?;
+    let revision = release(call, &unlock.key, Operation::delete(&unlock.key)).await?;
     Ok(UnlockResponse { header: call.header(revision) })
+}
+
+/// Executes the `deletion` of a holder's key, and returns the current revision.
+///
+/// An attempt may be delayed until its caller has given up and has won the key again, which writes it. So an attempt
+/// spares a key that is newer than what this member knows. That may also be the caller's key, if the member lags. So a
+/// call that still waits makes another attempt. After an outage it first pauses for about as long again, because its
+/// cancellation may be waiting for TCP's backoff.
+pub(super) async fn release(call: &Call, key: &[u8], deletion: Operation<'_>) -> Result<Revision, Error> {
+    let (mut known, timeout) = call.with_member(|member| (member.status.revision, member.status.timeout));
+    let (late_at, deadline) = (call.now() + timeout, call.request_deadline());
+    loop {
+        let is_known =
+            Compare { keys: Keys::One(key), relation: Relation::Less, target: Target::Modified(known.next()) };
+        match write_if(call, is_known, deletion).await? {
+            (revision, true) => return Ok(revision),
+            _ if call.now() >= deadline => return Err(error::TIMED_OUT),
+            (revision, false) => known = revision,
+        }
+        call.sleep(call.now().since(late_at)).await;
+    }
+}
+
+/// Returns the current revision, and whether the condition held.
+pub(super) async fn write_if(
+    call: &Call,
+    condition: Compare<'_>,
+    write: Operation<'_>,
+) -> Result<(Revision, bool), Error> {
+    let transaction = Transaction::default().when(condition).then(write);
+    let (revision, reply) = call.execute(ExecutionMode::Write, request(transaction.operation())).await?;
+    let OperationResult::Branch { succeeded, .. } = only_result(&reply)? else { return Err(error::UNEXPECTED_REPLY) };
+    Ok((revision, succeeded))
 }

@@ -209,3 +209,32 @@ fn lock_requests_leave_the_urgent_session_to_keep_alives() {
     world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
     assert_eq!(world.last_store_request().0, ordinary_connection);
 }
+
+#[test]
+fn delayed_release_deletes_a_newer_key_only_while_its_caller_waits() {
+    for [resigns, is_cancelled, is_late] in (0..8).map(|bits| [1, 2, 4].map(|bit| bits & bit != 0)) {
+        let mut world = world();
+        let campaign = CampaignRequest { name: bytes("m"), lease: 0xa, value: bytes("") };
+        let CampaignResponse { leader, .. } = world.call("/v3electionpb.Election/Campaign", &campaign).unwrap();
+        world.stalled_requests = Some(Vec::new());
+        let mut release = match resigns {
+            true => start_pending_call(&mut world, "/v3electionpb.Election/Resign", &ResignRequest { leader }),
+            false => start_pending_call(&mut world, "/v3lockpb.Lock/Unlock", &UnlockRequest { key: bytes("m/a") }),
+        };
+        if is_cancelled && !is_late {
+            release.sender.send_reset(h2::Reason::CANCEL);
+        }
+        world.wait(Span::secs(is_late.into()));
+        let delayed = world.stalled_requests.take();
+        world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
+        world.stalled_requests = delayed;
+        world.resume_requests();
+        assert_eq!(world.store.get(b"m/a").is_some(), is_cancelled || is_late);
+        if is_cancelled && is_late {
+            release.sender.send_reset(h2::Reason::CANCEL);
+            world.run();
+        }
+        world.wait(Span::secs(1));
+        assert_eq!(world.store.get(b"m/a").is_some(), is_cancelled);
+    }
+}
