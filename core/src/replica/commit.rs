@@ -196,8 +196,8 @@ impl Replica {
     pub(super) fn after_commit(&mut self, turn: &mut Turn) {
         let commit_index = self.log.commit_index();
         if let Role::Leader(leader) = &mut self.role {
-            if leader.window.at(commit_index).is_some() {
-                leader.clock.advance(turn.now);
+            if let Some(slot) = leader.window.at(commit_index) {
+                leader.clock.committed(turn.now, slot.proposed_at);
             }
             leader.window.retire(commit_index);
             if !leader.recovery_plan.is_empty() {

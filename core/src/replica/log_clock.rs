@@ -7,8 +7,14 @@
 //!
 //! Time is added in bounded steps: one for each commit, and one for each heartbeat of an idle leader. So a period in
 //! which nothing can be committed counts as one step, however long it is and however much is proposed in it. Clients
-//! could not refresh their leases in that period. A slow cluster gains a step with each commit, so its leases end.
-//! Log time may lag behind real time, which is always safe. It runs ahead of real time only by the drift of the clocks.
+//! could not refresh their leases in that period.
+//!
+//! A step is at most a second, unless commits are slow. Then it may be as long as the quickest of the last three
+//! commits, so that leases still end on time. Each of the three is proposed after the one before has ended. So one
+//! outage, pause, stalled sync or jump of the clock lengthens only one of them, and leaves the step as it was.
+//!
+//! No step is longer than the time that has passed. So log time may lag behind real time, which is always safe, and
+//! runs ahead of it only by the drift of the clocks.
 //!
 //! A stamp also records the leader's view and the index from which the leader counted time, because the batch may be
 //! committed after batches of another leader ([`StampFilter`](crate::service::session::StampFilter)).
@@ -26,8 +32,10 @@ use crate::{
     time::{Expiries, Span, Time},
 };
 
-/// The longest step of log time, unless two heartbeats take longer.
+/// The longest step of log time, unless two heartbeats take longer or commits are slow.
 pub const STAMP_STEP_MAX: Span = Span::secs(1);
+/// The longest step while commits are slow. A commit may wait for two syncs, and a cluster works with syncs of 5 s.
+const SLOW_STEP_MAX: Span = Span::secs(10);
 /// The shortest time between two ticks.
 const TICK_MIN: Span = Span::millis(1);
 /// The bounds of the time between two ticks at which nothing expires.
@@ -49,22 +57,42 @@ pub(super) struct LogClock {
     /// The log time after the last step, and the local time of that step.
     reading: (Time, Time),
     last_stamp: Time,
-    step_max: Span,
+    /// The longest step while commits are quick.
+    quick_step_max: Span,
+    /// The times from proposal to commit of the last batches that did not overlap, the newest first.
+    latencies: [Span; 3],
+    /// When the newest of them was committed.
+    measured_at: Time,
 }
 
 impl LogClock {
     pub(super) fn new(start: Time, now: Time, options: &Options) -> Self {
-        let step_max = STAMP_STEP_MAX.max(options.heartbeat.times(2));
-        Self { start, reading: (start, now), last_stamp: start, step_max }
+        let quick_step_max = STAMP_STEP_MAX.max(options.heartbeat.times(2));
+        Self { start, reading: (start, now), last_stamp: start, quick_step_max, ..Self::default() }
+    }
+
+    fn step_max(&self) -> Span {
+        self.latencies.into_iter().fold(SLOW_STEP_MAX, Span::min).max(self.quick_step_max)
     }
 
     pub(super) fn read(&self, now: Time) -> Time {
         let (last, at) = self.reading;
-        last + now.since(at).min(self.step_max)
+        last + now.since(at).min(self.step_max())
     }
 
     pub(super) fn advance(&mut self, now: Time) {
         self.reading = (self.read(now), now);
+    }
+
+    /// Takes the step for a commit. Its latency changes only later steps, so log time never goes back.
+    pub(super) fn committed(&mut self, now: Time, proposed_at: Time) {
+        self.advance(now);
+        let (latency, [newest, second, _]) = (now.since(proposed_at), self.latencies);
+        if proposed_at >= self.measured_at {
+            (self.latencies, self.measured_at) = ([latency, newest, second], now);
+        } else {
+            self.latencies[0] = newest.min(latency);
+        }
     }
 
     /// Issues log time for a batch proposed now.
@@ -80,7 +108,7 @@ impl LogClock {
         let service = service.map(|end| log_time + tick_interval(end.since(log_time)).min(time_in_office));
         let target = Time::earlier(session, service)?.max(log_time + TICK_MIN);
         let (last, at) = self.reading;
-        (self.last_stamp < target).then(|| at + target.since(last)).filter(|_| target <= last + self.step_max)
+        (self.last_stamp < target).then(|| at + target.since(last)).filter(|_| target <= last + self.step_max())
     }
 }
 
@@ -126,6 +154,32 @@ mod tests {
         let expiries = Expiries { service: Some(at(60)), ..Expiries::default() };
         let tick = LogClock::new(Time::ZERO, at(5), &Options::default()).tick_at(&expiries);
         assert_eq!(tick, Some(at(5) + Span::millis(125)));
+    }
+
+    /// The log time that an outage adds after these proposals and commits, in seconds.
+    fn step_after(commits: &[(u64, u64)]) -> u64 {
+        let mut clock = LogClock::new(Time::ZERO, Time::ZERO, &Options::default());
+        commits.iter().for_each(|&(proposed, committed)| clock.committed(at(committed), at(proposed)));
+        clock.read(at(1000)).since(clock.reading.0).0 / Span::secs(1).0
+    }
+
+    #[test]
+    fn step_follows_the_quickest_of_three_commits_up_to_a_bound() {
+        assert_eq!(step_after(&[(0, 3), (3, 6)]), 1);
+        assert_eq!(step_after(&[(0, 3), (3, 5), (5, 9)]), 2);
+        assert_eq!(step_after(&[(0, 60), (60, 120), (120, 180)]), 10);
+    }
+
+    #[test]
+    fn one_stall_leaves_the_step_as_it_was_however_many_batches_it_delays() {
+        assert_eq!(step_after(&[(0, 60), (1, 60), (2, 61), (3, 62), (4, 63)]), 1);
+        assert_eq!(step_after(&[(0, 2), (2, 4), (4, 6), (6, 60), (7, 60), (8, 60)]), 2);
+    }
+
+    #[test]
+    fn one_quick_commit_shortens_the_step() {
+        assert_eq!(step_after(&[(0, 5), (5, 10), (10, 15), (15, 15)]), 1);
+        assert_eq!(step_after(&[(0, 5), (5, 10), (10, 15), (14, 15)]), 1);
     }
 
     #[test]

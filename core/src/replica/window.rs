@@ -21,6 +21,7 @@ pub struct Slot {
     pub late_delegates: NodeSet,
     /// The members to which the leader first sent the proposal, if it chose a subset (thrifty mode); otherwise `None`.
     pub targets: Option<NodeSet>,
+    pub proposed_at: Time,
     /// When the proposal was last sent.
     pub sent: Time,
     /// How many times the leader has retransmitted the proposal.
@@ -87,6 +88,7 @@ impl Window {
             coordinator,
             late_delegates: NodeSet::EMPTY,
             targets,
+            proposed_at: now,
             sent: now,
             resent: 0,
             copies: ResentCopies::default(),

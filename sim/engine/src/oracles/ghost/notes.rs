@@ -7,7 +7,7 @@ use iosdb_core::{Digest, Incarnation, Index, NodeId, NodeSet, Note, Sequence, Se
 impl Ghost {
     fn check_committed(&mut self, node: NodeId, index: Index, digest: Digest) -> Result<(), Finding> {
         if let Some(view) = self.member(node).volatile.last_led_view {
-            self.record_work(view);
+            self.record_commit(view, index);
         }
         self.check_chosen(node, "commits", index, digest)
     }
@@ -42,7 +42,7 @@ impl Ghost {
                 self.check_leader(node, view, "proposes in")?;
                 // The heartbeat of an idle leader may leave after a proposal of the same step.
                 self.record_heartbeat(view);
-                self.stamps.record_proposal(view, index);
+                self.stamps.record_proposal(now, view, index);
                 self.checks.count(Oracle::Window);
                 self.checks.count(Oracle::Proposal);
                 self.checks.count(Oracle::Agreement);

@@ -41,8 +41,14 @@ struct ViewStamps {
     /// The sum of the times between those moments, each cut to one step.
     working_time: Span,
     last_proposed: Index,
-    /// The working time at each proposal that has not been sent.
-    proposals: BTreeMap<Index, Span>,
+    /// The working time and the slow step at each proposal that has not been sent.
+    proposals: BTreeMap<Index, (Span, Span)>,
+    /// The proposals above the leader's commit index: when each was made, and whether it is committed.
+    in_flight: BTreeMap<Index, (Time, bool)>,
+    /// The end of the first slow commit since the last quick one.
+    slow_since: Option<Time>,
+    /// The latency of the last commit, if it is slow and one stall cannot explain that. Otherwise zero.
+    slow_step: Span,
     /// The stamp that lagged most behind the working time, and the working time at its proposal.
     baseline: (Time, Span),
 }
@@ -72,10 +78,11 @@ impl Stamps {
         *last = index.max(*last);
     }
 
-    pub(super) fn record_proposal(&mut self, view: View, index: Index) {
+    pub(super) fn record_proposal(&mut self, now: Time, view: View, index: Index) {
         if let Some(stamps) = self.views.get_mut(&view) {
             stamps.last_proposed = index;
-            stamps.proposals.insert(index, stamps.working_time);
+            stamps.proposals.insert(index, (stamps.working_time, stamps.slow_step));
+            stamps.in_flight.insert(index, (now, false));
         }
     }
 
@@ -107,7 +114,7 @@ impl Ghost {
         }
     }
 
-    /// How much of a period without commits may count as log time.
+    /// How much of a period without commits may count as log time, while commits are quick.
     fn step_max(&self) -> Span {
         STAMP_STEP_MAX.max(self.options.heartbeat.times(2))
     }
@@ -118,9 +125,24 @@ impl Ghost {
         }
     }
 
-    pub(super) fn record_work(&mut self, view: View) {
+    pub(super) fn record_commit(&mut self, view: View, index: Index) {
+        self.record_work(view);
+        let Some(mut stamps) = self.stamps.views.remove(&view) else { return };
+        stamps.in_flight.entry(index).and_modify(|(_, is_committed)| *is_committed = true);
+        while let Some(first) = stamps.in_flight.first_entry().filter(|first| first.get().1) {
+            let (proposed_at, _) = first.remove();
+            let latency = self.max_clock_advance(self.now.since(proposed_at));
+            stamps.slow_since = (latency > self.step_max()).then(|| stamps.slow_since.unwrap_or(self.now));
+            let is_lasting = stamps.slow_since.is_some_and(|since| since <= proposed_at);
+            stamps.slow_step = if is_lasting { latency } else { Span::ZERO };
+        }
+        self.stamps.views.insert(view, stamps);
+    }
+
+    fn record_work(&mut self, view: View) {
         let Some(stamps) = self.stamps.views.get(&view) else { return };
-        let total = stamps.working_time + self.max_clock_advance(self.now.since(stamps.worked_at)).min(self.step_max());
+        let step = self.step_max().max(stamps.slow_step);
+        let total = stamps.working_time + self.max_clock_advance(self.now.since(stamps.worked_at)).min(step);
         self.stamps.views.entry(view).and_modify(|stamps| (stamps.worked_at, stamps.working_time) = (self.now, total));
     }
 
@@ -135,10 +157,11 @@ impl Ghost {
         }
         stamps.last = (index, stamp);
         self.checks.count(Oracle::LogTime);
-        let working_time = stamps.proposals.remove(&index).unwrap_or(stamps.working_time);
+        let (working_time, slow_step) =
+            stamps.proposals.remove(&index).unwrap_or((stamps.working_time, stamps.slow_step));
         let earned = stamps.baseline.0 + Span(working_time.0.saturating_sub(stamps.baseline.1.0));
         stamps.baseline = (earned.min(stamp), working_time);
-        let limit = earned + step;
+        let limit = earned + step.max(slow_step);
         if (last_time..=limit).contains(&stamp) {
             return Ok(());
         }
