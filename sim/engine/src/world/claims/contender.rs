@@ -1,15 +1,21 @@
 //! An application that takes a lock the way an etcd client does: a [`Claim`] keeps a lease alive, and a [`Contender`]
 //! uses that lease to wait for the lock. The application makes the same reports as a [`Claim`] that takes the lock
-//! itself, so the same checks apply to both.
+//! itself, so the same checks apply to both. After a timeout, it cancels the contender, and starts another one with
+//! the same lease.
 
 use super::{CLAIM_NAME, ID_RANGE_SIZE};
 use bytes::Bytes;
-use iosdb_core::{Time, client::OperationId};
+use iosdb_core::{
+    Span, Time,
+    client::{OperationId, WatchId},
+};
 use iosdb_store::recipes::{Claim, Contender, ContenderState, Holding, Recipe, RecipeInput, RecipeOutput, Report};
 
-/// The contender's requests are numbered from here. The requests of the claim that keeps the lease alive have lower
-/// numbers.
-const FIRST_CONTENDER_REQUEST: u64 = ID_RANGE_SIZE / 2;
+/// The requests and watches of contenders are numbered from here. The requests of the claim that keeps the lease alive
+/// have lower numbers.
+const FIRST_CONTENDER_ID: u64 = ID_RANGE_SIZE / 2;
+/// This leaves room for four contenders. The last one has no timeout.
+const IDS_PER_CONTENDER: u64 = ID_RANGE_SIZE / 8;
 
 #[derive(Debug)]
 pub struct LeasedContender {
@@ -18,6 +24,14 @@ pub struct LeasedContender {
     holding: Option<Holding>,
     /// Present once the lease is granted.
     contender: Option<Contender>,
+    /// The offset of its ids.
+    first_id: u64,
+    /// How long each contender waits.
+    timeout: Span,
+    /// When the next one replaces it.
+    retry_at: Time,
+    /// The cleanup of the first contender. It is delayed until the worst moment: just after a later one has won.
+    late_cleanup: Option<RecipeOutput>,
     /// When the application gives up waiting for the lock; [`Time::NEVER`] once it has the lock or its lease has
     /// ended.
     acquire_deadline: Time,
@@ -26,8 +40,37 @@ pub struct LeasedContender {
 
 impl LeasedContender {
     /// `lease` must be a claim without a target, that is, a claim that takes no lock and only keeps a lease alive.
-    pub fn new(lease: Claim, acquire_deadline: Time) -> Self {
-        Self { lease, holding: None, contender: None, acquire_deadline, last_report: None }
+    pub fn new(lease: Claim, acquire_deadline: Time, timeout: Span) -> Self {
+        Self {
+            lease,
+            holding: None,
+            contender: None,
+            first_id: FIRST_CONTENDER_ID,
+            timeout,
+            retry_at: Time::ZERO,
+            late_cleanup: None,
+            acquire_deadline,
+            last_report: None,
+        }
+    }
+
+    /// Starts a contender if that is due, and cancels the previous one.
+    fn contend(&mut self, now: Time, out: &mut Vec<RecipeOutput>) {
+        let Some(&Holding { lease, .. }) = self.holding.as_ref().filter(|_| self.retry_at <= now) else { return };
+        if self.contender.is_some() {
+            self.step_contender(now, RecipeInput::Release, out);
+            if self.first_id == FIRST_CONTENDER_ID {
+                let is_cleanup = |it: &mut RecipeOutput| {
+                    matches!(it, RecipeOutput::Submit { request: OperationId(FIRST_CONTENDER_ID), .. })
+                };
+                self.late_cleanup = out.extract_if(.., is_cleanup).next();
+            }
+            self.first_id += IDS_PER_CONTENDER;
+        }
+        self.retry_at =
+            if self.first_id + IDS_PER_CONTENDER < ID_RANGE_SIZE { now + self.timeout } else { Time::NEVER };
+        self.contender = Some(Contender::new(Bytes::from_static(CLAIM_NAME.as_bytes()), Bytes::new(), lease));
+        self.step_contender(now, RecipeInput::Wake, out);
     }
 
     fn step_lease(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
@@ -36,8 +79,6 @@ impl LeasedContender {
         for output in outputs {
             match output {
                 RecipeOutput::Report(Report::Held(holding) | Report::Unconfirmed(holding)) => {
-                    let name = Bytes::from_static(CLAIM_NAME.as_bytes());
-                    self.contender.get_or_insert_with(|| Contender::new(name, Bytes::new(), holding.lease));
                     self.holding = Some(holding);
                 }
                 RecipeOutput::Report(Report::Ended(_)) => {
@@ -56,8 +97,11 @@ impl LeasedContender {
         contender.step(now, input, &mut outputs);
         // Drops the contender's `Finished`: the application finishes only when `lease` does.
         for mut output in outputs.into_iter().filter(|output| *output != RecipeOutput::Finished) {
-            if let RecipeOutput::Submit { request, .. } = &mut output {
-                request.0 += FIRST_CONTENDER_REQUEST;
+            if let RecipeOutput::Submit { request: OperationId(id), .. }
+            | RecipeOutput::Watch { watch: WatchId(id), .. }
+            | RecipeOutput::EndWatch { watch: WatchId(id) } = &mut output
+            {
+                *id += self.first_id;
             }
             out.push(output);
         }
@@ -65,32 +109,41 @@ impl LeasedContender {
 }
 
 impl Recipe for LeasedContender {
-    fn step(&mut self, now: Time, input: RecipeInput, out: &mut Vec<RecipeOutput>) {
-        let (for_lease, for_contender) = match input {
-            RecipeInput::Outcome { request: OperationId(number @ FIRST_CONTENDER_REQUEST..), outcome } => {
-                let request = OperationId(number - FIRST_CONTENDER_REQUEST);
-                (RecipeInput::Wake, RecipeInput::Outcome { request, outcome })
+    fn step(&mut self, now: Time, mut input: RecipeInput, out: &mut Vec<RecipeOutput>) {
+        let (for_lease, for_contender) = match &mut input {
+            RecipeInput::Outcome { request: OperationId(..FIRST_CONTENDER_ID), .. } | RecipeInput::Release => {
+                (input, RecipeInput::Wake)
             }
-            RecipeInput::Outcome { .. } | RecipeInput::Release => (input, RecipeInput::Wake),
-            input => (RecipeInput::Wake, input),
+            RecipeInput::Outcome { request: OperationId(id), .. }
+            | RecipeInput::Events { watch: WatchId(id), .. }
+            | RecipeInput::WatchEnded { watch: WatchId(id) }
+                if *id >= self.first_id =>
+            {
+                *id -= self.first_id;
+                (RecipeInput::Wake, input)
+            }
+            _ => (RecipeInput::Wake, RecipeInput::Wake),
         };
         self.step_lease(now, for_lease, out);
         self.step_contender(now, for_contender, out);
         let state = self.contender.as_ref().map(Contender::state);
         if let (Some(ContenderState::Won(fence)), Some(holding)) = (state, &self.holding) {
             let holding = Holding { fence: Some(fence.clone()), ..holding.clone() };
-            self.acquire_deadline = Time::NEVER;
+            (self.acquire_deadline, self.retry_at) = (Time::NEVER, Time::NEVER);
+            out.extend(self.late_cleanup.take());
             if self.last_report.replace(holding.clone()).as_ref() != Some(&holding) {
                 out.push(RecipeOutput::Report(Report::Held(holding)));
             }
         } else if matches!(state, Some(ContenderState::Lost | ContenderState::Failed)) || self.acquire_deadline <= now {
             self.step_lease(now, RecipeInput::Release, out);
         }
+        self.contend(now, out);
     }
 
     fn deadline(&self) -> Option<Time> {
         let contender_deadline = self.contender.as_ref().and_then(Contender::deadline);
-        let timeout = Some(self.acquire_deadline).filter(|at| *at != Time::NEVER);
+        let retry_at = if self.holding.is_some() { self.retry_at } else { Time::NEVER };
+        let timeout = Some(self.acquire_deadline.min(retry_at)).filter(|at| *at != Time::NEVER);
         [self.lease.deadline(), contender_deadline, timeout].into_iter().flatten().min()
     }
 }

@@ -309,7 +309,10 @@ impl World {
         let acquire_deadline = Clock::new(Time::ZERO, Time::ZERO, skew).at(self.now()) + timeout;
         let recipe = Claim::new(ClaimOptions { target, ttl, acquire_deadline }, choose.u64(Stream::Claim, &rng_key));
         let running = match workload.claim {
-            ClaimKind::Contender => RunningRecipe::new(LeasedContender::new(recipe, acquire_deadline), skew),
+            ClaimKind::Contender => {
+                let timeout = if workload.claim_faults { draw(10, 200, 3) } else { Span::FOREVER };
+                RunningRecipe::new(LeasedContender::new(recipe, acquire_deadline, timeout), skew)
+            }
             _ => RunningRecipe::new(recipe, skew),
         };
         let id = OBSERVER_ID + claims_begun * ID_RANGE_SIZE;
