@@ -12,7 +12,7 @@ use iosdb_checker::{
 };
 use iosdb_sim::{
     Counter, Oracle,
-    internals::{run_catching_panics, world},
+    internals::{run_catching_panics, world::World},
 };
 use std::path::PathBuf;
 
@@ -77,7 +77,8 @@ pub fn check(args: &CheckArgs, print: &dyn Fn(&str)) -> Result<VerdictCounts, St
 /// violation of another oracle ends the run first.
 fn check_seed(seed: &SeedArgs, print: &dyn Fn(&str)) -> Result<VerdictCounts, String> {
     let (name, scenario) = seed.load(None)?;
-    let outcome = run_catching_panics(&mut world::run, &scenario);
+    let mut world = World::default();
+    let outcome = run_catching_panics(&mut |scenario| world.run(scenario), &scenario);
     let is_decided = outcome.checks.get(Oracle::Linearizability) > 0 && outcome.counters.get(Counter::Undecided) == 0;
     let (verdict, counts) = match &outcome.violation {
         Some(violation) if violation.oracle == Oracle::Linearizability => {
@@ -87,7 +88,7 @@ fn check_seed(seed: &SeedArgs, print: &dyn Fn(&str)) -> Result<VerdictCounts, St
         _ => ("undecided", VerdictCounts { illegal: 0, undecided: 1 }),
     };
     let violation = outcome.violation.map_or(String::new(), |violation| format!("  VIOLATION of {violation}\n"));
-    print(&format!("{name}: {verdict} ({} operations)\n{violation}", outcome.operations));
+    print(&format!("{name}: {verdict} ({} operations)\n{violation}", world.history().operations().len()));
     Ok(counts)
 }
 

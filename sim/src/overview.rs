@@ -42,12 +42,6 @@ const CLUSTER: &[CounterGroup] = &[
     (&[Counter::EntriesRepaired], "record repaired", "records repaired"),
     (&[Counter::ChangesCommitted], "reconfiguration", "reconfigurations"),
 ];
-const CLIENTS: &[CounterGroup] = &[
-    (&[Counter::Answered], "answered", "answered"),
-    (&[Counter::NotDone], "not done", "not done"),
-    (&[Counter::OutcomeUnknown], "with an unknown outcome", "with an unknown outcome"),
-    (&[Counter::Retries], "retry", "retries"),
-];
 
 /// The most important properties. Each is listed only if the run has checked it.
 const PROPERTIES: [(Oracle, &str); 4] = [
@@ -111,10 +105,20 @@ pub fn activity(count_of: &dyn Fn(Counter) -> u64, operations: u64) -> String {
             Counter::ALL.iter().any(|counter| counter.kind() == CounterKind::Fault && count_of(*counter) > 0);
         faults.push(if has_minor_faults { "only minor ones, which -v lists" } else { "none" }.to_owned());
     }
-    let operations = counted(operations, "operation", "operations");
     section("faults", &faults)
         + &section("cluster", &[list(CLUSTER, "no leader was elected")])
-        + &section("clients", &[format!("{operations}: {}", list(CLIENTS, "none has ended"))])
+        + &section("clients", &[describe_operations(count_of, operations)])
+}
+
+fn describe_operations(count_of: &dyn Fn(Counter) -> u64, operations: u64) -> String {
+    let (answered, not_done) = (count_of(Counter::AllAnswered), count_of(Counter::AllNotDone));
+    // This includes what is pending when its client crashes or the run ends.
+    let unknown = operations.saturating_sub(answered + not_done);
+    format!(
+        "{}: {answered} answered, {not_done} not done, {unknown} with an unknown outcome; {}",
+        counted(operations, "operation", "operations"),
+        counted(count_of(Counter::Retries), "retry", "retries")
+    )
 }
 
 fn describe_checks(outcome: &Outcome) -> Vec<String> {

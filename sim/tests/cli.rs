@@ -326,6 +326,22 @@ fn a_diagram_is_made_of_passing_and_failing_runs() {
 }
 
 #[test]
+fn a_summary_counts_the_operations_of_all_clients() {
+    let folder = tempfile::tempdir().unwrap();
+    for clients in ["lockers=2", "random_clients=1", "etcd_clients=2 etcd_calls=40"] {
+        let text = format!("workload ops=20 {clients}\nat 1s crash all power\nrun 1200ms\nliveness off");
+        std::fs::write(folder.path().join("a.ios"), text).unwrap();
+        for seeds in ["--seed=1", "--seeds=1..2"] {
+            let summary = check(folder.path(), &["--scenario", "a.ios", seeds], 0, "verdict ok");
+            let line = summary.lines().find(|line| line.starts_with("clients")).unwrap();
+            let numbers: Vec<u64> = line.split(' ').filter_map(|word| word.parse().ok()).collect();
+            assert_eq!(numbers[0], numbers[1..4].iter().sum::<u64>(), "{line}");
+            assert!(numbers[1] > 20, "{clients}: {line}");
+        }
+    }
+}
+
+#[test]
 fn time_limit_exits_with_3() {
     let folder = tempfile::tempdir().unwrap();
     check(folder.path(), &["--seeds", "0..1000000", "--for", "0s"], 3, "0 clusters");

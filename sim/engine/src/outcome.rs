@@ -295,7 +295,11 @@ counters! {
     /// Nodes that stopped themselves because of a disk error.
     Fenced: Protocol = "fenced",
 
-    /// Client operations that were answered.
+    /// Operations of all clients that were answered: also those of locks, users, archives and etcd's other methods.
+    AllAnswered: Client = "all_answered",
+    /// Operations of all clients that failed and are known to have had no effect.
+    AllNotDone: Client = "all_not_done",
+    /// Operations in the history, which is checked for linearizability, that were answered.
     Answered: Client = "answered",
     /// Client reads that were answered.
     ReadsAnswered: Client = "reads_answered",
@@ -309,9 +313,9 @@ counters! {
     Redirects: Client = "redirects",
     /// Addresses of members that clients learned from other members.
     AddressesLearned: Client = "addresses_learned",
-    /// Operations that failed and are known to have had no effect.
+    /// Operations in the history that failed and are known to have had no effect.
     NotDone: Client = "not_done",
-    /// Operations that ended with an unknown outcome.
+    /// Operations in the history that ended with an unknown outcome.
     OutcomeUnknown: Client = "outcome_unknown",
     /// Runs with clients that speak etcd's protocol.
     EtcdRuns: Client = "etcd_runs",
@@ -414,7 +418,7 @@ impl StepCounts {
 pub struct Outcome {
     /// Queue items processed: deliveries, timers, disk completions, faults, client actions.
     pub events: u64,
-    /// Client operations started.
+    /// Operations that clients of any kind have started. The first reply of a stream counts as its answer.
     pub operations: u64,
     /// Simulated time at the end.
     pub end_time: Time,

@@ -386,6 +386,7 @@ impl World {
         let mut outputs = mem::take(&mut self.client_outputs);
         self.emit(Kind::ClientStepBegins { client: client_id, input: &input });
         self.outcome.marks.record_variant(&input);
+        self.outcome.operations += u64::from(matches!(input, ClientInput::Submit { .. }));
         self.clients[usize::from(client_id)].machine.step(now, input, &mut outputs);
         self.emit(Kind::ClientStepped { client: client_id, outputs: &outputs });
         self.fold_digest(outputs.len() as u64);
@@ -399,6 +400,13 @@ impl World {
     }
 
     fn perform_for_client(&mut self, client_id: u8, output: ClientOutput) {
+        if let ClientOutput::Complete { outcome, .. } = &output {
+            match outcome {
+                Outcome::Done { .. } => self.outcome.counters.count(Counter::AllAnswered),
+                Outcome::NotDone { .. } => self.outcome.counters.count(Counter::AllNotDone),
+                Outcome::Unknown { .. } => {}
+            }
+        }
         if self.pass_to_archiver(&output)
             || self.end_store_request(client_id, &output)
             || self.pass_to_claim(client_id, &output)

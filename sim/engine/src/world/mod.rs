@@ -467,7 +467,6 @@ impl World {
             self.trace(TraceEvent::Violated(violation.clone()));
         }
         outcome.end_time = self.now();
-        outcome.operations = self.records.len() as u64;
         outcome.counters.add(Counter::ChangesCommitted, self.last_epoch().0.into());
         let Tally { checks, counters, marks } = self.tally.take();
         outcome.checks.add(&checks);

@@ -21,7 +21,7 @@ use iosdb_checker::history::Outcome;
 use iosdb_core::{Index, Span, Time};
 use iosdb_gateway::client::{Client, ClientCall};
 use prost::Message;
-use std::{fmt::Debug, mem, rc::Rc, task::Poll};
+use std::{cell::Cell, fmt::Debug, mem, rc::Rc, task::Poll};
 
 /// The HTTP/2 flow control window of every connection, and the default window of a stream.
 const WINDOW_BYTES: u32 = 1 << 20;
@@ -160,8 +160,16 @@ impl World {
         let text = self.listener.is_some().then(|| requests.iter().map(|it| brief(it)).collect::<Vec<_>>().join(" "));
         let requests = requests.iter().map(Message::encode_to_vec).collect();
         let is_stream = method.is_stream;
+        let has_reply = Cell::new(false);
         let on_reply = move |world: &mut World, context: &Context, reply: Reply<Bytes>, is_valid| {
             let reply = decode::<R>(&reply);
+            let is_first = !has_reply.replace(true);
+            match &reply {
+                _ if !is_first => {}
+                Ok(_) => world.outcome.counters.count(Counter::AllAnswered),
+                Err(Failure::Refused(..) | Failure::Error(..)) => world.outcome.counters.count(Counter::AllNotDone),
+                Err(Failure::Unknown(..)) => {}
+            }
             if world.listener.is_some() {
                 world.trace_reply(context, is_stream, reply.as_ref().map(|reply| brief(reply)));
             }
@@ -182,6 +190,7 @@ impl World {
         on_reply: OnReply,
     ) -> Context {
         self.outcome.counters.count(Counter::EtcdCalls);
+        self.outcome.operations += 1;
         self.etcd_client(client).call_count += 1;
         let (now, number) = (self.now(), self.etcd_client(client).call_count);
         let agent = method.position.map(super::operations::agent_of_position);
