@@ -1,7 +1,7 @@
 //! `sim --seed N` and `sim --seeds A..B`: runs one seed and reports on it, or runs a sweep of many seeds.
 
 use crate::{
-    Cli, EXIT_INCOMPLETE, EXIT_OK, EXIT_VIOLATION,
+    EXIT_INCOMPLETE, EXIT_OK, EXIT_VIOLATION,
     failing::FailureSaver,
     json,
     overview::overview,
@@ -9,7 +9,7 @@ use crate::{
     report::{self, Summary},
     source::generated,
 };
-use clap::{Args, CommandFactory, error::ErrorKind};
+use clap::Args;
 use indicatif::ProgressBar;
 use iosdb_sim::{
     Scenario,
@@ -22,6 +22,7 @@ use iosdb_sim::{
 };
 use std::{
     fs,
+    hash::{BuildHasher, RandomState},
     io::Write,
     ops::Range,
     path::{Path, PathBuf},
@@ -37,12 +38,14 @@ use xxhash_rust::xxh3::xxh3_64;
 const PRINTED_FAILURES_MAX: usize = 20;
 /// Number of seeds in a chunk. A chunk takes about five seconds on one core, and gets one line in a `--resume` file.
 const CHUNK_SEEDS: u64 = 1000;
+/// A drawn seed is below this, so that it is easy to type.
+const DRAWN_SEEDS: u64 = 1_000_000;
 
 #[derive(Args)]
 pub struct RunArgs {
-    /// Simulate the cluster that this seed generates, and summarise the run
+    /// Simulate the cluster that this seed generates, and summarise the run [default: a random seed]
     #[arg(long, value_name = "N", value_parser = parse::seed, conflicts_with = "seeds")]
-    seed: Option<u64>,
+    seed: Option<Option<u64>>,
     /// List every counter, and with --seed every fault
     #[arg(short, long, conflicts_with = "json")]
     verbose: bool,
@@ -74,7 +77,7 @@ pub struct RunArgs {
     #[arg(long)]
     first: bool,
     /// Record progress in this file, and continue from it if it exists
-    #[arg(long, value_name = "FILE", conflicts_with = "seed")]
+    #[arg(long, value_name = "FILE", conflicts_with = "seed", requires = "seeds")]
     resume: Option<PathBuf>,
     /// Print one JSON object on standard output
     #[arg(long)]
@@ -89,23 +92,25 @@ pub struct RunArgs {
 
 /// Executes the command. Returns the exit code.
 pub fn run(args: &RunArgs) -> Result<u8, String> {
-    match (args.seed, &args.seeds) {
-        (_, Some(seeds)) => {
-            crate::warn_if_unoptimised();
-            run_many(args, seeds.clone())
-        }
-        (Some(_), None) if args.jobs.is_some() || args.shard.is_some() || args.limit.is_some() || args.first => {
-            Err("--jobs, --shard, --for and --first only apply to a sweep (--seeds A..B)".into())
-        }
-        (Some(seed), None) if args.json => {
-            run_many(args, seed..seed.checked_add(1).ok_or("--json does not support the largest seed")?)
-        }
-        (Some(seed), None) => run_one(args, seed),
-        (None, None) => {
-            let error = "specify what to run: --seed N, --seeds A..B, or a command";
-            Cli::command().error(ErrorKind::MissingRequiredArgument, error).exit()
-        }
+    if let Some(seeds) = &args.seeds {
+        crate::warn_if_unoptimised();
+        return run_many(args, seeds.clone());
     }
+    if args.jobs.is_some() || args.shard.is_some() || args.limit.is_some() || args.first {
+        return Err("--jobs, --shard, --for and --first only apply to a sweep (--seeds A..B)".into());
+    }
+    let seed = args.seed.flatten().unwrap_or_else(draw_seed);
+    match args.json {
+        true => run_many(args, seed..seed.checked_add(1).ok_or("--json does not support the largest seed")?),
+        false => run_one(args, seed),
+    }
+}
+
+/// Prints the seed at once, so that a run which never ends can be repeated too.
+fn draw_seed() -> u64 {
+    let seed = RandomState::new().hash_one(0) % DRAWN_SEEDS;
+    eprintln!("sim: drew --seed {seed}");
+    seed
 }
 
 impl RunArgs {

@@ -29,7 +29,7 @@ fn only_a_sweep_warns_of_an_unoptimised_build() {
 fn unusable_input_is_refused_with_exit_2() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
-    check(folder, &[], 2, "--seed N");
+    check(folder, &["--resume", "done.jsonl"], 2, "--seeds");
     check(folder, &["--seed", "x"], 2, "not a seed");
     check(folder, &["--seeds", "5..5"], 2, "no seed in 5..5");
     check(folder, &["--seeds", "0..9", "--shard", "2/2"], 2, "no shard 2 of 2");
@@ -339,6 +339,20 @@ fn a_summary_counts_the_operations_of_all_clients() {
             assert!(numbers[1] > 20, "{clients}: {line}");
         }
     }
+}
+
+#[test]
+fn a_seed_is_drawn_and_repeats_its_run() {
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("a.ios"), "run 100ms\nliveness off").unwrap();
+    let run = |seed: &[&str]| sim(folder.path(), &[&["--scenario", "a.ios"], seed].concat());
+    let seeds = [&[][..], &["--seed"], &["--seed"]].map(|seed| {
+        let drawn = run(seed);
+        let seed = String::from_utf8(drawn.stderr).unwrap().replace("sim: drew --seed ", "");
+        assert!(drawn.status.success() && drawn.stdout == run(&["--seed", seed.trim()]).stdout, "{seed}");
+        seed
+    });
+    assert!(seeds.iter().any(|seed| *seed != seeds[0]));
 }
 
 #[test]
