@@ -16,7 +16,29 @@ use iosdb_sim::{
 };
 use std::path::PathBuf;
 
+const FORMATS: &str = r#"A history has one event on each line, in the order of time. An operation begins with `invoke`.
+It ends with `ok`, with `fail` if it had no effect, or with `info` if its outcome is unknown.
+
+json:
+  {"event":"invoke","id":0,"process":0,"time":10,"request":[{"put":{"key":"k","value":"a"}}]}
+  {"event":"info","id":0,"time":20}
+  {"event":"invoke","id":1,"process":1,"time":30,"request":[{"get":{"key":"k"}}]}
+  {"event":"ok","id":1,"time":40,"answers":[{"value":{"value":"a"}}]}
+
+edn:
+  {:process 0, :type :invoke, :f :write, :value 3}
+  {:process 0, :type :ok, :f :write, :value 3}
+  {:process 1, :type :invoke, :f :read, :value nil}
+  {:process 1, :type :ok, :f :read, :value 3}
+
+jepsen:
+  INFO  jepsen.util - 0 :invoke :write 3
+  INFO  jepsen.util - 0 :ok :write 3
+  INFO  jepsen.util - 1 :invoke :cas [3 4]
+  INFO  jepsen.util - 1 :ok :cas [3 4]"#;
+
 #[derive(Args)]
+#[command(after_help = FORMATS)]
 pub struct CheckArgs {
     /// History files: Jepsen logs, EDN maps, or JSON lines
     #[arg(required_unless_present = "seed", conflicts_with_all = ["seed", "profile"])]

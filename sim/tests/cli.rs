@@ -356,6 +356,17 @@ fn a_seed_is_drawn_and_repeats_its_run() {
 }
 
 #[test]
+fn the_histories_in_the_help_are_linearizable() {
+    let folder = tempfile::tempdir().unwrap();
+    let help = check(folder.path(), &["check", "--help"], 0, "");
+    for format in ["json", "edn", "jepsen"] {
+        let example = help.split("\n\n").find_map(|block| block.strip_prefix(&format!("{format}:\n"))).unwrap();
+        std::fs::write(folder.path().join(format), example).unwrap();
+        check(folder.path(), &["check", format], 0, "2 operations");
+    }
+}
+
+#[test]
 fn time_limit_exits_with_3() {
     let folder = tempfile::tempdir().unwrap();
     check(folder.path(), &["--seeds", "0..1000000", "--for", "0s"], 3, "0 clusters");
