@@ -88,7 +88,7 @@ fn faults_and_leaders_are_spans_of_their_lanes() {
 #[test]
 fn an_entry_is_durable_only_if_the_disk_has_synced_it() {
     let states = |setup: &str| {
-        let text = format!("cluster members=1\n{setup}\nat 1s c0 put k a\nat 2s crash n0 power\nrun 3s\nliveness off");
+        let text = format!("cluster members=1\n{setup}\nat 1s c0 put k a\nat 1.1s crash n0 power\nliveness off");
         let Timeline { changes, batches, .. } = diagram_of(&text, Window::default()).timeline;
         let states = changes.into_iter().filter_map(|change| match change.part {
             Part::Entry(_, it) if batches[&it.batch] == ["put k a"] => {

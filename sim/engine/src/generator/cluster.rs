@@ -10,7 +10,7 @@ use iosdb_core::{Delegate, NodeId, NodeSet, Participant, QuorumSpec, Seal, Span,
 /// Draws the cluster's size and settings. `substream` is a second, independent random sequence of the same seed, so
 /// drawing from it does not change the values that `draw` yields.
 pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
-    let mut cluster = Cluster { nodes: *draw.pick(&[1, 2, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7]), ..Cluster::default() };
+    let mut cluster = Cluster { nodes: *draw.pick(&[1, 2, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7]), ..Cluster::minimal() };
     if substream.one_in(100) {
         cluster.nodes = NODES_MAX;
     }

@@ -127,7 +127,7 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             Scenario { cluster, workload, seed, run, ..Scenario::default() }
         }
         Profile::Perf => Scenario {
-            cluster: Cluster { window: 64, clients: 8, ..Cluster::default() },
+            cluster: Cluster { window: 64, clients: 8, ..Cluster::minimal() },
             workload: Workload {
                 ops: 20_000,
                 keys: 64,

@@ -116,7 +116,7 @@ fn cluster_for_overload(draw: &mut Draw, seed: u64) -> Cluster {
         session_ttl: election_timeout.times(draw.range(12, 24)),
         client_retry: election_timeout.times(draw.range(1, 2)),
         client_deadline: election_timeout.times(draw.range(8, 12)),
-        ..Cluster::default()
+        ..Cluster::minimal()
     };
     if draw.one_in(8) {
         cluster.quorum = QuorumSpec::Fixed(draw.range(2, cluster.nodes.into()) as i64);

@@ -19,7 +19,7 @@ use iosdb_core::Span;
 pub(super) fn slow_cluster(draw: &mut Draw, seed: u64) -> Scenario {
     let mut cluster = cluster(draw, &mut Draw::substream(seed, Substream::ByteLimits));
     if draw.coin() {
-        cluster = Cluster { nodes: *draw.pick(&[3, 5]), ..Cluster::default() }.with_default_settings();
+        cluster = Cluster { nodes: *draw.pick(&[3, 5]), ..Cluster::minimal() }.with_default_settings();
     }
     let timeout = cluster.options.election_timeout;
     let mut scenario = Scenario { seed, cluster, run: Span::FOREVER, ..Scenario::default() };

@@ -1,13 +1,77 @@
-//! The settings of a member whose `ios.toml` sets nothing. [`Cluster::default`] has smaller ones, for short scenarios.
+//! The settings of a scenario that sets nothing: those of a real member and a real client.
 
-use super::Cluster;
-use iosdb_core::{ConfigurationDraft, Options};
+use super::{Cluster, NODES_MAX, Reach};
+use iosdb_core::{ConfigurationDraft, JournalOptions, Options, Participant, Span, client::ClientOptions};
+use iosdb_store::WorkLimits;
 
-impl Cluster {
-    /// The same machines and clients, with the default of every setting of members.
-    pub(crate) fn with_default_settings(&self) -> Self {
+impl Default for Cluster {
+    fn default() -> Self {
         let ConfigurationDraft { quorum, window, lease, session_ttl, history_bytes, members: _, application: _ } =
             Default::default();
+        let client = ClientOptions::default();
+        // Simulated disks are in memory, and segments are small so that a run fills several of them.
+        let journal = JournalOptions { segment_bytes: 64 << 10, segment_records: 128, ..JournalOptions::default() };
+        Self {
+            is_unsafe: false,
+            nodes: 3,
+            quorum,
+            window,
+            lease,
+            session_ttl,
+            history_bytes,
+            // A real member derives its quota from its memory and its disk. A simulated machine has no such limits.
+            quota_bytes: u64::MAX,
+            spares: 0,
+            restored: false,
+            upgrades: false,
+            wall_clocks: true,
+            capacities: true,
+            options: Options { journal, ..Options::default() },
+            store_limits: WorkLimits::DEFAULT,
+            gateway_limits: iosdb_gateway::Limits::default(),
+            retention: iosdb_gateway::Retention::default(),
+            clients: 2,
+            known_members: NODES_MAX,
+            reach: Reach::All,
+            quick_start: client.takes_offers,
+            client_retry: client.try_timeout,
+            // The default of `ios --timeout`.
+            client_deadline: Span::secs(5),
+            client_in_flight: client.in_flight_max,
+            client_operations: client.operations_max,
+            watch_credit: client.watch_credit,
+        }
+    }
+}
+
+impl Cluster {
+    /// Small batches and queues, and every optional mechanism off. Seeds start from here, and draw what to turn on.
+    pub(crate) fn minimal() -> Self {
+        let default = Self::default();
+        Self {
+            window: 8,
+            wall_clocks: false,
+            capacities: false,
+            options: Options {
+                explicit_commit: false,
+                participant: Participant::Redirect,
+                elect_at_bootstrap: false,
+                max_batch: 64,
+                max_batch_bytes: 4 << 10,
+                queue_max: 1024,
+                reads_max: 1024,
+                scrub_pause: Span::ZERO,
+                ..default.options
+            },
+            quick_start: false,
+            client_retry: Span::millis(300),
+            ..default
+        }
+    }
+
+    /// The same machines and clients, with every setting of members as shipped, even the size of segments.
+    pub(crate) fn with_default_settings(&self) -> Self {
+        let Self { quorum, window, lease, session_ttl, history_bytes, .. } = Self::default();
         let Self { quota_bytes, store_limits, gateway_limits, retention, .. } = Self::default();
         Self {
             quorum,

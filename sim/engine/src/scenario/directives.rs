@@ -3,7 +3,7 @@
 /// The name, an example, and the text for `docs/reference/scenarios.md`.
 pub(super) const DIRECTIVES: &[(&str, &str, &str)] = &[
     ("cluster", "cluster members=5 quorum=fixed:2", "Members, clients and [their settings](#cluster)."),
-    ("at", "at 1s crash n0", "Acts at this time. The first election takes 500ms to 1s."),
+    ("at", "at 1s crash n0", "Acts at this time. `n0` usually leads within 50ms."),
     (
         "after",
         "at 1s c0 put k a\nafter c0.1 c1 get k",
@@ -20,7 +20,7 @@ pub(super) const DIRECTIVES: &[(&str, &str, &str)] = &[
     (
         "seed",
         "seed 42",
-        "Decides all that the text leaves open, such as delays and the first leader. The default is 0.",
+        "Decides all that the text leaves open, such as delays and who wins an election. The default is 0.",
     ),
     (
         "run",

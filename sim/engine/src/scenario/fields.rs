@@ -240,7 +240,7 @@ record! { Cluster {
     "max_batch" => options.max_batch;
     "max_batch_bytes" => options.max_batch_bytes;
     "batch_interval" => options.batch_interval;
-    "elect_at_bootstrap" => options.elect_at_bootstrap, "Whether the first election starts at once.";
+    "elect_at_bootstrap" => options.elect_at_bootstrap, "Whether `n0` starts the first election at once.";
     "explicit_commit" => options.explicit_commit;
     "thrifty" => options.thrifty;
     "delegate" => options.delegate;

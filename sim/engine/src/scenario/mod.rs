@@ -8,7 +8,7 @@
 //! ios-scenario 1
 //! # A chosen write must survive if the leader crashes before it announces that the write is chosen.
 //! expect ok
-//! cluster nodes=3 quorum=majority window=8 explicit_commit=on clients=2
+//! cluster nodes=3 quorum=majority window=8 clients=2
 //! seed 0x51c3
 //! network delay=1ms..5ms drop=1000
 //! at 300ms c0 put k1 a
@@ -54,10 +54,7 @@ pub use parse::ParseError;
 pub use plan::{Condition, Delivery, Endpoint, Line, NodeSelector, Override, SyncEffect, Trigger};
 
 use crate::oracle::Oracle;
-use iosdb_core::{
-    DEFAULT_HISTORY_BYTES, JournalOptions, Lease, MEMBERS_MAX, NodeId, Options, QuorumSpec, Seal, Span,
-    client::ClientOptions,
-};
+use iosdb_core::{Lease, MEMBERS_MAX, NodeId, Options, QuorumSpec, Span, client::ClientOptions};
 use iosdb_store::WorkLimits;
 
 /// The version of the text format, stated in its first line.
@@ -216,58 +213,6 @@ impl Cluster {
             operations_max: self.client_operations,
             watch_credit: self.watch_credit,
             ..ClientOptions::default()
-        }
-    }
-}
-
-impl Default for Cluster {
-    fn default() -> Self {
-        let client = ClientOptions::default();
-        Self {
-            is_unsafe: false,
-            nodes: 3,
-            quorum: QuorumSpec::Majority,
-            window: 8,
-            lease: None,
-            session_ttl: Span::secs(60),
-            history_bytes: DEFAULT_HISTORY_BYTES,
-            quota_bytes: u64::MAX,
-            spares: 0,
-            restored: false,
-            upgrades: false,
-            wall_clocks: false,
-            capacities: false,
-            options: Options {
-                // Simulated disks are in memory, and segments are small so that a run fills several of them.
-                journal: JournalOptions {
-                    segment_bytes: 64 << 10,
-                    segment_records: 128,
-                    seal: Seal::Lazy,
-                    seal_idle: Span::millis(5),
-                    ..JournalOptions::default()
-                },
-                explicit_commit: false,
-                participant: iosdb_core::Participant::Redirect,
-                elect_at_bootstrap: false,
-                max_batch: 64,
-                max_batch_bytes: 4 << 10,
-                queue_max: 1024,
-                reads_max: 1024,
-                scrub_pause: Span::ZERO,
-                ..Options::default()
-            },
-            store_limits: WorkLimits::DEFAULT,
-            gateway_limits: iosdb_gateway::Limits::default(),
-            retention: iosdb_gateway::Retention::default(),
-            clients: 2,
-            known_members: NODES_MAX,
-            reach: Reach::All,
-            quick_start: false,
-            client_retry: Span::millis(300),
-            client_deadline: Span::secs(5),
-            client_in_flight: client.in_flight_max,
-            client_operations: client.operations_max,
-            watch_credit: client.watch_credit,
         }
     }
 }

@@ -106,8 +106,8 @@ liveness core=n1,n2,n3,n4 within=5s
 /// The lines `CLUSTER` and `WORKLOAD` are too long for the text above. They replace the placeholders of the same name.
 const CLUSTER: &str = "cluster nodes=5 quorum=fixed:2 window=1 clients=3 \
     known_members=2 session_ttl=500ms client_retry=100ms client_deadline=1s heartbeat=20ms \
-    election_timeout=200ms max_batch=1 max_batch_bytes=512 batch_interval=1ms elect_at_bootstrap=on \
-    explicit_commit=on \
+    election_timeout=200ms max_batch=1 max_batch_bytes=512 batch_interval=1ms elect_at_bootstrap=off \
+    explicit_commit=off \
     thrifty=on delegate=2 participant=forward participant_read=on queue_max=4 reads_max=5 \
     segment_bytes=65535 segment_records=64 seal=eager seal_idle=7ms";
 

@@ -26,7 +26,12 @@ fn events_are_described_in_order() {
     assert_eq!(story.outcome.violation, None);
     assert_contains_in_order(
         &story,
-        &["a test: 3 members (majority, window 8), 2 clients, seed 0", "What happened", "start.", "campaigns for view"],
+        &[
+            "a test: 3 members (majority, window 64), 2 clients, seed 0",
+            "What happened",
+            "start.",
+            "campaigns for view",
+        ],
     );
     assert_contains_in_order(
         &story,

@@ -7,7 +7,7 @@ use super::*;
 use crate::{
     choice::mix,
     generator::{Profile, generate},
-    scenario::{Liveness, Workload},
+    scenario::{Cluster, Liveness, Workload, fields::Record},
 };
 use iosdb_core::{
     ClusterId, ConnectionId, DiskError, DiskNonce, Fault, FileId, Incarnation, Index, QuorumSpec, Revision, Span,
@@ -95,9 +95,10 @@ fn different_seeds_give_different_digests() {
     assert_ne!(first, run(&scenario).digest);
 }
 
-/// Runs a scenario with the given plan lines.
+/// Runs a scenario with the given plan lines. Their times and counts are chosen for the minimal cluster.
 fn run_plan(lines: &str) -> Outcome {
-    let text = format!("ios-scenario 1\nexpect ok\ncluster clients=1\nseed 3\nworkload ops=30\n{lines}\nrun 2s\n");
+    let settings = Cluster::minimal().settings().join(" ");
+    let text = format!("cluster clients=1 {settings}\nseed 3\nworkload ops=30\n{lines}\nrun 2s\n");
     run(&text.parse().unwrap_or_else(|error| panic!("{error}\n{text}")))
 }
 
@@ -593,7 +594,9 @@ fn lease_is_safe_only_within_its_clock_error_bound() {
         for seed in 0..80 {
             let text = format!(
                 "ios-scenario 1\ncluster clients=2 lease=3s/{clock_bound} client_retry=100ms client_deadline=300ms \
-                 heartbeat=100ms election_timeout=3s\nseed {seed}\nclocks n0=100000 n1=100000 n2=100000\n\
+                 heartbeat=100ms election_timeout=3s window=8 quick_start=off wall_clocks=off capacities=off \
+                 elect_at_bootstrap=off explicit_commit=off participant=redirect scrub_pause=0s\n\
+                 seed {seed}\nclocks n0=100000 n1=100000 n2=100000\n\
                  workload ops=2000 keys=1 reads=100% think=10ms..30ms\n{first_leader_faults}\
                  when any leads nth=2 crash c1\nwhen any leads nth=2 in=1ms c1 put k1 x\n\
                  when any leads nth=2 in=120ms crash c0\nrun 9s\n"

@@ -209,7 +209,7 @@ faults! {
         example "jump leader -2s"
     /// The time of day on these machines is set wrong by this much. It is corrected when the fault ends.
     "date" SetDate { by: Shift, nodes: NodeSet, fault_duration: FaultDuration }
-        example "cluster wall_clocks=on\ndate -45s n0 n1 for=1s"
+        example "date -45s n0 n1 for=1s"
 
     /// An operator queries the status of a node, and sends it requests that it must refuse.
     "inspect" Inspect { node: Target }

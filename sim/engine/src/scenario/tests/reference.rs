@@ -12,6 +12,7 @@ use crate::{
     outcome::{expectation_mismatch, first_ineffective_line},
     world::run,
 };
+use iosdb_core::{ConfigurationDraft, Options, client::ClientOptions};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/scenarios.md");
 const MARK: &str = "<!-- The rest is generated: UPDATE_EXPECT=1 cargo test --workspace reference -->\n";
@@ -43,6 +44,21 @@ fn settings<R: Record>(title: &str) -> String {
     format!("\n## {title}\n| default | meaning |\n| --- | --- |\n{rows}") + &list("Also", rare.iter().map(|it| &it.0))
 }
 
+/// The settings in which a scenario differs from a real member, with the member's values.
+fn real_sizes() -> Vec<String> {
+    Cluster::default().with_default_settings().settings()
+}
+
+#[test]
+fn a_scenario_without_settings_is_a_real_cluster_except_for_the_listed_sizes() {
+    assert!(real_sizes().iter().all(|setting| setting.starts_with("segment_")), "{:?}", real_sizes());
+    let Scenario { cluster, .. } = format!("cluster {}", real_sizes().join(" ")).parse().unwrap();
+    assert_eq!(cluster.options, Options::default());
+    assert_eq!(cluster.client_options(), ClientOptions::default());
+    let draft = ConfigurationDraft { members: cluster.members(), ..ConfigurationDraft::default() };
+    assert_eq!(*cluster.configuration().unwrap().draft(), draft);
+}
+
 #[test]
 fn the_reference_is_up_to_date() {
     let parts = [
@@ -56,6 +72,7 @@ fn the_reference_is_up_to_date() {
         list("Events", EventKind::NAMES.iter().map(|it| it.1)),
         list("Messages", MessageKind::NAMES.iter().map(|it| it.1)),
         settings::<Cluster>("Cluster"),
+        list("These sizes of a real member would make runs slow, so the defaults above differ", real_sizes().iter()),
         settings::<Links>("Network"),
         settings::<Disk>("Disk"),
         settings::<Processor>("Processor"),

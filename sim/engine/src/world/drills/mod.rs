@@ -129,7 +129,7 @@ impl World {
 }
 
 fn draw_options(random: &mut Random) -> Options {
-    let mut options = Cluster::default().options;
+    let mut options = Cluster::minimal().options;
     options.heartbeat = Span::millis(100);
     options.journal.seal = *random.pick(&[Seal::Lazy, Seal::Eager]);
     options.length = *random.pick(&[64, options.length]);

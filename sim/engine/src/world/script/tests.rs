@@ -59,7 +59,7 @@ fn an_unsafe_run_fails_without_an_assertion() {
         ("c0 put k a\nwipe n0\nwipe n1", Oracle::Liveness),
         ("c0 put k a\ncrash all power for=1s", Oracle::Linearizability),
         ("c0 lock x ttl=60s\ncrash all power for=1s\nc1 lock x", Oracle::Lock),
-        ("c0 lock x ttl=60s\ncrash all power for=1s\nc1 get k", Oracle::Read),
+        ("cluster capacities=off\nc0 lock x ttl=60s\ncrash all power for=1s\nc1 get k", Oracle::Read),
     ] {
         let violation = run(&format!("unsafe\ndisk sync=off\n{lines}").parse().unwrap()).violation.expect(lines);
         assert_eq!(violation.oracle, oracle, "{violation}");
