@@ -63,7 +63,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run scenario files; succeeds if each scenario has its expected outcome and every line of its plan had an effect
+    /// Run scenario files; succeeds if each scenario has its expected outcome and every written line had an effect
     Replay {
         /// The scenario files to run. With --seed, lines of their plans are allowed to have no effect
         #[arg(required_unless_present = "seed")]
@@ -88,7 +88,7 @@ enum Command {
     /// Compare the median and the 99th percentile of the failover time with the figures in the repository; succeeds if
     /// they are close
     Failover(FailoverArgs),
-    /// Print the scenario of a seed as text
+    /// Print the scenario of a seed and its verdict, as a file for `sim replay`
     Show {
         /// The seed of the scenario
         #[arg(value_parser = parse::seed, required_unless_present = "named_seed")]
@@ -142,7 +142,7 @@ fn main() -> ExitCode {
         Some(Command::Covers { files }) => covers(&files),
         Some(Command::Failover(args)) => failover_command::run(&args),
         Some(Command::Show { seed, named_seed, profile }) => {
-            print(&generate(profile, seed.or(named_seed).expect("clap requires one of the two")).to_string());
+            print(&source::with_verdict(generate(profile, seed.or(named_seed).expect("clap requires one of the two"))));
             Ok(EXIT_OK)
         }
         Some(Command::Shrink(args)) => shrink_command::run(&args, &print).map(|()| EXIT_OK),

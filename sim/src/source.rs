@@ -5,7 +5,11 @@ use crate::{profile, read};
 use clap::Args;
 use iosdb_sim::{
     Scenario,
-    internals::{Profile, generate, scenario::parse},
+    internals::{
+        Profile, generate, run_catching_panics,
+        scenario::{Expect, parse},
+        world,
+    },
 };
 use std::path::Path;
 
@@ -38,4 +42,19 @@ impl SeedArgs {
 /// The scenario of a seed, and its name for reports.
 pub fn generated(profile: Profile, seed: u64) -> (String, Scenario) {
     (format!("{} seed {seed}", profile.name()), generate(profile, seed))
+}
+
+/// Runs a scenario, and returns its text with the `expect` line that a replay meets.
+pub fn with_verdict(scenario: Scenario) -> String {
+    let violation = run_catching_panics(&mut world::run, &scenario).violation;
+    Scenario { expect: violation.map_or(Expect::Ok, |it| Expect::Violation(it.oracle)), ..scenario }.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_text_of_a_failing_run_expects_its_violation() {
+        let text = super::with_verdict("run 100ms\nliveness within=1ms".parse().unwrap());
+        assert!(text.contains("\nexpect violation liveness\n"), "{text}");
+    }
 }

@@ -187,6 +187,20 @@ fn overview_is_short_and_its_suggested_commands_work() {
 }
 
 #[test]
+fn what_show_prints_replays_with_the_verdict_and_digest_of_its_seed() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    let verdict = |arguments: &[&str]| check(folder, arguments, 0, "digest").split_once(": ").unwrap().1.to_owned();
+    for seed in ["0", "1", "2"] {
+        let shown = check(folder, &["show", seed], 0, "\ngenerated\n");
+        std::fs::write(folder.join("shown.ios"), shown).unwrap();
+        assert_eq!(verdict(&["replay", "shown.ios"]), verdict(&["replay", "--seed", seed]));
+    }
+    std::fs::write(folder.join("idle.ios"), "generated\nwhen any leads nth=1000 heal").unwrap();
+    check(folder, &["replay", "idle.ios"], 0, "as expected");
+}
+
+#[test]
 fn commands_accept_a_seed_instead_of_a_file() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();

@@ -64,6 +64,7 @@ fn every_committed_scenario_passes_and_every_line_has_an_effect() {
         let name = file.file_name().expect("the path has a file name").to_string_lossy().into_owned();
         let text = fs::read_to_string(&file).expect("readable file");
         let scenario: Scenario = text.parse().unwrap_or_else(|error| panic!("{name}: {error}"));
+        assert!(!scenario.is_generated, "{name}: remove the line `generated`, and the lines without an effect");
         let is_twin = name.ends_with(".fixed.ios");
         assert_eq!(scenario.expect != Expect::Ok, is_failure(&file), "{name}: only the gallery expects violations");
         assert!(

@@ -456,9 +456,9 @@ pub fn expectation_mismatch(scenario: &Scenario, outcome: &Outcome) -> Option<St
 }
 
 /// The first plan line or override that had no effect. Such a line makes the scenario worthless as a test. Returns
-/// `None` after a violation, because the run ended there.
+/// `None` after a violation, because the run ended there, and for the faults that a seed has drawn.
 pub fn first_ineffective_line(scenario: &Scenario, outcome: &Outcome) -> Option<String> {
-    if outcome.violation.is_some() {
+    if outcome.violation.is_some() || scenario.is_generated && !scenario.is_script() {
         return None;
     }
     let lines = scenario.plan.iter().enumerate().zip(&outcome.fired).filter(|(_, fired)| !**fired);

@@ -140,7 +140,7 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
         },
     };
     debug_assert_eq!(crate::scenario::check::first_error(&scenario), None, "seed {seed}:\n{scenario}");
-    scenario
+    Scenario { is_generated: true, ..scenario }
 }
 
 fn swarm_or_overload(draw: &mut Draw, seed: u64, needs_load: bool) -> Scenario {

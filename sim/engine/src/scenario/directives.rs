@@ -50,5 +50,6 @@ pub(super) const DIRECTIVES: &[(&str, &str, &str)] = &[
     ),
     ("calm", "calm", "Adds two timed failovers and a quiet period at the very end."),
     ("refinement", "refinement on", "Checks the run against [the proved model](../internals/protocol.md#the-proof)."),
+    ("generated", "generated", "Marks what `sim show` prints or a sweep saves. Its lines need not have an effect."),
     ("ios-scenario", "ios-scenario 1", "The version of the format. Optional, but first."),
 ];

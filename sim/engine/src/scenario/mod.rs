@@ -72,6 +72,8 @@ pub const QUEUE_MAX: u32 = 4096;
 pub struct Scenario {
     /// The expected result.
     pub expect: Expect,
+    /// The directive `generated`: the plan was drawn from a seed, so some of its lines may have no effect.
+    pub is_generated: bool,
     /// Members, clients and their settings.
     pub cluster: Cluster,
     /// The seed from which every random decision is derived.
@@ -389,6 +391,7 @@ impl Default for Scenario {
     fn default() -> Self {
         Self {
             expect: Expect::Ok,
+            is_generated: false,
             cluster: Cluster::default(),
             seed: 0,
             network: Links::default(),

@@ -130,6 +130,7 @@ impl Reader {
                 self.has_client_count = rest.words.iter().any(|word| word.bytes.starts_with(b"clients="));
                 record(&mut scenario.cluster, rest)?;
             }
+            "generated" => scenario.is_generated = true,
             "unsafe" => scenario.cluster.is_unsafe = true,
             "seed" => scenario.seed = seed(rest.next("a number")?)?,
             "network" => record(&mut scenario.network, rest)?,

@@ -37,6 +37,9 @@ impl fmt::Display for Scenario {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "ios-scenario {FORMAT_VERSION}")?;
         writeln!(f, "expect {}", self.expect)?;
+        if self.is_generated {
+            writeln!(f, "generated")?;
+        }
         if self.cluster.is_unsafe {
             writeln!(f, "unsafe")?;
         }

@@ -76,7 +76,8 @@ pub struct Shrunk {
 pub fn shrink(scenario: &Scenario, budget: u64, runner: &mut dyn Runner) -> Option<Shrunk> {
     let outcome = runner.run(scenario);
     let violation = outcome.violation.clone()?;
-    let scenario = Scenario { expect: Expect::Violation(violation.oracle), ..scenario.clone() };
+    // The result is to become a regression test, in which every line must act.
+    let scenario = Scenario { expect: Expect::Violation(violation.oracle), is_generated: false, ..scenario.clone() };
     let draft = Draft::of(&scenario);
     let original_size = draft.size();
     let mut shrinker = Shrinker {
