@@ -153,7 +153,7 @@ fn a_run_does_not_open_at_time_zero() {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, "at 0s pause c0 for=1ms\nat 1s c0 put k a").unwrap();
     let (_play, mut browser) = Play::start(&[file.path().to_str().unwrap()]);
-    browser.expect("#now", "1000.0 ms");
+    browser.expect("#now", "1.000 s");
 }
 
 #[test]

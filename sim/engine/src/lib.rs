@@ -34,6 +34,7 @@ mod store_model;
 mod story;
 mod subject;
 mod sweep;
+mod words;
 mod world;
 
 pub use oracle::{Oracle, Violation};

@@ -203,7 +203,8 @@ impl Violation {
             return self.text.split([' ', '"']).filter(|word| !is_name(word)).collect::<Vec<_>>().join(" ");
         }
         let is_run_specific = |char: char| char.is_ascii_digit() || "{}[]()\"".contains(char);
-        let words = self.text.split_whitespace().filter(|word| !word.contains(is_run_specific));
+        let outside_backticks = self.text.split('`').step_by(2);
+        let words = outside_backticks.flat_map(str::split_whitespace).filter(|word| !word.contains(is_run_specific));
         words.collect::<Vec<_>>().join(" ")
     }
 }

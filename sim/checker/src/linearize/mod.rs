@@ -125,9 +125,10 @@ impl fmt::Display for OperationDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Operation { process, request, stale, began, ended, outcome } = self.0;
         let staleness = if *stale { " as a stale read" } else { "" };
-        write!(f, "process {process} asks {request:?}{staleness} at event {}", began.event)?;
+        let asked = picture::full_label(request, &[]);
+        write!(f, "process {process} asks `{asked}`{staleness} at event {}", began.event)?;
         match outcome {
-            Outcome::Done { revision, answers } => write!(f, ", answered {answers:?}")
+            Outcome::Done { revision, answers } => write!(f, ", answered `{}`", picture::full_label(request, answers))
                 .and_then(|()| revision.map_or(Ok(()), |revision| write!(f, " of revision {revision}")))?,
             Outcome::NotDone => f.write_str(", not done")?,
             Outcome::Unknown => f.write_str(", outcome unknown")?,
@@ -339,10 +340,11 @@ impl Mismatch {
         }
         involved.reverse();
         involved.push(self.id);
-        let (revision, answers) = (self.revision, &self.answers);
+        let (revision, answers) =
+            (self.revision, picture::full_label(&history.operations()[self.id].request, &self.answers));
         Illegal {
             operations: involved,
-            why: format!("the last of these operations should have returned {answers:?} at revision {revision}"),
+            why: format!("the last of these operations should have returned `{answers}` at revision {revision}"),
             layer: Layer::Revision,
         }
     }

@@ -7,7 +7,7 @@
 //! process 2      |--put k=2-------- ?
 //! ```
 
-use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
+use crate::history::{Answer, Data, History, Metadata, Operation, Outcome, Verb};
 use std::collections::BTreeMap;
 
 /// Maximum length of a label, in characters.
@@ -64,6 +64,29 @@ pub fn label(operation: &Operation) -> String {
         Some((end, _)) => format!("{}..", &text[..end]),
         None => text,
     }
+}
+
+/// A request with all that its answers say, because a contradiction may rest on any part.
+pub(super) fn full_label(request: &[Verb], answers: &[Answer]) -> String {
+    let revisions = |metadata: &Option<Metadata>| {
+        let text =
+            |it: &Metadata| format!(" (created {}, modified {}, version {})", it.created, it.modified, it.version);
+        metadata.as_ref().map(text).unwrap_or_default()
+    };
+    let rest = |answer: &Answer| match answer {
+        Answer::Value { metadata, .. } => revisions(metadata),
+        Answer::List { pairs, more } => {
+            let pairs = pairs.iter().map(|(key, value, metadata)| format!(", {key}={value:?}{}", revisions(metadata)));
+            pairs.chain(more.then(|| ", and more".into())).collect()
+        }
+        Answer::Exists { modified: Some(modified), .. }
+        | Answer::Written { modified: Some(modified) }
+        | Answer::Swapped { modified: Some(modified) }
+        | Answer::NotSwapped { modified: Some(modified) } => format!(" (modified {modified})"),
+        _ => String::new(),
+    };
+    let verb = |(at, verb)| verb_label(verb, answers.get(at)) + &answers.get(at).map(rest).unwrap_or_default();
+    request.iter().enumerate().map(verb).collect::<Vec<_>>().join("; ")
 }
 
 fn verb_label(verb: &Verb, answer: Option<&Answer>) -> String {

@@ -11,6 +11,7 @@ use super::{
 use crate::{
     outcome::{Outcome, expectation_mismatch},
     scenario::{Action, Endpoint, MessageKind, Scenario, Target, faults::Component},
+    words::{duration, with_short_durations, with_short_indexes},
     world::{
         network::BlockId,
         scheduled::IncarnationNumber,
@@ -254,7 +255,7 @@ impl Builder {
                     view: subject.view.map(|view| self.view_position(view)),
                     index: subject.index.map(|index| index.0),
                     sent: at,
-                    text: truncated(text),
+                    text: truncated(&with_short_indexes(text)),
                     ends: Vec::new(),
                 };
                 self.diagram.messages.push(message);
@@ -296,7 +297,7 @@ impl Builder {
                     _ => None,
                 });
                 self.writes.insert((*node, *incarnation, *op), self.diagram.writes.len());
-                let (lane, text) = (node.0, truncated(&text));
+                let (lane, text) = (node.0, truncated(&with_short_indexes(&text)));
                 self.diagram.writes.push(Write { lane, from: at, to: at, how: WriteStatus::Open, text, index });
                 return;
             }
@@ -327,9 +328,8 @@ impl Builder {
             TraceEvent::OperationEnded { client, number, outcome, why } => {
                 let Some(position) = self.operations.remove(&(*client, *number)) else { return };
                 let operation = &mut self.diagram.operations[position];
-                let reply = Reply(outcome).to_string();
                 operation.to = at;
-                operation.answer = truncated(&why.iter().fold(reply, |text, why| format!("{text}: {why}")));
+                operation.answer = truncated(&Reply(outcome, why.as_deref()).to_string());
                 operation.how = match outcome {
                     Answer::Done { .. } => OperationStatus::Done,
                     Answer::NotDone => OperationStatus::Refused,
@@ -441,7 +441,7 @@ impl Builder {
     fn on_fault_event(&mut self, at: u64, event: &TraceEvent) {
         match event {
             TraceEvent::PlanAction { action, it, .. } => {
-                self.latest_action = truncated(&action.to_string());
+                self.latest_action = truncated(&with_short_durations(&action.to_string()));
                 let lane = match action {
                     // Client operations are drawn separately.
                     Action::Client { .. } | Action::Lock { .. } | Action::Call { .. } => return,
@@ -515,7 +515,7 @@ impl Builder {
 
     fn end_slowdown(&mut self, at: u64, node: NodeId, is_disk: bool) {
         if let Some((from, by)) = self.slowdowns.remove(&(node, is_disk)) {
-            let text = format!("{} slower by {by}", if is_disk { "disk" } else { "links" });
+            let text = format!("{} slower by {}", if is_disk { "disk" } else { "links" }, duration(by.0));
             self.add_span(node.0, LaneState::Slow, (from, at), text, None);
         }
     }
@@ -538,7 +538,7 @@ impl Builder {
     fn add_label(&mut self, at: u64, lane: Option<u8>, label: Label) {
         let Label { what, rank, text, index, view } = label;
         let view = view.map(|view| self.view_position(view));
-        let (text, index) = (truncated(text.trim()), index.map(|index| index.0));
+        let (text, index) = (truncated(&with_short_indexes(text.trim())), index.map(|index| index.0));
         self.diagram.marks.push(Mark { lane, at, what, rank, text, index, view });
     }
 
@@ -561,7 +561,7 @@ fn verdict(scenario: &Scenario, outcome: &Outcome) -> Verdict {
     let violation = outcome.violation.as_ref();
     Verdict {
         ok: violation.is_none(),
-        text: violation.map_or("every property holds".to_string(), |violation| violation.text.clone()),
+        text: violation.map_or("every property holds".to_string(), |violation| with_short_indexes(&violation.text)),
         oracle: violation.map(|violation| violation.oracle.name()),
         time: violation.map(|violation| violation.time.0),
         expected: expectation_mismatch(scenario, outcome),

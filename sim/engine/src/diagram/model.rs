@@ -1,7 +1,7 @@
 //! The data model of the web page that shows a simulated run as a diagram. Times are in nanoseconds. Each member and
 //! each client has a *lane* (its timeline in the diagram), and is identified by the number of that lane.
 
-use crate::world::timeline::Timeline;
+use crate::{story::Sentence, world::timeline::Timeline};
 use serde::Serialize;
 
 /// All data of one page.
@@ -39,15 +39,6 @@ pub struct Diagram {
     pub operations: Vec<Operation>,
     /// The periods in which links lose or hold messages: the faults `partition`, `isolate`, `cut` and `clog`.
     pub cuts: Vec<Cut>,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
-pub struct Sentence {
-    /// Rounded down to a microsecond.
-    pub at: u64,
-    pub text: String,
-    /// A summary covers the time from `at` to the next sentence.
-    pub is_summary: bool,
 }
 
 /// A line of the plan, or an override.

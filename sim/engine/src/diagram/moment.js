@@ -72,7 +72,7 @@ function findCommits() {
 function stepsOfLoss() {
   const { at, member, index, batch, losses, rival, election } = loss;
   const had = holders(loss, at), durable = holders(loss, at, (entry) => entry.durable);
-  const steps = [[at, `${laneName(member)} commits it at index ${index}. It is in the log of ${listOf(had)}` +
+  const steps = [[at, `${laneName(member)} commits it at index ${indexName(index)}. It is in the log of ${listOf(had)}` +
     (had.length < memberNames().length ? " only" : "") +
     (durable.length === had.length ? "." : durable.length ? `, and synced by ${listOf(durable)}.`
       : ", but no disk has synced it.")]];
@@ -98,7 +98,7 @@ function stepsOfLoss() {
 function sentence(parent, time, text, type = "") {
   const row = button("", parent, "moment", () => { pause(); goTo(endOfMicrosecond(time)); });
   row.className = "sentence " + type;
-  element("time", type === "summary" ? "" : (time / 1e6).toFixed(1), row);
+  element("time", type === "summary" ? "" : clock(time), row);
   element("span", text, row);
   return row;
 }
@@ -183,7 +183,7 @@ function drawLogs(members) {
   if (!indexes.length) element("p", "The logs are empty.", logs, "quiet");
   for (const index of indexes) {
     const column = element("div", "", logs, "rows"), first = firstCommits.get(index);
-    element("div", String(index), column, "heading");
+    element("div", indexName(index), column, "heading");
     const top = element("div", "", column);
     if (first?.at <= state.moment) batchCell(top, index, first, isLost(first) ? "lost" : "first");
     for (const { log, snapshot } of members) {
@@ -239,9 +239,9 @@ function drawMoment() {
   pen.fill();
   pen.font = BOLD;
   pen.fillStyle = colour.panel;
-  pen.fillText((state.moment / 1e6).toFixed(1) + " ms", 8, y + 4, 62);
+  pen.fillText(clock(state.moment, 4), 8, y + 4, 62);
   byId("slider").value = toY(state.moment) / knots.whole * SLIDER_STEPS;
-  byId("now").textContent = byId("slider").ariaValueText = (state.moment / 1e6).toFixed(1) + " ms";
+  byId("now").textContent = byId("slider").ariaValueText = clock(state.moment);
   drawMembers();
   const latest = (rows) => {
     const time = rows.reduce((time, [at]) => at <= state.moment ? Math.max(time, at) : time, -1);

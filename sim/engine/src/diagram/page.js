@@ -7,7 +7,7 @@ const overview = byId("overview"), tip = byId("tip"), details = byId("details");
 let data, BEGIN, END, messages, marks, writes, operations, spans, cuts, events;
 const TOP = 34, GUTTER = 96, LANE_MIN = 92, MARGIN = 60;
 const FAMILIES = ["election", "replication", "commit", "read", "snapshot", "client", "link", "heartbeat"];
-const NAMED_MAX = 700, SLOTS = 6;
+const NAMED_MAX = 700, SLOTS = 6, RESTORE_GAP = 2 ** 32;
 const FONT = "11px system-ui, sans-serif", BOLD = "600 11.5px system-ui, sans-serif";
 
 const state = {
@@ -82,7 +82,7 @@ function nameOf(it) {
 }
 /// An election message is labelled with its view. Any other message is labelled with its index, if it has one.
 function subject(it, election) {
-  if (it.index !== undefined && !(election && it.view !== undefined)) return " " + it.index;
+  if (it.index !== undefined && !(election && it.view !== undefined)) return " " + indexName(it.index);
   return it.view !== undefined ? " " + data.views[it.view] : "";
 }
 
@@ -189,7 +189,10 @@ const toTime = (y) => between(knots.height, knots.at, y);
 const screen = (y) => TOP + y * state.zoom - state.scroll;
 const laneWidth = () => Math.max((width - GUTTER - MARGIN) / Math.max(rows.length, 1), LANE_MIN);
 const laneX = (lane) => columns[lane];
-const millis = (time) => (time / 1e6).toFixed(3) + " ms";
+const millis = (time) => Number((time / 1e6).toPrecision(3)) + " ms";
+/// Times and indexes are written as in words/mod.rs.
+const clock = (time, digits = 3) => (Math.floor(time / 10 ** (9 - digits)) / 10 ** digits).toFixed(digits) + " s";
+const indexName = (index) => index < RESTORE_GAP ? String(index) : `1:${index - RESTORE_GAP}`;
 
 function clampView() {
   const room = height - TOP;
@@ -230,10 +233,10 @@ function showTime(time, share = 0.5) {
 // ---- Search, and the causal past of an event.
 function find() {
   const words = state.search.trim().toLowerCase();
-  const index = /^#(\d+)$/.exec(words);
+  const index = /^#([\d:]+)$/.exec(words);
   matching = 0;
   for (const item of events) {
-    const hit = !words || (index ? item.it.index === Number(index[1]) : item.text.includes(words) ||
+    const hit = !words || (index ? indexName(item.it.index) === index[1] : item.text.includes(words) ||
       item.lanes.some((lane) => data.lanes[lane].name === words));
     item.dim = !hit || (state.past !== null && !isPast(item));
     if (item.shown && hit && words) matching += 1;
@@ -422,8 +425,8 @@ function drawTimes() {
     pen.stroke();
     pen.font = FONT;
     pen.fillStyle = colour.quiet;
-    const digits = knots.whole * state.zoom > 60 * (END - BEGIN) / 1e6 ? 3 : 1;
-    pen.fillText((toTime(at) / 1e6).toFixed(digits) + " ms", GUTTER - 30, screen(at) + 4);
+    const digits = knots.whole * state.zoom > 60 * (END - BEGIN) / 1e6 ? 5 : 4;
+    pen.fillText(clock(toTime(at), digits), GUTTER - 30, screen(at) + 4, GUTTER - 32);
   }
   pen.textAlign = "left";
 }
@@ -832,35 +835,35 @@ function distance(x, y, x1, y1, x2, y2) {
 }
 
 const laneName = (lane) => data.lanes[lane].name;
-const copy = (end) => ({ taken: `taken at ${millis(end.at)}`, flying: "still on its way when the run ended",
-  lost: `lost at ${millis(end.at)}: ${end.why}` })[end.how] +
-  (end.held !== undefined ? `, after waiting since ${millis(end.held)}` : "");
+const copy = (end) => ({ taken: `taken at ${clock(end.at, 4)}`, flying: "still on its way when the run ended",
+  lost: `lost at ${clock(end.at, 4)}: ${end.why}` })[end.how] +
+  (end.held !== undefined ? `, after waiting since ${clock(end.held, 4)}` : "");
 
 /// Describes an element as a title and pairs of label and value.
 function describe(item) {
   const { it } = item;
   const about = [];
   if (it.view !== undefined) about.push(["view", data.views[it.view]]);
-  if (it.index !== undefined) about.push(["index", String(it.index)]);
-  const span = (how) => [["from", millis(it.from)], ["to", millis(it.to)], ["for", millis(it.to - it.from)], ...how];
+  if (it.index !== undefined) about.push(["index", indexName(it.index)]);
+  const span = (how) => [["from", clock(it.from, 4)], ["to", clock(it.to, 4)], ["for", millis(it.to - it.from)], ...how];
   switch (item.sort) {
     case "message": return [`${data.kinds[it.kind].name}: ${laneName(it.from)} to ${laneName(it.to)}`, [
-      ["sent", millis(it.sent)], ...it.ends.map((end, n) => [n ? "copy" : "end", copy(end)]),
+      ["sent", clock(it.sent, 4)], ...it.ends.map((end, n) => [n ? "copy" : "end", copy(end)]),
       ...it.ends.slice(0, 1).filter((end) => end.how === "taken").map((end) => ["took", millis(end.at - it.sent)]),
       ...about], it.text];
     case "mark": return [`${it.lane === undefined ? "" : laneName(it.lane) + " "}${it.what}`,
-      [["at", millis(it.at)], ...about], it.text];
+      [["at", clock(it.at, 4)], ...about], it.text];
     case "write": return [`${laneName(it.lane)}: disk`, span([["ended", { durable: "durable", failed: "in an error",
       cached: "reported as done, but not synced",
       doubt: "not before the crash: in doubt", open: "not before the run did" }[it.how]], ...about]), it.text];
     case "operation": return [`${laneName(it.lane)}.${it.number}: ${it.asked}`, span([["answer", it.answer]]), ""];
     case "cut": return [it.text,
       span([["cut", it.links.map(([a, b]) => laneName(a) + ">" + laneName(b)).join(" ")]]), ""];
-    case "batch": return [`The batch at index ${it.index}`,
+    case "batch": return [`The batch at index ${indexName(it.index)}`,
       [["state", it.state], ["view", it.accepted ?? "unknown"], ["digest", it.batch]], requestsOf(it.batch).join("\n")];
-    case "keys": return [`The keys of ${laneName(it.number)}`, [["at", millis(state.moment)]], it.pairs.join("\n")];
+    case "keys": return [`The keys of ${laneName(it.number)}`, [["at", clock(state.moment, 4)]], it.pairs.join("\n")];
     case "partition": return ["Who is cut off from the rest?", [], ""];
-    case "violation": return ["violated: " + it.oracle, [["at", millis(it.time)]], it.text];
+    case "violation": return ["violated: " + it.oracle, [["at", clock(it.time, 4)]], it.text];
     default: return [`${laneName(it.lane)}: ${it.text}`, span([]), ""];
   }
 }
@@ -895,7 +898,8 @@ function select(item) {
     button("Drop this message", details, "action", () => dropMessage(item.it));
   }
   if (item.it.index !== undefined) {
-    button(`Follow index ${item.it.index}`, details, "search", () => search("#" + item.it.index));
+    const name = indexName(item.it.index);
+    button(`Follow index ${name}`, details, "search", () => search("#" + name));
   }
   if (item.lanes.length) {
     button("Only its past", details, "past", () => { state.past = pastOf(item); find(); });

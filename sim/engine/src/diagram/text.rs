@@ -1,10 +1,10 @@
 //! Links a diagram to the words beside it: the story of the run, and the lines of the scenario.
 
-use super::model::{ScenarioLine, Sentence};
+use super::model::ScenarioLine;
 use crate::{
     outcome::Outcome,
     scenario::{Scenario, parse::with_line_numbers},
-    story::Narrator,
+    story::{Narrator, Sentence},
     world::trace_event::TraceEvent,
 };
 use iosdb_core::Time;
@@ -21,11 +21,8 @@ impl Commentary {
     }
 
     pub fn on_event(&mut self, now: Time, event: &TraceEvent) {
-        match event {
-            // The narrator would list the last steps, which the diagram shows.
-            TraceEvent::Violated(_) => return,
-            TraceEvent::PlanAction { line, .. } => self.times[*line] = Some(now.0),
-            _ => {}
+        if let TraceEvent::PlanAction { line, .. } = event {
+            self.times[*line] = Some(now.0);
         }
         self.narrator.on_event(now, event);
     }
@@ -45,16 +42,6 @@ impl Commentary {
     }
 
     pub fn story(self) -> Vec<Sentence> {
-        let mut at = 0;
-        let sentence = |line: &str| {
-            let timed = line.split_once(" ms ").and_then(|(millis, text)| {
-                let micros: u64 = millis.trim().replace('.', "").parse().ok()?;
-                Some((micros * 1000, text))
-            });
-            let text;
-            (at, text) = timed.unwrap_or((at, line));
-            Sentence { at, text: text.trim().to_string(), is_summary: timed.is_none() }
-        };
-        self.narrator.end().lines().filter(|line| !line.is_empty()).map(sentence).collect()
+        self.narrator.end()
     }
 }

@@ -13,6 +13,7 @@ use crate::{
     oracle::{Oracle, Violation},
     store_model::State,
     subject::{AnyService, Random},
+    words::cited,
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -125,7 +126,7 @@ impl ArchiveCheck {
             match catalog.plan(Some(until)) {
                 Ok(plan) => check_restore(event, archive, &plan, state)?,
                 Err(why) if promised.contains(&Some(time)) => {
-                    return Err(Inconsistency(format!("the archive lacks {until:?}: {why}")));
+                    return Err(Inconsistency(format!("the archive lacks {}: {why}", cited(&until))));
                 }
                 Err(Uncovered::Gap(_)) => event.tally().marks.insert(Mark::ArchiveGap),
                 Err(_) => {}
@@ -140,7 +141,7 @@ impl ArchiveCheck {
 }
 
 fn check_restore(event: &Event<'_>, archive: &Archive, plan: &Plan, state: &State) -> AuditResult {
-    let wrong = |what: String| Inconsistency(format!("the archive is restored to {:?}, but {what}", plan.until));
+    let wrong = |what: String| Inconsistency(format!("the archive is restored to {}, but {what}", cited(&plan.until)));
     let restored = archive.replay(plan).ok_or_else(|| wrong("an object is refused".into()))?;
     let (model, store) = (&event.model().model, restored.service().store().expect("an archive holds a store"));
     let difference = match plan.until {

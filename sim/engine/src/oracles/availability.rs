@@ -28,6 +28,7 @@ use crate::{
     rate::limits_resources,
     scenario::{Action, Scenario, faults::Component},
     subject::AnyService,
+    words::cited,
 };
 use iosdb_core::{
     Batch, Configuration, ConnectionId, Delegate, Digest, DiskError, DiskResult, Epoch, Index, Input,
@@ -593,7 +594,7 @@ impl Availability {
         if now.since(last_seen_at) > bound {
             let state: Vec<(NodeId, &str, View)> =
                 running.iter().map(|status| (status.node, status.role.name(), status.view)).collect();
-            let text = format!("{healthy} was healthy, but nobody has led for {bound}: {state:?}");
+            let text = format!("{healthy} was healthy, but nobody has led for {bound}: {}", cited(&state));
             return event.violation(Oracle::Availability, text);
         }
         // Healthy members need not follow an unhealthy leader, so their time counts only from the last moment at which
@@ -650,13 +651,14 @@ impl Availability {
             // A member outside the healthy set may have slower links, and then waits longer.
             let own_bound = self.answer_bound(event, activity.timeout.max(self.tolerance.step));
             let text = if now.since(since(oldest).max(activity.last_led_at)) > own_bound {
-                format!("{id} does not lead, but has not answered a request for {own_bound}: {oldest:?}")
+                format!("{id} does not lead, but has not answered a request for {own_bound}: {}", cited(&oldest))
             } else if healthy.contains(id) && now.since(self.leaderless_at) > timeout {
-                format!("{healthy} was healthy, but {id} has not answered a request for {timeout}: {oldest:?}")
+                format!("{healthy} was healthy, but {id} has not answered a request for {timeout}: {}", cited(&oldest))
             } else if has_healthy_set && has_waited_longer_than(failover.max(own_bound)) {
                 format!(
                     "{id} cannot serve, but others can, and it has not answered a request for \
-                     {failover}: {oldest:?}"
+                     {failover}: {}",
+                    cited(&oldest)
                 )
             } else {
                 continue;

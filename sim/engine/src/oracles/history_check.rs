@@ -11,6 +11,7 @@ use crate::{
     oracle::{Oracle, Violation},
     outcome::Counter,
     subject::{ClientOperation, ServiceUnderTest},
+    words::cited,
 };
 use iosdb_checker::{
     Illegal, Verdict as Checked, check, check_with_witness,
@@ -38,7 +39,7 @@ impl HistoryCheck {
             Kind::Ended => self.check_history(event),
             Kind::OperationEnded { position, outcome, is_readable: false } => {
                 let client = event.cluster.records()[position].client;
-                let text = format!("c{client} got a reply that the store cannot have produced: {outcome:?}");
+                let text = format!("c{client} got a reply that the store cannot have produced: {}", cited(&outcome));
                 event.violation(Oracle::Linearizability, text)
             }
             _ => Ok(()),

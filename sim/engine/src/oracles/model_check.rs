@@ -17,6 +17,7 @@ use crate::{
     oracle::{Oracle, Violation},
     scenario::Scenario,
     store_model::{State, StoreModel},
+    words::{cited, request_text},
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -278,7 +279,10 @@ impl ModelCheck {
         let voters = event.ghost.epochs().range_at_index(index).draft.members.clone();
         for (id, capacity) in &capacities {
             if !voters.contains(id) || !self.announced.contains(&(*id, *capacity)) {
-                return Err(format!("executes {capacity:?} for {id} at {index}, which no such voter has announced"));
+                return Err(format!(
+                    "executes {} for {id} at {index}, which no such voter has announced",
+                    cited(&capacity)
+                ));
             }
         }
         self.model.set_capacities(capacities);
@@ -326,8 +330,8 @@ impl ModelCheck {
             let Some(caller) =
                 owners.authorized_caller((model.state(), index), client_session, &write.callers, &write.request)
             else {
-                let (request, callers) = (List::<Operation<'_>>::new(&write.request), &write.callers);
-                let text = format!("executes {request:?} at {index} against the rights of {callers:?}");
+                let (request, callers) = (request_text(&write.request), &write.callers);
+                let text = format!("executes `{request}` at {index} against the rights of {callers:?}");
                 return Err(Mismatch(Oracle::Rights, text));
             };
             // The attempts of a write may have different authors. The caller in the batch shows which attempt was
@@ -401,8 +405,8 @@ impl ModelCheck {
                 let Some(request) = request else { return Ok(()) };
                 let agrees = |state: &State| self.model.refusal(state, request).as_ref() == Some(refusal);
                 if !self.states_during(applied_range).any(agrees) {
-                    let request = List::<Operation<'_>>::new(request);
-                    return Err(format!("refuses {request:?}, although the model does not: {refusal}"));
+                    let request = request_text(request);
+                    return Err(format!("refuses `{request}`, although the model does not: {refusal}"));
                 }
             }
             _ => return Ok(()),
@@ -444,9 +448,9 @@ fn is_brief_form(brief: &[u8], reply: &[u8]) -> bool {
 }
 
 fn describe_mismatch(request: &[u8], found: (Revision, &[u8]), expected: (Revision, &[u8])) -> String {
-    let text = |(revision, reply)| format!("{:?} at revision {revision}", Reply::decode(reply));
-    let request = List::<Operation<'_>>::new(request);
-    format!("answers {request:?} with {}; the model gives {}", text(found), text(expected))
+    let text = |(revision, reply)| format!("{} at revision {revision}", cited(&Reply::decode(reply)));
+    let request = request_text(request);
+    format!("answers `{request}` with {}; the model gives {}", text(found), text(expected))
 }
 
 /// Replaces each list of bytes in the `Debug` form of a value, such as `[107, 49]`, with a string, such as `"k1"`.

@@ -9,6 +9,7 @@ use crate::{
     coverage::{Mark, sometimes},
     oracle::{Oracle, Violation},
     store_model::{Change, StoreModel},
+    words::cited,
 };
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision};
@@ -81,7 +82,8 @@ fn check_writes(
         let earlier = model.changes_in(Revision(0), write.revision).iter();
         let earlier: Vec<&Change> = earlier.filter(|change| change.after.key == write.after.key).collect();
         let last_change_until = |end: Revision| earlier.iter().copied().rfind(|change| change.revision <= end);
-        let fail = |what: &str| Err(format!("an undo {what}: \"{}\", {scope:?}", write.after.key.escape_ascii()));
+        let fail =
+            |what: &str| Err(format!("an undo {what}: \"{}\", {}", write.after.key.escape_ascii(), cited(&scope)));
         // The store cannot know of a key that was deleted before the oldest revision in the history.
         if earlier.last().is_some_and(|it| it.revision > scope.last && !(it.deleted && it.revision < oldest)) {
             return fail("overwrites a newer change");

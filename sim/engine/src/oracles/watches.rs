@@ -11,6 +11,7 @@ use crate::{
     outcome::Counter,
     scenario::Scenario,
     store_model::Change,
+    words::cited,
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -70,7 +71,7 @@ impl Watches {
     ) -> Verdict {
         event.count(Oracle::Watch);
         let Some(SimWatch { request, next: expected_next }) = self.0[usize::from(client_id)].get_mut(&watch) else {
-            let text = format!("c{client_id} gets events of {watch:?}, which it has ended");
+            let text = format!("c{client_id} gets events of {}, which it has ended", cited(&watch));
             return event.violation(Oracle::Watch, text);
         };
         let from = std::mem::replace(expected_next, next);
@@ -80,7 +81,9 @@ impl Watches {
         expected.iter_mut().filter(|_| !filter.previous).for_each(|change| change.before = None);
         if received != expected || next < from {
             let text = format!(
-                "c{client_id} gets {received:?} for the revisions from {from} to {next}; expected {expected:?}"
+                "c{client_id} gets {} for the revisions from {from} to {next}; expected {}",
+                cited(&received),
+                cited(&expected)
             );
             return event.violation(Oracle::Watch, text);
         }

@@ -11,9 +11,10 @@ use crate::{
     outcome::{Outcome, first_ineffective_line},
     scenario::Scenario,
     shrink::Draft,
+    words::{clock, with_short_indexes},
     world::World,
 };
-pub(crate) use narrator::Narrator;
+pub(crate) use narrator::{Narrator, Sentence};
 
 /// A scenario is tested line by line only if it has at most this many removable lines. A longer scenario must be shrunk
 /// first.
@@ -39,7 +40,11 @@ pub fn narrate(world: &mut World, name: &str, scenario: &Scenario) -> Story {
     let mut text = header(name, scenario);
     text += &necessary_lines(world, scenario, &outcome);
     text += LEGEND;
-    text += &narrator.end();
+    let last_steps = outcome.violation.as_ref().map(|it| narrator.last_steps(&it.text)).unwrap_or_default();
+    text += &lines(&narrator.end());
+    if !last_steps.is_empty() {
+        text += &format!("\nThe last steps\n{}", lines(&last_steps));
+    }
     text += &verdict(&outcome);
     if let Some(line) = first_ineffective_line(scenario, &outcome) {
         text += &format!("\nBut a line {line}\n");
@@ -62,7 +67,7 @@ fn header(name: &str, scenario: &Scenario) -> String {
 /// Describes the violation, and lists the scenario lines that it depends on. Empty if nothing was violated.
 fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) -> String {
     let Some(violation) = &outcome.violation else { return String::new() };
-    let mut text = format!("\nWhat went wrong\n  {violation}\n\nWhat mattered\n");
+    let mut text = format!("\nWhat went wrong\n  {}\n\nWhat mattered\n", with_short_indexes(&violation.to_string()));
     let draft = Draft::of(scenario);
     let lines = draft.removable_lines();
     if lines.len() > TRIED_LINES_MAX {
@@ -91,18 +96,17 @@ fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) ->
 }
 
 fn verdict(outcome: &Outcome) -> String {
-    let end = timestamp(outcome.end_time);
-    match &outcome.violation {
-        Some(violation) => {
-            format!("  {} VIOLATION of {}: {}\n", timestamp(violation.time), violation.oracle, violation.text)
-        }
-        None => format!("  {end} The run ends. No property was violated.\n"),
-    }
+    let (time, text) = match &outcome.violation {
+        Some(it) => (it.time, format!("VIOLATION of {}: {}", it.oracle, with_short_indexes(&it.text))),
+        None => (outcome.end_time, "The run ends. No property was violated.".into()),
+    };
+    lines(&[Sentence { at: time.0, text, is_summary: false }])
 }
 
-/// Formats a time for a fixed-width column.
-fn timestamp(time: iosdb_core::Time) -> String {
-    format!("{:>9}.{:03} ms ", time.0 / 1_000_000, time.0 / 1000 % 1000)
+fn lines(sentences: &[Sentence]) -> String {
+    let line =
+        |it: &Sentence| format!("{:>12}  {}\n", if it.is_summary { String::new() } else { clock(it.at) }, it.text);
+    sentences.iter().map(line).collect()
 }
 
 /// Formats a count with its noun, as in `1 member` or `3 members`.

@@ -1,8 +1,9 @@
 //! Chooses the events that deserve a sentence, and summarizes the events in between.
 
-use super::{count_with_noun, timestamp};
+use super::count_with_noun;
 use crate::{
-    scenario::{Endpoint, Line, Scenario, argument::Keyword},
+    scenario::{Endpoint, Line, Scenario, argument::Keyword, check::OPERATIONS_MAX},
+    words::{self, with_short_durations, with_short_indexes},
     world::{
         disk::CrashDamage,
         trace_event::{Loss, Reply, TraceEvent},
@@ -10,15 +11,13 @@ use crate::{
 };
 use iosdb_checker::history::Outcome;
 use iosdb_core::{Index, NodeId, Note, Span, StepDown, Time, View, client::ClientNote, journal::Fact};
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    fmt::Write,
-};
+use serde::Serialize;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// If a run has at most this many operations, each one is described.
 const DETAILED_OPERATIONS_MAX: u32 = 12;
-/// In a run with more operations, each summary describes at most this many etcd calls: the latest ones.
-const SUMMARY_CALLS_MAX: usize = 12;
+/// In a run with more operations, each summary describes at most this many of them: the latest ones.
+const SUMMARY_CALLS_MAX: usize = 6;
 /// The number of recent events that are kept in case a violation follows.
 const RECENT_EVENTS_MAX: usize = 4000;
 /// The maximum number of recent events that are printed for a violation, under the heading "The last steps".
@@ -29,15 +28,25 @@ const EVENT_WIDTH: usize = 160;
 /// only if at least this many events remain.
 const INDEX_EVENTS_MIN: usize = 4;
 
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct Sentence {
+    /// In nanoseconds of the run.
+    pub at: u64,
+    pub text: String,
+    /// A summary covers the time from `at` to the next sentence.
+    pub is_summary: bool,
+}
+
 /// Listens to a run and collects the notable events.
 #[derive(Debug)]
 pub(crate) struct Narrator {
-    text: String,
+    sentences: Vec<Sentence>,
     plan: Vec<Line>,
     is_unsafe: bool,
     highest_chosen: Index,
-    /// Whether the raw events before a violation are listed. They help to find a bug in the code, not in a set-up.
-    lists_last_steps: bool,
+    /// If so, the story leaves out what helps to find a bug in the code but not in a set-up: the raw events before a
+    /// violation, and the requests of which a recipe consists.
+    is_handwritten: bool,
     /// The client whose next request comes from a line of the plan.
     instructed_client: Option<u8>,
     /// The pending operations whose beginning has a sentence, by client and number.
@@ -51,7 +60,7 @@ pub(crate) struct Narrator {
     /// Whether every operation and every chosen batch is described, because the run has few operations.
     is_detailed: bool,
     summary: Summary,
-    /// The requests of the pending etcd calls, by client and operation number. Empty if `is_detailed` is set.
+    /// The requests of the other pending operations, by client and number.
     pending_calls: BTreeMap<(u8, u32), String>,
     /// The view of the latest chosen batch.
     last_chosen_view: Option<View>,
@@ -59,26 +68,27 @@ pub(crate) struct Narrator {
     started_members: Vec<NodeId>,
     /// When the first of `started_members` started.
     first_start: Time,
-    /// The latest events as trace lines, kept in case a violation follows.
-    recent_events: VecDeque<(Time, String)>,
+    /// The latest events, kept in case a violation follows.
+    recent_events: VecDeque<(Time, TraceEvent)>,
 }
 
 /// Counts of the events since the last sentence, for the next summary.
 #[derive(Debug, Default)]
 struct Summary {
-    /// The end time and the description of each etcd call that has ended.
-    etcd_calls: Vec<(Time, String)>,
+    /// The end time, description and outcome of the latest operations. They are not in the counts.
+    calls: VecDeque<(Time, String, Outcome)>,
     answered: u64,
     not_done: u64,
     unknown: u64,
     retries: u64,
     chosen: Vec<Index>,
-    /// This field and the next four count messages.
+    /// This field and the next five count messages.
     dropped: u64,
     cut_off: u64,
     damaged: u64,
     overflowed: u64,
     stuck: u64,
+    echoed: u64,
     snapshots: u64,
     pre_votes: u64,
 }
@@ -87,11 +97,11 @@ impl Narrator {
     pub(crate) fn new(scenario: &Scenario) -> Self {
         let planned_operations = scenario.plan.iter().filter(|line| line.action.client().is_some()).count();
         Self {
-            text: String::new(),
+            sentences: Vec::new(),
             plan: scenario.plan.clone(),
             is_unsafe: scenario.cluster.is_unsafe,
             highest_chosen: Index::ZERO,
-            lists_last_steps: !scenario.is_handwritten(),
+            is_handwritten: scenario.is_handwritten(),
             instructed_client: None,
             is_plan_over: false,
             described_operations: BTreeSet::new(),
@@ -109,14 +119,7 @@ impl Narrator {
     }
 
     pub(crate) fn on_event(&mut self, time: Time, event: &TraceEvent) {
-        if let TraceEvent::Violated(violation) = event {
-            self.write_summary();
-            if self.lists_last_steps {
-                self.write_last_events(&violation.text);
-            }
-            return;
-        }
-        if self.lists_last_steps {
+        if !self.is_handwritten && !matches!(event, TraceEvent::Violated(_)) {
             self.remember(time, event);
         }
         if let TraceEvent::Started { node, incarnation: 1 } = event {
@@ -126,43 +129,22 @@ impl Narrator {
             self.started_members.push(*node);
             return;
         }
-        if !self.is_detailed && self.record_etcd_call(time, event) {
-            return;
-        }
-        if let Some(sentence) = self.sentence(event) {
+        if let Some(sentence) = self.sentence(time, event) {
             self.write_summary();
             self.write_sentence(time, &sentence);
         }
-    }
-
-    /// Adds an etcd call to the summary when the call ends. Returns whether the event begins or ends an etcd call.
-    fn record_etcd_call(&mut self, time: Time, event: &TraceEvent) -> bool {
-        match event {
-            TraceEvent::OperationBegan { client, number, request, is_etcd_call: true, .. } => {
-                self.instructed_client = None;
-                self.pending_calls.insert((*client, *number), shortened(request).to_owned());
-            }
-            TraceEvent::OperationEnded { client, number, outcome, why } => {
-                let Some(request) = self.pending_calls.remove(&(*client, *number)) else { return false };
-                let result = describe_result(outcome, why.as_deref());
-                self.summary
-                    .etcd_calls
-                    .push((time, format!("c{client} has called {request}: {}.", shortened(&result))));
-            }
-            _ => return false,
-        }
-        true
     }
 
     fn remember(&mut self, time: Time, event: &TraceEvent) {
         if self.recent_events.len() >= RECENT_EVENTS_MAX {
             self.recent_events.pop_front();
         }
-        self.recent_events.push_back((time, event.to_string().trim().to_string()));
+        self.recent_events.push_back((time, event.clone()));
     }
 
-    /// Prints the latest events of the members named in a violation.
-    fn write_last_events(&mut self, violation: &str) {
+    /// The latest events of the members named in a violation.
+    pub(super) fn last_steps(&self, violation: &str) -> Vec<Sentence> {
+        let recent: Vec<_> = self.recent_events.iter().map(|(time, event)| (*time, event.to_string())).collect();
         let members_in = |text: &str| -> Vec<String> {
             let names = text.split(|char: char| !char.is_ascii_alphanumeric());
             names.filter(|word| is_member_name(word)).map(str::to_string).collect()
@@ -171,29 +153,30 @@ impl Narrator {
         let is_relevant = |(_, text): &&(Time, String)| {
             involved_members.is_empty() || members_in(text).iter().any(|name| involved_members.contains(name))
         };
-        let index = index_in(violation);
-        let mentions_index = |(_, text): &&(Time, String)| text.split(' ').any(|word| Some(word) == index);
+        let index = index_in(violation).map(with_short_indexes);
+        let mentions_index = |(_, text): &&(Time, String)| text.split(' ').any(|word| Some(word) == index.as_deref());
         let mut last_events: Vec<&(Time, String)> =
-            self.recent_events.iter().rev().filter(is_relevant).filter(mentions_index).take(LAST_EVENTS_MAX).collect();
+            recent.iter().rev().filter(is_relevant).filter(mentions_index).take(LAST_EVENTS_MAX).collect();
         if last_events.len() < INDEX_EVENTS_MIN {
-            last_events = self.recent_events.iter().rev().filter(is_relevant).take(LAST_EVENTS_MAX).collect();
+            last_events = recent.iter().rev().filter(is_relevant).take(LAST_EVENTS_MAX).collect();
         }
-        last_events.reverse();
-        let mut text = String::from("\nThe last steps\n");
-        for (time, event) in last_events {
-            writeln!(text, "  {} {}", timestamp(*time), shortened(event)).expect("writing to a string cannot fail");
-        }
-        self.text += &text;
+        let sentence =
+            |(time, text): &(Time, String)| Sentence { at: time.0, text: shortened(text.trim()), is_summary: false };
+        last_events.into_iter().rev().map(sentence).collect()
     }
 
-    /// Returns the complete text.
-    pub(crate) fn end(mut self) -> String {
+    pub(crate) fn end(mut self) -> Vec<Sentence> {
         self.write_summary();
-        self.text
+        self.sentences
     }
 
-    fn write_sentence(&mut self, time: Time, sentence: &str) {
-        writeln!(self.text, "  {} {sentence}", timestamp(time)).expect("writing to a string cannot fail");
+    fn write_sentence(&mut self, time: Time, text: &str) {
+        self.sentences.push(Sentence { at: time.0, text: text.into(), is_summary: false });
+    }
+
+    fn write_counts(&mut self, text: &str) {
+        let at = self.sentences.last().map_or(0, |last| last.at);
+        self.sentences.push(Sentence { at, text: with_short_indexes(text), is_summary: true });
     }
 
     /// Writes the summary that must precede the next sentence.
@@ -212,20 +195,21 @@ impl Narrator {
             let names: Vec<String> = acceptors.iter().flatten().map(NodeId::to_string).collect();
             let by = if names.is_empty() { "a quorum".into() } else { join_names(&names) };
             let sentence = format!("({}{view}, accepted by {by})", format_chosen(&chosen));
-            writeln!(self.text, "{:>18}{sentence}", "").expect("writing to a string cannot fail");
+            self.write_counts(&sentence);
         }
-        let calls = &mut self.summary.etcd_calls;
-        let latest_calls = calls.split_off(calls.len().saturating_sub(SUMMARY_CALLS_MAX));
+        let latest_calls = std::mem::take(&mut self.summary.calls);
         if let Some(line) = std::mem::take(&mut self.summary).into_line() {
-            writeln!(self.text, "{:>18}{line}", "").expect("writing to a string cannot fail");
+            self.write_counts(&line);
         }
-        latest_calls.iter().for_each(|(time, call)| self.write_sentence(*time, call));
+        latest_calls.iter().for_each(|(time, call, _)| self.write_sentence(*time, call));
     }
 
     /// The sentence for an event. `None` if the event is ignored, or is only counted for the next summary.
-    fn sentence(&mut self, event: &TraceEvent) -> Option<String> {
+    fn sentence(&mut self, time: Time, event: &TraceEvent) -> Option<String> {
         match event {
-            TraceEvent::NodeNote { node, note } => self.describe_note(*node, note),
+            TraceEvent::NodeNote { node, note } => {
+                self.describe_note(*node, note).map(|text| with_short_indexes(&text))
+            }
             TraceEvent::Chosen { view, index, .. } => {
                 self.summary.chosen.push(*index);
                 self.highest_chosen = self.highest_chosen.max(*index);
@@ -274,7 +258,11 @@ impl Narrator {
             | TraceEvent::OperationEnded { .. }
             | TraceEvent::ClientNote { .. }
             | TraceEvent::Claim { .. }
-            | TraceEvent::ClientCrashed { .. } => self.describe_client_event(event),
+            | TraceEvent::ClientCrashed { .. } => self.describe_client_event(time, event),
+            TraceEvent::Fault { text, .. } if text.label == "echo" && !self.is_handwritten => {
+                self.summary.echoed += 1;
+                None
+            }
             other => describe_fault(other),
         }
     }
@@ -319,16 +307,23 @@ impl Narrator {
         })
     }
 
-    fn describe_client_event(&mut self, event: &TraceEvent) -> Option<String> {
+    fn describe_client_event(&mut self, time: Time, event: &TraceEvent) -> Option<String> {
         match event {
+            TraceEvent::OperationBegan { client, number, request, .. } if *number > OPERATIONS_MAX => {
+                if !self.is_handwritten {
+                    self.pending_calls.insert((*client, *number), shortened(request));
+                }
+            }
             TraceEvent::OperationBegan { client, number, request, .. } => {
                 let is_planned = self.instructed_client.take() == Some(*client);
                 if is_planned || self.is_detailed {
                     self.described_operations.insert((*client, *number));
+                } else {
+                    self.pending_calls.insert((*client, *number), shortened(request));
                 }
                 if is_planned {
                     // The last sentence is the line itself.
-                    self.text.insert_str(self.text.len() - 1, &format!("   (c{client}.{number})"));
+                    self.sentences.last_mut()?.text += &format!("   (c{client}.{number})");
                 } else if self.is_detailed {
                     return Some(format!("+ c{client} asks: {} (c{client}.{number}).", shortened(request)));
                 }
@@ -337,16 +332,11 @@ impl Narrator {
                 if self.described_operations.remove(&(*client, *number)) {
                     let responder = self.responders.get(client).filter(|_| matches!(outcome, Outcome::Done { .. }));
                     let from = responder.map(|node| format!(", from {node}")).unwrap_or_default();
-                    return Some(format!(
-                        "c{client}.{number} ends: {}{from}.",
-                        describe_result(outcome, why.as_deref())
-                    ));
+                    return Some(format!("c{client}.{number} ends: {}{from}.", Reply(outcome, why.as_deref())));
                 }
-                match outcome {
-                    Outcome::Done { .. } => self.summary.answered += 1,
-                    Outcome::NotDone => self.summary.not_done += 1,
-                    Outcome::Unknown => self.summary.unknown += 1,
-                }
+                let request = self.pending_calls.remove(&(*client, *number))?;
+                let result = shortened(&Reply(outcome, why.as_deref()).to_string());
+                self.summary.add_call(time, format!("c{client} {request} -> {result}"), outcome);
             }
             TraceEvent::ClientCrashed { client } => {
                 return Some(format!(
@@ -361,13 +351,8 @@ impl Narrator {
     }
 }
 
-fn describe_result(outcome: &Outcome, why: Option<&str>) -> String {
-    format!("{}{}", Reply(outcome), why.map(|why| format!(" ({why})")).unwrap_or_default())
-}
-
-/// The first [`EVENT_WIDTH`] characters of a text.
-fn shortened(text: &str) -> &str {
-    text.char_indices().nth(EVENT_WIDTH).map_or(text, |(end, _)| &text[..end])
+fn shortened(text: &str) -> String {
+    words::shortened(text, EVENT_WIDTH)
 }
 
 /// Describes a fault, its consequence or its end. `None` if the event deserves no sentence.
@@ -407,10 +392,12 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
         TraceEvent::ClogEnded { .. } => "A clog is over: the held messages arrive at once and in order.".to_string(),
         TraceEvent::PrioritiesChanged { delays } => return priority_delays(delays),
         TraceEvent::CutEnded { block: None } => "Every cut is over.".to_string(),
-        TraceEvent::Fault { text, .. } => text.story.clone(),
+        TraceEvent::Fault { text, .. } => with_short_durations(&with_short_indexes(&text.story)),
         TraceEvent::StartRefused { node, why } => format!("{node} refuses to start: {why}."),
         TraceEvent::Slowed { node, what, by: Span::ZERO } => format!("{node}'s {} is as fast as before.", what.word()),
-        TraceEvent::Slowed { node, what, by } => format!("{node}'s {} becomes slower by {by}.", what.word()),
+        TraceEvent::Slowed { node, what, by } => {
+            format!("{node}'s {} becomes slower by {}.", what.word(), words::duration(by.0))
+        }
         TraceEvent::Healed { nodes } => {
             format!("The scenario is over. To check that the cluster recovers, the simulator heals {nodes}.")
         }
@@ -469,7 +456,8 @@ fn priority_delays(delays: &[((Endpoint, Endpoint), Span)]) -> Option<String> {
     for (link, by) in delays {
         by_delay.entry(*by).or_default().push(*link);
     }
-    let parts: Vec<String> = by_delay.iter().map(|(by, links)| format!("{} by {by}", format_links(links))).collect();
+    let parts: Vec<String> =
+        by_delay.iter().map(|(by, links)| format!("{} by {}", format_links(links), words::duration(by.0))).collect();
     match parts.is_empty() {
         true => Some("All messages have the same priority from now on.".to_string()),
         false => Some(format!("From now on messages are delayed: {}.", parts.join("; "))),
@@ -493,6 +481,19 @@ fn join_names(names: &[String]) -> String {
 }
 
 impl Summary {
+    fn add_call(&mut self, time: Time, text: String, outcome: &Outcome) {
+        self.calls.push_back((time, text, outcome.clone()));
+        if self.calls.len() > SUMMARY_CALLS_MAX
+            && let Some((_, _, oldest)) = self.calls.pop_front()
+        {
+            match oldest {
+                Outcome::Done { .. } => self.answered += 1,
+                Outcome::NotDone => self.not_done += 1,
+                Outcome::Unknown => self.unknown += 1,
+            }
+        }
+    }
+
     /// A one-line summary; `None` if nothing happened.
     fn into_line(self) -> Option<String> {
         let mut parts = Vec::new();
@@ -508,7 +509,6 @@ impl Summary {
             parts.push(format_chosen(&self.chosen));
         }
         for (number, one, many) in [
-            (self.etcd_calls.len() as u64, "earlier etcd call", "earlier etcd calls"),
             (self.retries, "retry", "retries"),
             (self.snapshots, "snapshot taken", "snapshots taken"),
             (self.pre_votes, "pre-vote", "pre-votes"),
@@ -517,6 +517,7 @@ impl Summary {
             (self.damaged, "message damaged", "messages damaged"),
             (self.overflowed, "message lost on a full link", "messages lost on full links"),
             (self.stuck, "message stuck on a clogged link", "messages stuck on clogged links"),
+            (self.echoed, "old message delivered again", "old messages delivered again"),
         ] {
             if number > 0 {
                 parts.push(format!("{number} {}", if number == 1 { one } else { many }));

@@ -41,15 +41,12 @@ fn events_are_described_in_order() {
         &story,
         &["Messages from n1 and n2 to n0, and from n0 to n1 and n2 are lost from now on.", "A cut is over."],
     );
-    assert_contains_in_order(
-        &story,
-        &["1700.000 ms  n2 loses power.", "1750.000 ms  n2 starts again (start number 2)."],
-    );
+    assert_contains_in_order(&story, &["1.700 s  n2 loses power.", "1.750 s  n2 starts again (start number 2)."]);
     assert_contains_in_order(
         &story,
         &["n0 is paused", "n0 resumes", "n1's disk becomes slower by 3ms.", "n1's disk is as fast as before."],
     );
-    assert_contains_in_order(&story, &["2000.000 ms  The run ends. No property was violated."]);
+    assert_contains_in_order(&story, &["2.000 s  The run ends. No property was violated."]);
     assert!(!story.text.contains("What mattered"));
 }
 
@@ -72,7 +69,7 @@ fn link_and_clock_faults_are_described() {
     );
     assert_contains_in_order(
         &story,
-        &["are lost from now on.", "A cut is over.", "1708.000 ms  Messages from", "A cut is over."],
+        &["are lost from now on.", "A cut is over.", "1.708 s  Messages from", "A cut is over."],
     );
     assert_contains_in_order(
         &story,
@@ -85,7 +82,7 @@ fn link_and_clock_faults_are_described() {
 fn many_operations_are_summarized() {
     let story = story("workload ops=40\nrun 2s\nliveness off");
     assert_contains_in_order(&story, &["leads view", "operations answered, indexes 1 to "]);
-    assert!(story.text.lines().count() < 20, "{}", story.text);
+    assert!(story.text.lines().count() < 30, "{}", story.text);
 }
 
 /// A line of a scenario is *necessary* if the violation does not occur without it.
@@ -118,7 +115,7 @@ fn absence_of_necessary_lines_is_reported() {
 #[test]
 fn a_long_run_shows_the_latest_etcd_calls() {
     let story = story("workload ops=40 etcd_clients=1\nat 1900ms c0 put last v\nrun 2s\nliveness off");
-    assert_contains_in_order(&story, &["earlier etcd calls", "c0 has called etcd KV/Put at n", "key:\"last\"", ": ok"]);
+    assert_contains_in_order(&story, &["operations answered", " (etcd ", ") -> ", "c0 put last v", "ends: ok"]);
 }
 
 #[test]

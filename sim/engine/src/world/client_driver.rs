@@ -387,6 +387,9 @@ impl World {
         self.emit(Kind::ClientStepBegins { client: client_id, input: &input });
         self.outcome.marks.record_variant(&input);
         self.outcome.operations += u64::from(matches!(input, ClientInput::Submit { .. }));
+        if self.listener.is_some() {
+            self.trace_side_request(client_id, &input);
+        }
         self.clients[usize::from(client_id)].machine.step(now, input, &mut outputs);
         self.emit(Kind::ClientStepped { client: client_id, outputs: &outputs });
         self.fold_digest(outputs.len() as u64);
@@ -399,13 +402,21 @@ impl World {
         self.schedule_client_timer(client_id);
     }
 
+    /// Counts the end of any operation of a native client.
+    fn count_outcome(&mut self, client_id: u8, operation: OperationId, outcome: &Outcome) {
+        if self.listener.is_some() {
+            self.trace_side_outcome(client_id, operation, outcome);
+        }
+        match outcome {
+            Outcome::Done { .. } => self.outcome.counters.count(Counter::AllAnswered),
+            Outcome::NotDone { .. } => self.outcome.counters.count(Counter::AllNotDone),
+            Outcome::Unknown { .. } => {}
+        }
+    }
+
     fn perform_for_client(&mut self, client_id: u8, output: ClientOutput) {
-        if let ClientOutput::Complete { outcome, .. } = &output {
-            match outcome {
-                Outcome::Done { .. } => self.outcome.counters.count(Counter::AllAnswered),
-                Outcome::NotDone { .. } => self.outcome.counters.count(Counter::AllNotDone),
-                Outcome::Unknown { .. } => {}
-            }
+        if let ClientOutput::Complete { operation, outcome } = &output {
+            self.count_outcome(client_id, *operation, outcome);
         }
         if self.pass_to_archiver(&output)
             || self.end_store_request(client_id, &output)
@@ -584,8 +595,8 @@ impl World {
             return;
         }
         if self.listener.is_some() {
-            let request = text.to_string();
-            self.trace(TraceEvent::OperationBegan { client: client_id, number, request, origin, is_etcd_call: false });
+            let (request, needs_quorum) = (text.to_string(), execution_mode != ExecutionMode::Read(ReadMode::Stale));
+            self.trace(TraceEvent::OperationBegan { client: client_id, number, request, origin, needs_quorum });
         }
         let deadline = match (origin, self.phase) {
             // An operation of the liveness phase must succeed, so its deadline is the end of the phase.

@@ -199,6 +199,7 @@ pub struct World {
     last_message_id: MessageId,
     /// Present in runs that are traced.
     listener: Option<Listener>,
+    side_operations: trace::SideOperations,
     /// Present in runs that are drawn.
     recorder: Option<Box<timeline::Recorder>>,
     /// Whether protocol events are recorded in `moments`.
@@ -246,7 +247,7 @@ impl World {
         self.listener =
             Some(Box::new(move |time, event| on_event(&mut shared_with_callback.borrow_mut(), time, event)));
         let outcome = run_catching_panics(&mut |scenario| self.run(scenario), scenario);
-        self.listener = None;
+        (self.listener, self.side_operations) = Default::default();
         (Rc::into_inner(shared).expect("the listener has no other owner").into_inner(), outcome)
     }
 

@@ -3,13 +3,15 @@
 //! What is durable or lost is read from the simulated disk, because a member may be wrong about both.
 
 use super::{World, process::Process, trace_event::TraceEvent};
-use crate::subject::AnyService;
+use crate::{
+    subject::AnyService,
+    words::{request_text, shortened},
+};
 use bytes::Bytes;
 use iosdb_core::{
     Batch, Command, Digest, DiskAction, FileId, Index, NodeConfig, NodeId, Note, Time,
     journal::{self, Extent, Fact, Journal},
 };
-use iosdb_store::{List, Operation, Put};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,7 +102,7 @@ impl World {
         match event {
             TraceEvent::OperationBegan { client, number, request, .. } => {
                 if let Some(record) = self.records.last().filter(|it| (it.client, it.number) == (*client, *number)) {
-                    recorder.requests.insert(record.request.clone(), shortened(request.chars(), TEXT_CHARS_MAX));
+                    recorder.requests.insert(record.request.clone(), shortened(request, TEXT_CHARS_MAX));
                 }
             }
             TraceEvent::NodeNote { node, note } => recorder.on_note(*node, note),
@@ -257,7 +259,7 @@ impl Recorder {
     fn describe(&mut self, batch: &Batch) {
         let describe = |command: Command<&[u8]>| match command {
             Command::Request { payload, .. } => {
-                self.requests.get(payload).cloned().unwrap_or_else(|| describe_operations(payload))
+                self.requests.get(payload).cloned().unwrap_or_else(|| shortened(&request_text(payload), TEXT_CHARS_MAX))
             }
             Command::Register => "(new session)".to_string(),
             Command::KeepAlive { .. } => "(keep session)".to_string(),
@@ -279,16 +281,6 @@ fn name_of(digest: Digest) -> String {
     format!("{:016x}", digest.0)
 }
 
-/// Describes a request that a gateway or a recipe has made to the store.
-fn describe_operations(request: &[u8]) -> String {
-    let describe = |operation: Operation<'_>| match operation {
-        Operation::Put(Put { key, value: Some(value), .. }) => format!("put {} {}", escaped(key), escaped(value)),
-        Operation::Delete { keys, .. } => format!("delete {}", escaped(keys.first())),
-        other => other.name().to_string(),
-    };
-    List::new(request).into_iter().take(LISTED_MAX).flatten().map(describe).collect::<Vec<_>>().join("; ")
-}
-
 fn keys_of(service: &AnyService) -> BTreeMap<String, String> {
     match service {
         AnyService::Store(store) => {
@@ -296,16 +288,10 @@ fn keys_of(service: &AnyService) -> BTreeMap<String, String> {
                 (store.len() > LISTED_MAX).then(|| ("… more keys".into(), (store.len() - LISTED_MAX).to_string()));
             store.iter().take(LISTED_MAX).map(|pair| (escaped(pair.key), escaped(pair.value))).chain(rest).collect()
         }
-        AnyService::Other(other) => [("state".into(), shortened(format!("{other:?}").chars(), TEXT_CHARS_MAX))].into(),
+        AnyService::Other(other) => [("state".into(), shortened(&format!("{other:?}"), TEXT_CHARS_MAX))].into(),
     }
 }
 
 fn escaped(bytes: &[u8]) -> String {
-    shortened(bytes.escape_ascii().map(char::from), VALUE_CHARS_MAX)
-}
-
-fn shortened(mut chars: impl Iterator<Item = char>, length: usize) -> String {
-    let mut text: String = chars.by_ref().take(length).collect();
-    text.extend(chars.next().map(|_| '…'));
-    text
+    shortened(&bytes[..bytes.len().min(VALUE_CHARS_MAX + 1)].escape_ascii().to_string(), VALUE_CHARS_MAX)
 }

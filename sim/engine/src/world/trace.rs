@@ -6,15 +6,25 @@ use super::{
     network::{Arrivals, BlockId},
     process::DEFERRED_MAX,
     scheduled::{IncarnationNumber, Scheduled},
-    trace_event::{DiskWork, Loss, MessageId, TraceEvent},
+    trace_event::{DiskWork, Loss, MessageId, Origin, TraceEvent},
 };
-use crate::scenario::{Endpoint, event::Subject};
+use crate::{
+    scenario::{Endpoint, check::OPERATIONS_MAX, event::Subject},
+    words::{reply_text, request_text},
+};
+use bytes::Bytes;
 use iosdb_checker::history;
 use iosdb_core::{
     ConnectionId, DiskAction, NodeId, OpId,
-    client::Outcome,
+    client::{ClientInput, ExecutionMode, OperationId, Outcome},
     journal::{Fact, facts},
+    message::ReadMode,
 };
+use std::collections::{BTreeMap, VecDeque};
+
+/// The number in the trace and the request of each pending native operation that is not in the history, oldest
+/// first. The writes of a claim share one id.
+pub(super) type SideOperations = BTreeMap<(u8, IncarnationNumber, OperationId), VecDeque<(u32, Bytes)>>;
 
 impl World {
     /// Passes an event to the listener, if there is one.
@@ -137,6 +147,41 @@ impl World {
         };
         let outcome = recorded.unwrap_or(history::Outcome::Unknown);
         self.trace(TraceEvent::OperationEnded { client, number, outcome, why });
+    }
+
+    fn side_operations(&mut self, client: u8, id: OperationId) -> &mut VecDeque<(u32, Bytes)> {
+        self.side_operations.entry((client, self.clients[usize::from(client)].incarnation, id)).or_default()
+    }
+
+    /// Traces the request of a recipe, a store client or the archiver. Their ids are above all numbers of operations.
+    #[cold]
+    pub(super) fn trace_side_request(&mut self, client: u8, input: &ClientInput) {
+        let ClientInput::Submit { operation, execution_mode, payload, .. } = input else { return };
+        if operation.0 <= u64::from(u32::MAX) {
+            return;
+        }
+        // The calls of etcd have the numbers below these.
+        let number = 2 * OPERATIONS_MAX + self.outcome.operations as u32;
+        self.side_operations(client, *operation).push_back((number, payload.clone()));
+        let request = match execution_mode {
+            ExecutionMode::Write | ExecutionMode::Read(ReadMode::Leader) => request_text(payload),
+            ExecutionMode::Read(mode) => format!("{mode} {}", request_text(payload)),
+        };
+        let needs_quorum = *execution_mode != ExecutionMode::Read(ReadMode::Stale);
+        self.trace(TraceEvent::OperationBegan { client, number, request, origin: Origin::Workload, needs_quorum });
+    }
+
+    #[cold]
+    pub(super) fn trace_side_outcome(&mut self, client: u8, operation: OperationId, outcome: &Outcome) {
+        let Some((number, request)) = self.side_operations(client, operation).pop_front() else { return };
+        let (outcome, text) = match outcome {
+            Outcome::Done { reply, .. } => {
+                (history::Outcome::Done { revision: None, answers: Vec::new() }, reply_text(&request, reply))
+            }
+            Outcome::NotDone { why } => (history::Outcome::NotDone, why.to_string()),
+            Outcome::Unknown { why } => (history::Outcome::Unknown, why.to_string()),
+        };
+        self.trace(TraceEvent::OperationEnded { client, number, outcome, why: Some(text) });
     }
 
     /// Traces the submission of a disk operation.

@@ -284,19 +284,22 @@ pub enum TraceEvent {
     /// A client begins an operation.
     OperationBegan {
         client: u8,
-        /// The operation's number within the client, from 1.
+        /// The operation's number within the client, from 1. Those of recipes and of other workloads than the main one
+        /// are above [`OPERATIONS_MAX`](crate::scenario::check::OPERATIONS_MAX).
         number: u32,
         /// The request as text.
         request: String,
         origin: Origin,
-        is_etcd_call: bool,
+        /// Whether an answer shows that the cluster works, and a long wait that it does not. That is not so for a
+        /// stale read, or for a call that waits for a lock.
+        needs_quorum: bool,
     },
     /// An operation has ended, as far as the client knows.
     OperationEnded {
         client: u8,
         number: u32,
         outcome: Outcome,
-        /// The reason, if the outcome is not `Done`.
+        /// The reason, if the outcome is not `Done`. The answer, if it is `Done` without `answers`.
         why: Option<String>,
     },
     /// A client reports a trace event of its own, for example that it retries or tries another member.

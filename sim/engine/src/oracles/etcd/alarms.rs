@@ -4,7 +4,7 @@
 //! Each activation uses a member id that was never used before, so such an alarm never becomes active again after its
 //! deactivation. Random requests clear these alarms too, and raise a few of their own again and again.
 
-use super::{Context, EtcdCheck, Reply, Verdict, brief, ensure, or_check_failure, revision_of};
+use super::{Context, EtcdCheck, Reply, Verdict, cited, ensure, or_check_failure, revision_of};
 use crate::{oracles::Event, store_model::ALARM_MEMBERS};
 use iosdb_core::message::{Alarm, AlarmKind};
 use iosdb_gateway::messages::etcdserverpb::{AlarmMember, AlarmResponse, AlarmType, alarm_request::AlarmAction};
@@ -43,10 +43,10 @@ impl EtcdCheck {
         let AlarmResponse { alarms, .. } = or_check_failure!(reply);
         let is_active = event.model().model.state().alarms.contains(&alarm);
         if action == AlarmAction::Deactivate {
-            ensure!(!is_active || alarm.member < ALARM_MEMBERS, "{alarm:?} is active after its deactivation");
+            ensure!(!is_active || alarm.member < ALARM_MEMBERS, "{} is active after its deactivation", cited(&alarm));
         } else {
-            ensure!(self.alarm_during(event, context, alarm).contains(&true), "{alarm:?} is not active");
-            ensure!(alarms == [message_of(alarm)], "the activation of {alarm:?} returns {}", brief(&alarms));
+            ensure!(self.alarm_during(event, context, alarm).contains(&true), "{} is not active", cited(&alarm));
+            ensure!(alarms == [message_of(alarm)], "the activation of {} returns {}", cited(&alarm), cited(&alarms));
         }
         Ok(())
     }
@@ -67,7 +67,7 @@ impl EtcdCheck {
         let may_be_full = is_listed(&Alarm { member: u64::from(context.node.0) + 1, kind: AlarmKind::NoSpace });
         let is_complete =
             active_before.iter().all(|it| is_listed(it) || self.alarm_during(event, context, *it).contains(&false));
-        ensure!(is_complete || may_be_full, "an active alarm is missing from {}", brief(&alarms));
+        ensure!(is_complete || may_be_full, "an active alarm is missing from {}", cited(&alarms));
         revision_of(header).map(drop)
     }
 }

@@ -1,7 +1,7 @@
 //! A part of the oracle `rights`: the management of users through etcd's service `Auth`, and passwords in headers.
 
 use super::{Context, Failure, Reply, Verdict, decode, ensure, or_check_failure};
-use crate::oracles::Event;
+use crate::{oracles::Event, words::cited};
 use bytes::Bytes;
 use iosdb_core::{Index, Time};
 use iosdb_gateway::messages::{authpb, etcdserverpb as pb};
@@ -64,7 +64,7 @@ pub(super) fn check_management(event: &Event<'_>, context: &Context, request: &[
         users.execute(request, Index::ZERO, Time::ZERO).map_err(etcd_text) == reply
             && states.clone().any(|other| *other.users == users)
     });
-    ensure!(is_explained, "{request:?} gives {reply:?}, or has another effect than in the model");
+    ensure!(is_explained, "{} gives {}, or has another effect than in the model", cited(&request), cited(&reply));
     Ok(())
 }
 

@@ -13,7 +13,6 @@ use iosdb_gateway::{
     },
 };
 use prost::Message;
-use std::fmt::Debug;
 
 pub type Reply<R> = Result<R, Failure>;
 
@@ -151,22 +150,6 @@ impl Context {
         ensure!(revision >= self.executed, "revision {revision} is stale: {} was executed before", self.executed);
         Ok(())
     }
-}
-
-/// Formats a message without spaces. Omits `cluster_id`, `raft_term`, and fields that have their default value.
-pub fn brief(message: &dyn Debug) -> String {
-    let text = format!("{message:?}").replace(' ', "").replace("b\"", "\"");
-    let mut brief = String::new();
-    for part in text.split_inclusive([',', '{', '}']) {
-        let field = part.trim_end_matches([',', '}']);
-        let is_default = [":0", ":false", ":\"\"", ":None", ":[]"].iter().any(|default| field.ends_with(default));
-        if !is_default && !["cluster_id:", "raft_term:"].iter().any(|name| field.starts_with(name)) {
-            brief.push_str(part);
-        } else if part.ends_with('}') {
-            brief.push('}');
-        }
-    }
-    brief.replace(",}", "}")
 }
 
 pub fn revision_of(header: Option<ResponseHeader>) -> Result<i64, String> {

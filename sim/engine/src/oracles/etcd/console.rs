@@ -1,7 +1,7 @@
 //! Checks the services that Ios adds to etcd's, which the web console uses.
 
 use super::{
-    Context, EtcdCheck, Failure, Reason, Reply, Verdict, brief, decode, ensure, executed_revision, limits_replies,
+    Context, EtcdCheck, Failure, Reason, Reply, Verdict, cited, decode, ensure, executed_revision, limits_replies,
     model::entry_of, or_check_failure,
 };
 use crate::oracles::{Event, callers};
@@ -41,7 +41,7 @@ pub(super) fn check_read(
             Ok(iosdb_store::Reply::Outcomes(expected)) => agrees(reply, &expected[0], rows_max).unwrap_or(false),
             _ => reply.is_err(),
         });
-    ensure!(is_explained, "no state during the call gives {reply:?}");
+    ensure!(is_explained, "no state during the call gives {}", cited(&reply));
     Ok(())
 }
 
@@ -103,7 +103,7 @@ impl EtcdCheck {
         for lock in &locks {
             let queue = Vec::from_iter(lock.holders.iter().chain(&lock.waiters).map(|it| (it.token, &it.key)));
             let has_holders = lock.holders.len() == queue.len().min(lock.permits as usize);
-            ensure!(queue.is_sorted() && has_holders, "a queue is listed as {}", brief(lock));
+            ensure!(queue.is_sorted() && has_holders, "a queue is listed as {}", cited(lock));
             listed.extend(queue);
         }
         let at = |revision| -> BTreeSet<_> {
@@ -114,7 +114,7 @@ impl EtcdCheck {
         let is_complete =
             at(context.executed).intersection(&at(executed_revision(event))).all(|it| listed.contains(it));
         let is_true = listed.iter().all(|it| at(it.0.max(context.executed)).contains(it));
-        ensure!(is_complete && is_true, "the locks are listed as {}", brief(&locks));
+        ensure!(is_complete && is_true, "the locks are listed as {}", cited(&locks));
         Ok(())
     }
 
@@ -133,7 +133,7 @@ impl EtcdCheck {
             Err(failure) => return check_failure(event, failure),
         };
         let has_scope = if last == 0 { reply.last_revision >= context.executed } else { reply.last_revision == last };
-        ensure!(has_scope && (!is_dry_run || reply.revision == 0), "the reply is {}", brief(reply));
+        ensure!(has_scope && (!is_dry_run || reply.revision == 0), "the reply is {}", cited(reply));
         let revisions = &self.revisions;
         let keys = revisions.events(first, reply.last_revision).iter().map(|event| &entry_of(event).key);
         let is_covered = |key: &&Bytes| key.starts_with(prefix.as_bytes()) && (!reply.more || **key < reply.cursor);
@@ -141,13 +141,18 @@ impl EtcdCheck {
         let count = |action: Action| reply.steps.iter().filter(|step| step.action == action.name()).count() as i64;
         let counts = [Action::Restore, Action::Delete, Action::Conflict].map(count);
         let is_in_scope = reply.steps.iter().all(|step| changed.contains(&step.key));
-        ensure!(is_in_scope && counts == [reply.restored, reply.deleted, reply.conflicts], "it gives {}", brief(reply));
+        ensure!(is_in_scope && counts == [reply.restored, reply.deleted, reply.conflicts], "it gives {}", cited(reply));
         let later = revisions.events(context.executed, i64::MAX).iter().map(|it| entry_of(it).mod_revision);
         for key in changed {
             let value_at = |revision| revisions.entries(key, b"", revision).next().map(|entry| &entry.value);
             let is_restored = later.clone().chain([context.executed]).any(|at| value_at(at) == value_at(first - 1));
             let is_left = reply.steps.iter().any(|step| step.key == key && (is_dry_run || !step.why.is_empty()));
-            ensure!(is_restored || is_left, "{key:?} is not as before revision {first}, after {}", brief(reply));
+            ensure!(
+                is_restored || is_left,
+                "{} is not as before revision {first}, after {}",
+                cited(&key),
+                cited(reply)
+            );
         }
         Ok(())
     }

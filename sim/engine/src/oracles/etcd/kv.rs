@@ -8,7 +8,7 @@
 //!   is executed in order, so a later call cannot take effect before those revisions.
 
 use super::{
-    Context, EtcdCheck, Failure, Reason, Reply, Verdict, brief, decode, ensure, executed_revision, limits_replies,
+    Context, EtcdCheck, Failure, Reason, Reply, Verdict, cited, decode, ensure, executed_revision, limits_replies,
     model::{Execution, entry_of},
     revision_of,
 };
@@ -81,7 +81,7 @@ impl EtcdCheck {
             }
             Err(failure) => self.check_kv_failure(event, context, request, &failure),
         };
-        verdict.map_err(|why| format!("{why}, for {}", brief(request)))
+        verdict.map_err(|why| format!("{why}, for {}", cited(request)))
     }
 
     /// The chunks of `RangeStream` must add up to the reply of `Range`, and only the last chunk may set fields other
@@ -104,7 +104,7 @@ impl EtcdCheck {
         kvs.append(&mut chunk.kvs);
         let Some(header) = chunk.header.take() else {
             *pairs = Some(kvs);
-            ensure!(chunk == RangeResponse::default(), "a chunk before the last has {}", brief(&chunk));
+            ensure!(chunk == RangeResponse::default(), "a chunk before the last has {}", cited(&chunk));
             return Ok(());
         };
         let response = Response::ResponseRange(RangeResponse { kvs, ..chunk });
@@ -160,14 +160,14 @@ impl EtcdCheck {
         ensure!(
             *response == expected,
             "the reply at revision {revision} is {}, not {}",
-            brief(response),
-            brief(&expected)
+            cited(response),
+            cited(&expected)
         );
         let changes = revisions.events(base + 1, revision).iter().map(|event| {
             (entry_of(event).key.clone(), Some(entry_of(event).clone()).filter(|_| event.r#type() == EventType::Put))
         });
         let changes = changes.collect();
-        ensure!(execution.writes == changes, "revision {revision} has the changes {}", brief(&changes));
+        ensure!(execution.writes == changes, "revision {revision} has the changes {}", cited(&changes));
         Ok(())
     }
 

@@ -10,7 +10,7 @@
 //! - In the liveness phase, which ends a run, nobody refreshes a lease. So every call that waits for a lock must end.
 
 use super::{
-    Context, EtcdCheck, Failure, Reason, Reply, Verdict, brief, ensure, executed_revision, limits_replies,
+    Context, EtcdCheck, Failure, Reason, Reply, Verdict, cited, ensure, executed_revision, limits_replies,
     model::entry_of, or_check_failure, revision_of,
 };
 use crate::{
@@ -92,7 +92,7 @@ impl EtcdCheck {
         reply: Reply<LeaseGrantResponse>,
     ) -> Verdict {
         let reply = or_check_failure!(reply);
-        ensure!(reply.ttl == TTL && reply.id != 0 && [0, reply.id].contains(&id), "wrong grant: {}", brief(&reply));
+        ensure!(reply.ttl == TTL && reply.id != 0 && [0, reply.id].contains(&id), "wrong grant: {}", cited(&reply));
         let lease = Lease { granted_at: event.now, valid_until: context.began_at + RELIABLE_TTL, ..Lease::default() };
         ensure!(self.leases.insert(reply.id, lease).is_none(), "lease {} is granted twice", reply.id);
         context.check_fresh(revision_of(reply.header)?)
@@ -132,7 +132,7 @@ impl EtcdCheck {
             let reply = or_check_failure!(reply);
             self.check_lease_exists(context, id)?;
             let keys = self.keys_of_lease(id, revision_of(reply.header)?);
-            ensure!(keys.is_empty(), "the revoked lease {id} still has the keys {}", brief(&keys));
+            ensure!(keys.is_empty(), "the revoked lease {id} still has the keys {}", cited(&keys));
         }
         self.check_lease_ended(event, id)
     }
@@ -155,7 +155,7 @@ impl EtcdCheck {
         ensure!(
             has_valid_times && reply.keys == self.keys_of_lease(id, revision),
             "wrong TTL or keys in the reply {}",
-            brief(&reply)
+            cited(&reply)
         );
         self.check_lease_exists(context, id)
     }
@@ -216,8 +216,8 @@ impl EtcdCheck {
                 ensure!(
                     leader == expected,
                     "the leader is {}, but the reply says {}",
-                    brief(&expected),
-                    brief(&leader)
+                    cited(&expected),
+                    cited(&leader)
                 );
                 Ok(())
             }
@@ -237,7 +237,7 @@ impl EtcdCheck {
         context.check_fresh(revision)?;
         let head = self.head_of_queue(event, revision);
         let Some(head) = head.filter(|head| head.key == key && head.lease == lease) else {
-            return Err(format!("{key:?} wins at revision {revision}, but the oldest key is {}", brief(&head)));
+            return Err(format!("{} wins at revision {revision}, but the oldest key is {}", cited(&key), cited(&head)));
         };
         let leader =
             LeaderKey { name: queue_name(event.scenario).into(), key: key.clone(), rev: head.create_revision, lease };
@@ -260,9 +260,9 @@ impl EtcdCheck {
             let is_head = head.is_some_and(|head| head.create_revision == held_key.rev);
             ensure!(
                 is_head || !self.must_exist(event, held_key.lease),
-                "{:?} has lost its lock to {}",
-                held_key.key,
-                brief(&head)
+                "{} has lost its lock to {}",
+                cited(&held_key.key),
+                cited(&head)
             );
         }
         Ok(())
@@ -295,7 +295,7 @@ impl EtcdCheck {
     ) -> Verdict {
         let ResignResponse { header } = or_check_failure!(reply);
         let revision = revision_of(header)?;
-        ensure!(!self.key_exists_at(leader, revision), "{:?} still exists after its release", leader.key);
+        ensure!(!self.key_exists_at(leader, revision), "{} still exists after its release", cited(&leader.key));
         context.check_fresh(revision).and_then(|()| self.check_holders(event))
     }
 
@@ -318,7 +318,7 @@ impl EtcdCheck {
         let written = self.revisions.events(revision, revision).first().map(entry_of);
         let expected = (value, leader.rev, leader.lease);
         let is_right = written.is_some_and(|entry| (&entry.value, entry.create_revision, entry.lease) == expected);
-        ensure!(is_right, "the proclamation of {} writes {}", brief(leader), brief(&written));
+        ensure!(is_right, "the proclamation of {} writes {}", cited(leader), cited(&written));
         Ok(())
     }
 
@@ -328,8 +328,8 @@ impl EtcdCheck {
         ensure!(
             reply.kv.as_ref() == head,
             "the leader at revision {revision} is {}, but the reply says {}",
-            brief(&head),
-            brief(&reply.kv)
+            cited(&head),
+            cited(&reply.kv)
         );
         context.check_fresh(revision)
     }
@@ -362,7 +362,7 @@ impl EtcdCheck {
     ) -> Verdict {
         let reply = or_check_failure!(reply);
         let modified = reply.kv.as_ref().map_or((0, 0), |entry| (entry.create_revision, entry.mod_revision));
-        ensure!(std::mem::replace(last_modified, modified) < modified, "an observer sees {} again", brief(&reply.kv));
+        ensure!(std::mem::replace(last_modified, modified) < modified, "an observer sees {} again", cited(&reply.kv));
         self.check_leader(event, context, &reply)
     }
 }

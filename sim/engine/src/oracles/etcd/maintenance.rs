@@ -1,6 +1,6 @@
 //! The replies of the services `Cluster` and `Maintenance`.
 
-use super::{Context, EtcdCheck, Reason, Reply, Verdict, brief, ensure, or_check_failure, revision_of};
+use super::{Context, EtcdCheck, Reason, Reply, Verdict, cited, ensure, or_check_failure, revision_of};
 use crate::{coverage::Mark, oracles::Event};
 use iosdb_core::{Epoch, NodeId};
 use iosdb_gateway::messages::etcdserverpb::{
@@ -21,7 +21,7 @@ impl EtcdCheck {
         let members_at_start = event.scenario.cluster.nodes - event.scenario.cluster.spares;
         let initial_ids = 1..=u64::from(members_at_start);
         let is_unchanged = event.ghost.last_epoch().0 == 0;
-        ensure!(!is_unchanged || !linearizable || voters.eq(initial_ids), "the members are {}", brief(&members));
+        ensure!(!is_unchanged || !linearizable || voters.eq(initial_ids), "the members are {}", cited(&members));
         if linearizable { context.check_fresh(revision_of(header)?) } else { Ok(()) }
     }
 
@@ -73,7 +73,7 @@ impl EtcdCheck {
         let status: StatusResponse = or_check_failure!(reply);
         let reports_no_leader = status.errors.iter().any(|error| Reason::of(error) == Reason::NoLeader);
         let is_valid_leader = status.leader <= u64::from(event.scenario.cluster.nodes);
-        ensure!(is_valid_leader && reports_no_leader == (status.leader == 0), "the status is {}", brief(&status));
+        ensure!(is_valid_leader && reports_no_leader == (status.leader == 0), "the status is {}", cited(&status));
         Ok(())
     }
 

@@ -16,7 +16,7 @@ mod reason;
 pub mod tokens;
 pub mod watches;
 
-pub use call::{Context, Failure, Question, Reply, brief, decode, revision_of};
+pub use call::{Context, Failure, Question, Reply, decode, revision_of};
 pub use reason::Reason;
 
 use super::{Event, Kind};
@@ -24,6 +24,7 @@ use crate::{
     coverage::sometimes,
     oracle::{Oracle, Violation},
     scenario::Scenario,
+    words::cited,
 };
 use bytes::Bytes;
 use call::Verdict;
@@ -238,7 +239,7 @@ impl EtcdCheck {
 /// Checks that an invalid request fails with the expected error, or with a generic error that any call may get.
 fn check_rejected(reason: Reason, reply: Reply<()>) -> Verdict {
     match reply {
-        Ok(_) => Err(format!("an invalid request succeeds instead of failing with {reason:?}")),
+        Ok(_) => Err(format!("an invalid request succeeds instead of failing with {}", cited(&reason))),
         Err(failure) if failure.is(reason) => Ok(()),
         Err(failure) => failure.check(),
     }
@@ -246,7 +247,7 @@ fn check_rejected(reason: Reason, reply: Reply<()>) -> Verdict {
 
 fn check_refused_watch(reply: Reply<WatchResponse>) -> Verdict {
     let response = or_check_failure!(reply);
-    ensure!(response.created && response.canceled, "an invalid watch gets {}", brief(&response));
+    ensure!(response.created && response.canceled, "an invalid watch gets {}", cited(&response));
     Ok(())
 }
 

@@ -1,7 +1,10 @@
 //! A part of the oracle `rights`: logins, and the access decisions that a gateway makes itself.
 
 use super::{Context, EtcdCheck, Failure, Reason, Reply, Verdict, ensure};
-use crate::oracles::{Event, callers};
+use crate::{
+    oracles::{Event, callers},
+    words::cited,
+};
 use iosdb_core::{
     Index,
     rights::{Action, Right},
@@ -46,7 +49,7 @@ impl EtcdCheck {
                     if context.token.is_some() { callers::certified(client) } else { callers::stranger(client) };
                 let mut states = model.states_during((context.applied, Index(u64::MAX)));
                 let is_allowed = states.any(|state| state.verdict(caller.borrowed(), Action::Use(right)).is_ok());
-                ensure!(is_allowed, "the call succeeds without the right {right:?}");
+                ensure!(is_allowed, "the call succeeds without the right {}", cited(&right));
             }
             Some(Failure::Refused(Reason::NoUser | Reason::InvalidToken, text)) => {
                 let validity = context.token.map(|at| model.model.state().token_validity(callers::user_of(client), at));

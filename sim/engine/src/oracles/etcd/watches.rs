@@ -8,7 +8,7 @@
 //! not move the watch backwards either, because the client would then get events twice after resuming.
 
 use super::{
-    Context, EtcdCheck, Failure, Reason, Verdict, brief, ensure, limits_replies,
+    Context, EtcdCheck, Failure, Reason, Verdict, cited, ensure, limits_replies,
     model::{Revisions, contains, entry_of},
     revision_of,
 };
@@ -70,8 +70,8 @@ impl Watch {
         ensure!(
             events == expected,
             "revisions {next} to {last} have the events {}, not {}",
-            brief(&expected),
-            brief(&events)
+            cited(&expected),
+            cited(&events)
         );
         self.request.start_revision = last + 1;
         Ok(())

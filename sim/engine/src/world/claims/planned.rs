@@ -66,7 +66,7 @@ impl World {
         self.await_operation(Some(line), client);
         self.clients[usize::from(client)].operations_begun += 1;
         let (number, request) = (self.clients[usize::from(client)].operations_begun, request.to_string());
-        self.trace(TraceEvent::OperationBegan { client, number, request, origin: Origin::Plan, is_etcd_call: false });
+        self.trace(TraceEvent::OperationBegan { client, number, request, origin: Origin::Plan, needs_quorum: false });
         number
     }
 

@@ -10,10 +10,11 @@ use crate::{
     oracle::Oracle,
     oracles::{
         Kind,
-        etcd::{Context, Failure, Question, Reason, Reply, brief, decode},
+        etcd::{Context, Failure, Question, Reason, Reply, decode},
     },
     outcome::Counter,
     scenario::check::OPERATIONS_MAX,
+    words::brief,
     world::{Phase, World, client::Origin, trace_event::TraceEvent},
 };
 use bytes::Bytes;
@@ -157,9 +158,8 @@ impl World {
         question: Question,
         then: impl Fn(&mut World, Reply<R>) + 'static,
     ) {
-        let text = self.listener.is_some().then(|| requests.iter().map(|it| brief(it)).collect::<Vec<_>>().join(" "));
+        let text = self.listener.is_some().then(|| requests.iter().map(|it| brief(it)).collect::<Vec<_>>().join("; "));
         let requests = requests.iter().map(Message::encode_to_vec).collect();
-        let is_stream = method.is_stream;
         let has_reply = Cell::new(false);
         let on_reply = move |world: &mut World, context: &Context, reply: Reply<Bytes>, is_valid| {
             let reply = decode::<R>(&reply);
@@ -171,7 +171,7 @@ impl World {
                 Err(Failure::Unknown(..)) => {}
             }
             if world.listener.is_some() {
-                world.trace_reply(context, is_stream, reply.as_ref().map(|reply| brief(reply)));
+                world.trace_reply(context, is_first, reply.as_ref().map(|reply| brief(reply)));
             }
             if is_valid {
                 then(world, reply);
@@ -216,12 +216,13 @@ impl World {
             number: method.position.is_none().then_some(OPERATIONS_MAX + number),
         };
         if let Some(text) = text {
-            let name = method.path.rsplit('.').next().unwrap_or_default();
-            let request = format!("etcd {name} at {}{} {text}", context.node, if is_json { " as JSON" } else { "" });
+            let name = method.path.rsplit('/').next().unwrap_or_default();
+            let request = format!("{text} (etcd {name} at {}{})", context.node, if is_json { " as JSON" } else { "" });
             let record = method.position.map(|position| &self.records[position]);
             let (number, origin) =
                 record.map_or((OPERATIONS_MAX + number, Origin::Workload), |record| (record.number, record.origin));
-            self.trace(TraceEvent::OperationBegan { client, number, request, origin, is_etcd_call: true });
+            let needs_quorum = method.position.is_some_and(|position| !self.history.operations()[position].stale);
+            self.trace(TraceEvent::OperationBegan { client, number, request, origin, needs_quorum });
         }
         let deadline = match method.timeout {
             Timeout::Usual => Some(now + self.scenario.cluster.client_deadline),
@@ -289,14 +290,17 @@ impl World {
     }
 
     #[cold]
-    fn trace_reply(&mut self, context: &Context, is_stream: bool, reply: Result<String, &Failure>) {
+    fn trace_reply(&mut self, context: &Context, is_first: bool, reply: Result<String, &Failure>) {
         let (client, Some(number)) = (context.client, context.number) else { return };
         let (outcome, text) = match reply {
-            Ok(text) if is_stream => return self.trace_claim(client, "etcd", || format!("receives {text}")),
+            Ok(text) if !is_first => return self.trace_claim(client, "etcd", || format!("receives {text}")),
             Ok(text) => (Outcome::Done { revision: None, answers: Vec::new() }, text),
             Err(Failure::Refused(_, text) | Failure::Error(_, text)) => (Outcome::NotDone, text.clone()),
             Err(Failure::Unknown(_, text)) => (Outcome::Unknown, text.clone()),
         };
+        if !is_first {
+            return self.trace_claim(client, "etcd", || format!("sees the end of a stream: {text}"));
+        }
         self.trace(TraceEvent::OperationEnded { client, number, outcome, why: Some(text) });
     }
 

@@ -5,9 +5,10 @@ use crate::{
     oracle::Oracle,
     oracles::{
         Kind,
-        etcd::{Question, Reply, brief, watches::Watch},
+        etcd::{Question, Reply, watches::Watch},
     },
     subject::Random,
+    words::brief,
     world::World,
 };
 use iosdb_core::Span;

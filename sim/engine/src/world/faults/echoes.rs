@@ -9,6 +9,7 @@ use crate::{
     oracles::Kind,
     outcome::Counter,
     scenario::{MessageKind, faults::Echo},
+    words::clock,
     world::{
         Phase, World,
         event_queue::Class,
@@ -76,7 +77,7 @@ impl World {
             self.describe(to, || FaultText {
                 label: "echo",
                 trace: format!("gets a copy of {message}, which {from} sent at {sent_at}"),
-                story: format!("{to} gets a copy of the {kind} that {from} sent at {sent_at}."),
+                story: format!("{to} gets a copy of the {kind} that {from} sent at {}.", clock(sent_at.0)),
             });
             self.network.requeued(from.0, to.0);
             self.queue.put(now, Class::Ready, Scheduled::Deliver { from, to, message_id, message });

@@ -1,10 +1,18 @@
 //! Formats trace events as lines of text.
 
 use super::{DiskWork, Loss, MessageId, TraceEvent};
-use crate::{scenario::argument::Keyword, world::disk::CrashDamage};
+use crate::{
+    scenario::argument::Keyword,
+    words::{brief, with_short_indexes},
+    world::disk::CrashDamage,
+};
 use iosdb_checker::history::{Answer, Outcome};
-use iosdb_core::{Span, journal::Fact};
+use iosdb_core::{Note, Span, journal::Fact};
 use std::fmt;
+
+fn short(text: &dyn fmt::Display) -> String {
+    with_short_indexes(&text.to_string())
+}
 
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -79,7 +87,9 @@ impl fmt::Display for TraceEvent {
 impl TraceEvent {
     fn write_message(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            TraceEvent::Sent { message_id, from, to, text, .. } => write!(f, "{from} sends {to} {message_id} {text}"),
+            TraceEvent::Sent { message_id, from, to, text, .. } => {
+                write!(f, "{from} sends {to} {message_id} {}", with_short_indexes(text))
+            }
             TraceEvent::Duplicated { message_id, copies } => write!(f, "{message_id} will arrive {copies} times"),
             TraceEvent::Lost { message_id, why } => write!(f, "{message_id} is lost: {why}"),
             TraceEvent::HeldByPause { message_id } => write!(f, "{message_id} waits for its paused receiver"),
@@ -107,8 +117,13 @@ impl TraceEvent {
             TraceEvent::Link { node, peer, up } => {
                 write!(f, "{node} link to {peer} {}", if *up { "up" } else { "down" })
             }
-            TraceEvent::NodeNote { node, note } => write!(f, "    {node} {note}"),
-            TraceEvent::Chosen { view, index, digest } => write!(f, "    chosen by a quorum: {view} {index} {digest}"),
+            TraceEvent::NodeNote { node, note: Note::Denied { caller, denial, request } } => {
+                write!(f, "    {node} denies {request} by {caller}: {denial}")
+            }
+            TraceEvent::NodeNote { node, note } => write!(f, "    {node} {}", short(note)),
+            TraceEvent::Chosen { view, index, digest } => {
+                write!(f, "    chosen by a quorum: {view} {} {digest}", short(index))
+            }
             TraceEvent::OutputsDropped { node, outputs } => {
                 write!(f, "    {node} never performs {outputs} more outputs")
             }
@@ -117,7 +132,9 @@ impl TraceEvent {
     }
 
     fn write_disk(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |f: &mut fmt::Formatter<'_>, facts: &[Fact]| facts.iter().try_for_each(|fact| write!(f, "; {fact}"));
+        let list = |f: &mut fmt::Formatter<'_>, facts: &[Fact]| {
+            facts.iter().try_for_each(|fact| write!(f, "; {}", short(fact)))
+        };
         match self {
             TraceEvent::DiskSubmitted { node, op, file, work, facts, .. } => {
                 write!(f, "    {node} disk {}: {work} {file}", op.0)?;
@@ -153,11 +170,11 @@ impl TraceEvent {
                 f.write_str("delayed links:")?;
                 delays.iter().try_for_each(|((from, to), by)| write!(f, " {from}>{to} by {by}"))
             }
-            TraceEvent::Fault { node, text } => write!(f, "{node} {}", text.trace),
+            TraceEvent::Fault { node, text } => write!(f, "{node} {}", short(&text.trace)),
             TraceEvent::Slowed { node, what, by: Span::ZERO } => write!(f, "{node} {} as fast as before", what.word()),
             TraceEvent::Slowed { node, what, by } => write!(f, "{node} {} slower by {by}", what.word()),
             TraceEvent::Healed { nodes } => write!(f, "{nodes} heal for good"),
-            TraceEvent::Violated(violation) => write!(f, "VIOLATION of {violation}"),
+            TraceEvent::Violated(violation) => write!(f, "VIOLATION of {}", short(violation)),
             other => unreachable!("{other:?} is not a fault"),
         }
     }
@@ -168,10 +185,9 @@ impl TraceEvent {
                 write!(f, "c{client}.{number} begins: {request}")
             }
             TraceEvent::OperationEnded { client, number, outcome, why } => {
-                write!(f, "c{client}.{number} ends: {}", Reply(outcome))?;
-                why.iter().try_for_each(|why| write!(f, ": {why}"))
+                write!(f, "c{client}.{number} ends: {}", Reply(outcome, why.as_deref()))
             }
-            TraceEvent::ClientNote { client, note } => write!(f, "    c{client} {note:?}"),
+            TraceEvent::ClientNote { client, note } => write!(f, "    c{client} {}", brief(note)),
             TraceEvent::Connecting { client, node } => write!(f, "c{client} connects to {node}"),
             TraceEvent::Connected { client, node } => write!(f, "c{client} is connected to {node}"),
             TraceEvent::ConnectionBroken { client, node } => write!(f, "c{client} has lost its connection to {node}"),
@@ -183,15 +199,17 @@ impl TraceEvent {
     }
 }
 
-/// Displays the outcome of a client's operation in a few words.
+/// Displays the outcome of a client's operation in a few words, with the `why` of its event.
 #[derive(Clone, Copy, Debug)]
-pub struct Reply<'a>(pub &'a Outcome);
+pub struct Reply<'a>(pub &'a Outcome, pub Option<&'a str>);
 
 impl fmt::Display for Reply<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let why = self.1.map(|why| format!(" ({why})")).unwrap_or_default();
         let (revision, answers) = match self.0 {
-            Outcome::NotDone => return f.write_str("not done"),
-            Outcome::Unknown => return f.write_str("unknown"),
+            Outcome::NotDone => return write!(f, "not done{why}"),
+            Outcome::Unknown => return write!(f, "unknown{why}"),
+            Outcome::Done { .. } if self.1.is_some() => return f.write_str(self.1.unwrap_or_default()),
             Outcome::Done { revision, answers } => (revision, answers),
         };
         for (position, answer) in answers.iter().enumerate() {
