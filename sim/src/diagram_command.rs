@@ -1,8 +1,7 @@
 //! `sim diagram`: draws the run of a scenario as an HTML page.
 
-use crate::source::SeedArgs;
+use crate::source::{PeriodArgs, SeedArgs};
 use clap::Args;
-use iosdb_core::Span;
 use iosdb_sim::internals::{
     diagram::{SHOWN_EVENTS_MAX, Window, diagram, html},
     world::World,
@@ -19,12 +18,8 @@ pub struct DiagramArgs {
     /// The HTML file to write [default: named after the file or the seed, in the current directory]
     #[arg(short, long, value_name = "OUT.html")]
     output: Option<PathBuf>,
-    /// Hide everything that ended before this time of the run, for example 600ms
-    #[arg(long, value_name = "TIME", value_parser = parse_time, default_value = "0s")]
-    from: u64,
-    /// Hide everything that began after this time of the run
-    #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    to: Option<u64>,
+    #[command(flatten)]
+    period: PeriodArgs,
     /// Show at most the last N events
     #[arg(long, value_name = "N", default_value_t = SHOWN_EVENTS_MAX,
         value_parser = |text: &str| text.parse::<usize>().ok().filter(|most| *most > 0)
@@ -34,10 +29,8 @@ pub struct DiagramArgs {
 
 /// Runs the scenario and writes its page. Returns the text to print.
 pub fn draw(args: &DiagramArgs) -> Result<String, String> {
-    let window = Window { from: args.from, to: args.to.unwrap_or(u64::MAX), events_max: args.most };
-    if window.from > window.to {
-        return Err("--from is later than --to".into());
-    }
+    let period = args.period.period()?.unwrap_or(0..u64::MAX);
+    let window = Window { from: period.start, to: period.end - 1, events_max: args.most };
     let (name, scenario) = args.seed.load(args.file.as_deref())?;
     // The page shows the scenario's text, which must reproduce this run. `--seed` overrides the file's seed, so in that
     // case the scenario is printed anew instead of copied from the file.
@@ -60,8 +53,4 @@ pub fn draw(args: &DiagramArgs) -> Result<String, String> {
     };
     let left_out = diagram.left_out.map_or(String::new(), |text| format!("  {text}\n"));
     Ok(format!("{name}: {verdict}\n  diagram saved as {output}\n{left_out}"))
-}
-
-fn parse_time(text: &str) -> Result<u64, String> {
-    iosdb_core::units::duration(text).map(|span: Span| span.0).map_err(|error| error.to_string())
 }

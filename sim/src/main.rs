@@ -40,7 +40,7 @@ use planted_command::PlantedArgs;
 use report::Summary;
 use run_command::RunArgs;
 use shrink_command::ShrinkArgs;
-use source::SeedArgs;
+use source::{PeriodArgs, SeedArgs};
 use std::{
     fs,
     io::{IsTerminal, Write},
@@ -109,6 +109,8 @@ enum Command {
         file: Option<PathBuf>,
         #[command(flatten)]
         seed: SeedArgs,
+        #[command(flatten)]
+        period: PeriodArgs,
         /// Print every single event instead
         #[arg(long)]
         events: bool,
@@ -146,7 +148,7 @@ fn main() -> ExitCode {
             Ok(EXIT_OK)
         }
         Some(Command::Shrink(args)) => shrink_command::run(&args, &print).map(|()| EXIT_OK),
-        Some(Command::Explain { file, seed, events }) => explain(file.as_deref(), &seed, events),
+        Some(Command::Explain { file, seed, period, events }) => explain(file.as_deref(), &seed, &period, events),
         Some(Command::Check(args)) => check(&args),
         Some(Command::Diagram(args)) => diagram_command::draw(&args).map(|text| {
             print(&text);
@@ -258,10 +260,14 @@ fn check(args: &CheckArgs) -> Result<u8, String> {
 const EVENT_WIDTH: usize = 300;
 
 /// Narrates the run in prose. With `events`, prints every event instead, followed by the run's report.
-fn explain(file: Option<&Path>, seed: &SeedArgs, events: bool) -> Result<u8, String> {
+fn explain(file: Option<&Path>, seed: &SeedArgs, period: &PeriodArgs, events: bool) -> Result<u8, String> {
+    let period = period.period()?;
     let (name, scenario) = seed.load(file)?;
     let outcome = if events {
-        let ((), outcome) = World::default().listen(&scenario, (), |(), time, event| {
+        let ((), outcome) = World::default().listen(&scenario, (), move |(), time, event| {
+            if period.as_ref().is_some_and(|period| !period.contains(&time.0)) {
+                return;
+            }
             let line = format!("{:>12} {event}", time.0 / 1000);
             let end = line.char_indices().nth(EVENT_WIDTH).map_or(line.len(), |(end, _)| end);
             print(&format!("{}\n", &line[..end]));
@@ -269,8 +275,17 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, events: bool) -> Result<u8, Str
         print(&report::run(&name, &scenario, &outcome));
         outcome
     } else {
-        let story = narrate(&mut World::default(), &name, &scenario);
+        let story = narrate(&mut World::default(), &name, &scenario, period.clone());
+        let end = story.outcome.end_time.0;
+        if period.is_some_and(|period| period.start > end) {
+            return Err(format!("--from is later than the end of the run, which is at {}ms", end / 1_000_000));
+        }
         print(&story.text);
+        if let Some(untold) = story.untold {
+            let millis = [untold.start / 1_000_000, untold.end.div_ceil(1_000_000)];
+            let [from, to] = millis.map(|millis| format!("{}.{:03}s", millis / 1000, millis % 1000));
+            print(&format!("\nDetails of a period: sim explain {} --from {from} --to {to}\n", seed.arguments(file)));
+        }
         story.outcome
     };
     let as_expected = expectation_mismatch(&scenario, &outcome).is_none()

@@ -70,7 +70,7 @@ pub fn overview(name: &str, scenario: &Scenario, outcome: &Outcome, arguments: &
         None => (format!("sim {run_arguments} -v"), "lists every fault and counter"),
     };
     let next = [
-        (format!("sim explain {arguments}"), "describes the run step by step"),
+        (format!("sim explain {arguments}"), "tells its faults, leaders and outages"),
         (format!("sim diagram {arguments}"), "draws it as a web page"),
         last_hint,
     ];

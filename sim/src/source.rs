@@ -11,7 +11,7 @@ use iosdb_sim::{
         world,
     },
 };
-use std::path::Path;
+use std::{ops::Range, path::Path};
 
 /// The options that select a seed instead of a file.
 #[derive(Args)]
@@ -24,7 +24,43 @@ pub struct SeedArgs {
     profile: Option<Profile>,
 }
 
+/// The options that select a part of a run.
+#[derive(Args)]
+pub struct PeriodArgs {
+    /// Show the details from this time of the run on, for example 600ms or 1.5s
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    from: Option<u64>,
+    /// Show the details up to this time of the run
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    to: Option<u64>,
+}
+
+impl PeriodArgs {
+    /// In nanoseconds; `None` if neither option is given.
+    pub fn period(&self) -> Result<Option<Range<u64>>, String> {
+        let period = self.from.unwrap_or(0)..self.to.unwrap_or(u64::MAX).saturating_add(1);
+        if period.is_empty() {
+            return Err("--from is later than --to".into());
+        }
+        Ok(self.from.or(self.to).map(|_| period))
+    }
+}
+
+fn parse_time(text: &str) -> Result<u64, String> {
+    iosdb_core::units::duration(text).map(|span| span.0).map_err(|error| error.to_string())
+}
+
 impl SeedArgs {
+    /// The arguments that select the same scenario again.
+    pub fn arguments(&self, file: Option<&Path>) -> String {
+        let words = [
+            file.map(|file| file.display().to_string()),
+            self.seed.map(|seed| format!("--seed {seed}")),
+            self.profile.map(|profile| format!("--profile {}", profile.name())),
+        ];
+        words.into_iter().flatten().collect::<Vec<_>>().join(" ")
+    }
+
     /// The scenario, and its name for reports.
     pub fn load(&self, file: Option<&Path>) -> Result<(String, Scenario), String> {
         match (file, self.seed) {

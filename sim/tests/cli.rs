@@ -206,8 +206,8 @@ fn commands_accept_a_seed_instead_of_a_file() {
     let folder = folder.path();
     let scenario = check(folder, &["show", "--seed", "42"], 0, "ios-scenario 1");
     std::fs::write(folder.join("swarm seed 42"), scenario).unwrap();
-    let story = check(folder, &["explain", "--seed", "42"], 0, "What happened");
-    assert_eq!(story.as_bytes(), sim(folder, &["explain", "swarm seed 42"]).stdout);
+    let story = check(folder, &["explain", "--seed", "42", "--from", "0s"], 0, "What happened");
+    assert_eq!(story.as_bytes(), sim(folder, &["explain", "swarm seed 42", "--from", "0s"]).stdout);
     check(folder, &["replay", "--seed", "42"], 0, "swarm seed 42: as expected");
     check(folder, &["check", "--seed", "42"], 0, "swarm seed 42: ok");
     check(folder, &["shrink", "--seed", "42"], 2, "swarm seed 42 violates nothing");
@@ -378,6 +378,19 @@ fn the_histories_in_the_help_are_linearizable() {
         std::fs::write(folder.path().join(format), example).unwrap();
         check(folder.path(), &["check", format], 0, "2 operations");
     }
+}
+
+#[test]
+fn a_long_story_names_the_command_for_its_details() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    let text = "workload ops=20\nat 1s pause n0 for=1ms times=40 gap=1ms\nat 2s crash all power for=2s\nrun 5s";
+    std::fs::write(folder.join("a.ios"), text).unwrap();
+    let overview = check(folder, &["explain", "a.ios"], 0, "OUTAGE");
+    let command: Vec<&str> = overview.split_once(": sim ").unwrap().1.split_whitespace().collect();
+    let details = check(folder, &command, 0, "campaigns for view");
+    assert!(!overview.contains("campaigns") && !details.contains("is paused"), "{overview}{details}");
+    check(folder, &["explain", "a.ios", "--from", "1h"], 2, "later than the end of the run");
 }
 
 #[test]

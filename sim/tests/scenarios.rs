@@ -49,7 +49,7 @@ fn each_failure_of_the_gallery_has_a_twin_and_its_cause_survives_shrinking() {
         assert_eq!((differences.len(), failing.len()), (1, twin.len()), "{}", file.display());
         let world = &mut world::World::default();
         let shrunk = shrink(&failing.join("\n").parse().unwrap(), SHRINK_BUDGET_EVENTS, world).unwrap();
-        let story = narrate(world, "shrunk", &shrunk.scenario).text;
+        let story = narrate(world, "shrunk", &shrunk.scenario, None).text;
         assert!(story.contains(&format!("\n    {}\n", differences[0].0)), "the cause does not matter:\n{story}");
     }
 }

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     outcome::{Outcome, expectation_mismatch},
-    scenario::{Action, Endpoint, MessageKind, Scenario, Target, faults::Component},
+    scenario::{Action, Endpoint, MessageKind, Scenario, faults::Component},
     words::{duration, with_short_durations, with_short_indexes},
     world::{
         network::BlockId,
@@ -440,12 +440,14 @@ impl Builder {
 
     fn on_fault_event(&mut self, at: u64, event: &TraceEvent) {
         match event {
-            TraceEvent::PlanAction { action, it, .. } => {
+            TraceEvent::PlanAction { action, target, .. } => {
                 self.latest_action = truncated(&with_short_durations(&action.to_string()));
                 let lane = match action {
                     // Client operations are drawn separately.
                     Action::Client { .. } | Action::Lock { .. } | Action::Call { .. } => return,
-                    action => target(action, *it).map(|node| node.0),
+                    // An isolation is drawn as a cut.
+                    Action::Isolate(_) => None,
+                    _ => target.map(|node| node.0),
                 };
                 self.add_mark(at, lane, "plan", 1, self.latest_action.clone());
             }
@@ -544,16 +546,6 @@ impl Builder {
 
     fn add_span(&mut self, lane: u8, what: LaneState, (from, to): (u64, u64), text: String, view: Option<usize>) {
         self.diagram.spans.push(Span { lane, what, from, to, text, view });
-    }
-}
-
-/// The member that an action applies to, if that is known without the simulator's state. The parameter `it` is the
-/// member that `Target::It` stands for. Returns `None` for an isolation, which the diagram shows as a cut.
-fn target(action: &Action, it: Option<NodeId>) -> Option<NodeId> {
-    match action.target().filter(|_| !matches!(action, Action::Isolate(_)))? {
-        Target::Node(node) => Some(node),
-        Target::It => it,
-        Target::Leader | Target::Follower => None,
     }
 }
 

@@ -60,8 +60,8 @@ fn faults_and_leaders_are_spans_of_their_lanes() {
     assert_eq!(names, ["n0", "n1", "n2", "c0", "c1"]);
     let counts = diagram.counts();
     // There are five periods of downtime: each of the three members was down before its first start, one member lost
-    // power later, and one member crashed at the end.
-    assert_eq!((counts.downs, counts.pauses, counts.cuts), (5, 1, 1), "{counts:?}");
+    // power later, and one member crashed at the end. The simulator pauses each client twice.
+    assert_eq!((counts.downs, counts.pauses, counts.cuts), (5, 5, 1), "{counts:?}");
     assert!(counts.leaders > 0 && counts.crosses > 0 && counts.operations > 30, "{counts:?}");
     let cut = &diagram.cuts[0];
     assert_eq!((cut.from, cut.to, cut.links.len()), (600_000_000, 800_000_000, 8));

@@ -17,7 +17,7 @@ pub struct Commentary {
 
 impl Commentary {
     pub fn new(scenario: &Scenario) -> Self {
-        Self { narrator: Narrator::new(scenario), times: vec![None; scenario.plan.len()] }
+        Self { narrator: Narrator::new(scenario, 0..u64::MAX), times: vec![None; scenario.plan.len()] }
     }
 
     pub fn on_event(&mut self, now: Time, event: &TraceEvent) {

@@ -123,7 +123,9 @@ impl Simulation {
 
     /// Describes a run in prose. If the run fails, also lists the scenario lines that the failure depends on.
     pub fn explain(&self, scenario: &Scenario) -> String {
-        story::narrate(&mut self.world(), "this scenario", scenario).text
+        // There is no way to ask for details later, so a passing run is told in full.
+        let period = self.run(scenario).violation.is_none().then_some(0..u64::MAX);
+        story::narrate(&mut self.world(), "this scenario", scenario, period).text
     }
 
     /// Draws a run as an HTML page: members and clients as lanes, with all messages, disk writes and faults.

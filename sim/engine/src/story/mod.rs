@@ -3,8 +3,11 @@
 //! To find out whether a line of the scenario mattered, the scenario is run without that line. The line mattered if the
 //! run then no longer fails in the same way. The account of what happened leaves out routine events, such as
 //! heartbeats, syncs and single acceptances. The time between two notable events is only summarized; see [`narrator`].
+//! A long run that passes gets only an [`overview`], unless a period of it is asked for.
 
+mod course;
 mod narrator;
+mod overview;
 
 use crate::{
     guard::run_catching_panics,
@@ -14,11 +17,20 @@ use crate::{
     words::{clock, with_short_indexes},
     world::World,
 };
+pub(crate) use course::Course;
 pub(crate) use narrator::{Narrator, Sentence};
+pub(crate) use overview::Overview;
+use std::ops::Range;
 
 /// A scenario is tested line by line only if it has at most this many removable lines. A longer scenario must be shrunk
 /// first.
 const TRIED_LINES_MAX: usize = 64;
+/// The same for the events of all those runs together.
+const TRIED_EVENTS_MAX: u64 = 10_000_000;
+/// A story of this many sentences can be read without an overview.
+const SHORT_SENTENCES_MAX: usize = 60;
+/// How many sentences before a violation are told, unless a period is asked for.
+const FAILURE_SENTENCES_MAX: usize = 300;
 
 const LEGEND: &str = "
 What happened
@@ -32,16 +44,43 @@ pub struct Story {
     /// Several paragraphs of plain text.
     pub text: String,
     pub outcome: Outcome,
+    /// If the text leaves out details: a period that is worth asking for, in nanoseconds.
+    pub untold: Option<Range<u64>>,
 }
 
-/// Runs a scenario and explains the run. `name` is what the text calls the scenario.
-pub fn narrate(world: &mut World, name: &str, scenario: &Scenario) -> Story {
-    let (narrator, outcome) = world.listen(scenario, Narrator::new(scenario), Narrator::on_event);
+/// Runs a scenario and explains the run, or a `period` of it in nanoseconds. `name` is what the text calls the
+/// scenario.
+pub fn narrate(world: &mut World, name: &str, scenario: &Scenario, period: Option<Range<u64>>) -> Story {
+    let (is_whole, part) = (period.is_none(), period.unwrap_or(0..u64::MAX));
+    let listeners = (Narrator::new(scenario, part.clone()), Course::new(scenario));
+    let ((narrator, course), outcome) = world.listen(scenario, listeners, |(narrator, course), time, event| {
+        narrator.on_event(time, event);
+        course.on_event(time, event);
+    });
+    let overview = course.overview(part, outcome.end_time.0);
+    let violation = outcome.violation.as_ref().filter(|_| is_whole);
+    let last_steps = violation.map(|it| narrator.last_steps(&it.text)).unwrap_or_default();
+    let sentences = narrator.end();
+    let is_short = is_short(scenario, &sentences);
     let mut text = header(name, scenario);
-    text += &necessary_lines(world, scenario, &outcome);
-    text += LEGEND;
-    let last_steps = outcome.violation.as_ref().map(|it| narrator.last_steps(&it.text)).unwrap_or_default();
-    text += &lines(&narrator.end());
+    if violation.is_some() {
+        text += &necessary_lines(world, scenario, &outcome);
+    }
+    if violation.is_none() || !is_short {
+        text += &overview.text();
+    }
+    let skipped = match violation {
+        _ if is_short || !is_whole => 0,
+        Some(_) => sentences.len().saturating_sub(FAILURE_SENTENCES_MAX),
+        None => sentences.len(),
+    };
+    if skipped < sentences.len() {
+        text += LEGEND;
+        text.extend(scenario.cluster.restored.then_some("  Index 1:5 is the fifth after the restore from a backup.\n"));
+        text.extend((skipped > 0).then(|| format!("  The first {skipped} lines are left out.\n")));
+        text += &lines(&sentences[skipped..]);
+    }
+    let untold = overview.notable_period().filter(|_| skipped > 0);
     if !last_steps.is_empty() {
         text += &format!("\nThe last steps\n{}", lines(&last_steps));
     }
@@ -49,7 +88,12 @@ pub fn narrate(world: &mut World, name: &str, scenario: &Scenario) -> Story {
     if let Some(line) = first_ineffective_line(scenario, &outcome) {
         text += &format!("\nBut a line {line}\n");
     }
-    Story { text, outcome }
+    Story { text, outcome, untold }
+}
+
+/// Whether a person wants to read all of a story: it is short, or the person has written each of its requests.
+pub(crate) fn is_short(scenario: &Scenario, sentences: &[Sentence]) -> bool {
+    sentences.len() <= SHORT_SENTENCES_MAX || scenario.is_handwritten() && scenario.workload.ops == 0
 }
 
 fn header(name: &str, scenario: &Scenario) -> String {
@@ -70,7 +114,7 @@ fn necessary_lines(world: &mut World, scenario: &Scenario, outcome: &Outcome) ->
     let mut text = format!("\nWhat went wrong\n  {}\n\nWhat mattered\n", with_short_indexes(&violation.to_string()));
     let draft = Draft::of(scenario);
     let lines = draft.removable_lines();
-    if lines.len() > TRIED_LINES_MAX {
+    if lines.len() > TRIED_LINES_MAX || lines.len() as u64 * outcome.events > TRIED_EVENTS_MAX {
         return text
             + &format!(
                 "  The scenario has {} lines, too many to try one by one. Run `sim shrink` first.\n",

@@ -12,7 +12,10 @@ use crate::{
 use iosdb_checker::history::Outcome;
 use iosdb_core::{Index, NodeId, Note, Span, StepDown, Time, View, client::ClientNote, journal::Fact};
 use serde::Serialize;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Range,
+};
 
 /// If a run has at most this many operations, each one is described.
 const DETAILED_OPERATIONS_MAX: u32 = 12;
@@ -41,6 +44,9 @@ pub struct Sentence {
 #[derive(Debug)]
 pub(crate) struct Narrator {
     sentences: Vec<Sentence>,
+    /// The time that is told, in nanoseconds.
+    period: Range<u64>,
+    has_period_begun: bool,
     plan: Vec<Line>,
     is_unsafe: bool,
     highest_chosen: Index,
@@ -94,10 +100,12 @@ struct Summary {
 }
 
 impl Narrator {
-    pub(crate) fn new(scenario: &Scenario) -> Self {
+    pub(crate) fn new(scenario: &Scenario, period: Range<u64>) -> Self {
         let planned_operations = scenario.plan.iter().filter(|line| line.action.client().is_some()).count();
         Self {
             sentences: Vec::new(),
+            period,
+            has_period_begun: false,
             plan: scenario.plan.clone(),
             is_unsafe: scenario.cluster.is_unsafe,
             highest_chosen: Index::ZERO,
@@ -119,6 +127,14 @@ impl Narrator {
     }
 
     pub(crate) fn on_event(&mut self, time: Time, event: &TraceEvent) {
+        if time.0 >= self.period.end {
+            return;
+        }
+        // Earlier events are processed too, because an operation may begin before the period and end in it.
+        if time.0 >= self.period.start && !std::mem::replace(&mut self.has_period_begun, true) {
+            self.write_summary();
+            self.sentences.clear();
+        }
         if !self.is_handwritten && !matches!(event, TraceEvent::Violated(_)) {
             self.remember(time, event);
         }
@@ -167,7 +183,7 @@ impl Narrator {
 
     pub(crate) fn end(mut self) -> Vec<Sentence> {
         self.write_summary();
-        self.sentences
+        if self.has_period_begun { self.sentences } else { Vec::new() }
     }
 
     fn write_sentence(&mut self, time: Time, text: &str) {
@@ -175,7 +191,7 @@ impl Narrator {
     }
 
     fn write_counts(&mut self, text: &str) {
-        let at = self.sentences.last().map_or(0, |last| last.at);
+        let at = self.sentences.last().map_or(self.period.start, |last| last.at);
         self.sentences.push(Sentence { at, text: with_short_indexes(text), is_summary: true });
     }
 
@@ -407,7 +423,7 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
     })
 }
 
-fn step_down_reason(why: StepDown) -> &'static str {
+pub(super) fn step_down_reason(why: StepDown) -> &'static str {
     match why {
         StepDown::HigherView => "it heard from the leader of a higher view",
         StepDown::NoQuorum => "no phase 2 quorum has answered for an election timeout",

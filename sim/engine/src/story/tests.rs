@@ -2,10 +2,10 @@
 //! run has, their order, and what the story leaves out.
 
 use super::*;
-use crate::oracle::Oracle;
+use crate::{oracle::Oracle, outcome::Counter};
 
 fn story(lines: &str) -> Story {
-    narrate(&mut World::default(), "a test", &format!("ios-scenario 1\n{lines}\n").parse().unwrap())
+    narrate(&mut World::default(), "a test", &format!("ios-scenario 1\n{lines}\n").parse().unwrap(), None)
 }
 
 fn assert_contains_in_order(story: &Story, sentences: &[&str]) {
@@ -107,7 +107,7 @@ fn absence_of_necessary_lines_is_reported() {
     let violation = crate::oracle::Violation { oracle: Oracle::Health, time: iosdb_core::Time(5), text: "no".into() };
     let outcome = Outcome { violation: Some(violation), ..Outcome::default() };
     assert_contains_in_order(
-        &Story { text: necessary_lines(&mut World::default(), &scenario, &outcome), outcome },
+        &Story { text: necessary_lines(&mut World::default(), &scenario, &outcome), outcome, untold: None },
         &["What mattered", "No single line"],
     );
 }
@@ -133,4 +133,40 @@ fn the_lines_of_the_scenario_differ_from_what_the_simulator_adds() {
             "But a line had no effect",
         ],
     );
+}
+
+#[test]
+fn the_overview_tells_outages_with_their_causes() {
+    let story = story(
+        "workload ops=200 think=50ms..100ms stale=0%\nat 1ms pause leader\nat 2s crash leader power for=100ms\n\
+         at 5s partition n0 n1 n2 | c0 c1 for=1500ms\nrun 9s\nliveness off",
+    );
+    let overview = story.text.split("\n\n").nth(1).unwrap();
+    assert!(overview.contains("2 outages") && !overview.contains("pause"), "{overview}");
+    assert_contains_in_order(
+        &story,
+        &["start of", " leads .", "answered", "OUTAGE", "no leader", "2.000 s    - leader n", "back after 100ms"],
+    );
+    assert_contains_in_order(&story, &["back after 100ms", "OUTAGE", "leads, clients wait", "slowest"]);
+}
+
+#[test]
+fn the_overview_stays_short_and_counts_as_the_summary_does() {
+    let faults: String = (1..20).map(|n| format!("at {n}s crash all power for=10ms\n")).collect();
+    let text =
+        format!("workload ops=60 think=0s..1s lockers=1 etcd_clients=1 etcd_calls=20\n{faults}at 3s crash c0\nrun 20s");
+    let story = story(&text);
+    assert!(story.text.lines().count() <= 33 && story.untold.is_some(), "{}", story.text);
+    let scenario = format!("ios-scenario 1\n{text}").parse().unwrap();
+    let (course, outcome) = World::default().listen(&scenario, Course::new(&scenario), Course::on_event);
+    let periods = course.overview(0..u64::MAX, outcome.end_time.0).periods;
+    let sums = [0, 1, 2].map(|ending| periods.iter().map(|it| it.ends[ending]).sum::<u64>());
+    let [answered, not_done] = [Counter::AllAnswered, Counter::AllNotDone].map(|it| outcome.counters.get(it));
+    assert_eq!(sums, [answered, not_done, outcome.operations - answered - not_done]);
+}
+
+#[test]
+fn a_paused_client_is_no_outage() {
+    let story = story("at 2s c0 put k v\nat 2s pause c0 for=2s\nrun 5s\nliveness off");
+    assert_contains_in_order(&story, &["0 outages"]);
 }

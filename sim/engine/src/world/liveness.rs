@@ -251,9 +251,7 @@ impl World {
 
     /// Pauses all clients. Returns the time by which everything still in flight must have finished.
     fn silence_clients(&mut self) -> Time {
-        for client in &mut self.clients {
-            client.paused = true;
-        }
+        self.pause_all_clients();
         let settles_at = self.now() + self.scenario.cluster.options.election_timeout;
         self.settles_at = Some(settles_at);
         settles_at

@@ -93,6 +93,12 @@ impl World {
 
     /// Like [`World::resolve`], but `restart leader` means the member that `crash leader` has hit.
     pub(super) fn resolve_for(&mut self, action: &Action, target: Target, it: Option<NodeId>) -> Option<NodeId> {
+        let id = self.member_meant(action, target, it)?;
+        self.script.victims.extend(action.names_role().then_some((target, id)));
+        Some(id)
+    }
+
+    pub(super) fn member_meant(&self, action: &Action, target: Target, it: Option<NodeId>) -> Option<NodeId> {
         let is_meant = |(word, id): &&(Target, NodeId)| {
             let process = &self.processes[usize::from(id.0)];
             *word == target
@@ -103,9 +109,7 @@ impl World {
                 }
         };
         let victim = self.script.victims.iter().rfind(is_meant).map(|(_, id)| *id);
-        let id = victim.or_else(|| self.resolve(target, it))?;
-        self.script.victims.extend(action.names_role().then_some((target, id)));
-        Some(id)
+        victim.or_else(|| self.resolve(target, it))
     }
 
     /// Why a fault of a script would change nothing, although it can be injected. Seeds draw such faults freely.

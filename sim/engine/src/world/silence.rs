@@ -22,9 +22,7 @@ use iosdb_core::{NodeId, Span};
 impl World {
     /// Pauses all clients. Requests and answers that are in flight still arrive.
     pub(super) fn begin_silence(&mut self) {
-        for client in &mut self.clients {
-            client.paused = true;
-        }
+        self.pause_all_clients();
         self.settles_at = Some(self.now() + self.scenario.cluster.options.election_timeout);
     }
 

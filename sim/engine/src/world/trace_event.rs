@@ -225,8 +225,8 @@ pub enum TraceEvent {
         /// The line's position in the plan.
         line: usize,
         action: Action,
-        /// The member whose event triggered the line. A scenario refers to this member with the keyword `it`.
-        it: Option<NodeId>,
+        /// The member that the action applies to.
+        target: Option<NodeId>,
     },
     /// The action of the preceding `PlanAction` had no effect.
     NoEffect {

@@ -73,6 +73,13 @@ impl Fault for CloseClient {
 }
 
 impl World {
+    pub(in crate::world) fn pause_all_clients(&mut self) {
+        for client in 0..self.scenario.cluster.clients {
+            self.clients[usize::from(client)].paused = true;
+            self.trace(TraceEvent::Paused { endpoint: Endpoint::Client(client) });
+        }
+    }
+
     /// Checks a closing client after each of its steps. Once the client is closed, a new process replaces it. The
     /// client need not take a step exactly at the deadline. But once the deadline is reached, the client's next step
     /// must leave it closed.

@@ -135,7 +135,8 @@ impl World {
         }
         let action = self.scenario.plan[line].action.clone();
         if self.listener.is_some() {
-            self.trace(TraceEvent::PlanAction { line, action: action.clone(), it });
+            let target = action.target().and_then(|target| self.member_meant(&action, target, it));
+            self.trace(TraceEvent::PlanAction { line, action: action.clone(), target });
         }
         let (leader, refusals) = (self.resolve(Target::Leader, None), self.budget_refusals());
         if self.script.is_active {

@@ -1,0 +1,257 @@
+//! Records the course of a run for its [overview](super::overview): faults, leaders, and the ends of operations.
+
+use super::{count_with_noun, narrator::step_down_reason};
+use crate::{
+    scenario::{Action, Endpoint, Scenario},
+    words::{duration, with_short_durations, with_short_indexes},
+    world::trace_event::{Loss, TraceEvent},
+};
+use iosdb_checker::history::Outcome;
+use iosdb_core::{NodeId, Note, StepDown, Time, View};
+use serde::Serialize;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
+
+/// A fault, an act of an operator, or a member that gives up.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct Incident {
+    pub at: u64,
+    pub member: Option<u8>,
+    /// A word or two, by which incidents are counted.
+    pub kind: String,
+    pub text: String,
+    /// If there is no room for all, those with the highest weight are listed.
+    pub weight: u8,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Ending {
+    Answered,
+    NotDone,
+    Unknown,
+}
+
+pub(super) struct OperationEnd {
+    pub at: u64,
+    pub ending: Ending,
+    /// Zero unless the operation needs a quorum.
+    pub waited: u64,
+    pub error: Option<String>,
+}
+
+/// All lists are in the order of time, which is in nanoseconds.
+#[derive(Default)]
+pub(crate) struct Course {
+    pub(super) incidents: Vec<Incident>,
+    /// Each change of the leader. A deposed leader does not count, even if it does not know yet.
+    pub(super) leaders: Vec<(u64, Option<View>)>,
+    pub(super) ends: Vec<OperationEnd>,
+    /// When operations that need a quorum were pending, and none was answered for an election timeout or more.
+    pub(super) stalls: Vec<Range<u64>>,
+    /// When a message was dropped or damaged, apart from partitions.
+    pub(super) losses: Vec<u64>,
+    pub(super) election_timeout: u64,
+    /// A sentence about the first configuration.
+    pub(super) rules: String,
+    /// By client and number: when a pending operation began, if it needs a quorum and its client never paused.
+    pending: BTreeMap<(u8, u32), Option<u64>>,
+    waiting_since: Option<u64>,
+    /// The clients that take no answers. The cluster is not to blame for their waits.
+    paused: BTreeSet<u8>,
+    /// The position in `incidents` of the crash of each member that is down.
+    crashes: BTreeMap<NodeId, usize>,
+    /// The action of the last incident, if the event before this one began it.
+    fresh_action: Option<Action>,
+}
+
+impl Course {
+    pub(crate) fn new(scenario: &Scenario) -> Self {
+        let election_timeout = scenario.cluster.options.election_timeout.0;
+        let configuration = scenario.cluster.configuration().expect("the scenario has been checked");
+        let rules = format!(
+            "A commit needs at least {} of {} members. The election timeout is {}.",
+            configuration.quorums().smallest_phase2_quorum(),
+            configuration.quorums().members().len(),
+            duration(election_timeout)
+        );
+        Self { election_timeout, rules, leaders: vec![(0, None)], ..Self::default() }
+    }
+
+    pub(crate) fn on_event(&mut self, Time(at): Time, event: &TraceEvent) {
+        self.record_incident(at, event);
+        match event {
+            TraceEvent::NodeNote { note: Note::Leading { view, .. }, .. } if self.leader() < Some(*view) => {
+                self.leaders.push((at, Some(*view)));
+            }
+            TraceEvent::NodeNote { node, note: Note::SteppedDown { .. } }
+            | TraceEvent::Crashed { node, .. }
+            | TraceEvent::Fenced { node, .. }
+            | TraceEvent::Stopped { node }
+                if self.leads(*node) =>
+            {
+                self.leaders.push((at, None))
+            }
+            TraceEvent::Lost { why: Loss::Dropped | Loss::Damaged, .. } => self.losses.push(at),
+            TraceEvent::OperationBegan { client, number, needs_quorum, .. } => {
+                self.pending.insert((*client, *number), (*needs_quorum && !self.paused.contains(client)).then_some(at));
+                self.update_wait(at, false);
+            }
+            TraceEvent::OperationEnded { client, number, outcome, why } => {
+                let (ending, error) = match outcome {
+                    Outcome::Done { .. } => (Ending::Answered, None),
+                    Outcome::NotDone => (Ending::NotDone, why.clone()),
+                    Outcome::Unknown => (Ending::Unknown, why.clone()),
+                };
+                self.end_operation(at, (*client, *number), ending, error);
+            }
+            TraceEvent::ClientCrashed { client } => {
+                self.abandon_operations(at, |other| other == *client);
+                self.paused.remove(client);
+            }
+            TraceEvent::Paused { endpoint: Endpoint::Client(client) } => {
+                self.paused.insert(*client);
+                self.pending.range_mut((*client, 0)..=(*client, u32::MAX)).for_each(|(_, began)| *began = None);
+                self.update_wait(at, false);
+            }
+            TraceEvent::Resumed { endpoint: Endpoint::Client(client) } => _ = self.paused.remove(client),
+            _ => {}
+        }
+    }
+
+    /// The pending operations of these clients will never end.
+    pub(super) fn abandon_operations(&mut self, at: u64, is_gone: impl Fn(u8) -> bool) {
+        let keys: Vec<_> = self.pending.keys().copied().filter(|(client, _)| is_gone(*client)).collect();
+        keys.into_iter().for_each(|key| self.end_operation(at, key, Ending::Unknown, None));
+    }
+
+    fn end_operation(&mut self, at: u64, key: (u8, u32), ending: Ending, error: Option<String>) {
+        let Some(began) = self.pending.remove(&key) else { return };
+        self.ends.push(OperationEnd { at, ending, waited: at - began.unwrap_or(at), error });
+        self.update_wait(at, began.is_some() && ending == Ending::Answered);
+    }
+
+    fn update_wait(&mut self, at: u64, is_answer: bool) {
+        let is_waiting = self.pending.values().any(Option::is_some);
+        if let Some(since) = self.waiting_since.take_if(|_| is_answer || !is_waiting)
+            && at - since >= self.election_timeout
+        {
+            // The answer before a stall is not a part of it.
+            self.stalls.push(since + 1..at);
+        }
+        self.waiting_since = self.waiting_since.or(is_waiting.then_some(at));
+    }
+
+    fn leader(&self) -> Option<View> {
+        self.leaders.last()?.1
+    }
+
+    fn leads(&self, node: NodeId) -> bool {
+        self.leader().is_some_and(|view| view.node == node)
+    }
+
+    fn name(&self, node: NodeId) -> String {
+        if self.leads(node) { format!("leader {node}") } else { node.to_string() }
+    }
+
+    fn add(&mut self, at: u64, node: Option<NodeId>, kind: &str, text: &str, weight: u8) {
+        let weight = weight + u8::from(node.is_some_and(|node| self.leads(node)));
+        let text = with_short_durations(&with_short_indexes(text));
+        self.incidents.push(Incident { at, member: node.map(|node| node.0), kind: kind.into(), text, weight });
+    }
+
+    fn record_incident(&mut self, at: u64, event: &TraceEvent) {
+        match (event, self.fresh_action.take()) {
+            (TraceEvent::PlanAction { action, target, .. }, _) => self.record_action(at, action, *target),
+            (TraceEvent::NoEffect { .. }, Some(_)) => drop(self.incidents.pop()),
+            // The sentence of a fault is plainer than its line.
+            (TraceEvent::Fault { node, text }, Some(action)) if action.target().is_some() => {
+                let Some(line) = self.incidents.last_mut().filter(|it| (it.at, it.member) == (at, Some(node.0))) else {
+                    return;
+                };
+                line.text = with_short_durations(&with_short_indexes(text.story.trim_end_matches('.')));
+                let time = action.fault_duration().and_then(|it| it.time);
+                line.text.extend(time.map(|time| format!(" (for {})", duration(time.0))));
+            }
+            (TraceEvent::Crashed { node, lost_power }, _) => {
+                let (kind, verb) = if *lost_power { ("power loss", "loses power") } else { ("crash", "crashes") };
+                self.crashes.insert(*node, self.incidents.len());
+                self.add(at, Some(*node), kind, &format!("{} {verb}", self.name(*node)), 2);
+            }
+            (TraceEvent::PowerLost { node, crash_damage }, _) if crash_damage.lost + crash_damage.torn > 0 => {
+                let Some(crash) = self.crashes.get(node) else { return };
+                let writes = count_with_noun(crash_damage.lost + crash_damage.torn, "unsynced write");
+                self.incidents[*crash].text += &format!(", {writes} lost or torn");
+            }
+            (TraceEvent::Started { node, .. }, _) => {
+                let Some(crash) = self.crashes.remove(node) else { return };
+                let crash = &mut self.incidents[crash];
+                crash.text += &format!("; back after {}", duration(at - crash.at));
+            }
+            (TraceEvent::NodeNote { node, note: Note::SteppedDown { why, .. } }, _)
+                if self.leads(*node) && *why != StepDown::Stopping =>
+            {
+                self.add(at, Some(*node), "step-down", &format!("{node} steps down: {}", step_down_reason(*why)), 1);
+            }
+            (TraceEvent::Fenced { node, fault }, _) => {
+                self.add(at, Some(*node), "fatal error", &format!("{} stops itself: {fault}", self.name(*node)), 2);
+            }
+            (TraceEvent::StartRefused { node, why }, _) => {
+                self.add(at, Some(*node), "no start", &format!("{node} refuses to start: {why}"), 1);
+            }
+            (TraceEvent::Healed { nodes }, _) => {
+                self.add(
+                    at,
+                    None,
+                    "heal",
+                    &format!("the simulator heals {nodes}, pauses the clients for a while, and tests recovery"),
+                    4,
+                );
+            }
+            _ => {}
+        }
+    }
+
+    fn record_action(&mut self, at: u64, action: &Action, target: Option<NodeId>) {
+        let weight = match action {
+            _ if action.client().is_some() => return,
+            // A crash has its own event, and the others do nothing at this moment.
+            Action::Crash(_) | Action::CrashAll(_) => return,
+            Action::Wait(_) | Action::ExpectLeader(_) | Action::Echo(_) | Action::Inspect(_) | Action::Rerank(_) => {
+                return;
+            }
+            Action::Partition(_) | Action::Isolate(_) | Action::Cut(_) | Action::Clog(_) => 2,
+            Action::Pause(_) | Action::Stop(_) | Action::Load(_) => 2,
+            _ if action.empties_disk() => 2,
+            Action::SlowDown(_) | Action::Throttle(_) | Action::FillDisk(_) | Action::Rot(_) | Action::Members(_) => 1,
+            _ => 0,
+        };
+        let mut text = action.to_string().replace(" for=", " for ");
+        if let Some((word, node)) = action.target().zip(target) {
+            text = text.replacen(&format!(" {word}"), &format!(" {}", self.name(node)), 1);
+        }
+        let (kind, text) = match action {
+            Action::Members(it) => ("membership", format!("an operator asks for the members {}", it.nodes)),
+            Action::Change(_) | Action::Reconfigure(_) => {
+                ("settings", format!("an operator changes settings ({text})"))
+            }
+            Action::Transfer(_) => ("handover", format!("an operator asks for a new leader ({text})")),
+            Action::FailDisk(_) => ("disk error", format!("the next disk operation will fail ({text})")),
+            _ if action.empties_disk() => ("disk lost", format!("a disk is lost ({text})")),
+            Action::Clog(_) => ("link stall", text.replacen("clog", "messages are held back on", 1)),
+            Action::Cut(_) => ("link cut", text.replacen("cut", "messages are lost on", 1)),
+            Action::Jump(_) | Action::Skew(_) | Action::SetDate(_) => ("clock", text),
+            Action::Rot(_) => ("bit rot", text),
+            Action::FillDisk(_) => ("disk full", text),
+            Action::PauseClient(_) | Action::CrashClient(_) | Action::CloseClient(_) | Action::Disconnect(_) => {
+                ("client fault", text)
+            }
+            _ => (text.split(' ').next().unwrap_or_default(), text.clone()),
+        };
+        // A fault that is much shorter than an election timeout rarely explains an outage.
+        let is_brief = (1..self.election_timeout / 4).contains(&action.length().0);
+        self.add(at, target, kind, &text, if is_brief { weight / 2 } else { weight });
+        self.fresh_action = Some(action.clone());
+    }
+}

@@ -1,0 +1,251 @@
+//! The overview of a run: a few periods, each with its leaders, its faults, and what clients saw. `sim explain` prints
+//! it, and the page of a diagram draws it.
+//!
+//! The longest outages divide the run into periods, so the overview of an hour is as short as that of a second.
+
+use super::{
+    count_with_noun,
+    course::{Course, Ending, Incident},
+};
+use crate::words::{clock, duration, shortened};
+use serde::Serialize;
+use std::{cmp::Reverse, collections::BTreeMap, ops::Range};
+
+/// How many outages get a period of their own.
+const OUTAGES_MAX: usize = 4;
+/// The number of lines for periods and incidents together. It leaves at least two for each period.
+const ROWS_MAX: usize = 25;
+/// The number of steps of time in which the ends of operations are counted.
+const STEPS: u64 = 20_000;
+const LEADERS_MAX: usize = 4;
+const ERRORS_MAX: usize = 2;
+const TEXT_CHARS_MAX: usize = 100;
+
+/// Times are in nanoseconds of the run.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+pub struct Overview {
+    /// A few sentences about all periods together.
+    pub totals: Vec<String>,
+    pub periods: Vec<Period>,
+    /// When no member led, or clients waited for an election timeout and none got an answer.
+    pub outages: Vec<Range<u64>>,
+    pub incidents: Vec<Incident>,
+    /// For each step of time in which operations ended, their numbers as in [`Period::ends`].
+    pub ends: Vec<(u64, [u64; 3])>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct Period {
+    pub time: Range<u64>,
+    pub is_outage: bool,
+    pub cluster: String,
+    pub clients: String,
+    /// How many operations were answered, were not done, and ended with an unknown outcome.
+    pub ends: [u64; 3],
+    pub listed: Vec<Incident>,
+    /// The numbers of the other incidents by kind. Empty if all are listed.
+    pub unlisted: String,
+}
+
+impl Course {
+    /// The overview of a part of a run that has ended at `end`.
+    pub(crate) fn overview(mut self, part: Range<u64>, end: u64) -> Overview {
+        self.abandon_operations(end, |_| true);
+        let part = part.start.min(end)..part.end.min(end + 1);
+        self.incidents.retain(|it| part.contains(&it.at));
+        self.ends.retain(|it| part.contains(&it.at));
+        let outages = self.outages(&part);
+        let mut longest = outages.clone();
+        longest.sort_by_key(|outage| Reverse(length(outage)));
+        let start = outages.first().filter(|it| it.start == 0);
+        let bounds = longest
+            .iter()
+            .filter(|it| it.start > 0)
+            .take(OUTAGES_MAX)
+            .chain(start)
+            .chain([&part])
+            .flat_map(|it| [it.start, it.end]);
+        let mut bounds: Vec<u64> = bounds.collect();
+        bounds.sort_unstable();
+        bounds.dedup();
+        let mut periods: Vec<Period> = bounds.windows(2).map(|it| self.period(it[0]..it[1], &outages)).collect();
+        fit_incidents(&mut periods);
+        let (step, mut ends) = (length(&part) / STEPS + 1, BTreeMap::<u64, [u64; 3]>::new());
+        self.ends.iter().for_each(|it| ends.entry(it.at / step * step).or_default()[it.ending as usize] += 1);
+        let totals = self.totals(&part, &longest);
+        Overview { totals, periods, outages, incidents: self.incidents, ends: ends.into_iter().collect() }
+    }
+
+    /// The times without a leader, clipped to `part`.
+    fn vacancies(&self, part: &Range<u64>) -> impl Iterator<Item = Range<u64>> {
+        let ends = self.leaders.iter().skip(1).map(|(at, _)| *at).chain([u64::MAX]);
+        let vacant = self.leaders.iter().zip(ends).filter(|((_, leader), _)| leader.is_none());
+        vacant.filter_map(move |((start, _), end)| clipped(&(*start..end), part))
+    }
+
+    fn outages(&self, part: &Range<u64>) -> Vec<Range<u64>> {
+        // The time before the first leader is the start, whatever follows.
+        let first_leader = self.leaders.get(1).map_or(u64::MAX, |(at, _)| *at);
+        let stalls = self.stalls.iter().filter(|it| it.end.saturating_sub(first_leader) >= self.election_timeout);
+        let stalls = stalls.filter_map(|it| clipped(&(it.start.max(first_leader)..it.end), part));
+        let mut outages: Vec<_> = self.vacancies(part).chain(stalls).collect();
+        outages.sort_by_key(|outage| outage.start);
+        outages.dedup_by(|next, last| {
+            // A leader that is gone again at once, or before it has answered anything, does not end an outage.
+            let later = &self.ends[self.ends.partition_point(|it| it.at < last.end)..];
+            let mut between = later.iter().take_while(|it| it.at < next.start);
+            let is_fruitless = next.start < last.end + self.election_timeout
+                && !between.any(|it| it.ending == Ending::Answered && it.waited > 0);
+            let is_same = last.start > 0 && (is_fruitless || next.start < last.end + self.election_timeout / 10);
+            if is_same {
+                last.end = last.end.max(next.end);
+            }
+            is_same
+        });
+        outages
+    }
+
+    fn period(&self, time: Range<u64>, outages: &[Range<u64>]) -> Period {
+        let (mut ends, mut waited) = ([0; 3], 0);
+        for end in self.ends.iter().filter(|it| time.contains(&it.at)) {
+            ends[end.ending as usize] += 1;
+            if end.ending == Ending::Answered {
+                waited = waited.max(end.waited);
+            }
+        }
+        let counts = ends.iter().zip(["answered", "not done", "unknown"]).filter(|(count, _)| **count > 0);
+        let mut clients: Vec<String> = counts.map(|(count, name)| format!("{count} {name}")).collect();
+        clients.extend((waited > 0).then(|| format!("slowest answer {}", duration(waited))));
+        if clients.is_empty() {
+            clients.push("no operation ends".into());
+        }
+        let is_outage = outages.contains(&time);
+        let cluster = if is_outage { self.describe_outage(&time) } else { self.describe_service(&time, outages) };
+        let listed = self.incidents.iter().filter(|it| time.contains(&it.at)).cloned().collect();
+        Period { time, is_outage, cluster, clients: clients.join(", "), ends, listed, unlisted: String::new() }
+    }
+
+    fn describe_outage(&self, time: &Range<u64>) -> String {
+        let vacant: u64 = self.vacancies(time).map(|it| length(&it)).sum();
+        let state = match vacant * 10 / length(time) {
+            0 => format!("{}, clients wait", self.describe_leaders(time)),
+            1..8 => format!("no leader for {} of it", duration(vacant)),
+            _ => "no leader".into(),
+        };
+        format!("{} of {}: {state}", if time.start == 0 { "start" } else { "OUTAGE" }, duration(length(time)))
+    }
+
+    fn describe_service(&self, time: &Range<u64>, outages: &[Range<u64>]) -> String {
+        let short: Vec<u64> = outages.iter().filter(|it| time.contains(&it.start)).map(length).collect();
+        let leaders = self.describe_leaders(time);
+        match short.len() as u64 {
+            0 => leaders,
+            count => format!("{leaders}; {} ({})", count_with_noun(count, "outage"), duration(short.iter().sum())),
+        }
+    }
+
+    fn describe_leaders(&self, time: &Range<u64>) -> String {
+        let first = self.leaders.partition_point(|(at, _)| *at <= time.start) - 1;
+        let changes = self.leaders[first..].iter().take_while(|(at, _)| *at < time.end);
+        let mut names: Vec<String> = changes.filter_map(|(_, view)| view.map(|it| it.node.to_string())).collect();
+        names.dedup();
+        match &names[..] {
+            [only] => format!("{only} leads"),
+            [first, rest @ ..] if names.len() <= LEADERS_MAX => format!("{first} leads, then {}", rest.join(", ")),
+            _ => format!("{} leaders in turn", names.len()),
+        }
+    }
+
+    /// `outages` has the longest first.
+    fn totals(&self, part: &Range<u64>, outages: &[Range<u64>]) -> Vec<String> {
+        let outages: Vec<_> = outages.iter().filter(|it| it.start > 0).collect();
+        let elections = self.leaders.iter().filter(|(at, leader)| leader.is_some() && part.contains(at));
+        let mut first = format!(
+            "In {}: {} elected, {}",
+            duration(length(part)),
+            count_with_noun(elections.count() as u64, "leader"),
+            count_with_noun(outages.len() as u64, "outage")
+        );
+        if let Some(longest) = outages.first() {
+            let sum = duration(outages.iter().copied().map(length).sum());
+            first += &format!(" ({sum} in all, the longest at {})", clock(longest.start));
+        }
+        let losses = self.losses.iter().filter(|at| part.contains(at)).count() as u64;
+        first.extend((losses > 0).then(|| format!(", {} dropped or damaged", count_with_noun(losses, "message"))));
+        let errors = by_frequency(self.ends.iter().filter_map(|it| it.error.as_deref())).into_iter().take(ERRORS_MAX);
+        let errors = errors.map(|(error, count)| {
+            shortened(&format!("{} failed with: {error}", count_with_noun(count, "operation")), TEXT_CHARS_MAX)
+        });
+        [self.rules.clone(), first + "."].into_iter().chain(errors).collect()
+    }
+}
+
+/// Leaves out the lightest incidents, of the fullest periods first, until all lines fit.
+fn fit_incidents(periods: &mut [Period]) {
+    let mut left_out = vec![Vec::new(); periods.len()];
+    let mut rows: usize = periods.iter().map(|period| 1 + period.listed.len()).sum();
+    while rows > ROWS_MAX {
+        let candidates = periods.iter().enumerate().filter_map(|(number, period)| {
+            let (position, lightest) = period.listed.iter().enumerate().rev().min_by_key(|(_, it)| it.weight)?;
+            let weight = lightest.weight + u8::from(period.is_outage);
+            // The count of a single incident takes as much room as its text.
+            (period.listed.len() + left_out[number].len() > 1).then_some((
+                weight,
+                Reverse(period.listed.len()),
+                number,
+                position,
+            ))
+        });
+        let Some((_, _, number, position)) = candidates.min() else { break };
+        rows -= usize::from(!left_out[number].is_empty());
+        left_out[number].push(periods[number].listed.remove(position));
+    }
+    for (period, left_out) in periods.iter_mut().zip(left_out) {
+        if left_out.len() <= 1 {
+            period.listed.extend(left_out);
+            period.listed.sort_by_key(|it| it.at);
+            continue;
+        }
+        let kinds = by_frequency(left_out.iter().map(|it| it.kind.as_str()));
+        let kinds: Vec<String> = kinds.iter().map(|(kind, count)| format!("{count}× {kind}")).collect();
+        period.unlisted = format!("{}{}", if period.listed.is_empty() { "" } else { "also " }, kinds.join(", "));
+    }
+}
+
+fn by_frequency<'a>(texts: impl Iterator<Item = &'a str>) -> Vec<(&'a str, u64)> {
+    let mut counts = BTreeMap::new();
+    texts.for_each(|text| *counts.entry(text).or_default() += 1);
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, count)| Reverse(*count));
+    counts
+}
+
+fn length(time: &Range<u64>) -> u64 {
+    time.end - time.start
+}
+
+fn clipped(time: &Range<u64>, part: &Range<u64>) -> Option<Range<u64>> {
+    Some(time.start.max(part.start)..time.end.min(part.end)).filter(|time| !time.is_empty())
+}
+
+impl Overview {
+    pub(super) fn text(&self) -> String {
+        let mut text = String::from("\nOverview\n");
+        text.extend(self.totals.iter().map(|line| format!("  {line}\n")));
+        let width = self.periods.iter().map(|it| it.cluster.len()).max().unwrap_or(0) + 3;
+        for Period { time, cluster, clients, listed, unlisted, .. } in &self.periods {
+            text += &format!("{:>12}  {:.<width$} {clients}\n", clock(time.start), format!("{cluster} "));
+            let listed = listed.iter().map(|it| (clock(it.at), &it.text));
+            for (time, line) in listed.chain((!unlisted.is_empty()).then_some((String::new(), unlisted))) {
+                text += &format!("{time:>12}    - {}\n", shortened(line, TEXT_CHARS_MAX));
+            }
+        }
+        text
+    }
+
+    /// The longest outage after the start, or else the longest period.
+    pub(super) fn notable_period(&self) -> Option<Range<u64>> {
+        let period = self.periods.iter().max_by_key(|it| (it.is_outage && it.time.start > 0, length(&it.time)));
+        period.map(|it| it.time.clone())
+    }
+}
