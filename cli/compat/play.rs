@@ -157,6 +157,25 @@ fn a_run_does_not_open_at_time_zero() {
 }
 
 #[test]
+fn a_long_run_opens_on_its_overview_and_zooms_in_to_arrows() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let text = "cluster heartbeat=5ms\nworkload ops=100 think=0s..1s\nat 1s pause n0 for=1ms times=40 gap=1ms\n\
+                at 30s crash leader power for=1s\nrun 32s";
+    fs::write(&file, text).unwrap();
+    let (_play, mut browser) = Play::start(&[file.path().to_str().unwrap()]);
+    browser.wait("chart.checkVisibility() && !canvas.checkVisibility()");
+    browser.expect("#periods .outage", "no leader");
+    // The first page has no room for the events of this time.
+    browser.click("#periods button", "loses power");
+    browser.expect("#now", "30.000 s");
+    browser.expect("#leftout", "Arrows cover 29.990 s");
+    browser.wait("canvas.checkVisibility() && iosDiagram.visible().some(([it]) => it.sort == 'message')");
+    browser.click("#above", "");
+    (0..8).for_each(|_| browser.click("#closer", ""));
+    browser.wait("canvas.checkVisibility() && parseFloat(now.textContent) < 20");
+}
+
+#[test]
 fn a_foreign_page_cannot_use_the_server() {
     let (play, mut browser) = Play::start(&[]);
     let (url, files) = (&play.url, || fs::read_dir(&play.folder).unwrap().count());

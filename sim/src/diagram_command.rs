@@ -20,7 +20,7 @@ pub struct DiagramArgs {
     output: Option<PathBuf>,
     #[command(flatten)]
     period: PeriodArgs,
-    /// Show at most the last N events
+    /// Show at most N events: the first ones, or those before a violation
     #[arg(long, value_name = "N", default_value_t = SHOWN_EVENTS_MAX,
         value_parser = |text: &str| text.parse::<usize>().ok().filter(|most| *most > 0)
             .ok_or("expected a number above 0"))]
@@ -48,7 +48,8 @@ pub fn draw(args: &DiagramArgs) -> Result<String, String> {
         Some(oracle) => format!("VIOLATION of {oracle}: {}", diagram.verdict.text),
         None => {
             let idle = diagram.lines.iter().find_map(|line| Some((line.number, line.no_effect?)));
-            idle.map_or("ok".to_string(), |(number, why)| format!("ok, but line {number} has no effect: {why}"))
+            idle.filter(|_| !diagram.is_generated)
+                .map_or("ok".to_string(), |(number, why)| format!("ok, but line {number} has no effect: {why}"))
         }
     };
     let left_out = diagram.left_out.map_or(String::new(), |text| format!("  {text}\n"));

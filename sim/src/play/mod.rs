@@ -1,7 +1,8 @@
 //! `sim play`: serves the page of `sim diagram`, on which a person changes the scenario by clicks or as text.
 //!
 //! A run is a function of its text, so the server keeps no run. The page posts the whole text to `run`, `shrink` or
-//! `save`, and gets JSON: the result, or an `error` with the `line` at which it is.
+//! `save`, and gets JSON: the result, or an `error` with the `line` at which it is. `run/TIME` gives the events
+//! from that time on, in nanoseconds.
 
 mod server;
 mod worker;
@@ -40,12 +41,16 @@ pub struct PlayArgs {
     limits: Limits,
     #[arg(long, hide = true)]
     worker: Option<Job>,
+    #[arg(long, hide = true, default_value_t = 0)]
+    worker_from: u64,
 }
 
 /// Serves the page until the process is ended.
 pub fn run(args: &PlayArgs) -> Result<(), String> {
     if let Some(job) = args.worker {
-        return worker::work(job, args.limits).map(|answer| print(&answer)).map_err(|error| error.to_string());
+        return worker::work(job, args.worker_from, args.limits)
+            .map(|answer| print(&answer))
+            .map_err(|error| error.to_string());
     }
     let (name, text) = match (&args.file, args.seed.seed) {
         (None, None) => ("scenario".to_string(), FIRST_SCENARIO.to_string()),
@@ -64,11 +69,12 @@ pub fn run(args: &PlayArgs) -> Result<(), String> {
     let workers = Workers::new(args.limits).map_err(|error| format!("cannot find this program: {error}"))?;
     let post = |action: &str, text: &str| {
         let answer = match action {
-            "run" => workers.run(Job::Run, text),
-            "shrink" => workers.run(Job::Shrink, text),
+            "run" => workers.run(Job::Run, 0, text),
+            "shrink" => workers.run(Job::Shrink, 0, text),
             "save" => save(&stem, text),
-            _ => return None,
+            _ => workers.run(Job::Run, action.strip_prefix("run/")?.parse().ok()?, text),
         };
+        let action = action.split('/').next()?;
         Some(answer.unwrap_or_else(|error| json!({"error": format!("Cannot {action}: {error}")}).to_string()))
     };
     let port = args.port.unwrap_or(0);

@@ -28,7 +28,7 @@ const SHRINK_EVENTS: u64 = SHRINK_BUDGET_EVENTS / if cfg!(debug_assertions) { 20
 #[derive(Args, Clone, Copy)]
 pub struct Limits {
     /// Stop a run after this many seconds of processor time. Shrinking gets ten times as much
-    #[arg(long, value_name = "N", default_value_t = 10, value_parser = value_parser!(u64).range(1..=86_400))]
+    #[arg(long, value_name = "N", default_value_t = 60, value_parser = value_parser!(u64).range(1..=86_400))]
     seconds: u64,
     /// Stop a run that needs more memory than this
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = value_parser!(u64).range(100..=1_000_000))]
@@ -54,12 +54,13 @@ impl Workers {
     }
 
     /// Returns the answer for the page. The worker's limit on memory also bounds its length.
-    pub fn run(&self, job: Job, text: &str) -> io::Result<String> {
+    pub fn run(&self, job: Job, from: u64, text: &str) -> io::Result<String> {
         const UNPOISONED: &str = "nothing panics with the lock";
         let Limits { seconds, megabytes } = self.limits;
         let name = if job == Job::Run { "run" } else { "shrink" };
         let mut child = Command::new(&self.program)
             .args(format!("play --worker {name} --seconds {seconds} --megabytes {megabytes}").split(' '))
+            .arg(format!("--worker-from={from}"))
             // Otherwise the allocator takes a gigabyte before the limit is set.
             .env("MIMALLOC_ARENA_RESERVE", "32MiB")
             // A backtrace needs memory, of which there may be none.
@@ -98,7 +99,7 @@ impl Limits {
 }
 
 /// The work of one process. The scenario is on standard input.
-pub fn work(job: Job, limits: Limits) -> io::Result<String> {
+pub fn work(job: Job, from: u64, limits: Limits) -> io::Result<String> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
     let bytes = limits.megabytes * 1_000_000;
@@ -113,7 +114,8 @@ pub fn work(job: Job, limits: Limits) -> io::Result<String> {
     };
     let world = &mut World::default();
     if job == Job::Run {
-        return Ok(serde_json::to_string(&diagram(world, "", &text, &scenario, Window::default()).0)?);
+        let window = Window { from, ..Window::default() };
+        return Ok(serde_json::to_string(&diagram(world, "", &text, &scenario, window).0)?);
     }
     let answer = match shrink(&scenario, SHRINK_EVENTS, world) {
         Some(shrunk) => json!({

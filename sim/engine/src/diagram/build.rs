@@ -1,6 +1,7 @@
 //! Converts the trace of a run to the data of a diagram: lanes, arrows and spans.
 
 use super::{
+    Window,
     labels::{Label, client_note_label, family, note_label},
     model::{
         CopyEnd, CopyOutcome, Cut, Diagram, Kind, Lane, LaneState, Mark, Message, Operation, OperationStatus, Span,
@@ -11,6 +12,7 @@ use super::{
 use crate::{
     outcome::{Outcome, expectation_mismatch},
     scenario::{Action, Endpoint, MessageKind, Scenario, faults::Component},
+    story::{Course, Overview, is_short},
     words::{duration, with_short_durations, with_short_indexes},
     world::{
         network::BlockId,
@@ -32,6 +34,11 @@ pub struct Builder {
     nodes: u8,
     diagram: Diagram,
     commentary: Commentary,
+    course: Course,
+    /// Its end moves to the time at which the page is full.
+    window: Window,
+    /// When each message, mark, write and operation of the run began, shown or not.
+    pub beginnings: Vec<u64>,
     /// How many messages of a kind each link has carried: for each index, and under `None` in all.
     sent: BTreeMap<(Endpoint, Endpoint, MessageKind, Option<Index>), u32>,
     /// The copies in flight of each message. An entry stays, because the fault `echo` delivers old messages again.
@@ -84,7 +91,7 @@ struct MemberState {
 
 impl Builder {
     /// Creates a builder for one run. `name` and `text` are the name and contents of the scenario file.
-    pub fn new(name: &str, text: &str, scenario: &Scenario) -> Self {
+    pub fn new(name: &str, text: &str, scenario: &Scenario, window: Window) -> Self {
         let (nodes, clients) = (scenario.cluster.nodes, scenario.cluster.clients);
         let lane = |name: String, client| Lane { name, client };
         let members = (0..nodes).map(|node| lane(NodeId(node).to_string(), false));
@@ -93,8 +100,11 @@ impl Builder {
             nodes,
             diagram: Diagram {
                 name: name.to_string(),
+                overview: Overview::default(),
+                opens_on_overview: false,
                 story: Vec::new(),
                 lines: Vec::new(),
+                is_generated: scenario.is_generated && !scenario.is_script(),
                 plan_ends: scenario.run.0,
                 timeline: Timeline::default(),
                 scenario: text.to_string(),
@@ -121,6 +131,9 @@ impl Builder {
                 cuts: Vec::new(),
             },
             commentary: Commentary::new(scenario),
+            course: Course::new(scenario),
+            window,
+            beginnings: Vec::new(),
             sent: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             kinds: BTreeMap::new(),
@@ -140,6 +153,7 @@ impl Builder {
     pub fn on_event(&mut self, now: Time, event: &TraceEvent) {
         let at = now.0;
         self.commentary.on_event(now, event);
+        self.course.on_event(now, event);
         match event {
             TraceEvent::Sent { .. }
             | TraceEvent::Duplicated { .. }
@@ -198,13 +212,26 @@ impl Builder {
         self.diagram.writes.iter_mut().filter(|write| write.how == WriteStatus::Open).for_each(|write| write.to = end);
         self.diagram.operations.iter_mut().filter(|op| op.how == OperationStatus::Open).for_each(|op| op.to = end);
         self.diagram.ended = end;
-        self.diagram.shown = (0, end);
+        self.diagram.shown = (self.window.from.min(end), self.window.to.min(end));
         self.diagram.verdict = verdict(scenario, outcome);
         self.sort_views();
         self.diagram.spans.sort_by_key(|span| (span.from, span.lane, span.to));
         self.diagram.lines = self.commentary.lines(&self.diagram.scenario, outcome);
         self.diagram.story = self.commentary.story();
+        self.diagram.overview = self.course.overview(0..u64::MAX, end);
+        self.diagram.opens_on_overview =
+            outcome.violation.is_none() && self.window.from == 0 && !is_short(scenario, &self.diagram.story);
         self.diagram
+    }
+
+    /// Whether an event that begins now is shown. The others are never stored, because a run can have millions.
+    fn admit(&mut self, at: u64) -> bool {
+        self.beginnings.push(at);
+        let is_full = self.diagram.size() >= self.window.events_max;
+        if is_full {
+            self.window.to = self.window.to.min(at);
+        }
+        !is_full && (self.window.from..=self.window.to).contains(&at)
     }
 
     fn lane(&self, endpoint: Endpoint) -> u8 {
@@ -247,8 +274,12 @@ impl Builder {
                 let mut count =
                     |index| *self.sent.entry((*from, *to, subject.kind, index)).and_modify(|it| *it += 1).or_insert(1);
                 let nth_of_kind = count(None);
+                let nth = subject.index.map_or(nth_of_kind, |index| count(Some(index)));
+                if !self.admit(at) {
+                    return;
+                }
                 let message = Message {
-                    nth: subject.index.map_or(nth_of_kind, |index| count(Some(index))),
+                    nth,
                     from: self.lane(*from),
                     to: self.lane(*to),
                     kind,
@@ -290,6 +321,9 @@ impl Builder {
     fn on_disk_event(&mut self, at: u64, event: &TraceEvent) {
         let (key, how) = match event {
             TraceEvent::DiskSubmitted { node, incarnation, op, file, work, facts } => {
+                if !self.admit(at) {
+                    return;
+                }
                 let mut text = format!("{work} {file}");
                 facts.iter().for_each(|fact| text.push_str(&format!("; {fact}")));
                 let index = facts.iter().find_map(|fact| match fact {
@@ -314,6 +348,9 @@ impl Builder {
     fn on_operation_event(&mut self, at: u64, event: &TraceEvent) {
         match event {
             TraceEvent::OperationBegan { client, number, request, .. } => {
+                if !self.admit(at) {
+                    return;
+                }
                 self.operations.insert((*client, *number), self.diagram.operations.len());
                 self.diagram.operations.push(Operation {
                     lane: self.nodes + client,
@@ -538,6 +575,9 @@ impl Builder {
     }
 
     fn add_label(&mut self, at: u64, lane: Option<u8>, label: Label) {
+        if !self.admit(at) {
+            return;
+        }
         let Label { what, rank, text, index, view } = label;
         let view = view.map(|view| self.view_position(view));
         let (text, index) = (truncated(&with_short_indexes(text.trim())), index.map(|index| index.0));

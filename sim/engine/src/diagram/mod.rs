@@ -6,8 +6,8 @@
 //! second file. The data can contain arbitrary bytes from clients, so it must never be parsed as markup: it is embedded
 //! as JSON without any `<`, and the script only ever sets text.
 //!
-//! The size of a page is limited. If a run does not fit, its beginning is left out, because any violation is at the
-//! end. The page then says which part is omitted.
+//! The size of a page is limited. It always has the overview of the whole run. If the events do not fit, it has the
+//! first ones, or those before a violation. The page then says which part is omitted.
 
 pub mod model;
 
@@ -20,6 +20,7 @@ mod text;
 use crate::{
     outcome::Outcome,
     scenario::Scenario,
+    words::clock,
     world::{
         World,
         timeline::{Part, Timeline},
@@ -40,11 +41,11 @@ const EARLIER_ENTRIES_MAX: usize = 500;
 /// The part of a run to show: a time window and a limit on the number of events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Window {
-    /// Hides everything that ended before this time, in nanoseconds.
+    /// Hides everything that began before this time, in nanoseconds.
     pub from: u64,
     /// Hides everything that began after this time, in nanoseconds.
     pub to: u64,
-    /// Shows at most this many events, keeping the latest.
+    /// Shows at most this many events: the first ones, or the last ones of a failing run if `from` is zero.
     pub events_max: usize,
 }
 
@@ -56,46 +57,44 @@ impl Default for Window {
 
 /// Runs a scenario and converts it to a diagram. `name` and `text` are the name and contents of the scenario file.
 pub fn diagram(world: &mut World, name: &str, text: &str, scenario: &Scenario, window: Window) -> (Diagram, Outcome) {
-    let builder = Builder::new(name, text, scenario);
-    let ((builder, outcome), timeline) =
-        world.with_timeline(|world| world.listen(scenario, builder, Builder::on_event));
+    let mut run = |window| {
+        let builder = Builder::new(name, text, scenario, window);
+        world.with_timeline(|world| world.listen(scenario, builder, Builder::on_event))
+    };
+    let ((mut builder, mut outcome), mut timeline) = run(window);
+    let total = builder.beginnings.len();
+    let excess = builder.beginnings.iter().rev().filter(|at| **at <= window.to).nth(window.events_max).copied();
+    if let Some(at) = excess.filter(|_| outcome.violation.is_some() && window.from == 0) {
+        ((builder, outcome), timeline) = run(Window { from: at + 1, ..window });
+    }
     let mut diagram = Diagram { timeline, ..builder.finish(scenario, &outcome) };
     for write in &mut diagram.writes {
         if write.how == WriteStatus::Durable && diagram.timeline.false_syncs.contains(&(write.lane, write.to)) {
             write.how = WriteStatus::Cached;
         }
     }
-    trim_to_window(&mut diagram, window);
+    trim_to_shown(&mut diagram, window, total);
     (diagram, outcome)
 }
 
-/// Removes everything outside the time window, and the oldest events in excess of `window.events_max`.
-fn trim_to_window(diagram: &mut Diagram, window: Window) {
-    let total = diagram.size();
-    let (mut from, to) = (window.from, window.to.min(diagram.ended));
-    retain_between(diagram, from, to);
-    let events_in_window = diagram.size();
-    if events_in_window > window.events_max {
-        let mut ends = end_times(diagram);
-        ends.sort_unstable_by_key(|end| std::cmp::Reverse(*end));
-        from = ends[window.events_max] + 1;
-        retain_between(diagram, from, to);
-    }
-    diagram.shown = (from.min(to), to);
+/// Trims the story and the timeline to the time that is shown, and says how many of `total` events are left out.
+fn trim_to_shown(diagram: &mut Diagram, window: Window, total: usize) {
+    let (from, to) = diagram.shown;
+    diagram.story.retain(|sentence| (from..=to).contains(&sentence.at));
     trim_timeline(&mut diagram.timeline, from, to);
-    let (omitted, format_millis) = (total - diagram.size(), |nanos: u64| format!("{:.3} ms", nanos as f64 / 1e6));
+    let omitted = total - diagram.size();
     if omitted > 0 {
-        let why = if diagram.size() < events_in_window {
-            format!("a page shows {} events at most, and keeps the latest ones", window.events_max)
+        let why = if from > window.from || diagram.size() == window.events_max {
+            format!("a page shows {} events at most", window.events_max)
         } else {
             "only this period was asked for".to_string()
         };
         diagram.left_out = Some(format!(
-            "Showing {} to {} of {}; {omitted} of {total} events are left out: {why}. \
+            "Arrows cover {} to {} of {}; {omitted} of {total} events are left out: {why}. \
              `sim diagram` has --from, --to and --most.",
-            format_millis(from),
-            format_millis(to),
-            format_millis(diagram.ended)
+            clock(from),
+            clock(to),
+            clock(diagram.ended)
         ));
     }
 }
@@ -120,26 +119,6 @@ fn trim_timeline(Timeline { changes, batches, .. }: &mut Timeline, from: u64, to
     *batches = used.collect();
 }
 
-/// The end time of every event.
-fn end_times(diagram: &Diagram) -> Vec<u64> {
-    let messages = diagram.messages.iter().map(model::Message::end_time);
-    let marks = diagram.marks.iter().map(|mark| mark.at);
-    let writes = diagram.writes.iter().map(|write| write.to);
-    let operations = diagram.operations.iter().map(|operation| operation.to);
-    messages.chain(marks).chain(writes).chain(operations).collect()
-}
-
-/// Removes everything that ended before `from` or began after `to`.
-fn retain_between(diagram: &mut Diagram, from: u64, to: u64) {
-    diagram.messages.retain(|message| message.end_time() >= from && message.sent <= to);
-    diagram.marks.retain(|mark| (from..=to).contains(&mark.at));
-    diagram.writes.retain(|write| write.to >= from && write.from <= to);
-    diagram.operations.retain(|operation| operation.to >= from && operation.from <= to);
-    diagram.spans.retain(|span| span.to >= from && span.from <= to);
-    diagram.story.retain(|sentence| (from..=to).contains(&sentence.at));
-    diagram.cuts.retain(|cut| cut.to >= from && cut.from <= to);
-}
-
 /// Renders the complete page from a [`Diagram`]. Given only its `name` and `scenario`, the page asks the server of
 /// `sim play` for the rest.
 pub fn html(diagram: &impl Serialize) -> String {
@@ -148,7 +127,11 @@ pub fn html(diagram: &impl Serialize) -> String {
     let parts = [
         ("/*STYLE*/", include_str!("page.css").to_string()),
         ("/*DATA*/", escape_markup(&data)),
-        ("/*SCRIPT*/", [include_str!("page.js"), include_str!("moment.js"), include_str!("play.js")].concat()),
+        (
+            "/*SCRIPT*/",
+            [include_str!("page.js"), include_str!("moment.js"), include_str!("overview.js"), include_str!("play.js")]
+                .concat(),
+        ),
     ];
     // A single pass from front to back, so that a placeholder inside an inserted part is not replaced.
     let mut page = String::with_capacity(data.len() + 64 * 1024);

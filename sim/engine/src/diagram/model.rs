@@ -1,7 +1,10 @@
 //! The data model of the web page that shows a simulated run as a diagram. Times are in nanoseconds. Each member and
 //! each client has a *lane* (its timeline in the diagram), and is identified by the number of that lane.
 
-use crate::{story::Sentence, world::timeline::Timeline};
+use crate::{
+    story::{Overview, Sentence},
+    world::timeline::Timeline,
+};
 use serde::Serialize;
 
 /// All data of one page.
@@ -9,10 +12,15 @@ use serde::Serialize;
 pub struct Diagram {
     /// The name of the scenario file.
     pub name: String,
+    /// Like `spans` and `cuts`, it covers the whole run, and not only the time that is `shown`.
+    pub overview: Overview,
+    pub opens_on_overview: bool,
     pub story: Vec<Sentence>,
     /// The text of the scenario.
     pub scenario: String,
     pub lines: Vec<ScenarioLine>,
+    /// A seed draws lines freely, so one without an effect is no mistake.
+    pub is_generated: bool,
     /// The scenario's `run`: the latest time that a line may name.
     pub plan_ends: u64,
     pub timeline: Timeline,
@@ -299,12 +307,5 @@ impl Diagram {
     /// The number of messages, point events, disk operations and client operations.
     pub fn size(&self) -> usize {
         self.messages.len() + self.marks.len() + self.writes.len() + self.operations.len()
-    }
-}
-
-impl Message {
-    /// The time at which the last copy arrived or was lost.
-    pub fn end_time(&self) -> u64 {
-        self.ends.iter().map(|end| end.at).fold(self.sent, u64::max)
     }
 }

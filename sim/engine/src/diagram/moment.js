@@ -96,7 +96,7 @@ function stepsOfLoss() {
 }
 
 function sentence(parent, time, text, type = "") {
-  const row = button("", parent, "moment", () => { pause(); goTo(endOfMicrosecond(time)); });
+  const row = button("", parent, "moment", () => { pause(); showArrows(endOfMicrosecond(time)); });
   row.className = "sentence " + type;
   element("time", type === "summary" ? "" : clock(time), row);
   element("span", text, row);
@@ -114,7 +114,7 @@ function setUpStory() {
   }
   story.replaceChildren();
   const last = { at: data.ended, text: ok ? "The run ends. Every property holds." : `Violated: ${oracle}.` };
-  storyRows = [...data.story, last].flatMap(({ at, text, is_summary }) => {
+  storyRows = [...data.story, ...END === data.ended ? [last] : []].flatMap(({ at, text, is_summary }) => {
     const type = is_summary ? "summary" : { "> ": "written", "+ ": "added" }[text.slice(0, 2)];
     const row = sentence(story, at, text.replace(/^[>+] /, ""), type);
     if (type === "added") row.title = "The simulator adds this to the scenario";
@@ -145,7 +145,8 @@ function setUpMoment() {
   findCommits();
   setUpStory();
   // The lines after a violation are not at fault.
-  const idle = data.lines.filter((line) => line.no_effect && (data.verdict.ok || line.at !== null));
+  const idle = data.lines.filter((line) => line.no_effect && !data.is_generated &&
+    (data.verdict.ok || line.at !== null));
   showLines(idle.map((line) => [line.number, ` has no effect: ${line.no_effect}.`]), "warning");
   byId("cluster").hidden = data.timeline.changes.length === 0;
   for (const id of ["members", "stores"]) byId(id).replaceChildren();

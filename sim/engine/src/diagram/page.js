@@ -1,9 +1,9 @@
-// The diagram. With moment.js and play.js, this file is one script.
+// The diagram. With moment.js, overview.js and play.js, this file is one script.
 // The data is described in model.rs. Text in it is only ever set as text, never as markup.
 const given = JSON.parse(document.getElementById("data").textContent), isLive = !given.verdict;
 const byId = (id) => document.getElementById(id);
 const canvas = byId("canvas"), pen = canvas.getContext("2d");
-const overview = byId("overview"), tip = byId("tip"), details = byId("details");
+const minimap = byId("minimap"), tip = byId("tip"), details = byId("details");
 let data, BEGIN, END, messages, marks, writes, operations, spans, cuts, events;
 const TOP = 34, GUTTER = 96, LANE_MIN = 92, MARGIN = 60;
 const FAMILIES = ["election", "replication", "commit", "read", "snapshot", "client", "link", "heartbeat"];
@@ -37,7 +37,7 @@ function act(name, change) {
 function flush() {
   frame = 0;
   const began = performance.now();
-  draw();
+  if (isOverview()) drawOverview(); else draw();
   const drawing = performance.now() - began;
   for (const [name, spent] of pending) timings[name] = spent + drawing;
   pending.clear();
@@ -62,8 +62,9 @@ function collectEvents() {
   const period = (sort, it) => ({ sort, it, at: it.from, until: it.to, lanes: [it.lane], y: 0, y2: 0 });
   writes = data.writes.map((it) => ({ ...period("write", it), label: it.text }));
   operations = data.operations.map((it) => ({ ...period("operation", it), slot: 0, label: it.asked }));
-  spans = data.spans.map((it) => period("span", it));
-  cuts = data.cuts.map((it) => ({ ...period("cut", it), lanes: [], groups: sides(it.links) }));
+  const overlaps = (it) => it.to >= BEGIN && it.from <= END;
+  spans = data.spans.filter(overlaps).map((it) => period("span", it));
+  cuts = data.cuts.filter(overlaps).map((it) => ({ ...period("cut", it), lanes: [], groups: sides(it.links) }));
   events = [...messages, ...marks, ...writes, ...operations].sort((a, b) => a.at - b.at);
   for (const item of events) item.text = (item.label + " " + (item.it.text || item.it.answer || "")).toLowerCase();
   slots();
@@ -271,14 +272,14 @@ function resize() {
   const ratio = window.devicePixelRatio || 1;
   const box = byId("stage").getBoundingClientRect();
   [width, height] = [Math.max(box.width, 300), Math.max(box.height, 150)];
-  for (const [target, w, h] of [[canvas, width, height], [overview, 64, height]]) {
+  for (const [target, w, h] of [[canvas, width, height], [minimap, 64, height]]) {
     target.width = Math.round(w * ratio);
     target.height = Math.round(h * ratio);
     target.getContext("2d").setTransform(ratio, 0, 0, ratio, 0, 0);
   }
   const style = getComputedStyle(document.documentElement);
   for (const name of ["paper", "panel", "ink", "quiet", "rule", "lane", "grid", "hatch", "pause", "bad", "good", "cut",
-    "select", "focus", ...FAMILIES]) colour[name] = style.getPropertyValue("--" + name).trim();
+    "select", "focus", "follower", ...FAMILIES]) colour[name] = style.getPropertyValue("--" + name).trim();
   glance = null;
   colour.dark = window.matchMedia("(prefers-color-scheme: dark)").matches;
 }
@@ -318,7 +319,7 @@ function draw() {
   drawMoment();
   pen.restore();
   drawHead();
-  drawOverview();
+  drawMinimap();
 }
 
 /// When zoomed out, arrow heads and dots are too small to see and are skipped.
@@ -404,7 +405,7 @@ function drawCuts() {
     pen.stroke();
     // A cut is labelled at its beginning with the plan line that caused it.
     const y = Math.min(TOP + 14, bottom - 2);
-    if (top < TOP && bottom > TOP + 10 && reserveLabel(GUTTER + 4, y, item.it.text.length * 6.4)) {
+    if (top < TOP && bottom > TOP + 10 && reserveLabel(GUTTER + 4, y, item.it.text.length * 7.4)) {
       labels.push([item.it.text, GUTTER + 4, y, colour.cut, BOLD]);
     }
     visible.push([item, x - 2, Math.max(top, TOP), x + 2, Math.min(bottom, height)]);
@@ -772,10 +773,10 @@ function drawHead() {
   pen.fillText("time", 12, 21);
 }
 
-/// An overview of the whole run: leaders, members that were down, activity, and the position of the viewport.
-function drawOverview() {
-  const ink = overview.getContext("2d"), tall = (y) => 6 + y / knots.whole * (height - 12);
-  if (!glance) drawOverviewBase(glance = glancePicture, tall);
+/// A map of the whole run: leaders, members that were down, activity, and the position of the viewport.
+function drawMinimap() {
+  const ink = minimap.getContext("2d"), tall = (y) => 6 + y / knots.whole * (height - 12);
+  if (!glance) drawMinimapBase(glance = glancePicture, tall);
   ink.clearRect(0, 0, 64, height);
   ink.drawImage(glance, 0, 0, 64, height);
   const top = tall(Math.max(state.scroll / state.zoom, 0));
@@ -785,13 +786,13 @@ function drawOverview() {
   ink.strokeRect(1.5, top, 61, Math.max(bottom - top, 4));
 }
 
-/// The part of the overview that only changes with the filters.
+/// The part of the minimap that only changes with the filters.
 const glancePicture = document.createElement("canvas");
-function drawOverviewBase(picture, tall) {
+function drawMinimapBase(picture, tall) {
   const ink = picture.getContext("2d");
-  if (picture.width !== overview.width) picture.width = overview.width;
-  if (picture.height !== overview.height) picture.height = overview.height;
-  ink.setTransform(overview.width / 64, 0, 0, overview.height / height, 0, 0);
+  if (picture.width !== minimap.width) picture.width = minimap.width;
+  if (picture.height !== minimap.height) picture.height = minimap.height;
+  ink.setTransform(minimap.width / 64, 0, 0, minimap.height / height, 0, 0);
   ink.clearRect(0, 0, 64, height);
   const members = data.lanes.filter((lane) => !lane.client).length, w = Math.min(30 / members, 8);
   for (const item of spans) {
@@ -953,13 +954,15 @@ function setUp() {
   const verdict = byId("verdict");
   verdict.textContent = data.verdict.ok ? "every property holds" : "violated: " + data.verdict.oracle;
   verdict.className = "chip " + (data.verdict.ok ? "ok" : "bad");
-  const idle = data.lines.filter((line) => line.no_effect).length;
+  const idle = data.is_generated ? 0 : data.lines.filter((line) => line.no_effect).length;
   if (data.verdict.ok && idle) verdict.append(`, but ${idle === 1 ? "a line has" : idle + " lines have"} no effect`);
-  const failed = data.operations.filter((it) => it.how !== "done").length;
+  const count = (ending) => data.overview.periods.reduce((sum, it) => sum + it.ends[ending], 0);
+  const failed = count(1) + count(2);
   byId("facts").textContent = [data.verdict.ok && data.verdict.expected,
-    failed && `${failed} of ${data.operations.length} requests without success`, `digest ${data.verdict.digest}`]
+    failed && `${failed} of ${failed + count(0)} requests without success`, `digest ${data.verdict.digest}`]
     .filter(Boolean).join("; ");
-  Object.assign(byId("leftout"), { textContent: data.left_out, hidden: !data.left_out });
+  Object.assign(byId("leftout"), { hidden: !data.left_out, textContent: !isLive ? data.left_out
+    : `Arrows cover ${clock(BEGIN)} to ${clock(END)} of ${clock(data.ended)}. Choose another time in the overview.` });
   for (const id of ["legend", "keys", "families", "lanes", "layers"]) byId(id).replaceChildren();
   for (const [word, what] of [["thick bar", "leads a view; each view has its colour"],
     ["thin bar", "has promised that view"], ["dashed box", "is a candidate for a view"], ["hatched", "down"],
@@ -975,7 +978,7 @@ function setUp() {
   }
   for (const [key, what] of [["+ -", "zoom"], ["0", "the whole run"], ["arrows", "move"], ["page up, down", "far"],
     ["n, p", "next and previous event"], ["v", "to the violation"], ["t", "shorten idle time or show it to scale"],
-    ["c", "only the causal past of the selection"], ["/", "search"],
+    ["c", "only the causal past of the selection"], ["/", "search"], ["o", "the overview"],
     ["space", "play or pause"], ["esc", "show everything"]]) {
     const line = element("div", "", byId("keys"));
     element("b", key + " ", line);
@@ -1022,8 +1025,8 @@ function listen() {
     });
   }, { passive: false });
   drag();
-  overview.addEventListener("pointerdown", (event) => { overview.setPointerCapture(event.pointerId); jump(event); });
-  overview.addEventListener("pointermove", (event) => { if (event.buttons) jump(event); });
+  minimap.addEventListener("pointerdown", (event) => { minimap.setPointerCapture(event.pointerId); jump(event); });
+  minimap.addEventListener("pointermove", (event) => { if (event.buttons) jump(event); });
   document.addEventListener("keydown", key);
   // A resized canvas is empty, so it is redrawn at once to avoid flicker.
   const fresh = () => { act("resize", () => { resize(); clampView(); }); cancelAnimationFrame(frame); flush(); };
@@ -1098,9 +1101,9 @@ function key(event) {
   if (event.target.matches("input, textarea, select") || (event.key === " " && event.target.matches("button"))) return;
   const page = (height - TOP) * 0.8;
   const move = (down, right) => ["pan", () => { state.scroll += down; state.shift += right; clampView(); }];
-  const keys = {
+  const keys = isOverview() ? OVERVIEW_KEYS : {
     "+": ["zoom", () => zoomBy(1.3)], "=": ["zoom", () => zoomBy(1.3)], "-": ["zoom", () => zoomBy(1 / 1.3)],
-    "0": ["zoom", fit], v: ["pan", toViolation], t: ["filter", toggleEven],
+    "0": ["zoom", fit], v: ["pan", toViolation], t: ["filter", toggleEven], o: ["zoom", openOverview],
     n: ["step", () => step(true)], p: ["step", () => step(false)], " ": ["moment", togglePlayback],
     c: ["past", () => { if (state.selected) { state.past = pastOf(state.selected); find(); } }],
     ArrowDown: move(60, 0), ArrowUp: move(-60, 0), ArrowRight: move(0, 60), ArrowLeft: move(0, -60),
@@ -1115,6 +1118,7 @@ function key(event) {
 
 // ---- Self-test: whether the page draws all of its data, and how long its handlers take.
 function selfTest() {
+  closeOverview();
   const everything = (on) => {
     for (const family of FAMILIES) state.families[family] = on || (family !== "heartbeat" && family !== "link");
     state.layers.detail = on;
@@ -1150,7 +1154,7 @@ function selfTest() {
 }
 
 /// Shows a run at a moment, which stays at its place on the screen. Without one, the run opens at the time in the URL
-/// (#612.5ms), or at its first fault or request.
+/// (#612.5ms), or at its first fault or request. A long run opens on its overview.
 function show(diagram, moment) {
   const isFirst = !data, share = moment === undefined ? 0.12 : (screen(toY(moment)) - TOP) / (height - TOP);
   data = diagram;
@@ -1161,6 +1165,7 @@ function show(diagram, moment) {
   pause();
   select(null);
   setUpMoment();
+  setUpOverview();
   collectEvents();
   setUp();
   if (isLive) setUpActions();
@@ -1169,6 +1174,7 @@ function show(diagram, moment) {
   if (isFirst) {
     listen();
     listenToMoment();
+    listenToOverview();
     if (knots.whole * state.zoom < height - TOP - MARGIN) fit();
   }
   const named = /^#(\d+\.?\d*)ms$/.exec(location.hash);
@@ -1177,5 +1183,6 @@ function show(diagram, moment) {
   moment ??= named ? Number(named[1]) * 1e6 : first?.at ?? BEGIN;
   showTime(moment, share);
   goTo(moment);
+  if (isFirst && !named && data.opens_on_overview) openOverview();
   flush();
 }

@@ -21,17 +21,18 @@ async function post(action, doing) {
     .catch(() => ({ error: "The server does not answer. Copy the text, and start `sim play` again." }));
   if (number !== lastPost) return null;
   document.body.ariaBusy = "false";
-  if (action === "run") document.body.classList.toggle("outdated", Boolean(answer.error));
+  const isRun = action.startsWith("run");
+  if (isRun) document.body.classList.toggle("outdated", Boolean(answer.error));
   if (!answer.error) return answer;
   say((answer.line ? `Line ${answer.line}: ` : "") + answer.error, "error");
-  if (earlier.length && action === "run") element("button", "Undo", byId("status")).onclick = undo;
+  if (earlier.length && isRun) element("button", "Undo", byId("status")).onclick = undo;
   if (answer.line) showLines([[answer.line, ": " + answer.error]], "error");
   reveal(byId("lines").querySelector(".error"));
   return null;
 }
 
-/// Runs a text, and shows it at `moment`. Returns whether that has worked.
-async function run(text, moment, done) {
+/// Runs a text, and shows it at `moment`. Arrows begin at `from`. Returns whether that has worked.
+async function run(text, moment, done, from = moment !== undefined && data?.verdict.ok ? BEGIN : 0) {
   clearTimeout(typing);
   if (editor.value !== text) editor.value = text;
   if (submitted !== null && submitted !== editor.value) earlier.push(submitted);
@@ -40,7 +41,9 @@ async function run(text, moment, done) {
   history.replaceState(submitted, "");
   byId("undo").disabled = earlier.length === 0;
   showLines();
-  const diagram = await post("run", "Running…");
+  let diagram = await post(from ? `run/${from}` : "run", "Running…");
+  // The new text may end before that time.
+  if (diagram && from && diagram.ended <= from) diagram = await post("run", "Running…");
   if (!diagram) return false;
   show(diagram, moment);
   say(done ?? "");
@@ -142,7 +145,7 @@ async function save() {
   const text = withDirective(editor.value, expect, "expect[ \\t]+(ok|violation)");
   if (data.verdict.expected && !await run(text, state.moment)) return;
   const saved = await post("save", "Saving…");
-  const warning = data.verdict.ok && data.lines.some((it) => it.no_effect)
+  const warning = data.verdict.ok && !data.is_generated && data.lines.some((it) => it.no_effect)
     ? ". It will object to lines without effect." : "";
   if (saved) say(`Saved. The file will ${expect}. To repeat this run: sim replay ${saved.file}${warning}`);
 }

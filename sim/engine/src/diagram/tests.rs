@@ -46,7 +46,7 @@ fn every_message_is_delivered_lost_or_in_flight() {
         let ends = |how| diagram.messages.iter().flat_map(|message| &message.ends).filter(|end| end.how == how).count();
         assert_eq!([diagram.messages.len(), ends(CopyOutcome::Taken), ends(CopyOutcome::Lost)], counts, "seed {seed}");
         for message in &diagram.messages {
-            assert!(!message.ends.is_empty() && message.end_time() <= diagram.ended, "{message:?}");
+            assert!(!message.ends.is_empty() && message.ends.iter().all(|end| end.at <= diagram.ended), "{message:?}");
             assert!(message.ends.iter().all(|end| end.at >= message.sent), "{message:?}");
             assert!(message.ends.iter().all(|end| end.held.is_none_or(|held| held <= end.at)), "{message:?}");
         }
@@ -140,7 +140,10 @@ fn page_size_is_limited_and_truncation_is_reported() {
     let left_out = truncated.left_out.as_deref().expect("the omission is reported");
     let numbers = format!("{} of {} events are left out", whole.size() - truncated.size(), whole.size());
     assert!(left_out.contains(&numbers) && left_out.contains("100 events at most"), "{left_out}");
-    assert_eq!(truncated.shown.1, truncated.ended, "the end of the run is kept");
+    assert_eq!((truncated.shown.0, &truncated.overview), (0, &whole.overview));
+    let failing = SCENARIO_WITH_MARKUP.replace("run 1500ms", "run 950ms\nliveness within=1ms");
+    let failing = diagram_of(&failing, Window { events_max: 100, ..Window::default() });
+    assert!(failing.shown.0 > 0 && failing.shown.1 == failing.ended, "the events before a violation are kept");
 
     let part = diagram_of(SCENARIO_WITH_MARKUP, Window { from: 650_000_000, to: 750_000_000, ..Window::default() });
     assert_eq!(part.shown, (650_000_000, 750_000_000));
