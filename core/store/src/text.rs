@@ -93,6 +93,12 @@ pub fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
     parser::words(line)
 }
 
+/// Splits a line before the first word outside quotes and JSON for which `is_match` holds. Used to embed commands in
+/// another text. Malformed words are passed over, and left to [`parse_line`].
+pub fn split_before(line: &str, is_match: impl Fn(&str) -> bool) -> (&str, &str) {
+    line.split_at(parser::find_word(line, &is_match))
+}
+
 fn finish(request: Vec<u8>) -> Result<(Access, Bytes), InvalidCommand> {
     let access = request::check(&request).map_err(|error| InvalidCommand(error.to_string()))?;
     Ok((access, Bytes::from(request)))

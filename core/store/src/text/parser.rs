@@ -69,6 +69,23 @@ pub(super) fn words(line: &str) -> Result<Vec<Vec<u8>>, InvalidCommand> {
     }
 }
 
+/// The offset of the first word that matches, or the length of the line.
+pub(super) fn find_word(line: &str, is_match: &dyn Fn(&str) -> bool) -> usize {
+    let mut parser = Parser { line, rest: "", depth: 0, is_unbalanced: false };
+    parser.advance_to(line);
+    loop {
+        let (word, after) = parser.rest.split_once(' ').unwrap_or((parser.rest, ""));
+        if word.is_empty() || is_match(word.strip_suffix(';').unwrap_or(word)) {
+            return parser.position().0.len();
+        }
+        if !matches!(parser.word(), Ok(Some(_))) {
+            // A second search of the same brackets would not be linear.
+            parser.is_unbalanced |= word.starts_with(['{', '[']);
+            parser.advance_to(after);
+        }
+    }
+}
+
 impl<'l> Parser<'l> {
     fn advance_to(&mut self, rest: &'l str) {
         self.rest = rest.trim_start_matches(' ');

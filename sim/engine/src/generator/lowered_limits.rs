@@ -6,7 +6,7 @@ use super::{combinations::add, draw::Draw, rare};
 use crate::{
     coverage::lowered::{Cost, GATEWAY_PREFIX, LOWERED},
     scenario::{
-        Action, ClientId, Cluster, Delivery, Endpoint, Operation, Order, Override, Percent, Scenario, Target, Verb,
+        Action, ClientId, Cluster, Command, Delivery, Endpoint, Order, Override, Percent, Scenario, Target,
         faults::{CrashClient, Inspect, Isolate, Partition, Pause, PauseClient, Sides},
         fields::Record,
     },
@@ -124,9 +124,8 @@ fn add_faults_that_reach_limits(draw: &mut Draw, scenario: &mut Scenario) {
     if limits.slow_client_bytes < default.slow_client_bytes {
         // The client stops reading responses while its read requests are in flight.
         let at = draw.uniform_nanos(run / 4, run * 3 / 4);
-        let operation = Operation::by_leader(vec![Verb::Get(b"k0".to_vec())]);
-        (0..3)
-            .for_each(|_| add(scenario, at, Action::Client { client: 0, operation: operation.clone(), expect: None }));
+        let command = Command::parse("get k0").expect("the command is valid");
+        (0..3).for_each(|_| add(scenario, at, Action::Client { client: 0, command: command.clone(), expect: None }));
         add(scenario, at + 1_000, PauseClient { client: ClientId(0), fault_duration: Some(Span::millis(50)).into() });
     }
 }

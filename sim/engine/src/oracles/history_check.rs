@@ -103,7 +103,7 @@ impl HistoryCheck {
         let by_key: BTreeMap<_, usize> = keyed.collect();
         let order = event.ghost.execution_order();
         let executed = order.iter().filter_map(|request| by_key.get(&(request.session, request.sequence)).copied());
-        if !event.scenario.workload.shared_keys {
+        if !event.scenario.has_outside_writes() {
             return executed.collect();
         }
         let records = event.cluster.records();

@@ -58,6 +58,7 @@ fn pending_repair(event: &Event<'_>, stable: NodeSet) -> Option<String> {
         .scenario
         .planned_locks()
         .map(|(_, ttl)| ttl)
+        .chain(event.scenario.commands().flat_map(|command| command.granted_ttls()))
         .fold(LEASE_MAX.max(event.scenario.workload.lease), Span::max);
     let mut first_commit_index: Option<Index> = None;
     for id in stable.iter() {

@@ -93,6 +93,6 @@ pub enum Origin {
     Load,
     /// A probe that checks whether service is normal after a load.
     Probe,
-    /// What a random request, a random etcd call or the end of a lease did to keys of the history, at this revision.
+    /// What a request outside the history, or the end of a lease, did to keys of the history, at this revision.
     Outside(Revision),
 }

@@ -1,14 +1,15 @@
 //! Assertions: what a request must return, and who must lead. `world/script.rs` waits for them.
 
 use super::{
-    Action, Scenario, Verb,
+    Action, Scenario,
     argument::Argument,
     check,
     parse::{Words, node, span, unknown_word},
-    words::word_of,
+    words::{has_client_quotes, quote, word_of},
 };
 use iosdb_checker::history::{Answer, Outcome};
 use iosdb_core::{NodeId, NodeSet, Span};
+use iosdb_store::{Keys, List, Operation, OperationReply, Part, Range, Reply, text::format_reply};
 use std::fmt;
 
 /// `expect RESULT [within=TIME]` after a request.
@@ -26,8 +27,19 @@ pub enum Expected {
     NotDone,
     Unknown,
     Missing,
-    /// What the last verb returns.
+    /// All that the client prints, or the short result of the last command.
     Value(Vec<u8>),
+}
+
+/// How a request has ended.
+#[derive(Clone, Debug)]
+pub(crate) struct Observed {
+    /// The most exact result of the last command.
+    pub result: Expected,
+    /// What the client prints, with ` | ` between lines.
+    pub text: Vec<u8>,
+    /// Whether the request is acknowledged, and its conditions have held.
+    pub is_ok: bool,
 }
 
 const KEYWORDS: [(&str, Expected); 5] = [
@@ -59,14 +71,18 @@ impl Expectation {
             None if has_limit(rest) => Expected::Ok,
             None => Expected::Value(rest.word("a value, ok or fail")?.bytes.clone()),
         };
-        Ok(Some(Self { result, within: read_within(rest)? }))
+        let within = read_within(rest)?;
+        check::require(within.is_some() || rest.is_at_end(), || {
+            "expect takes one word; quote an answer with spaces".into()
+        })?;
+        Ok(Some(Self { result, within }))
     }
 
     /// Refuses a result that the request can never have.
     pub(super) fn check(&self, action: &Action) -> Result<(), String> {
         check::require(self.within != Some(Span::ZERO), || "within=0s leaves no time for an answer".into())?;
-        let verb = match action {
-            Action::Client { operation, .. } => operation.verbs.last(),
+        let last = match action {
+            Action::Client { command, .. } => command.last_operation(),
             Action::Call { .. } if self.result != Expected::Missing => return Ok(()),
             _ => None,
         };
@@ -75,11 +91,19 @@ impl Expectation {
             Expected::Missing => "",
             _ => return Ok(()),
         };
-        let (is_possible, values) = match verb {
-            Some(Verb::Get(_)) => return Ok(()),
-            None | Some(Verb::Put(..)) => (false, ""),
-            Some(Verb::Count | Verb::List { .. }) => (value.parse::<u64>().is_ok(), "a number, "),
-            Some(_) => (value.parse::<bool>().is_ok(), "true, false, "),
+        let (is_possible, values) = match last {
+            None => (false, ""),
+            Some(_) if action.watch().is_some() => (self.result != Expected::Missing, "its events, their number, "),
+            Some(Operation::Range(Range { keys: Keys::One(_), part: Part::Entries, .. })) => return Ok(()),
+            Some(_) if value.contains("; ") || value.starts_with("error: ") => return Ok(()),
+            Some(Operation::Put(_) | Operation::Revoke { .. } | Operation::Compact { .. }) => (value == "OK", ""),
+            Some(Operation::If { .. } | Operation::Range(Range { keys: Keys::One(_), .. })) => {
+                (value.parse::<bool>().is_ok(), "true, false, ")
+            }
+            Some(Operation::Increment { .. } | Operation::Range(Range { part: Part::Count, .. })) => {
+                (value.parse::<i64>().is_ok(), "a number, ")
+            }
+            Some(_) => (self.result != Expected::Missing, "its answer, "),
         };
         check::require(is_possible, || format!("this request can expect {values}ok, fail, not-done or unknown"))
     }
@@ -98,47 +122,114 @@ impl Action {
 }
 
 impl Expected {
-    /// The most exact result that an outcome has.
-    pub(crate) fn of(outcome: &Outcome) -> Self {
-        let text = |value: &dyn fmt::Display| Expected::Value(value.to_string().into_bytes());
-        match outcome {
-            Outcome::NotDone => Expected::NotDone,
-            Outcome::Unknown => Expected::Unknown,
-            Outcome::Done { answers, .. } => match answers.last() {
-                Some(Answer::Value { value, .. }) => Expected::Value(value.0.to_vec()),
-                Some(Answer::Missing) => Expected::Missing,
-                Some(Answer::Exists { there: is_true, .. } | Answer::Deleted { found: is_true }) => text(is_true),
-                Some(Answer::Swapped { .. }) => text(&true),
-                Some(Answer::NotSwapped { .. }) => text(&false),
-                Some(Answer::Count(count)) => text(count),
-                Some(Answer::List { pairs, .. }) => text(&pairs.len()),
-                Some(Answer::Error(_)) => Expected::NotDone,
-                Some(Answer::Written { .. } | Answer::Omitted | Answer::Unrecorded) | None => Expected::Ok,
-            },
+    pub(crate) fn value(value: impl fmt::Display) -> Self {
+        Expected::Value(value.to_string().into_bytes())
+    }
+
+    fn of_answer(answer: &Answer) -> Self {
+        match answer {
+            Answer::Value { value, .. } => Expected::Value(value.0.to_vec()),
+            Answer::Missing => Expected::Missing,
+            Answer::Exists { there: is_true, .. } | Answer::Deleted { found: is_true } => Self::value(is_true),
+            Answer::Swapped { .. } => Self::value(true),
+            Answer::NotSwapped { .. } => Self::value(false),
+            Answer::Error(_) => Expected::NotDone,
+            _ => Expected::Ok,
         }
     }
 
-    /// `outcome` is `None` if the request has not ended in time.
-    pub(crate) fn holds(&self, outcome: Option<&Outcome>) -> bool {
-        let Some(outcome) = outcome else { return *self == Expected::Fail };
-        let actual = Self::of(outcome);
-        let has_failed = matches!(actual, Expected::NotDone | Expected::Unknown);
-        match (self, outcome) {
-            (Expected::Fail, _) => has_failed,
-            (Expected::Ok, Outcome::Done { answers, .. }) => {
-                !has_failed && !answers.iter().any(|answer| matches!(answer, Answer::NotSwapped { .. }))
+    fn of_reply(operation: Operation<'_>, reply: &OperationReply<'_>) -> Self {
+        match (operation, reply) {
+            (Operation::Range(Range { keys: Keys::One(_), part: Part::Entries, .. }), OperationReply::Found(found)) => {
+                let without_value = if found.more { Expected::Ok } else { Expected::Missing };
+                found.first().map_or(without_value, |pair| Expected::Value(pair.value.into()))
             }
-            _ => *self == actual,
+            (Operation::Range(Range { keys, .. }), OperationReply::Found(found))
+            | (Operation::Delete { keys, .. }, OperationReply::Deleted(found)) => match keys {
+                Keys::One(_) => Self::value(found.count > 0),
+                _ => Self::value(found.count),
+            },
+            (_, OperationReply::Number(number)) => Self::value(number),
+            (_, OperationReply::Branch { succeeded, .. }) => Self::value(succeeded),
+            (_, OperationReply::Leases { leases, .. }) => Self::value(leases.items().count()),
+            _ => Expected::Ok,
         }
+    }
+
+    /// `observed` is `None` if the request has not ended in time.
+    pub(crate) fn holds(&self, observed: Option<&Observed>) -> bool {
+        let Some(observed) = observed else { return *self == Expected::Fail };
+        let has_failed = matches!(observed.result, Expected::NotDone | Expected::Unknown);
+        match self {
+            Expected::Fail => has_failed,
+            Expected::Ok => observed.is_ok,
+            // Without an answer, the text is empty too.
+            Expected::Value(value) if *value == observed.text => !has_failed || !value.is_empty(),
+            _ => *self == observed.result,
+        }
+    }
+}
+
+impl From<Expected> for Observed {
+    fn from(result: Expected) -> Self {
+        let text = match &result {
+            Expected::Value(value) => value.clone(),
+            Expected::Ok => b"OK".into(),
+            Expected::Missing => b"key not found".into(),
+            Expected::Fail | Expected::NotDone | Expected::Unknown => Vec::new(),
+        };
+        Self { is_ok: matches!(result, Expected::Value(_) | Expected::Ok | Expected::Missing), result, text }
+    }
+}
+
+impl Observed {
+    /// For an operation of the history. It may have been a call of etcd, which has no reply of the store.
+    pub(crate) fn of_history(outcome: &Outcome) -> Self {
+        let answers = match outcome {
+            Outcome::NotDone => return Expected::NotDone.into(),
+            Outcome::Unknown => return Expected::Unknown.into(),
+            Outcome::Done { answers, .. } => answers,
+        };
+        let printed = |answer: &Answer| match answer {
+            Answer::Deleted { .. } => b"OK".into(),
+            Answer::Error(why) => format!("error: {why}").into(),
+            _ => Self::from(Expected::of_answer(answer)).text,
+        };
+        Self {
+            result: answers.last().map_or(Expected::Ok, Expected::of_answer),
+            text: answers.iter().map(printed).collect::<Vec<_>>().join(&b"; "[..]),
+            is_ok: !answers.iter().any(|answer| matches!(answer, Answer::NotSwapped { .. } | Answer::Error(_))),
+        }
+    }
+
+    pub(crate) fn of_reply(request: &[u8], reply: &[u8]) -> Self {
+        let (Ok(text) | Err(text)) = format_reply(request, reply);
+        let lines = text.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+        let text = lines.collect::<Vec<_>>().join(&b" | "[..]);
+        let replies = match Reply::decode(reply) {
+            Ok(Reply::Outcomes(replies)) => replies,
+            Ok(Reply::Refused(_)) => return Self { text, ..Expected::NotDone.into() },
+            Ok(Reply::Brief(_)) | Err(_) => return Self { text, ..Expected::Unknown.into() },
+        };
+        let is_ok = replies.iter().all(|reply| match reply {
+            OperationReply::Branch { succeeded, .. } => *succeeded,
+            OperationReply::Refreshed(ttls) => ttls.items().all(|ttl| ttl > Span::ZERO),
+            _ => true,
+        });
+        let result = match List::new(request).items().zip(&replies).last() {
+            // The store refuses every other use of a lease that has ended.
+            Some((Operation::Refresh { .. }, _)) if !is_ok && replies.len() == 1 => Expected::NotDone,
+            last => last.map_or(Expected::Ok, |(operation, reply)| Expected::of_reply(operation, reply)),
+        };
+        Self { result, text, is_ok }
     }
 }
 
 impl fmt::Display for Expectation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let word = match &self.result {
-            Expected::Value(value) if KEYWORDS.iter().any(|(word, _)| word.as_bytes() == value) => {
-                format!("\"{}\"", word_of(value))
-            }
+            Expected::Value(value) if KEYWORDS.iter().any(|(word, _)| word.as_bytes() == value) => quote(value),
+            Expected::Value(value) if has_client_quotes(value) => quote(value),
             Expected::Value(value) => word_of(value),
             other => KEYWORDS.iter().find(|(_, result)| result == other).expect("the others are keywords").0.into(),
         };

@@ -2,11 +2,10 @@
 
 use super::{
     CLIENTS_MAX, Cluster, Condition, Endpoint, EventKind, Line, Links, Liveness, MessageKind, NODES_MAX, NodeSelector,
-    Operation, Override, QUEUE_MAX, Scenario, Trigger, Verb,
+    Override, QUEUE_MAX, Scenario, Trigger,
 };
 use iosdb_core::{
     Configuration, ConfigurationDraft, ConfigurationError, NodeId, NodeSet, QuorumError, QuorumSpec, Span, Time,
-    message::ReadMode,
 };
 
 /// The location of a validation error.
@@ -311,30 +310,6 @@ fn trigger(scenario: &Scenario, trigger: &Trigger) -> Result<(), String> {
     }
     require(trigger.nth >= 1, || "nth is counted from 1".into())?;
     time(trigger.delay)
-}
-
-pub(crate) fn verbs(operation: &Operation) -> Result<(), String> {
-    require((1..=Operation::VERBS_MAX).contains(&operation.verbs.len()), || {
-        format!("a request has 1 to {} verbs", Operation::VERBS_MAX)
-    })?;
-    let verbs: Vec<_> = operation.verbs.iter().map(Verb::to_history).collect();
-    require(!operation.writes_twice(), || format!("\"{operation}\" writes a key twice, which the store refuses"))?;
-    iosdb_checker::history::store::encode_request(&verbs).map_err(|error| error.to_string())?;
-    require(operation.mode == ReadMode::Leader || operation.is_read(), || {
-        format!("\"{operation}\" writes, so it cannot be a {} read", operation.mode)
-    })
-}
-
-/// The history lacks the writes of locks, so the checker could not explain a list with their keys.
-pub(crate) fn listings(scenario: &Scenario, operation: &Operation) -> Result<(), String> {
-    let lists_lock = |verb: &Verb| {
-        let Verb::List { prefix, .. } = verb else { return false };
-        let mut queues = scenario.planned_locks().map(|(name, _)| [name, b"/"].concat());
-        queues.any(|queue| queue.starts_with(prefix) || prefix.starts_with(&queue))
-    };
-    require(!operation.verbs.iter().any(lists_lock), || {
-        "the keys of a lock cannot be listed; use ls with another prefix".into()
-    })
 }
 
 fn override_line(scenario: &Scenario, entry: &Override) -> Result<(), String> {

@@ -1,25 +1,10 @@
-//! Parses client operations, and overrides: the `set` lines that decide what happens to a message or a disk operation.
+//! Parses overrides: the `set` lines that decide what happens to a message or a disk operation.
 
 use super::{
-    Delivery, Endpoint, Operation, Override, SyncEffect, Verb,
+    Delivery, Endpoint, Override, SyncEffect,
     fields::Value,
     parse::{Words, kind, node, span, unknown_word, view},
 };
-use iosdb_core::message::ReadMode;
-
-/// Parses a client's operation, up to the end of the line.
-pub(crate) fn operation(rest: &mut Words<'_>) -> Result<Operation, String> {
-    let mode = match () {
-        () if rest.take("participant") => ReadMode::Participant,
-        () if rest.take("stale") => ReadMode::Stale,
-        () => ReadMode::Leader,
-    };
-    let mut verbs = vec![Verb::parse(rest)?];
-    while rest.take(";") {
-        verbs.push(Verb::parse(rest)?);
-    }
-    Ok(Operation { mode, verbs })
-}
 
 /// Parses the rest of a `set` line, which describes an override.
 pub(super) fn set(rest: &mut Words<'_>) -> Result<Override, String> {

@@ -29,6 +29,7 @@ pub(crate) mod argument;
 pub mod assertion;
 mod call;
 pub mod check;
+mod command;
 mod defaults;
 mod directives;
 mod implied;
@@ -45,6 +46,7 @@ pub mod words;
 
 pub use argument::{ClientId, FaultDuration, Flap, Target};
 pub use call::Call;
+pub use command::{Command, CommandKind};
 pub use event::{EventKind, MessageKind};
 pub use faults::Action;
 pub use fields::Percent;
@@ -364,11 +366,19 @@ impl Scenario {
 
     /// The keys that the requests of the plan can write.
     pub(crate) fn planned_keys(&self) -> impl Iterator<Item = &[u8]> {
-        let verbs = self.plan.iter().flat_map(|line| match &line.action {
-            Action::Client { operation, .. } => operation.verbs.as_slice(),
-            _ => &[],
-        });
-        verbs.filter_map(Verb::written_key)
+        self.commands().flat_map(Command::written_keys)
+    }
+
+    pub(crate) fn commands(&self) -> impl Iterator<Item = &Command> {
+        self.plan.iter().filter_map(|line| match &line.action {
+            Action::Client { command, .. } => Some(command),
+            _ => None,
+        })
+    }
+
+    /// Whether requests that the history lacks may change its keys.
+    pub(crate) fn has_outside_writes(&self) -> bool {
+        self.workload.shared_keys || self.commands().any(|command| command.kind == CommandKind::Unrecorded)
     }
 
     /// Whether no member's clock jumps, or runs fast by more than `ppm_max` parts per million. The holder of a lease

@@ -16,29 +16,6 @@ use iosdb_core::{Span, message::ReadMode};
 use iosdb_store::{Keys, Watch};
 use std::fmt;
 
-/// The name of each verb, an example, and the text for `docs/reference/scenarios.md`.
-pub(super) const VERBS: &[(&str, &str, &str)] = &[
-    ("put", "c0 put k a", "Writes a value. Quote one with spaces."),
-    ("update", "c0 update A 1", "The same."),
-    ("get", "c0 get k expect missing", "Returns the value."),
-    ("delete", "c0 delete k expect false", "Returns whether the key existed."),
-    ("exists", "c0 exists k expect false", "Returns `true` or `false`."),
-    ("cas", "c0 cas k a b expect false", "Writes `b` if the value is `a`. Returns whether it did."),
-    ("absent", "c0 absent k a expect true", "Writes if the key does not exist. Returns whether it did."),
-    ("count", "c0 count expect 0", "Returns the number of keys."),
-    ("ls", "c0 ls app/ expect 0", "Reads up to 1000 pairs with a prefix. Returns their number."),
-    ("print", "c0 print", "The same without a prefix."),
-    ("list", "c0 list app/ 10 app/b", "The same with a limit and a first key."),
-    ("keys", "c0 keys app/ 10 app/b", "Like `list`, without values."),
-    (
-        "lock",
-        "c0 lock x ttl=1s",
-        "Waits for [a lock](../recipes/locks.md), and keeps it alive. `ttl` is 3s by default.",
-    ),
-    ("unlock", "c0 lock x\nc0 unlock x", "Releases it. Fails if the client has lost it."),
-];
-const LISTED_KEYS_MAX: u32 = 1000;
-
 /// `lock NAME [ttl=TIME]`, or `unlock NAME`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LockRequest {
@@ -80,13 +57,12 @@ impl fmt::Display for LockRequest {
     }
 }
 
-/// One request of a client: a single verb, or several that take effect atomically (`a ; b`). A read may begin with its
-/// mode (`stale get k`, `participant count`).
+/// A request that the history records: a single verb, or several that take effect atomically.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
     /// The read mode; always [`ReadMode::Leader`] for writes.
     pub mode: ReadMode,
-    /// At least one and at most [`Operation::VERBS_MAX`].
+    /// There is at least one.
     pub verbs: Vec<Verb>,
 }
 
@@ -99,31 +75,27 @@ pub enum Verb {
     Exists(Vec<u8>),
     /// `count`: the number of keys.
     Count,
-    /// `list PREFIX LIMIT FROM`, or `keys PREFIX LIMIT FROM` without the values: one page of the keys that begin with
-    /// `prefix`, starting at the key `from`.
+    /// One page of the keys that begin with `prefix`, starting at the key `from`.
     List {
         prefix: Vec<u8>,
         limit: u32,
         from: Vec<u8>,
         keys_only: bool,
     },
-    /// `absent KEY VALUE`: writes if the key does not exist.
+    /// Writes if the key does not exist.
     Absent(Vec<u8>, Vec<u8>),
     /// `cas KEY EXPECTED NEW`: writes if the current value equals the expected one.
     Cas(Vec<u8>, Vec<u8>, Vec<u8>),
 }
 
 impl Operation {
-    /// The maximum number of verbs in one request.
-    pub const VERBS_MAX: usize = 8;
-
     /// An operation that only the leader is allowed to answer.
     pub fn by_leader(verbs: Vec<Verb>) -> Self {
         Self { mode: ReadMode::Leader, verbs }
     }
 
     /// Whether two of its verbs can write the same key.
-    pub fn writes_twice(&self) -> bool {
+    fn writes_twice(&self) -> bool {
         let keys: Vec<_> = self.verbs.iter().filter_map(Verb::written_key).collect();
         (1..keys.len()).any(|position| keys[..position].contains(&keys[position]))
     }
@@ -136,40 +108,11 @@ impl Operation {
 
 impl Verb {
     /// The key that the verb can write, if any.
-    pub(super) fn written_key(&self) -> Option<&[u8]> {
+    fn written_key(&self) -> Option<&[u8]> {
         match self {
             Verb::Put(key, _) | Verb::Delete(key) | Verb::Absent(key, _) | Verb::Cas(key, ..) => Some(key),
             Verb::Get(_) | Verb::Exists(_) | Verb::Count | Verb::List { .. } => None,
         }
-    }
-
-    pub(super) fn parse(rest: &mut Words<'_>) -> Result<Verb, String> {
-        let name = rest.next("a verb")?;
-        let mut bytes = |what| rest.word(what).map(|word| word.bytes.clone());
-        Ok(match name {
-            "get" => Verb::Get(bytes("a key")?),
-            "put" | "update" => Verb::Put(bytes("a key")?, bytes("a value")?),
-            "delete" => Verb::Delete(bytes("a key")?),
-            "exists" => Verb::Exists(bytes("a key")?),
-            "count" => Verb::Count,
-            "absent" => Verb::Absent(bytes("a key")?, bytes("a value")?),
-            "list" | "keys" => {
-                let prefix = bytes("a prefix")?;
-                let limit = Value::read(rest.next("the largest number of keys")?)?;
-                let from = rest.word("the first key")?.bytes.clone();
-                Verb::List { prefix, limit, from, keys_only: name == "keys" }
-            }
-            "ls" | "print" => {
-                let has_prefix = name == "ls" && !rest.is_at_end() && !matches!(rest.peek(), Some(";" | "expect"));
-                let prefix = if has_prefix { rest.word("a prefix")?.bytes.clone() } else { Vec::new() };
-                Verb::List { prefix, limit: LISTED_KEYS_MAX, from: Vec::new(), keys_only: false }
-            }
-            "cas" => Verb::Cas(bytes("a key")?, bytes("the expected value")?, bytes("the new value")?),
-            other => {
-                let known = VERBS.iter().map(|(name, ..)| *name);
-                return Err(unknown_word("verb", other, known));
-            }
-        })
     }
 
     /// Converts the verb for the linearizability checker.
@@ -201,10 +144,12 @@ impl fmt::Display for Verb {
             Verb::Exists(key) => write!(f, "exists {}", word_of(key)),
             Verb::Count => f.write_str("count"),
             Verb::List { prefix, limit, from, keys_only } => {
-                let name = if *keys_only { "keys" } else { "list" };
-                write!(f, "{name} {} {limit} {}", word_of(prefix), word_of(from))
+                let option = if *keys_only { " --keys-only" } else { "" };
+                write!(f, "ls {} --limit {limit}{option} (from {})", word_of(prefix), word_of(from))
             }
-            Verb::Absent(key, value) => write!(f, "absent {} {}", word_of(key), word_of(value)),
+            Verb::Absent(key, value) => {
+                write!(f, "if version({0}) = 0 then put {0} {1} end", word_of(key), word_of(value))
+            }
             Verb::Cas(key, old, new) => write!(f, "cas {} {} {}", word_of(key), word_of(old), word_of(new)),
         }
     }

@@ -180,7 +180,7 @@ impl fmt::Display for Operation {
             write!(f, "{} ", self.mode)?;
         }
         for (position, verb) in self.verbs.iter().enumerate() {
-            write!(f, "{}{verb}", if position == 0 { "" } else { " ; " })?;
+            write!(f, "{}{verb}", if position == 0 { "" } else { "; " })?;
         }
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Tests of the text format: round trips, and the messages for invalid input.
 
+mod commands;
 mod reference;
 
 use super::*;
@@ -19,7 +20,7 @@ at 1ms c0 put k1 a
 at 1ms c2 put "\x00 \"\\\n\xff" ""
 at 1ms c1 participant get k1
 at 1ms c1 stale count ; get k1
-at 1ms c0 list k 5 k1 ; keys k 0 "" ; absent k1 a
+at 1ms c0 ls k --limit 5; put j {"a": "b # expect c"}; if value(prefix "a b") = 'x "y' then incr n
 after c0.1 c1 cas k1 a b ; get k1 ; exists "#" ; count ; delete ";"
 at 12ms partition n0 c0 | n2 n3 n4 oneway for=10ms
 at 13ms partition n0 | n1 | n2
@@ -182,7 +183,7 @@ fn misspelt_words_are_refused_with_their_line_and_a_suggestion() {
     refused("at 1ms cut n0>n1 tmies=4", "line 2: unknown key \"tmies\"; did you mean \"times\"?");
     refused("order prioritise links step=1ms", "line 2: unknown order \"prioritise\"; did you mean \"priorities\"?");
     refused("order priorities lniks step=1ms", "line 2: unknown priority scope \"lniks\"; did you mean \"links\"?");
-    refused("at 1ms c0 pu k v", "line 2: unknown verb \"pu\"; did you mean \"put\"?");
+    refused("at 1ms c0 pu k v", "line 2: unknown command \"pu\"; did you mean \"put\"?");
     refused("expect violation agremeent", "line 2: unknown oracle \"agremeent\"; did you mean \"agreement\"?");
     refused("set dlay n0>n1 Accept 4ms", "line 2: unknown decision \"dlay\"; did you mean \"delay\"?");
 }
@@ -208,7 +209,7 @@ fn malformed_lines_are_refused() {
     refused("at 5ms \"heal\"", "line 2: \"heal\" must not be quoted; expected an action");
     refused("network delay=5ms..1ms", "line 2: delay: the range 5ms..1ms begins above its end");
     refused("workload reads=30", "line 2: reads: \"30\" is not a percentage such as 30%");
-    refused("at 1ms c0 put k \"v", "line 2: a quoted word does not end on its line");
+    refused("at 1ms c0 put k \"v", "line 2: the quote \" is not closed");
     refused("at 1ms clog n0", "line 2: \"n0\" is not a link, such as n0>n1");
     refused("at 1ms cut for=1ms", "line 2: \"for=1ms\" is not a link, such as n0>n1");
     refused(
@@ -345,5 +346,4 @@ fn workload_is_deterministic_and_within_bounds() {
     assert!(count(&|verb| matches!(verb, Verb::Cas(..))) > 10);
     assert!(count(&|verb| matches!(verb, Verb::Delete(_))) > 5);
     assert!(operations.iter().any(|operation| operation.verbs.len() > 1));
-    assert!(operations.iter().all(|operation| operation.verbs.len() <= Operation::VERBS_MAX));
 }

@@ -1,5 +1,6 @@
 //! Splits a scenario line into words, and formats bytes as a word.
 
+use super::{ClientId, command::split_command, faults};
 use std::fmt::Write;
 
 /// One word of a line.
@@ -23,25 +24,49 @@ impl Word {
     }
 }
 
-/// Splits a line into words. A `#` at the beginning of a word starts a comment.
+/// Splits a line into words. A `#` at the beginning of a word starts a comment. A command of the interactive client
+/// has its own rules for quotes, so it becomes one quoted word.
 pub fn split(line: &str) -> Result<Vec<Word>, String> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
+    let mut may_be_request = true;
     while !rest.is_empty() && !rest.starts_with('#') {
         let (word, after) = match rest.strip_prefix('"') {
             Some(after_quote) => quoted_word(after_quote)?,
             None => bare_word(rest)?,
         };
+        let name = word.unquoted().unwrap_or_default();
+        let is_request = may_be_request && ClientId::parse(name).is_some();
+        let is_condition = !words.is_empty() || ["at", "after", "when", "before"].contains(&name);
+        may_be_request &= is_condition && !is_request && !faults::NAMES.contains(&name);
         words.push(word);
         rest = after.trim_start();
+        if is_request && !matches!(rest.split_whitespace().next(), Some("lock" | "unlock" | "propose" | "query")) {
+            rest = push_command(rest, &mut words)?;
+        }
     }
     Ok(words)
 }
 
+/// Takes a command, and an expected value that is quoted in a way that only the client knows. Returns the rest.
+fn push_command<'l>(line: &'l str, words: &mut Vec<Word>) -> Result<&'l str, String> {
+    let (command, rest) = split_command(line);
+    words.push(Word { bytes: command.trim_end().into(), quoted: true });
+    let value = rest.strip_prefix("expect ").map(str::trim_start).filter(|value| has_client_quotes(value.as_bytes()));
+    let Some((value, rest)) = value.map(split_command) else { return Ok(rest) };
+    words.push(Word { bytes: b"expect".into(), quoted: false });
+    let values = iosdb_store::text::words(value.trim_end()).map_err(|error| error.0)?;
+    words.extend(values.into_iter().map(|bytes| Word { bytes, quoted: true }));
+    Ok(rest)
+}
+
+/// Whether a word begins with a single quote, or like JSON.
+pub(super) fn has_client_quotes(word: &[u8]) -> bool {
+    matches!(word, [b'\'' | b'{' | b'[', ..])
+}
+
 fn bare_word(text: &str) -> Result<(Word, &str), String> {
     let end = text.find(char::is_whitespace).unwrap_or(text.len());
-    // As in the interactive client, a semicolon needs no space before it.
-    let end = if end > 1 && text[..end].ends_with(';') { end - 1 } else { end };
     let (word, rest) = text.split_at(end);
     if word.contains('"') {
         return Err(format!("a quote in the middle of {word}; quote the whole word, as in \"a \\\"b\\\"\""));
@@ -88,7 +113,7 @@ pub fn word_of(bytes: &[u8]) -> String {
     }
 }
 
-fn quote(bytes: &[u8]) -> String {
+pub(crate) fn quote(bytes: &[u8]) -> String {
     let mut text = String::from("\"");
     for byte in bytes {
         match byte {

@@ -162,13 +162,17 @@ impl World {
             Scheduled::BeginOperation { client, .. } => self.deliver_to_client(client, item),
             Scheduled::Watch { client: (client_id, incarnation), .. }
             | Scheduled::Claim { client: (client_id, incarnation), .. }
+            | Scheduled::Refresh { client: (client_id, incarnation), .. }
             | Scheduled::StoreRequest { client: (client_id, incarnation) }
                 if self.clients[usize::from(client_id)].incarnation == incarnation =>
             {
                 self.deliver_to_client(client_id, item);
             }
             // The client's process has ended.
-            Scheduled::Watch { .. } | Scheduled::Claim { .. } | Scheduled::StoreRequest { .. } => {}
+            Scheduled::Watch { .. }
+            | Scheduled::Claim { .. }
+            | Scheduled::Refresh { .. }
+            | Scheduled::StoreRequest { .. } => {}
             other => unreachable!("{other:?} concerns no client"),
         }
     }
@@ -325,6 +329,7 @@ impl World {
                 Some(input) => input,
                 None => return,
             },
+            Scheduled::Refresh { line, .. } => return self.refresh_lease(client_id, line),
             Scheduled::StoreRequest { .. } => match self.next_store_request(client_id) {
                 Some(input) => input,
                 None => return,
@@ -490,7 +495,7 @@ impl World {
             }
             // An operation that has ended counts too, or a wrong late attempt would pass for another client's write.
             let mut records = self.records.iter().rev();
-            if self.scenario.workload.shared_keys && records.any(|it| it.request.as_ptr() == payload.as_ptr()) {
+            if self.change_log.has_outside_writes && records.any(|it| it.request.as_ptr() == payload.as_ptr()) {
                 self.change_log.attempts.insert((*session, *sequence));
             }
         }
@@ -620,7 +625,9 @@ impl World {
         let client = &mut self.clients[usize::from(client_id)];
         let records = &mut self.records;
         let slot = client.pending.iter().position(|position| u64::from(records[*position].number) == operation.0);
-        let Some(position) = slot.map(|slot| client.pending.swap_remove(slot)) else { return };
+        let Some(position) = slot.map(|slot| client.pending.swap_remove(slot)) else {
+            return self.complete_command(client_id, operation, &outcome);
+        };
         let record = &mut records[position];
         self.outcome.counters.count(match &outcome {
             Outcome::Done { .. } => Counter::Answered,
@@ -679,7 +686,7 @@ impl World {
         sometimes!(self.outcome, LoadAnswered, is_done && origin == Origin::Load);
         let now = self.now();
         if self.script.is_active {
-            self.on_awaited_operation_ended(client_id, number, is_done);
+            self.on_recorded_operation_ended(client_id, number);
         }
         for line in self.plan.on_operation_end(client_id, number) {
             self.queue.put(now, Class::Ready, Scheduled::Line { line, it: None });
@@ -708,6 +715,7 @@ impl World {
         let pending = mem::take(&mut client.pending);
         self.restart_etcd_client(client_id);
         self.restart_archiver(client_id);
+        self.drop_commands(client_id);
         self.disconnect_client(client_id, false);
         for position in pending {
             let OperationRecord { number, origin, .. } = self.records[position];

@@ -91,6 +91,7 @@ impl World {
             | Scheduled::BeginOperation { .. }
             | Scheduled::Watch { .. }
             | Scheduled::Claim { .. }
+            | Scheduled::Refresh { .. }
             | Scheduled::StoreRequest { .. } => self.process_client_item(item),
             Scheduled::Etcd(step) => self.process_etcd_step(step),
             Scheduled::FinalOperation { client } => self.begin_final_operation(client),

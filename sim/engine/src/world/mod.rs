@@ -55,6 +55,7 @@ pub mod client;
 mod client_driver;
 mod clogged_links;
 pub mod clock;
+mod commands;
 mod coverage;
 pub mod disk;
 mod drills;
@@ -173,6 +174,7 @@ pub struct World {
     history: History,
     records: Vec<OperationRecord>,
     change_log: ChangeLog,
+    commands: commands::Commands,
     /// The caller of each native connection.
     logins: BTreeMap<ConnectionId, Caller>,
     /// The members that have joined with a new disk.
@@ -313,7 +315,7 @@ impl World {
         (self.oracles, self.tally) = (Oracles::new(&self.scenario, self.subject.clone()), RefCell::default());
         (self.resources, self.calm) = (Resources::new(scenario), Calm::default());
         self.records.clear();
-        self.change_log = ChangeLog::default();
+        (self.change_log, self.commands) = (ChangeLog::new(&self.scenario), Default::default());
         (self.logins, self.new_disks, self.etcd) = Default::default();
         (self.backup, self.archiver) = Default::default();
         (self.latest_backup, self.next_audit_event) = Default::default();

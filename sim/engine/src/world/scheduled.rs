@@ -117,6 +117,12 @@ pub enum Scheduled {
         client: (u8, IncarnationNumber),
         step: Box<ClaimStep>,
     },
+    /// A client refreshes the lease of a `lease keep`, which is at this position in the plan.
+    Refresh {
+        /// The client and its incarnation.
+        client: (u8, IncarnationNumber),
+        line: usize,
+    },
     /// A client of the bank workload, or a client that makes random requests to the store, sends its next request; see
     /// `store_clients.rs`.
     StoreRequest {
@@ -179,6 +185,7 @@ impl Scheduled {
             Scheduled::BeginOperation { client, number } => (14, u64::from(*client), u64::from(*number)),
             Scheduled::Watch { client, .. } => (21, u64::from(client.0), u64::from(client.1)),
             Scheduled::Claim { client, .. } => (22, u64::from(client.0), u64::from(client.1)),
+            Scheduled::Refresh { client, line } => (80, u64::from(client.0), *line as u64),
             Scheduled::StoreRequest { client } => (23, u64::from(client.0), u64::from(client.1)),
             Scheduled::Etcd(step) => (64, step.fingerprint(), 0),
             Scheduled::Backup { node, .. } => (24, u64::from(node.0), 0),

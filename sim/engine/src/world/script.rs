@@ -9,17 +9,17 @@ use crate::{
     outcome::{Counter, first_ineffective_line},
     scenario::{
         Action, Condition, Endpoint, Line, Operation, Target, Verb,
-        assertion::{Expected, Leaders},
+        assertion::{Expected, Leaders, Observed},
         check::TIME_MAX,
         faults::{Jump, Party, SetDate},
-        words::word_of,
+        words::quote,
     },
 };
 use iosdb_checker::history::{self, Outcome};
 use iosdb_core::{NodeId, Span, Time};
 use std::{collections::BTreeSet, mem};
 
-/// How long a line without a condition waits for a leader, in election timeouts.
+/// How long a line without a condition waits for a leader, or the end for a watch, in election timeouts.
 const ELECTION_TIMEOUTS: u64 = 20;
 /// How long the run goes on after a line, in election timeouts, so that the cluster can react.
 const REACTION_TIMEOUTS: u64 = 4;
@@ -40,6 +40,8 @@ pub(super) struct Script {
     victims: Vec<(Target, NodeId)>,
     /// The lines whose effect comes later or never, each with its [`World::effects`] when it acted.
     late_effects: Vec<(usize, u64)>,
+    /// The lines of the watches whose assertions are checked at the end, each with its client.
+    watches: Vec<(usize, u8)>,
 }
 
 struct Wait {
@@ -56,10 +58,15 @@ enum Awaited {
     },
     Deadline,
     Leader(Leaders),
+    /// The time limit of a watch. Later lines do not wait for it.
+    Watch,
+    /// At the end of the run: the watches of this client have all their events. It may first have to find out that its
+    /// member is gone.
+    CaughtUp(u8),
     Operation {
         client: u8,
         number: u32,
-        outcome: Option<Outcome>,
+        outcome: Option<Observed>,
     },
 }
 
@@ -71,6 +78,16 @@ impl Script {
             _ => false,
         };
         self.waits.iter().find(is_it).map_or(Time::ZERO, |wait| wait.deadline)
+    }
+
+    pub(super) fn on_operation_ended(&mut self, client_id: u8, ended: u32, observed: &Observed) {
+        for wait in &mut self.waits {
+            if let Awaited::Operation { client, number, outcome } = &mut wait.awaited
+                && (*client, *number) == (client_id, ended)
+            {
+                *outcome = Some(observed.clone());
+            }
+        }
     }
 
     /// The next time at which a wait or the safety phase ends.
@@ -207,25 +224,26 @@ impl World {
             Action::ExpectLeader(it) => {
                 self.wait(Some(line), it.leaders.within.unwrap_or(Span::ZERO), Awaited::Leader(it.leaders))
             }
+            Action::Client { client, expect: Some(expectation), .. } if action.watch().is_some() => {
+                match expectation.within {
+                    Some(limit) => self.wait(Some(line), limit, Awaited::Watch),
+                    None => self.script.watches.push((line, *client)),
+                }
+            }
             request if request.client().is_some() => {}
             _ => self.give_turn(line + 1),
         }
     }
 
-    /// The entry of the history for an operation. A request for a lock has none.
+    /// The entry of the history for an operation, if it has one.
     fn recorded(&self, client: u8, number: u32) -> Option<&history::Operation> {
         let position = self.records.iter().rposition(|it| (it.client, it.number) == (client, number))?;
         self.history.operations().get(position)
     }
 
-    pub(super) fn on_awaited_operation_ended(&mut self, client_id: u8, ended: u32, is_done: bool) {
-        let result = self.recorded(client_id, ended).map_or_else(|| lock_outcome(is_done), |it| it.outcome.clone());
-        for wait in &mut self.script.waits {
-            if let Awaited::Operation { client, number, outcome } = &mut wait.awaited
-                && (*client, *number) == (client_id, ended)
-            {
-                *outcome = Some(result.clone());
-            }
+    pub(super) fn on_recorded_operation_ended(&mut self, client: u8, number: u32) {
+        if let Some(observed) = self.recorded(client, number).map(|it| Observed::of_history(&it.outcome)) {
+            self.script.on_operation_ended(client, number, &observed);
         }
     }
 
@@ -246,6 +264,8 @@ impl World {
             self.end_wait(position);
         } else if !self.script.waits.is_empty() {
             self.report_violation(Oracle::Assertion, format!("the script takes longer than {TIME_MAX}"));
+        } else if let Some((line, client)) = self.script.watches.pop() {
+            self.wait(Some(line), self.timeouts(ELECTION_TIMEOUTS), Awaited::CaughtUp(client));
         } else if mem::take(&mut self.script.needs_final_reads) {
             self.read_planned_keys();
         } else {
@@ -278,7 +298,8 @@ impl World {
         let leader = self.resolve(Target::Leader, None);
         match awaited {
             Awaited::Turn { needs_leader } => !needs_leader || leader.is_some(),
-            Awaited::Deadline => false,
+            Awaited::Deadline | Awaited::Watch => false,
+            Awaited::CaughtUp(client) => self.lagging_watchers().all(|other| other != *client),
             Awaited::Leader(leaders) => leaders.holds(leader, self.script.earlier_leader),
             Awaited::Operation { outcome, .. } => outcome.is_some(),
         }
@@ -288,7 +309,7 @@ impl World {
         self.script.ends_at = self.script.ends_at.max(self.now());
         let Wait { line, awaited, .. } = self.script.waits.remove(position);
         let Some(line) = line else {
-            if !matches!(awaited, Awaited::Operation { outcome: Some(Outcome::Done { .. }), .. }) {
+            if !matches!(awaited, Awaited::Operation { outcome: Some(Observed { is_ok: true, .. }), .. }) {
                 self.report_violation(
                     Oracle::Liveness,
                     "the cluster answers no read, although all machines and links are back".into(),
@@ -299,11 +320,12 @@ impl World {
         let action = self.scenario.plan[line].action.clone();
         match (&awaited, action.expectation()) {
             (Awaited::Turn { .. }, _) => return self.run_plan_line(line, None),
+            (Awaited::Watch | Awaited::CaughtUp(_), _) => return self.conclude_watch(line),
             (Awaited::Leader(_), _) => {
                 let leader = self.resolve(Target::Leader, None).map_or("no member".into(), |id| id.to_string());
                 self.conclude(&action, self.has_happened(&awaited), &format!("{leader} leads"));
             }
-            (Awaited::Operation { client, number, outcome }, Some(expectation)) => {
+            (Awaited::Operation { client, number, outcome }, Some(expectation)) if action.watch().is_none() => {
                 let (holds, mut fact) = (expectation.result.holds(outcome.as_ref()), describe(outcome.as_ref()));
                 if !holds && let Some(write) = self.missed_write(*client, *number, &expectation.result) {
                     fact += &format!(", although \"{write}\" was acknowledged before");
@@ -313,6 +335,17 @@ impl World {
             _ => {}
         }
         self.give_turn(line + 1);
+    }
+
+    fn conclude_watch(&mut self, line: usize) {
+        let (action, observed) = (self.scenario.plan[line].action.clone(), self.commands.watched(line));
+        let holds = action.expectation().is_none_or(|it| it.result.holds(observed.as_ref()));
+        let fact = match observed {
+            None => "the watch has not begun".into(),
+            Some(Observed { text, .. }) if text.is_empty() => "the watch has printed nothing".into(),
+            Some(Observed { text, .. }) => format!("the watch has printed {}", quote(&text)),
+        };
+        self.conclude(&action, holds, &fact);
     }
 
     fn conclude(&mut self, assertion: &Action, holds: bool, fact: &str) {
@@ -343,22 +376,15 @@ impl World {
     }
 }
 
-pub(super) fn lock_outcome(is_done: bool) -> Outcome {
-    if is_done {
-        Outcome::Done { revision: None, answers: vec![history::Answer::Unrecorded] }
-    } else {
-        Outcome::NotDone
-    }
-}
-
-fn describe(outcome: Option<&Outcome>) -> String {
-    match outcome.map(Expected::of) {
-        None | Some(Expected::Fail) => "the request has no answer in time".into(),
-        Some(Expected::Ok) => "the request is acknowledged".into(),
-        Some(Expected::NotDone) => "the request is not done".into(),
-        Some(Expected::Unknown) => "the client gives up, and the outcome is unknown".into(),
-        Some(Expected::Missing) => "the key is missing".into(),
-        Some(Expected::Value(value)) => format!("the answer is \"{}\"", word_of(&value).trim_matches('"')),
+fn describe(observed: Option<&Observed>) -> String {
+    let Some(Observed { result, text, .. }) = observed else { return "the request has no answer in time".into() };
+    match (result, &text[..]) {
+        (Expected::Ok, b"OK") => "the request is acknowledged".into(),
+        (Expected::NotDone, b"") => "the request is not done".into(),
+        (Expected::Unknown, b"") => "the client gives up, and the outcome is unknown".into(),
+        (Expected::Missing, _) => "the key is missing".into(),
+        (Expected::Value(value), b"OK") => format!("the answer is {}", quote(value)),
+        _ => format!("the answer is {}", quote(text)),
     }
 }
 

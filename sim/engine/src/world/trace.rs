@@ -9,7 +9,7 @@ use super::{
     trace_event::{DiskWork, Loss, MessageId, Origin, TraceEvent},
 };
 use crate::{
-    scenario::{Endpoint, check::OPERATIONS_MAX, event::Subject},
+    scenario::{CommandKind, Endpoint, check::OPERATIONS_MAX, event::Subject},
     words::{reply_text, request_text},
 };
 use bytes::Bytes;
@@ -145,8 +145,14 @@ impl World {
             Outcome::NotDone { why } => Some(why.to_string()),
             Outcome::Unknown { why } => Some(why.to_string()),
         };
-        let outcome = recorded.unwrap_or(history::Outcome::Unknown);
-        self.trace(TraceEvent::OperationEnded { client, number, outcome, why });
+        let mut shown = recorded.unwrap_or(history::Outcome::Unknown);
+        // The history numbers its own changes. Beside a watch or `--at`, only the store's revisions make sense.
+        if let (history::Outcome::Done { revision: shown, .. }, Outcome::Done { revision, .. }) = (&mut shown, outcome)
+            && self.scenario.commands().any(|command| !matches!(command.kind, CommandKind::Recorded(_)))
+        {
+            *shown = Some(revision.0);
+        }
+        self.trace(TraceEvent::OperationEnded { client, number, outcome: shown, why });
     }
 
     fn side_operations(&mut self, client: u8, id: OperationId) -> &mut VecDeque<(u32, Bytes)> {

@@ -27,7 +27,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A cursor into the model's changes. The changes before the cursor are *recorded*: they have been passed to the check
 /// of claims (locks, leadership and semaphore permits) and to the check of the clients' history.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ChangeLog {
     /// The first revision that is not recorded yet.
     next: Revision,
@@ -36,7 +36,9 @@ pub struct ChangeLog {
     /// The revisions that the clients' history omits. Most belong to *other workloads*: claims, the bank, random
     /// requests and etcd clients.
     left_out: LeftOut,
-    /// All attempts of the writes in the history. Complete only if keys are shared.
+    /// Whether other workloads write the keys of the history: [`Scenario::has_outside_writes`].
+    pub has_outside_writes: bool,
+    /// All attempts of the writes in the history. Complete only with outside writes.
     pub attempts: BTreeSet<WriteKey>,
 }
 
@@ -44,17 +46,16 @@ pub struct ChangeLog {
 #[derive(Clone, Copy, Debug)]
 pub enum WatchStep {
     Begin { number: u8, from: Revision },
+    BeginPlanned { line: usize, from: Revision },
     Consume { watch: WatchId, bytes: usize },
     End { watch: WatchId },
 }
 
-impl Default for ChangeLog {
-    fn default() -> Self {
-        Self { next: Revision(2), latest: Revision(0), left_out: LeftOut::default(), attempts: BTreeSet::new() }
-    }
-}
-
 impl ChangeLog {
+    pub fn new(scenario: &Scenario) -> Self {
+        Self { next: Revision(2), has_outside_writes: scenario.has_outside_writes(), ..Self::default() }
+    }
+
     /// Removes the effects of other workloads from an outcome, because the clients' history omits those workloads.
     pub fn without_other_workloads(&self, mut outcome: history::Outcome) -> history::Outcome {
         self.left_out.remove_from(&mut outcome);
@@ -111,7 +112,7 @@ impl World {
             }
             let cause = self.oracles.model.executions.iter().find(|it| it.before < revision && it.after == revision);
             let is_outside = cause.is_none_or(|execution| !self.change_log.attempts.contains(&execution.key));
-            if self.scenario.workload.shared_keys && is_in_history && is_outside {
+            if self.change_log.has_outside_writes && is_in_history && is_outside {
                 self.record_outside_write(revision, &changes);
             }
         }
@@ -158,13 +159,13 @@ impl World {
         let client = &mut self.clients[usize::from(client_id)];
         match step {
             WatchStep::Begin { number, from } => {
-                let watch = WatchId(client.watches_begun);
-                client.watches_begun += 1;
                 let request = self.scenario.workload.watch(self.choose, client_id, number);
-                client.watches.insert(watch, from);
-                self.emit(Kind::WatchBegan { client: client_id, watch, request: &request, from });
-                self.outcome.counters.count(Counter::Watches);
-                Some(ClientInput::Watch { watch, payload: request, from })
+                Some(self.begin_watch(client_id, request, from))
+            }
+            WatchStep::BeginPlanned { line, from } => {
+                let watch = WatchId(client.watches_begun);
+                let request = self.begin_planned_watch(line, client_id, watch);
+                Some(self.begin_watch(client_id, request, from))
             }
             WatchStep::Consume { watch, bytes } => {
                 client.watches.contains_key(&watch).then_some(ClientInput::Consumed { watch, bytes })
@@ -177,8 +178,19 @@ impl World {
         }
     }
 
+    fn begin_watch(&mut self, client_id: u8, request: Bytes, from: Revision) -> ClientInput {
+        let client = &mut self.clients[usize::from(client_id)];
+        let watch = WatchId(client.watches_begun);
+        client.watches_begun += 1;
+        client.watches.insert(watch, from);
+        self.emit(Kind::WatchBegan { client: client_id, watch, request: &request, from });
+        self.outcome.counters.count(Counter::Watches);
+        ClientInput::Watch { watch, payload: request, from }
+    }
+
     /// Consumes the events that a client receives for a watch, or ends the watch.
     pub(super) fn on_events(&mut self, client_id: u8, watch: WatchId, next: Revision, payload: &Bytes) {
+        let is_planned = self.on_planned_events(client_id, watch, payload);
         if !self.passes(Kind::WatchAnswered { client: client_id, watch, next, payload }) {
             return;
         }
@@ -186,7 +198,7 @@ impl World {
         let incarnation = client.incarnation;
         client.watches.insert(watch, next);
         let rng_key = [u64::from(client_id), watch.0, next.0];
-        let should_end = !payload.is_empty() && self.choose.chance(20_000, Stream::Watch, &rng_key);
+        let should_end = !is_planned && !payload.is_empty() && self.choose.chance(20_000, Stream::Watch, &rng_key);
         let step = match should_end {
             true => WatchStep::End { watch },
             false if payload.is_empty() => return,
@@ -202,6 +214,9 @@ impl World {
         let incarnation = client.incarnation;
         let Some(next) = client.watches.remove(&watch) else { return };
         if !self.passes(Kind::WatchEnded { client: client_id, watch, why, may_be_denied: self.is_tenant(client_id) }) {
+            return;
+        }
+        if self.on_planned_watch_ended(client_id, watch, why) {
             return;
         }
         match why {

@@ -12,13 +12,14 @@ pub use arguments::{Blocked, Component, Damage, Party, Power, Ppm, Rate, RotPart
 pub use changes::{Retry, Settings};
 
 use super::{
-    Call, ClientId, Endpoint, FaultDuration, MessageKind, Operation, Scenario, Target,
+    Call, ClientId, Command, CommandKind, Endpoint, FaultDuration, MessageKind, Scenario, Target,
     argument::Argument,
     assertion::{Expectation, Leaders},
-    check, line,
+    check,
     operation::LockRequest,
     parse::{Words, unknown_word},
 };
+use bytes::Bytes;
 use iosdb_core::{Index, NodeId, NodeSet, Span};
 use std::fmt;
 
@@ -42,8 +43,8 @@ macro_rules! faults {
         /// An action of the plan.
         #[derive(Clone, PartialEq, Eq, Debug)]
         pub enum Action {
-            /// `cX OPERATION`: a client begins an operation now, in addition to those it has in flight.
-            Client { client: u8, operation: Operation, expect: Option<Expectation> },
+            /// `cX COMMAND`: a client begins an operation now, in addition to those it has in flight.
+            Client { client: u8, command: Command, expect: Option<Expectation> },
             /// `cX lock NAME` or `cX unlock NAME`.
             Lock { client: u8, request: LockRequest, expect: Option<Expectation> },
             /// `cX propose COMMAND` or `cX query QUERY`, for a service other than the store.
@@ -270,7 +271,10 @@ impl Action {
             }
             return Ok(match LockRequest::read(rest)? {
                 Some(request) => Action::Lock { client, request, expect: Expectation::read(rest)? },
-                None => Action::Client { client, operation: line::operation(rest)?, expect: Expectation::read(rest)? },
+                None => {
+                    let command = Command::parse(&String::from_utf8_lossy(&rest.word("a command")?.bytes))?;
+                    Action::Client { client, command, expect: Expectation::read(rest)? }
+                }
             });
         }
         let second = rest.peek().unwrap_or_default();
@@ -302,9 +306,8 @@ impl Action {
             })?;
         }
         self.expectation().map_or(Ok(()), |expectation| expectation.check(self))?;
-        if let Action::Client { operation, .. } = self {
-            check::listings(scenario, operation)?;
-            return check::verbs(operation);
+        if let Action::Client { command, .. } = self {
+            return command.check(scenario, self);
         }
         let Some((_, arguments)) = self.parts() else { return Ok(()) };
         arguments.iter().try_for_each(|argument| argument.check(scenario, has_trigger))?;
@@ -315,6 +318,14 @@ impl Action {
     pub fn client(&self) -> Option<u8> {
         match self {
             Action::Client { client, .. } | Action::Lock { client, .. } | Action::Call { client, .. } => Some(*client),
+            _ => None,
+        }
+    }
+
+    /// The encoded watch that the action begins, if any.
+    pub(crate) fn watch(&self) -> Option<&Bytes> {
+        match self {
+            Action::Client { command: Command { kind: CommandKind::Watch { watch, .. }, .. }, .. } => Some(watch),
             _ => None,
         }
     }
@@ -366,7 +377,7 @@ impl fmt::Display for Action {
         match (self, self.parts()) {
             (Action::Call { client, call, .. }, _) => write!(f, "c{client} {call}"),
             (Action::Lock { client, request, .. }, _) => write!(f, "c{client} {request}"),
-            (Action::Client { client, operation, .. }, _) => write!(f, "c{client} {operation}"),
+            (Action::Client { client, command, .. }, _) => write!(f, "c{client} {command}"),
             (_, Some((name, arguments))) => {
                 f.write_str(name.trim_end_matches(" cX"))?;
                 arguments.iter().try_for_each(|argument| argument.write(f))

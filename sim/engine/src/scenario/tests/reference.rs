@@ -1,12 +1,12 @@
 //! Generates the second half of `docs/reference/scenarios.md` from the tables of the parser, and runs all examples.
 
+use super::commands::COMMANDS;
 use crate::scenario::{
     Cluster, Disk, EventKind, Links, MessageKind, Processor, Scenario, Workload,
     argument::Keyword,
     directives::DIRECTIVES,
     faults::{self, Damage, RotPart},
     fields::Record,
-    operation::VERBS,
 };
 use crate::{
     outcome::{expectation_mismatch, first_ineffective_line},
@@ -64,7 +64,7 @@ fn the_reference_is_up_to_date() {
     let parts = [
         introduction() + MARK,
         table("Directives", DIRECTIVES),
-        table("Requests", VERBS),
+        table("Requests", COMMANDS),
         table("Faults and other actions", faults::TABLE),
         list("The parts for `rot`", RotPart::WORDS.iter().map(|it| it.0)),
         list("Its kinds of damage", Damage::WORDS.iter().map(|it| it.0)),
@@ -91,7 +91,7 @@ fn every_example_of_the_reference_passes_and_takes_effect() {
         let problem = expectation_mismatch(&scenario, &outcome).or(first_ineffective_line(&scenario, &outcome))?;
         Some(format!("{example}: {problem}"))
     };
-    let examples = [DIRECTIVES, VERBS, faults::TABLE].into_iter().flatten().map(|row| row.1).chain(blocks);
+    let examples = [DIRECTIVES, COMMANDS, faults::TABLE].into_iter().flatten().map(|row| row.1).chain(blocks);
     let problems: Vec<String> = examples.filter_map(problem).collect();
     assert!(problems.is_empty(), "{problems:#?}");
 }

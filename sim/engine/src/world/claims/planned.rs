@@ -4,8 +4,8 @@ use super::{ClaimStep, ID_RANGE_SIZE, OBSERVER_ID, RunningRecipe};
 use crate::{
     choice::Stream,
     oracle::Oracle,
-    scenario::{operation::LockRequest, words::word_of},
-    world::{World, client::Origin, script::lock_outcome, trace_event::TraceEvent},
+    scenario::{assertion::Expected, operation::LockRequest, words::word_of},
+    world::World,
 };
 use iosdb_core::{Span, Time};
 use iosdb_store::recipes::{Claim, ClaimOptions, End, RecipeInput, RecipeOutput, Report, Target};
@@ -40,17 +40,17 @@ impl World {
                 let acquire_deadline = self.now() + self.time_limit(Some(line));
                 let options = ClaimOptions { target: Some(Target::lock(name.clone())), ttl, acquire_deadline };
                 let running = RunningRecipe::new(Claim::new(options, self.choose.u64(Stream::Claim, &[id])), 0);
-                let state = State::Acquiring { operation: self.begin_lock_operation(line, client, request) };
+                let state = State::Acquiring { operation: self.begin_unrecorded(line, client, request, false) };
                 self.recipes(client).planned.insert(id, PlannedLock { running, name, state });
                 self.schedule_claim_step(client, Span::ZERO, ClaimStep::Input(id, RecipeInput::Wake));
             }
             (None, Some((id, State::Held { .. }))) => {
-                let operation = self.begin_lock_operation(line, client, request);
+                let operation = self.begin_unrecorded(line, client, request, false);
                 self.planned_lock(client, id).state = State::Releasing { operation };
                 self.schedule_claim_step(client, Span::ZERO, ClaimStep::Input(id, RecipeInput::Release));
             }
             (None, Some(_)) => {
-                let operation = self.begin_lock_operation(line, client, request);
+                let operation = self.begin_unrecorded(line, client, request, false);
                 self.end_lock_operation(client, operation, Some("the client does not hold the lock"));
             }
             _ => return false,
@@ -62,18 +62,9 @@ impl World {
         self.recipes(client).planned.get_mut(&id).expect("a lock stays until its client's process ends")
     }
 
-    fn begin_lock_operation(&mut self, line: usize, client: u8, request: &LockRequest) -> u32 {
-        self.await_operation(Some(line), client);
-        self.clients[usize::from(client)].operations_begun += 1;
-        let (number, request) = (self.clients[usize::from(client)].operations_begun, request.to_string());
-        self.trace(TraceEvent::OperationBegan { client, number, request, origin: Origin::Plan, needs_quorum: false });
-        number
-    }
-
     fn end_lock_operation(&mut self, client: u8, number: u32, failure: Option<&str>) {
-        let (outcome, why) = (lock_outcome(failure.is_none()), failure.map(String::from));
-        self.trace(TraceEvent::OperationEnded { client, number, outcome, why });
-        self.after_operation(client, number, Origin::Plan, failure.is_none());
+        let result = if failure.is_some() { Expected::NotDone } else { Expected::Ok };
+        self.end_unrecorded(client, number, &result.into(), failure.unwrap_or("done").into());
     }
 
     pub(super) fn on_planned_lock_output(&mut self, client: u8, id: u64, output: RecipeOutput, is_store_reply: bool) {

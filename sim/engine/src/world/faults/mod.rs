@@ -22,7 +22,6 @@ pub(super) use replacement::NewDisk;
 
 use super::{
     Phase, World,
-    client::Origin,
     scheduled::{IncarnationNumber, Scheduled},
     trace_event::{FaultText, TraceEvent},
 };
@@ -171,6 +170,7 @@ impl World {
             (Action::Client { .. } | Action::Lock { .. }, _) if self.subject.is_some() => {
                 "the service is not the store"
             }
+            (Action::Client { .. }, _) => "its lease has not been granted at that time",
             (Action::Lock { request, .. }, _) if request.ttl.is_some() => "the client already holds or awaits the lock",
             (Action::Lock { .. }, _) => "the client has not asked for the lock",
             (Action::Partition(_), _) | (_, Some(None)) => "no member is left for one of its roles",
@@ -196,11 +196,7 @@ impl World {
         };
         match action {
             Action::Client { .. } | Action::Lock { .. } if self.subject.is_some() => false,
-            Action::Client { client, operation, .. } => {
-                self.await_operation(Some(line), client);
-                self.submit_operation(client, operation, Origin::Plan);
-                true
-            }
+            Action::Client { client, command, .. } => self.submit_command(line, client, command),
             Action::Call { client, call, .. } => {
                 self.submit_call(line, client, &call);
                 true

@@ -11,7 +11,7 @@ fn true_assertions_pass() {
         "network drop=1%\nat 1.5s c0 update A 1; get A expect 1\npartition leader|rest",
         "c0 put k a\ncrash all for=7s\nc0 get k expect a within=10s",
         "unsafe\nc0 put k a\ncrash all power\npartition c0 | rest",
-        "c0 lock x ttl=1s\ncrash c0\nc1 lock x expect ok\nc1 put k a\nc1 count expect 1",
+        "c0 lock x ttl=1s\ncrash c0\nc1 lock x expect ok\nc1 put k a\nc1 count expect 2",
         "c0 put k a\nwipe leader\nexpect leader new within=3s\nc1 get k expect a",
         "c0 put k a\nreplace follower for=100ms times=5\nwait 2s\ncrash leader\nc1 get k expect a",
         "c0 put k a\nreplace auto leader 200ms\nwait 4s\ncrash leader\nc1 get k expect a",

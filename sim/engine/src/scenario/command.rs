@@ -1,0 +1,229 @@
+//! A line of the interactive client. It stays text, and [the client's parser](iosdb_store::text) says what it means.
+
+use super::{Action, Operation, Scenario, Verb, check::require, fields::Value, parse::unknown_word};
+use bytes::Bytes;
+use iosdb_core::{LeaseId, Revision, Span, message::ReadMode, service::Access};
+use iosdb_store::{
+    Keys, List, Operation as StoreOperation, Put, Target, Transaction, Watch, split_rewrites,
+    text::{self, InvalidCommand, VERBS, split_before},
+};
+use std::fmt;
+
+/// Stands for a lease that is not granted yet. It is valid only where every id is valid.
+const ANY_LEASE: LeaseId = LeaseId(u64::MAX);
+
+/// `[stale|participant] COMMAND [as $NAME]`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Command {
+    pub mode: ReadMode,
+    text: String,
+    /// The name by which other lines mean the lease that this one grants.
+    pub lease_name: Option<String>,
+    /// The request, with [`ANY_LEASE`] for each name.
+    template: Bytes,
+    pub kind: CommandKind,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CommandKind {
+    /// A request that the linearizability checker knows, so the history records it.
+    Recorded(Operation),
+    /// Any other request. The history gets only the changes that it causes.
+    Unrecorded,
+    /// `lease keep ID`: a refresh that repeats while the client lives.
+    Keep,
+    /// The request reads the current revision, and then the watch begins. Without `from`, it begins at the next one.
+    Watch { watch: Bytes, from: Option<Revision> },
+}
+
+/// Splits the rest of a scenario's line into the command, and its assertion or comment.
+pub(super) fn split_command(line: &str) -> (&str, &str) {
+    split_before(line, |word| word == "expect" || word.starts_with("within=") || word.starts_with('#'))
+}
+
+/// The name of a lease that a word refers to, with its `$`.
+fn name_in(word: &str) -> Option<&str> {
+    let name = word.strip_prefix("--lease=").unwrap_or(word);
+    let letters = name.strip_prefix('$')?;
+    (letters.starts_with(char::is_alphabetic) && letters.chars().all(|it| it.is_alphanumeric() || "-_".contains(it)))
+        .then_some(name)
+}
+
+impl Command {
+    pub fn parse(line: &str) -> Result<Self, String> {
+        let (mode, line) = match line.split_once(' ') {
+            Some(("stale", rest)) => (ReadMode::Stale, rest.trim_start()),
+            Some(("participant", rest)) => (ReadMode::Participant, rest.trim_start()),
+            _ => (ReadMode::Leader, line),
+        };
+        let (text, lease_name) = match line.rsplit_once(" as ") {
+            Some((text, name)) if line.starts_with("lease grant ") && !text.contains(';') => {
+                require(name_in(name) == Some(name), || "a lease is named as in \"lease grant 2s as $job\"".into())?;
+                (text, Some(name.to_string()))
+            }
+            _ => (line, None),
+        };
+        let (access, template, mut kind) = compile(text, &|_| Some(ANY_LEASE))?;
+        require(mode == ReadMode::Leader || access == Access::Read, || {
+            format!("\"{text}\" writes, so it cannot be a {mode} read")
+        })?;
+        let has_names = !split_before(text, |word| name_in(word).is_some()).1.is_empty();
+        match (&kind, List::new(&template).items().map(recorded_verb).collect()) {
+            (CommandKind::Unrecorded, Some(verbs)) if !has_names => {
+                kind = CommandKind::Recorded(Operation { mode, verbs });
+            }
+            (CommandKind::Watch { .. }, _) => require(mode == ReadMode::Leader && !has_names, || {
+                "a watch takes neither a kind of read nor the name of a lease".into()
+            })?,
+            _ => {}
+        }
+        Ok(Self { mode, text: text.into(), lease_name, template, kind })
+    }
+
+    /// The request with the id of each named lease. Fails if `lease` does not know one.
+    pub(crate) fn request(&self, lease: &dyn Fn(&str) -> Option<LeaseId>) -> Result<(Access, Bytes), String> {
+        compile(&self.text, lease).map(|(access, request, _)| (access, request))
+    }
+
+    pub(super) fn check(&self, scenario: &Scenario, action: &Action) -> Result<(), String> {
+        let is_granted = |name: &str| scenario.commands().any(|it| it.lease_name.as_deref() == Some(name));
+        self.request(&|name| is_granted(name).then_some(ANY_LEASE))?;
+        // In the printed line, an open bracket could reach into the assertion.
+        let assertion = action.expectation().map(ToString::to_string).unwrap_or_default();
+        require(split_command(&format!("{self} {assertion}")).1 == assertion, || {
+            "quote the word that begins with a bracket".into()
+        })
+    }
+
+    pub(super) fn last_operation(&self) -> Option<StoreOperation<'_>> {
+        List::new(&self.template).items().last()
+    }
+
+    /// Also those in branches.
+    fn operations(&self) -> impl Iterator<Item = StoreOperation<'_>> {
+        let (mut current, mut branches) = (List::new(&self.template).items(), Vec::new());
+        std::iter::from_fn(move || {
+            loop {
+                match current.next() {
+                    Some(StoreOperation::If { then, otherwise, .. }) => branches.extend([then, otherwise]),
+                    Some(operation) => return Some(operation),
+                    None => current = branches.pop()?.items(),
+                }
+            }
+        })
+    }
+
+    /// The keys that it names and can write.
+    pub(super) fn written_keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.operations().filter_map(|operation| match operation {
+            StoreOperation::Put(Put { key, .. })
+            | StoreOperation::Increment { key, .. }
+            | StoreOperation::Delete { keys: Keys::One(key), .. } => Some(key),
+            _ => None,
+        })
+    }
+
+    /// The time to live of each lease that it can grant.
+    pub(crate) fn granted_ttls(&self) -> impl Iterator<Item = Span> {
+        self.operations().filter_map(|it| if let StoreOperation::Grant { ttl, .. } = it { Some(ttl) } else { None })
+    }
+}
+
+fn compile(mut rest: &str, lease: &dyn Fn(&str) -> Option<LeaseId>) -> Result<(Access, Bytes, CommandKind), String> {
+    let mut line = String::new();
+    loop {
+        let (before, after) = split_before(rest, |word| name_in(word).is_some());
+        line += before;
+        let word = after.split([' ', ';']).next().unwrap_or_default();
+        let Some(name) = name_in(word) else { break };
+        let id = lease(name).ok_or_else(|| format!("no line grants {name}; add \"c0 lease grant 2s as {name}\""))?;
+        line += &word.replace(name, &id.to_string());
+        rest = &after[word.len()..];
+    }
+    // The client runs these two as programs of their own, so its parser of requests does not know them.
+    let (line, kind) = match line.split_whitespace().collect::<Vec<_>>()[..] {
+        ["watch", ..] => return watch(&line),
+        ["lease", "keep" | "keep-alive", id] => (format!("lease refresh {id}"), CommandKind::Keep),
+        ["lease", "keep" | "keep-alive", ..] => return Err("lease keep takes one lease, such as $job".into()),
+        _ => (line.clone(), CommandKind::Unrecorded),
+    };
+    let parsed = text::parse_line(&line);
+    let verb = line.split(' ').next().unwrap_or_default();
+    let verbs = VERBS.iter().filter_map(|verb| verb.name.split(' ').next());
+    if parsed.as_ref().is_err_and(|why| why.0.starts_with(&format!("{verb:?} is not a command"))) {
+        let mut known: Vec<&str> = verbs.chain(["if", "watch", "lock", "unlock"]).collect();
+        known.dedup();
+        return Err(unknown_word("command", verb, known));
+    }
+    // Otherwise the `--all` of `delete --all` would be a key.
+    let is_known = |word: &str| verbs.clone().any(|verb| text::is_option(verb.as_bytes(), word.as_bytes()));
+    match split_before(&line, |word| word.starts_with("--") && !is_known(word)).1.split([' ', '=']).next() {
+        None | Some("") => {}
+        Some("--read") => return Err("the kind of read comes first, as in \"c0 stale get k\"".into()),
+        Some(option) => return Err(format!("a scenario has no option {option}; quote it if it is data")),
+    }
+    let (access, request) = parsed.map_err(|InvalidCommand(why)| match () {
+        () if why.contains("not the id of a lease") => format!("{why}; after \"lease grant 2s as $job\", write $job"),
+        () if line.contains(" within ") => format!("{why}; a time limit is written as within=1s"),
+        () => why,
+    })?;
+    require(split_rewrites(&request).len() == 1, || {
+        "one request cannot write a key twice; give each write its own line".into()
+    })?;
+    Ok((access, request, kind))
+}
+
+/// `watch [PREFIX | --key KEY] [--from REVISION]`.
+fn watch(line: &str) -> Result<(Access, Bytes, CommandKind), String> {
+    const USAGE: &str = "expected watch [PREFIX] or watch --key KEY, and perhaps --from REVISION";
+    let words = text::words(line).map_err(|InvalidCommand(why)| why)?;
+    let words = words.iter().skip(1);
+    let mut words = words.flat_map(|word| word.splitn(if word.starts_with(b"--") { 2 } else { 1 }, |it| *it == b'='));
+    let (mut key, mut is_prefix, mut from) = (None, true, None);
+    while let Some(word) = words.next() {
+        match word {
+            b"--prefix" => {}
+            b"--from" | b"--rev" => from = Some(u64::read(&String::from_utf8_lossy(words.next().ok_or(USAGE)?))?),
+            b"--key" if key.is_none() => (key, is_prefix) = (Some(words.next().ok_or(USAGE)?), false),
+            _ if key.is_none() && !word.starts_with(b"--") => key = Some(word),
+            _ => return Err(USAGE.into()),
+        }
+    }
+    let (key, mut end) = (key.unwrap_or_default(), Vec::new());
+    let keys = if is_prefix { Keys::with_prefix(key, b"", &mut end) } else { Keys::One(key) };
+    let request = iosdb_store::encode(&[StoreOperation::count(keys)]).map_err(|error| error.to_string())?;
+    let from = from.filter(|from| *from > 0).map(Revision);
+    Ok((Access::Read, request, CommandKind::Watch { watch: Watch::new(keys).to_bytes(), from }))
+}
+
+/// Ranges have no such verb: they may include the keys of locks, which the history lacks.
+fn recorded_verb(operation: StoreOperation<'_>) -> Option<Verb> {
+    match operation {
+        StoreOperation::Range(range) => {
+            let key = range.keys.first();
+            let exists = (operation == StoreOperation::count(Keys::One(key))).then(|| Verb::Exists(key.into()));
+            exists.or((operation == StoreOperation::get(key)).then(|| Verb::Get(key.into())))
+        }
+        StoreOperation::Put(Put { key, value: Some(value), .. }) if operation == StoreOperation::put(key, value) => {
+            Some(Verb::Put(key.into(), value.into()))
+        }
+        StoreOperation::Delete { keys: Keys::One(key), limit: u32::MAX, .. } => Some(Verb::Delete(key.into())),
+        StoreOperation::If { compares, then, .. } => {
+            let Target::Value(old) = compares.items().next()?.target else { return None };
+            let Verb::Put(key, new) = recorded_verb(then.items().next()?)? else { return None };
+            let is_cas = operation == Transaction::compare_and_set(&key, Some(old), &new).operation();
+            is_cas.then(|| Verb::Cas(key, old.into(), new))
+        }
+        _ => None,
+    }
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.mode != ReadMode::Leader {
+            write!(f, "{} ", self.mode)?;
+        }
+        f.write_str(&self.text)?;
+        self.lease_name.iter().try_for_each(|name| write!(f, " as {name}"))
+    }
+}
