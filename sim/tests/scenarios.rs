@@ -6,7 +6,7 @@
 //! run matches the description again. If no such seed exists, find out why.
 
 use iosdb_sim::{
-    Scenario,
+    Oracle, Scenario,
     internals::{
         SHRINK_BUDGET_EVENTS, expectation_mismatch, first_ineffective_line, narrate, scenario::Expect, shrink, world,
     },
@@ -51,6 +51,24 @@ fn each_failure_of_the_gallery_has_a_twin_and_its_cause_survives_shrinking() {
         let shrunk = shrink(&failing.join("\n").parse().unwrap(), SHRINK_BUDGET_EVENTS, world).unwrap();
         let story = narrate(world, "shrunk", &shrunk.scenario, None).text;
         assert!(story.contains(&format!("\n    {}\n", differences[0].0)), "the cause does not matter:\n{story}");
+    }
+}
+
+#[test]
+fn the_short_scenarios_of_the_reference_fail_when_their_claim_is_reversed() {
+    let watch = include_str!("../../scenarios/clients/watch-misses-nothing-across-a-failover.ios");
+    let holder = include_str!("../../scenarios/leases/key-of-a-dead-holder-expires.ios");
+    for (text, claim, reversed) in [
+        (watch, " | put k, b", ""),
+        (holder, "expect missing", "expect c0"),
+        (holder, "expect c0", "expect missing"),
+        (holder, "crash c0\n", ""),
+    ] {
+        let lines: Vec<&str> = text.lines().filter(|line| !line.starts_with('#')).collect();
+        assert!(lines.len() < 10);
+        assert!(include_str!("../../docs/reference/scenarios.md").contains(&lines[1..].join("\n")));
+        let violation = world::run(&text.replace(claim, reversed).parse().unwrap()).violation.expect(claim);
+        assert!(violation.oracle == Oracle::Assertion && violation.text.contains("is false"), "{violation}");
     }
 }
 
