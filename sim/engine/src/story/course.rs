@@ -7,7 +7,7 @@ use crate::{
     world::trace_event::{Loss, TraceEvent},
 };
 use iosdb_checker::history::Outcome;
-use iosdb_core::{NodeId, Note, StepDown, Time, View};
+use iosdb_core::{Epoch, NodeId, Note, StepDown, Time, View};
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -55,9 +55,10 @@ pub(crate) struct Course {
     pub(super) election_timeout: u64,
     /// A sentence about the first configuration.
     pub(super) rules: String,
-    /// By client and number: when a pending operation began, if it needs a quorum and its client never paused.
+    /// By client and number: when a pending operation began, if it needs a quorum.
     pending: BTreeMap<(u8, u32), Option<u64>>,
     waiting_since: Option<u64>,
+    epoch: Epoch,
     /// The clients that take no answers. The cluster is not to blame for their waits.
     paused: BTreeSet<u8>,
     /// The position in `incidents` of the crash of each member that is down.
@@ -71,7 +72,7 @@ impl Course {
         let election_timeout = scenario.cluster.options.election_timeout.0;
         let configuration = scenario.cluster.configuration().expect("the scenario has been checked");
         let rules = format!(
-            "A commit needs at least {} of {} members. The election timeout is {}.",
+            "At first, a commit needs at least {} of {} members. The election timeout is {}.",
             configuration.quorums().smallest_phase2_quorum(),
             configuration.quorums().members().len(),
             duration(election_timeout)
@@ -80,6 +81,10 @@ impl Course {
     }
 
     pub(crate) fn on_event(&mut self, Time(at): Time, event: &TraceEvent) {
+        // A leader that moves to a higher view of its own, as it does for each new configuration, stays the leader.
+        if matches!(event, TraceEvent::NodeNote { note: Note::SteppedDown { why: StepDown::Renewed, .. }, .. }) {
+            return;
+        }
         self.record_incident(at, event);
         match event {
             TraceEvent::NodeNote { note: Note::Leading { view, .. }, .. } if self.leader() < Some(*view) => {
@@ -95,7 +100,7 @@ impl Course {
             }
             TraceEvent::Lost { why: Loss::Dropped | Loss::Damaged, .. } => self.losses.push(at),
             TraceEvent::OperationBegan { client, number, needs_quorum, .. } => {
-                self.pending.insert((*client, *number), (*needs_quorum && !self.paused.contains(client)).then_some(at));
+                self.pending.insert((*client, *number), needs_quorum.then_some(at));
                 self.update_wait(at, false);
             }
             TraceEvent::OperationEnded { client, number, outcome, why } => {
@@ -112,10 +117,12 @@ impl Course {
             }
             TraceEvent::Paused { endpoint: Endpoint::Client(client) } => {
                 self.paused.insert(*client);
-                self.pending.range_mut((*client, 0)..=(*client, u32::MAX)).for_each(|(_, began)| *began = None);
                 self.update_wait(at, false);
             }
-            TraceEvent::Resumed { endpoint: Endpoint::Client(client) } => _ = self.paused.remove(client),
+            TraceEvent::Resumed { endpoint: Endpoint::Client(client) } => {
+                self.paused.remove(client);
+                self.update_wait(at, false);
+            }
             _ => {}
         }
     }
@@ -133,7 +140,8 @@ impl Course {
     }
 
     fn update_wait(&mut self, at: u64, is_answer: bool) {
-        let is_waiting = self.pending.values().any(Option::is_some);
+        let is_waiting =
+            self.pending.iter().any(|((client, _), began)| began.is_some() && !self.paused.contains(client));
         if let Some(since) = self.waiting_since.take_if(|_| is_answer || !is_waiting)
             && at - since >= self.election_timeout
         {
@@ -157,7 +165,8 @@ impl Course {
 
     fn add(&mut self, at: u64, node: Option<NodeId>, kind: &str, text: &str, weight: u8) {
         let weight = weight + u8::from(node.is_some_and(|node| self.leads(node)));
-        let text = with_short_durations(&with_short_indexes(text));
+        // The further sentences of an error are advice for operators.
+        let text = with_short_durations(&with_short_indexes(text.split(". ").next().unwrap_or(text)));
         self.incidents.push(Incident { at, member: node.map(|node| node.0), kind: kind.into(), text, weight });
     }
 
@@ -194,13 +203,19 @@ impl Course {
             {
                 self.add(at, Some(*node), "step-down", &format!("{node} steps down: {}", step_down_reason(*why)), 1);
             }
+            (TraceEvent::NodeNote { note: Note::Entered { epoch, .. }, .. }, _) if *epoch > self.epoch => {
+                self.epoch = *epoch;
+                self.add(at, None, "new epoch", &format!("a new configuration takes effect (epoch {epoch})"), 1);
+            }
             (TraceEvent::Fenced { node, fault }, _) => {
+                self.crashes.insert(*node, self.incidents.len());
                 self.add(at, Some(*node), "fatal error", &format!("{} stops itself: {fault}", self.name(*node)), 2);
             }
             (TraceEvent::StartRefused { node, why }, _) => {
                 self.add(at, Some(*node), "no start", &format!("{node} refuses to start: {why}"), 1);
             }
             (TraceEvent::Healed { nodes }, _) => {
+                self.incidents.pop_if(|last| last.at == at && last.kind == "heal");
                 self.add(
                     at,
                     None,
@@ -217,7 +232,7 @@ impl Course {
         let weight = match action {
             _ if action.client().is_some() => return,
             // A crash has its own event, and the others do nothing at this moment.
-            Action::Crash(_) | Action::CrashAll(_) => return,
+            Action::Crash(_) | Action::CrashAll(_) | Action::FailDisk(_) => return,
             Action::Wait(_) | Action::ExpectLeader(_) | Action::Echo(_) | Action::Inspect(_) | Action::Rerank(_) => {
                 return;
             }
@@ -234,10 +249,10 @@ impl Course {
         let (kind, text) = match action {
             Action::Members(it) => ("membership", format!("an operator asks for the members {}", it.nodes)),
             Action::Change(_) | Action::Reconfigure(_) => {
-                ("settings", format!("an operator changes settings ({text})"))
+                ("settings", format!("an operator asks for other settings ({text})"))
             }
             Action::Transfer(_) => ("handover", format!("an operator asks for a new leader ({text})")),
-            Action::FailDisk(_) => ("disk error", format!("the next disk operation will fail ({text})")),
+            Action::Outbid(_) => ("high view", "all members hear of a much higher view".into()),
             _ if action.empties_disk() => ("disk lost", format!("a disk is lost ({text})")),
             Action::Clog(_) => ("link stall", text.replacen("clog", "messages are held back on", 1)),
             Action::Cut(_) => ("link cut", text.replacen("cut", "messages are lost on", 1)),

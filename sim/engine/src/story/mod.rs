@@ -91,9 +91,10 @@ pub fn narrate(world: &mut World, name: &str, scenario: &Scenario, period: Optio
     Story { text, outcome, untold }
 }
 
-/// Whether a person wants to read all of a story: it is short, or the person has written each of its requests.
+/// Whether a person wants to read all of a story: it is of a written file, and is short or has only written requests.
 pub(crate) fn is_short(scenario: &Scenario, sentences: &[Sentence]) -> bool {
-    sentences.len() <= SHORT_SENTENCES_MAX || scenario.is_handwritten() && scenario.workload.ops == 0
+    !scenario.is_generated
+        && (sentences.len() <= SHORT_SENTENCES_MAX || scenario.is_handwritten() && scenario.workload.ops == 0)
 }
 
 fn header(name: &str, scenario: &Scenario) -> String {

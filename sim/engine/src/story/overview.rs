@@ -5,7 +5,7 @@
 
 use super::{
     count_with_noun,
-    course::{Course, Ending, Incident},
+    course::{Course, Ending, Incident, OperationEnd},
 };
 use crate::words::{clock, duration, shortened};
 use serde::Serialize;
@@ -53,10 +53,17 @@ impl Course {
         self.abandon_operations(end, |_| true);
         let part = part.start.min(end)..part.end.min(end + 1);
         self.incidents.retain(|it| part.contains(&it.at));
-        self.ends.retain(|it| part.contains(&it.at));
         let outages = self.outages(&part);
         let mut longest = outages.clone();
         longest.sort_by_key(|outage| Reverse(length(outage)));
+        for outage in longest.iter().take(OUTAGES_MAX) {
+            // An idle cluster takes an election timeout or two to notice a fault.
+            let onset = outage.start.saturating_sub(2 * self.election_timeout)..=outage.start;
+            self.incidents
+                .iter_mut()
+                .filter(|it| it.weight > 1 && onset.contains(&it.at))
+                .for_each(|it| it.weight += 2);
+        }
         let start = outages.first().filter(|it| it.start == 0);
         let bounds = longest
             .iter()
@@ -71,9 +78,13 @@ impl Course {
         let mut periods: Vec<Period> = bounds.windows(2).map(|it| self.period(it[0]..it[1], &outages)).collect();
         fit_incidents(&mut periods);
         let (step, mut ends) = (length(&part) / STEPS + 1, BTreeMap::<u64, [u64; 3]>::new());
-        self.ends.iter().for_each(|it| ends.entry(it.at / step * step).or_default()[it.ending as usize] += 1);
+        self.ends_in(&part).for_each(|it| ends.entry(it.at / step * step).or_default()[it.ending as usize] += 1);
         let totals = self.totals(&part, &longest);
         Overview { totals, periods, outages, incidents: self.incidents, ends: ends.into_iter().collect() }
+    }
+
+    fn ends_in(&self, time: &Range<u64>) -> impl Iterator<Item = &OperationEnd> {
+        self.ends.iter().filter(|it| time.contains(&it.at))
     }
 
     /// The times without a leader, clipped to `part`.
@@ -106,8 +117,9 @@ impl Course {
     }
 
     fn period(&self, time: Range<u64>, outages: &[Range<u64>]) -> Period {
+        let is_outage = outages.contains(&time);
         let (mut ends, mut waited) = ([0; 3], 0);
-        for end in self.ends.iter().filter(|it| time.contains(&it.at)) {
+        for end in self.ends_in(&time) {
             ends[end.ending as usize] += 1;
             if end.ending == Ending::Answered {
                 waited = waited.max(end.waited);
@@ -115,11 +127,12 @@ impl Course {
         }
         let counts = ends.iter().zip(["answered", "not done", "unknown"]).filter(|(count, _)| **count > 0);
         let mut clients: Vec<String> = counts.map(|(count, name)| format!("{count} {name}")).collect();
-        clients.extend((waited > 0).then(|| format!("slowest answer {}", duration(waited))));
+        let waiting = self.ends.iter().filter(|it| it.at - it.waited < time.end && time.end <= it.at).count();
+        clients.extend((waiting > 0 && (is_outage || clients.is_empty())).then(|| format!("{waiting} still waiting")));
+        clients.extend((waited > 0).then(|| format!("slowest {}", duration(waited))));
         if clients.is_empty() {
-            clients.push("no operation ends".into());
+            clients.push("clients are idle".into());
         }
-        let is_outage = outages.contains(&time);
         let cluster = if is_outage { self.describe_outage(&time) } else { self.describe_service(&time, outages) };
         let listed = self.incidents.iter().filter(|it| time.contains(&it.at)).cloned().collect();
         Period { time, is_outage, cluster, clients: clients.join(", "), ends, listed, unlisted: String::new() }
@@ -161,18 +174,19 @@ impl Course {
         let outages: Vec<_> = outages.iter().filter(|it| it.start > 0).collect();
         let elections = self.leaders.iter().filter(|(at, leader)| leader.is_some() && part.contains(at));
         let mut first = format!(
-            "In {}: {} elected, {}",
+            "In {}: {} won, {}",
             duration(length(part)),
-            count_with_noun(elections.count() as u64, "leader"),
+            count_with_noun(elections.count() as u64, "election"),
             count_with_noun(outages.len() as u64, "outage")
         );
         if let Some(longest) = outages.first() {
             let sum = duration(outages.iter().copied().map(length).sum());
-            first += &format!(" ({sum} in all, the longest at {})", clock(longest.start));
+            let which = if outages.len() > 1 { " in all, the longest" } else { "" };
+            first += &format!(" ({sum}{which} at {})", clock(longest.start));
         }
         let losses = self.losses.iter().filter(|at| part.contains(at)).count() as u64;
         first.extend((losses > 0).then(|| format!(", {} dropped or damaged", count_with_noun(losses, "message"))));
-        let errors = by_frequency(self.ends.iter().filter_map(|it| it.error.as_deref())).into_iter().take(ERRORS_MAX);
+        let errors = by_frequency(self.ends_in(part).filter_map(|it| it.error.as_deref())).into_iter().take(ERRORS_MAX);
         let errors = errors.map(|(error, count)| {
             shortened(&format!("{} failed with: {error}", count_with_noun(count, "operation")), TEXT_CHARS_MAX)
         });
