@@ -12,7 +12,7 @@ use super::{
 use crate::{
     outcome::{Outcome, expectation_mismatch},
     scenario::{Action, Endpoint, MessageKind, Scenario, faults::Component},
-    story::{Course, Overview, is_short},
+    story::{Course, Overview},
     words::{duration, with_short_durations, with_short_indexes},
     world::{
         network::BlockId,
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 use iosdb_checker::history::Outcome as Answer;
-use iosdb_core::{Index, NodeId, Note, OpId, Span as Length, Time, View, journal::Fact};
+use iosdb_core::{Index, NodeId, NodeSet, Note, OpId, Span as Length, Time, View, journal::Fact};
 use std::collections::BTreeMap;
 
 /// Maximum number of characters in a displayed text. A longer text is truncated, and a suffix says how many characters
@@ -93,7 +93,7 @@ impl Builder {
     /// Creates a builder for one run. `name` and `text` are the name and contents of the scenario file.
     pub fn new(name: &str, text: &str, scenario: &Scenario, window: Window) -> Self {
         let (nodes, clients) = (scenario.cluster.nodes, scenario.cluster.clients);
-        let lane = |name: String, client| Lane { name, client };
+        let lane = |name: String, client| Lane { name, client, healed: None };
         let members = (0..nodes).map(|node| lane(NodeId(node).to_string(), false));
         let not_started = || MemberState { down: Some((0, "not started yet".to_string())), ..MemberState::default() };
         Self {
@@ -219,8 +219,6 @@ impl Builder {
         self.diagram.lines = self.commentary.lines(&self.diagram.scenario, outcome);
         self.diagram.story = self.commentary.story();
         self.diagram.overview = self.course.overview(0..u64::MAX, end);
-        self.diagram.opens_on_overview =
-            outcome.violation.is_none() && self.window.from == 0 && !is_short(scenario, &self.diagram.story);
         self.diagram
     }
 
@@ -503,16 +501,7 @@ impl Builder {
             }
             TraceEvent::CutEnded { block: None } => self.close_cuts(at, |_| true),
             TraceEvent::Healed { nodes } => {
-                let (healed, member_count) = (*nodes, self.nodes);
-                let is_healed = |lane: u8| lane >= member_count || healed.contains(NodeId(lane));
-                self.close_cuts(at, |cut| {
-                    cut.links
-                        .iter()
-                        .all(|(a, b)| *a >= member_count || *b >= member_count || is_healed(*a) && is_healed(*b))
-                });
-                for (node, is_disk) in healed.iter().flat_map(|node| [(node, false), (node, true)]) {
-                    self.end_slowdown(at, node, is_disk);
-                }
+                self.heal(at, *nodes);
                 self.add_mark(at, None, "healed", 1, event.to_string());
             }
             TraceEvent::Slowed { node, what, by } => {
@@ -550,6 +539,18 @@ impl Builder {
             TraceEvent::Link { node, .. } => self.add_mark(at, Some(node.0), "link", 3, event.to_string()),
             _ => {}
         }
+    }
+
+    fn heal(&mut self, at: u64, healed: NodeSet) {
+        let member_count = self.nodes;
+        let is_healed = |lane: u8| lane >= member_count || healed.contains(NodeId(lane));
+        self.close_cuts(at, |cut| {
+            cut.links.iter().all(|(a, b)| *a >= member_count || *b >= member_count || is_healed(*a) && is_healed(*b))
+        });
+        for (node, is_disk) in healed.iter().flat_map(|node| [(node, false), (node, true)]) {
+            self.end_slowdown(at, node, is_disk);
+        }
+        healed.iter().for_each(|node| _ = self.diagram.lanes[usize::from(node.0)].healed.get_or_insert(at));
     }
 
     fn end_slowdown(&mut self, at: u64, node: NodeId, is_disk: bool) {

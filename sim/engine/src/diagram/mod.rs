@@ -20,6 +20,7 @@ mod text;
 use crate::{
     outcome::Outcome,
     scenario::Scenario,
+    story::is_short,
     words::clock,
     world::{
         World,
@@ -73,6 +74,8 @@ pub fn diagram(world: &mut World, name: &str, text: &str, scenario: &Scenario, w
             write.how = WriteStatus::Cached;
         }
     }
+    let is_long = total > window.events_max || diagram.verdict.ok && !is_short(scenario, &diagram.story);
+    diagram.opens_on_overview = is_long && window.from == 0;
     trim_to_shown(&mut diagram, window, total);
     (diagram, outcome)
 }

@@ -83,6 +83,8 @@ pub struct Lane {
     pub name: String,
     /// Whether the lane belongs to a client, not to a member.
     pub client: bool,
+    /// When the simulator healed the member. A cut may last longer, towards members that stay faulty.
+    pub healed: Option<u64>,
 }
 
 /// A kind of message.

@@ -72,8 +72,8 @@ function findCommits() {
 function stepsOfLoss() {
   const { at, member, index, batch, losses, rival, election } = loss;
   const had = holders(loss, at), durable = holders(loss, at, (entry) => entry.durable);
-  const steps = [[at, `${laneName(member)} commits it at index ${indexName(index)}. It is in the log of ${listOf(had)}` +
-    (had.length < memberNames().length ? " only" : "") +
+  const steps = [[at, `${laneName(member)} commits it at index ${indexName(index)}. ` +
+    `It is in the log of ${listOf(had)}` + (had.length < memberNames().length ? " only" : "") +
     (durable.length === had.length ? "." : durable.length ? `, and synced by ${listOf(durable)}.`
       : ", but no disk has synced it.")]];
   const told = data.operations.find((it) => it.how === "done" && it.from <= at && at <= it.to &&

@@ -126,10 +126,16 @@ function drawMemberLane(member, y, size) {
     leads: [colour.replication, ["leader"]], paused: [colour.pause, ["paused"]], down: [colour.ink, ["down"]],
   };
   const own = data.spans.filter((it) => it.lane === member);
-  for (const [what, style] of Object.entries(styles)) {
-    for (const it of own) if (it.what === what && it.text !== "not started yet") chartBox(it, y, size, ...style);
+  for (const [what, [fill, words]] of Object.entries(styles)) {
+    for (const it of own.filter((it) => it.what === what && it.text !== "not started yet")) {
+      const hidesLabel = (other) => other.what === "paused" && other !== it && other.to > it.from &&
+        toX(other.from) < toX(Math.max(it.from, range[0])) + 60;
+      chartBox(it, y, size, fill, words && !own.some(hidesLabel) ? words : []);
+    }
   }
-  for (const it of data.cuts) if (isCutOff(member, it)) chartBox(it, y + size + 1, 6, colour.cut);
+  for (const it of data.cuts.filter((it) => isCutOff(member, it))) {
+    chartBox({ ...it, to: Math.min(it.to, data.lanes[member].healed ?? it.to) }, y + size + 1, 6, colour.cut);
+  }
   for (const it of own) if (it.what === "slow") chartBox(it, y + size + 8, 3, colour.snapshot);
   chartText(laneName(member), 12, y + size / 2 + 4, colour.ink, BOLD);
 }
@@ -184,7 +190,7 @@ function drawOverview() {
     chartBox({ from, to }, 26, bottom - 26, fill + "14");
     chartBox({ from, to, text }, 26, 20, fill, [`${text} ${length}`, length]);
   }
-  const top = 96, pitch = Math.min((bottom - top) * 0.72 / members.length, 84), size = Math.min(pitch * 0.32, 24);
+  const top = 96, pitch = Math.min((bottom - top) * 0.72 / members.length, 120), size = Math.min(pitch * 0.32, 30);
   chartText("cluster", 12, top - 10, colour.ink, BOLD);
   drawIncidents(null, top - 4, 3);
   chartBox({ from: range[0], to: range[1] }, top - 4, 1, colour.lane);

@@ -846,7 +846,8 @@ function describe(item) {
   const about = [];
   if (it.view !== undefined) about.push(["view", data.views[it.view]]);
   if (it.index !== undefined) about.push(["index", indexName(it.index)]);
-  const span = (how) => [["from", clock(it.from, 4)], ["to", clock(it.to, 4)], ["for", millis(it.to - it.from)], ...how];
+  const span = (how) => [["from", clock(it.from, 4)], ["to", clock(it.to, 4)],
+    ["for", millis(it.to - it.from)], ...how];
   switch (item.sort) {
     case "message": return [`${data.kinds[it.kind].name}: ${laneName(it.from)} to ${laneName(it.to)}`, [
       ["sent", clock(it.sent, 4)], ...it.ends.map((end, n) => [n ? "copy" : "end", copy(end)]),
