@@ -20,6 +20,7 @@ const STEPS: u64 = 20_000;
 const LEADERS_MAX: usize = 4;
 const ERRORS_MAX: usize = 2;
 const TEXT_CHARS_MAX: usize = 100;
+const REPEATED: &str = " (and more of this kind)";
 
 /// Times are in nanoseconds of the run.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
@@ -53,7 +54,16 @@ impl Course {
         self.abandon_operations(end, |_| true);
         let part = part.start.min(end)..part.end.min(end + 1);
         self.incidents.retain(|it| part.contains(&it.at));
+        self.incidents.dedup_by(|next, last| {
+            let is_repeated =
+                last.member.is_some() && (next.at, next.member, &next.kind) == (last.at, last.member, &last.kind);
+            if is_repeated && !last.text.ends_with(REPEATED) {
+                last.text += REPEATED;
+            }
+            is_repeated
+        });
         let outages = self.outages(&part);
+        self.add_losses(&outages);
         let mut longest = outages.clone();
         longest.sort_by_key(|outage| Reverse(length(outage)));
         for outage in longest.iter().take(OUTAGES_MAX) {
@@ -81,6 +91,20 @@ impl Course {
         self.ends_in(&part).for_each(|it| ends.entry(it.at / step * step).or_default()[it.ending as usize] += 1);
         let totals = self.totals(&part, &longest);
         Overview { totals, periods, outages, incidents: self.incidents, ends: ends.into_iter().collect() }
+    }
+
+    /// Random losses have no line in the scenario, but may be the only cause of an outage.
+    fn add_losses(&mut self, outages: &[Range<u64>]) {
+        for outage in outages {
+            let losses: Vec<u64> = self.losses.iter().copied().filter(|at| outage.contains(at)).collect();
+            let Some(&at) = losses.first() else { continue };
+            let text = format!(
+                "until service resumes, the network drops or damages {}",
+                count_with_noun(losses.len() as u64, "message")
+            );
+            self.incidents.push(Incident { at, member: None, kind: "message loss".into(), text, weight: 1 });
+        }
+        self.incidents.sort_by_key(|it| it.at);
     }
 
     fn ends_in(&self, time: &Range<u64>) -> impl Iterator<Item = &OperationEnd> {
