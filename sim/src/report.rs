@@ -153,9 +153,6 @@ pub struct Summary {
     pub wall_s: f64,
     /// Events per real second, summed over all threads.
     pub events_per_s: f64,
-    /// The share of the time spent in checks, measured on a few runs. Merged reports keep the first known value.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub checking_share: Option<f64>,
     /// The combined digest of all runs, in hexadecimal. It does not depend on the order of runs.
     pub digest: String,
 }
@@ -204,7 +201,6 @@ impl Summary {
             shard: format!("{}/{}", shard.index, shard.of),
             wall_s,
             events_per_s: rate(campaign.events, wall_s),
-            checking_share: None,
             digest: format!("{:016x}", campaign.digest),
         }
     }
@@ -261,7 +257,6 @@ impl Summary {
         self.operations += other.operations;
         self.violations.extend(other.violations.iter().cloned());
         self.failovers.merge(&other.failovers);
-        self.checking_share = self.checking_share.or(other.checking_share);
         for (mine, theirs) in [(&mut self.counters, &other.counters), (&mut self.marks, &other.marks)] {
             for (name, count) in theirs {
                 *mine.entry(name.clone()).or_default() += count;
@@ -335,12 +330,11 @@ impl Summary {
         }
         writeln!(
             text,
-            "verdict {}\n        {:.1} s, {:.0} events/s, {:.0} clusters/s{}, digest {}",
+            "verdict {}\n        {:.1} s, {:.0} events/s, {:.0} clusters/s, digest {}",
             if self.violations.is_empty() { "ok".into() } else { format!("{} VIOLATIONS", self.violations.len()) },
             self.wall_s,
             self.events_per_s,
             rate(self.clusters, self.wall_s),
-            self.checking_share.map_or(String::new(), |share| format!(", checking {:.1} % of the time", share * 100.0)),
             self.digest
         )
         .expect("writing to a string cannot fail");

@@ -26,10 +26,7 @@ use std::{
     io::Write,
     ops::Range,
     path::{Path, PathBuf},
-    sync::{
-        LazyLock,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 use xxhash_rust::xxh3::xxh3_64;
@@ -174,17 +171,11 @@ fn run_many(args: &RunArgs, seeds: Range<u64>) -> Result<u8, String> {
     let jobs = jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, std::num::NonZero::get));
     let sweep = Sweep { source: args.source()?, seeds, shard, jobs };
     let progress = SweepProgress::start(args, shard.count(&sweep.seeds));
-    let (mut summary, is_complete) = match &args.resume {
+    let (summary, is_complete) = match &args.resume {
         Some(file) => run_resumable(&sweep, &progress, &mut args.saver(), file)?,
         None => run_sweep(&sweep, &progress, &mut args.saver())?,
     };
     progress.bar.finish_and_clear();
-    // A few seeds are run again to measure which fraction of the time is spent in checks. These extra runs come after
-    // the last seed, so that they do not count against the time limit.
-    if is_complete {
-        summary.checking_share =
-            sweep.time_breakdown(elapsed_nanos).checking_per_mille().map(|share| share as f64 / 1000.0);
-    }
     print(&if args.json { json(&summary) } else { summary.text(args.verbose) });
     let idle_runs = args.scenario.as_ref().map_or(0, |_| summary.count(report::IDLE_RUNS));
     if idle_runs > 0 {
@@ -214,12 +205,6 @@ struct SweepProgress {
 
 #[expect(clippy::disallowed_types, reason = "a sweep's time limit and duration are real time; no run depends on it")]
 type Instant = std::time::Instant;
-
-/// Nanoseconds since the first call.
-fn elapsed_nanos() -> u64 {
-    static BEGAN: LazyLock<Instant> = LazyLock::new(Instant::now);
-    BEGAN.elapsed().as_nanos() as u64
-}
 
 impl SweepProgress {
     fn start(args: &RunArgs, seed_count: u64) -> Self {

@@ -12,10 +12,6 @@ use crate::{
     outcome::{Counters, MessageCounts, Outcome, StepCounts},
     scenario::{Expect, Refinement, Scenario},
     shrink::Runner,
-    world::{
-        self,
-        meter::{NanoClock, TimeBreakdown},
-    },
 };
 use std::{
     ops::Range,
@@ -31,8 +27,6 @@ pub type RunnerFactory<'m, R> = &'m (dyn Fn() -> R + Sync);
 
 /// Out of a million seeds, this many are run twice. Both runs must give the same digest.
 const RERUN_PER_MILLION: u32 = 20_000;
-/// Maximum number of runs used to measure the share of time spent in checks.
-const MEASURED_RUNS_MAX: u64 = 64;
 
 /// One part of a range of seeds. The shard has the seeds at offsets `index`, `index + of`, `index + 2 * of`, and so on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -214,14 +208,6 @@ impl Sweep {
         campaign.failures.sort_by_key(|failure| failure.seed);
         campaign.is_complete = !cut_short.into_inner();
         campaign
-    }
-
-    /// Runs a few evenly spread seeds again and measures the share of time spent in checks.
-    pub fn time_breakdown(&self, clock: NanoClock) -> TimeBreakdown {
-        let seed_count = self.shard.count(&self.seeds);
-        let runs = seed_count.min(MEASURED_RUNS_MAX);
-        let seeds = (0..runs).map(|position| self.shard.seed(&self.seeds, position * seed_count / runs));
-        world::World::default().measure(seeds.map(|seed| self.source.scenario(seed)), clock)
     }
 
     /// Runs one seed. Returns whether it failed.

@@ -12,7 +12,7 @@ impl World {
     #[inline]
     pub(super) fn audit_if_due(&mut self) {
         if self.outcome.events >= self.next_audit_event && !self.is_recording_only() {
-            self.measure_check(World::audit_random_member);
+            self.audit_random_member();
         }
     }
 

@@ -133,7 +133,7 @@ impl World {
             DiskAction::Reuse { .. } => self.outcome.counters.count(Counter::SegmentsReused),
             _ => {}
         }
-        let facts = self.measure_check(|world| world.budget.record_durable(id, action));
+        let facts = self.budget.record_durable(id, action);
         if self.listener.is_some() {
             self.trace_durable(id, &facts);
         }
@@ -143,7 +143,7 @@ impl World {
         for fact in facts {
             self.mark_durable(id, &fact);
             let was_chosen = self.listener.is_some() && self.is_chosen(&fact);
-            self.check(|ghost| ghost.on_durable(now, id, &fact));
+            self.ghost().on_durable(now, id, &fact);
             if self.listener.is_some() && !was_chosen && self.is_chosen(&fact) {
                 self.trace_chosen(&fact);
             }

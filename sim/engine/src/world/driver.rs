@@ -168,7 +168,7 @@ impl World {
             Scheduled::Request { connection, request, .. } => {
                 let connection = *connection;
                 self.outcome.marks.record_request(request);
-                self.check(|ghost| ghost.on_request(to, connection, request));
+                self.ghost().on_request(to, connection, request);
                 self.emit(Kind::Requested { id: to, connection, request });
                 Some((request_key(request).subject, None))
             }
@@ -244,7 +244,7 @@ impl World {
         }
         let incarnation = process.incarnation;
         let local_time = process.clock.read(now);
-        self.check(|ghost| ghost.on_input(now, local_time, id, &input));
+        self.ghost().on_input(now, local_time, id, &input);
         self.emit(Kind::StepBegins { id, local_time, input: &input });
         let node = self.processes[usize::from(id.0)].node.as_mut().expect("the member is running");
         // Without `wall_clocks`, the time of a restored cluster stands still, and its members compare no clocks.
@@ -262,7 +262,7 @@ impl World {
         self.fold_digest(outputs.len() as u64);
         self.observe_start(origin);
         self.emit(Kind::Stepped { id, local_time, unix_ns, outputs: &outputs });
-        self.check(|ghost| ghost.on_outputs(now, id, &outputs));
+        self.ghost().on_outputs(now, id, &outputs);
         self.record_changes();
         if self.recorder.is_some() {
             self.add_step_to_timeline(id);
@@ -335,7 +335,7 @@ impl World {
         let is_alive = match output {
             Output::Send { to, message } => {
                 let now = self.now();
-                self.check(|ghost| ghost.on_send(now, id, to, &message));
+                self.ghost().on_send(now, id, to, &message);
                 self.emit(Kind::Broadcast { from: id, message: &message });
                 match message {
                     PeerMessage::Delegate { .. } => self.outcome.counters.count(Counter::Delegated),
@@ -479,7 +479,7 @@ impl World {
             return false;
         }
         let now = self.now();
-        self.check(|ghost| ghost.on_reply(now, id, connection, &response));
+        self.ghost().on_reply(now, id, connection, &response);
         self.mark_answer(&response);
         self.mark_event_limits(id, &response);
         self.emit(Kind::Replied { id, connection, response: &response });
@@ -709,7 +709,7 @@ impl World {
         self.emit(Kind::Note { id, note });
         self.observe_failover_note(note);
         self.observe_full_log(id, note);
-        self.check(|ghost| ghost.on_note(now, id, note));
+        self.ghost().on_note(now, id, note);
         let process = &mut self.processes[usize::from(id.0)];
         match note {
             Note::Leading { view, .. } => process.leading = Some(*view),

@@ -204,8 +204,8 @@ impl World {
                 let is_expected =
                     self.budget.record_recovery(id, &recovered, self.processes[position].disk.has_unsynced_writes());
                 self.emit(Kind::Opened { id, recovered: &recovered, is_expected });
-                self.check(|ghost| ghost.on_open(local_time, id, &recovered));
-                self.check(|ghost| ghost.on_restart(now, id, &recovered));
+                self.ghost().on_open(local_time, id, &recovered);
+                self.ghost().on_restart(now, id, &recovered);
                 self.notify_peers(id, previous.1 + 1, true);
                 self.schedule(id);
             }

@@ -58,7 +58,7 @@ impl World {
             (Phase::Safety, Liveness::Core { within, .. }) => {
                 self.outcome.checks.count(Oracle::Liveness);
                 self.phase = Phase::Silence(self.now() + *within);
-                self.measure_check(World::read_unsealed_disks);
+                self.read_unsealed_disks();
                 self.heal();
                 true
             }

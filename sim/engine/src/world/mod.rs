@@ -73,7 +73,6 @@ mod lifecycle;
 mod limits;
 mod liveness;
 mod lying_disk;
-pub mod meter;
 pub mod network;
 mod notes;
 pub mod plan;
@@ -112,7 +111,6 @@ use iosdb_core::{
     Addresses, Caller, ConnectionId, Index, NodeConfig, NodeId, NodeSet, Output, Span, Time, client::ClientOutput,
     recover::Recovery, wire::Encoder,
 };
-use meter::Meter;
 use network::Network;
 use plan::{Plan, ProtocolEvent};
 use process::Process;
@@ -207,8 +205,6 @@ pub struct World {
     /// Whether protocol events are recorded in `moments`.
     is_recording: bool,
     moments: Vec<Moment>,
-    /// Present in runs that measure the time spent in checks.
-    meter: Option<Meter>,
 }
 
 /// A protocol event that occurred in a run and could serve as the trigger of a plan line.
@@ -260,12 +256,12 @@ impl World {
             self.begin();
             self.run_to_end();
             if self.outcome.violation.is_none() && !self.is_recording_only() {
-                self.measure_check(|world| world.emit(Kind::Ended));
-                self.measure_check(World::rebuild);
-                self.measure_check(World::inspect_archive);
-                self.measure_check(World::audit_at_end);
+                self.emit(Kind::Ended);
+                self.rebuild();
+                self.inspect_archive();
+                self.audit_at_end();
                 if !self.scenario.is_handwritten() {
-                    self.measure_check(World::run_drills);
+                    self.run_drills();
                 }
             }
         }))

@@ -172,7 +172,7 @@ impl World {
                     self.emit(Kind::OperatorRequested);
                 }
                 self.outcome.marks.record_request(request);
-                self.check(|ghost| ghost.on_request(id, *connection, request));
+                self.ghost().on_request(id, *connection, request);
                 self.emit(Kind::Requested { id, connection: *connection, request });
             }
             Input::ClientClosed { connection } => self.emit(Kind::ConnectionClosed { id, connection: *connection }),

@@ -98,7 +98,7 @@ impl World {
             self.budget.record_durable(id, &action);
             self.processes[usize::from(id.0)].disk.apply_now(action);
         }
-        self.check(|ghost| ghost.on_disk_replaced(id));
+        self.ghost().on_disk_replaced(id);
         self.outcome.counters.count(Counter::DisksReplaced);
         self.describe(id, || FaultText {
             label: "new disk",
@@ -111,7 +111,7 @@ impl World {
     /// Stops a removed member permanently. Its machine may join again with an empty disk.
     pub(in crate::world) fn stop_removed_member(&mut self, id: NodeId, epoch: Epoch) {
         let now = self.now();
-        self.check(|ghost| ghost.on_leave(now, id, epoch));
+        self.ghost().on_leave(now, id, epoch);
         self.stop(id, false, None);
         self.budget.record_removal(id);
         self.processes[usize::from(id.0)].is_spare = true;

@@ -67,7 +67,7 @@ impl World {
         }
         let Some(request) = self.round_trip(request) else { return };
         self.outcome.marks.record_request(&request);
-        self.check(|ghost| ghost.on_request(node, OPERATOR, &request));
+        self.ghost().on_request(node, OPERATOR, &request);
         self.emit(Kind::Requested { id: node, connection: OPERATOR, request: &request });
         self.emit(Kind::OperatorRequested);
         self.step_node(node, Input::Client { connection: OPERATOR, request }, None);
