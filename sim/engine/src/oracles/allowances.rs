@@ -71,7 +71,7 @@ impl Usage {
 }
 
 impl Allowances {
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             _ if !event.scenario.workload.users => {}

@@ -74,12 +74,13 @@ pub struct ArchiveCheck {
 }
 
 impl ArchiveCheck {
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         let Kind::Archive { archive, what } = event.kind else { return Ok(()) };
         self.check(event, archive, what).or_else(|problem| event.violation(Oracle::Restore, problem.0))
     }
 
+    #[inline(never)]
     fn check(&mut self, event: &Event<'_>, archive: &Archive, what: ArchiveEvent<'_>) -> AuditResult {
         match what {
             ArchiveEvent::Stored => {

@@ -21,11 +21,11 @@ use iosdb_core::{
 pub struct Audit;
 
 impl Audit {
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::Audited { id, config, .. } => {
-                let Some(node) = event.member(id).node else { return Ok(()) };
+                let Some(node) = event.cluster.node(id) else { return Ok(()) };
                 event.count(Oracle::Audit);
                 let files = event.cluster.disk(id).files().expect("a simulated disk can be listed");
                 let files: Vec<_> = files.into_iter().map(|(file, _)| file).collect();
@@ -45,6 +45,7 @@ impl Audit {
 }
 
 /// Closes all client connections on a clone of a member, and checks that no per-connection state leaks.
+#[inline(never)]
 fn audit_without_clients(member: Member<'_>, now: Time, closed: &[ConnectionId]) -> AuditResult {
     let Some(mut node) = member.node.filter(|_| !member.has_flipped_bit).cloned() else { return Ok(()) };
     let mut outputs = Vec::new();

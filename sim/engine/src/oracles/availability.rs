@@ -210,7 +210,7 @@ impl Availability {
         (tolerance != Tolerance::quick(scenario)).then(|| Self { tolerance, ..Self::new(scenario) })
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::Sample { has_backlog } => self.check_cluster(event, has_backlog)?,
@@ -634,7 +634,7 @@ impl Availability {
             if event.member(id).leading.is_some() {
                 activity.last_led_at = now;
             }
-            let own_timeout = event.member(id).node.map_or(Span::ZERO, Node::timeout);
+            let own_timeout = event.cluster.node(id).map_or(Span::ZERO, Node::timeout);
             activity.timeout =
                 if activity.waiting.is_empty() { own_timeout } else { activity.timeout.max(own_timeout) };
             let activity = &self.members[position];
@@ -739,7 +739,7 @@ impl Availability {
                 let streak = refusals.get_or_insert(RefusalStreak { first: now, last: now });
                 // Neither a long pause without requests nor a busy leader is an outage, so the streak starts again.
                 let has_paused = now.since(streak.last) > self.tolerance.step;
-                let leader_node = leader.and_then(|leader| event.member(leader).node);
+                let leader_node = leader.and_then(|leader| event.cluster.node(leader));
                 let has_served = self.command_served_at > streak.first;
                 let is_leader_busy = kind == RequestKind::Command
                     && matches!(refusal, Refusal::Overloaded { .. })

@@ -25,7 +25,7 @@ pub struct Backups {
 }
 
 impl Backups {
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::BackupOffered { id, index, required } if index < required => {
@@ -41,6 +41,7 @@ impl Backups {
         }
     }
 
+    #[inline(never)]
     fn check_copy(
         &mut self,
         event: &Event<'_>,

@@ -57,7 +57,7 @@ fn wrong_caller<'c>(batch: &Batch, callers_of: impl Fn(WriteKey) -> &'c [Caller]
 pub struct Callers;
 
 impl Callers {
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         let Kind::Broadcast { from, message } = event.kind else { return Ok(()) };
         self.check_callers(event, from, message)

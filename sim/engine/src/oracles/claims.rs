@@ -121,7 +121,7 @@ impl ClaimLog {
         replaced
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             // The plan may use the same keys for something else.

@@ -43,7 +43,7 @@ impl ClientChecks {
         Self((0..cluster.clients).map(|_| ClientCheck::new(cluster.client_options())).collect())
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::ClientRestarted(client) => {

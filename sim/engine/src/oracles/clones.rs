@@ -10,7 +10,7 @@ const REFUSAL_TIMEOUTS: u64 = 3;
 pub struct Clones;
 
 impl Clones {
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         let Kind::CloneGreets { id, peer, started_at, is_admitted } = event.kind else { return Ok(()) };
         let since = event.now - event.timeouts(REFUSAL_TIMEOUTS);

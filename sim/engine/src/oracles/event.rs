@@ -236,7 +236,7 @@ impl<'a> Event<'a> {
 
     /// Zero while the member is down.
     pub fn applied(&self, id: NodeId) -> Index {
-        self.member(id).node.map_or(Index::ZERO, |node| node.applied())
+        self.cluster.node(id).map_or(Index::ZERO, |node| node.applied())
     }
 
     pub fn model(&self) -> &'a ModelCheck {

@@ -18,7 +18,7 @@ pub struct Injected {
 pub struct Health;
 
 impl Health {
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         if let Kind::Starts(_) | Kind::Fenced { .. } = event.kind {
             event.count(Oracle::Health);

@@ -33,7 +33,7 @@ pub struct HistoryCheck {
 }
 
 impl HistoryCheck {
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::Ended => self.check_history(event),

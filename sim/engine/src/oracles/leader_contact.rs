@@ -28,13 +28,13 @@ impl LeaderContacts {
         Self(vec![LeaderContact::default(); scenario.cluster.nodes.into()])
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         let options = &event.scenario.cluster.options;
         match event.kind {
             Kind::Stops(id) => self.0[usize::from(id.0)] = LeaderContact::default(),
             Kind::StepBegins { id, local_time, input } => {
-                let node = event.member(id).node.expect("only a running member takes a step");
+                let node = event.cluster.node(id).expect("only a running member takes a step");
                 self.0[usize::from(id.0)].on_input(local_time, options, node, input);
             }
             Kind::Stepped { id, local_time, outputs, .. } => {

@@ -51,7 +51,7 @@ pub struct MessageBudget {
 }
 
 impl MessageBudget {
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::WorkBegan(progress) => *self = Self { phase_start: *progress, blocks: BTreeSet::new() },

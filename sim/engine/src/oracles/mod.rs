@@ -44,6 +44,12 @@ use std::sync::Arc;
 
 type Verdict = Result<(), Violation>;
 
+/// Gives `body` a stack frame of its own. That of a rare check holds a whole node, and each call probes all its pages.
+#[inline(never)]
+fn outlined<T>(body: impl FnOnce() -> T) -> T {
+    body()
+}
+
 /// The oracles of one run.
 pub struct Oracles {
     leader_contacts: leader_contact::LeaderContacts,
@@ -107,7 +113,31 @@ impl Oracles {
     /// Returns the first violation. All oracles see the event even then, because a run with `refinement only` goes on.
     #[inline]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
-        let (mut event, mut first) = (*event, None);
+        // Each frequent kind gets its own copy of `pass_on`, from which the compiler drops the oracles that ignore it.
+        macro_rules! by_kind {
+            ($($kind:ident { $($field:ident),* })*) => {
+                match event.kind {
+                    $(Kind::$kind { $($field),* } => outlined(|| self.pass_on(Kind::$kind { $($field),* }, event)),)*
+                    kind => outlined(|| self.pass_on(kind, event)),
+                }
+            };
+        }
+        by_kind! {
+            StepBegins { id, local_time, input }
+            Stepped { id, local_time, unix_ns, outputs }
+            Note { id, note }
+            Broadcast { from, message }
+            Sent { from, to, message, bytes }
+            Routed { from, to, message, arrives_at, is_link_full }
+            Received { to, message, bytes }
+            ClientStepBegins { client, input }
+            ClientStepped { client, outputs }
+        }
+    }
+
+    #[inline(always)]
+    fn pass_on(&mut self, kind: Kind<'_>, event: &Event<'_>) -> Verdict {
+        let (mut event, mut first) = (Event { kind, ..*event }, None);
         let mut keep = |verdict: Verdict| {
             if let Err(violation) = verdict {
                 first.get_or_insert(violation);
@@ -131,7 +161,9 @@ impl Oracles {
         keep(self.etcd.observe(&event));
         keep(self.history.observe(&event));
         keep(self.availability.observe(&event));
-        keep(self.slow_availability.as_mut().map_or(Ok(()), |oracle| oracle.observe(&event)));
+        if let Some(oracle) = &mut self.slow_availability {
+            keep(oracle.observe(&event));
+        }
         event.earlier.availability = Some(&self.availability);
         keep(clones::Clones.observe(&event));
         keep(self.waiters.observe(&event));

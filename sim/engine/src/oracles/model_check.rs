@@ -139,7 +139,7 @@ impl ModelCheck {
         self.model.changes_in(Revision(0), Revision(u64::MAX)).last().map_or(Revision(0), |change| change.revision)
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::Restored { index, requests } => self.begin_with(index, requests),
@@ -160,7 +160,7 @@ impl ModelCheck {
     #[inline]
     fn begin_model_step(&mut self, event: &Event<'_>, id: NodeId, input: &Input) -> StepStart {
         let applied = event.applied(id);
-        let leader_time = event.member(id).node.map_or(Time::ZERO, |node| node.leader_time());
+        let leader_time = event.cluster.node(id).map_or(Time::ZERO, |node| node.leader_time());
         let Input::Client { connection, request } = input else {
             return StepStart { applied, leader_time, write: None };
         };
@@ -300,7 +300,7 @@ impl ModelCheck {
         let epochs = event.ghost.epochs();
         let history_bytes = epochs.range_at_index(index).draft.history_bytes;
         let has_log_time = digest != Batch::noop().digest() && !epochs.is_change(digest);
-        let origin = event.member(id).node.map(|node| node.origin());
+        let origin = event.cluster.node(id).map(|node| node.origin());
         let time_of_day = has_log_time.then(|| self.clocks.check_time_of_day(digest, timed_batch)).transpose()?;
         let callers: Vec<_> =
             timed_batch.into_iter().flat_map(Batch::commands_with_callers).map(|(caller, _)| caller).collect();
@@ -417,7 +417,7 @@ impl ModelCheck {
 
     /// Compares the whole store of a member with the model. This also finds a difference that no request observes.
     fn check_state(&self, event: &Event<'_>, id: NodeId, applied: Index) -> Result<(), String> {
-        let node = event.member(id).node;
+        let node = event.cluster.node(id);
         // Two cases are skipped. A member at index 0 may have lost its state. A state that was restored from a backup
         // has no revision until the start entry, the batch that starts the restored cluster, is applied.
         let node = node.filter(|node| applied > Index::ZERO && !node.origin().is_waiting());

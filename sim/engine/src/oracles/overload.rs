@@ -231,7 +231,7 @@ fn has_generous_limits(Scenario { cluster, .. }: &Scenario) -> bool {
 }
 
 impl Overload {
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::LoadBegan(writes) => self.observe_load(event, writes),
@@ -307,7 +307,7 @@ impl Overload {
             let ready = followers
                 .filter(|it| (it.node == leader || it.leader == Some(leader)) && it.applied >= *index)
                 .map(|it| it.node);
-            event.member(leader).node.is_some_and(|it| it.configuration().quorums().has_phase2_quorum(ready.collect()))
+            event.cluster.node(leader).is_some_and(|it| it.configuration().quorums().has_phase2_quorum(ready.collect()))
         };
         if !event.leader().is_some_and(works) {
             *works_since = event.now;
@@ -489,7 +489,7 @@ impl Overload {
 
     /// Whether a member knows of a leader, and that leader has not stepped down.
     fn has_leader(&self, event: &Event<'_>, id: NodeId) -> bool {
-        let leader = event.member(id).node.and_then(|node| node.status().leader);
+        let leader = event.cluster.node(id).and_then(|node| node.status().leader);
         leader.is_some_and(|leader| event.member(leader).leading.is_some())
     }
 
@@ -558,7 +558,7 @@ impl Overload {
             let link_rate = if id == leader { 0 } else { bandwidth(event, leader, id) };
             lowest_rate([link_rate, throughput(event, id), throughput(event, leader), processor_rate, u64::MAX])
         };
-        let Some(node) = event.member(leader).node else { return 0 };
+        let Some(node) = event.cluster.node(leader) else { return 0 };
         let members = || {
             node.configuration()
                 .members()
@@ -585,7 +585,7 @@ impl Overload {
             self.measurement = None;
             return Ok(());
         };
-        let node = event.member(leader).node;
+        let node = event.cluster.node(leader);
         let queued_bytes = node.map_or(0, |node| node.queued_bytes() as u64);
         let has_learner = node.is_some_and(|node| !node.roster().learners.is_empty());
         let [older, previous] = self.queued_bytes;

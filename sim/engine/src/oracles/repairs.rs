@@ -27,7 +27,7 @@ pub struct Repairs {
 }
 
 impl Repairs {
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         let Kind::RepairPolled { stable, is_overdue } = event.kind else { return Ok(()) };
         let pending = pending_repair(event, stable);
@@ -62,7 +62,7 @@ fn pending_repair(event: &Event<'_>, stable: NodeSet) -> Option<String> {
         .fold(LEASE_MAX.max(event.scenario.workload.lease), Span::max);
     let mut first_commit_index: Option<Index> = None;
     for id in stable.iter() {
-        let Some(node) = event.member(id).node else { return Some(format!("{id} is down")) };
+        let Some(node) = event.cluster.node(id) else { return Some(format!("{id} is down")) };
         let Status { commit_index, applied, sessions, unknown, log_incomplete, .. } = node.status();
         let reference_index = *first_commit_index.get_or_insert(commit_index);
         // A member that is cut off from the leader need not repair its log: a repair may need new entries, and a

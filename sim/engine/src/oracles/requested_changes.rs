@@ -31,7 +31,7 @@ struct RequestedChange {
 }
 
 impl RequestedChanges {
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::ChangeRequested(change) => match self.0.iter_mut().find(|requested| requested.change == *change) {
@@ -56,7 +56,7 @@ impl RequestedChanges {
 
     /// Checks every requested change against a member's roster, the configuration that the member reports to operators.
     fn check_requested_changes(&self, event: &Event<'_>, id: NodeId) -> Verdict {
-        let Some(node) = event.member(id).node else { return Ok(()) };
+        let Some(node) = event.cluster.node(id) else { return Ok(()) };
         if self.0.is_empty() {
             return Ok(());
         }

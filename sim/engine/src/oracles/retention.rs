@@ -21,7 +21,7 @@ pub struct Retention {
 }
 
 impl Retention {
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         let (retention, default) = (event.scenario.cluster.retention, iosdb_gateway::Retention::default());
         match event.kind {

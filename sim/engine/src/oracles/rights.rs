@@ -85,7 +85,7 @@ impl SessionOwners {
 }
 
 impl Rights {
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             _ if !event.scenario.workload.users => {}

@@ -26,7 +26,7 @@ impl Scrubbers {
         Self(vec![Scrubber::default(); scenario.cluster.nodes.into()])
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::Opened { id, recovered, .. } => {
@@ -46,11 +46,12 @@ impl Scrubbers {
     fn expect_scrub(&mut self, event: &Event<'_>, id: NodeId) {
         let scrubber = &mut self.0[usize::from(id.0)];
         // During a repair, the rot may have hit an unfinished snapshot, which no pass reads.
-        let status = event.member(id).node.map(|node| node.scrub_status()).filter(|it| it.unrepaired.is_none());
+        let status = event.cluster.node(id).map(|node| node.scrub_status()).filter(|it| it.unrepaired.is_none());
         scrubber.clean_after_passes = status.map(|status| status.passes + 2);
     }
 
     /// Checks that a member reports no damage without a cause, and that a restart would find none that it has missed.
+    #[inline(never)]
     fn check_scrubber(
         &mut self,
         event: &Event<'_>,
@@ -59,7 +60,7 @@ impl Scrubbers {
         was_ever_damaged: bool,
     ) -> Verdict {
         let scrubber = &mut self.0[usize::from(id.0)];
-        let Some(node) = event.member(id).node else { return Ok(()) };
+        let Some(node) = event.cluster.node(id) else { return Ok(()) };
         let status = node.scrub_status();
         if status.age.is_none() {
             return Ok(());

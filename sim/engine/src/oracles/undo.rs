@@ -23,7 +23,7 @@ pub struct Undos {
 }
 
 impl Undos {
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::UndoSent { request, scope } => {

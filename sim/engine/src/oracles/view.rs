@@ -20,6 +20,10 @@ pub fn is_gateway(connection: ConnectionId) -> bool {
 /// The cluster at the moment of an event.
 pub trait ClusterView {
     fn member(&self, id: NodeId) -> Member<'_>;
+    /// `None` while the member is down. Cheaper than [`ClusterView::member`], whose other fields it does not compute.
+    fn node(&self, id: NodeId) -> Option<&Node<AnyService>> {
+        self.member(id).node
+    }
     /// The time on the member's own clock.
     fn local_time(&self, id: NodeId) -> Time;
     fn is_clock_frozen(&self, id: NodeId) -> bool;

@@ -123,7 +123,7 @@ impl Waiters {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::Sample { .. } => self.check_waiters(event, event.now)?,

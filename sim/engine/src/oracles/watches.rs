@@ -41,7 +41,7 @@ impl Watches {
         Self(vec![BTreeMap::new(); scenario.cluster.clients.into()])
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::ClientRestarted(client) => self.0[usize::from(client)].clear(),

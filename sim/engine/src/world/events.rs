@@ -89,6 +89,7 @@ impl Parts<'_> {
 }
 
 impl ClusterView for Parts<'_> {
+    #[inline(always)]
     fn member(&self, id: NodeId) -> Member<'_> {
         let process = self.process(id);
         Member {

@@ -71,7 +71,7 @@ impl EtcdCheck {
         Self { streams: (0..scenario.cluster.clients).map(|_| Default::default()).collect(), ..Self::default() }
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             _ if event.scenario.workload.etcd.clients == 0 => {}
