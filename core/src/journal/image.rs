@@ -87,8 +87,7 @@ impl<'a> Image<'a> {
         let start = at - at % PIECE_BYTES;
         if let Some(position) = self.pieces.iter().position(|piece| piece.start == start) {
             // The most recently used piece is the last.
-            let piece = self.pieces.remove(position);
-            self.pieces.push(piece);
+            self.pieces[position..].rotate_left(1);
         } else {
             if self.pieces.len() == CACHED_PIECES {
                 self.pieces.remove(0);

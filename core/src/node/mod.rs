@@ -56,7 +56,7 @@ use crate::{
     unix_time::UnixTime,
     work::{Debts, Work},
 };
-use alloc::{collections::BTreeMap, string::String, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
 use announcements::Announcements;
 use freshness::Freshness;
 use long_batches::LongBatches;
@@ -187,7 +187,8 @@ enum Phase {
     /// The disk is a copy, or its log has forked. Before the node stops, it waits for the journal to record that. The
     /// record prevents a restart.
     Retiring {
-        fault: Fault,
+        /// Boxed, so that the many tests of the phase in each step compare one tag.
+        fault: Box<Fault>,
         ticket: Ticket,
     },
     Stopped,
@@ -707,7 +708,7 @@ impl<S: Service> Node<S> {
     fn after_input(&mut self, out: &mut Vec<Output>, is_urgent: bool) {
         match self.phase {
             Phase::Stopped => return,
-            Phase::Retiring { ref fault, ticket } => return self.retire(out, fault.clone(), ticket),
+            Phase::Retiring { ref fault, ticket } => return self.retire(out, Fault::clone(fault), ticket),
             _ => {}
         }
         if self.phase == Phase::Opening && self.journal.ready() {
@@ -879,7 +880,7 @@ impl<S: Service> Node<S> {
         if self.journal.covers(ticket) {
             self.stop(out, Output::Fence(fault));
         } else {
-            self.phase = Phase::Retiring { fault, ticket };
+            self.phase = Phase::Retiring { fault: Box::new(fault), ticket };
         }
     }
 
