@@ -23,7 +23,10 @@ mod shrink_command;
 mod source;
 
 use check_command::CheckArgs;
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{
+    CommandFactory, FromArgMatches, Parser, Subcommand,
+    builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
+};
 use diagram_command::DiagramArgs;
 use failover_command::FailoverArgs;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -96,8 +99,8 @@ enum Command {
         /// The seed, given as an option instead of an argument
         #[arg(long = "seed", value_name = "N", value_parser = parse::seed, conflicts_with = "seed")]
         named_seed: Option<u64>,
-        /// The kind of scenario: swarm, beyond, calm, perf or overload
-        #[arg(long, default_value = "swarm", value_parser = profile)]
+        /// The kind of scenario
+        #[arg(long, default_value = "mixed", value_parser = profile())]
         profile: Profile,
     },
     /// Reduce a failing scenario to the smallest one that fails in the same way
@@ -346,10 +349,7 @@ fn list() -> String {
     text
 }
 
-fn profile(text: &str) -> Result<Profile, String> {
-    let found = Profile::NAMES.iter().find(|(_, name)| *name == text);
-    found.map(|(profile, _)| *profile).ok_or_else(|| {
-        let names: Vec<&str> = Profile::NAMES.iter().map(|(_, name)| *name).collect();
-        format!("profiles are {}", names.join(", "))
-    })
+fn profile() -> impl TypedValueParser<Value = Profile> {
+    let values = Profile::ALL.iter().map(|(_, name, help)| PossibleValue::new(name).help(help));
+    PossibleValuesParser::new(values).try_map(|name| name.parse::<Profile>())
 }

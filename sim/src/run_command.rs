@@ -53,10 +53,8 @@ pub struct RunArgs {
     /// Run a sweep: simulate one cluster for each seed from A to B, excluding B
     #[arg(long, value_name = "A..B", value_parser = seeds)]
     seeds: Option<Range<u64>>,
-    /// The kind of scenario to generate: swarm (all faults), beyond (more damage than can be survived, checks
-    /// safety only), calm (no faults), perf (no faults, large workload), overload (tight resources only),
-    /// slow (all members are slow)
-    #[arg(long, default_value = "swarm", value_parser = profile)]
+    /// The kind of scenario to generate
+    #[arg(long, default_value = "mixed", value_parser = profile())]
     profile: Profile,
     /// Check that the proved model of the protocol allows each run: off, on, or only (turns all other oracles off)
     #[arg(long, value_name = "SETTING", value_parser = parse::refinement)]
@@ -142,7 +140,7 @@ fn run_one(args: &RunArgs, seed: u64) -> Result<u8, String> {
     // The arguments that select this run again: first for a subcommand such as `sim explain`, then for plain `sim`.
     let (arguments, run_arguments) = match (&args.scenario, args.profile) {
         (Some(_), _) => (format!("{name} --seed {seed}"), format!("--scenario {name} --seed {seed}")),
-        (None, Profile::Swarm) => (format!("--seed {seed}"), format!("--seed {seed}")),
+        (None, Profile::Mixed) => (format!("--seed {seed}"), format!("--seed {seed}")),
         (None, profile) => {
             let arguments = format!("--seed {seed} --profile {}", profile.name());
             (arguments.clone(), arguments)

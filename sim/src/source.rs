@@ -19,8 +19,8 @@ pub struct SeedArgs {
     /// Generate the scenario from this seed. If a file is given too, only replace the seed of that file
     #[arg(long, value_name = "N", value_parser = parse::seed)]
     pub seed: Option<u64>,
-    /// The kind of scenario to generate from the seed: swarm, beyond, calm, perf or overload [default: swarm]
-    #[arg(long, value_parser = profile, requires = "seed")]
+    /// The kind of scenario to generate from the seed [default: mixed]
+    #[arg(long, value_parser = profile(), requires = "seed")]
     profile: Option<Profile>,
 }
 
@@ -69,7 +69,7 @@ impl SeedArgs {
                 let scenario = read(file)?;
                 Ok((file.display().to_string(), Scenario { seed: seed.unwrap_or(scenario.seed), ..scenario }))
             }
-            (None, Some(seed)) => Ok(generated(self.profile.unwrap_or(Profile::Swarm), seed)),
+            (None, Some(seed)) => Ok(generated(self.profile.unwrap_or_default(), seed)),
             (None, None) => Err("specify a scenario file, or --seed N".into()),
         }
     }
@@ -77,7 +77,7 @@ impl SeedArgs {
 
 /// The scenario of a seed, and its name for reports.
 pub fn generated(profile: Profile, seed: u64) -> (String, Scenario) {
-    (format!("{} seed {seed}", profile.name()), generate(profile, seed))
+    (format!("{} seed {seed}", profile.of_seed(seed).name()), generate(profile, seed))
 }
 
 /// Runs a scenario, and returns its text with the `expect` line that a replay meets.

@@ -33,7 +33,7 @@ fn unusable_input_is_refused_with_exit_2() {
     check(folder, &["--seed", "x"], 2, "not a seed");
     check(folder, &["--seeds", "5..5"], 2, "no seed in 5..5");
     check(folder, &["--seeds", "0..9", "--shard", "2/2"], 2, "no shard 2 of 2");
-    check(folder, &["--seeds", "0..9", "--profile", "wild"], 2, "swarm, beyond, calm, perf");
+    check(folder, &["--seeds", "0..9", "--profile", "wild"], 2, "mixed, protocol, service, long");
     check(folder, &["--seeds", "0..9", "--for", "10"], 2, "a number and a unit");
     check(folder, &["--seed", "1", "--jobs", "2"], 2, "--seeds");
     check(folder, &["--seed", "1", "--first"], 2, "--seeds");
@@ -87,7 +87,7 @@ fn bug_that_cannot_be_planted_is_reported_with_its_file() {
 fn situations_that_no_report_has_reached_are_listed() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
-    for (name, seeds) in [("calm", "0..3"), ("swarm", "0..40")] {
+    for (name, seeds) in [("calm", "0..3"), ("service", "0..40")] {
         let json = sim(folder, &["--seeds", seeds, "--profile", name, "--refinement", "on", "--json"]).stdout;
         let mut report: serde_json::Value = serde_json::from_slice(&json).unwrap();
         report["counters"]["disks_wiped"] = 0.into();
@@ -95,12 +95,12 @@ fn situations_that_no_report_has_reached_are_listed() {
     }
     let calm = check(folder, &["covers", "calm.json"], 1, "never reached: two_leaders");
     assert!(calm.contains("crashes_power") && !calm.contains("Learned::Counted") && !calm.contains("undecided"));
-    let both = check(folder, &["covers", "calm.json", "swarm.json"], 1, "never reached: disks_wiped");
+    let both = check(folder, &["covers", "calm.json", "service.json"], 1, "never reached: disks_wiped");
     assert!(!both.contains("two_leaders") && both.lines().count() < calm.lines().count(), "{both}");
     std::fs::write(folder.join("bad.json"), "{}").unwrap();
     check(folder, &["covers", "bad.json"], 2, "bad.json is not a report of a sweep");
     // If a report has reached every situation, the command lists none.
-    let text = std::fs::read_to_string(folder.join("swarm.json")).unwrap();
+    let text = std::fs::read_to_string(folder.join("service.json")).unwrap();
     let mut all: serde_json::Value = serde_json::from_str(&text).unwrap();
     for key in ["marks", "counters"] {
         all[key].as_object_mut().unwrap().values_mut().for_each(|count| *count = 40.into());
@@ -183,7 +183,7 @@ fn overview_is_short_and_its_suggested_commands_work() {
         let digest = &text.split_once("digest ").unwrap().1[..16];
         assert!(outputs.len() == 3 && outputs[2].contains(digest), "{outputs:?}");
     }
-    assert!(folder.join("swarm-seed-42.html").exists());
+    assert!(folder.join("protocol-seed-42.html").exists());
 }
 
 #[test]
@@ -205,13 +205,13 @@ fn commands_accept_a_seed_instead_of_a_file() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
     let scenario = check(folder, &["show", "--seed", "42"], 0, "ios-scenario 1");
-    std::fs::write(folder.join("swarm seed 42"), scenario).unwrap();
+    std::fs::write(folder.join("protocol seed 42"), scenario).unwrap();
     let story = check(folder, &["explain", "--seed", "42", "--from", "0s"], 0, "What happened");
-    assert_eq!(story.as_bytes(), sim(folder, &["explain", "swarm seed 42", "--from", "0s"]).stdout);
-    check(folder, &["replay", "--seed", "42"], 0, "swarm seed 42: as expected");
-    check(folder, &["check", "--seed", "42"], 0, "swarm seed 42: ok");
-    check(folder, &["shrink", "--seed", "42"], 2, "swarm seed 42 violates nothing");
-    check(folder, &["explain", "swarm seed 42", "--seed", "1", "--profile", "calm"], 2, "not to a file");
+    assert_eq!(story.as_bytes(), sim(folder, &["explain", "protocol seed 42", "--from", "0s"]).stdout);
+    check(folder, &["replay", "--seed", "42"], 0, "protocol seed 42: as expected");
+    check(folder, &["check", "--seed", "42"], 0, "protocol seed 42: ok");
+    check(folder, &["shrink", "--seed", "42"], 2, "protocol seed 42 violates nothing");
+    check(folder, &["explain", "protocol seed 42", "--seed", "1", "--profile", "calm"], 2, "not to a file");
     check(folder, &["explain"], 2, "<FILE>");
 }
 

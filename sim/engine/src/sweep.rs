@@ -382,7 +382,7 @@ mod tests {
 
     #[test]
     fn sweep_stopped_early_is_reported_as_incomplete() {
-        let sweep = Sweep { source: Profile::Swarm.into(), seeds: 0..100, shard: Shard::WHOLE, jobs: 2 };
+        let sweep = Sweep { source: Profile::Service.into(), seeds: 0..100, shard: Shard::WHOLE, jobs: 2 };
         let done = AtomicU64::new(0);
         let should_stop = || done.load(Ordering::Relaxed) >= 5;
         let campaign = sweep.run(&|| FakeRunner(fake_outcome), &should_stop, &|_| {

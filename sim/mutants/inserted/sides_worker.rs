@@ -10,7 +10,7 @@ fn main() {
     let mut world = World::default();
     for argument in std::env::args().skip(1) {
         let scenario = match argument.parse() {
-            Ok(seed) => generate(Profile::Swarm, seed),
+            Ok(seed) => generate(Profile::Service, seed),
             Err(_) => argument.parse().expect("the corpus holds valid scenarios"),
         };
         // The generator's dry runs do not count.

@@ -179,7 +179,7 @@ fn seconds_of_children(times: &str) -> Option<f64> {
 /// The digest of these seeds when they run in the current process, which has no planted bug.
 fn digest_without_bug(seeds: Range<u64>) -> String {
     let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let sweep = Sweep { source: Profile::Swarm.into(), seeds, shard: Shard::WHOLE, jobs };
+    let sweep = Sweep { source: Profile::Service.into(), seeds, shard: Shard::WHOLE, jobs };
     format!("{:016x}", sweep.run(&World::default, &|| false, &|_| {}).digest)
 }
 

@@ -55,6 +55,8 @@ macro_rules! marks {
 marks! {
     /// The members begin with the default of every setting.
     DefaultSettings = "default_settings",
+    /// The cluster starts with three or five members, and with the quorum and the modes that are shipped.
+    ShippedModes = "shipped_modes",
     /// A stale read reaches a member that has been without a leader for too long to know the caller's rights.
     RightsOutdated = "rights_outdated",
     /// A gateway aborts a stream whose client has made no progress for too long.
@@ -321,6 +323,9 @@ impl Coverage {
         self.record_variant(&options.journal.seal);
         if scenario.cluster == scenario.cluster.with_default_settings() {
             self.insert(Mark::DefaultSettings);
+        }
+        if scenario.cluster.has_shipped_modes() {
+            self.insert(Mark::ShippedModes);
         }
         limits::covered(scenario).for_each(|number| self.set(FIRST_LIMIT + number));
     }

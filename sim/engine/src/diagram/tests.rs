@@ -33,7 +33,7 @@ fn diagram_of(text: &str, window: Window) -> Diagram {
 #[test]
 fn every_message_is_delivered_lost_or_in_flight() {
     for seed in 0..8 {
-        let scenario = generate(Profile::Swarm, seed);
+        let scenario = generate(Profile::Service, seed);
         let (counts, outcome) = World::default().listen(&scenario, [0; 3], |counts, _, event| match event {
             TraceEvent::Sent { .. } => counts[0] += 1,
             TraceEvent::Delivered { .. } => counts[1] += 1,

@@ -1,7 +1,7 @@
 //! Generates configuration changes. They come at any time, often close to each other or to an election. Some members
 //! crash just when they enter the next epoch, and some learn late that their epoch has ended.
 
-use super::{draw::Draw, extend_timeouts, rare::has_long_timeouts};
+use super::{cluster::has_shipped_modes, draw::Draw, extend_timeouts, rare::has_long_timeouts};
 use crate::{
     scenario::{
         Action, Condition, Delivery, Endpoint, EventKind, FaultDuration, Flap, Line, MessageKind, NodeSelector,
@@ -16,7 +16,8 @@ use iosdb_core::{
 
 /// Adds configuration changes to the plan. A `calm` scenario is one that gets no faults.
 pub(super) fn changes(draw: &mut Draw, scenario: &mut Scenario, calm: bool) {
-    let has_late_epoch_end = !calm && draw.one_in(4) && late_epoch_end(draw, scenario);
+    let has_late_epoch_end =
+        !calm && !has_shipped_modes(scenario.seed) && draw.coin() && late_epoch_end(draw, scenario);
     let may_stop_members = !has_long_timeouts(scenario);
     if !calm && draw.one_in(3) && may_stop_members {
         crash_on_new_epoch(draw, scenario);

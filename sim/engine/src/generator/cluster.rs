@@ -1,37 +1,31 @@
 //! Generates a cluster from a seed: the configuration, the workload, and the properties of links, disks and clocks.
 
-use super::draw::Draw;
+use super::draw::{Draw, Substream};
 use crate::{
     choice::round_to_two_digits,
-    scenario::{Cluster, Disk, Links, NODES_MAX, Percent, Workload},
+    scenario::{Cluster, Disk, Links, NODES_MAX, Percent, Scenario, Workload},
 };
 use iosdb_core::{Delegate, NodeId, NodeSet, Participant, QuorumSpec, Seal, Span, journal::segment_bytes_min};
 
-/// Draws the cluster's size and settings. `substream` is a second, independent random sequence of the same seed, so
-/// drawing from it does not change the values that `draw` yields.
-pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
-    let mut cluster = Cluster { nodes: *draw.pick(&[1, 2, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7]), ..Cluster::minimal() };
-    if substream.one_in(100) {
-        cluster.nodes = NODES_MAX;
+/// Whether the cluster starts with three or five members, and with the quorum and the modes that are shipped. Some
+/// faults change those later, so the share is well above one half.
+pub(super) fn has_shipped_modes(seed: u64) -> bool {
+    Draw::substream(seed, Substream::ShippedModes).range(1, 10) <= 7
+}
+
+/// Draws the cluster's size and settings.
+pub(super) fn cluster(draw: &mut Draw, seed: u64) -> Cluster {
+    let substream = &mut Draw::substream(seed, Substream::ByteLimits);
+    let mut cluster = Cluster { nodes: *draw.pick(&[3, 3, 3, 3, 3, 5]), ..Cluster::default() };
+    if !has_shipped_modes(seed) {
+        draw_modes(draw, &mut cluster);
     }
-    let nodes = u64::from(cluster.nodes);
-    cluster.quorum = match draw.range(0, 12) {
-        0..=3 => QuorumSpec::Majority,
-        4 => QuorumSpec::NonStrictMajority,
-        5 => QuorumSpec::AllIn,
-        6 => QuorumSpec::OneIn,
-        7..=9 => QuorumSpec::Fixed(draw.range(1, nodes) as i64),
-        10 => weighted(draw, nodes),
-        11 => grid(draw, cluster.nodes),
-        _ => explicit(draw, cluster.nodes),
-    };
     cluster.window = if draw.one_in(4) { 1 } else { draw.log_uniform(1, 64) };
     cluster.quick_start = !draw.one_in(3);
-    cluster.options.elect_at_bootstrap = draw.coin();
     cluster.clients = draw.log_uniform(1, 6) as u8;
     cluster.known_members = if draw.one_in(4) { 1 } else { cluster.known_members };
     if draw.one_in(3) {
-        cluster.session_ttl = Span(draw.log_uniform_nanos(Span::millis(200).0, Span::secs(5).0));
+        cluster.session_ttl = Span(draw.log_uniform_nanos(Span::millis(200).0, Span::millis(1500).0));
     }
     if substream.coin() {
         cluster.history_bytes = substream.log_uniform(200, 20_000);
@@ -41,23 +35,13 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
     cluster.client_deadline = Span(deadline.max(cluster.client_retry.0));
 
     let options = &mut cluster.options;
-    options.heartbeat = Span(draw.log_uniform_nanos(Span::millis(10).0, Span::millis(60).0));
-    options.election_timeout = options.heartbeat.times(draw.range(4, 12));
+    options.heartbeat = Span(draw.log_uniform_nanos(Span::millis(16).0, Span::millis(60).0));
+    options.election_timeout = options.heartbeat.times(*draw.pick(&[4, 4, 5, 5, 6, 8, 12]));
     options.max_batch = if draw.one_in(3) { 1 } else { draw.log_uniform(1, 64) as usize };
-    options.max_batch_bytes = if draw.one_in(4) { draw.log_uniform(1, 256) as usize } else { options.max_batch_bytes };
-    options.batch_interval = if draw.one_in(3) { Span(draw.log_uniform_nanos(100_000, 5_000_000)) } else { Span::ZERO };
-    options.explicit_commit = draw.coin();
-    options.thrifty = draw.one_in(3);
-    options.participant = if draw.one_in(3) { Participant::Forward } else { Participant::Redirect };
-    options.delegate = match draw.range(0, 5) {
-        0..=2 => Delegate::None,
-        3..=4 => Delegate::Rotate(draw.range(1, nodes) as u8),
-        _ => Delegate::Forwarder,
-    };
-    options.participant_read = draw.coin();
+    options.max_batch_bytes = if draw.one_in(4) { draw.log_uniform(1, 256) as usize } else { 4 << 10 };
     options.queue_max = if draw.one_in(5) { draw.log_uniform(1, 16) as usize } else { options.queue_max };
     options.reads_max = if draw.one_in(5) { draw.log_uniform(1, 16) as usize } else { options.reads_max };
-    options.snapshot_interval = if draw.one_in(4) { 0 } else { draw.log_uniform(1, 64) };
+    options.snapshot_interval = if draw.one_in(4) { 0 } else { draw.log_uniform(3, 64) };
     options.length = if draw.one_in(3) { draw.log_uniform(32, 512) } else { options.length };
     options.snapshot_growth =
         if substream.one_in(4) { substream.log_uniform(1 << 8, 1 << 13) } else { options.snapshot_growth };
@@ -67,15 +51,43 @@ pub(super) fn cluster(draw: &mut Draw, substream: &mut Draw) -> Cluster {
     let journal = &mut options.journal;
     journal.segment_records = draw.log_uniform(16, 128) as u32;
     journal.segment_bytes = segment_bytes_min(journal.segment_records) + draw.log_uniform(1 << 12, 1 << 16);
-    journal.seal = if draw.one_in(3) { Seal::Eager } else { Seal::Lazy };
     journal.seal_idle = Span(draw.log_uniform_nanos(Span::millis(1).0, Span::millis(20).0));
-    if options.participant == Participant::Redirect && !substream.one_in(3) {
-        options.participant = Participant::Refer;
-    }
-    if substream.one_in(3) {
-        cluster.options.scrub_pause = Span(substream.log_uniform_nanos(Span::millis(2).0, Span::millis(20).0));
-    }
+    options.scrub_pause = match substream.one_in(4) {
+        true => Span(substream.log_uniform_nanos(Span::millis(3).0, Span::millis(20).0)),
+        false => Span::ZERO,
+    };
     cluster
+}
+
+/// Draws any size, quorum system and modes of replication.
+fn draw_modes(draw: &mut Draw, cluster: &mut Cluster) {
+    cluster.nodes =
+        if draw.one_in(120) { NODES_MAX } else { *draw.pick(&[1, 2, 2, 3, 3, 3, 3, 3, 3, 4, 4, 4, 5, 5, 6, 7]) };
+    let nodes = u64::from(cluster.nodes);
+    cluster.quorum = match draw.range(0, 11) {
+        0..=2 => QuorumSpec::Majority,
+        3 => QuorumSpec::NonStrictMajority,
+        4 => QuorumSpec::AllIn,
+        5 => QuorumSpec::OneIn,
+        6..=8 => QuorumSpec::Fixed(draw.range(1, nodes) as i64),
+        9 => weighted(draw, nodes),
+        10 => grid(draw, cluster.nodes),
+        _ => explicit(draw, cluster.nodes),
+    };
+    let options = &mut cluster.options;
+    options.elect_at_bootstrap = draw.coin();
+    options.batch_interval = if draw.one_in(3) { Span(draw.log_uniform_nanos(100_000, 5_000_000)) } else { Span::ZERO };
+    options.explicit_commit = draw.one_in(3);
+    options.thrifty = draw.coin();
+    options.participant =
+        *draw.pick(&[Participant::Forward, Participant::Forward, Participant::Redirect, Participant::Refer]);
+    options.delegate = match draw.range(0, 4) {
+        0..=1 => Delegate::None,
+        2..=3 => Delegate::Rotate(draw.range(1, nodes) as u8),
+        _ => Delegate::Forwarder,
+    };
+    options.participant_read = !draw.one_in(3);
+    options.journal.seal = if draw.coin() { Seal::Eager } else { Seal::Lazy };
 }
 
 /// Draws weighted quorums. The two thresholds add up to more than the total weight. With equal weights this can yield
@@ -124,11 +136,10 @@ fn explicit(draw: &mut Draw, nodes: u8) -> QuorumSpec {
 
 /// Draws the workload. In three of four seeds, clients spread their operations over the run. In the others, they send
 /// operations as fast as they can.
-pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span) -> Workload {
-    let ops = draw.log_uniform(16, 300);
+pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span, ops: u64) -> Workload {
     let in_flight = if draw.one_in(3) { 1 } else { draw.log_uniform(1, 16) };
     let pace = run.0 * u64::from(cluster.clients) * in_flight / ops;
-    let think_max = if draw.one_in(4) { Span::millis(1).0 } else { (pace * 3 / 2).max(1) };
+    let think_max = if draw.one_in(4) { Span::millis(1).0 } else { pace.max(1) };
     Workload {
         ops: ops as u32,
         keys: draw.log_uniform(1, 16) as u32,
@@ -149,6 +160,18 @@ pub(super) fn workload(draw: &mut Draw, cluster: &Cluster, run: Span) -> Workloa
         in_flight: in_flight as u8,
         ..Workload::default()
     }
+}
+
+/// Makes each client send several requests at the same instant. They arrive together, and so share a batch or a quorum
+/// check, as under real load.
+pub(super) fn pipeline(draw: &mut Draw, Scenario { cluster, workload, client_network, run, .. }: &mut Scenario) {
+    let rounds = draw.range(12, 24).div_ceil(cluster.clients.into());
+    let think = Span(round_to_two_digits(run.0 / rounds * 2 / 5));
+    (workload.in_flight, workload.think) = (draw.range(8, 20) as u8, (think, think));
+    workload.ops = rounds as u32 * u32::from(cluster.clients) * u32::from(workload.in_flight);
+    client_network.delay.1 = client_network.delay.0;
+    let options = &mut cluster.options;
+    (options.max_batch, options.max_batch_bytes) = (options.max_batch.max(16), options.max_batch_bytes.max(4 << 10));
 }
 
 /// Draws the properties of links. Normal delays stay well below the election timeout, because a run without a leader

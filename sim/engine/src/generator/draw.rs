@@ -71,6 +71,12 @@ pub(crate) enum Substream {
     SlowCluster,
     /// Whether all members are slow for a while.
     SlowPeriod,
+    /// The profile of a seed in a mixed sweep.
+    Profile,
+    /// Whether the cluster has the shipped quorum and modes.
+    ShippedModes,
+    /// Whether a leader fails with a gap in the logs of its followers.
+    Gap,
 }
 
 /// Draws integers from one random sequence.
@@ -120,9 +126,10 @@ impl Draw {
         round_to_two_digits(self.log_uniform(low, high)).max(low)
     }
 
-    /// A time drawn like `range`, rounded to tenths of a millisecond.
+    /// A time drawn like `range`, rounded to milliseconds, or to tenths of one if the range is narrow.
     pub(crate) fn uniform_nanos(&mut self, low: u64, high: u64) -> u64 {
-        self.range(low.div_ceil(100_000), high / 100_000) * 100_000
+        let unit = if high >= low + 20_000_000 { 1_000_000 } else { 100_000 };
+        self.range(low.div_ceil(unit), high / unit) * unit
     }
 
     pub(crate) fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {

@@ -1,6 +1,7 @@
 //! Shortens the periods that last half a minute or more, so that they end within a run.
 
 use super::{combinations::add, draw::Draw};
+use crate::choice::round_to_two_digits;
 use crate::scenario::{
     Action, ClientId, Condition, Line, Scenario,
     faults::{Inspect, PauseClient},
@@ -48,7 +49,11 @@ pub(super) fn back_up_full_disks(draw: &mut Draw, scenario: &mut Scenario) {
         let (Condition::At(at), Action::FillDisk(fill)) = (condition, action) else { continue };
         let end = (at + fill.fault_duration.time.unwrap_or(scenario.run)).0.min(scenario.run.0);
         for _ in 0..draw.range(0, 3) {
-            add(scenario, draw.range(at.0.min(end), end), Inspect { node: fill.node });
+            add(
+                scenario,
+                at.0 + round_to_two_digits(draw.range(0, end.saturating_sub(at.0))),
+                Inspect { node: fill.node },
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Generates the faults of a seed: the lines of its plan, and attacks on leader leases. Also chooses the leader lease,
 //! and the *stable* members, whose faults end for the liveness phase.
 
-use super::{FaultKinds, draw::Draw, links::order, single_faults::single_faults};
+use super::{FaultKinds, draw::Draw, links::order, rare::when, single_faults::single_faults};
 use crate::{
     choice::round_to_two_digits,
     scenario::{
@@ -14,7 +14,7 @@ use crate::{
     },
     world::fault_budget::has_honest_intersection,
 };
-use iosdb_core::{Index, Lease, NodeId, NodeSet, Options, Span, Time};
+use iosdb_core::{Index, Lease, NodeId, NodeSet, Options, Span, Time, View};
 
 /// Enables a leader lease whose bound on clock error equals the worst drift of the scenario's clocks. That drift is
 /// often far worse than that of real hardware.
@@ -88,8 +88,8 @@ fn lease_attack(draw: &mut Draw, scenario: &mut Scenario, worst_ppm: i32) {
         add_line(at, Partition { sides, fault_duration: duration.into() }.into());
     }
     workload.reads = Percent(*draw.pick(&[50, 90, 98]));
-    workload.ops = 400;
-    let pace = run.0 * u64::from(cluster.clients) * u64::from(workload.in_flight) / 400;
+    workload.ops = 200;
+    let pace = run.0 * u64::from(cluster.clients) * u64::from(workload.in_flight) / 200;
     workload.think = (Span::ZERO, Span(round_to_two_digits(pace.max(10))));
 }
 
@@ -139,7 +139,9 @@ impl RandomFaults<'_> {
     ) {
         let run = self.scenario.run.0;
         for _ in 0..if is_enabled { self.draw.range(1, count_max) } else { 0 } {
-            let at = Time(self.draw.uniform_nanos(0, run * 9 / 10));
+            // Bootstrap needs every member, so a fault during it often leaves a run without a leader.
+            let earliest = if self.draw.one_in(4) { 0 } else { run / 8 };
+            let at = Time(self.draw.uniform_nanos(earliest, run * 9 / 10));
             let duration = Span(self.draw.log_uniform_nanos(Span::millis(2).0, run / 2));
             self.lines.push((at, fault(self.draw, &self.scenario.cluster, duration)));
         }
@@ -164,10 +166,10 @@ pub(super) fn plan(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario)
         }
     }
     if kinds.power {
-        for _ in 0..draw.range(0, 3) {
+        for _ in 0..draw.range(1, 3) {
             scenario.plan.push(power_loss_mid_write(draw, scenario));
         }
-        for _ in 0..if scenario.cluster.options.snapshot_interval > 0 { draw.range(0, 3) } else { 0 } {
+        for _ in 0..if scenario.cluster.options.snapshot_interval > 0 { draw.range(0, 2) } else { 0 } {
             scenario.plan.push(power_loss_mid_snapshot(draw, scenario));
         }
     }
@@ -181,6 +183,11 @@ pub(super) fn plan(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario)
     }
 }
 
+/// One of about `count` occurrences of a frequent event. The first ones belong to the bootstrap.
+fn nth_event(draw: &mut Draw, count: u64) -> u32 {
+    (if draw.one_in(6) { draw.log_uniform(1, count * 4) } else { draw.range(count / 5, count) }) as u32
+}
+
 /// A crash at a protocol event, in the middle of the node's step.
 fn crash_mid_step(draw: &mut Draw, run: Span) -> Line {
     let is_client_kind = |kind: &MessageKind| matches!(kind, MessageKind::Request | MessageKind::Response);
@@ -192,14 +199,13 @@ fn crash_mid_step(draw: &mut Draw, run: Span) -> Line {
         2..=4 => EventKind::Outputs,
         _ => draw.pick(&EventKind::NAMES).0,
     };
-    let nth_max = if event == EventKind::Outputs { 4000 } else { 60 };
     let trigger = Trigger {
         who: if draw.one_in(3) { NodeSelector::Leader } else { NodeSelector::Any },
         event,
         index: None,
         view: None,
         peer: None,
-        nth: draw.log_uniform(1, nth_max) as u32,
+        nth: if event == EventKind::Outputs { nth_event(draw, 1500) } else { draw.log_uniform(1, 30) as u32 },
         before: draw.coin(),
         delay: if draw.one_in(4) { Span(draw.log_uniform_nanos(10_000, 10_000_000)) } else { Span::ZERO },
     };
@@ -218,7 +224,7 @@ fn power_loss_mid_write(draw: &mut Draw, scenario: &Scenario) -> Line {
         index: None,
         view: None,
         peer: None,
-        nth: draw.log_uniform(1, 600) as u32,
+        nth: nth_event(draw, 100),
         before: false,
         delay: Span(draw.log_uniform_nanos(1_000, scenario.disk.latency.1.0)),
     };
@@ -238,7 +244,7 @@ fn power_loss_mid_snapshot(draw: &mut Draw, scenario: &Scenario) -> Line {
         index: None,
         view: None,
         peer: None,
-        nth: draw.log_uniform(1, 32) as u32,
+        nth: draw.log_uniform(1, 15) as u32,
         before: false,
         delay: Span(draw.log_uniform_nanos(1_000, scenario.disk.latency.1.0 * 8)),
     };
@@ -274,6 +280,28 @@ pub(super) fn interrupted_leaders(draw: &mut Draw, scenario: &mut Scenario) {
         };
         scenario.plan.push(Line { condition: Condition::Event(trigger), action });
     }
+}
+
+/// The `Accept` messages for one index are late, and the leader is cut off once a later index is chosen. The next
+/// leader must fill the gap, while the old one still has a batch there, and clients that wait for it.
+pub(super) fn gap(draw: &mut Draw, scenario: &mut Scenario) {
+    let (timeout, index) = (scenario.cluster.options.election_timeout.0, draw.range(4, 12));
+    let effect = Delivery::Delay(Span(draw.log_uniform_nanos(timeout * 2, timeout * 4)));
+    for node in scenario.cluster.members() {
+        let (kind, view) = (Some(MessageKind::Accept), Some(View { round: 1, node }));
+        scenario.overrides.push(Override::Message {
+            from: None,
+            to: None,
+            kind,
+            view,
+            index: Some(index),
+            nth: None,
+            effect,
+        });
+    }
+    let fault_duration = Some(Span(draw.log_uniform_nanos(timeout * 2, timeout * 3))).into();
+    let condition = when(NodeSelector::Any, EventKind::Chooses, Some(index + 1), 1, 0);
+    scenario.plan.push(Line { condition, action: Isolate { node: Target::It, fault_duration }.into() });
 }
 
 /// Sometimes wipes the disk of a non-stable member. That member never votes again.
@@ -388,6 +416,7 @@ pub(super) fn late_replies(draw: &mut Draw, scenario: &mut Scenario) {
         effect: Delivery::Duplicate(copy_delay),
     });
     if scenario.cluster.nodes > 1 {
+        scenario.run = scenario.run.max(Span(timeout * 10));
         interrupted_leaders(draw, scenario);
     }
 }

@@ -79,6 +79,7 @@ mod tests {
         "known_members",
         "session_ttl",
         "client_retry",
+        "client_backoff",
         "client_deadline",
         "heartbeat",
         "election_timeout",
@@ -129,7 +130,7 @@ mod tests {
     #[ignore = "nightly"]
     fn seeds_cover_limits_of_all_numeric_settings() {
         let mut runs = [0; COUNT];
-        (0..2000).for_each(|seed| covered(&generate(Profile::Swarm, seed)).for_each(|limit| runs[limit] += 1));
+        (0..2000).for_each(|seed| covered(&generate(Profile::Service, seed)).for_each(|limit| runs[limit] += 1));
         let rare: Vec<(String, i32)> = names().zip(runs).filter(|(_, runs)| *runs < 7).collect();
         assert!(rare.is_empty(), "{rare:?}");
     }

@@ -8,9 +8,9 @@ use crate::scenario::{
 };
 use iosdb_core::{NodeId, Span, Time};
 
-/// Draws a partition. With probability 1/8 it has no end of its own: it lasts until the liveness phase, the final phase
-/// of a run, which heals only the links among the scenario's stable members. Any other partition is temporary, and with
-/// probability 1/4 it occurs several times.
+/// Draws a partition. With probability 1/16 it has no end of its own: it lasts until the liveness phase, the final
+/// phase of a run, which heals only the links among the scenario's stable members. Any other partition is temporary,
+/// and with probability 1/4 it occurs several times.
 pub(crate) fn partition(draw: &mut Draw, nodes: u8, duration: Span) -> Action {
     let fault_duration = fault_duration(draw, duration);
     let mut endpoints: Vec<Endpoint> = (0..nodes).map(|node| Endpoint::Node(NodeId(node))).collect();
@@ -37,7 +37,7 @@ pub(crate) fn partition(draw: &mut Draw, nodes: u8, duration: Span) -> Action {
 }
 
 fn fault_duration(draw: &mut Draw, duration: Span) -> FaultDuration {
-    if draw.one_in(8) {
+    if draw.one_in(16) {
         return FaultDuration::default();
     }
     if !draw.one_in(4) {

@@ -1,11 +1,11 @@
 //! `generate(seed) -> Scenario`: random scenarios, by swarm testing (Groce et al. 2012).
 //!
-//! Each seed switches every kind of fault off with probability one half, so that some runs see many faults of a single
+//! Each seed switches a random share of the kinds of faults off, so that some runs see many faults of a single
 //! kind and others see many kinds together. Fault rates are drawn log-uniformly. Sizes and options favour tiny
 //! limits (a window of 1, batches of 1, segments of a few KiB), because those tend to expose bookkeeping bugs.
 //!
 //! The generator uses `rand_chacha` with one sequence for each seed. `--seed N` reproduces a scenario only within one
-//! git commit, whereas a scenario *file* keeps its meaning permanently.
+//! git commit, whereas a scenario *file* does not depend on the generator.
 
 mod buggify;
 mod changes;
@@ -24,6 +24,8 @@ mod lowered_limits;
 mod operators;
 mod overload;
 mod points;
+mod profile;
+mod protocol;
 mod rare;
 mod repairs;
 mod single_faults;
@@ -33,12 +35,12 @@ mod users;
 
 use crate::scenario::{Action, Cluster, Liveness, Order, Reach, Scenario, Workload};
 use changes::changes;
-use cluster::{clocks, cluster, disk, links, workload};
+use cluster::{clocks, cluster, disk, has_shipped_modes, links, pipeline, workload};
 use contested_index::contested_index;
 pub(crate) use draw::Draw;
 use draw::Substream;
 use faults::{
-    corrupt_segment, exceed_fault_budget, late_replies, lease, liveness, lying_disk, plan, restore_old_disk_copy,
+    corrupt_segment, exceed_fault_budget, gap, late_replies, lease, liveness, lying_disk, plan, restore_old_disk_copy,
     wipe_non_stable_member,
 };
 use handovers::handovers;
@@ -46,73 +48,36 @@ use iosdb_core::{Participant, Span};
 use links::queue_capacity;
 use overload::{add_burst, overloaded};
 use points::faults_at_points;
+pub use profile::Profile;
 use rare::add_rare_fault;
 use repairs::repairs;
 use spared_core::spared_core;
 
-/// The kind of scenarios that a sweep runs.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Profile {
-    /// Every kind of fault, within the limits that the protocol promises to survive.
-    #[default]
-    Swarm,
-    /// Like swarm, with more damage than the protocol promises to survive. Everything served must still be correct.
-    Beyond,
-    /// No faults; checks that a healthy cluster is fast and has no errors.
-    Calm,
-    /// No faults and a large workload, to measure the speed of the simulator.
-    Perf,
-    /// Only scenarios with tight resources and a load that exceeds them.
-    Overload,
-    /// Only scenarios in which all links, disks or processors are slow.
-    Slow,
-}
-
-impl Profile {
-    /// All profiles with their names.
-    pub const NAMES: [(Profile, &'static str); 6] = [
-        (Profile::Swarm, "swarm"),
-        (Profile::Beyond, "beyond"),
-        (Profile::Calm, "calm"),
-        (Profile::Perf, "perf"),
-        (Profile::Overload, "overload"),
-        (Profile::Slow, "slow"),
-    ];
-
-    /// The name on the command line.
-    pub fn name(self) -> &'static str {
-        Self::NAMES.iter().find(|(profile, _)| *profile == self).expect("every profile has a name").1
-    }
-}
-
 /// One seed out of this many varies a scenario of the corpus.
-const VARIATION_ONE_IN: u64 = 12;
+const VARIATION_ONE_IN: u64 = 24;
 /// One seed out of this many has the default settings, unless its cluster is built for overload.
-const DEFAULT_SETTINGS_ONE_IN: u64 = 16;
+const DEFAULT_SETTINGS_ONE_IN: u64 = 12;
 /// One seed out of this many has tight resources.
-const OVERLOAD_ONE_IN: u64 = 6;
+const OVERLOAD_ONE_IN: u64 = 10;
 /// One seed out of this many is slow for its whole run.
-const SLOW_ONE_IN: u64 = 40;
+const SLOW_ONE_IN: u64 = 80;
+
+/// During an election, a client with the shipped backoff causes more events than all members.
+const SLOW_BACKOFF: Span = Span::millis(50);
 
 pub fn generate(profile: Profile, seed: u64) -> Scenario {
     let mut draw = Draw::new(seed);
     let scenario = match profile {
-        Profile::Swarm if is_variation(seed) => corpus::variation(&mut draw, seed),
-        Profile::Swarm if Draw::substream(seed, Substream::SlowCluster).one_in(SLOW_ONE_IN) => {
+        Profile::Mixed => return generate(profile.of_seed(seed), seed),
+        Profile::Protocol => protocol::protocol(&mut draw, seed),
+        Profile::Service if is_variation(seed) => corpus::variation(&mut draw, seed),
+        Profile::Service if Draw::substream(seed, Substream::SlowCluster).one_in(SLOW_ONE_IN) => {
             slow::slow_cluster(&mut draw, seed)
         }
         Profile::Slow => slow::slow_cluster(&mut draw, seed),
-        Profile::Swarm => {
-            let mut scenario = swarm_or_overload(&mut draw, seed, false);
-            // A calm stretch ends a run with timed failovers and a long period without faults. A run with a `load`
-            // fault gets no calm stretch, because the time to make progress after the load depends on the backlog, not
-            // on election timeouts.
-            let has_load = scenario.plan.iter().any(|line| matches!(line.action, Action::Load(_)));
-            // A run with users gets none either, because a denied write would be mistaken for the end of a failover.
-            scenario.has_calm_stretch = scenario.liveness != Liveness::Off && !has_load && !scenario.workload.users;
-            // The times of failovers are those of clients that reach every member.
-            scenario.has_calm_stretch &= scenario.cluster.reach == Reach::All;
-            scenario
+        Profile::Service => {
+            let scenario = swarm_or_overload(&mut draw, seed, false);
+            Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && draw.one_in(3), ..scenario }
         }
         Profile::Beyond => {
             let mut scenario = swarm_or_overload(&mut draw, seed, false);
@@ -121,9 +86,9 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
         }
         Profile::Overload => swarm_or_overload(&mut draw, seed, true),
         Profile::Calm => {
-            let cluster = cluster(&mut draw, &mut Draw::substream(seed, Substream::ByteLimits));
+            let cluster = cluster(&mut draw, seed);
             let run = Scenario::default().run;
-            let workload = workload(&mut draw, &cluster, run);
+            let workload = workload(&mut draw, &cluster, run, 100);
             Scenario { cluster, workload, seed, run, ..Scenario::default() }
         }
         Profile::Perf => Scenario {
@@ -143,11 +108,22 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
     Scenario { is_generated: true, ..scenario }
 }
 
+/// A calm stretch ends a run with timed failovers and a long period without faults.
+fn allows_calm_stretch(scenario: &Scenario) -> bool {
+    scenario.liveness != Liveness::Off
+        // After a load, the time to make progress depends on the backlog, not on election timeouts.
+        && !scenario.plan.iter().any(|line| matches!(line.action, Action::Load(_)))
+        // A denied write would be mistaken for the end of a failover.
+        && !scenario.workload.users
+        // The times of failovers are those of clients that reach every member.
+        && scenario.cluster.reach == Reach::All
+}
+
 fn swarm_or_overload(draw: &mut Draw, seed: u64, needs_load: bool) -> Scenario {
     let mut substream = Draw::substream(seed, Substream::Overload);
     let has_load = substream.one_in(OVERLOAD_ONE_IN) || needs_load;
     // A load comes either in a cluster that is built for it, or as a burst in any other scenario.
-    let is_overloaded = has_load && !substream.one_in(3);
+    let is_overloaded = has_load && substream.range(1, 6) <= if needs_load { 4 } else { 2 };
     let mut scenario = if is_overloaded { overloaded(draw, seed) } else { swarm(draw, seed) };
     let limits_draw = &mut Draw::substream(seed, Substream::LoweredLimits);
     if !is_overloaded && has_default_settings(seed) {
@@ -195,6 +171,8 @@ fn limit_reach(draw: &mut Draw, scenario: &mut Scenario) {
 pub(crate) struct FaultKinds {
     /// No faults at all.
     pub calm: bool,
+    /// The leader has a lease, which is attacked.
+    pub lease: bool,
     pub links: bool,
     pub client_links: bool,
     pub partitions: bool,
@@ -212,6 +190,10 @@ pub(crate) struct FaultKinds {
     pub full_disks: bool,
     /// Bit rot: data on a disk is corrupted.
     pub rot: bool,
+    /// A disk may be wiped, lie about syncs, or be replaced by an old copy.
+    pub data_loss: bool,
+    /// The configuration may change.
+    pub changes: bool,
     /// Clocks run slightly fast or slow.
     pub clocks: bool,
     /// A member's disk or links are slow for a while.
@@ -231,86 +213,129 @@ pub(crate) struct FaultKinds {
 
 fn swarm(draw: &mut Draw, seed: u64) -> Scenario {
     let calm = draw.one_in(16);
-    let has_lease = draw.one_in(3) && !has_default_settings(seed);
-    let kinds = fault_kinds(draw, calm, has_lease);
-    let mut cluster = cluster(draw, &mut Draw::substream(seed, Substream::ByteLimits));
+    let has_lease = draws_lease(draw, seed) && !has_default_settings(seed);
+    let kinds = fault_kinds(draw, if calm { Eighths::NONE } else { Eighths::SERVICE }, has_lease);
+    let mut cluster = cluster(draw, seed);
     if has_default_settings(seed) {
         cluster = cluster.with_default_settings();
+        // Each start scans segments of the shipped size, which triples the cost of a run.
+        if draw.one_in(4) {
+            cluster.options.journal = Default::default();
+        }
     }
-    let timeout = cluster.options.election_timeout;
-    let run = Span(draw.log_uniform_nanos(Span::millis(800).0, Span::millis(4000).0));
-    let mut scenario = Scenario {
-        seed,
-        network: links(draw, timeout, kinds.links),
-        client_network: links(draw, timeout, kinds.client_links),
-        disk: disk(draw, timeout, kinds.disks),
-        workload: workload(draw, &cluster, run),
-        run,
-        cluster,
-        ..Scenario::default()
-    };
-    if kinds.clocks {
-        scenario.clocks = clocks(draw, scenario.cluster.nodes);
+    let run = Span(draw.log_uniform_nanos(Span::millis(1000).0, Span::millis(2400).0));
+    let ops = draw.log_uniform(25, 199);
+    let mut scenario =
+        Scenario { seed, workload: workload(draw, &cluster, run, ops), run, cluster, ..Scenario::default() };
+    draw_machines(draw, &kinds, &mut scenario);
+    if draw.coin() {
+        pipeline(draw, &mut scenario);
     }
     limits::set_boundary_values(&mut Draw::substream(seed, Substream::Limits), &mut scenario);
     clients::add_clients(seed, calm, &mut scenario);
-    plan(draw, &kinds, &mut scenario);
-    extend_timeouts(&mut scenario, kinds.slow || kinds.order);
-    if has_lease {
-        lease(draw, &mut scenario);
+    let (cluster, upgrade_draw) = (&mut scenario.cluster, &mut Draw::substream(seed, Substream::Upgrades));
+    (cluster.upgrades, cluster.wall_clocks) = (upgrade_draw.one_in(8), !upgrade_draw.one_in(4));
+    cluster.capacities = upgrade_draw.coin();
+    if draw.coin() {
+        cluster.client_backoff = SLOW_BACKOFF;
+    }
+    add_faults(draw, &kinds, &mut scenario);
+    scenario
+}
+
+/// Leader leases are not among the shipped modes.
+fn draws_lease(draw: &mut Draw, seed: u64) -> bool {
+    draw.coin() && !has_shipped_modes(seed)
+}
+
+/// Draws the properties of links, disks and clocks.
+fn draw_machines(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
+    let timeout = scenario.cluster.options.election_timeout;
+    scenario.network = links(draw, timeout, kinds.links);
+    scenario.client_network = links(draw, timeout, kinds.client_links);
+    scenario.disk = disk(draw, timeout, kinds.disks);
+    if kinds.clocks {
+        scenario.clocks = clocks(draw, scenario.cluster.nodes);
+    }
+}
+
+/// Plans the faults and the changes of the configuration, and fits the timeouts to them.
+fn add_faults(draw: &mut Draw, kinds: &FaultKinds, scenario: &mut Scenario) {
+    let (seed, calm) = (scenario.seed, kinds.calm);
+    plan(draw, kinds, scenario);
+    extend_timeouts(scenario, kinds.slow || kinds.order);
+    if kinds.lease {
+        lease(draw, scenario);
     }
     scenario.liveness = liveness(draw, &scenario.cluster);
-    corrupt_messages(draw, &kinds, &mut scenario);
+    corrupt_messages(draw, kinds, scenario);
     let mut substream = Draw::substream(seed, Substream::NonStableMember);
-    if !calm {
-        wipe_non_stable_member(&mut substream, &mut scenario);
-        data_loss_faults(seed, &mut scenario);
+    if kinds.data_loss {
+        wipe_non_stable_member(&mut substream, scenario);
+        data_loss_faults(seed, scenario);
     }
-    short_queues(draw, &kinds, &mut scenario);
-    // These draws change the cluster settings, so they come before the dry run that `faults_at_points` makes.
-    let upgrade_draw = &mut Draw::substream(seed, Substream::Upgrades);
-    (scenario.cluster.upgrades, scenario.cluster.wall_clocks) = (upgrade_draw.one_in(8), !upgrade_draw.one_in(4));
-    scenario.cluster.capacities = upgrade_draw.coin();
-    limits::keep_snapshots_short(&mut scenario);
-    match draw.range(0, 7) {
-        0 if !calm => faults_at_points(draw, &mut scenario),
-        1 if !calm => late_replies(draw, &mut scenario),
+    short_queues(draw, kinds, scenario);
+    limits::keep_snapshots_short(scenario);
+    match draw.range(0, 15) {
+        0 if !calm => faults_at_points(draw, scenario),
+        1 | 2 if !calm => late_replies(draw, scenario),
         _ => {}
     }
     if !calm {
-        targeted_faults(&mut substream, seed, &mut scenario);
+        targeted_faults(&mut substream, seed, scenario);
     }
     if scenario.order != Order::Independent {
         // The `order` directive delays messages for the whole run, so heartbeats alone would fill a tiny queue.
         scenario.network.queue = scenario.network.queue.max(4);
     }
-    plan_changes(seed, calm, &mut scenario);
-    scenario
+    if kinds.changes || calm {
+        plan_changes(seed, calm, scenario);
+    }
 }
 
-fn fault_kinds(draw: &mut Draw, calm: bool, has_lease: bool) -> FaultKinds {
-    let mut draw_enabled = || draw.coin() && !calm;
+/// In how many of eight seeds a kind of fault is on. With many kinds at once, a cluster hardly ever has a leader, and
+/// most of its faults hit nothing.
+#[derive(Clone, Copy)]
+struct Eighths {
+    /// Crashes, power losses and partitions.
+    main: u64,
+    /// Faults that are aimed at the protocol or the journal, and changes of the configuration.
+    aimed: u64,
+    other: u64,
+}
+
+impl Eighths {
+    const NONE: Self = Self { main: 0, aimed: 0, other: 0 };
+    const SERVICE: Self = Self { main: 6, aimed: 3, other: 3 };
+    const PROTOCOL: Self = Self { main: 6, aimed: 2, other: 1 };
+}
+
+fn fault_kinds(draw: &mut Draw, Eighths { main, aimed, other }: Eighths, lease: bool) -> FaultKinds {
+    let mut is_on = |eighths| draw.range(1, 8) <= eighths;
     FaultKinds {
-        calm,
-        links: draw_enabled(),
-        client_links: draw_enabled(),
-        partitions: draw_enabled(),
-        interrupted_leaders: draw_enabled(),
-        processes: draw_enabled(),
-        power: draw_enabled(),
-        crash_mid_step: draw_enabled(),
-        pauses: draw_enabled(),
-        disks: draw_enabled(),
-        disk_errors: draw_enabled() && draw_enabled(),
-        full_disks: draw_enabled() && draw_enabled(),
-        rot: draw_enabled(),
-        clocks: draw_enabled(),
-        slow: draw_enabled(),
-        clients: draw_enabled(),
-        clogs: draw_enabled(),
-        clock_jumps: draw_enabled() && !has_lease,
-        order: draw_enabled() && !has_lease,
-        queues: draw_enabled() && !has_lease,
+        calm: main == 0,
+        lease,
+        links: is_on(aimed),
+        client_links: is_on(other),
+        partitions: is_on(main),
+        interrupted_leaders: is_on(aimed),
+        processes: is_on(main),
+        power: is_on(main),
+        crash_mid_step: is_on(aimed),
+        pauses: is_on(other),
+        disks: is_on(other),
+        disk_errors: is_on(other) && is_on(4),
+        full_disks: is_on(other) && is_on(4),
+        rot: is_on(aimed),
+        data_loss: is_on(other * 3),
+        changes: is_on(aimed + other + 1),
+        clocks: is_on(other),
+        slow: is_on(other),
+        clients: is_on(other),
+        clogs: is_on(other),
+        clock_jumps: is_on(other) && !lease,
+        order: is_on(other) && is_on(4) && !lease,
+        queues: is_on(other) && !lease,
     }
 }
 
@@ -326,10 +351,11 @@ fn data_loss_faults(seed: u64, scenario: &mut Scenario) {
 fn targeted_faults(rare_draw: &mut Draw, seed: u64, scenario: &mut Scenario) {
     for (substream, one_in, add_faults) in [
         (Substream::Repairs, 12, repairs as fn(&mut Draw, &mut Scenario)),
-        (Substream::Handovers, 6, handovers),
+        (Substream::Handovers, 8, handovers),
         (Substream::ContestedIndex, 40, contested_index),
+        (Substream::Gap, 16, gap),
         (Substream::SlowPeriod, 20, slow::add_slow_period),
-        (Substream::Buggify, 4, buggify::buggify),
+        (Substream::Buggify, 6, buggify::buggify),
     ] {
         let mut draw = Draw::substream(seed, substream);
         if draw.one_in(one_in) {
@@ -342,18 +368,15 @@ fn targeted_faults(rare_draw: &mut Draw, seed: u64, scenario: &mut Scenario) {
     // `spared_core` removes the faults that would reach the stable members (those that must keep working), so it comes
     // last.
     let mut draw = Draw::substream(seed, Substream::SparedStableMembers);
-    if draw.one_in(12) && !rare::has_long_timeouts(scenario) {
+    if draw.one_in(24) && !rare::has_long_timeouts(scenario) {
         spared_core(&mut draw, scenario);
     }
 }
 
-/// Half of all seeds plan changes of the configuration. Some of those runs have no leader when a change is requested,
-/// so just over a third of all seeds commit one to three changes. In the other half, about a third of the seeds with
-/// faults get a combination of changes, transfers and repairs that overlap in time. Changes are drawn last, because
-/// they must be compatible with the rest of the scenario.
+/// Plans changes of the configuration, or a combination of changes, transfers and repairs that overlap in time, or
+/// neither. Changes are drawn last, because they must be compatible with the rest of the scenario.
 fn plan_changes(seed: u64, calm: bool, scenario: &mut Scenario) {
     let mut draw = Draw::substream(seed, Substream::Changes);
-    // The share is slightly above half, to make up for the seeds built by `overloaded`, most of which have no change.
     if draw.range(1, 16) <= 9 {
         changes(&mut draw, scenario, calm);
     } else if !calm && scenario.cluster.nodes > 1 && !rare::has_long_timeouts(scenario) && draw.one_in(3) {
@@ -419,7 +442,7 @@ pub(super) mod tests {
     /// A scenario to which a test adds faults. Some faults bring reads whose clients expect whole replies. So the
     /// generator shortens replies only after it has added all faults, and this function takes that back.
     pub(super) fn with_whole_replies(seed: u64) -> Scenario {
-        let mut scenario = generate(Profile::Swarm, seed);
+        let mut scenario = generate(Profile::Service, seed);
         for limit in LOWERED.iter().filter(|limit| matches!(limit.cost, Cost::ShortReplies)) {
             let default = Cluster::default().get(limit.key).unwrap();
             scenario.cluster.set(limit.key, &default).unwrap().unwrap();
@@ -462,14 +485,20 @@ pub(super) mod tests {
         check_generated(500);
     }
 
+    #[test]
+    fn most_seeds_have_the_shipped_modes() {
+        let shipped = (0..200).filter(|seed| generate(Profile::Mixed, *seed).cluster.has_shipped_modes()).count();
+        assert!(shipped > 100, "{shipped} of 200");
+    }
+
     fn check_generated(seeds: u64) {
-        for (profile, _) in Profile::NAMES {
+        for &(profile, ..) in Profile::ALL {
             for seed in 0..seeds {
                 let scenario = generate(profile, seed);
                 assert_eq!(check::first_error(&scenario), None, "seed {seed}:\n{scenario}");
                 let disconnects =
                     |line: &Line| matches!(line.action, Action::Crash(_) | Action::CrashAll(_) | Action::Isolate(_));
-                let has_disconnect = profile == Profile::Swarm && scenario.plan.iter().any(disconnects);
+                let has_disconnect = profile == Profile::Service && scenario.plan.iter().any(disconnects);
                 assert!(!has_disconnect || !rare::has_long_timeouts(&scenario), "seed {seed}:\n{scenario}");
                 let text = scenario.to_string();
                 assert_eq!(text.parse(), Ok(scenario.clone()), "seed {seed}:\n{text}");
@@ -496,7 +525,7 @@ pub(super) mod tests {
     fn a_third_of_all_seeds_commit_one_to_three_changes() {
         const SEEDS: u64 = 600;
         let mut world = crate::world::World::default();
-        let changes = |seed| world.run(&generate(Profile::Swarm, seed)).counters.get(Counter::ChangesCommitted);
+        let changes = |seed| world.run(&generate(Profile::Service, seed)).counters.get(Counter::ChangesCommitted);
         let runs = (0..SEEDS).map(changes).filter(|changes| (1..=3).contains(changes)).count() as u64;
         assert!(runs * 3 >= SEEDS, "{runs} of {SEEDS}");
     }
@@ -644,7 +673,7 @@ pub(super) mod tests {
     #[test]
     #[ignore = "nightly"]
     fn seeds_cover_all_sizes_quorum_systems_and_actions() {
-        let scenarios: Vec<Scenario> = (0..500).map(|seed| generate(Profile::Swarm, seed)).collect();
+        let scenarios: Vec<Scenario> = (0..500).map(|seed| generate(Profile::Service, seed)).collect();
         for nodes in 1..=7 {
             assert!(scenarios.iter().any(|scenario| scenario.cluster.nodes == nodes), "{nodes} nodes");
         }

@@ -6,7 +6,7 @@
 use super::{
     clients::add_clients,
     cluster::{cluster, links},
-    draw::{Draw, Substream},
+    draw::Draw,
     fault_kinds,
     faults::plan,
 };
@@ -107,7 +107,7 @@ pub(super) fn overloaded(draw: &mut Draw, seed: u64) -> Scenario {
 
 /// A cluster with any replication mode, whose window, queues, log and timeouts leave room for the load.
 fn cluster_for_overload(draw: &mut Draw, seed: u64) -> Cluster {
-    let drawn = cluster(draw, &mut Draw::substream(seed, Substream::ByteLimits));
+    let drawn = cluster(draw, seed);
     let Options { heartbeat, election_timeout, explicit_commit, thrifty, participant, delegate, .. } = drawn.options;
     let mut cluster = Cluster {
         nodes: *draw.pick(&[3, 3, 3, 4, 5]),
@@ -122,6 +122,7 @@ fn cluster_for_overload(draw: &mut Draw, seed: u64) -> Cluster {
         cluster.quorum = QuorumSpec::Fixed(draw.range(2, cluster.nodes.into()) as i64);
     }
     let options = &mut cluster.options;
+    options.elect_at_bootstrap = drawn.options.elect_at_bootstrap;
     (options.heartbeat, options.election_timeout) = (heartbeat, election_timeout);
     (options.explicit_commit, options.thrifty, options.participant) = (explicit_commit, thrifty, participant);
     options.delegate = if draw.coin() { delegate } else { options.delegate };
@@ -176,7 +177,7 @@ fn fault_under_load(draw: &mut Draw, scale: Scale, midway: Span, scenario: &mut 
 }
 
 fn usual_faults(draw: &mut Draw, scenario: &mut Scenario) {
-    let mut kinds = fault_kinds(draw, false, false);
+    let mut kinds = fault_kinds(draw, super::Eighths::SERVICE, false);
     // These two last for the whole run, so the overload oracles could not judge it.
     (kinds.links, kinds.order) = (draw.one_in(5), draw.one_in(8));
     let Links { bandwidth, buffer, delay, .. } = scenario.network;

@@ -38,12 +38,12 @@ fn crashes(random: &mut RandomFaults<'_>) {
     }
 }
 
-/// A crash, a stop, or a leadership transfer. If only one node goes down, then with probability 1/8 no restart is
+/// A crash, a stop, or a leadership transfer. If only one node goes down, then with probability 1/16 no restart is
 /// scheduled. The node then stays down permanently, unless it is a stable member (one that must work in the liveness
 /// phase). A stable member stays down only until that phase begins.
 fn crash(draw: &mut Draw, cluster: &Cluster, power: Power, duration: Span) -> Action {
     let nodes = cluster.nodes;
-    let duration = if draw.one_in(8) { None } else { Some(duration) };
+    let duration = if draw.one_in(16) { None } else { Some(duration) };
     if draw.one_in(6) {
         CrashAll { power, restart_after: duration.or(Some(Span::millis(50))) }.into()
     } else if draw.one_in(4) {

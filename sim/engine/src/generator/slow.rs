@@ -3,10 +3,11 @@
 use super::{
     cluster::{cluster, workload},
     combinations::add,
-    draw::{Draw, Substream},
+    draw::Draw,
     extend_timeouts,
 };
 use crate::{
+    choice::round_to_two_digits,
     oracles::availability::Tolerance,
     scenario::{
         Cluster, FaultDuration, Flap, Liveness, Scenario, Target,
@@ -17,9 +18,9 @@ use iosdb_core::Span;
 
 /// A cluster that stays slow for longer than the promised bounds, and loses its leader meanwhile.
 pub(super) fn slow_cluster(draw: &mut Draw, seed: u64) -> Scenario {
-    let mut cluster = cluster(draw, &mut Draw::substream(seed, Substream::ByteLimits));
+    let mut cluster = cluster(draw, seed);
     if draw.coin() {
-        cluster = Cluster { nodes: *draw.pick(&[3, 5]), ..Cluster::minimal() }.with_default_settings();
+        cluster = Cluster { nodes: *draw.pick(&[3, 5]), ..Cluster::default() };
     }
     let timeout = cluster.options.election_timeout;
     let mut scenario = Scenario { seed, cluster, run: Span::FOREVER, ..Scenario::default() };
@@ -43,7 +44,8 @@ pub(super) fn slow_cluster(draw: &mut Draw, seed: u64) -> Scenario {
     }
     let cluster = &mut scenario.cluster;
     (cluster.client_retry, cluster.client_deadline, cluster.session_ttl) = (step, step.times(8), step.times(16));
-    scenario.workload = workload(draw, &scenario.cluster, scenario.run);
+    let ops = draw.log_uniform(16, 300);
+    scenario.workload = workload(draw, &scenario.cluster, scenario.run, ops);
     scenario.liveness = Liveness::Core { nodes: Vec::new(), within: Span::secs(30) + step.times(8) };
     extend_timeouts(&mut scenario, true);
     scenario
@@ -64,7 +66,7 @@ fn slow_members(draw: &mut Draw, scenario: &mut Scenario, start: u64, duration: 
     let slowest = draw.log_uniform_nanos(timeout / 6, longest).min(duration.map_or(u64::MAX, |duration| duration.0));
     let quickest = slowest / draw.pick(&[1, 1, 2, 20]);
     for node in scenario.cluster.members() {
-        let by = Span(draw.range(quickest, slowest));
+        let by = Span(round_to_two_digits(draw.range(quickest, slowest)));
         add(scenario, start, SlowDown { node: Target::Node(node), what, by, fault_duration: duration.into() });
     }
 }
@@ -76,7 +78,7 @@ fn slow_processors(draw: &mut Draw, scenario: &mut Scenario, start: u64) {
     let flap = Flap { times: 200, gap: Span(draw.uniform_nanos(pause / 8, pause)) };
     let (fault_duration, spread) = (FaultDuration { time: Some(Span(pause)), flap: Some(flap) }, draw.range(0, 1));
     for node in scenario.cluster.members() {
-        let at = start + draw.range(1, pause) * spread;
+        let at = start + draw.uniform_nanos(1, pause) * spread;
         add(scenario, at, Pause { node: Target::Node(node), fault_duration });
     }
 }

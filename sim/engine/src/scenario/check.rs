@@ -145,6 +145,10 @@ fn cluster(cluster: &Cluster) -> Result<(), String> {
         "segment_bytes: at most 67108864, because simulated disks are in memory".into()
     })?;
     require(cluster.client_retry > Span::ZERO, || "client_retry must be longer than zero".into())?;
+    let backoff_max = cluster.client_options().backoff_max;
+    require((Span(1)..=backoff_max).contains(&cluster.client_backoff), || {
+        format!("client_backoff is not within 1ns to {backoff_max}")
+    })?;
     cluster.client_options().check().map_err(|error| error.to_string())?;
     require(cluster.client_deadline >= cluster.client_retry, || {
         "client_deadline must not be below client_retry".into()

@@ -35,6 +35,7 @@ impl Default for Cluster {
             reach: Reach::All,
             quick_start: client.takes_offers,
             client_retry: client.try_timeout,
+            client_backoff: client.backoff_min,
             // The default of `ios --timeout`.
             client_deadline: Span::secs(5),
             client_in_flight: client.in_flight_max,
@@ -69,9 +70,11 @@ impl Cluster {
         }
     }
 
-    /// The same machines and clients, with every setting of members as shipped, even the size of segments.
+    /// The same machines and clients, with every setting of members as shipped, except for the size of segments.
     pub(crate) fn with_default_settings(&self) -> Self {
         let Self { quorum, window, lease, session_ttl, history_bytes, .. } = Self::default();
+        let JournalOptions { segment_bytes, segment_records, .. } = self.options.journal;
+        let journal = JournalOptions { segment_bytes, segment_records, ..JournalOptions::default() };
         let Self { quota_bytes, store_limits, gateway_limits, retention, .. } = Self::default();
         Self {
             quorum,
@@ -83,10 +86,21 @@ impl Cluster {
             store_limits,
             gateway_limits,
             retention,
-            options: Options::default(),
+            options: Options { journal, ..Options::default() },
             wall_clocks: true,
             capacities: true,
             ..self.clone()
         }
+    }
+
+    /// Whether the cluster starts with three or five members, and differs from the shipped one only in sizes and times.
+    pub(crate) fn has_shipped_modes(&self) -> bool {
+        let modes = |Self { quorum, lease, options, .. }: &Self| {
+            let Options { explicit_commit, thrifty, delegate, participant, participant_read, batch_interval, .. } =
+                *options;
+            let replication = (explicit_commit, thrifty, delegate, batch_interval, options.journal.seal);
+            (quorum.clone(), *lease, participant, participant_read, replication)
+        };
+        matches!(self.nodes - self.spares, 3 | 5) && modes(self) == modes(&Self::default())
     }
 }

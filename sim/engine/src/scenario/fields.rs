@@ -234,6 +234,7 @@ record! { Cluster {
     "wall_clocks" => wall_clocks;
     "capacities" => capacities;
     "client_retry" => client_retry, "When a client tries another member.";
+    "client_backoff" => client_backoff;
     "client_deadline" => client_deadline, "When a client gives up.";
     "heartbeat" => options.heartbeat, "The interval of heartbeats.";
     "election_timeout" => options.election_timeout, "The least silence before an election.";
@@ -377,6 +378,7 @@ record! { Workload {
     "users" => users;
     "shared_keys" => shared_keys;
     "user_limits" => user_limits;
+    "drills" => drills;
     "etcd_clients" => etcd.clients, "The clients that speak etcd's protocol.";
     "etcd_calls" => etcd.calls;
     "etcd_watch_requests" => etcd.watch_requests;

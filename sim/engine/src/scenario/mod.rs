@@ -186,6 +186,8 @@ pub struct Cluster {
     pub quick_start: bool,
     /// The timeout of one attempt of a client. After it, the client retries with another member.
     pub client_retry: Span,
+    /// [`ClientOptions::backoff_min`] of every client.
+    pub client_backoff: Span,
     /// The deadline of an operation. After it, the client ends the operation with the outcome "not done" or "unknown".
     pub client_deadline: Span,
     /// [`ClientOptions::in_flight_max`] of every client.
@@ -211,6 +213,7 @@ impl Cluster {
         ClientOptions {
             credentials: None,
             try_timeout: self.client_retry,
+            backoff_min: self.client_backoff,
             takes_offers: self.quick_start,
             race_after: if self.quick_start { Span(self.client_retry.0.div_ceil(20)) } else { Span::FOREVER },
             in_flight_max: self.client_in_flight,

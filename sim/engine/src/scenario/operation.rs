@@ -217,6 +217,8 @@ pub struct Workload {
     pub shared_keys: bool,
     /// Whether, with `users`, the first client also sets limits, quotas of prefixes, and a short lifetime of tokens.
     pub user_limits: bool,
+    /// Whether the run may end with drills.
+    pub drills: bool,
     pub etcd: EtcdWorkload,
 }
 
@@ -305,6 +307,7 @@ impl Default for Workload {
             users: false,
             shared_keys: false,
             user_limits: false,
+            drills: true,
             etcd: EtcdWorkload::default(),
         }
     }

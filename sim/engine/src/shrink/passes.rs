@@ -294,7 +294,7 @@ fn remove<T>(items: &mut Vec<T>, positions: &[usize]) {
 /// in case one of them causes the failure.
 pub(super) fn tiny_draft(original: &Scenario, number: u64) -> Option<Draft> {
     let checks_liveness = original.expect == Expect::Violation(Oracle::Liveness);
-    let fresh = Scenario { is_generated: false, ..generate(Profile::Swarm, number) };
+    let fresh = Scenario { is_generated: false, ..generate(Profile::Service, number) };
     let mut draft = Draft::of(&fresh);
     for member in (3..fresh.cluster.nodes).rev() {
         draft = draft.without_endpoint('n', member);

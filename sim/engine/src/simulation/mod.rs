@@ -93,7 +93,7 @@ impl Simulation {
     /// the lowest seed.
     #[must_use]
     pub fn find(&self, seeds: Range<u64>) -> Option<FailedRun> {
-        let sweep = Sweep { source: Profile::Swarm.into(), seeds, shard: Shard::WHOLE, jobs: jobs() };
+        let sweep = Sweep { source: Profile::Service.into(), seeds, shard: Shard::WHOLE, jobs: jobs() };
         let failed = AtomicBool::new(false);
         let on_progress = |run_failed| _ = failed.fetch_or(run_failed, Ordering::Relaxed);
         // Threads take seeds in ascending order and finish every seed they start, so no lower failing seed is missed.

@@ -35,7 +35,7 @@ fn a_healthy_cluster_elects_one_leader_and_answers_every_client() {
 fn reused_world_is_deterministic() {
     let mut world = World::default();
     for seed in 0..6 {
-        let scenario = generate(Profile::Swarm, seed);
+        let scenario = generate(Profile::Service, seed);
         let first = run(&scenario);
         assert_eq!(first, world.run(&scenario), "seed {seed} in a reused world");
     }
@@ -62,7 +62,7 @@ fn tracing_does_not_change_the_run_and_accounts_for_messages() {
 #[ignore = "nightly"]
 fn trace_of_faulty_runs_is_ordered_and_does_not_change_them() {
     for seed in 0..12 {
-        let scenario = generate(Profile::Swarm, seed);
+        let scenario = generate(Profile::Service, seed);
         let (traced, trace) = trace_of(&scenario);
         assert_eq!(traced, run(&scenario), "seed {seed}");
         let mut sent = std::collections::BTreeSet::new();
@@ -538,7 +538,7 @@ fn swarm_seeds_inject_every_kind_of_fault() {
     let mut world = World::default();
     let mut never_injected = Vec::new();
     for seed in 0..2000 {
-        let outcome = world.run(&generate(Profile::Swarm, seed));
+        let outcome = world.run(&generate(Profile::Service, seed));
         assert_eq!(outcome.violation, None, "seed {seed}");
         counters.merge(&outcome.counters);
         let faults = counters.iter().filter(|(counter, _)| counter.kind() == crate::outcome::CounterKind::Fault);
@@ -556,7 +556,7 @@ fn swarm_seeds_inject_every_kind_of_fault() {
 #[ignore = "nightly"]
 fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
     let mut world = World::default();
-    let scenarios = (0..).map(|seed| generate(Profile::Swarm, seed));
+    let scenarios = (0..).map(|seed| generate(Profile::Service, seed));
     let mut scenarios = scenarios.filter(|scenario| scenario.liveness != Liveness::Off);
     for nodes in 1..=7_u8 {
         let pairs = (1..=nodes).flat_map(|q2| (nodes + 1 - q2..=nodes).map(move |q1| (q2, q1)));
@@ -629,7 +629,7 @@ fn lease_of_paused_leader_expires() {
 #[test]
 fn runs_refine_the_proved_model_and_the_refinement_check_does_not_change_them() {
     for seed in 0..10 {
-        let scenario = generate(Profile::Swarm, seed);
+        let scenario = generate(Profile::Service, seed);
         let checked = run(&format!("{scenario}refinement on\n").parse().unwrap());
         assert_eq!((checked.violation, checked.digest), (None, run(&scenario).digest), "seed {seed}");
         // A disk that is rolled back ends the check early.

@@ -116,7 +116,7 @@ mod tests {
     #[ignore = "nightly"]
     fn quorums_match_the_core_crate_for_generated_configurations() {
         for seed in 0..1000 {
-            assert_matches_core(&generate(Profile::Swarm, seed).cluster.configuration().unwrap());
+            assert_matches_core(&generate(Profile::Service, seed).cluster.configuration().unwrap());
         }
     }
 }

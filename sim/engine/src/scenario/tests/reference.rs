@@ -46,7 +46,7 @@ fn settings<R: Record>(title: &str) -> String {
 
 /// The settings in which a scenario differs from a real member, with the member's values.
 fn real_sizes() -> Vec<String> {
-    Cluster::default().with_default_settings().settings()
+    Cluster { options: Options::default(), ..Cluster::default() }.settings()
 }
 
 #[test]

@@ -68,7 +68,7 @@ const ELECTION_TIMEOUTS_MAX: u64 = 40;
 impl World {
     pub(super) fn run_drills(&mut self) {
         // Drills need the store, so there are none if the members run another service.
-        if self.subject.is_some() {
+        if self.subject.is_some() || !self.scenario.workload.drills {
             return;
         }
         let choose = self.choose;

@@ -1,0 +1,63 @@
+//! The kinds of scenarios that seeds generate.
+
+use super::draw::{Draw, Substream};
+use std::str::FromStr;
+
+/// In a mixed sweep, one seed out of this many is of the profile `service`. Such a seed costs five times as much as one
+/// of `protocol`, so each profile gets half of the processor time.
+const SERVICE_ONE_IN: u64 = 6;
+
+/// A kind of scenario. [`Profile::ALL`] describes each.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Profile {
+    #[default]
+    Mixed,
+    Protocol,
+    Service,
+    Beyond,
+    Calm,
+    Perf,
+    Overload,
+    Slow,
+}
+
+impl Profile {
+    /// All profiles, each with its name and its help text.
+    pub const ALL: &[(Profile, &str, &str)] = &[
+        (Profile::Mixed, "mixed", "Five of six seeds are protocol, the others service"),
+        (Profile::Protocol, "protocol", "Short runs on a few keys, with dense crashes, partitions and lost syncs"),
+        (Profile::Service, "service", "All faults and features: etcd's clients, users, locks, watches, archives"),
+        (Profile::Beyond, "beyond", "More damage than can be survived; checks safety only"),
+        (Profile::Calm, "calm", "No faults"),
+        (Profile::Perf, "perf", "No faults and a large workload, to time the simulator"),
+        (Profile::Overload, "overload", "Tight resources, and a load that exceeds them"),
+        (Profile::Slow, "slow", "All links, disks or processors are slow"),
+    ];
+
+    /// The name on the command line.
+    pub fn name(self) -> &'static str {
+        Self::ALL.iter().find(|(profile, ..)| *profile == self).expect("every profile has a name").1
+    }
+
+    /// The profile that generates the scenario of `seed`. It is never [`Profile::Mixed`].
+    #[must_use]
+    pub fn of_seed(self, seed: u64) -> Self {
+        match self {
+            Profile::Mixed if Draw::substream(seed, Substream::Profile).one_in(SERVICE_ONE_IN) => Profile::Service,
+            Profile::Mixed => Profile::Protocol,
+            profile => profile,
+        }
+    }
+}
+
+impl FromStr for Profile {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let found = Self::ALL.iter().find(|(_, name, _)| *name == text);
+        found.map(|(profile, ..)| *profile).ok_or_else(|| {
+            let names: Vec<&str> = Self::ALL.iter().map(|(_, name, _)| *name).collect();
+            format!("{text:?} is not a profile; profiles are {}", names.join(", "))
+        })
+    }
+}
