@@ -53,7 +53,7 @@ pub mod internals {
     }
     pub mod coverage {
         pub use crate::coverage::{
-            Mark, all,
+            LIFETIMES, Mark, all,
             features::{SENSELESS_PAIRS, pair_names},
         };
     }

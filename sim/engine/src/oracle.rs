@@ -122,6 +122,8 @@ oracles! {
     Resumption = "resumption", "After an overload or a fault, service is soon normal again.",
     Amplification = "amplification", "Bytes sent and logged stay in proportion to the requests.",
     Memory = "memory", "Buffers for peers and clients stay within their budget.",
+    /// Checked at the end of each quiet period of the workload, if that lasts more than ten minutes.
+    Leak = "leak", "The memory and the work of an idle member do not grow with its uptime.",
     /// Every counter and table of a member equals the value recomputed from scratch. The member's disk has no leaked
     /// file, and its status report is true. A watch gets no events without flow-control credit.
     Audit = "audit", "A member's counters and tables equal those computed from scratch.",

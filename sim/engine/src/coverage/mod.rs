@@ -63,6 +63,14 @@ marks! {
     EtcdStreamStalled = "etcd_stream_stalled",
     /// A gateway compacts revisions because of their age.
     CompactedByAge = "compacted_by_age",
+    /// In a run with quiet periods, a session expires while other clients keep theirs.
+    SessionExpired = "session_expired",
+    /// In such a run, a token of an etcd client expires.
+    TokenExpired = "token_expired",
+    /// In such a run, the lease that a gateway has granted for a `Lock` without one expires.
+    DefaultLeaseExpired = "default_lease_expired",
+    /// In such a run, a member frees the snapshot that it has kept in memory for a backup.
+    IdleSnapshotFreed = "idle_snapshot_freed",
     /// Two members lead at once, each in its own view.
     TwoLeaders = "two_leaders",
     /// A new leader has not executed everything that is chosen.
@@ -237,6 +245,17 @@ marks! {
     /// A repeated `Lock` or `Campaign` wins with the key that an earlier call has created.
     EtcdRetryWon = "etcd_retry_won",
 }
+
+/// The ends of lifetimes. Short runs reach some with shortened settings; those of the profile `long` must reach all.
+pub const LIFETIMES: [Mark; 7] = [
+    Mark::SessionExpired,
+    Mark::TokenExpired,
+    Mark::DefaultLeaseExpired,
+    Mark::IdleSnapshotFreed,
+    Mark::RightsOutdated,
+    Mark::EtcdStreamStalled,
+    Mark::CompactedByAge,
+];
 
 /// Marks a situation as reached if the condition holds.
 macro_rules! sometimes {

@@ -97,6 +97,8 @@ mod tests {
         "retention_store_bytes",
         "ops",
         "think",
+        "burst",
+        "quiet",
         "bank_clients",
         "random_clients",
         "archive",

@@ -20,6 +20,7 @@ mod durations;
 mod handovers;
 mod limits;
 mod links;
+mod long;
 mod lowered_limits;
 mod operators;
 mod overload;
@@ -74,6 +75,7 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
         Profile::Service if Draw::substream(seed, Substream::SlowCluster).one_in(SLOW_ONE_IN) => {
             slow::slow_cluster(&mut draw, seed)
         }
+        Profile::Long => long::long(&mut draw, seed),
         Profile::Slow => slow::slow_cluster(&mut draw, seed),
         Profile::Service => {
             let scenario = swarm_or_overload(&mut draw, seed, false);

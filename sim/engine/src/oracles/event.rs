@@ -77,6 +77,8 @@ pub enum Kind<'a> {
     Restored { index: Index, requests: &'a [Bytes] },
     /// Comes a few times in each election timeout. `has_backlog` says whether bytes of a load might be queued.
     Sample { has_backlog: bool },
+    /// A quiet period of the workload is about to end. The member's gateway has these sizes.
+    Rested { id: NodeId, gateway: &'a [(&'static str, usize)] },
     /// A part of the liveness phase begins.
     WorkBegan(&'a Progress),
     WorkDone(&'a Progress),

@@ -23,6 +23,7 @@ pub mod ghost;
 pub mod health;
 mod history_check;
 mod leader_contact;
+pub mod leaks;
 pub mod message_budget;
 pub mod model_check;
 mod overload;
@@ -74,6 +75,7 @@ pub struct Oracles {
     pub changes: requested_changes::RequestedChanges,
     pub repairs: repairs::Repairs,
     message_budget: message_budget::MessageBudget,
+    leaks: leaks::Leaks,
 }
 
 impl Default for Oracles {
@@ -107,6 +109,7 @@ impl Oracles {
             changes: Default::default(),
             repairs: Default::default(),
             message_budget: Default::default(),
+            leaks: Default::default(),
         }
     }
 
@@ -174,6 +177,7 @@ impl Oracles {
         keep(self.changes.observe(&event));
         keep(self.repairs.observe(&event));
         keep(self.message_budget.observe(&event));
+        keep(self.leaks.observe(&event));
         first.map_or(Ok(()), Err)
     }
 }

@@ -25,7 +25,8 @@ impl Retention {
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         let (retention, default) = (event.scenario.cluster.retention, iosdb_gateway::Retention::default());
         match event.kind {
-            _ if retention.time == default.time || retention.store_bytes != default.store_bytes => {}
+            _ if retention.small_bytes == default.small_bytes && retention.time == default.time
+                || retention.store_bytes != default.store_bytes => {}
             Kind::Changed(change) => _ = self.executed_at.insert(change.revision, event.now),
             Kind::EtcdCalled { question: &Question::Compact(revision), .. } => {
                 self.requested.insert(Revision(revision.cast_unsigned()));

@@ -235,6 +235,11 @@ pub(crate) fn skew(scenario: &Scenario, ppm: i32) -> Result<(), String> {
 
 fn workload(scenario: &Scenario) -> Result<(), String> {
     let workload = &scenario.workload;
+    let is_period = |span| (Span::secs(1)..=TIME_MAX).contains(&span);
+    let periods = [workload.burst, workload.quiet];
+    require(periods == [Span::ZERO; 2] || periods.into_iter().all(is_period), || {
+        format!("burst and quiet go together, and each is within 1s to {TIME_MAX}")
+    })?;
     require(workload.ops <= OPERATIONS_MAX, || format!("ops={} is above {OPERATIONS_MAX}", workload.ops))?;
     require(workload.ops == 0 || scenario.cluster.clients > 0, || "operations need at least one client".into())?;
     require((1..=KEYS_MAX).contains(&workload.keys), || {

@@ -361,6 +361,8 @@ record! { Workload {
     "value" => value;
     "think" => think, "A client's pause between requests.";
     "in_flight" => in_flight;
+    "burst" => burst, "With `quiet`: how long clients work at a time.";
+    "quiet" => quiet, "How long clients begin nothing after each burst.";
     "watches" => watches, "The watches of each client.";
     "lockers" => lockers, "The clients that compete for a lock, and write while they hold it.";
     "claim" => claim;

@@ -12,7 +12,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_checker::history;
-use iosdb_core::{Span, message::ReadMode};
+use iosdb_core::{Span, Time, message::ReadMode};
 use iosdb_store::{Keys, Watch};
 use std::fmt;
 
@@ -179,6 +179,9 @@ pub struct Workload {
     pub value: u32,
     /// The pause of a client between two operations.
     pub think: (Span, Span),
+    /// If not zero, clients work for this long, then begin nothing for the time `quiet`, and so on.
+    pub burst: Span,
+    pub quiet: Span,
     /// The maximum number of concurrent operations of a client, up to 64.
     pub in_flight: u8,
     /// The number of watches that each client holds.
@@ -201,7 +204,8 @@ pub struct Workload {
     pub random_clients: u8,
     /// Whether the first client and the random clients undo changes and list locks.
     pub undo: bool,
-    /// If not zero, the first client keeps an archive. All intervals of its follower are derived from this one.
+    /// If not zero, the first client keeps an archive, and polls it at this interval. All intervals of its follower are
+    /// derived from this one. With `burst`, they are the shipped ones.
     pub archive: Span,
     /// Whether that follower and its storage have faults of their own. It then also takes bases often.
     pub archive_faults: bool,
@@ -308,12 +312,33 @@ impl Default for Workload {
             shared_keys: false,
             user_limits: false,
             drills: true,
+            burst: Span::ZERO,
+            quiet: Span::ZERO,
             etcd: EtcdWorkload::default(),
         }
     }
 }
 
 impl Workload {
+    pub fn has_bursts(&self) -> bool {
+        self.burst > Span::ZERO
+    }
+
+    /// The number of bursts in a run, and the length of each. A run without quiet periods is one burst.
+    pub fn bursts(&self, run: Span) -> (u64, Span) {
+        if self.has_bursts() { (run.0.div_ceil((self.burst + self.quiet).0), self.burst) } else { (1, run) }
+    }
+
+    /// When a client's pause ends. Quiet periods do not count towards it.
+    pub fn end_of_pause(&self, now: Time, pause: Span) -> Time {
+        if !self.has_bursts() {
+            return now + pause;
+        }
+        let (burst, period) = (self.burst.0, (self.burst + self.quiet).0);
+        let worked = now.0 / period * burst + (now.0 % period).min(burst) + pause.0;
+        Time((worked / burst).saturating_mul(period)) + Span(worked % burst)
+    }
+
     /// The number of operations that belong to `client`.
     pub fn operation_count(&self, client: u8, clients: u8) -> u32 {
         let (clients, client) = (u32::from(clients), u32::from(client));

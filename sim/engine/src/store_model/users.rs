@@ -50,6 +50,10 @@ fn require(holds: bool, error: AuthError) -> Result<(), AuthError> {
 }
 
 impl Users {
+    pub fn has_expired_token(&self, now: Time) -> bool {
+        self.tokens.values().any(|token| token.end <= now)
+    }
+
     /// A token stays until its end, even if it is no longer valid.
     pub(super) fn next_expiry(&self, now: Time) -> Option<Time> {
         self.tokens.values().map(|token| token.end).filter(|end| *end > now).min()

@@ -90,7 +90,10 @@ impl World {
         if step == Span::ZERO || self.subject.is_some() {
             return;
         }
-        let options = draw_options(&mut random, step, self.scenario.workload.archive_faults);
+        let options = match self.scenario.workload.has_bursts() {
+            true => FollowOptions::default(),
+            false => draw_options(&mut random, step, self.scenario.workload.archive_faults),
+        };
         let archive = Archive { keep_for: options.keep_for, ..Archive::default() };
         self.archiver = Some(Archiver {
             follower: new_follower(options, &archive, Time::ZERO),

@@ -132,7 +132,7 @@ impl World {
         client.operations_generated += 1;
         let pause = self.scenario.workload.think(self.choose, client_id, client.operations_generated);
         let item = Scheduled::BeginOperation { client: client_id, number: client.operations_generated };
-        let at = self.now() + pause;
+        let at = self.scenario.workload.end_of_pause(self.now(), pause);
         self.queue.put(at, Class::Ready, item);
     }
 

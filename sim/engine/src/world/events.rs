@@ -51,6 +51,17 @@ impl World {
             || ends.clone().any(|from| ends.clone().any(|to| is_cut(from, to)))
     }
 
+    fn report_rest_if_due(&mut self) {
+        let workload = &self.scenario.workload;
+        let next_burst = Time((workload.burst + workload.quiet).0 * (self.quiet_periods + 1));
+        if workload.has_bursts() && self.now() + self.timeouts(1) >= next_burst {
+            self.quiet_periods += 1;
+            for id in self.scenario.cluster.members() {
+                self.emit(Kind::Rested { id, gateway: &self.gateway_sizes(id) });
+            }
+        }
+    }
+
     /// Lets the oracles of progress look at the cluster.
     #[inline]
     pub(super) fn sample_if_due(&mut self) {
@@ -58,6 +69,7 @@ impl World {
         if self.oracles.availability.is_sample_due(now) {
             self.emit(Kind::Sample { has_backlog: self.oracles.overload.has_backlog(&self.scenario) });
             self.advance_calm(now);
+            self.report_rest_if_due();
         }
         if self.oracles.overload.is_sample_due(now) && self.phase == Phase::Safety {
             self.emit(Kind::LoadSample { has_fault: self.has_lasting_fault() });

@@ -185,6 +185,8 @@ pub struct World {
     latest_backup: Option<Backup>,
     /// The next audit of a member is due when the run's event count reaches this number.
     next_audit_event: u64,
+    /// The number of quiet periods of the workload that are over.
+    quiet_periods: u64,
     /// For `rebuilding.rs`: a recovery from the disks as they were at the end of the safety phase, without sealing
     /// them first. (No member can start from a sealed disk.)
     unsealed_recovery: Option<Recovery<AnyService>>,
@@ -314,7 +316,7 @@ impl World {
         (self.change_log, self.commands) = (ChangeLog::new(&self.scenario), Default::default());
         (self.logins, self.new_disks, self.etcd) = Default::default();
         (self.backup, self.archiver) = Default::default();
-        (self.latest_backup, self.next_audit_event) = Default::default();
+        (self.latest_backup, self.next_audit_event, self.quiet_periods) = Default::default();
         self.unsealed_recovery = None;
         self.last_message_id = MessageId::default();
         self.outputs.clear();

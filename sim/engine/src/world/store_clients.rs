@@ -70,23 +70,24 @@ impl World {
 
     /// Schedules a client's next request, unless the client has reached its maximum number of requests.
     pub(super) fn schedule_store_request(&mut self, client_id: u8) {
+        let (bursts, burst) = self.scenario.workload.bursts(self.scenario.run);
         let (requests_max, pause_max) = if self.sends_random_requests(client_id) || self.scenario.workload.users {
-            (RANDOM_REQUESTS_MAX, Span(self.scenario.run.0 / RANDOM_REQUESTS_MAX * 2))
+            (RANDOM_REQUESTS_MAX, Span(burst.0 / RANDOM_REQUESTS_MAX * 2))
         } else if client_id < self.scenario.workload.bank_clients {
             (BANK_REQUESTS_MAX, Span::millis(40))
         } else if self.runs_undos(client_id) {
-            (UNDO_CHANCES_MAX, Span(self.scenario.run.0 / UNDO_CHANCES_MAX * 2))
+            (UNDO_CHANCES_MAX, Span(burst.0 / UNDO_CHANCES_MAX * 2))
         } else {
             return;
         };
         let client = &mut self.clients[usize::from(client_id)];
         client.store_client.requests_begun += 1;
         let (incarnation, number) = (client.incarnation, client.store_client.requests_begun);
-        if number <= requests_max + client.undo_client.request_count {
+        if number <= requests_max * bursts + client.undo_client.request_count {
             let pause_max = if client.undo_client.is_busy() { Span::ZERO } else { pause_max };
             let pause = self.choose.span((Span::ZERO, pause_max), Stream::Transfer, &[u64::from(client_id), number]);
             let item = Scheduled::StoreRequest { client: (client_id, incarnation) };
-            self.queue.put(self.now() + pause, Class::Ready, item);
+            self.queue.put(self.scenario.workload.end_of_pause(self.now(), pause), Class::Ready, item);
         }
     }
 

@@ -13,9 +13,10 @@ const JUMP_PERIOD: Span = Span::millis(300);
 impl World {
     /// A member's wall clock, in nanoseconds since 1970. In half of the runs, it is sometimes far off.
     pub(super) fn wall_clock(&self, id: NodeId) -> u64 {
-        let draw = |high, salt| {
-            self.choose.between(0, high, Stream::WallClock, &[id.0.into(), self.now().0 / JUMP_PERIOD.0, salt])
-        };
+        // Each jump makes members compare their clocks, which would leave no period quiet.
+        let period = JUMP_PERIOD.max(self.scenario.workload.quiet);
+        let draw =
+            |high, salt| self.choose.between(0, high, Stream::WallClock, &[id.0.into(), self.now().0 / period.0, salt]);
         let may_be_wrong = !self.is_healed(id) && self.choose.between(0, 1, Stream::WallClock, &[]) == 0;
         let error_max = match draw(15, 0) {
             0 if may_be_wrong => Span::secs(365 * 24 * 3600),

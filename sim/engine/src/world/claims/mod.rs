@@ -190,7 +190,8 @@ impl World {
         self.recipes(client_id).claims_begun += 1;
         let rng_key = [u64::from(client_id), self.recipes(client_id).claims_begun];
         let pause = self.choose.span((Span::ZERO, Span::millis(50)), Stream::Claim, &rng_key);
-        self.schedule_claim_step(client_id, pause, ClaimStep::Begin);
+        let at = self.scenario.workload.end_of_pause(self.now(), pause);
+        self.schedule_claim_step(client_id, at.since(self.now()), ClaimStep::Begin);
     }
 
     fn schedule_claim_step(&mut self, client_id: u8, after: Span, step: ClaimStep) {

@@ -18,7 +18,7 @@ use iosdb_core::{
     message::{Admin, Body, ClientResponse, Refusal, RequestKey, Storage},
     service::Service,
 };
-use iosdb_gateway::{Gateway, Limits, MemberStatus, Retention};
+use iosdb_gateway::{Gateway, MemberStatus, Retention};
 use std::collections::BTreeMap;
 
 pub use crate::oracles::view::is_gateway;
@@ -42,8 +42,11 @@ impl World {
         let create = || {
             let incarnation = self.processes[usize::from(id.0)].incarnation;
             let seed = self.choose.u64(Stream::Etcd, &[u64::from(id.0), u64::from(incarnation)]);
-            let progress_interval = self.scenario.cluster.options.election_timeout.times(2);
-            let mut limits = Limits { progress_interval, ..self.scenario.cluster.gateway_limits };
+            let mut limits = self.scenario.cluster.gateway_limits;
+            // Only a run with quiet periods waits for the shipped interval.
+            if !self.scenario.workload.has_bursts() {
+                limits.progress_interval = self.scenario.cluster.options.election_timeout.times(2);
+            }
             if let bytes @ 1.. = self.scenario.workload.etcd.buffer_bytes {
                 limits.watch_credit_bytes = limits.watch_credit_bytes.min(bytes);
                 limits.unread_bytes_max = limits.unread_bytes_max.min(bytes as usize);
@@ -57,6 +60,11 @@ impl World {
             SimGateway { gateway, timer: Timer::default(), deadlines: BTreeMap::new() }
         };
         &mut self.etcd.gateways.entry(id).or_insert_with(create).gateway
+    }
+
+    pub(in crate::world) fn gateway_sizes(&self, id: NodeId) -> Vec<(&'static str, usize)> {
+        let Some(SimGateway { gateway, .. }) = self.etcd.gateways.get(&id) else { return Vec::new() };
+        vec![("connections", gateway.connections()), ("watches", gateway.watches()), ("memory", gateway.memory() >> 10)]
     }
 
     fn local_time(&mut self, id: NodeId) -> Time {

@@ -11,6 +11,7 @@ use crate::{
         Failure, Question, Reply,
         leases::{TTL, queue_name},
     },
+    oracles::leaks::ABANDONED_LOCKS,
     subject::Random,
     world::{World, scheduled::Scheduled},
 };
@@ -136,6 +137,12 @@ impl World {
         let method = Method { timeout, ..method("/v3electionpb.Election/Campaign") };
         let then = move |world: &mut World, reply: Reply<CampaignResponse>| end(world, reply.err());
         self.call_then(client, method, &[request], Question::Campaign(lease), then);
+    }
+
+    /// Takes a lock that no other call wants, and never releases it.
+    pub(super) fn lock_without_lease(&mut self, client: u8, number: u32) {
+        let request = LockRequest { name: format!("{ABANDONED_LOCKS}{client}.{number}").into(), lease: 0 };
+        self.call::<LockResponse>(client, method("/v3lockpb.Lock/Lock"), &[request], Question::Other);
     }
 
     /// Does what `docs/reference/etcd.md` advises. The old member may learn of the cancellation much later.

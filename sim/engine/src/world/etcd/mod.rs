@@ -178,6 +178,10 @@ impl World {
             Activity::Watches => self.use_watch_stream(client, random),
             // A tenant is a client with restricted rights. It uses leases and locks only among shared keys.
             Activity::Leases if self.is_tenant(client) && !self.scenario.workload.shared_keys => {}
+            // Only a quiet period outlasts the lease that such a call gets.
+            Activity::Leases if self.scenario.workload.has_bursts() && random.one_in(16) => {
+                self.lock_without_lease(client, number)
+            }
             Activity::Leases => self.use_lease(client, random),
             Activity::RareCalls => match random.below(8) {
                 0..4 if self.scenario.workload.users && client == 0 => self.manage_users(random),
@@ -199,10 +203,12 @@ impl World {
         };
         let actions_per_client = total.div_ceil(self.etcd.clients.len() as u32);
         if number <= actions_per_client {
-            let mean = self.scenario.run.0 / u64::from(actions_per_client);
+            let (bursts, burst) = self.scenario.workload.bursts(self.scenario.run);
+            let mean = burst.0 * bursts / u64::from(actions_per_client);
             let rng_key = [u64::from(client), activity as u64, u64::from(number)];
             let pause = self.choose.between(0, mean * 9 / 2, Stream::Etcd, &rng_key).saturating_sub(mean * 3 / 2);
-            self.schedule_after(Some(Span(pause)), Scheduled::Etcd(EtcdStep::Action { client, activity, number }));
+            let at = self.scenario.workload.end_of_pause(self.now(), Span(pause));
+            self.queue.put(at, Class::Ready, Scheduled::Etcd(EtcdStep::Action { client, activity, number }));
         }
     }
 
