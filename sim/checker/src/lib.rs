@@ -20,7 +20,9 @@
 pub mod history;
 mod linearize;
 
-pub use linearize::{Illegal, Layer, Verdict, check, check_with_witness, decide, picture, shrink_contradiction};
+pub use linearize::{
+    Illegal, Layer, Verdict, check, check_with_witness, decide, picture, search, shrink_contradiction,
+};
 
 /// Internals that only the benchmark uses.
 #[doc(hidden)]

@@ -325,6 +325,8 @@ counters! {
     EtcdEvents: Client = "etcd_events",
     /// Operations that the service rejected as invalid.
     Invalid: Client = "invalid",
+    /// Histories that the checker has ordered by a search, without the order of the log and without revisions.
+    Searched: Client = "histories_searched",
     /// Histories that the checker could not decide.
     Undecided: Client = "undecided",
 }

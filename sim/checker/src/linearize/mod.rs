@@ -173,12 +173,25 @@ pub fn decide(history: &History) -> Verdict {
                 }
             }
         }
-        Err(blackbox::OrderError::Illegal(operations, layer)) => {
-            let why = "every order gets stuck at the end of the last of these operations".into();
-            Verdict::Illegal(Illegal { operations, why, layer })
-        }
+        Err(blackbox::OrderError::Illegal(operations, layer)) => Verdict::Illegal(stuck(operations, layer)),
         Err(blackbox::OrderError::Undecided(why)) => Verdict::Unknown { why: format!("{why_undecided}; {why}") },
     }
+}
+
+/// Checks a history by the search alone, with at most `steps` for each group of keys. The search ignores revisions, so
+/// its order may contradict them.
+pub fn search(history: &History, steps: u64) -> Verdict {
+    match blackbox::order(history, blackbox::Method::Search, steps) {
+        Ok((order, _)) => Verdict::Ok { layer: Layer::Search, order },
+        Err(blackbox::OrderError::Illegal(operations, layer)) => {
+            Verdict::Illegal(shrink_contradiction(history, stuck(operations, layer)))
+        }
+        Err(blackbox::OrderError::Undecided(why)) => Verdict::Unknown { why },
+    }
+}
+
+fn stuck(operations: Vec<usize>, layer: Layer) -> Illegal {
+    Illegal { operations, why: "every order gets stuck at the end of the last of these operations".into(), layer }
 }
 
 /// Whether any answer contains a revision.

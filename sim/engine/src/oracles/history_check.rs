@@ -3,7 +3,7 @@
 //! First the checker tries the order in which requests took effect, as the ghost saw it. If this order respects real
 //! time, and replaying it on the model gives the clients' answers, the history is linearizable. This proof is cheap. If
 //! the replay fails, the checker searches for an order, using only the clients' observations. A few percent of the
-//! runs skip the replay and always search.
+//! runs skip the replay, and also search without the revisions in the answers, which give the order away.
 
 use super::{Event, Kind, Verdict, view::Origin};
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
 use iosdb_checker::{
     Illegal, Verdict as Checked, check, check_with_witness,
     history::{self, Answer},
-    picture,
+    picture, search,
 };
 use iosdb_core::client::ExecutionMode;
 use std::{
@@ -26,6 +26,8 @@ use std::{
 
 /// Probability, per million, that a run is checked without knowledge of the execution order.
 const BLACK_BOX_PPM: u32 = 30_000;
+/// A longer search would cost more than the run. The check with revisions then decides alone.
+const SEARCH_STEPS_MAX: u64 = 50_000;
 
 pub struct HistoryCheck {
     /// The service that the members run, if it is not the store.
@@ -53,7 +55,13 @@ impl HistoryCheck {
             return self.check_subject(event, subject);
         }
         let verdict = if event.choose().chance(BLACK_BOX_PPM, Stream::Sample, &[2]) {
-            check(event.cluster.history())
+            match search(event.cluster.history(), SEARCH_STEPS_MAX) {
+                illegal @ Checked::Illegal(_) => illegal,
+                searched => {
+                    event.tally().counters.add(Counter::Searched, searched.is_ok().into());
+                    check(event.cluster.history())
+                }
+            }
         } else {
             let executed = self.execution_order(event);
             check_with_witness(event.cluster.history(), &executed)
