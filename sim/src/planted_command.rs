@@ -29,6 +29,10 @@ pub struct PlantedArgs {
     /// A hexadecimal number, such as a commit hash, that determines which bugs `--sample` selects
     #[arg(long, value_name = "HEX", value_parser = parse_key, requires = "sample")]
     by: Option<u64>,
+    /// How many campaigns must find each bug. Each starts at another seed
+    #[arg(long, value_name = "N", default_value = "3", value_parser = clap::value_parser!(u8).range(1..=3))]
+    #[arg(conflicts_with_all = ["check", "refinement"])]
+    campaigns: u8,
     /// Write the table to this file instead of standard output; rows of bugs that are not run stay unchanged
     #[arg(long, value_name = "FILE")]
     table: Option<PathBuf>,
@@ -89,7 +93,7 @@ fn run_trials(
         eprintln!("{}", planted::verdict(&trial));
         update_row(args, &trial).map(|()| trials.push(trial))
     };
-    bench.for_each(specs, |simulator| simulator.trial(root), record)?;
+    bench.for_each(specs, |simulator| simulator.trial(root, args.campaigns.into()), record)?;
     if args.table.is_none() {
         print(&planted::page(&trials, "", |_| true));
     }

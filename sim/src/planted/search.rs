@@ -84,10 +84,10 @@ pub struct ShrunkScenario {
 impl Simulator<'_> {
     /// Runs the campaigns, and shrinks the first failure. Returns an error if the result is unknown, for example
     /// because a campaign hangs.
-    pub fn trial(&self, root: &Path) -> Result<Trial, String> {
+    pub fn trial(&self, root: &Path, campaigns: usize) -> Result<Trial, String> {
         let spec = self.spec;
         let mut results = Vec::new();
-        for first_seed in FIRST_SEEDS {
+        for first_seed in FIRST_SEEDS.into_iter().take(campaigns) {
             let figures = spec.expects(FAILOVER).then(|| root.join(FIGURES_FILE));
             let result = self.campaign(first_seed..first_seed + spec.seeds, Refinement::Off, figures.as_deref())?;
             // The trial fails as soon as one campaign misses a bug, or reports a violation for a harmless change.
@@ -100,7 +100,8 @@ impl Simulator<'_> {
         let missed = results.last().filter(|result| result.caught.is_none() && !spec.harmless && !spec.not_found_yet);
         // The first seed of the last campaign that ran. Only that campaign can have missed the bug.
         let start = FIRST_SEEDS[results.len() - 1];
-        let is_exercised = missed.is_none_or(|result| result.digest != digest_without_bug(start..start + spec.seeds));
+        let is_exercised =
+            missed.is_none_or(|result| result.digest != digest_without_bug(spec.profile, start..start + spec.seeds));
         let caught = results.iter().filter_map(|result| result.caught.as_ref()).find(|(oracle, _)| oracle != FAILOVER);
         let shrunk = caught.map(|(_, scenario)| self.shrink_and_replay(scenario)).transpose()?;
         Ok(Trial { spec: spec.clone(), results, is_exercised, shrunk })
@@ -122,8 +123,19 @@ impl Simulator<'_> {
         figures: Option<&Path>,
     ) -> Result<CampaignResult, String> {
         let (range, name) = (format!("{seeds:?}"), refinement.name());
-        let options =
-            ["--seeds", &range, "--refinement", name, "--jobs=1", "--first", "--no-shrink", "--json", "--out"];
+        let options = [
+            "--profile",
+            self.spec.profile.name(),
+            "--seeds",
+            &range,
+            "--refinement",
+            name,
+            "--jobs=1",
+            "--first",
+            "--no-shrink",
+            "--json",
+            "--out",
+        ];
         let (output, seconds) = self.run(&[&options.map(OsStr::new)[..], &[self.out_dir.as_ref()]].concat())?;
         let summary: Summary = serde_json::from_slice(&output.stdout)
             .map_err(|error| format!("seeds {range} end without a report: {error}"))?;
@@ -177,9 +189,9 @@ fn seconds_of_children(times: &str) -> Option<f64> {
 }
 
 /// The digest of these seeds when they run in the current process, which has no planted bug.
-fn digest_without_bug(seeds: Range<u64>) -> String {
+fn digest_without_bug(profile: Profile, seeds: Range<u64>) -> String {
     let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let sweep = Sweep { source: Profile::Service.into(), seeds, shard: Shard::WHOLE, jobs };
+    let sweep = Sweep { source: profile.into(), seeds, shard: Shard::WHOLE, jobs };
     format!("{:016x}", sweep.run(&World::default, &|| false, &|_| {}).digest)
 }
 
@@ -192,7 +204,7 @@ impl Trial {
             return caught.first().map(|oracle| format!("the change is harmless, but {oracle} fires"));
         }
         if self.spec.not_found_yet {
-            let is_found = caught.len() == self.results.len();
+            let is_found = caught.len() == FIRST_SEEDS.len();
             return is_found.then(|| format!("caught by {}, so remove `not_found_yet`", caught.join(", ")));
         }
         if !self.is_exercised {
@@ -242,6 +254,7 @@ pub(super) mod tests {
             oracles: oracles.iter().map(|oracle| oracle.to_string()).collect(),
             not_found_yet: false,
             refinement: false,
+            profile: Profile::Protocol,
             seeds: 100,
             edits: Vec::new(),
         };

@@ -1,6 +1,9 @@
 //! The specification of a planted bug: its description, its edits, and the oracles that must find it.
 
-use iosdb_sim::{Oracle, internals::choice::mix};
+use iosdb_sim::{
+    Oracle,
+    internals::{Profile, choice::mix},
+};
 use serde::Deserialize;
 use std::{
     collections::BTreeMap,
@@ -41,6 +44,9 @@ pub struct Spec {
     /// from other oracles.
     #[serde(default)]
     pub refinement: bool,
+    /// The profile whose seeds find the bug.
+    #[serde(default)]
+    pub profile: Profile,
     /// A campaign must find the bug within this many seeds.
     pub seeds: u64,
     #[serde(rename = "edit")]

@@ -14,8 +14,8 @@ Each bug is a file in `sim/planted/`, which says what is wrong and where that ha
 [The simulator](../docs/testing/simulator.md#planted-bugs) names the commit of these figures.
 
 The simulator is built with the bugs, in a copy of the source tree.
-Each bug gets three campaigns on one core. Each campaign starts at a different seed, and tries seeds until one fails.
-*Seeds* and *seconds* of processor time are the medians of the three campaigns. *Caught by* lists the oracles that fired
+Each bug gets up to three campaigns on one core. A campaign tries seeds of the bug's profile until one fails.
+*Seeds* and *seconds* of processor time are the medians of the campaigns. *Caught by* lists the oracles that fired
 first. The first failing scenario is then shrunk, and the same oracle must still fire. *Lines* is the number of
 directives in the shrunk scenario, and *to shrink* is the processor time of shrinking, in seconds.
 `sim/src/planted/mod.rs` has the details.
@@ -136,14 +136,15 @@ mod tests {
     #[test]
     fn a_bug_that_is_not_found_yet_counts_as_missed_and_its_mark_must_go_once_it_is_caught() {
         let [missed, found] = [None, Some("commit")].map(|oracle| {
-            let mut trial = trial("gap", &["commit"], &[(9, 1.0, Some("commit")), (100, 4.0, oracle)]);
+            let mut trial =
+                trial("gap", &["commit"], &[(9, 1.0, Some("commit")), (5, 1.0, Some("commit")), (100, 4.0, oracle)]);
             trial.spec.not_found_yet = true;
             trial
         });
         assert_eq!(missed.error(), None);
         let text = page(&[missed], "", |_| true);
         assert!(text.contains("0 of 1 bugs are caught"), "{text}");
-        assert!(text.contains("| gap | not found yet: missed in campaign 2 |"), "{text}");
+        assert!(text.contains("| gap | not found yet: missed in campaign 3 |"), "{text}");
         assert!(found.error().unwrap().contains("remove `not_found_yet`"));
     }
 

@@ -8,7 +8,8 @@ use std::str::FromStr;
 const SERVICE_ONE_IN: u64 = 6;
 
 /// A kind of scenario. [`Profile::ALL`] describes each.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
 pub enum Profile {
     #[default]
     Mixed,
