@@ -22,11 +22,11 @@ use std::{
 /// The path of the reference figures, relative to the root of the workspace.
 pub const FIGURES_FILE: &str = "sim/failover.toml";
 const FIGURES_HEADER: &str = "\
-# Times of failovers in election timeouts. `.ci/run` compares seeds 0..2400 with them.
+# Times of failovers in election timeouts. `.ci/run` compares seeds 0..1500 of the profile failover with them.
 # Written by `cargo run --release -p sim -- failover --update`.
 ";
 /// The seeds that run if no report is given.
-const SEEDS: Range<u64> = 0..2400;
+const SEEDS: Range<u64> = 0..1500;
 /// The factor by which a measured median may differ from its reference figure. A change to the scenario generator
 /// has the same effect as running other seeds, and must not fail the comparison. So the factor is well above the
 /// variation between ranges of seeds.
@@ -38,7 +38,7 @@ const SAMPLES_MIN: u64 = 200;
 
 #[derive(Args)]
 pub struct FailoverArgs {
-    /// The JSON report of a sweep [default: run seeds 0..2400]
+    /// The JSON report of a sweep [default: run seeds 0..1500 of the profile failover]
     report: Option<PathBuf>,
     /// The file with the reference figures
     #[arg(long, value_name = "FILE", default_value = FIGURES_FILE)]
@@ -69,7 +69,7 @@ pub fn run(args: &FailoverArgs) -> Result<u8, String> {
 
 fn measure() -> Result<FailoverTimes, String> {
     let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let sweep = Sweep { source: Profile::Service.into(), seeds: SEEDS, shard: Shard::WHOLE, jobs };
+    let sweep = Sweep { source: Profile::Failover.into(), seeds: SEEDS, shard: Shard::WHOLE, jobs };
     let campaign = sweep.run(&World::default, &|| false, &|_| {});
     match campaign.failures.first() {
         Some(failure) => Err(format!("seed {} fails: {}", failure.seed, failure.violation)),

@@ -81,6 +81,7 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             let scenario = swarm_or_overload(&mut draw, seed, false);
             Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && draw.one_in(3), ..scenario }
         }
+        Profile::Failover => protocol::timed_failovers(&mut draw, seed),
         Profile::Beyond => {
             let mut scenario = swarm_or_overload(&mut draw, seed, false);
             exceed_fault_budget(&mut draw, &mut scenario);

@@ -21,6 +21,7 @@ pub enum Profile {
     Perf,
     Overload,
     Slow,
+    Failover,
 }
 
 impl Profile {
@@ -35,6 +36,7 @@ impl Profile {
         (Profile::Perf, "perf", "No faults and a large workload, to time the simulator"),
         (Profile::Overload, "overload", "Tight resources, and a load that exceeds them"),
         (Profile::Slow, "slow", "All links, disks or processors are slow"),
+        (Profile::Failover, "failover", "Like protocol, and each run ends with timed failovers if it can"),
     ];
 
     /// The name on the command line.

@@ -9,7 +9,7 @@ use super::{
     draw::Draw,
     draw_machines, draws_lease, fault_kinds,
 };
-use crate::scenario::{Scenario, Workload};
+use crate::scenario::{Cluster, Scenario, Workload};
 use iosdb_core::Span;
 
 /// The messages of a cluster grow with the square of its size. Larger ones are left to the profile `service`.
@@ -40,4 +40,11 @@ pub(super) fn protocol(draw: &mut Draw, seed: u64) -> Scenario {
     }
     add_faults(draw, &kinds, &mut scenario);
     Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && draw.one_in(32), ..scenario }
+}
+
+/// The profile `failover`.
+pub(super) fn timed_failovers(draw: &mut Draw, seed: u64) -> Scenario {
+    let mut scenario = protocol(draw, seed);
+    scenario.cluster.client_backoff = Cluster::default().client_backoff;
+    Scenario { has_calm_stretch: allows_calm_stretch(&scenario), ..scenario }
 }
