@@ -156,12 +156,7 @@ impl<S: Service> Node<S> {
         let mut is_valid = true;
         while let Some(event) = self.replica.take_snapshot_event() {
             match event {
-                SnapshotEvent::Begin => {
-                    self.cancel_snapshot();
-                    self.memory_snapshot.iter_mut().for_each(MemorySnapshot::free);
-                    self.restored = None;
-                    self.restorer = Some(Restorer::begin(&self.machine, &self.config.configuration));
-                }
+                SnapshotEvent::Begin => self.begin_restore(),
                 SnapshotEvent::Block(data) => {
                     is_valid &= self.restorer.as_mut().is_some_and(|restorer| restorer.feed(&data).is_ok());
                 }
@@ -169,16 +164,7 @@ impl<S: Service> Node<S> {
         }
         let received = self.with_turn(out, |replica, turn| replica.received_snapshot(turn));
         if let Some(seal) = received.filter(|_| is_valid) {
-            let is_complete = self.journal.draft() == Some(&seal);
-            let restorer = self.restorer.take().filter(|_| is_complete);
-            let restored = restorer.and_then(|restorer| restorer.finish(seal.index, seal.state_hash).ok());
-            self.restored = restored.filter(|(_, history)| history.level() <= self.config.options.level);
-            is_valid = self.restored.is_some();
-            if let Some((machine, history)) = &self.restored {
-                self.started_snapshot_revision = machine.revision();
-                self.journal.require_level(history.level());
-                self.journal.seal_snapshot();
-            }
+            is_valid = self.finish_restore(&seal);
         }
         if !is_valid {
             self.restorer = None;
@@ -186,8 +172,34 @@ impl<S: Service> Node<S> {
         }
     }
 
+    // This function and the next two hold whole states on the stack. Inlined, they would make every step probe the
+    // pages of that frame.
+    #[inline(never)]
+    fn begin_restore(&mut self) {
+        self.cancel_snapshot();
+        self.memory_snapshot.iter_mut().for_each(MemorySnapshot::free);
+        self.restored = None;
+        self.restorer = Some(Restorer::begin(&self.machine, &self.config.configuration));
+    }
+
+    /// Returns whether the blocks make up the state that `seal` describes.
+    #[inline(never)]
+    fn finish_restore(&mut self, seal: &SnapshotSeal) -> bool {
+        let is_complete = self.journal.draft() == Some(seal);
+        let restorer = self.restorer.take().filter(|_| is_complete);
+        let restored = restorer.and_then(|restorer| restorer.finish(seal.index, seal.state_hash).ok());
+        self.restored = restored.filter(|(_, history)| history.level() <= self.config.options.level);
+        if let Some((machine, history)) = &self.restored {
+            self.started_snapshot_revision = machine.revision();
+            self.journal.require_level(history.level());
+            self.journal.seal_snapshot();
+        }
+        self.restored.is_some()
+    }
+
     /// Handles a snapshot that has become durable. If the snapshot came from a peer and is ahead of the applied state,
     /// it is installed. In any case, the log up to the snapshot's index can be compacted.
+    #[inline(never)]
     fn snapshot_sealed(&mut self, out: &mut Vec<Output>, seal: &SnapshotSeal) {
         self.durable_snapshot_revision = self.started_snapshot_revision;
         if let Some((machine, history)) = self.restored.take().filter(|_| seal.index > self.applied) {
