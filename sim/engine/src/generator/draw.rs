@@ -77,6 +77,8 @@ pub(crate) enum Substream {
     ShippedModes,
     /// Whether a leader fails with a gap in the logs of its followers.
     Gap,
+    /// Whether the acceptances of one batch are split between two views.
+    SplitQuorum,
 }
 
 /// Draws integers from one random sequence.

@@ -32,6 +32,7 @@ mod repairs;
 mod single_faults;
 mod slow;
 mod spared_core;
+mod split_quorums;
 mod users;
 
 use crate::scenario::{Action, Cluster, Liveness, Order, Reach, Scenario, Workload};
@@ -357,6 +358,7 @@ fn targeted_faults(rare_draw: &mut Draw, seed: u64, scenario: &mut Scenario) {
         (Substream::Handovers, 8, handovers),
         (Substream::ContestedIndex, 40, contested_index),
         (Substream::Gap, 16, gap),
+        (Substream::SplitQuorum, 2, split_quorums::split_quorum),
         (Substream::SlowPeriod, 20, slow::add_slow_period),
         (Substream::Buggify, 6, buggify::buggify),
     ] {

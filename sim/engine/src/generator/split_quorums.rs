@@ -1,0 +1,60 @@
+//! Members accept one batch in two views, and an answer of the first view arrives late. Together the answers may be as
+//! many as a quorum, although the batch is not chosen.
+
+use super::{draw::Draw, rare::when};
+use crate::scenario::{
+    Delivery, Endpoint, EventKind, Line, MessageKind, NodeSelector, Override, Scenario, Target,
+    faults::{Change, Isolate, Reject, Settings},
+};
+use iosdb_core::{Delegate, NodeId, Span, View};
+
+/// The usual view of the first leader.
+const FIRST_VIEW: Option<View> = Some(View { round: 1, node: NodeId(0) });
+
+pub(super) fn split_quorum(draw: &mut Draw, scenario: &mut Scenario) {
+    let configuration = scenario.cluster.configuration().expect("the generator draws valid clusters");
+    match (configuration.quorums().smallest_phase2_quorum(), scenario.cluster.options.delegate) {
+        // A leader and any other member would choose the batch.
+        (..3, _) => {}
+        (_, Delegate::Rotate(_)) => at_a_delegate(scenario),
+        (quorum, _) if draw.one_in(6) => at_the_leader(draw, scenario, quorum),
+        _ => {}
+    }
+}
+
+/// One follower accepts the batch. Then the leader moves to its next view, in which too few others accept it.
+fn at_the_leader(draw: &mut Draw, scenario: &mut Scenario, quorum: usize) {
+    let (timeout, index) = (scenario.cluster.options.election_timeout.0, Some(draw.range(3, 6)));
+    scenario.overrides.push(delay(MessageKind::Accepted, None, FIRST_VIEW, index, timeout / 4));
+    scenario.overrides.push(delay(MessageKind::Accept, Some(NodeId(1)), FIRST_VIEW, index, 100_000));
+    for follower in 1..scenario.cluster.nodes {
+        let accepts_in_next_view = (2..quorum).contains(&follower.into());
+        let view = FIRST_VIEW.filter(|_| accepts_in_next_view);
+        scenario.overrides.push(delay(MessageKind::Accept, Some(NodeId(follower)), view, index, timeout / 2));
+    }
+    let condition = when(NodeSelector::Any, EventKind::Proposes, index, 1, timeout / 16);
+    scenario.plan.push(Line { condition, action: Reject { node: Target::It }.into() });
+}
+
+/// Two leaders delegate the same batch at index 1. It is a change of the configuration: a recovered batch is not
+/// delegated, and every other new batch names its view.
+fn at_a_delegate(Scenario { cluster, plan, overrides, .. }: &mut Scenario) {
+    let timeout = cluster.options.election_timeout.0;
+    // The capacities would take index 1.
+    (cluster.capacities, cluster.options.elect_at_bootstrap) = (false, true);
+    overrides.extend(
+        [MessageKind::Accepted, MessageKind::Delegate].map(|kind| delay(kind, None, FIRST_VIEW, None, timeout * 2)),
+    );
+    overrides.push(delay(MessageKind::Accept, None, None, Some(1), timeout));
+    for nth in 1..=2 {
+        let action = Change { node: Target::It, settings: Settings { values: Vec::new(), level: None } }.into();
+        plan.push(Line { condition: when(NodeSelector::Any, EventKind::OpensWindow, None, nth, 1_000), action });
+    }
+    let action = Isolate { node: Target::It, fault_duration: Some(Span(timeout * 2)).into() }.into();
+    plan.push(Line { condition: when(NodeSelector::Any, EventKind::Proposes, Some(1), 1, timeout / 16), action });
+}
+
+fn delay(kind: MessageKind, to: Option<NodeId>, view: Option<View>, index: Option<u64>, nanos: u64) -> Override {
+    let (to, kind, effect) = (to.map(Endpoint::Node), Some(kind), Delivery::Delay(Span(nanos)));
+    Override::Message { from: None, to, kind, view, index, nth: None, effect }
+}
