@@ -211,17 +211,22 @@ impl Observed {
             Ok(Reply::Refused(_)) => return Self { text, ..Expected::NotDone.into() },
             Ok(Reply::Brief(_)) | Err(_) => return Self { text, ..Expected::Unknown.into() },
         };
-        let is_ok = replies.iter().all(|reply| match reply {
-            OperationReply::Branch { succeeded, .. } => *succeeded,
-            OperationReply::Refreshed(ttls) => ttls.items().all(|ttl| ttl > Span::ZERO),
-            _ => true,
-        });
+        let is_ok = replies.iter().all(has_held);
         let result = match List::new(request).items().zip(&replies).last() {
             // The store refuses every other use of a lease that has ended.
             Some((Operation::Refresh { .. }, _)) if !is_ok && replies.len() == 1 => Expected::NotDone,
             last => last.map_or(Expected::Ok, |(operation, reply)| Expected::of_reply(operation, reply)),
         };
         Self { result, text, is_ok }
+    }
+}
+
+/// Whether all conditions have held, at any depth, and all refreshed leases exist.
+fn has_held(reply: &OperationReply<'_>) -> bool {
+    match reply {
+        OperationReply::Branch { succeeded, outcomes } => *succeeded && outcomes.iter().all(has_held),
+        OperationReply::Refreshed(ttls) => ttls.items().all(|ttl| ttl > Span::ZERO),
+        _ => true,
     }
 }
 

@@ -34,6 +34,8 @@ pub(super) struct Commands {
     /// The request of each `lease keep`, by its line.
     refreshes: BTreeMap<usize, Bytes>,
     watches: BTreeMap<(u8, WatchId), PlannedWatch>,
+    /// The outcome of opening each watch, by its line.
+    openings: BTreeMap<usize, Observed>,
 }
 
 struct Pending {
@@ -52,7 +54,9 @@ struct PlannedWatch {
 impl Commands {
     /// What the watch of a line has received so far; `None` if it has not begun.
     pub(super) fn watched(&self, line: usize) -> Option<Observed> {
-        let watch = self.watches.values().find(|watch| watch.line == line)?;
+        let Some(watch) = self.watches.values().find(|watch| watch.line == line) else {
+            return self.openings.get(&line).cloned();
+        };
         Some(match &watch.refusal {
             Some(why) => Observed { text: format!("error: {why}").into(), ..Expected::NotDone.into() },
             None => Observed { text: watch.events.join(&b" | "[..]), ..Expected::value(watch.events.len()).into() },
@@ -140,6 +144,10 @@ impl World {
             self.commands.leases.insert(name, lease);
         }
         let process = (client, self.clients[usize::from(client)].incarnation);
+        if matches!(command.kind, CommandKind::Watch { .. }) {
+            let no_events = Observed { text: Vec::new(), ..Expected::value(0).into() };
+            self.commands.openings.insert(pending.line, if observed.is_ok { no_events } else { observed.clone() });
+        }
         match (command.kind, outcome) {
             (CommandKind::Keep, _) => {
                 let delay = self.refresh_delay(pending.sent_at, outcome);

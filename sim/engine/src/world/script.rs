@@ -42,6 +42,8 @@ pub(super) struct Script {
     late_effects: Vec<(usize, u64)>,
     /// The lines of the watches whose assertions are checked at the end, each with its client.
     watches: Vec<(usize, u8)>,
+    /// Those that have had their time to catch up. They may get more events while the script waits for another.
+    awaited_watches: Vec<usize>,
 }
 
 struct Wait {
@@ -266,6 +268,8 @@ impl World {
             self.report_violation(Oracle::Assertion, format!("the script takes longer than {TIME_MAX}"));
         } else if let Some((line, client)) = self.script.watches.pop() {
             self.wait(Some(line), self.timeouts(ELECTION_TIMEOUTS), Awaited::CaughtUp(client));
+        } else if let Some(line) = self.script.awaited_watches.pop() {
+            self.conclude_watch(line);
         } else if mem::take(&mut self.script.needs_final_reads) {
             self.read_planned_keys();
         } else {
@@ -320,7 +324,8 @@ impl World {
         let action = self.scenario.plan[line].action.clone();
         match (&awaited, action.expectation()) {
             (Awaited::Turn { .. }, _) => return self.run_plan_line(line, None),
-            (Awaited::Watch | Awaited::CaughtUp(_), _) => return self.conclude_watch(line),
+            (Awaited::Watch, _) => return self.conclude_watch(line),
+            (Awaited::CaughtUp(_), _) => return self.script.awaited_watches.push(line),
             (Awaited::Leader(_), _) => {
                 let leader = self.resolve(Target::Leader, None).map_or("no member".into(), |id| id.to_string());
                 self.conclude(&action, self.has_happened(&awaited), &format!("{leader} leads"));

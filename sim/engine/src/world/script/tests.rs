@@ -65,3 +65,21 @@ fn an_unsafe_run_fails_without_an_assertion() {
         assert_eq!(violation.oracle, oracle, "{violation}");
     }
 }
+
+#[test]
+fn expectations_see_nested_conditions_late_events_and_failed_openings() {
+    for (lines, holds) in [
+        ("c0 if version(k) = 0 then cas k a b expect ok", false),
+        ("c0 watch k expect fail\ncrash c0", false),
+        ("c0 watch k expect ok\ncrash c0", true),
+        ("c0 put k a\ncrash all\nc0 watch k expect not-done", true),
+        (
+            "c0 lease grant 5s as $a\nc0 put k a --lease $a\nc2 watch j expect 0\nc1 watch k expect 0\n\
+             partition c2 | rest\nc0 put j a",
+            false,
+        ),
+    ] {
+        let violation = run(&lines.parse().unwrap()).violation;
+        assert_eq!(violation.map(|it| it.oracle.name()), (!holds).then_some("assertion"), "{lines}");
+    }
+}
