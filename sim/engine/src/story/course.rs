@@ -120,6 +120,10 @@ impl Course {
                 self.update_wait(at, false);
             }
             TraceEvent::Resumed { endpoint: Endpoint::Client(client) } => {
+                // The client's own pause is no wait for the cluster.
+                for (_, began) in self.pending.range_mut((*client, 0)..=(*client, u32::MAX)) {
+                    *began = began.map(|_| at);
+                }
                 self.paused.remove(client);
                 self.update_wait(at, false);
             }

@@ -326,9 +326,7 @@ impl Narrator {
     fn describe_client_event(&mut self, time: Time, event: &TraceEvent) -> Option<String> {
         match event {
             TraceEvent::OperationBegan { client, number, request, .. } if *number > OPERATIONS_MAX => {
-                if !self.is_handwritten {
-                    self.pending_calls.insert((*client, *number), shortened(request));
-                }
+                self.pending_calls.extend((!self.is_handwritten).then(|| ((*client, *number), shortened(request))));
             }
             TraceEvent::OperationBegan { client, number, request, .. } => {
                 let is_planned = self.instructed_client.take() == Some(*client);
@@ -410,9 +408,9 @@ fn describe_fault(event: &TraceEvent) -> Option<String> {
         TraceEvent::CutEnded { block: None } => "Every cut is over.".to_string(),
         TraceEvent::Fault { text, .. } => with_short_durations(&with_short_indexes(&text.story)),
         TraceEvent::StartRefused { node, why } => format!("{node} refuses to start: {why}."),
-        TraceEvent::Slowed { node, what, by: Span::ZERO } => format!("{node}'s {} is as fast as before.", what.word()),
+        TraceEvent::Slowed { node, what, by: Span::ZERO } => format!("The slowdown of {node}'s {} ends.", what.word()),
         TraceEvent::Slowed { node, what, by } => {
-            format!("{node}'s {} becomes slower by {}.", what.word(), words::duration(by.0))
+            format!("A fault slows {node}'s {} by {}.", what.word(), words::duration(by.0))
         }
         TraceEvent::Healed { nodes } => {
             format!("The scenario is over. To check that the cluster recovers, the simulator heals {nodes}.")

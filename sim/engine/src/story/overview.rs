@@ -212,7 +212,7 @@ impl Course {
         first.extend((losses > 0).then(|| format!(", {} dropped or damaged", count_with_noun(losses, "message"))));
         let errors = by_frequency(self.ends_in(part).filter_map(|it| it.error.as_deref())).into_iter().take(ERRORS_MAX);
         let errors = errors.map(|(error, count)| {
-            shortened(&format!("{} failed with: {error}", count_with_noun(count, "operation")), TEXT_CHARS_MAX)
+            shortened(&format!("{} ended with: {error}", count_with_noun(count, "operation")), TEXT_CHARS_MAX)
         });
         [self.rules.clone(), first + "."].into_iter().chain(errors).collect()
     }

@@ -44,7 +44,7 @@ fn events_are_described_in_order() {
     assert_contains_in_order(&story, &["1.700 s  n2 loses power.", "1.750 s  n2 starts again (start number 2)."]);
     assert_contains_in_order(
         &story,
-        &["n0 is paused", "n0 resumes", "n1's disk becomes slower by 3ms.", "n1's disk is as fast as before."],
+        &["n0 is paused", "n0 resumes", "A fault slows n1's disk by 3ms.", "The slowdown of n1's disk ends."],
     );
     assert_contains_in_order(&story, &["2.000 s  The run ends. No property was violated."]);
     assert!(!story.text.contains("What mattered"));
