@@ -18,6 +18,24 @@ fn check(folder: &Path, args: &[&str], code: i32, expected: &str) -> String {
     text
 }
 
+/// After a change to the generator or the protocol, this test may ask for another seed in the README and in `.ci/run`.
+#[test]
+fn the_seed_of_the_readme_is_worth_showing() {
+    let (_, rest) = include_str!("../../README.md").split_once(" --seed ").unwrap();
+    let (folder, seed) = (tempfile::tempdir().unwrap(), rest.lines().next().unwrap());
+    let report: serde_json::Value =
+        serde_json::from_slice(&sim(folder.path(), &["--seed", seed, "--json"]).stdout).unwrap();
+    let count = |name: &str| report["counters"][name].as_u64().unwrap();
+    for fault in ["crashes_process", "crashes_power", "partitions"] {
+        assert!(count(fault) > 0, "seed {seed} has no {fault}");
+    }
+    assert!(count("writes_lost") + count("writes_torn") > 0, "seed {seed} loses no write");
+    assert!(count("view_changes") > 1 && report["marks"]["shipped_modes"] == 1);
+    assert!(count("answered") >= 50 && count("answered") * 2 > report["operations"].as_u64().unwrap());
+    let summary = check(folder.path(), &["--seed", seed], 0, "verdict ok");
+    assert!(rest.contains(summary.split_once("next ").unwrap().0), "the README must show:\n{summary}");
+}
+
 #[test]
 fn only_a_sweep_warns_of_an_unoptimised_build() {
     let folder = tempfile::tempdir().unwrap();
