@@ -3,7 +3,8 @@
 //! - A write is executed only if its caller owns the session and is authorized at the write's position in the log.
 //! - A member sends a reply, an event or a denial only if that response is correct in at least one of the states that
 //!   the member passes through in the step that sends it. So a watch gets no event after its member has applied a
-//!   revocation of the watcher's right.
+//!   revocation of the watcher's right. A follower may answer a waiting write after the step that has applied it,
+//!   because the leader's report of its index is late. The states of that step count too.
 //! - Only the owner of a session gets its stored replies, and only an authorized caller learns that the quota is
 //!   exceeded.
 //!
@@ -21,7 +22,7 @@ use crate::{
     store_model::State,
 };
 use iosdb_core::{
-    Caller, ConnectionId, Fault, Index, Input, NodeId, Output, SessionId,
+    Caller, ConnectionId, Fault, Index, Input, NodeId, Note, Output, SessionId,
     message::{Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
     rights::{Action, Denial, Right},
 };
@@ -31,6 +32,8 @@ use std::collections::BTreeMap;
 pub struct Rights {
     /// The requests that need a right, each with the member's applied index at the request's arrival.
     requests: BTreeMap<(NodeId, ConnectionId, RequestKey), (ClientRequest, Index)>,
+    /// For each member and write, the applied indexes of the latest step that has executed or repeated it.
+    executions: BTreeMap<(NodeId, RequestKey), (Index, Index)>,
     /// The member's applied index before its current step.
     applied_before: Index,
     /// The latest write in a session whose owner is known.
@@ -160,12 +163,20 @@ impl Rights {
     }
 
     /// Checks the responses of a step, in which the member's applied index has moved through `range`.
-    fn check_rights(&self, event: &Event<'_>, id: NodeId, range: (Index, Index), outputs: &[Output]) -> Verdict {
+    fn check_rights(&mut self, event: &Event<'_>, id: NodeId, range: (Index, Index), outputs: &[Output]) -> Verdict {
         for output in outputs {
+            if let Output::Note(Note::Executed { session, sequence, .. } | Note::Repeated { session, sequence, .. }) =
+                output
+            {
+                self.executions.insert((id, RequestKey::Write(*session, *sequence)), range);
+            }
             let Output::Reply { connection, response } = output else { continue };
             let Some(sent) = self.requests.get(&(id, *connection, response.key())) else { continue };
-            let (ClientRequest { caller, body, .. }, _) = sent;
-            if self.is_justified(event.model(), sent, response, range) == Some(false) {
+            let (ClientRequest { caller, body, .. }, arrived_at) = sent;
+            let execution = self.executions.get(&(id, response.key())).filter(|(_, to)| to > arrived_at);
+            let is_wrong =
+                |range: &(Index, Index)| self.is_justified(event.model(), sent, response, *range) == Some(false);
+            if is_wrong(&range) && execution.is_none_or(is_wrong) {
                 let text = format!(
                     "{id} sends {caller} a response that contradicts the rights at index {}: {response} (request: {})",
                     range.1, sent.0
