@@ -586,6 +586,14 @@ impl Journal {
         }
     }
 
+    /// The oldest segment whose tail was lost, with the bound of the latest loss. The identity names only the latest.
+    /// But an earlier one may hold intact records after its gap, and its `highest_index` does not cover them.
+    fn first_lost_tail(&self) -> Option<manifest::LostTail> {
+        let latest = self.identity.stored.lost_tail?;
+        let open = self.manifest.iter().filter(|entry| !entry.is_closed).map(|entry| entry.number);
+        Some(manifest::LostTail { segment: open.fold(latest.segment, u64::min), ..latest })
+    }
+
     /// A ticket for everything appended so far.
     pub fn ticket(&self) -> Ticket {
         Ticket { records: self.last_urgent, identity: self.identity.newest_change() }

@@ -411,7 +411,7 @@ impl Journal {
         let needed_index = |file: &FileId| match *file {
             FileId::Snapshot(index) => Some(applied.min(Index(index))),
             FileId::Segment(number) if number < newest => {
-                let lost = self.identity.stored.lost_tail.filter(|lost| lost.segment <= number);
+                let lost = self.first_lost_tail().filter(|lost| lost.segment <= number);
                 Some(self.entry_of(number)?.highest_index.max(lost.map_or(Index(1), |lost| lost.through)))
             }
             FileId::Identity | FileId::Segment(_) => None,

@@ -383,10 +383,10 @@ impl Journal {
 
     /// Takes the segments out of use that the snapshot at `index` replaces. The newest one always stays.
     fn drop_segments(&mut self, index: Index) {
-        let (newest, stored) = (self.segment().number, &mut self.identity.stored);
-        stored.lost_tail.take_if(|lost| lost.through <= index);
+        self.identity.stored.lost_tail.take_if(|lost| lost.through <= index);
+        let (newest, lost, stored) = (self.segment().number, self.first_lost_tail(), &mut self.identity.stored);
         let needed = self.manifest.iter().find(|entry| entry.highest_index > index).map_or(newest, |it| it.number);
-        let oldest = needed.min(stored.lost_tail.map_or(newest, |lost| lost.segment));
+        let oldest = needed.min(lost.map_or(newest, |lost| lost.segment));
         if oldest > stored.oldest_segment {
             stored.oldest_segment = oldest;
             self.identity.record_change();
