@@ -17,17 +17,14 @@
 //! caller. Requests of one connection arrive together, so they mostly share one caller record.
 //!
 //! All integers are little-endian. A client batch without commands is a *tick*: it only advances log time. A *change*
-//! reconfigures the cluster. A *start* occurs only in the log of a [restored](crate::backup) cluster. Changes and
+//! reconfigures the cluster. A *start* occurs only in the log of a [restored](crate::node::backup) cluster. Changes and
 //! starts have no commands and no log time.
 
 use crate::{
     caller::{Caller, CallerRef},
-    capacity::Capacities,
-    configuration::Change,
+    configuration::{Change, capacity::Capacities, level},
     ids::{Digest, Index, NodeId, RequestKey, Sequence, SessionId, View},
-    level,
-    time::Time,
-    unix_time::UnixTime,
+    time::{Time, unix_time::UnixTime},
 };
 use alloc::{sync::Arc, vec::Vec};
 use bytes::Bytes;
@@ -178,7 +175,7 @@ impl Batch {
         Self::from_checked([&[START][..], &unix_ns.to_le_bytes()].concat().into())
     }
 
-    /// A tick that also sets the [capacities](crate::capacity) of the voters.
+    /// A tick that also sets the [capacities](crate::configuration::capacity) of the voters.
     pub fn capacities(stamp: Stamp, capacities: &Capacities) -> Self {
         let tick = BatchBuilder::default().finish(stamp);
         Self::from_checked([&[CAPACITIES], &tick.bytes()[1..], &capacities.encode()[..]].concat().into())

@@ -1,11 +1,9 @@
 //! The configurations that result from the changes in a log, and the range of indexes that each configuration governs.
 
 use crate::{
-    address::Addresses,
     batch::Batch,
-    configuration::{Change, Configuration, Reservation},
+    configuration::{Change, Configuration, Reservation, address::Addresses, level},
     ids::{DiskNonce, Epoch, Index, NodeId},
-    level,
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 

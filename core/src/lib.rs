@@ -29,53 +29,40 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-mod address;
 pub mod audit;
-pub mod backup;
 mod batch;
 mod caller;
-mod capacity;
 pub mod client;
 mod configuration;
-mod disk_budget;
-pub mod fair;
-mod histogram;
+mod flow_control;
 mod history;
 mod ids;
 mod interface;
 pub mod journal;
-mod level;
 mod limits;
-mod lineage;
-mod membership;
 pub mod message;
 mod node;
 mod options;
 mod quorum;
-mod ram_cluster;
-mod ram_disk;
+mod ram;
 pub mod recover;
 mod replica;
-pub mod rights;
-mod send_window;
 pub mod service;
-pub mod silence;
 mod text;
 mod time;
-mod transfer_window;
-pub mod units;
-mod unix_time;
 pub mod wire;
-pub mod work;
 
 pub use batch::{Batch, BatchBuilder, BatchError, Command, LARGE_PAYLOAD_BYTES, REQUEST_OVERHEAD, Stamp};
-pub use caller::{Caller, CallerRef, Credentials, Principal, UserNameError};
-pub use capacity::{Capacities, Capacity};
+pub use caller::{Caller, CallerRef, Credentials, Principal, UserNameError, fair, rights};
+pub use client::silence;
 pub use configuration::{
     Change, Configuration, ConfigurationDraft, ConfigurationError, DEFAULT_HISTORY_BYTES, Lease, LeaseConfigError,
     Reservation, WINDOW_MAX,
+    capacity::{Capacities, Capacity},
+    level::{FIRST_LEVEL, NEWEST_LEVEL, SYNTHETIC_LEVEL},
+    roster::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting},
+    units,
 };
-pub use histogram::{Histogram, Latencies};
 pub use history::{ConfigurationHistory, EpochConfiguration};
 pub use ids::{
     ClusterId, ConnectionId, Digest, DiskNonce, Epoch, Incarnation, Index, LeaseId, NodeId, NodeSet, OpId,
@@ -85,18 +72,24 @@ pub use interface::{
     CloseReason, DiskAction, DiskError, DiskResult, Fault, FileId, Ignored, Input, Learned, Note, Output, ReadDisk,
     StepDown, Timer,
 };
-pub use level::{FIRST_LEVEL, NEWEST_LEVEL, SYNTHETIC_LEVEL};
 pub use limits::{Durations, Limit, Limits};
-pub use lineage::{Lineage, RecoveredVotes, Sighting, Start};
-pub use membership::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting};
-pub use node::{Node, OpenError, WatchStatus};
+pub use message::lineage::{Lineage, RecoveredVotes, Sighting, Start};
+pub use node::{
+    Node, OpenError, WatchStatus, backup,
+    histogram::{Histogram, Latencies},
+};
 pub use options::{Delegate, JournalOptions, NodeConfig, OptionError, Options, Participant, Seal};
 pub use quorum::{MEMBERS_MAX, QuorumError, QuorumSpec, QuorumSystem};
-pub use ram_cluster::{Envelope, NodeStep, RamCluster, RamMember, StepObserver};
-pub use ram_disk::{InstantDisk, RamDisk};
+pub use ram::{
+    cluster::{Envelope, NodeStep, RamCluster, RamMember, StepObserver},
+    disk::{InstantDisk, RamDisk},
+};
 pub use replica::Replica;
 pub use replica::admission::{Request, Waiter};
 pub use replica::log_clock::{STAMP_STEP_MAX, tick_interval};
 pub use replica::turn::Turn;
-pub use time::{ParseSpanError, Span, Time};
-pub use unix_time::{ParseTimeError, UnixTime};
+pub use service::work;
+pub use time::{
+    ParseSpanError, Span, Time,
+    unix_time::{ParseTimeError, UnixTime},
+};

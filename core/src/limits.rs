@@ -84,7 +84,7 @@ limits! {
     ReadyReadBytes ready_read_bytes = 64 << 20;
     /// Bytes of the reads that are deferred for one slow client; the last read may exceed the limit.
     SlowClientBytes slow_client_bytes = 1 << 20;
-    /// The [work](crate::work) of one step for each of batches, reads and watches; the last item may exceed the limit.
+    /// The [work](crate::service::work) of one step for each of batches, reads and watches; the last item may exceed the limit.
     /// It pays for sending 1 MiB, so the driver notices a slow client before too many results have piled up.
     WorkPerStep work_per_step = 8 << 20;
     /// Bytes of events in one response; the events of the last revision may exceed the limit.

@@ -4,7 +4,7 @@
 //! ([`journal::seal`](crate::journal::seal)). Then each disk is read as if its member were starting, and each index is
 //! decided by the rules that a candidate uses in phase 1 ([`choice`](crate::replica::choice)), except the rule for
 //! disks that ignore syncs. The result is a state like that of a backup. That state bootstraps a new cluster
-//! ([`backup`](crate::backup)).
+//! ([`backup`](crate::node::backup)).
 //!
 //! # Why nothing acknowledged is lost
 //! A sealed disk accepts nothing any more, as if it had promised a view above all others. Suppose that the members
@@ -44,7 +44,7 @@ use crate::{
     quorum::QuorumSystem,
     replica::choice::{Answer, RequiredReports, decide, rules_out_later_entries},
     service::{Machine, Service},
-    unix_time::UnixTime,
+    time::unix_time::UnixTime,
 };
 use alloc::{collections::BTreeMap, vec, vec::Vec};
 

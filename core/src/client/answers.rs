@@ -9,11 +9,10 @@ use super::{
     session::Session,
 };
 use crate::{
-    caller::Caller,
+    caller::{Caller, rights::Denial},
     ids::{NodeId, SessionId},
     message::{ANNOUNCEMENT, Body, ClientRequest, ClientResponse, ClusterInfo, Refusal, RequestKey, is_address},
     quorum::MEMBERS_MAX,
-    rights::Denial,
     time::{Span, Time},
 };
 use alloc::{collections::BTreeMap, string::String, vec::Vec};

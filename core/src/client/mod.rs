@@ -87,6 +87,7 @@ mod reach;
 mod retry_budget;
 mod sending;
 mod session;
+pub mod silence;
 mod sorted;
 mod watches;
 #[cfg(test)]

@@ -14,12 +14,10 @@ pub use fault::Fault;
 pub use note::{Ignored, Learned, Note, StepDown, Timer};
 
 use crate::{
-    caller::CallerRef,
+    caller::{CallerRef, rights::Denial},
     ids::{ConnectionId, NodeId, NodeSet, OpId},
     limits::Limit,
-    lineage::Start,
-    message::{ClientRequest, ClientResponse, PeerMessage},
-    rights::Denial,
+    message::{ClientRequest, ClientResponse, PeerMessage, lineage::Start},
 };
 use alloc::{boxed::Box, vec::Vec};
 use serde::{Deserialize, Serialize};

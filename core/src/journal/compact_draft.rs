@@ -33,7 +33,7 @@ mod tests {
         ClusterId, DiskNonce, Incarnation, Index, Lineage, Sighting, Start, View,
         configuration::APPLICATION_NAME_MAX,
         journal::{EnteredEpoch, Identity, block::BLOCK_BYTES},
-        lineage::STARTS_MAX,
+        message::lineage::STARTS_MAX,
         quorum::{MEMBERS_MAX, SETS_MAX},
     };
     use alloc::{vec, vec::Vec};

@@ -23,9 +23,9 @@ use super::{
     seal,
 };
 use crate::{
+    configuration::level::FIRST_LEVEL,
     ids::{Epoch, Incarnation, NodeId, OpId},
     interface::{DiskAction, DiskError, FileId, Output, ReadDisk},
-    level::FIRST_LEVEL,
     message::SNAPSHOT_BLOCK_MAX,
     time::Time,
 };
@@ -53,7 +53,7 @@ pub(super) struct StoredIdentity {
     pub(super) oldest_segment: u64,
     /// The metadata of the snapshot in use. The snapshot replaces the log up to its index.
     pub(super) snapshot: Option<SnapshotSeal>,
-    /// The highest [level](crate::level) of any data that might be in the directory.
+    /// The highest [level](crate::configuration::level) of any data that might be in the directory.
     pub(super) level: u32,
 }
 

@@ -130,8 +130,7 @@ use crate::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{ClusterId, DiskNonce, Incarnation, Index, NodeId, OpId, View},
     interface::{DiskAction, DiskError, DiskResult, Fault, FileId, Note, Output, ReadDisk},
-    lineage::Lineage,
-    message::{BootstrapInfo, Unknown},
+    message::{BootstrapInfo, Unknown, lineage::Lineage},
     time::{Span, Time},
 };
 use alloc::{boxed::Box, vec::Vec};
@@ -381,7 +380,7 @@ pub struct Journal {
     unsealed_since: Time,
     /// The time since which slots or commit index records have been waiting with no round in progress.
     deferred_since: Option<Time>,
-    /// The number of the identity change that raised the directory's [level](crate::level). No further record is
+    /// The number of the identity change that raised the directory's [level](crate::configuration::level). No further record is
     /// written until that change is durable.
     level_change: Option<u64>,
 
@@ -510,7 +509,7 @@ impl Journal {
         self.promise(view);
     }
 
-    /// Marks the directory so that versions of Ios that do not support this [level](crate::level) refuse to open it.
+    /// Marks the directory so that versions of Ios that do not support this [level](crate::configuration::level) refuse to open it.
     /// Later records wait until the mark is durable. Called before writing anything that those versions cannot read.
     pub fn require_level(&mut self, level: u32) {
         if level > self.identity.stored.level {

@@ -20,7 +20,7 @@
 //! the promises in its headers, because the identity has those promises too. A segment with a lost tail stays until
 //! the snapshot covers that loss.
 //!
-//! One write and one sync store a [window](crate::transfer_window) of blocks, so that concurrent group commits still
+//! One write and one sync store a [window](crate::flow_control::transfer_window) of blocks, so that concurrent group commits still
 //! complete quickly. While the node runs, a snapshot is read block by block, to be sent to a peer.
 //!
 //! A damaged snapshot is replaced by a new one. If the state has not changed, the new one overwrites the same file, so
@@ -34,12 +34,12 @@ use super::{
 };
 use crate::{
     audit::{self, AuditResult},
+    flow_control::transfer_window::TransferWindow,
     ids::{DiskNonce, Index, NodeId, OpId},
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
     limits::Limit,
     message::{SNAPSHOT_BLOCK_MAX, SnapshotSeal},
     time::{Span, Time},
-    transfer_window::TransferWindow,
 };
 use alloc::{
     collections::{BTreeMap, VecDeque},

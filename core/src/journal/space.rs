@@ -1,4 +1,4 @@
-//! Keeps the log out of the space that the next snapshot needs ([`crate::disk_budget`]).
+//! Keeps the log out of the space that the next snapshot needs ([`crate::options::disk_budget`]).
 //!
 //! A *held* log gets no further segment. That is safe, because it looks like a slow disk. It is live, because the log
 //! is held only while a snapshot or a removal makes progress, and those wait for no record.

@@ -2,11 +2,12 @@
 
 use super::{AlarmKind, Report, SnapshotSeal, Status, Topic};
 use crate::{
-    caller::{Caller, Credentials},
-    configuration::{Change, Configuration},
+    caller::{
+        Caller, Credentials,
+        rights::{Denial, Need, Right},
+    },
+    configuration::{Change, Configuration, roster::Roster},
     ids::{ClusterId, Index, NodeId, RequestKey, Revision, Sequence, SessionId},
-    membership::Roster,
-    rights::{Denial, Need, Right},
     time::Span,
 };
 use alloc::{boxed::Box, collections::BTreeMap, string::String};

@@ -5,6 +5,7 @@
 //! [`Bytes`](bytes::Bytes). In an encoded header, the payload is replaced by its length.
 
 mod client;
+pub(crate) mod lineage;
 mod peer;
 mod report;
 mod snapshot;
@@ -12,9 +13,11 @@ mod survey;
 mod tagged;
 
 pub use crate::{
-    address::{ADDRESS_MAX, check_address, is_address, is_wildcard},
+    configuration::{
+        address::{ADDRESS_MAX, check_address, is_address, is_wildcard},
+        roster::{BootstrapInfo, InForce},
+    },
     ids::RequestKey,
-    membership::{BootstrapInfo, InForce},
 };
 pub use client::{
     ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, ClusterInfo, DurableSnapshot, ReadMode, Refusal,

@@ -3,13 +3,12 @@
 use crate::{
     batch::Batch,
     caller::Caller,
-    capacity::Capacity,
-    configuration::Change,
+    configuration::{Change, capacity::Capacity, level, roster::Addresses},
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View},
-    level,
-    lineage::{Lineage, RecoveredVotes, Sighting, Start},
-    membership::Addresses,
-    message::{Launch, SnapshotSeal},
+    message::{
+        Launch, SnapshotSeal,
+        lineage::{Lineage, RecoveredVotes, Sighting, Start},
+    },
     time::{Span, Time},
 };
 use alloc::{boxed::Box, vec::Vec};

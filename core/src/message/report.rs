@@ -3,8 +3,7 @@
 use super::tagged::tagged;
 use crate::{
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
-    time::{Span, Time},
-    unix_time::UnixTime,
+    time::{Span, Time, unix_time::UnixTime},
 };
 use alloc::{collections::BTreeMap, format, string::String, vec::Vec};
 use core::fmt;

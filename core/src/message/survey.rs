@@ -4,7 +4,7 @@
 //! exchange these messages, and encode the answers.
 
 use super::Admin;
-use crate::{caller::Caller, ids::NodeId, membership::Roster};
+use crate::{caller::Caller, configuration::roster::Roster, ids::NodeId};
 use alloc::{boxed::Box, vec::Vec};
 use core::net::IpAddr;
 use serde::{Deserialize, Serialize};

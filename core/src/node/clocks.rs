@@ -14,8 +14,10 @@ use crate::{
     ids::{NodeId, NodeSet},
     interface::Output,
     message::{ClockReading, PeerMessage},
-    time::{Span, Time},
-    unix_time::{ClusterTime, UnixTime},
+    time::{
+        Span, Time,
+        unix_time::{ClusterTime, UnixTime},
+    },
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 

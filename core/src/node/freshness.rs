@@ -10,9 +10,11 @@
 
 use super::Node;
 use crate::{
-    caller::{CallerRef, Principal},
+    caller::{
+        CallerRef, Principal,
+        rights::{Action, Right},
+    },
     ids::Index,
-    rights::{Action, Right},
     service::Service,
     time::{Span, Time},
 };

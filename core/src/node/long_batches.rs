@@ -5,9 +5,8 @@
 use super::Node;
 use crate::{
     ids::Index,
-    service::Service,
+    service::{Service, work::Work},
     time::{Span, Time},
-    work::Work,
 };
 use alloc::collections::VecDeque;
 

@@ -13,8 +13,10 @@ use crate::{
     ids::Index,
     interface::Output,
     message::PeerMessage,
-    service::{Scrubbed, Service},
-    work::{self, Work},
+    service::{
+        Scrubbed, Service,
+        work::{self, Work},
+    },
 };
 
 #[derive(Clone, Debug)]

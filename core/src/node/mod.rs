@@ -15,8 +15,10 @@
 //! batch while disks and peers work.
 
 mod announcements;
+pub mod backup;
 mod clocks;
 mod freshness;
+pub(crate) mod histogram;
 mod long_batches;
 mod memory;
 mod memory_snapshot;
@@ -30,18 +32,19 @@ mod watches;
 
 use crate::{
     audit::{self, AuditResult},
-    backup::Origin,
     batch::Batch,
     caller::CallerRef,
-    configuration::Configuration,
-    histogram::Latencies,
+    configuration::{
+        Configuration,
+        roster::{Addresses, Roster},
+    },
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{ConnectionId, Epoch, Index, NodeId, Revision, View},
     interface::{CloseReason, Fault, FileId, Ignored, Input, Note, Output, ReadDisk, Timer},
     journal::{EnteredEpoch, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
     limits::Limit,
-    membership::{Addresses, Roster},
     message::{Body, Host, InForce, PeerMessage, Report, Role, Status, Utilization},
+    node::{backup::Origin, histogram::Latencies},
     options::{NodeConfig, OptionError},
     replica::{
         Replica,
@@ -51,10 +54,9 @@ use crate::{
     service::{
         CommandResult, Machine, Service, hash_words,
         snapshot::{Restorer, Snapshotter},
+        work::{Debts, Work},
     },
-    time::{Span, Time},
-    unix_time::UnixTime,
-    work::{Debts, Work},
+    time::{Span, Time, unix_time::UnixTime},
 };
 use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
 use announcements::Announcements;

@@ -1,7 +1,7 @@
-//! Enforces [`UserLimits::requests_per_second`](crate::rights::UserLimits) at this member.
+//! Enforces [`UserLimits::requests_per_second`](crate::caller::rights::UserLimits) at this member.
 
 use crate::{
-    fair::{Tenant, TokenBuckets},
+    caller::fair::{Tenant, TokenBuckets},
     message::Refusal,
     time::{Span, Time},
 };

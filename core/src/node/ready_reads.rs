@@ -5,11 +5,11 @@
 //! answered. The state may have changed since the read became ready. The result is still linearizable, because the read
 //! was in progress during those changes.
 //!
-//! [Tenants](crate::fair) are served round-robin, and each read is charged for the work of answering it.
+//! [Tenants](crate::caller::fair) are served round-robin, and each read is charged for the work of answering it.
 
 use crate::{
     audit::{self, AuditResult},
-    fair::{FairQueue, Shares, Tenant, has_room},
+    caller::fair::{FairQueue, Shares, Tenant, has_room},
     ids::ConnectionId,
     limits::{Limit, Limits},
     options::Options,

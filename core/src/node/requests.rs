@@ -3,23 +3,27 @@
 use super::{Node, Phase, ready_reads::RefusedRead, snapshots::BlockRequest};
 use crate::{
     batch::Command,
-    caller::{Caller, CallerRef},
-    histogram::Latencies,
+    caller::{
+        Caller, CallerRef,
+        rights::{Action, Denial, Need, Right, USE_OF_SESSION},
+    },
     ids::{ConnectionId, NodeId},
     interface::{Note, Output},
     limits::Limit,
     message::{
         Admin, Body, ClientRequest, ClientResponse, PeerMessage, ReadMode, Refusal, RequestKey, Role, Status, Topic,
     },
+    node::histogram::Latencies,
     replica::{
         admission::{Request, Waiter},
         reads::{Purpose, Read},
         turn::Turn,
     },
-    rights::{Action, Denial, Need, Right, USE_OF_SESSION},
-    service::{Access, CommandResult, Service},
+    service::{
+        Access, CommandResult, Service,
+        work::{self, Debts, Work},
+    },
     time::{Span, Time},
-    work::{self, Debts, Work},
 };
 use alloc::{boxed::Box, string::ToString, vec::Vec};
 use bytes::Bytes;

@@ -9,9 +9,8 @@ use crate::{
     interface::Output,
     journal::SCRUB_BYTES,
     message::ScrubStatus,
-    service::Service,
+    service::{Service, work::Work},
     time::{Span, Time},
-    work::Work,
 };
 use alloc::{string::ToString, vec::Vec};
 

@@ -1,7 +1,7 @@
 //! Admission control: the queue in which commands wait for the send window, at a leader and at a follower that
 //! forwards them.
 //!
-//! - *Flow control.* A [send window](crate::send_window) limits the bytes in flight. Under overload commands wait here,
+//! - *Flow control.* A [send window](crate::flow_control::send_window) limits the bytes in flight. Under overload commands wait here,
 //!   where they can still be refused, and not in the log, on links and on disks, where they delay all other work.
 //! - *Admission by delay.* A command is refused if its expected wait exceeds half the time until its deadline, or
 //!   exceeds [`DELAY_MAX`] election timeouts. A command that has waited for three quarters of its timeout is refused
@@ -10,7 +10,7 @@
 //!   Their bytes in flight have a separate limit, proportional to the send window. Each connection has a quota of
 //!   queued urgent bytes; beyond that quota, the connection's commands count as ordinary. A few small commands are
 //!   treated as urgent too, so that a flood of large values does not keep a client from taking a lock.
-//! - *Fair shares.* [Tenants](crate::fair) take turns, both in the urgent queue and in the ordinary queue. So the
+//! - *Fair shares.* [Tenants](crate::caller::fair) take turns, both in the urgent queue and in the ordinary queue. So the
 //!   expected wait of a command depends on the queued bytes of its own tenant, and one tenant's flood is refused while
 //!   the commands of others are admitted. While several users write, the send window is kept small, so that little of
 //!   one user's flood is in flight ahead of another user's command. Only users count for this rule, not IP addresses,
@@ -29,14 +29,16 @@ use super::{
 use crate::{
     audit::{self, AuditResult},
     batch::{Command, LARGE_PAYLOAD_BYTES},
-    caller::{Caller, CallerRef},
-    fair::{FairQueue, Tenant, has_room},
+    caller::{
+        Caller, CallerRef,
+        fair::{FairQueue, Tenant, has_room},
+    },
+    flow_control::send_window::{Path, SendWindow, WINDOW_MIN},
     ids::{ConnectionId, Incarnation, NodeId},
     interface::{Note, Output},
     limits::Limit,
     message::{ClientResponse, Refusal, RequestKey},
     options::Options,
-    send_window::{Path, SendWindow, WINDOW_MIN},
     time::{Span, Time},
 };
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -16,7 +16,7 @@
 //! replica that accepted anything at that index in this leader's view accepted the same batch.
 //!
 //! # Fetching
-//! An answer has the size of a [window](crate::transfer_window). If it is overdue, the replica asks another peer, and
+//! An answer has the size of a [window](crate::flow_control::transfer_window). If it is overdue, the replica asks another peer, and
 //! takes whichever answer comes. Committed batches are valid however late they arrive. The same peer is asked again
 //! only once a [probe](super::congestion) has shown that its answer is lost, so no link carries an answer twice.
 
@@ -28,13 +28,13 @@ use super::{
 };
 use crate::{
     batch::{Batch, LARGE_PAYLOAD_BYTES},
+    flow_control::transfer_window::{PIECES_MAX, next_window},
     ids::{Digest, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Learned, Note, StepDown},
     journal::Record,
     limits::Limit,
     message::PeerMessage,
     time::{Span, Time},
-    transfer_window::{PIECES_MAX, next_window},
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
 

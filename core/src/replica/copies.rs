@@ -26,8 +26,10 @@ use super::{Replica, commit::IncompleteLog, turn::Turn};
 use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, Output},
-    lineage::{Conflict, RecoveredVotes, Sighting, Start},
-    message::{Hello, LinkRefusal, PeerMessage},
+    message::{
+        Hello, LinkRefusal, PeerMessage,
+        lineage::{Conflict, RecoveredVotes, Sighting, Start},
+    },
     time::{Span, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap};

@@ -6,10 +6,12 @@ use super::{
 };
 use crate::{
     batch::{Batch, Stamp},
-    capacity::Capacities,
+    configuration::capacity::Capacities,
     ids::{Digest, Incarnation, Index, NodeId, View},
-    time::{Span, Time},
-    unix_time::{ClusterTime, UnixTime},
+    time::{
+        Span, Time,
+        unix_time::{ClusterTime, UnixTime},
+    },
 };
 use alloc::{
     collections::{BTreeMap, VecDeque},

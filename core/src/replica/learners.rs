@@ -37,10 +37,12 @@
 
 use super::{Replica, Role, turn::Turn};
 use crate::{
-    configuration::{Configuration, Reservation},
+    configuration::{
+        Configuration, Reservation,
+        roster::{Addresses, Edit, Roster, RosterDisk},
+    },
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored},
-    membership::{Addresses, Edit, Roster, RosterDisk},
     message::{PeerMessage, PeerStatus},
     options::Participant,
     service::hash_words,

@@ -40,15 +40,12 @@ use super::{
     turn::{Effect, Turn},
 };
 use crate::{
-    address::Addresses,
-    capacity::Capacity,
+    configuration::{address::Addresses, capacity::Capacity, level},
     history::EpochConfiguration,
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note},
     journal::Identity,
-    level,
-    lineage::Start,
-    message::{BootstrapInfo, Hello, Launch, LinkRefusal, PeerMessage, PeerStatus},
+    message::{BootstrapInfo, Hello, Launch, LinkRefusal, PeerMessage, PeerStatus, lineage::Start},
     options::NodeConfig,
     time::Time,
 };

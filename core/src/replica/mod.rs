@@ -98,8 +98,7 @@ use crate::{
     ids::{ClusterId, ConnectionId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, StepDown},
     journal::{Record, Recovered, Ticket},
-    lineage::RecoveredVotes,
-    message::{self, Launch, PeerMessage, Prefix, Refusal, RequestKey},
+    message::{self, Launch, PeerMessage, Prefix, Refusal, RequestKey, lineage::RecoveredVotes},
     options::{NodeConfig, Options},
     time::{Expiries, Span, Time},
 };

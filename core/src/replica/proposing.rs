@@ -18,8 +18,10 @@ use crate::{
     ids::{ConnectionId, Index},
     interface::Note,
     message::Refusal,
-    time::{Expiries, Time},
-    unix_time::{ClusterTime, UnixTime},
+    time::{
+        Expiries, Time,
+        unix_time::{ClusterTime, UnixTime},
+    },
 };
 use alloc::collections::vec_deque;
 

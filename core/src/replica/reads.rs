@@ -34,8 +34,7 @@ use super::{
     turn::{Effect, Turn},
 };
 use crate::{
-    caller::Caller,
-    fair::Tenant,
+    caller::{Caller, fair::Tenant},
     ids::{ConnectionId, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, Output, StepDown},
     limits::Limit,

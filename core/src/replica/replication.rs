@@ -15,7 +15,7 @@
 //! the batch, so the batch is sent again only if it was lost.
 //!
 //! # Slow followers
-//! The leader skips a follower that is behind the quorum and has a full [send window](crate::send_window). Such a
+//! The leader skips a follower that is behind the quorum and has a full [send window](crate::flow_control::send_window). Such a
 //! follower gets only one retransmission per heartbeat interval, and the follower's answer opens the send window again.
 //! So the leader's queue for this follower stays short, and the follower can vote soon if its vote is needed. The
 //! follower fetches the batches that were chosen without it.
@@ -32,13 +32,13 @@ use super::{
 };
 use crate::{
     batch::Batch,
+    flow_control::send_window::{Path, SendWindow},
     ids::{Digest, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Learned, Note},
     journal::Record,
     limits::Limit,
     message::{AcceptDigest, PeerMessage},
     options::Options,
-    send_window::{Path, SendWindow},
     time::{Span, Time},
 };
 use alloc::{boxed::Box, vec::Vec};

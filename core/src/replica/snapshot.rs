@@ -33,13 +33,14 @@
 //! again, and learns which batches are chosen there ([`super::choice`]). A replica that has lost its state never leads.
 //!
 //! # Why it is live
-//! The receiver asks for a [window](crate::transfer_window) of blocks, while its disk writes the earlier ones. It asks
+//! The receiver asks for a [window](crate::flow_control::transfer_window) of blocks, while its disk writes the earlier ones. It asks
 //! for a block again only once a [probe](super::congestion) has shown that the block is lost. If the transfer *stalls*,
 //! the receiver asks other peers too. One that offers an identical snapshot continues at the missing block.
 //! The sender [keeps](super::retention) its snapshot and its log meanwhile.
 
 use super::{Replica, Role, commit::next_after, log::ENTRY_BYTES, retention::SILENCE_TIMEOUTS, turn::Turn};
 use crate::{
+    flow_control::transfer_window::{PIECES_MAX, TransferWindow},
     history::ConfigurationHistory,
     ids::{Index, NodeId, NodeSet},
     interface::{Ignored, Note, StepDown},
@@ -48,7 +49,6 @@ use crate::{
     message::PeerMessage,
     options::SNAPSHOT_BLOCK_MAX,
     time::Time,
-    transfer_window::{PIECES_MAX, TransferWindow},
 };
 use alloc::{
     boxed::Box,

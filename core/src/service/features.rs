@@ -5,15 +5,15 @@ use super::{ApplyContext, ChangeKind, EventCursor, KeyRange, RequestError, Scrub
 use super::{PREFETCH_MAX, Service};
 use crate::{
     audit::AuditResult,
-    caller::CallerRef,
-    capacity::Capacity,
-    configuration::Configuration,
+    caller::{
+        CallerRef,
+        rights::{Action, AuthStatus, Denial, UserLimits},
+    },
+    configuration::{Configuration, capacity::Capacity},
     ids::Revision,
     message::{Usage, Utilization},
-    rights::{Action, AuthStatus, Denial, UserLimits},
-    time::{Span, Time},
-    unix_time::UnixTime,
-    work::Work,
+    service::work::Work,
+    time::{Span, Time, unix_time::UnixTime},
 };
 use alloc::{
     string::{String, ToString},
@@ -146,7 +146,7 @@ pub trait Costs {
         Span::ZERO
     }
 
-    /// The reading of the service's [meter](crate::work): all work of its methods so far. For a write,
+    /// The reading of the service's [meter](crate::service::work): all work of its methods so far. For a write,
     /// [`Rights::authorize`] and [`Service::apply`] must add the same amount on every replica.
     fn work(&self) -> Work {
         0

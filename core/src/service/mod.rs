@@ -16,6 +16,7 @@ pub(crate) mod origin;
 pub(crate) mod session;
 pub(crate) mod snapshot;
 mod sweep;
+pub mod work;
 #[cfg(test)]
 mod tape;
 

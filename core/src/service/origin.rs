@@ -1,4 +1,4 @@
-//! The origin of a state: empty, or a [backup](crate::backup). A restored cluster derives its revisions and ids from
+//! The origin of a state: empty, or a [backup](crate::node::backup). A restored cluster derives its revisions and ids from
 //! the clock.
 
 use super::{hash_words, snapshot::SNAPSHOT_COUNTER_MAX};

@@ -1,7 +1,7 @@
 //! A pass over an ordered map in small steps, while the map keeps changing. Unlike a [capture](super::capture), a sweep
 //! sees each value as it is when its turn comes, and so saves nothing.
 
-use crate::work::Work;
+use crate::service::work::Work;
 use alloc::collections::BTreeMap;
 use core::ops::Bound;
 

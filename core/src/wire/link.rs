@@ -1,7 +1,7 @@
 //! A link between two members: control messages and bulk data share one stream, and control messages have priority.
 //!
 //! A control frame goes to the socket at once. Bulk frames wait in an [`Outbox`], and leave in order, in *pieces*,
-//! within a [send window](crate::send_window). So a heartbeat waits behind at most one send window of data. Sending
+//! within a [send window](crate::flow_control::send_window). So a heartbeat waits behind at most one send window of data. Sending
 //! that much takes about half a heartbeat interval and half a round trip. This bound holds no matter how many batches
 //! are queued and how large the network's buffers are.
 //!
@@ -16,9 +16,9 @@
 
 use super::{FrameError, FrameReader, SmallPayloads};
 use crate::{
+    flow_control::send_window::{Path, SendWindow},
     message::PeerMessage,
     options::Options,
-    send_window::{Path, SendWindow},
     time::{Span, Time},
 };
 use alloc::collections::VecDeque;

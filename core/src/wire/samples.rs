@@ -3,10 +3,12 @@
 use crate::{
     batch::{Batch, BatchBuilder, Command, Stamp},
     caller::Caller,
-    configuration::{Change, ConfigurationDraft},
+    configuration::{
+        Change, ConfigurationDraft,
+        roster::{Addresses, Roster, RosterDisk},
+    },
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
     journal::SnapshotSeal,
-    membership::{Addresses, Roster, RosterDisk},
     message::*,
     time::{Span, Time},
 };
@@ -315,8 +317,8 @@ fn refusals() -> [Refusal; 20] {
         Refusal::Compacted { oldest: Revision(7) },
         Refusal::NoChange("n2 does not answer".into()),
         Refusal::Alarm(AlarmKind::Corrupt),
-        Refusal::Denied(crate::rights::Denial::Forbidden),
-        Refusal::Denied(crate::rights::Denial::ForbiddenBecause("why".into())),
+        Refusal::Denied(crate::caller::rights::Denial::Forbidden),
+        Refusal::Denied(crate::caller::rights::Denial::ForbiddenBecause("why".into())),
         Refusal::RateLimited { limit: 1000, retry_after: Span::millis(1) },
         Refusal::TooManyWatches { limit: 100 },
         Refusal::NoData,

@@ -8,7 +8,7 @@
 //! - **Behind**: there may be events from `next` on. They are read from the history in bounded pieces, round-robin
 //!   among the watches, while the watch has flow-control credit left and the client's send buffer is not full. A
 //!   watch that has only just fallen behind is served before the watches that are *catching up*: those that started at
-//!   a past revision or need more than one read. Within each group, [tenants](crate::fair) take turns.
+//!   a past revision or need more than one read. Within each group, [tenants](crate::caller::fair) take turns.
 //!
 //! A change costs nothing for a watch that it cannot wake. Each filter has an index of its own, a watch enters its
 //! index only at its start revision, and a watch that stays behind leaves the index until it is synced again.
@@ -30,17 +30,21 @@ mod index;
 
 use crate::{
     audit::{self, AuditResult},
-    caller::Caller,
-    fair::{FairQueue, Shares, Tenant, has_room},
+    caller::{
+        Caller,
+        fair::{FairQueue, Shares, Tenant, has_room},
+        rights::{Action, AuthStatus},
+    },
     ids::{ConnectionId, Index, Revision},
     interface::Output,
     limits::{Limit, Limits},
     message::{ClientResponse, Refusal, RequestKey},
-    rights::{Action, AuthStatus},
-    service::{ChangeKind, EventCursor, KeyRange, Service},
+    service::{
+        ChangeKind, EventCursor, KeyRange, Service,
+        work::{self, Work},
+    },
     time::{Span, Time},
     wire::Framed,
-    work::{self, Work},
 };
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -204,7 +208,7 @@ impl Watch {
 
 impl Watches {
     /// `bytes_max` limits the memory of all watches together. Beyond that limit a new watch is refused, unless it fits
-    /// into [the reserve for light users](crate::fair).
+    /// into [the reserve for light users](crate::caller::fair).
     pub fn new(bytes_max: usize) -> Self {
         Self { bytes_max, ..Self::default() }
     }

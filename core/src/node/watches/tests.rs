@@ -2,10 +2,10 @@
 //! history is compacted, and snapshots replace the state.
 
 use super::*;
+use crate::caller::{CallerRef, rights::Denial};
 use crate::service::{
     Access, ApplyContext, Captured, Costs, Integrity, KeyRange, RequestError, Rights, Timed, Watchable,
 };
-use crate::{caller::CallerRef, rights::Denial};
 use alloc::{collections::BTreeSet, vec};
 use core::cell::Cell;
 use rand_chacha::{

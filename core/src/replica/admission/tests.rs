@@ -7,7 +7,7 @@ use crate::{
     configuration::{Configuration, ConfigurationDraft},
     ids::{DiskNonce, Index, Sequence, SessionId},
     journal::{self, Journal},
-    ram_disk::RamDisk,
+    ram::disk::RamDisk,
 };
 use alloc::{vec, vec::Vec};
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};

@@ -26,7 +26,7 @@
 //! of new sessions must not make the outcomes of all other clients unknown. Abandoned sessions expire after `ttl`. Kept
 //! replies of up to [`BRIEF_REPLY_MAX`](super::BRIEF_REPLY_MAX) bytes are stored inline; longer ones share the budget
 //! [`Limits::cached_reply_bytes`]. The replies of one batch take at most [`Limits::batch_reply_bytes`], plus one reply.
-//! The [capacity](crate::capacity) of the cluster may lower all three limits.
+//! The [capacity](crate::configuration::capacity) of the cluster may lower all three limits.
 //!
 //! **Owners.** While the service [identifies](super::Rights::identify) callers, a session belongs to the user who
 //! registered it. A session that predates authentication belongs to the first user who uses it. To all other users, the
@@ -53,19 +53,24 @@ use super::{Access, ApplyContext, PREFETCH_MAX, Scrubbed, Service, capture::Capt
 use crate::{
     audit::{self, AuditResult},
     batch::{Batch, Command},
-    caller::CallerRef,
-    capacity::{Capacities, Capacity},
-    configuration::Configuration,
+    caller::{
+        CallerRef,
+        rights::{Action, Denial, USE_OF_SESSION},
+    },
+    configuration::{
+        Configuration,
+        capacity::{Capacities, Capacity},
+    },
     history::ConfigurationHistory,
     ids::{Index, Revision, Sequence, SessionId},
     interface::{Note, Output},
     limits::{Limit, Limits},
     message::Refusal,
-    rights::{Action, Denial, USE_OF_SESSION},
-    service::origin::{Origin, RESTORE_GAP, RestoredLeases},
-    time::{Expiries, Span, Time},
-    unix_time::UnixTime,
-    work::{Debts, Work},
+    service::{
+        origin::{Origin, RESTORE_GAP, RestoredLeases},
+        work::{Debts, Work},
+    },
+    time::{Expiries, Span, Time, unix_time::UnixTime},
 };
 use alloc::vec::Vec;
 use bytes::Bytes;

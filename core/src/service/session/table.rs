@@ -6,15 +6,15 @@ use super::{
 };
 use crate::{
     audit::{self, AuditResult},
-    fair::{Shares, Tenant},
+    caller::fair::{Shares, Tenant},
     ids::{Revision, Sequence, SessionId},
     service::{
         Scrubbed, Sweep,
         capture::{Capture, Captured},
         hash_words,
+        work::{self, Work},
     },
     time::{Span, Time},
-    work::{self, Work},
 };
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::{num::NonZeroU64, ops::Bound};

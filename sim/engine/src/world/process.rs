@@ -29,7 +29,7 @@ pub struct Process {
     pub incarnation: IncarnationNumber,
     /// For each start, the last message that was sent before it.
     pub starts: Vec<MessageId>,
-    /// The highest feature level that the member's binary supports (see `core/src/level.rs`).
+    /// The highest feature level that the member's binary supports (see `core/src/configuration/level.rs`).
     pub level: u32,
     /// Whether the process is paused.
     pub paused: bool,

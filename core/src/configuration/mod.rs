@@ -1,10 +1,15 @@
 //! The cluster-wide configuration: members, quorum system, window, session lifetime. All members must agree on it, so
 //! it is replicated state and never a local setting. A [`Configuration`] is always valid.
 
+pub(crate) mod address;
+pub(crate) mod capacity;
+pub(crate) mod level;
+pub(crate) mod roster;
+pub mod units;
+
 use crate::{
-    address::Addresses,
+    configuration::address::Addresses,
     ids::{ClusterId, DiskNonce, Epoch, NodeId, NodeSet},
-    level,
     quorum::{QuorumError, QuorumSpec, QuorumSystem},
     time::Span,
 };
@@ -89,7 +94,7 @@ impl FromStr for Lease {
     fn from_str(text: &str) -> Result<Self, LeaseConfigError> {
         let parts = text.strip_suffix("ppm").and_then(|text| text.split_once('/'));
         let lease = parts.and_then(|(duration, ppm)| {
-            Some(Lease { duration: crate::units::duration(duration).ok()?, clock_error_ppm: ppm.parse().ok()? })
+            Some(Lease { duration: units::duration(duration).ok()?, clock_error_ppm: ppm.parse().ok()? })
         });
         lease.ok_or_else(|| LeaseConfigError(text.to_string()))
     }

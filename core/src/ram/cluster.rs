@@ -15,7 +15,7 @@ use crate::{
     journal,
     message::{Body, ClientRequest, ClientResponse, PeerMessage, Role},
     options::Options,
-    ram_disk::{InstantDisk, RamDisk},
+    ram::disk::{InstantDisk, RamDisk},
     service::Service,
     time::{Span, Time},
 };

@@ -12,7 +12,10 @@
 //! tag for the kind of [`Principal`] followed by that principal's data. The first byte tells the forms apart, because
 //! tags are control characters, which names cannot contain.
 
-use crate::fair::Tenant;
+pub mod fair;
+pub mod rights;
+
+use crate::caller::fair::Tenant;
 use alloc::{string::String, sync::Arc, vec::Vec};
 use core::{
     fmt,

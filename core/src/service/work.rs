@@ -10,7 +10,7 @@
 //! The first two decide the results of writes. So the prices are part of the replicated behaviour, and what a write is
 //! charged must depend only on the replicated state, never on a cache or on the shape of a tree.
 
-use crate::fair::{Shares, Tenant};
+use crate::caller::fair::{Shares, Tenant};
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// An amount of work. One unit takes about a nanosecond.
@@ -56,7 +56,7 @@ pub const fn unpaid(request: &[u8], work: Work) -> Work {
     work.saturating_sub(PAID_BY_REQUEST + PAID_BY_BYTE * request.len() as Work)
 }
 
-/// The bytes that a [fair queue](crate::fair) charges for `work`.
+/// The bytes that a [fair queue](crate::caller::fair) charges for `work`.
 #[inline]
 pub const fn as_bytes(work: Work) -> usize {
     (work / SENT_BYTE) as usize

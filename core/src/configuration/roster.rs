@@ -14,7 +14,7 @@ use crate::{
 use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use serde::{Deserialize, Serialize};
 
-pub use crate::address::Addresses;
+pub use crate::configuration::address::Addresses;
 
 /// A member keeps no more links to learners than this.
 const RESERVATIONS_MAX: usize = 8;
@@ -46,7 +46,7 @@ pub struct Roster {
     pub leader: Option<NodeId>,
     pub commit_index: Index,
     pub in_force: InForce,
-    /// The [level](crate::level) of the cluster, which determines the kinds of entries that its log may contain.
+    /// The [level](crate::configuration::level) of the cluster, which determines the kinds of entries that its log may contain.
     pub level: u32,
     /// The disk that votes for each member. Empty until the cluster is bootstrapped.
     pub voters: BTreeMap<NodeId, RosterDisk>,
@@ -109,7 +109,7 @@ pub struct Edit {
     /// The members whose addresses change, each with its new addresses. Addresses that are left out stay the same.
     pub moves: BTreeMap<NodeId, Addresses>,
     pub settings: Vec<Setting>,
-    /// Raises the cluster to at least this [level](crate::level).
+    /// Raises the cluster to at least this [level](crate::configuration::level).
     pub level: u32,
 }
 

@@ -4,12 +4,12 @@
 //!
 //! | use | 32nds | enforced by |
 //! | --- | --- | --- |
-//! | the snapshot | 9 | the [capacity](crate::capacity): 8 for the state and its history, 1 for sessions and tables |
+//! | the snapshot | 9 | the [capacity](crate::configuration::capacity): 8 for the state and its history, 1 for sessions and tables |
 //! | the next snapshot | 9 | the same |
 //! | the log | 8 | [`JournalOptions::log_bytes`](crate::JournalOptions::log_bytes) |
 //! | a log that no snapshot can shorten yet, users, the file system | 6 | |
 
-use crate::{capacity::Capacity, options::Options};
+use crate::{configuration::capacity::Capacity, options::Options};
 
 impl Options {
     /// Lowers the capacity and the journal's sizes to what fits into `bytes` of disk space.

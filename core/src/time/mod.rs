@@ -1,6 +1,8 @@
 //! Time, as supplied by the driver: integer nanoseconds with saturating arithmetic. A value prints in the largest unit
 //! that needs no fraction.
 
+pub(crate) mod unix_time;
+
 use core::{
     fmt,
     ops::{Add, Sub},

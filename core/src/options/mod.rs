@@ -1,13 +1,12 @@
 //! Local settings of one node: timing, batching, journal layout and limits. The members of a cluster may use different
 //! values, except for a few fields of [`Limits`]. Cluster-wide settings are in [`crate::configuration`].
 
+pub(crate) mod disk_budget;
+
 use crate::{
-    capacity::Capacity,
-    configuration::Configuration,
+    configuration::{Configuration, capacity::Capacity, level, roster::Addresses},
     ids::NodeId,
-    level,
     limits::{Durations, Limits},
-    membership::Addresses,
     message::Launch,
     quorum::MEMBERS_MAX,
     time::Span,
