@@ -40,9 +40,11 @@ mod ids;
 mod interface;
 pub mod journal;
 mod limits;
+mod log;
 pub mod message;
 mod node;
 mod options;
+mod paxos;
 mod quorum;
 mod ram;
 pub mod recover;
@@ -85,8 +87,8 @@ pub use ram::{
     disk::{InstantDisk, RamDisk},
 };
 pub use replica::Replica;
-pub use replica::admission::{Request, Waiter};
-pub use replica::log_clock::{STAMP_STEP_MAX, tick_interval};
+pub use replica::flow::admission::{Request, Waiter};
+pub use replica::flow::log_clock::{STAMP_STEP_MAX, tick_interval};
 pub use replica::turn::Turn;
 pub use service::work;
 pub use time::{

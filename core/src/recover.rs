@@ -2,7 +2,7 @@
 //!
 //! The members that own the disks are stopped, and the disks are sealed: marked so that no member can start from them
 //! ([`journal::seal`](crate::journal::seal)). Then each disk is read as if its member were starting, and each index is
-//! decided by the rules that a candidate uses in phase 1 ([`choice`](crate::replica::choice)), except the rule for
+//! decided by the rules that a candidate uses in phase 1 ([`choice`](crate::paxos::choice)), except the rule for
 //! disks that ignore syncs. The result is a state like that of a backup. That state bootstraps a new cluster
 //! ([`backup`](crate::node::backup)).
 //!
@@ -41,8 +41,8 @@ use crate::{
     message::PromiseEntry,
     node::replay::StateReplay,
     options::Options,
+    paxos::choice::{Answer, RequiredReports, decide, rules_out_later_entries},
     quorum::QuorumSystem,
-    replica::choice::{Answer, RequiredReports, decide, rules_out_later_entries},
     service::{Machine, Service},
     time::unix_time::UnixTime,
 };

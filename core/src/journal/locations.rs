@@ -1,5 +1,5 @@
 //! Where each batch is stored in the journal's segment files, and how a batch is read back after the log has
-//! [evicted](crate::replica::eviction) it from memory.
+//! [evicted](crate::replica::catch_up::eviction) it from memory.
 //!
 //! The bytes read are checked against the digest in the [`Location`]. So a read returns either the right batch or none,
 //! even if the segment is damaged, or its file was reused meanwhile.

@@ -43,14 +43,11 @@ use crate::{
     interface::{CloseReason, Fault, FileId, Ignored, Input, Note, Output, ReadDisk, Timer},
     journal::{EnteredEpoch, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
     limits::Limit,
+    log::{LogGap, check_gaps},
     message::{Body, Host, InForce, PeerMessage, Report, Role, Status, Utilization},
     node::{backup::Origin, histogram::Latencies},
     options::{NodeConfig, OptionError},
-    replica::{
-        Replica,
-        log::{LogGap, check_gaps},
-        turn::Turn,
-    },
+    replica::{Replica, turn::Turn},
     service::{
         CommandResult, Machine, Service, hash_words,
         snapshot::{Restorer, Snapshotter},

@@ -15,7 +15,7 @@ use crate::{
     },
     node::histogram::Latencies,
     replica::{
-        admission::{Request, Waiter},
+        flow::admission::{Request, Waiter},
         reads::{Purpose, Read},
         turn::Turn,
     },

@@ -18,7 +18,7 @@ use crate::{
     journal::{BlockRead, SnapshotSeal},
     limits::Limit,
     message::{ClientResponse, DurableSnapshot, Refusal, RequestKey},
-    replica::{Replica, snapshot::SnapshotEvent},
+    replica::{Replica, catch_up::snapshot::SnapshotEvent},
     service::{
         Service,
         snapshot::{Restorer, Snapshotter},

@@ -1,13 +1,16 @@
 //! The state of a leader in its view.
 
 use super::{
-    Role, choice::Decision, latency::PeerLatency, lease::LeaderLease, log_clock::LogClock, replication::Inflights,
-    window::Window,
+    Role,
+    flow::log_clock::LogClock,
+    reads::lease::LeaderLease,
+    replication::{Inflights, latency::PeerLatency, proposals::Window},
 };
 use crate::{
     batch::{Batch, Stamp},
     configuration::capacity::Capacities,
     ids::{Digest, Incarnation, Index, NodeId, View},
+    paxos::choice::Decision,
     time::{
         Span, Time,
         unix_time::{ClusterTime, UnixTime},
@@ -20,93 +23,93 @@ use alloc::{
 
 impl Role {
     /// The state of this leader. Only called where the replica is known to lead.
-    pub(super) fn leader(&self) -> &Leader {
+    pub(crate) fn leader(&self) -> &Leader {
         if let Role::Leader(leader) = self { leader } else { unreachable!("this replica is the leader") }
     }
 
     /// Like [`Role::leader`].
-    pub(super) fn leader_mut(&mut self) -> &mut Leader {
+    pub(crate) fn leader_mut(&mut self) -> &mut Leader {
         if let Role::Leader(leader) = self { leader } else { unreachable!("this replica is the leader") }
     }
 }
 
 /// State that only a leader has.
 #[derive(Clone, Debug)]
-pub(super) struct Leader {
-    pub(super) view: View,
+pub(crate) struct Leader {
+    pub(crate) view: View,
     /// The last index of the *recovered range*. That range holds the indexes whose batches phase 1 has determined.
-    pub(super) recovered_until: Index,
+    pub(crate) recovered_until: Index,
     /// Whether the recovered range is committed and applied, so that new requests may be proposed.
-    pub(super) is_window_open: bool,
-    pub(super) window: Window,
+    pub(crate) is_window_open: bool,
+    pub(crate) window: Window,
     /// The batches chosen in this turn that no proposal has announced. Empty without `explicit_commit`.
-    pub(super) unannounced: Vec<(Index, Digest)>,
+    pub(crate) unannounced: Vec<(Index, Digest)>,
     /// When this node became the leader.
-    pub(super) elected_at: Time,
+    pub(crate) elected_at: Time,
     /// Whether the members that had promised by `elected_at` contain a phase 2 quorum.
-    pub(super) was_elected_by_phase2_quorum: bool,
+    pub(crate) was_elected_by_phase2_quorum: bool,
     /// The number of the last heartbeat sent. It has nothing to do with the round of a view.
-    pub(super) round: u64,
-    pub(super) acks: BTreeMap<NodeId, Ack>,
-    pub(super) inflights: BTreeMap<NodeId, Inflights>,
+    pub(crate) round: u64,
+    pub(crate) acks: BTreeMap<NodeId, Ack>,
+    pub(crate) inflights: BTreeMap<NodeId, Inflights>,
     /// The nonce of each follower's latest forwarded message. Two kinds of message are tracked separately: the `bool`
     /// in the key is false for ordinary commands, and true for urgent commands and configuration changes.
-    /// Each process of a learner is tracked separately too: see [`super::learners::as_learner`].
-    pub(super) last_forward_nonces: BTreeMap<(NodeId, Option<Incarnation>, bool), (Incarnation, u64)>,
+    /// Each process of a learner is tracked separately too: see [`super::membership::learners::as_learner`].
+    pub(crate) last_forward_nonces: BTreeMap<(NodeId, Option<Incarnation>, bool), (Incarnation, u64)>,
     /// Latency of the peers. Tracked only if the options let the leader choose which peers to ask.
-    pub(super) latency: PeerLatency,
+    pub(crate) latency: PeerLatency,
     /// How many proposals were meant for a delegate. This count selects the next delegate in rotation.
-    pub(super) delegation_count: u64,
+    pub(crate) delegation_count: u64,
     /// The part of the recovered range that is still to be processed. The leader proposes each of these batches, unless
     /// the batch is already committed.
-    pub(super) recovery_plan: VecDeque<(Index, Decision)>,
-    pub(super) lease: LeaderLease,
+    pub(crate) recovery_plan: VecDeque<(Index, Decision)>,
+    pub(crate) lease: LeaderLease,
     /// The leader fills the log up to this index, with empty batches if no requests wait. For example, a replica may
     /// need these indexes to be committed before it can complete the repair of its log.
-    pub(super) fill_until: Index,
+    pub(crate) fill_until: Index,
     /// Set while this leader's disk is stalled and the others cannot commit without it. The leader then refuses
     /// commands.
-    pub(super) is_disk_stalled: bool,
+    pub(crate) is_disk_stalled: bool,
     /// The batch that starts a restored cluster, to be proposed before the window opens.
-    pub(super) start_batch: Option<Batch>,
+    pub(crate) start_batch: Option<Batch>,
     /// A change of the configuration, to be proposed next.
-    pub(super) pending_change: Option<Batch>,
+    pub(crate) pending_change: Option<Batch>,
     /// The capacities in force at the end of this leader's log. Known once the window is open.
-    pub(super) capacities: Capacities,
+    pub(crate) capacities: Capacities,
     /// Other capacities, to be proposed before any request.
-    pub(super) pending_capacities: Option<Capacities>,
+    pub(crate) pending_capacities: Option<Capacities>,
     /// The size of the service's state, which a new voter must have memory for.
-    pub(super) state_bytes: u64,
+    pub(crate) state_bytes: u64,
     /// The member that takes over the leadership. While it is set, nothing new is proposed.
-    pub(super) successor: Option<NodeId>,
+    pub(crate) successor: Option<NodeId>,
     /// Runs once the window is open.
-    pub(super) clock: LogClock,
+    pub(crate) clock: LogClock,
     /// The commit index when this leader began to issue log time.
-    pub(super) stamp_base_index: Index,
+    pub(crate) stamp_base_index: Index,
     /// The time of day for the next batches.
-    pub(super) time_of_day: Option<ClusterTime>,
+    pub(crate) time_of_day: Option<ClusterTime>,
     /// Whether the next batch must report a step of that time.
-    pub(super) has_stepped: bool,
+    pub(crate) has_stepped: bool,
     /// Two earlier values of the commit index with their times, sampled at least an election timeout apart.
     samples: [Option<(Index, Time)>; 2],
 }
 
 /// The last heartbeat acknowledgement of one follower.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Ack {
+pub(crate) struct Ack {
     /// The number of the acknowledged heartbeat.
-    pub(super) round: u64,
+    pub(crate) round: u64,
     /// When the acknowledgement arrived.
-    pub(super) received_at: Time,
+    pub(crate) received_at: Time,
     /// When the leader last heard from the follower: the arrival of this acknowledgement, or of later bulk data.
-    pub(super) heard_at: Time,
+    pub(crate) heard_at: Time,
     /// Whether the follower waits for a snapshot, and so cannot lead.
-    pub(super) lacks_state: bool,
-    pub(super) reported_commit_index: Index,
+    pub(crate) lacks_state: bool,
+    pub(crate) reported_commit_index: Index,
 }
 
 impl Leader {
-    pub(super) fn new(view: View, first: Index, plan: VecDeque<(Index, Decision)>, now: Time) -> Self {
+    pub(crate) fn new(view: View, first: Index, plan: VecDeque<(Index, Decision)>, now: Time) -> Self {
         let recovered_until = plan.back().map_or(Index(first.0 - 1), |(index, _)| *index);
         Self {
             view,
@@ -141,7 +144,7 @@ impl Leader {
     }
 
     /// Samples the commit index, unless the last sample is more recent than `interval`.
-    pub(super) fn sample(&mut self, commit_index: Index, now: Time, interval: Span) {
+    pub(crate) fn sample(&mut self, commit_index: Index, now: Time, interval: Span) {
         let [_, last] = self.samples;
         if last.is_none_or(|(_, at)| now.since(at) >= interval) {
             self.samples = [last, Some((commit_index, now))];
@@ -150,29 +153,29 @@ impl Leader {
 
     /// Records that `peer` has answered the proposal at `index`, so no earlier batch is still in flight to `peer`.
     #[inline]
-    pub(super) fn acknowledge(&mut self, now: Time, peer: NodeId, index: Index) {
+    pub(crate) fn acknowledge(&mut self, now: Time, peer: NodeId, index: Index) {
         if let Some(Inflights { window, .. }) = self.inflights.get_mut(&peer) {
             window.acknowledge(now, index.0, now);
         }
     }
 
     /// Whether there is a sample of the commit index that is at least an election timeout old.
-    pub(super) fn has_samples(&self) -> bool {
+    pub(crate) fn has_samples(&self) -> bool {
         self.samples[0].is_some()
     }
 
     /// The commit index as it was at least an election timeout ago.
-    pub(super) fn earlier_commit_index(&self) -> Option<Index> {
+    pub(crate) fn earlier_commit_index(&self) -> Option<Index> {
         self.samples[0].map(|(committed, _)| committed)
     }
 
     /// Whether `index` was committed at least an election timeout ago.
-    pub(super) fn committed_a_timeout_ago(&self, index: Index) -> bool {
+    pub(crate) fn committed_a_timeout_ago(&self, index: Index) -> bool {
         self.earlier_commit_index().is_some_and(|committed| index <= committed)
     }
 
     /// Raises the field `fill_until` to `until`, if that is higher.
-    pub(super) fn fill_until(&mut self, until: Option<Index>) {
+    pub(crate) fn fill_until(&mut self, until: Option<Index>) {
         self.fill_until = self.fill_until.max(until.unwrap_or(Index::ZERO));
     }
 
@@ -180,7 +183,7 @@ impl Leader {
     /// different batch at `index`, or has not reached `index` yet. A later view may also have chosen the same batch
     /// that this leader proposed. That case goes undetected, but is harmless: everything that this leader says about
     /// the batch is still true.
-    pub(super) fn is_overtaken_by(&self, index: Index, batch: &Batch) -> bool {
+    pub(crate) fn is_overtaken_by(&self, index: Index, batch: &Batch) -> bool {
         let planned =
             || self.recovery_plan.iter().find(|(at, _)| *at == index).and_then(|(_, decision)| decision.batch());
         match self.window.digest(index).or_else(|| planned().map(Batch::digest)) {
@@ -192,14 +195,14 @@ impl Leader {
     /// Whether to hold back queued requests. True while the last proposal is still being synced to the leader's own
     /// disk, unless the peers have already chosen that proposal. Proposing the requests before that sync ends would not
     /// make them durable any sooner.
-    pub(super) fn waits_for_own_sync(&self, me: NodeId) -> bool {
+    pub(crate) fn waits_for_own_sync(&self, me: NodeId) -> bool {
         let last = self.window.at(self.window.last());
         last.is_some_and(|slot| slot.coordinator == me && !slot.chosen && !slot.accepted.contains(me))
     }
 
     /// Whether the first unchosen proposal is at or below `index`, and is delayed: either it was retransmitted, or
     /// a delegate did not finish phase 2 for it in time.
-    pub(super) fn is_stalled_up_to(&self, index: Index) -> bool {
+    pub(crate) fn is_stalled_up_to(&self, index: Index) -> bool {
         self.window
             .unchosen()
             .next()
@@ -207,7 +210,7 @@ impl Leader {
     }
 
     /// Issues log time for a batch proposed now.
-    pub(super) fn stamp(&mut self, now: Time) -> Stamp {
+    pub(crate) fn stamp(&mut self, now: Time) -> Stamp {
         Stamp {
             time: self.clock.stamp(now),
             view: self.view,

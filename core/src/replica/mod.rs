@@ -51,44 +51,16 @@
 //! [`crate::service`] executes in log order. The replica says which records must be durable before a message leaves
 //! ([`turn`]); the journal reports when those records are durable.
 
-pub mod admission;
-mod batch_delay;
-mod capacities;
-mod changes;
-pub mod choice;
-mod commit;
-mod congestion;
-mod copies;
-mod delegation;
-mod divergence;
-mod election_timer;
-mod epochs;
-pub mod eviction;
-mod forks;
-mod forwarding;
-mod latency;
+pub(crate) mod catch_up;
+pub(crate) mod election;
+pub(crate) mod flow;
+mod identity;
 mod leader;
-mod learners;
-mod lease;
-mod links;
-pub mod log;
-pub mod log_clock;
-mod omitted;
-mod pace;
-mod pending_reads;
-mod proposing;
-mod quorum_read;
-mod read_index;
+pub(crate) mod membership;
 pub mod reads;
 mod replication;
-pub mod request_queue;
-mod retention;
-pub mod snapshot;
 mod timers;
-mod transfer;
 pub mod turn;
-mod view_change;
-mod window;
 
 use crate::{
     audit::AuditResult,
@@ -98,35 +70,38 @@ use crate::{
     ids::{ClusterId, ConnectionId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, StepDown},
     journal::{Record, Recovered, Ticket},
+    log::{Log, LogEntry},
     message::{self, Launch, PeerMessage, Prefix, Refusal, RequestKey, lineage::RecoveredVotes},
     options::{NodeConfig, Options},
     time::{Expiries, Span, Time},
 };
-use admission::ExecutionTime;
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
-use commit::{CommitTracker, IncompleteLog};
-use congestion::BulkTransfers;
-use copies::Copies;
-use delegation::Delegations;
-use divergence::Checkpoints;
-use election_timer::ElectionTimer;
-use epochs::Epochs;
-use forwarding::Forwards;
+use catch_up::{
+    CommitTracker, IncompleteLog, eviction::PendingRead, probes::BulkTransfers, retention::Retention,
+    snapshot::Snapshots,
+};
+use election::{Candidate, LeaderProgress, PreCandidate, pace::Paces, timer::ElectionTimer, transfer::Handover};
+use flow::{
+    admission::ExecutionTime,
+    forwarding::Forwards,
+    request_queue::{HasExecuted, RequestQueue},
+};
+use identity::{copies::Copies, divergence::Checkpoints, links::Links};
 use leader::Leader;
-use lease::Grants;
-use links::Links;
-use log::{Log, LogEntry};
-use pace::Paces;
-use quorum_read::QuorumReads;
+use membership::Epochs;
 use rand_chacha::ChaCha8Rng;
-use read_index::ReadIndexRequests;
-use reads::Reads;
-use request_queue::{HasExecuted, RequestQueue};
-use snapshot::Snapshots;
+use reads::{
+    Reads,
+    lease::Grants,
+    quorum_read::{HighWaterReply, QuorumReads},
+    read_index::ReadIndexRequests,
+};
+use replication::{
+    Accept,
+    delegation::{Delegations, Proposal},
+};
 use timers::{Timer, Timers};
-use transfer::Handover;
 use turn::{Effect, Turn, WithheldEffects};
-use view_change::{Candidate, LeaderProgress, PreCandidate};
 
 /// The protocol state of one replica, in memory. The replica hands everything that must be durable to the journal.
 #[derive(Clone, Debug)]
@@ -159,9 +134,9 @@ pub struct Replica {
     quorum_reads: QuorumReads,
     index_requests: ReadIndexRequests,
     snapshots: Snapshots,
-    retention: retention::Retention,
+    retention: Retention,
     /// Disk reads in progress for peers that have asked for evicted batches.
-    evicted_reads: Vec<eviction::PendingRead>,
+    evicted_reads: Vec<PendingRead>,
     checkpoints: Checkpoints,
     /// The links to peers with another log, each with a prefix of this log that the peer contradicts.
     forks: BTreeMap<NodeId, Prefix>,
@@ -191,7 +166,7 @@ pub struct Replica {
 }
 
 #[derive(Clone, Debug)]
-enum Role {
+pub(crate) enum Role {
     Follower,
     PreCandidate(PreCandidate),
     Candidate(Candidate),
@@ -247,7 +222,7 @@ impl Replica {
             quorum_reads: QuorumReads::default(),
             index_requests: ReadIndexRequests::default(),
             snapshots: Snapshots::default(),
-            retention: retention::Retention::default(),
+            retention: Retention::default(),
             evicted_reads: Vec::new(),
             checkpoints: Checkpoints::default(),
             forks: BTreeMap::new(),
@@ -338,7 +313,7 @@ impl Replica {
             PeerMessage::Batches { batches } => self.batches_received(turn, from, batches),
             PeerMessage::Reject { view, promised } => self.reject_received(turn, from, view, promised),
             PeerMessage::Accept { view, index, batch, commit_index, coordinator } => {
-                self.accept_received(turn, from, replication::Accept { view, index, batch, commit_index, coordinator });
+                self.accept_received(turn, from, Accept { view, index, batch, commit_index, coordinator });
             }
             PeerMessage::AcceptDigest(accept) => self.accept_digest_received(turn, from, *accept),
             PeerMessage::Missing { view, index, attempt } => self.missing_received(turn, from, view, index, attempt),
@@ -365,7 +340,7 @@ impl Replica {
                 self.entries_received(turn, from, nonce, leading, entries);
             }
             PeerMessage::Delegate { view, index, batch, commit_index } => {
-                self.delegation_received(turn, from, delegation::Proposal { view, index, batch, commit_index });
+                self.delegation_received(turn, from, Proposal { view, index, batch, commit_index });
             }
             PeerMessage::Probe(probe) => self.probe_received(turn, from, probe),
             PeerMessage::ProbeAck(probe) => self.probe_acked(turn, from, probe),
@@ -378,7 +353,7 @@ impl Replica {
             PeerMessage::Survey(_) | PeerMessage::Forked(_) | PeerMessage::Clock(_) => turn.ignore(Ignored::Unasked),
             PeerMessage::HighWaterAsk { nonce, .. } => self.high_water_requested(turn, from, nonce),
             PeerMessage::HighWater { nonce, high, commit_index, view, .. } => {
-                self.high_water_received(turn, from, nonce, quorum_read::HighWaterReply { high, commit_index, view });
+                self.high_water_received(turn, from, nonce, HighWaterReply { high, commit_index, view });
             }
             PeerMessage::ReadIndexAsk { nonce, promised, .. } => self.read_index_requested(turn, from, nonce, promised),
             PeerMessage::ReadIndex { nonce, index, time, .. } => {

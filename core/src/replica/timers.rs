@@ -9,7 +9,7 @@ use crate::time::{Expiries, Time};
 use core::ops::{Index, IndexMut};
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Timer {
+pub(crate) enum Timer {
     /// Retries unanswered requests.
     Retry,
     /// Resends a batch to more peers if it was first sent only to a delegate or to one quorum, and was not chosen in
@@ -26,9 +26,9 @@ impl Timer {
     const ALL: [Timer; 4] = [Timer::Retry, Timer::Overdue, Timer::Heartbeat, Timer::Election];
 }
 
-/// The deadline of each timer; [`Time::NEVER`] if it is not set. [`super::election_timer`] owns that of elections.
+/// The deadline of each timer; [`Time::NEVER`] if it is not set. [`super::election::timer`] owns that of elections.
 #[derive(Clone, Debug)]
-pub(super) struct Timers([Time; Timer::Election as usize]);
+pub(crate) struct Timers([Time; Timer::Election as usize]);
 
 impl Default for Timers {
     fn default() -> Self {

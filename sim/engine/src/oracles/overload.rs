@@ -42,7 +42,7 @@ const MEASURED_TIMEOUTS: u64 = 8;
 /// Without a backlog, service must resume within this many election timeouts: enough for a few election attempts.
 const RESUME_TIMEOUTS: u64 = 10;
 /// While a learner catches up, writes get the rate of the bottleneck divided by this number. See `Throttle` in
-/// `core/src/replica/request_queue.rs`.
+/// `core/src/replica/flow/request_queue.rs`.
 const CATCH_UP_RATE_DIVISOR: u64 = 3;
 /// The `amplification` oracle ignores frames and requests below this size: they may be resent any number of times.
 const LARGE_BYTES: u64 = iosdb_core::LARGE_PAYLOAD_BYTES as u64;

@@ -1,0 +1,3 @@
+//! The rules on which safety rests.
+
+pub mod choice;

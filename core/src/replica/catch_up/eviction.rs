@@ -1,0 +1,208 @@
+//! Keeps only the tail of the log in memory, and reads older batches from the disk when a peer asks for them.
+//!
+//! Between two snapshots, the log can grow as large as the state. When the log's memory exceeds
+//! [`Limits::log_memory_bytes`](crate::Limits::log_memory_bytes), the log's oldest batches are *evicted*: the log keeps
+//! their digests and their locations in the journal.
+//!
+//! While a follower waits for older batches or for a snapshot, it cannot execute the batches that it accepts, and so
+//! cannot evict them. It goes on voting, and *spills* them: they stay in the journal only, and are read back when they
+//! can be executed. A start reads all of them into memory, so they must fit into the memory that is reserved for a
+//! second copy of the state. Beyond that, the follower stops accepting new batches, and fetches them later.
+//!
+//! # Why it is safe
+//! A batch is evicted only if it is committed, executed and durable, so only peers still need it. Every decision about
+//! an index depends on views and digests alone, and those stay in memory. Eviction writes nothing, so a crash changes
+//! nothing. A batch that is read back must match its digest. Because the batch is committed, it is valid in any view
+//! and at any later time.
+//!
+//! There is one exception: a node that starts with a damaged snapshot evicts batches without executing them. That node
+//! then installs a snapshot only if the snapshot covers the evicted batches.
+//!
+//! A batch is spilled only if it is durable and its index is chosen. Promises report it as before, and a candidate gets
+//! its bytes from the disk. A leader spills nothing, and has every batch in memory before it proposes it.
+//!
+//! It is also safe for a follower to stop accepting, because a proposal that it drops is like a lost message.
+//!
+//! # Why it is live
+//! A peer retries a request that gets no answer. If an evicted batch is unreadable, this replica takes a snapshot that
+//! covers the batch, and compacts the log. The peer's next request then gets that snapshot. An unreadable spilled batch
+//! is fetched, and read again with each retry.
+//!
+//! A follower that stops accepting proposals still fetches committed entries. If the leader needs that follower's vote,
+//! the leader's commit index stops advancing. So the follower can catch up, and then accepts the retransmitted
+//! proposal.
+
+use crate::{
+    batch::Batch,
+    ids::{Incarnation, Index, NodeId, NodeSet, OpId},
+    interface::{Ignored, Note},
+    limits::Limit,
+    log::GAP_MAX,
+    message::PeerMessage,
+    replica::{Replica, Role, turn::Turn},
+};
+use alloc::vec::Vec;
+
+/// A peer's request for evicted batches, while the disk reads them. Each peer has at most one such request.
+#[derive(Clone, Debug)]
+pub(crate) struct PendingRead {
+    op: OpId,
+    peer: NodeId,
+    first: Index,
+    request: BatchRequest,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum BatchRequest {
+    /// `Fetch`, with its nonce and its window.
+    Fetch((Incarnation, u64), u8),
+    /// A candidate's `BatchesAsk`, which asks for batches that were omitted from promises.
+    Omitted,
+    /// This replica reads its spilled batches back.
+    Reload,
+}
+
+impl Replica {
+    /// Evicts the oldest batches up to `applied` until the log is within its memory limit. If that is not enough,
+    /// spills the batches that cannot be executed yet.
+    #[inline]
+    pub fn evict(&mut self, turn: &mut Turn, applied: Index) {
+        while self.is_log_memory_full()
+            && let index = self.log.last_evicted().next()
+            && index <= applied
+            && !self.compact_if_in_snapshot(index)
+            && let Some(location) = turn.journal.take_location(index, self.log.accepted_batch(index).digest())
+        {
+            turn.at_limit(Limit::LogMemoryBytes, true);
+            self.log.evict(location);
+        }
+        let chosen = self.known_commit_index();
+        if self.is_log_memory_full() && !self.wants_compaction() && !self.is_leader_or_candidate() {
+            let durable = turn.journal.locations_from(self.log.last_spilled().next());
+            durable.take_while(|(index, _)| *index <= chosen).for_each(|(index, at)| self.log.spill(index, at));
+        }
+    }
+
+    fn is_log_memory_full(&self) -> bool {
+        self.log.memory_bytes() > self.options.limits.log_memory_bytes as u64
+    }
+
+    /// Whether the commit index waits until a lost state is replaced. Batches below it could not be spilled.
+    pub(crate) fn holds_commit_index(&self) -> bool {
+        self.has_lost_state() && self.is_snapshot_arriving() && self.is_log_memory_full()
+    }
+
+    /// Whether the batch at `index` is on the disk only, and known to be the committed one.
+    pub(crate) fn is_committed_on_disk(&self, index: Index) -> bool {
+        let stored = self.log.on_disk(index);
+        stored.is_some_and(|it| self.log.at(index).committed || index <= self.commits.commit_index_of(it.view))
+    }
+
+    /// Whether the batch after the commit index comes from this replica's own disk.
+    pub(crate) fn can_reload(&self) -> bool {
+        self.is_committed_on_disk(self.log.commit_index().next())
+            && !self.has_lost_state()
+            && !self.commits.has_reload_failed
+            && !matches!(self.role, Role::Leader(_))
+    }
+
+    /// Starts to read the next spilled batches, once all earlier batches are executed.
+    #[inline]
+    pub fn reload(&mut self, turn: &mut Turn, applied: Index) {
+        if applied == self.log.commit_index() && self.can_reload() && !self.is_reading_batches_for(self.me) {
+            self.read_evicted(turn, self.me, (applied.next(), self.log.last()), BatchRequest::Reload);
+        }
+    }
+
+    fn reloaded(&mut self, turn: &mut Turn, batches: &[(Index, Batch)]) {
+        self.commits.has_reload_failed = batches.is_empty();
+        if matches!(self.role, Role::Leader(_)) {
+            return;
+        }
+        for (index, batch) in batches {
+            if let Some(&stored) = self.log.on_disk(*index).filter(|it| it.location.digest() == batch.digest()) {
+                self.log.unspill(*index, batch).expect("the digests are equal");
+                self.commit_if_covered(turn, stored.view, *index);
+            }
+        }
+        self.conclude_promises(turn);
+        if let Some(leader) = self.followed_leader {
+            self.fetch_if_missing(turn, leader);
+        }
+        // Reads that were confirmed in an epoch must not be answered after its end.
+        self.end_epoch(turn);
+    }
+
+    /// How far above the last entry a proposal may be. A snapshot closes even a long gap, whose blank entries use the
+    /// memory that `length` reserves.
+    #[inline]
+    pub(crate) fn gap_max(&self) -> usize {
+        let room = if self.is_snapshot_arriving() { self.options.length.saturating_sub(self.log.len()) } else { 0 };
+        self.options.limits.log_gap_entries.max(room.min(GAP_MAX) as usize)
+    }
+
+    /// Whether a batch at `index` could neither be held nor be executed soon. The check allows a distance of two
+    /// windows from the commit index to `index`: one that is in flight, and one of commits that an up-to-date follower
+    /// may not know yet. The disk sets a limit too.
+    #[inline]
+    pub(crate) fn is_too_far_behind(&self, turn: &Turn, index: Index) -> bool {
+        let excess = self.log.memory_bytes().saturating_sub(2 * self.options.limits.log_memory_bytes as u64);
+        let is_full = self.log.spilled_bytes() + excess >= self.spare_bytes();
+        is_full && index > self.log.commit_index().plus(2 * self.configuration.window())
+            || self.is_gap_too_large(index) && (!self.is_catching_up_by_snapshot() || turn.journal.log_room() == 0)
+    }
+
+    pub(crate) fn is_reading_batches_for(&self, peer: NodeId) -> bool {
+        self.evicted_reads.iter().any(|read| read.peer == peer)
+    }
+
+    /// Starts to read evicted batches from `first` to at most `last`, to answer a request of `peer`.
+    pub(crate) fn read_evicted(
+        &mut self,
+        turn: &mut Turn,
+        peer: NodeId,
+        (first, last): (Index, Index),
+        request: BatchRequest,
+    ) {
+        if peer != self.me {
+            self.snapshots.evicted_served_at = Some(turn.now);
+        }
+        if self.is_reading_batches_for(peer) {
+            return turn.ignore(Ignored::Duplicate);
+        }
+        let (entries_max, bytes_max) = match request {
+            BatchRequest::Fetch(_, window) => self.answer_limits(window),
+            BatchRequest::Omitted => (self.options.limits.promise_entries, self.options.limits.omitted_bytes),
+            BatchRequest::Reload => self.answer_limits(u8::MAX),
+        };
+        let may_send = |index: &Index| !matches!(request, BatchRequest::Fetch(..)) || self.log.at(*index).committed;
+        let indexes = (first.0..=last.0).take(entries_max).map(Index).take_while(may_send);
+        let evicted = indexes.map_while(|index| self.log.on_disk(index));
+        match turn.journal.read_batches(evicted.map(|evicted| evicted.location), bytes_max, turn.out) {
+            Some(op) => self.evicted_reads.push(PendingRead { op, peer, first, request }),
+            // A snapshot that is just being completed has replaced these batches in the journal. The peer asks again.
+            None => turn.ignore(Ignored::NotRunning),
+        }
+    }
+
+    /// Answers the requests whose batches the disk has read.
+    #[inline]
+    pub fn send_evicted(&mut self, turn: &mut Turn) {
+        while let Some((op, batches)) = turn.journal.take_read_batches() {
+            let read = self.evicted_reads.extract_if(.., |read| read.op == op).next();
+            let PendingRead { peer, first, request, .. } = read.expect("only this module reads batches");
+            let batches: Vec<_> = (first.0..).map(Index).zip(batches).collect();
+            if batches.is_empty() && first > self.log.base() {
+                turn.note(Note::BatchUnreadable { index: first });
+                self.request_snapshot(first);
+            }
+            match request {
+                BatchRequest::Fetch(nonce, _) => self.send_entries(turn, peer, nonce, batches),
+                BatchRequest::Reload => self.reloaded(turn, &batches),
+                BatchRequest::Omitted if batches.is_empty() => {}
+                BatchRequest::Omitted if peer == self.me => self.batches_received(turn, peer, batches),
+                BatchRequest::Omitted => turn.send(NodeSet::only(peer), PeerMessage::Batches { batches }),
+            }
+        }
+    }
+}

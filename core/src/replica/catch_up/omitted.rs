@@ -1,0 +1,175 @@
+//! A candidate fetches the batches that the `Promise` messages have omitted (`BatchesAsk`, `Batches`).
+//!
+//! A promise carries only the digest of a large batch. From the digests, [`crate::paxos::choice`] decides which batch to
+//! propose at each index. The candidate fetches only those decided batches that it lacks, each from one member.
+//! Meanwhile the candidate's requests stop the other members from starting another election. The fetched batches are
+//! kept until there is a leader, so the next candidacy need not fetch them again.
+//!
+//! # Why it is safe
+//! A fetched batch is not a vote and changes no decision: it only supplies the bytes for a digest that was decided from
+//! the promises of the current candidacy. So the batch may come from any member, view or time. If the members that hold
+//! the batch fail, the candidate does not become the leader, and the next candidacy decides from other promises. If the
+//! candidate crashes, it loses only the fetched batches.
+//!
+//! # Why it is live
+//! The cluster has no leader during the transfer, so the candidate tries each holder once and then asks the fastest. A
+//! holder that has crashed, or has compacted its log since its promise, stays silent and counts as the slowest. An
+//! answer causes at most one request, and only if it brings a missing batch.
+
+use super::{eviction::BatchRequest, next_after};
+use crate::{
+    batch::Batch,
+    ids::{Digest, Index, NodeId, NodeSet, View},
+    interface::Ignored,
+    limits::Limit,
+    message::PeerMessage,
+    replica::{Replica, Role, election::Candidate, turn::Turn},
+    time::{Span, Time},
+};
+use alloc::{collections::BTreeMap, vec::Vec};
+
+/// The digest of each decided batch that a candidate lacks, and the members that have it.
+type Wanted = BTreeMap<Index, (Digest, NodeSet)>;
+
+/// The batches that a candidate lacks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Omitted {
+    wanted: Wanted,
+    /// The member that was asked last, and when it was asked; `None` once a missing batch has arrived.
+    pending: Option<(NodeId, Time)>,
+    last_requests: BTreeMap<NodeId, Request>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Request {
+    SentAt(Time),
+    AnsweredIn(Span),
+}
+
+impl Omitted {
+    /// Zero for a peer that was never asked, so that each peer is tried.
+    fn expected_latency(&self, peer: NodeId) -> Span {
+        match self.last_requests.get(&peer) {
+            None => Span::ZERO,
+            Some(Request::AnsweredIn(latency)) => *latency,
+            Some(Request::SentAt(_)) => Span::FOREVER,
+        }
+    }
+}
+
+impl Candidate {
+    pub(crate) fn is_fetching(&self) -> bool {
+        !self.omitted.wanted.is_empty()
+    }
+
+    pub(crate) fn fetches_from(&self, peer: NodeId) -> bool {
+        self.omitted.pending.is_some_and(|(source, _)| source == peer)
+    }
+}
+
+impl Replica {
+    // ---- The candidate.
+
+    /// Fetches the decided batches that this candidate lacks.
+    pub(crate) fn fetch_omitted(&mut self, turn: &mut Turn, wanted: Wanted) {
+        let Role::Candidate(Candidate { omitted, .. }) = &mut self.role else { return };
+        omitted.wanted = wanted;
+        if omitted.pending.is_none() {
+            self.ask_for_omitted(turn);
+        }
+    }
+
+    /// Asks the fastest holder of the first missing batch, or the next holder if a request has timed out. Of the first
+    /// `promise_entries` missing batches, the request lists those that this peer holds.
+    fn ask_for_omitted(&mut self, turn: &mut Turn) {
+        let Role::Candidate(Candidate { view, omitted, .. }) = &mut self.role else { return };
+        let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| match omitted.pending {
+            Some((silent, _)) => next_after(*holders, Some(silent)),
+            None => holders.iter().min_by_key(|peer| omitted.expected_latency(*peer)),
+        }) else {
+            return;
+        };
+        let first_wanted = omitted.wanted.iter().take(self.options.limits.promise_entries);
+        let held_by_peer = first_wanted.filter(|(_, (_, holders))| holders.contains(peer));
+        let wanted: Vec<_> = held_by_peer.map(|(index, (digest, _))| (*index, *digest)).collect();
+        omitted.pending = Some((peer, turn.now));
+        omitted.last_requests.insert(peer, Request::SentAt(turn.now));
+        let view = *view;
+        if peer == self.me {
+            // The batch is spilled.
+            return self.read_evicted(turn, peer, (wanted[0].0, wanted[wanted.len() - 1].0), BatchRequest::Omitted);
+        }
+        turn.send(NodeSet::only(peer), PeerMessage::BatchesAsk { view, wanted });
+    }
+
+    /// Retries a request whose answer is lost. Until the retry is due, the candidate sends all members an empty
+    /// request, to show that it is alive.
+    pub(crate) fn retry_omitted(&mut self, turn: &mut Turn) {
+        let Role::Candidate(Candidate { view, omitted: Omitted { pending: Some((peer, at)), .. }, .. }) = self.role
+        else {
+            return;
+        };
+        if turn.now.since(at) >= self.retry_interval() && !self.may_be_in_flight(turn, peer, at) {
+            return self.ask_for_omitted(turn);
+        }
+        turn.send(self.others(), PeerMessage::BatchesAsk { view, wanted: Vec::new() });
+    }
+
+    pub(crate) fn batches_received(&mut self, turn: &mut Turn, from: NodeId, batches: Vec<(Index, Batch)>) {
+        let Role::Candidate(Candidate { omitted, .. }) = &mut self.role else {
+            return turn.ignore(Ignored::Unasked);
+        };
+        if let Some(&Request::SentAt(at)) = omitted.last_requests.get(&from) {
+            omitted.last_requests.insert(from, Request::AnsweredIn(turn.now.since(at)));
+        }
+        let wanted_before = omitted.wanted.len();
+        for (index, batch) in batches {
+            if omitted.wanted.get(&index).is_some_and(|(digest, _)| *digest == batch.digest()) {
+                omitted.wanted.remove(&index);
+                self.fetched_batches.insert(index, batch);
+            }
+        }
+        if omitted.wanted.len() == wanted_before {
+            return turn.ignore(Ignored::Duplicate);
+        }
+        let is_complete = omitted.wanted.is_empty();
+        // A late answer also ends the wait, because the peer that was asked meanwhile may never answer.
+        omitted.pending = None;
+        self.extend_candidacy(turn);
+        if is_complete {
+            self.conclude_promises(turn);
+        } else {
+            self.ask_for_omitted(turn);
+        }
+    }
+
+    // ---- The acceptor.
+
+    pub(crate) fn batches_requested(&mut self, turn: &mut Turn, from: NodeId, view: View, wanted: &[(Index, Digest)]) {
+        if view.node != from {
+            return turn.ignore(Ignored::Impostor);
+        }
+        if view != self.promised {
+            return turn.ignore(Ignored::OldView);
+        }
+        self.extend_candidacy(turn);
+        if let (Some(&(first, _)), Some(&(last, _))) = (wanted.first(), wanted.last())
+            && self.log.on_disk(first).is_some()
+        {
+            return self.read_evicted(turn, from, (first, last), BatchRequest::Omitted);
+        }
+        let (mut batches, mut bytes) = (Vec::new(), 0);
+        for &(index, digest) in wanted.iter().take(self.options.limits.promise_entries) {
+            if turn.at_limit(Limit::OmittedBytes, bytes >= self.options.limits.omitted_bytes) {
+                break;
+            }
+            if let Some(batch) = self.log.find(index, digest) {
+                bytes += batch.bytes().len();
+                batches.push((index, batch.clone()));
+            }
+        }
+        if !batches.is_empty() {
+            turn.send(NodeSet::only(from), PeerMessage::Batches { batches });
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Congested links: bulk data (large messages, such as batches) counts as a liveness signal, and probes detect whether
+//! an answer is still in flight (`Probe`, `ProbeAck`).
+//!
+//! A timeout cannot tell a slow link from a lost message, and a repeated request makes a slow link slower. So while the
+//! driver reports [`Input::Transferring`](crate::interface::Input::Transferring) for a link, a replica does not
+//! repeat a request whose answer is large. It sends a `Probe` instead. The `ProbeAck` travels in the link's lane for
+//! bulk data, behind every batch and every answer that the peer has sent before. An answer counts as lost only if it
+//! has not arrived before the `ProbeAck`.
+//!
+//! A heartbeat can overtake batches, so a follower may hear that a batch is committed while the batch is in flight. A
+//! probe also shows which batches are lost and must be fetched.
+//!
+//! A slow link is not the only harmless cause of silence: a member is also silent while it executes a batch that
+//! touches millions of keys. All members have that batch before it is executed, so each member estimates the execution
+//! time itself, and tolerates the silence of the others for that long.
+//!
+//! # Why it is safe
+//! This file only delays a retry, an election, or a leader's step-down. It grants no lease and confirms no read,
+//! because both need the acknowledgement of a numbered heartbeat. Bulk data does not prove that its sender still leads
+//! or follows, so it counts as contact only for [`Replica::bulk_grace_period`] after the last
+//! message that did prove the sender's role.
+
+use crate::{
+    ids::{Index, NodeId, NodeSet},
+    interface::Ignored,
+    message::{PeerMessage, Probe},
+    replica::{Replica, Role, turn::Turn},
+    time::{Span, Time},
+};
+use alloc::collections::BTreeMap;
+
+/// The state of each link that has carried bulk data or a probe since the link came up, by peer.
+pub(crate) type BulkTransfers = BTreeMap<NodeId, BulkTransfer>;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct BulkTransfer {
+    /// When bulk data last moved.
+    last_activity_at: Option<Time>,
+    /// When the last probe was sent; `None` once it is answered.
+    probed_at: Option<Time>,
+    /// Answers to requests that were sent before this time have either arrived or been lost.
+    drained_before: Time,
+    /// The batches up to this index have either arrived or been lost.
+    drained_until: Index,
+}
+
+impl Replica {
+    /// Records that bulk data is moving on the link to `peer`.
+    pub fn transferring(&mut self, turn: &mut Turn, peer: NodeId) {
+        if !self.is_peer(peer) || !self.links.is_known(peer) {
+            return turn.ignore(Ignored::Unverified);
+        }
+        let (now, grace) = (turn.now, self.bulk_grace_period());
+        self.bulk_transfers.entry(peer).or_default().last_activity_at = Some(now);
+        self.bulk_activity_at = Some(now);
+        match &mut self.role {
+            Role::Leader(leader) => {
+                if let Some(ack) = leader.acks.get_mut(&peer).filter(|ack| now.since(ack.received_at) < grace) {
+                    ack.heard_at = now;
+                }
+            }
+            Role::Follower if self.followed_leader == Some(peer) => self.election.bulk_moved(turn),
+            Role::Candidate(candidate) if candidate.fetches_from(peer) || candidate.awaits(peer, now - grace) => {
+                self.extend_candidacy(turn);
+            }
+            Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {}
+        }
+    }
+
+    /// Expects the members to be silent for `time` from now, because they execute a long batch. Their silence then
+    /// causes no election and no step-down. A broken link can still cause either.
+    pub fn expect_pause(&mut self, now: Time, time: Span) {
+        self.election.execution_began(now, time);
+    }
+
+    pub(crate) fn bulk_grace_period(&self) -> Span {
+        self.election.bulk_grace_period()
+    }
+
+    /// The state of the link to `peer`, if bulk data has moved on it within the answer timeout.
+    fn active_transfer(&self, now: Time, peer: NodeId) -> Option<&BulkTransfer> {
+        self.bulk_transfers.get(&peer).filter(|transfer| {
+            transfer.last_activity_at.is_some_and(|at| now.since(at) < self.election.answer_timeout())
+        })
+    }
+
+    /// Whether the answer to a request sent at `requested_at` may be in flight. If so, sends a probe to find out.
+    pub(crate) fn may_be_in_flight(&mut self, turn: &mut Turn, peer: NodeId, requested_at: Time) -> bool {
+        let may_still_arrive =
+            self.active_transfer(turn.now, peer).is_some_and(|transfer| transfer.drained_before <= requested_at);
+        if may_still_arrive {
+            self.probe(turn, peer);
+        }
+        may_still_arrive
+    }
+
+    /// The highest index that may be fetched, at most `chosen`. While bulk data moves on the link to the leader, a
+    /// missing batch may still be in flight, and fetching it would transfer it twice. So the result is then also
+    /// limited to [`BulkTransfer::drained_until`]. If this replica has every batch up to that limit, and a later
+    /// batch is chosen, this function sends a probe. The probe's answer raises the limit.
+    pub(crate) fn last_fetchable(&mut self, turn: &mut Turn, chosen: Index) -> Index {
+        let leader = self.followed_leader.filter(|_| self.links.votes());
+        let Some((leader, transfer)) =
+            leader.and_then(|leader| Some((leader, self.active_transfer(turn.now, leader)?)))
+        else {
+            return chosen;
+        };
+        let drained_until = transfer.drained_until.min(chosen);
+        // Each `ProbeAck` calls this function again. To avoid an endless exchange, a probe is sent only if there is a
+        // later index to ask about.
+        if drained_until <= self.log.commit_index() && transfer.drained_until < self.commits.highest_chosen() {
+            self.probe(turn, leader);
+        }
+        drained_until
+    }
+
+    /// The answers of `peer` to requests from before this time have either arrived or been lost.
+    pub(crate) fn drained_before(&self, peer: NodeId) -> Time {
+        self.bulk_transfers.get(&peer).map_or(Time::ZERO, |transfer| transfer.drained_before)
+    }
+
+    pub(crate) fn probe(&mut self, turn: &mut Turn, peer: NodeId) {
+        let interval = self.retry_interval();
+        let transfer = self.bulk_transfers.entry(peer).or_default();
+        if transfer.probed_at.is_none_or(|at| turn.now.since(at) >= interval) {
+            self.send_probe(turn, peer);
+        }
+    }
+
+    pub(crate) fn send_probe(&mut self, turn: &mut Turn, peer: NodeId) {
+        self.bulk_transfers.entry(peer).or_default().probed_at = Some(turn.now);
+        let probe = Probe { incarnation: self.incarnation, sent: turn.now, chosen: self.commits.highest_chosen() };
+        turn.send(NodeSet::only(peer), PeerMessage::Probe(probe));
+    }
+
+    pub(crate) fn probe_received(&mut self, turn: &mut Turn, from: NodeId, probe: Probe) {
+        self.retention.probed(turn.now, from);
+        // The echo must not overtake an answer that the disk is still reading. The peer probes again.
+        if !self.is_reading_blocks_for(from) && !self.is_reading_batches_for(from) {
+            turn.send(NodeSet::only(from), PeerMessage::ProbeAck(probe));
+        }
+    }
+
+    pub(crate) fn probe_acked(&mut self, turn: &mut Turn, from: NodeId, probe: Probe) {
+        let transfer = self.bulk_transfers.get_mut(&from).filter(|_| probe.incarnation == self.incarnation);
+        let Some(transfer) = transfer else { return turn.ignore(Ignored::Unasked) };
+        transfer.probed_at.take_if(|at| *at <= probe.sent);
+        transfer.drained_before = transfer.drained_before.max(probe.sent.min(turn.now));
+        transfer.drained_until = transfer.drained_until.max(probe.chosen.min(self.commits.highest_chosen()));
+        self.commits.note_latency(from, probe.sent, turn.now);
+        if self.forget_lost_fetch(from) || self.followed_leader == Some(from) {
+            self.fetch_if_missing(turn, from);
+        }
+    }
+}

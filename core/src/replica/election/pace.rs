@@ -1,0 +1,207 @@
+//! Measures round trips and syncs (`Ping`, `Pong`), and derives the timeouts from them.
+//!
+//! The *pace* of a member is its round trip from here and the duration of its syncs. A sync in progress counts with
+//! the time that it has taken so far, so a timeout grows before it expires. Timeouts follow the quickest members that
+//! contain a quorum of each phase. So one slow member slows nobody down, and a slow leader gives way only if a quorum
+//! is measurably quicker.
+//!
+//! Members ping often while something is slow or stuck, so timeouts shrink as soon as things are quick again. They
+//! ping rarely under load, and never in a quick, idle cluster.
+//!
+//! # Why it is safe
+//! A measurement moves only timeouts, and no vote, read or lease depends on one. Nothing is durable. A repeated or
+//! overtaken `Pong` is ignored. If all are lost, the timeouts return to `election_timeout`.
+
+use crate::{
+    ids::{Index, NodeId, NodeSet},
+    interface::Ignored,
+    message::{PeerMessage, Ping},
+    quorum::QuorumSystem,
+    replica::{Replica, Role, turn::Turn},
+    time::{Span, Time},
+};
+use alloc::{collections::BTreeMap, vec::Vec};
+
+/// A round trip or a sync of more than this many election timeouts is a failure, not slowness. The log and the
+/// identity share a disk, so a sync of 5 s may first wait for another one.
+const SLOWNESS_MAX: u64 = 24;
+/// Pings are this much more frequent than election timeouts if something is slow, and this much rarer otherwise.
+const PING_FACTOR: u64 = 4;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pace {
+    pub(crate) round_trip: Span,
+    pub(crate) sync: Span,
+}
+
+impl Pace {
+    /// Twice the time of a plain answer.
+    pub(crate) fn answer_timeout(self) -> Span {
+        self.round_trip.times(2)
+    }
+
+    /// Twice the time of a vote, which takes a round trip and two syncs.
+    pub(crate) fn vote_timeout(self) -> Span {
+        (self.round_trip + self.sync.times(2)).times(2)
+    }
+}
+
+/// The longest sample of the current period and of the period before.
+#[derive(Clone, Copy, Debug, Default)]
+struct RecentMax {
+    spans: [Span; 2],
+    period_end: Time,
+}
+
+impl RecentMax {
+    fn record(&mut self, now: Time, period: Span, sample: Span) {
+        if now >= self.period_end {
+            (self.spans, self.period_end) = ([Span::ZERO, self.spans[0]], now + period);
+        }
+        self.spans[0] = self.spans[0].max(sample);
+    }
+
+    fn get(&self) -> Span {
+        self.spans[0].max(self.spans[1])
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Peer {
+    round_trip: RecentMax,
+    /// The peer's longest recent pause. It stays out of `round_trip`, which would remember it for a second time.
+    pause: Span,
+    /// `None` if the disk has failed.
+    sync: Option<Span>,
+    /// When the newest answered ping was sent.
+    answered: Time,
+    /// From then on, the peer counts as gone.
+    expires_at: Time,
+}
+
+impl Peer {
+    fn delay(&self) -> Span {
+        self.round_trip.get().max(self.pause)
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Paces {
+    peers: BTreeMap<NodeId, Peer>,
+    /// `None` if the disk has failed.
+    own_sync: Option<RecentMax>,
+    /// How long this process did not run.
+    own_pause: RecentMax,
+    pinged_at: Time,
+    /// The first uncommitted index at the previous retry, if the log had one.
+    uncommitted: Option<Index>,
+}
+
+impl Paces {
+    pub(crate) fn forget(&mut self, peer: NodeId) {
+        self.peers.remove(&peer);
+    }
+
+    /// The members that answer and have a working disk.
+    fn working(&self, me: NodeId) -> impl Iterator<Item = (NodeId, Pace)> {
+        let own = self.own_sync.map(|sync| (me, Pace { round_trip: self.own_pause.get(), sync: sync.get() }));
+        let pace = |peer: &Peer| Some(Pace { round_trip: peer.delay(), sync: peer.sync? });
+        self.peers.iter().filter_map(move |(id, peer)| Some((*id, pace(peer)?))).chain(own)
+    }
+}
+
+/// The pace of the quickest members that contain a quorum of each phase, or else of all. Zero if they cannot commit,
+/// because then no wait is long enough.
+fn quorum_pace(mut members: Vec<(NodeId, Pace)>, quorums: &QuorumSystem) -> Pace {
+    members.sort_by_key(|(_, pace)| pace.vote_timeout());
+    let (mut quickest, mut pace) = (NodeSet::EMPTY, Pace::default());
+    for (id, Pace { round_trip, sync }) in members {
+        quickest.insert(id);
+        pace = Pace { round_trip: pace.round_trip.max(round_trip), sync: pace.sync.max(sync) };
+        if quorums.has_phase1_quorum(quickest) && quorums.has_phase2_quorum(quickest) {
+            break;
+        }
+    }
+    if quorums.has_phase2_quorum(quickest) { pace } else { Pace::default() }
+}
+
+impl Replica {
+    /// How long to wait for work that needs peers and their disks. At least `election_timeout`.
+    pub fn timeout(&self) -> Span {
+        // The leader may be further away than the quickest quorum.
+        let leader = self.followed_leader.and_then(|leader| self.paces.peers.get(&leader));
+        self.election.vote_timeout().max(leader.map_or(Span::ZERO, |leader| leader.delay().times(2)))
+    }
+
+    /// Updates the timeouts, and pings the members if that is due. The retry timer has fired `late`.
+    pub(crate) fn measure_pace(&mut self, turn: &mut Turn, late: Span) {
+        let timeout = self.options.election_timeout;
+        // Processes that are throttled together answer quickly whenever they run. A longer pause is an outage.
+        let is_throttled = (self.options.heartbeat..timeout.times(2)).contains(&late);
+        let pause = if is_throttled { late + self.retry_interval() } else { Span::ZERO };
+        self.paces.own_pause.record(turn.now, timeout.times(2), pause);
+        self.measure_own_sync(turn);
+        let is_slow = self.update_timeouts(turn.now);
+        let uncommitted = Some(self.log.commit_index().next()).filter(|index| *index <= self.log.last());
+        let is_unchanged = core::mem::replace(&mut self.paces.uncommitted, uncommitted) == uncommitted;
+        let is_stuck = self.followed_leader.is_none() || uncommitted.is_some() && is_unchanged;
+        let interval = turn.now.since(self.paces.pinged_at);
+        if (is_slow || is_stuck) && interval.times(PING_FACTOR) >= timeout
+            || interval >= timeout.times(PING_FACTOR) && self.waiting_connections().next().is_some()
+        {
+            self.paces.pinged_at = turn.now;
+            let is_candidate = matches!(self.role, Role::Candidate(_));
+            let ping = Ping { incarnation: self.incarnation, sent: turn.now, is_candidate };
+            turn.send(self.links.verified(), PeerMessage::Ping(ping));
+        }
+    }
+
+    fn measure_own_sync(&mut self, turn: &Turn) {
+        let timeout = self.options.election_timeout;
+        match turn.journal.sync_time(turn.now, timeout.times(SLOWNESS_MAX)) {
+            Some(sample) => self.paces.own_sync.get_or_insert_default().record(turn.now, timeout, sample),
+            None => self.paces.own_sync = None,
+        }
+    }
+
+    /// Returns whether any member is too slow for `election_timeout`.
+    fn update_timeouts(&mut self, now: Time) -> bool {
+        self.paces.peers.retain(|_, peer| now < peer.expires_at);
+        let voters = if self.links.votes() { self.reachable() } else { self.links.verified() };
+        let working = || self.paces.working(self.me).filter(|(id, _)| voters.contains(*id));
+        let is_slow = working().any(|(_, pace)| pace.vote_timeout() > self.options.election_timeout);
+        let pace = is_slow.then(|| quorum_pace(working().collect(), self.configuration.quorums()));
+        self.election.pace_measured(pace.unwrap_or_default());
+        is_slow
+    }
+
+    pub(crate) fn ping_received(&mut self, turn: &mut Turn, from: NodeId, ping: Ping) {
+        if ping.is_candidate && matches!(self.role, Role::Follower) {
+            self.election.candidate_heard();
+        }
+        self.measure_own_sync(turn);
+        turn.send(
+            NodeSet::only(from),
+            PeerMessage::Pong {
+                ping,
+                pause: self.paces.own_pause.get(),
+                sync: self.paces.own_sync.map(|sync| sync.get()),
+            },
+        );
+    }
+
+    pub(crate) fn pong_received(&mut self, turn: &mut Turn, from: NodeId, ping: Ping, pause: Span, sync: Option<Span>) {
+        let (round_trip, timeout) = (turn.now.since(ping.sent).max(pause), self.options.election_timeout);
+        let is_new = self.paces.peers.get(&from).is_none_or(|peer| peer.answered < ping.sent);
+        let is_own = ping.incarnation == self.incarnation && ping.sent <= self.paces.pinged_at;
+        if !is_new || !is_own || round_trip.max(sync.unwrap_or_default()) > timeout.times(SLOWNESS_MAX) {
+            return turn.ignore(Ignored::Unasked);
+        }
+        let peer = self.paces.peers.entry(from).or_default();
+        peer.round_trip.record(turn.now, timeout, turn.now.since(ping.sent));
+        peer.pause = pause;
+        // One lost packet stalls a TCP connection for about a round trip.
+        (peer.sync, peer.answered, peer.expires_at) = (sync, ping.sent, turn.now + round_trip + timeout.times(2));
+        self.update_timeouts(turn.now);
+    }
+}

@@ -1,0 +1,231 @@
+//! Leadership transfer: a leader hands over to another member (message `Transfer`; also `Released` if leases are on).
+//!
+//! A leader hands over when it is shut down, or when a client requests a transfer; in the second case the node
+//! continues as a follower. The leader proposes nothing new and waits until all its proposals are executed. Then it
+//! stops leading, and asks a healthy follower to start a candidacy at once. The old leader keeps running until it hears
+//! from the new one, because the election may need the old leader's promise. So a planned shutdown costs clients a
+//! round trip or two instead of an election.
+//!
+//! This is safe because `Transfer` is only a hint: its receiver goes through phase 1 like every candidate. A late or
+//! repeated `Transfer` cannot depose the leader of the view that the message names, because the sender has stopped
+//! leading that view, and no view is led twice. Such a message deposes a leader of a higher view only if that leader
+//! has no followers (H16). Liveness does not depend on the transfer: if the message is lost, or the remaining proposals
+//! take longer than an election timeout, the followers time out and elect another leader as usual.
+//!
+//! If a client requested the transfer and the proposals are not executed within an election timeout, the leader resumes
+//! proposing. That is safe because the leader has not given up anything yet: it sends `Transfer` in the same step in
+//! which it stops leading, never before. Until that step it keeps its view, its window, its followers and its lease,
+//! and has only paused. Once it has stopped, it never leads that view again.
+//!
+//! If the leader has to move to a higher view during a requested transfer, it aborts the transfer and tells the client.
+//!
+//! A follower that has granted a lease cannot promise the successor's view while that grant lasts ([`crate::replica::reads::lease`]). A
+//! leader does not use its lease for reads once it has stopped leading, so it releases the lease: `Transfer` tells the
+//! successor, `Released` tells all others. A member that misses the message waits until its grant expires.
+
+use crate::{
+    ids::{ConnectionId, NodeId, NodeSet, View},
+    interface::{Ignored, Output, StepDown},
+    message::{ClientResponse, PeerMessage, Refusal, RequestKey},
+    replica::{Replica, Role, turn::Turn},
+    time::Time,
+};
+use alloc::{
+    format,
+    string::{String, ToString},
+};
+
+/// A leadership transfer in progress.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Handover {
+    /// The view that this node leads until it hands over.
+    view: View,
+    since: Time,
+    /// The client that requested the transfer and waits for the outcome, and the tag of its request.
+    waiter: Option<(ConnectionId, u64)>,
+}
+
+impl Replica {
+    /// Starts a transfer because this node is shutting down. Returns false if this node does not lead, has only just
+    /// been elected, or has no healthy member that can take over.
+    pub fn begin_transfer(&mut self, turn: &mut Turn) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let Some(to) = self.successors(turn.now).next().filter(|_| leader.is_window_open) else { return false };
+        self.hand_over(turn, to, None);
+        true
+    }
+
+    fn hand_over(&mut self, turn: &mut Turn, to: NodeId, waiter: Option<(ConnectionId, u64)>) {
+        // End any earlier transfer first. This node may still be waiting to hear from the successor of that transfer,
+        // even though the successor has since handed the leadership back.
+        self.end_requested_transfer(turn, Err(Refusal::Deposed { leader: None }));
+        let leader = self.role.leader_mut();
+        leader.successor = Some(to);
+        self.handover = Some(Handover { view: leader.view, since: turn.now, waiter });
+        self.requests.backlog.refuse_all(turn, Some(to));
+    }
+
+    /// Starts a transfer to the fastest member in `staying`, because a configuration change removes this leader.
+    /// Returns the successor.
+    pub(crate) fn transfer_before_removal(&mut self, turn: &mut Turn, staying: NodeSet) -> Option<NodeId> {
+        let to = self.successors(turn.now).find(|id| staying.contains(*id))?;
+        self.hand_over(turn, to, None);
+        Some(to)
+    }
+
+    // ---- Requested by a client.
+
+    /// Handles a client's request for a transfer. The client is answered when the transfer has succeeded or failed.
+    pub fn transfer_requested(&mut self, turn: &mut Turn, client: (ConnectionId, u64), to: Option<NodeId>) {
+        match self.choose_successor(turn, to) {
+            Ok(to) => self.hand_over(turn, to, Some(client)),
+            Err(refusal) => respond(turn, client, Err(refusal)),
+        }
+    }
+
+    /// The members that could lead at once, the fastest first.
+    fn successors(&self, now: Time) -> impl Iterator<Item = NodeId> {
+        let eligible = |node: &NodeId| !self.role.leader().acks.get(node).is_some_and(|ack| ack.lacks_state);
+        self.peers_by_latency(now).map(|(_, node)| node).filter(eligible).filter(|node| !self.is_far_behind(*node))
+    }
+
+    /// Whether the cluster would have no leader for long, while `node` fetches what it lacks.
+    fn is_far_behind(&self, node: NodeId) -> bool {
+        let leader = self.role.leader();
+        let index = leader.acks.get(&node).filter(|ack| !ack.lacks_state).map(|ack| ack.reported_commit_index);
+        index.is_some_and(|index| leader.earlier_commit_index() > Some(index) && self.is_far_ahead_of(index))
+    }
+
+    fn choose_successor(&self, turn: &Turn, to: Option<NodeId>) -> Result<NodeId, Refusal> {
+        let Role::Leader(leader) = &self.role else { return Err(self.not_leader()) };
+        let refuse = |why: String| Err(Refusal::NoTransfer(why));
+        if let Some(next) = leader.successor {
+            return refuse(format!("a transfer to {next} is under way"));
+        }
+        if !leader.is_window_open {
+            return refuse("the leader has only just been elected".to_string());
+        }
+        if self.epoch_boundary().is_some() {
+            return refuse("the configuration is changing".to_string());
+        }
+        let mut eligible = self.successors(turn.now);
+        let responds = |to| self.peers_by_latency(turn.now).any(|(_, node)| node == to);
+        match to {
+            Some(to) if to == self.me => refuse(format!("{to} leads already")),
+            Some(to) if !self.members().contains(to) => refuse(format!("{to} is not a member")),
+            Some(to) if !responds(to) => refuse(format!("{to} does not respond to the leader")),
+            Some(to) if self.is_far_behind(to) => refuse(format!("{to} is catching up; try again when it is ready")),
+            Some(to) if !eligible.any(|node| node == to) => refuse(format!("{to} waits for a snapshot of the state")),
+            Some(to) => Ok(to),
+            None => eligible
+                .next()
+                .map_or_else(|| refuse("every other member is unresponsive or far behind".to_string()), Ok),
+        }
+    }
+
+    /// Advances a transfer that was caused by a client's request or by the removal of this leader, not by a shutdown.
+    /// If the proposals are not executed in time, this node resumes leading.
+    #[inline]
+    pub fn advance_requested_transfer(&mut self, turn: &mut Turn) {
+        if let Some(Handover { view, .. }) = self.handover {
+            self.conclude_requested_transfer(turn, view);
+        }
+    }
+
+    fn conclude_requested_transfer(&mut self, turn: &mut Turn, view: View) {
+        let is_elected_again = matches!(&self.role, Role::Leader(leader) if leader.view > view);
+        if !is_elected_again && !self.proceed_with_transfer(turn) {
+            return;
+        }
+        let new_leader = self.followed_leader.filter(|leader| *leader != self.me);
+        let result = match &mut self.role {
+            Role::Leader(leader) if leader.view == view => {
+                leader.successor = None;
+                Err(Refusal::NoTransfer("requests under way did not finish in time".to_string()))
+            }
+            Role::Leader(_) => Err(Refusal::NoTransfer("the successor did not take over".to_string())),
+            Role::Follower if self.promised > view && new_leader.is_some() => Ok(()),
+            _ => Err(Refusal::Deposed { leader: new_leader }),
+        };
+        self.end_requested_transfer(turn, result);
+    }
+
+    /// Aborts a requested transfer, because the leader moves to a higher view, in which it proposes again.
+    pub(crate) fn abort_requested_transfer(&mut self, turn: &mut Turn) {
+        if self.handover.is_some_and(|handover| handover.waiter.is_some()) {
+            let why = "the leader had to move to a higher view".to_string();
+            self.end_requested_transfer(turn, Err(Refusal::NoTransfer(why)));
+        }
+    }
+
+    /// Forgets the client of a closed connection. The transfer continues.
+    pub(crate) fn forget_transfer_client(&mut self, connection: ConnectionId) {
+        if let Some(handover) = &mut self.handover {
+            handover.waiter.take_if(|(client, _)| *client == connection);
+        }
+    }
+
+    fn end_requested_transfer(&mut self, turn: &mut Turn, result: Result<(), Refusal>) {
+        if let Some(client) = self.handover.take().and_then(|handover| handover.waiter) {
+            respond(turn, client, result);
+        }
+    }
+
+    /// Stops leading and sends `Transfer` to the successor, once every proposal is executed and answered. Returns
+    /// whether this node has nothing left to do, because it has heard from another leader or the transfer has timed
+    /// out.
+    pub fn proceed_with_transfer(&mut self, turn: &mut Turn) -> bool {
+        let Some(Handover { view, since, .. }) = self.handover else { return true };
+        if let Role::Leader(leader) = &self.role
+            && let Some(to) = leader.successor
+            && self.log.commit_index() >= leader.window.last()
+            && self.requests.is_drained()
+        {
+            self.become_follower(turn, StepDown::Transferred);
+            if self.configuration.lease().is_some() {
+                turn.send(self.others().without(to), PeerMessage::Released { view });
+            }
+            turn.send(NodeSet::only(to), PeerMessage::Transfer { view });
+        }
+        let succeeded = self.promised > view && self.followed_leader.is_some_and(|leader| leader != self.me);
+        // The last commit, the promise of the successor and those of the others may each be slow.
+        succeeded
+            || turn.now.since(since) + self.options.election_timeout.times(2) >= self.election.vote_timeout().times(3)
+    }
+
+    pub(crate) fn transfer_received(&mut self, turn: &mut Turn, from: NodeId, view: View) {
+        if view.node != from {
+            return turn.ignore(Ignored::Impostor);
+        }
+        let eligible = matches!(self.role, Role::Follower) && self.can_lead(turn);
+        if view != self.promised || !eligible {
+            return turn.ignore(Ignored::OldView);
+        }
+        self.grants.release(from);
+        if turn.now < self.promise_blocked_until(self.me) {
+            return turn.ignore(Ignored::Leased);
+        }
+        self.followed_leader = None;
+        self.campaign(turn, View { round: self.highest_round + 1, node: self.me });
+    }
+
+    pub(crate) fn release_received(&mut self, turn: &mut Turn, from: NodeId, view: View) {
+        if view.node != from {
+            return turn.ignore(Ignored::Impostor);
+        }
+        if view != self.promised {
+            // The sender may lead a later view by now, with a new lease.
+            return turn.ignore(Ignored::OldView);
+        }
+        self.grants.release(from);
+    }
+}
+
+/// Answers a client's command whose only result is success or a refusal, such as a request for a transfer.
+pub(crate) fn respond(turn: &mut Turn, (connection, tag): (ConnectionId, u64), result: Result<(), Refusal>) {
+    let response = match result {
+        Ok(()) => ClientResponse::Done { tag },
+        Err(refusal) => ClientResponse::Refused { request: RequestKey::Tag(tag), refusal },
+    };
+    turn.out.push(Output::Reply { connection, response });
+}

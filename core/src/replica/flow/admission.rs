@@ -1,0 +1,704 @@
+//! Admission control: the queue in which commands wait for the send window, at a leader and at a follower that
+//! forwards them.
+//!
+//! - *Flow control.* A [send window](crate::flow_control::send_window) limits the bytes in flight. Under overload commands wait here,
+//!   where they can still be refused, and not in the log, on links and on disks, where they delay all other work.
+//! - *Admission by delay.* A command is refused if its expected wait exceeds half the time until its deadline, or
+//!   exceeds [`DELAY_MAX`] election timeouts. A command that has waited for three quarters of its timeout is refused
+//!   too, so that its client gets the refusal in time, and no capacity goes to clients that have timed out.
+//! - *Urgent commands* keep sessions and leases alive. They are sent first and do not count against the send window.
+//!   Their bytes in flight have a separate limit, proportional to the send window. Each connection has a quota of
+//!   queued urgent bytes; beyond that quota, the connection's commands count as ordinary. A few small commands are
+//!   treated as urgent too, so that a flood of large values does not keep a client from taking a lock.
+//! - *Fair shares.* [Tenants](crate::caller::fair) take turns, both in the urgent queue and in the ordinary queue. So the
+//!   expected wait of a command depends on the queued bytes of its own tenant, and one tenant's flood is refused while
+//!   the commands of others are admitted. While several users write, the send window is kept small, so that little of
+//!   one user's flood is in flight ahead of another user's command. Only users count for this rule, not IP addresses,
+//!   because one application often has many addresses.
+//! - *Costly commands.* A short command may visit many keys. The command's estimated execution time is charged to its
+//!   tenant in the fair queue. At most one costly batch is in flight at a time.
+//!
+//! # Why it is safe
+//! A refused command has never left this queue, so this attempt is never executed. The client knows whether it has made
+//! other attempts (H15). Commands of one session may be executed in any order, so the queue may reorder them.
+
+use super::forwarding::{self, origin_of};
+use crate::{
+    audit::{self, AuditResult},
+    batch::{Command, LARGE_PAYLOAD_BYTES},
+    caller::{
+        Caller, CallerRef,
+        fair::{FairQueue, Tenant, has_room},
+    },
+    flow_control::send_window::{Path, SendWindow, WINDOW_MIN},
+    ids::{ConnectionId, Incarnation, NodeId},
+    interface::{Note, Output},
+    limits::Limit,
+    message::{ClientResponse, Refusal, RequestKey},
+    options::Options,
+    replica::turn::Turn,
+    time::{Span, Time},
+};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use bytes::Bytes;
+use hashbrown::HashTable;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The largest send window in bytes. If a link suddenly slows down, a lease refresh may wait behind this many bytes.
+const SEND_WINDOW_MAX: u64 = 8 << 20;
+/// The send window's target delay is a quarter of the election timeout, but at most this long. The delay is bounded
+/// because a lease refresh waits behind the commands in the send window.
+const TARGET_DELAY_MAX: Span = Span::millis(125);
+/// The longest expected queueing delay at which a command is still admitted, in election timeouts. If a commit
+/// takes longer than two even without a queue, the unit is that time.
+const DELAY_MAX: u64 = 4;
+/// A command bypasses a congested queue only if the average queued command is at least this many times its size, and
+/// fewer than [`BYPASS_MAX`] urgent commands are waiting.
+const BYPASS_RATIO: usize = 16;
+/// No command bypasses the queue while this many urgent commands are waiting.
+const BYPASS_MAX: usize = 16;
+/// A batch is *costly* once its estimated execution time reaches this value. No further command is added to it.
+const COSTLY_BATCH_TIME: Span = Span::millis(10);
+/// In the fair queue, this much execution time costs a tenant as much as one byte.
+const BYTE_TIME: Span = Span::nanos(16);
+
+/// Estimates how long the payload of a write takes to execute. The estimate is zero for a write that touches few keys.
+pub type ExecutionTime<'a> = &'a dyn Fn(CallerRef<'_>, &[u8]) -> Span;
+
+/// The recipient of a command's result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Waiter {
+    /// A client that is connected to this node.
+    Client {
+        connection: ConnectionId,
+        request: RequestKey,
+        /// When the request arrived.
+        at: Time,
+    },
+    /// A follower that forwarded the command and answers its client itself.
+    Forwarder {
+        node: NodeId,
+        /// Identifies the `Forward` message.
+        nonce: (Incarnation, u64),
+        /// Position of the command in that message.
+        position: u32,
+        /// The session and sequence number, if the command is a write.
+        write: Option<RequestKey>,
+    },
+}
+
+impl Waiter {
+    /// Whether this waiter is a client that might be waiting for `command`. Only writes have an id that can be
+    /// compared, so a client that waits for another kind of command matches every command that is not a write.
+    pub(crate) fn matches_command(&self, command: &Command<&[u8]>) -> bool {
+        self.connection().is_some() && self.write() == command.write_key()
+    }
+
+    /// The session and sequence number, if the command is a write.
+    #[inline]
+    pub(crate) fn write(&self) -> Option<RequestKey> {
+        match *self {
+            Waiter::Client { request: request @ RequestKey::Write(..), .. } => Some(request),
+            Waiter::Client { .. } => None,
+            Waiter::Forwarder { write, .. } => write,
+        }
+    }
+
+    /// For a forwarded command: the follower, its `Forward` message, and the command's position in that message.
+    pub(crate) fn forwarded_as(&self) -> Option<(NodeId, (Incarnation, u64), u32)> {
+        match *self {
+            Waiter::Forwarder { node, nonce, position, .. } => Some((node, nonce, position)),
+            Waiter::Client { .. } => None,
+        }
+    }
+
+    /// Whether this is a client that can follow a redirect. A [local](ConnectionId::is_local) client cannot.
+    pub fn can_change_member(&self) -> bool {
+        self.connection().is_some_and(|connection| !connection.is_local())
+    }
+
+    /// The client's connection, unless the command was forwarded.
+    pub(crate) fn connection(&self) -> Option<ConnectionId> {
+        match self {
+            Waiter::Client { connection, .. } => Some(*connection),
+            Waiter::Forwarder { .. } => None,
+        }
+    }
+}
+
+/// A command, with its caller, deadline and priority.
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub waiter: Waiter,
+    pub caller: Caller,
+    pub command: Command,
+    /// When the client times out.
+    pub deadline: Time,
+    pub is_urgent: bool,
+}
+
+impl Request {
+    /// The maximum size of the command in a batch, in bytes.
+    #[inline]
+    pub(crate) fn size(&self) -> usize {
+        self.command.size_with_caller(self.caller.borrowed())
+    }
+
+    /// The longest expected queueing delay at which this request is still admitted.
+    pub(crate) fn delay_max(&self, now: Time, unit: Span) -> Span {
+        Span(self.deadline.since(now).0 / 2).min(unit.times(DELAY_MAX))
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Queued {
+    pub(crate) request: Request,
+    arrived: Time,
+    /// The command's *queue number*, assigned on arrival. Each tenant's commands are queued in the order of these
+    /// numbers.
+    number: u64,
+    /// The connection whose quota of urgent bytes this command counts against.
+    quota_owner: Option<ConnectionId>,
+}
+
+impl Queued {
+    fn waiting_connection(&self) -> Option<ConnectionId> {
+        self.request.waiter.connection().filter(|_| !matches!(self.request.command, Command::Close { .. }))
+    }
+
+    #[inline]
+    fn is_expired(&self, now: Time) -> bool {
+        now.since(self.arrived).0 > self.request.deadline.since(self.arrived).0 / 4 * 3
+    }
+}
+
+/// The room that is left in a batch.
+pub(crate) struct BatchCapacity {
+    commands: usize,
+    bytes: usize,
+    /// The [`origin_of`] that all commands of the batch share. The outer `None` means that the batch is still empty.
+    pub(crate) origin: Option<Option<NodeId>>,
+}
+
+impl BatchCapacity {
+    pub(crate) fn new(commands: usize, bytes: usize) -> Self {
+        Self { commands, bytes, origin: None }
+    }
+
+    /// Reserves room for a request, and returns whether it fits. The first request of a batch always fits.
+    #[inline]
+    fn reserve(&mut self, options: &Options, request: &Request) -> bool {
+        let (origin, size) = (origin_of(options, request.waiter), request.size());
+        let fits = self.origin.is_none_or(|first| first == origin && self.commands > 0 && size <= self.bytes);
+        if fits {
+            *self = Self { commands: self.commands - 1, bytes: self.bytes.saturating_sub(size), origin: Some(origin) };
+        }
+        fits
+    }
+}
+
+/// Maps requests to their queue numbers. It has no iterator, so no behaviour can depend on the hash table's order.
+#[derive(Clone, Debug, Default)]
+struct RequestNumbers {
+    table: HashTable<(RequestKey, u64)>,
+    /// Clients choose the keys, so they must not know the hashes. The seed collects readings of this node's clock.
+    seed: u64,
+}
+
+impl RequestNumbers {
+    #[inline]
+    fn hash(seed: u64, key: RequestKey) -> u64 {
+        let words = match key {
+            RequestKey::Tag(tag) => [tag, 0, 0],
+            RequestKey::Write(session, sequence) => [sequence.0, session.index.0, session.position.into()],
+        };
+        xxh3_64_with_seed(words.map(u64::to_le_bytes).as_flattened(), seed)
+    }
+
+    #[inline]
+    fn get(&self, key: RequestKey) -> Option<u64> {
+        self.table.find(Self::hash(self.seed, key), |it| it.0 == key).map(|it| it.1)
+    }
+
+    #[inline]
+    fn insert(&mut self, now: Time, key: RequestKey, number: u64) {
+        if self.table.is_empty() {
+            self.seed = Self::hash(self.seed, RequestKey::Tag(now.0));
+        }
+        let hash = |key| Self::hash(self.seed, key);
+        self.table.entry(hash(key), |it| it.0 == key, |it| hash(it.0)).insert((key, number));
+    }
+
+    #[inline]
+    fn remove(&mut self, key: RequestKey) {
+        if let Ok(entry) = self.table.find_entry(Self::hash(self.seed, key), |it| it.0 == key) {
+            entry.remove();
+        }
+    }
+}
+
+/// Commands that have not left this node.
+#[derive(Clone, Debug)]
+pub(crate) struct Backlog {
+    urgent: FairQueue<Queued>,
+    ordinary: FairQueue<Queued>,
+    /// The arrival times of the oldest urgent and the oldest ordinary command. Cached to avoid scanning all tenants.
+    urgent_since: Option<Time>,
+    ordinary_since: Option<Time>,
+    /// The queue number of the command that was admitted last.
+    last_number: u64,
+    /// The queue number of each write, from its arrival until [`Backlog::finish`].
+    writes: RequestNumbers,
+    /// The pending session requests, such as registrations and keep-alives, of this node's clients. When a request is
+    /// slow, its client asks whether the request is still pending, and abandons the attempt if the node says no.
+    /// Without this set, each retry of a registration would open another session, and a slow keep-alive would never be
+    /// answered.
+    session_requests: BTreeSet<(ConnectionId, RequestKey)>,
+    /// Bytes in `urgent`, by connection. Forwarded commands are not counted; the follower limits them.
+    urgent_bytes_by_connection: BTreeMap<ConnectionId, usize>,
+    window: SendWindow,
+    /// The user who most recently sent an ordinary command. Commands without a user do not change it.
+    last_user: Option<Tenant>,
+    /// The send number (see [`Backlog::take_urgent`]) of the costly batch in flight. No ordinary command is sent until
+    /// that batch is acknowledged.
+    costly_send: Option<u64>,
+    /// For each group of urgent commands in flight: its send number, and its size in bytes. The send window does not
+    /// count these commands.
+    urgent_sends: VecDeque<(u64, u64)>,
+    urgent_bytes_in_flight: u64,
+}
+
+impl Backlog {
+    pub(crate) fn new(options: &Options) -> Self {
+        let target = Span(options.election_timeout.0 / 4).min(TARGET_DELAY_MAX);
+        Self {
+            urgent: FairQueue::default(),
+            ordinary: FairQueue::default(),
+            urgent_since: None,
+            ordinary_since: None,
+            last_number: 0,
+            writes: RequestNumbers::default(),
+            session_requests: BTreeSet::new(),
+            urgent_bytes_by_connection: BTreeMap::new(),
+            window: SendWindow::new(
+                Path::Commit,
+                target,
+                options.election_timeout,
+                SEND_WINDOW_MAX.min(options.link_bytes as u64 / 2),
+            ),
+            last_user: None,
+            costly_send: None,
+            urgent_sends: VecDeque::new(),
+            urgent_bytes_in_flight: 0,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        self.urgent.len() + self.ordinary.len()
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.urgent.bytes() + self.ordinary.bytes()
+    }
+
+    pub(crate) fn window(&self) -> &SendWindow {
+        &self.window
+    }
+
+    /// The arrival time of the oldest command.
+    #[inline]
+    pub(crate) fn since(&self) -> Option<Time> {
+        Time::earlier(self.urgent_since, self.ordinary_since)
+    }
+
+    /// Whether the oldest ordinary command has waited longer than the target delay of the send window.
+    #[inline]
+    pub(crate) fn is_congested(&self, now: Time) -> bool {
+        self.ordinary_since.is_some_and(|since| now.since(since) > self.window.target())
+    }
+
+    // ---- Arrival.
+
+    /// Whether a write is queued here, or has left the queue and is not finished yet.
+    #[inline]
+    pub(crate) fn has(&self, write: RequestKey) -> bool {
+        self.writes.get(write).is_some()
+    }
+
+    /// Whether a write or session request of this client is queued here, or has left the queue and is not finished.
+    pub(crate) fn is_pending(&self, connection: ConnectionId, request: RequestKey) -> bool {
+        self.has(request) || self.session_requests.contains(&(connection, request))
+    }
+
+    /// Lets the retry of a write take the queue position of the earlier attempt. Returns the waiter of the earlier
+    /// attempt, or `None` if that attempt is no longer queued, or came from another user.
+    pub(crate) fn replace_with_retry(&mut self, write: RequestKey, request: &Request) -> Option<Waiter> {
+        let number = self.writes.get(write)?;
+        let queues = [&mut self.urgent, &mut self.ordinary];
+        let queued = queues.into_iter().find_map(|queue| queue.find_mut(&number, |queued| queued.number))?;
+        if !queued.request.caller.borrowed().has_same_principal(request.caller.borrowed()) {
+            return None;
+        }
+        queued.request.deadline = request.deadline;
+        Some(core::mem::replace(&mut queued.request.waiter, request.waiter))
+    }
+
+    /// Queues a request, or refuses it. `other_commands` is the number of commands outside this queue that also count
+    /// against [`Options::queue_max`].
+    #[inline]
+    pub(crate) fn admit(&mut self, turn: &mut Turn, options: &Options, other_commands: usize, mut request: Request) {
+        let (size, connection, tenant) =
+            (request.size(), request.waiter.connection(), request.caller.borrowed().tenant());
+        if !request.is_urgent
+            && self.last_user != Some(tenant)
+            && request.caller.borrowed().user().is_some()
+            && self.last_user.replace(tenant).is_some()
+        {
+            self.window.shorten(turn.now);
+        }
+        request.is_urgent = (request.is_urgent || self.may_bypass(turn.now, size))
+            && connection
+                .and_then(|connection| self.urgent_bytes_by_connection.get(&connection))
+                .is_none_or(|used| !turn.at_limit(Limit::UrgentBytes, *used >= options.limits.urgent_bytes));
+        if let Some(retry_after) = self.retry_after_if_overloaded(turn.now, options, other_commands, tenant, &request) {
+            turn.at_limit(Limit::QueueBytes, self.bytes() >= options.limits.queue_bytes);
+            return shed(turn, request.waiter, retry_after);
+        }
+        if let Command::Request { payload, .. } = &mut request.command
+            && self.is_congested(turn.now)
+            && size < WINDOW_MIN as usize
+        {
+            // The command will wait, so copy its payload; otherwise it keeps the whole receive buffer allocated.
+            *payload = Bytes::copy_from_slice(payload);
+        }
+        self.last_number += 1;
+        if let Some(write) = request.waiter.write() {
+            self.writes.insert(turn.now, write, self.last_number);
+        } else if let Waiter::Client { connection, request, .. } = request.waiter {
+            self.session_requests.insert((connection, request));
+        }
+        let quota_owner = connection.filter(|_| request.is_urgent);
+        if let Some(connection) = quota_owner {
+            *self.urgent_bytes_by_connection.entry(connection).or_default() += size;
+        }
+        let (queue, since) = match request.is_urgent {
+            true => (&mut self.urgent, &mut self.urgent_since),
+            false => (&mut self.ordinary, &mut self.ordinary_since),
+        };
+        since.get_or_insert(turn.now);
+        queue.push_back(tenant, size, Queued { request, arrived: turn.now, number: self.last_number, quota_owner });
+    }
+
+    /// Whether a command of `size` bytes may bypass the ordinary queue, as if it were urgent. The command must be so
+    /// small that it barely delays the queued commands.
+    #[inline]
+    fn may_bypass(&self, now: Time, size: usize) -> bool {
+        self.is_congested(now)
+            && size < LARGE_PAYLOAD_BYTES
+            && size * BYPASS_RATIO * self.len() <= self.bytes()
+            && self.urgent.len() < BYPASS_MAX
+    }
+
+    /// How long the client should wait before it retries this request; `None` if the queue has room for it now.
+    #[inline]
+    fn retry_after_if_overloaded(
+        &self,
+        now: Time,
+        options: &Options,
+        other_commands: usize,
+        tenant: Tenant,
+        request: &Request,
+    ) -> Option<Span> {
+        let is_full = !self.has_room(options, other_commands, tenant, request.is_urgent);
+        if request.is_urgent || !self.is_congested(now) {
+            return is_full.then_some(Span::ZERO);
+        }
+        let latency = self.window.latency(now);
+        let unit = if latency > options.election_timeout.times(2) { latency } else { options.election_timeout };
+        let request_delay_max = request.delay_max(now, unit);
+        // Until throughput is measured, estimate the delay from how long the tenant's oldest command has waited.
+        let waited = self.ordinary.front_of(tenant).map_or(Span::ZERO, |first| now.since(first.arrived));
+        let bytes_ahead = self.urgent.bytes() + self.ordinary.bytes_until_dequeued(tenant, request.size());
+        let delay = self.window.time_for(bytes_ahead as u64).unwrap_or(waited);
+        (is_full || delay > request_delay_max).then(|| Span(delay.0 / 2).min(options.election_timeout))
+    }
+
+    /// Whether the queue has room for another command of `tenant`. Urgent and ordinary commands are counted separately,
+    /// so that neither kind can crowd out the other.
+    #[inline]
+    fn has_room(&self, options: &Options, other_commands: usize, tenant: Tenant, is_urgent: bool) -> bool {
+        let (queue_max, bytes_max) = (options.queue_max, options.limits.queue_bytes);
+        if self.len() + other_commands < queue_max && self.bytes() < bytes_max {
+            return true;
+        }
+        let (tenant_urgent, tenant_urgent_bytes) = self.urgent.usage(tenant);
+        if is_urgent {
+            return has_room(tenant_urgent, self.urgent.len(), queue_max)
+                && (self.bytes() < bytes_max
+                    || has_room(tenant_urgent_bytes, self.urgent.bytes(), bytes_max.div_ceil(16)));
+        }
+        let (tenant_commands, tenant_bytes) = self.ordinary.usage(tenant);
+        // `other_commands` is not tracked per tenant. Charge those commands to this tenant only if no other tenant has
+        // queued ordinary commands.
+        let tenant_commands = tenant_commands + if tenant_commands == self.ordinary.len() { other_commands } else { 0 };
+        has_room(tenant_commands, self.ordinary.len() + other_commands, queue_max)
+            && has_room(tenant_bytes + tenant_urgent_bytes, self.bytes(), bytes_max)
+    }
+
+    // ---- Departure.
+
+    #[inline]
+    pub(crate) fn may_send_urgent(&self) -> bool {
+        !self.urgent.is_empty() && self.urgent_bytes_in_flight < self.urgent_limit()
+    }
+
+    fn urgent_limit(&self) -> u64 {
+        (self.window.capacity() / 2).max(WINDOW_MIN)
+    }
+
+    /// Whether the send window has room for the next ordinary command.
+    #[inline]
+    pub(crate) fn may_send_ordinary(&self, now: Time) -> bool {
+        let fits = |size| self.window.fits(now, size as u64);
+        self.costly_send.is_none() && self.ordinary.front().is_some_and(|first| fits(first.request.size()))
+    }
+
+    /// The size in bytes at which a batch is full. Several batches fit in the send window, so that links and disks work
+    /// in parallel.
+    #[inline]
+    fn batch_bytes(&self, options: &Options) -> usize {
+        options.max_batch_bytes.min((self.window.capacity() / 4).max(WINDOW_MIN) as usize)
+    }
+
+    /// Whether a batch would gain nothing by waiting for more commands.
+    #[inline]
+    pub(crate) fn fills_a_batch(&self, options: &Options) -> bool {
+        let origin = |queued: Option<&Queued>| queued.map(|queued| origin_of(options, queued.request.waiter));
+        self.len() >= options.max_batch
+            || self.len() > 1 && self.bytes() > self.batch_bytes(options)
+            || origin(self.ordinary.front()) != origin(self.ordinary.back())
+    }
+
+    /// Passes urgent commands to `take`, as far as `room` and the limit on urgent bytes in flight permit. The commands
+    /// are recorded as in flight under `number`, the *send number*, which is unrelated to queue numbers. At a leader,
+    /// the send number is the index of their batch. At a follower, it is the number of their `Forward` message.
+    pub(crate) fn take_urgent(
+        &mut self,
+        options: &Options,
+        number: u64,
+        room: &mut BatchCapacity,
+        mut take: impl FnMut(Queued),
+    ) {
+        let before = self.urgent_bytes_in_flight;
+        while self.may_send_urgent()
+            && let Some(queued) = self.urgent.pop_front_if(|queued| room.reserve(options, &queued.request))
+        {
+            self.urgent_bytes_in_flight += queued.request.size() as u64;
+            self.release_quota(&queued);
+            take(queued);
+        }
+        if self.urgent_bytes_in_flight > before {
+            self.urgent_since = oldest_arrival(&self.urgent);
+            self.urgent_sends.push_back((number, self.urgent_bytes_in_flight - before));
+        }
+    }
+
+    /// Passes ordinary commands to `take`, as far as `room` and the send window permit. They are recorded as in flight
+    /// under the send number `number`. Returns their total size in bytes.
+    pub(crate) fn take_ordinary(
+        &mut self,
+        turn: &mut Turn,
+        options: &Options,
+        number: u64,
+        room: &mut BatchCapacity,
+        execution_time: ExecutionTime,
+        mut take: impl FnMut(Queued),
+    ) -> u64 {
+        if !self.may_send_ordinary(turn.now) {
+            return 0;
+        }
+        let free = self.window.limit(turn.now).saturating_sub(self.window.in_flight());
+        let (bytes_max, mut bytes) = (self.batch_bytes(options).min(free as usize), 0);
+        let mut batch_time = Span::ZERO;
+        while self.costly_send.is_none() {
+            self.expire_front(turn);
+            let fits = |queued: &Queued| bytes == 0 || bytes + queued.request.size() <= bytes_max;
+            let next = self.ordinary.pop_front_if(|queued| fits(queued) && room.reserve(options, &queued.request));
+            let Some(queued) = next else { break };
+            bytes += queued.request.size();
+            if let Command::Request { payload, .. } = &queued.request.command
+                && let time @ Span(1..) = execution_time(queued.request.caller.borrowed(), payload)
+            {
+                self.ordinary.charge(queued.request.caller.borrowed().tenant(), (time.0 / BYTE_TIME.0) as usize);
+                batch_time = batch_time + time;
+                self.costly_send = (batch_time >= COSTLY_BATCH_TIME).then_some(number);
+            }
+            take(queued);
+        }
+        if bytes > 0 {
+            self.ordinary_since = oldest_arrival(&self.ordinary);
+            self.window.send(turn.now, number, bytes as u64);
+        }
+        bytes as u64
+    }
+
+    /// Records that the commands with send numbers up to `number` are no longer in flight.
+    #[inline]
+    pub(crate) fn acknowledge(&mut self, now: Time, number: u64) {
+        self.window.acknowledge(now, number, now);
+        self.costly_send.take_if(|costly| *costly <= number);
+        self.acknowledge_urgent(number);
+    }
+
+    /// Records that the urgent commands with send numbers up to `number` are no longer in flight.
+    #[inline]
+    pub(crate) fn acknowledge_urgent(&mut self, number: u64) {
+        while let Some((_, bytes)) = self.urgent_sends.pop_front_if(|(sent, _)| *sent <= number) {
+            self.urgent_bytes_in_flight -= bytes;
+        }
+    }
+
+    /// Forgets a command that has left the queue, once its client is answered or has disconnected.
+    #[inline]
+    pub(crate) fn finish(&mut self, waiter: &Waiter) {
+        if let Some(write) = waiter.write() {
+            self.writes.remove(write);
+        } else if let Waiter::Client { connection, request, .. } = *waiter {
+            self.session_requests.remove(&(connection, request));
+        }
+    }
+
+    // ---- Removal.
+
+    /// Refuses the expired commands at the front of the ordinary queue.
+    #[inline]
+    pub(crate) fn expire_front(&mut self, turn: &mut Turn) {
+        let before = self.ordinary.len();
+        while let Some(queued) = self.ordinary.pop_front_if(|first| first.is_expired(turn.now)) {
+            self.finish(&queued.request.waiter);
+            shed(turn, queued.request.waiter, self.window.target());
+        }
+        if self.ordinary.len() < before {
+            self.ordinary_since = oldest_arrival(&self.ordinary);
+        }
+    }
+
+    /// Refuses all expired commands, including those that are queued behind a command that has not expired.
+    pub(crate) fn expire(&mut self, turn: &mut Turn) {
+        let (now, retry_after) = (turn.now, self.window.target());
+        self.remove(|queued| queued.is_expired(now), |waiter| shed(turn, waiter, retry_after));
+    }
+
+    /// Drops the commands of a closed connection.
+    pub(crate) fn forget(&mut self, connection: ConnectionId) {
+        self.remove(|queued| queued.request.waiter.connection() == Some(connection), drop);
+    }
+
+    /// Like [`Backlog::forget`], but a session is still closed. Its client does not wait for the result.
+    pub(crate) fn forget_all_but_closes(&mut self, connection: ConnectionId) {
+        self.remove(|queued| queued.waiting_connection() == Some(connection), drop);
+    }
+
+    /// Refuses all commands, because this node does not lead or forward any more.
+    pub(crate) fn refuse_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
+        self.remove(|_| true, |waiter| refuse(turn, waiter, Refusal::NotLeader { leader }));
+    }
+
+    fn remove(&mut self, should_remove: impl Fn(&Queued) -> bool, mut on_removed: impl FnMut(Waiter)) {
+        if !self.urgent.iter().chain(self.ordinary.iter()).any(&should_remove) {
+            return;
+        }
+        let mut queues = [core::mem::take(&mut self.urgent), core::mem::take(&mut self.ordinary)];
+        for queue in &mut queues {
+            queue.retain(|queued| {
+                if should_remove(queued) {
+                    self.release_quota(queued);
+                    self.finish(&queued.request.waiter);
+                    on_removed(queued.request.waiter);
+                }
+                !should_remove(queued)
+            });
+        }
+        [self.urgent_since, self.ordinary_since] = queues.each_ref().map(oldest_arrival);
+        [self.urgent, self.ordinary] = queues;
+    }
+
+    /// The connections that wait for queued commands.
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnectionId> {
+        self.urgent.iter().chain(self.ordinary.iter()).filter_map(Queued::waiting_connection)
+    }
+
+    /// The lowest send number under which commands are in flight.
+    pub(crate) fn oldest_in_flight(&self) -> Option<u64> {
+        self.window.oldest().into_iter().chain(self.urgent_sends.front().map(|(number, _)| *number)).min()
+    }
+
+    /// Checks the byte counts and the sets of pending requests. `in_flight` yields the waiters of the commands that
+    /// have left the queue and are not finished.
+    pub(crate) fn audit<'w>(&'w self, in_flight: impl Iterator<Item = &'w Waiter>) -> AuditResult {
+        let queued = || self.urgent.iter().chain(self.ordinary.iter());
+        for (queue, since) in [(&self.urgent, self.urgent_since), (&self.ordinary, self.ordinary_since)] {
+            queue.audit(|queued| queued.request.size())?;
+            audit::compare("arrival of the oldest command", since, oldest_arrival(queue))?;
+        }
+        let mut quotas = BTreeMap::new();
+        for (owner, size) in queued().filter_map(|queued| Some((queued.quota_owner?, queued.request.size()))) {
+            *quotas.entry(owner).or_default() += size;
+        }
+        audit::compare("urgent bytes by connection", &self.urgent_bytes_by_connection, &quotas)?;
+        let urgent_bytes = self.urgent_sends.iter().map(|(_, bytes)| bytes).sum();
+        audit::compare("urgent bytes in flight", self.urgent_bytes_in_flight, urgent_bytes)?;
+        let (mut writes, mut session_requests) = (BTreeSet::new(), BTreeSet::new());
+        for waiter in queued().map(|queued| &queued.request.waiter).chain(in_flight) {
+            if let Some(write) = waiter.write() {
+                writes.insert(write);
+            } else if let Waiter::Client { connection, request, .. } = *waiter {
+                session_requests.insert((connection, request));
+            }
+        }
+        // A follower may hold two attempts of one write, and forgets the write when the first attempt is finished.
+        let pending_writes = writes.iter().filter(|write| self.has(**write)).count();
+        audit::compare("pending writes", self.writes.table.len(), pending_writes)?;
+        audit::require(self.session_requests.is_subset(&session_requests), "a finished request is still pending")?;
+        self.window.audit()
+    }
+
+    /// Updates the quota of urgent bytes for a command that has left its queue.
+    fn release_quota(&mut self, Queued { request, quota_owner, .. }: &Queued) {
+        if let Some(connection) = *quota_owner
+            && let Some(used) = self.urgent_bytes_by_connection.get_mut(&connection)
+        {
+            *used -= request.size();
+            if *used == 0 {
+                self.urgent_bytes_by_connection.remove(&connection);
+            }
+        }
+    }
+}
+
+fn oldest_arrival(queue: &FairQueue<Queued>) -> Option<Time> {
+    queue.fronts().map(|first| first.arrived).min()
+}
+
+/// Refuses a command because this node is overloaded.
+#[cold]
+pub(crate) fn shed(turn: &mut Turn, waiter: Waiter, retry_after: Span) {
+    refuse(turn, waiter, Refusal::Overloaded { retry_after });
+    turn.note(Note::Shed);
+}
+
+/// Sends a refusal to the command's client, or to the follower that forwarded the command.
+pub(crate) fn refuse(turn: &mut Turn, waiter: Waiter, refusal: Refusal) {
+    match waiter {
+        Waiter::Client { connection, request, .. } => {
+            turn.out.push(Output::Reply { connection, response: ClientResponse::Refused { request, refusal } });
+        }
+        Waiter::Forwarder { node, nonce, position, .. } => {
+            forwarding::report_refusal(turn, node, nonce, position, &refusal)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,603 @@
+//! Command forwarding: a follower passes its clients' commands to the leader (`Forward`, `Forwarded`).
+//!
+//! A follower or a learner accepts commands too. Commands that arrive in one iteration of the driver's
+//! loop go to the leader as one batch. The leader queues them among its own, and reports the index and position that
+//! each command got. The follower replies to the client once the follower itself has executed that batch.
+//!
+//! The batch can arrive before the report, from a delegate or by a fetch. If the link from the leader is slow, it does
+//! so for every retry too. So the follower keeps the results that an outstanding report may name.
+//!
+//! Commands of local clients ([`ConnectionId::is_local`]) are always forwarded. These clients cannot connect to another
+//! member, and a user of HTTP need not know which member leads. The `participant` option decides only whether a
+//! command of any other client is refused or forwarded. All forwarded commands are handled alike, and equally safely.
+//!
+//! Commands wait in a [backlog](super::admission) as they do at the leader, so a slow link to the leader creates no
+//! hidden queue in which requests time out. Urgent commands travel in separate messages, which overtake the others.
+//!
+//! If a client retries a large write that this replica has already executed, the retry is forwarded without its
+//! payload. That is safe because the retry can only be chosen at a higher index than the original write. There the
+//! session recognizes the retry as a duplicate, and does not execute it.
+//!
+//! # Why clients get correct outcomes
+//! A `Forward` is addressed to the leader of one view, which processes it at most once. So a command that this
+//! leader refuses for overload is *not done*: no other copy of the message can queue it.
+//!
+//! After any other failure a forwarded command may still be executed, so its outcome is *unknown* (H15). These are the
+//! other failures:
+//! - The leader rejects the message.
+//! - The leader does not report the command's index in time.
+//! - This replica does not execute the batch at that index in time.
+//! - This replica learns of another view.
+//! - A different batch is executed at the reported index.
+//!
+//! A client that retries learns the result of its request: the session remembers the result, and a command that was
+//! queued twice is executed once.
+
+use super::{
+    admission::{Backlog, BatchCapacity, Queued, Request, Waiter, refuse, shed},
+    request_queue::{HasExecuted, omit_executed_payload},
+};
+use crate::{
+    audit::{self, AuditResult},
+    batch::{Batch, BatchBuilder, Stamp},
+    ids::{ConnectionId, Digest, Incarnation, Index, NodeId, NodeSet, View},
+    interface::{Ignored, Note, Output},
+    message::{ForwardOptions, ForwardOutcome, PeerMessage, Refusal, RequestKey},
+    options::{Delegate, Options, Participant},
+    replica::{
+        Replica, Role,
+        election::transfer::respond,
+        membership::{changes::SentChange, learners::as_learner},
+        turn::Turn,
+    },
+    service::CommandResult,
+    time::{Span, Time},
+};
+use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
+
+/// Maximum number of commands in one message, so that their timeouts fit into its header.
+const COMMANDS_MAX: usize = 1 << 16;
+/// How many of the latest outputs [`report_refusal`] searches for a preceding `Forwarded` message, into which it can
+/// merge a refusal.
+const MERGE_LOOKBACK_OUTPUTS: usize = 64;
+
+/// Commands of this replica's clients, on their way to the leader.
+#[derive(Clone, Debug)]
+pub(crate) struct Forwards {
+    /// Commands that are not sent yet.
+    pub(crate) backlog: Backlog,
+    /// The number of the last `Forward` or `ForwardChange` message in this incarnation.
+    counter: u64,
+    /// Commands that were sent and have no index yet, keyed by the number of their message.
+    sent: BTreeMap<u64, SentForward>,
+    /// Commands whose index the leader has reported, keyed by that index.
+    proposed: BTreeMap<Index, ProposedForward>,
+    /// Results that a report for a message in `sent` may still name, keyed by index and position.
+    early_results: BTreeMap<(Index, usize), EarlyResult>,
+    /// The early results that a report has just named. The node passes them on in the same step.
+    reported_results: Vec<(Waiter, CommandResult)>,
+    /// Number of waiting clients in `sent` and `proposed`.
+    waiting: usize,
+    /// Every batch up to this index has been executed.
+    applied: Index,
+    /// The configuration change that is waiting for the leader's answer. Only one is forwarded at a time.
+    pub(crate) change: Option<SentChange>,
+    /// At a learner, which promises no view: the view of the leader that it has last heard.
+    pub(crate) observed_view: View,
+}
+
+#[derive(Clone, Debug)]
+struct SentForward {
+    to: NodeId,
+    at: Time,
+    is_urgent: bool,
+    /// The client of each command; `None` once the command has an index, or the connection is closed.
+    waiters: Vec<Option<Waiter>>,
+}
+
+#[derive(Clone, Debug)]
+struct ProposedForward {
+    digest: Digest,
+    /// When the leader first reported this index.
+    at: Time,
+    commands: Vec<ProposedCommand>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ProposedCommand {
+    /// The command's position in the batch.
+    position: usize,
+    waiter: Waiter,
+    is_urgent: bool,
+}
+
+/// The result of a command that was executed while a report was outstanding. Only the report shows whether it belongs
+/// to a client's attempt: another copy of the same write may have another result.
+#[derive(Clone, Debug)]
+struct EarlyResult {
+    digest: Digest,
+    write: Option<RequestKey>,
+    /// The number of the last message that was sent before the execution.
+    last_message: u64,
+    result: CommandResult,
+}
+
+/// The state of a command that was sent to the leader.
+struct InFlight<'a> {
+    waiter: &'a Waiter,
+    /// When the command was sent, or when the leader reported its index.
+    since: Time,
+    /// The index of the command's batch; `None` until the leader reports it.
+    index: Option<Index>,
+    is_urgent: bool,
+}
+
+impl Forwards {
+    pub(crate) fn new(options: &Options) -> Self {
+        let (backlog, sent, proposed) = (Backlog::new(options), BTreeMap::new(), BTreeMap::new());
+        Self {
+            backlog,
+            counter: 0,
+            sent,
+            proposed,
+            early_results: BTreeMap::new(),
+            reported_results: Vec::new(),
+            waiting: 0,
+            applied: Index::ZERO,
+            change: None,
+            observed_view: View::ZERO,
+        }
+    }
+
+    /// Raises the message counter to at least `number`.
+    pub(crate) fn raise_counter_to(&mut self, number: u64) {
+        self.counter = self.counter.max(number);
+    }
+
+    /// Takes the number for the next message.
+    pub(crate) fn next_number(&mut self) -> u64 {
+        self.counter += 1;
+        self.counter
+    }
+
+    #[inline]
+    pub(crate) fn wants_to_send(&self, now: Time) -> bool {
+        self.backlog.may_send_urgent() || self.backlog.may_send_ordinary(now)
+    }
+
+    #[inline]
+    fn is_idle(&self) -> bool {
+        self.waiting == 0 && self.backlog.len() == 0 && self.sent.is_empty() && self.change.is_none()
+    }
+
+    /// The clients whose commands were sent to the leader.
+    pub(crate) fn waiters(&self) -> impl Iterator<Item = &Waiter> {
+        let proposed = self.proposed.values().flat_map(|proposed| &proposed.commands).map(|it| &it.waiter);
+        self.sent.values().flat_map(|sent| sent.waiters.iter().flatten()).chain(proposed)
+    }
+
+    pub(crate) fn audit(&self) -> AuditResult {
+        audit::compare("waiters of forwarded commands", self.waiting, self.waiters().count())?;
+        let is_window_released = !self.is_idle() || self.backlog.oldest_in_flight().is_none();
+        audit::require(is_window_released, "an answered message occupies the send window")?;
+        let are_all_unexecuted = self.proposed.keys().all(|index| *index > self.applied);
+        audit::require(are_all_unexecuted, "a client waits for a batch that was executed")?;
+        let is_awaited = self.early_results.is_empty() || !self.sent.is_empty();
+        audit::require(is_awaited && self.reported_results.is_empty(), "a result is kept for no forwarded command")?;
+        self.backlog.audit(self.waiters())
+    }
+
+    /// Drops the commands of a closed connection.
+    pub(crate) fn forget(&mut self, connection: ConnectionId) {
+        if !self.is_idle() {
+            self.backlog.forget(connection);
+            self.change.take_if(|change| change.client.0 == connection);
+            self.remove(|command| command.waiter.connection() == Some(connection));
+        }
+    }
+
+    /// Removes and returns the waiters of sent commands for which `should_remove` is true.
+    fn remove(&mut self, should_remove: impl Fn(InFlight) -> bool) -> Vec<Waiter> {
+        let mut removed = Vec::new();
+        for &mut SentForward { at: since, is_urgent, ref mut waiters, .. } in self.sent.values_mut() {
+            let matches = |waiter: &mut Waiter| should_remove(InFlight { waiter, since, index: None, is_urgent });
+            removed.extend(waiters.iter_mut().filter_map(|waiter| waiter.take_if(matches)));
+        }
+        self.proposed.retain(|&index, ProposedForward { at, commands, .. }| {
+            let matches = |&mut ProposedCommand { ref waiter, is_urgent, .. }: &mut _| {
+                should_remove(InFlight { waiter, since: *at, index: Some(index), is_urgent })
+            };
+            removed.extend(commands.extract_if(.., matches).map(|command| command.waiter));
+            !commands.is_empty()
+        });
+        removed.iter().for_each(|waiter| self.finish(waiter));
+        removed
+    }
+
+    fn finish(&mut self, waiter: &Waiter) {
+        self.waiting -= 1;
+        self.backlog.finish(waiter);
+    }
+
+    /// Refuses the clients that wait for a batch up to `index`. A snapshot has replaced those batches, so their results
+    /// are unknown.
+    pub(crate) fn refuse_up_to(&mut self, turn: &mut Turn, index: Index, leader: Option<NodeId>) {
+        self.applied = self.applied.max(index);
+        for waiter in self.remove(|command| command.index.is_some_and(|proposed| proposed <= index)) {
+            refuse(turn, waiter, Refusal::Deposed { leader });
+        }
+    }
+
+    /// Refuses all waiting clients. Commands that have been sent may still be executed.
+    #[inline]
+    pub(crate) fn refuse_all(&mut self, turn: &mut Turn, options: &Options, leader: Option<NodeId>) {
+        if self.is_idle() {
+            return;
+        }
+        self.backlog.refuse_all(turn, leader);
+        for waiter in self.remove(|_| true) {
+            refuse(turn, waiter, Refusal::Deposed { leader });
+        }
+        if let Some(change) = self.change.take() {
+            respond(turn, change.client, Err(Refusal::Deposed { leader }));
+        }
+        self.sent.clear();
+        self.early_results.clear();
+        self.backlog = Backlog::new(options);
+    }
+
+    /// The result of the command at `offset` of a report, if its batch has been executed.
+    fn early_result(&self, outcome: &ForwardOutcome, offset: usize, waiter: &Waiter) -> Option<CommandResult> {
+        let ForwardOutcome::Proposed { index, digest, at, .. } = *outcome else { return None };
+        let early = self.early_results.get(&(index, at as usize + offset))?;
+        ((early.digest, early.write) == (digest, waiter.write())).then(|| early.result.clone())
+    }
+
+    /// Drops the results that are older than all messages without a report.
+    fn drop_old_results(&mut self) {
+        while let Some(first) = self.early_results.first_entry()
+            && self.sent.range(..=first.get().last_message).next().is_none()
+        {
+            first.remove();
+        }
+    }
+
+    /// Removes message `number` from the send window. Acknowledging an urgent message does not acknowledge the ordinary
+    /// messages that it has overtaken.
+    fn acknowledge(&mut self, now: Time, number: u64, is_urgent: bool) {
+        if is_urgent { self.backlog.acknowledge_urgent(number) } else { self.backlog.acknowledge(now, number) }
+    }
+}
+
+impl Replica {
+    // ---- The follower.
+
+    /// Whether this replica contacts the leader on behalf of this client, instead of redirecting the client. This
+    /// applies to commands, and to reads that need the leader.
+    pub(crate) fn forwards_for(&self, connection: ConnectionId) -> bool {
+        self.options.participant != Participant::Redirect || connection.is_local()
+    }
+
+    /// Whether a lagging replica refuses urgent commands, so that their clients go to the leader. With
+    /// [`Participant::Refer`], the clients that are still here probably cannot.
+    fn redirects_while_lagging(&self) -> bool {
+        self.options.participant == Participant::Forward
+    }
+
+    /// The leader to forward commands and read index requests to, if this replica follows one.
+    pub(crate) fn forwards_to(&self) -> Option<NodeId> {
+        let may_forward = self.is_running() && (self.links.votes() || self.forwards_as_learner());
+        let leader = self.followed_leader.filter(|leader| *leader != self.me && may_forward);
+        let leader = leader.filter(|_| matches!(self.role, Role::Follower));
+        leader.filter(|leader| self.links.is_verified(*leader))
+    }
+
+    /// Queues a command for the leader. Hands the request back if this replica does not forward it.
+    pub(crate) fn forward(&mut self, turn: &mut Turn, request: Request) -> Option<Request> {
+        let is_forwarded = request.waiter.connection().is_some_and(|connection| self.forwards_for(connection));
+        if !is_forwarded || self.forwards_to().is_none() {
+            return Some(request);
+        }
+        // This replica answers only after it has executed the command itself, so its own lag counts as queueing delay.
+        // A slow commit is no lag.
+        let first = self.forwards.proposed.range(..=self.known_commit_index()).next();
+        let lag = first.map_or(Span::ZERO, |(_, first)| turn.now.since(first.at));
+        if request.is_urgent
+            && self.redirects_while_lagging()
+            && request.waiter.can_change_member()
+            && lag > self.timeout()
+        {
+            // This replica lags, so its answer might come too late to keep a session or a lease alive. The client is
+            // referred to the leader, which answers sooner.
+            return Some(request);
+        }
+        if !request.is_urgent && lag > request.delay_max(turn.now, self.timeout()) {
+            shed(turn, request.waiter, self.options.election_timeout);
+        } else {
+            self.forwards.backlog.admit(turn, &self.options, self.forwards.waiting, request);
+        }
+        None
+    }
+
+    /// Sends the commands that have arrived, as far as the send window permits.
+    pub(crate) fn forward_queued(&mut self, turn: &mut Turn, has_executed: HasExecuted) {
+        if self.forwards.is_idle() {
+            return;
+        }
+        let Some(leader) = self.forwards_to() else {
+            return self.forwards.refuse_all(
+                turn,
+                &self.options,
+                self.followed_leader.filter(|leader| *leader != self.me),
+            );
+        };
+        self.forwards.backlog.expire_front(turn);
+        while self.forwards.wants_to_send(turn.now) {
+            self.send_forward(turn, leader, has_executed);
+        }
+    }
+
+    fn send_forward(&mut self, turn: &mut Turn, leader: NodeId, has_executed: HasExecuted) {
+        let Self { forwards: Forwards { backlog, counter, .. }, options, .. } = self;
+        *counter += 1;
+        let (now, number, is_urgent) = (turn.now, *counter, backlog.may_send_urgent());
+        let (mut batch, mut waiters, mut timeouts) = (BatchBuilder::default(), Vec::new(), Vec::new());
+        let take = |Queued { mut request, .. }| {
+            omit_executed_payload(&mut request.command, has_executed);
+            batch.push_with_caller(request.caller.borrowed(), &request.command);
+            waiters.push(Some(request.waiter));
+            timeouts.push(u32::try_from(request.deadline.since(now).0 / Span::millis(1).0).unwrap_or(u32::MAX));
+        };
+        let mut room = BatchCapacity::new(options.max_batch.min(COMMANDS_MAX), options.max_batch_bytes);
+        if is_urgent {
+            backlog.take_urgent(options, number, &mut room, take);
+        } else {
+            backlog.take_ordinary(turn, options, number, &mut room, &|_, _| Span::ZERO, take);
+        }
+        self.forwards.waiting += waiters.len();
+        self.forwards.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
+        let (nonce, batch) = ((self.sender_incarnation(), number), batch.finish(Stamp::without_leader(Time::ZERO)));
+        let view = if self.links.votes() { self.promised } else { self.forwards.observed_view };
+        let forward_options = Box::new(ForwardOptions { view, is_urgent, timeouts });
+        turn.send(NodeSet::only(leader), PeerMessage::Forward { nonce, batch, forward_options });
+    }
+
+    /// Times out a command if the leader has not reported its index in time, or if its batch was not executed here in
+    /// time. The second case occurs when this replica hears the leader but cannot fetch that batch.
+    ///
+    /// The timeout is extended while bulk data moves: the commands probably wait behind that data, and a client's retry
+    /// would only add load.
+    pub(crate) fn time_out_forwards(&mut self, turn: &mut Turn) {
+        if self.forwards.is_idle() {
+            return;
+        }
+        let (now, timeout, grace) = (turn.now, self.timeout().times(2), self.bulk_grace_period());
+        let last_bulk_activity = self.bulk_activity_at.unwrap_or(Time::ZERO);
+        let is_late =
+            |at: Time| now.since(at.max(last_bulk_activity)) >= timeout || now.since(at) >= grace.max(timeout);
+        let leader = self.followed_leader.filter(|leader| *leader != self.me);
+        // A committed urgent command waits only because this replica lags in executing the log. Its client gets an
+        // answer sooner by retrying at the leader.
+        let (commit_index, lag_max) = (self.known_commit_index(), self.timeout());
+        let redirects = self.redirects_while_lagging();
+        let should_redirect = |command: &InFlight| {
+            redirects
+                && command.is_urgent
+                && command.waiter.can_change_member()
+                && command.index.is_some_and(|index| index <= commit_index)
+                && now.since(command.since) > lag_max
+        };
+        let forwards = &mut self.forwards;
+        forwards.backlog.expire(turn);
+        if let Some(change) = forwards.change.take_if(|change| now.since(change.at) >= timeout) {
+            respond(turn, change.client, Err(Refusal::Deposed { leader }));
+        }
+        for waiter in forwards.remove(|command| is_late(command.since) || should_redirect(&command)) {
+            refuse(turn, waiter, Refusal::Deposed { leader });
+        }
+        while let Some(first) = forwards.sent.first_entry().filter(|first| is_late(first.get().at)) {
+            let (number, sent) = first.remove_entry();
+            forwards.acknowledge(now, number, sent.is_urgent);
+            // The leader is not answering. Refuse the queued commands too. Otherwise they would be sent one send window
+            // at a time, and each such group would wait for the same timeout.
+            forwards.backlog.refuse_all(turn, leader);
+        }
+        forwards.drop_old_results();
+    }
+
+    pub(crate) fn forward_outcome_received(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        nonce: (Incarnation, u64),
+        outcome: ForwardOutcome,
+    ) {
+        let leader = self.followed_leader.filter(|leader| *leader != self.me);
+        let (incarnation, forwards) = (self.sender_incarnation(), &mut self.forwards);
+        let sent = forwards.sent.get_mut(&nonce.1).filter(|sent| nonce.0 == incarnation && sent.to == from);
+        let Some(sent) = sent else { return turn.ignore(Ignored::Unasked) };
+        let (first, count) = outcome.range();
+        let Some(waiters) = sent.waiters.get_mut(first..first.saturating_add(count)) else {
+            return turn.ignore(Ignored::OutOfRange);
+        };
+        let waiters = waiters.iter_mut().enumerate().filter_map(|(position, waiter)| Some((position, waiter.take()?)));
+        let (waiters, is_urgent): (Vec<_>, _) = (waiters.collect(), sent.is_urgent);
+        if sent.waiters.iter().all(Option::is_none) {
+            forwards.sent.remove(&nonce.1);
+        }
+        forwards.acknowledge(turn.now, nonce.1, is_urgent);
+        if let ForwardOutcome::Proposed { index, digest, at, .. } = outcome
+            && index > forwards.applied
+        {
+            turn.note(Note::ForwardProposed { index });
+            let proposed = forwards.proposed.entry(index).or_insert(ProposedForward {
+                digest,
+                at: turn.now,
+                commands: Vec::new(),
+            });
+            if proposed.digest == digest {
+                let command = |(offset, waiter)| ProposedCommand { position: at as usize + offset, waiter, is_urgent };
+                proposed.commands.extend(waiters.into_iter().map(command));
+                return forwards.drop_old_results();
+            }
+        }
+        // Three cases remain: the leader refused the commands, another batch was already reported for their index, or
+        // this replica executed that index before the report arrived.
+        let refusal = match outcome {
+            ForwardOutcome::Overloaded { retry_after, .. } => Refusal::Overloaded { retry_after },
+            _ => Refusal::Deposed { leader },
+        };
+        for (offset, waiter) in waiters {
+            forwards.finish(&waiter);
+            match forwards.early_result(&outcome, offset, &waiter) {
+                Some(result) => forwards.reported_results.push((waiter, result)),
+                None => refuse(turn, waiter, refusal.clone()),
+            }
+        }
+        forwards.drop_old_results();
+    }
+
+    /// Keeps those results of the batch at `index` that may belong to commands without a report.
+    pub fn keep_early_results(&mut self, index: Index, results: &[CommandResult]) {
+        let Forwards { sent, backlog, early_results, counter, .. } = &mut self.forwards;
+        if sent.is_empty() {
+            return;
+        }
+        let batch = self.log.committed(index).expect("executed entries are committed");
+        for (position, (command, result)) in batch.commands().zip(results).enumerate() {
+            let write = command.write_key();
+            if write.is_none_or(|write| backlog.has(write)) {
+                let early =
+                    EarlyResult { digest: batch.digest(), write, last_message: *counter, result: result.clone() };
+                early_results.insert((index, position), early);
+            }
+        }
+    }
+
+    /// Removes and returns the clients whose commands were executed before their report arrived, each with its result.
+    pub fn take_reported_results(&mut self) -> Vec<(Waiter, CommandResult)> {
+        core::mem::take(&mut self.forwards.reported_results)
+    }
+
+    /// Removes and returns the clients that wait for the batch that was executed at `index`, each with the position of
+    /// its command. A client whose command is not at the reported position is refused, and its outcome is unknown.
+    pub fn take_forwarded_waiters(&mut self, turn: &mut Turn, index: Index) -> Vec<(usize, Waiter)> {
+        self.forwards.applied = index;
+        if self.log.committed(index).is_some_and(Batch::is_large) {
+            self.bulk_activity_at = Some(turn.now);
+        }
+        if self.forwards.proposed.is_empty() {
+            return Vec::new();
+        }
+        let Some(proposed) = self.forwards.proposed.remove(&index) else { return Vec::new() };
+        proposed.commands.iter().for_each(|command| self.forwards.finish(&command.waiter));
+        let batch = self.log.committed(index).expect("executed entries are committed");
+        let leader = self.followed_leader.filter(|leader| *leader != self.me);
+        let commands: Vec<_> = batch.commands().collect();
+        let is_at_position = |(position, waiter): &(usize, Waiter)| {
+            proposed.digest == batch.digest() && commands.get(*position).is_some_and(|it| waiter.matches_command(it))
+        };
+        let waiters = proposed.commands.iter().map(|command| (command.position, command.waiter));
+        let (matching, mismatched): (Vec<_>, Vec<_>) = waiters.partition(is_at_position);
+        mismatched.into_iter().for_each(|(_, waiter)| refuse(turn, waiter, Refusal::Deposed { leader }));
+        matching
+    }
+
+    // ---- The leader.
+
+    /// Submits the commands that a follower has forwarded. They are refused if this node does not lead the message's
+    /// view, or if the message is a duplicate.
+    pub(crate) fn forward_received(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        nonce: (Incarnation, u64),
+        batch: &Batch,
+        forward_options: &ForwardOptions,
+    ) {
+        let reply =
+            |turn: &mut Turn, outcome| turn.send(NodeSet::only(from), PeerMessage::Forwarded { nonce, outcome });
+        let latest_nonce = match &mut self.role {
+            Role::Leader(leader)
+                if leader.view == forward_options.view && forward_options.timeouts.len() == batch.len() =>
+            {
+                let sender = (from, as_learner(nonce.0), forward_options.is_urgent);
+                Some(leader.last_forward_nonces.entry(sender).or_insert((Incarnation(0), 0)))
+            }
+            _ => None,
+        };
+        let Some(latest_nonce) = latest_nonce.filter(|latest| **latest < nonce) else {
+            return reply(turn, ForwardOutcome::Refused { first: 0, count: batch.len() as u32 });
+        };
+        *latest_nonce = nonce;
+        turn.note(Note::ForwardQueued { from, commands: batch.len() as u32 });
+        let backlog = &self.requests.backlog;
+        let will_wait = backlog.is_congested(turn.now) || backlog.window().base() > backlog.window().target();
+        for ((position, (caller, command)), timeout) in
+            (0..).zip(batch.owned_commands_with_callers()).zip(&forward_options.timeouts)
+        {
+            let waiter = Waiter::Forwarder { node: from, nonce, position, write: command.write_key() };
+            let deadline = turn.now + Span::millis(u64::from(*timeout));
+            self.submit(turn, Request { waiter, caller, command, deadline, is_urgent: forward_options.is_urgent });
+        }
+        if batch.is_large() || will_wait {
+            reply(turn, ForwardOutcome::Received);
+        }
+    }
+}
+
+/// Tells the followers at which index and position their forwarded commands are proposed. `waiters` has one entry for
+/// each command of the batch at `index`, starting at position `at`.
+#[inline]
+pub(crate) fn report_positions<'a>(
+    turn: &mut Turn,
+    (index, digest): (Index, Digest),
+    mut at: u32,
+    waiters: impl Iterator<Item = &'a Waiter>,
+) {
+    let mut waiters = waiters.peekable();
+    while let Some(waiter) = waiters.next() {
+        let mut count = 1;
+        if let Waiter::Forwarder { node, nonce, position: first, .. } = *waiter {
+            while waiters.next_if(|next| next.forwarded_as() == Some((node, nonce, first + count))).is_some() {
+                count += 1;
+            }
+            let outcome = ForwardOutcome::Proposed { index, digest, at, first, count };
+            turn.send(NodeSet::only(node), PeerMessage::Forwarded { nonce, outcome });
+        }
+        at += count;
+    }
+}
+
+/// Reports to a follower that the command at `position` of its message is refused. Adjacent commands share one answer.
+pub(crate) fn report_refusal(
+    turn: &mut Turn,
+    node: NodeId,
+    nonce: (Incarnation, u64),
+    position: u32,
+    refusal: &Refusal,
+) {
+    let outcome = |first, count| match *refusal {
+        Refusal::Overloaded { retry_after } => ForwardOutcome::Overloaded { first, count, retry_after },
+        _ => ForwardOutcome::Refused { first, count },
+    };
+    let to = NodeSet::only(node);
+    if let Some(Output::Send { to: last_to, message: PeerMessage::Forwarded { nonce: last_nonce, outcome: last } }) =
+        turn.out.iter_mut().rev().take(MERGE_LOOKBACK_OUTPUTS).find(|output| !matches!(output, Output::Note(_)))
+        && let (first, count) = last.range()
+        && (*last_to, *last_nonce, first + count) == (to, nonce, position as usize)
+        && *last == outcome(first as u32, count as u32)
+    {
+        *last = outcome(first as u32, count as u32 + 1);
+    } else {
+        turn.send(to, PeerMessage::Forwarded { nonce, outcome: outcome(position, 1) });
+    }
+}
+
+/// The follower that forwarded the command, if commands from different followers must go into separate batches.
+pub(crate) fn origin_of(options: &Options, waiter: Waiter) -> Option<NodeId> {
+    match options.delegate {
+        Delegate::Forwarder => waiter.forwarded_as().map(|(node, ..)| node),
+        Delegate::None | Delegate::Rotate(_) => None,
+    }
+}

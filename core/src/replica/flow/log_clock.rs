@@ -1,0 +1,193 @@
+//! The log time that a leader issues, and when an idle leader writes it to the log.
+//!
+//! Each client batch carries a timestamp, the log time. A new leader first applies the batches that phase 1 has
+//! recovered, and starts from the log time of the resulting state. The leader then adds the time that passes on its own
+//! monotonic clock. The leader does not start from a stamp that an earlier leader may have issued and lost, so no time
+//! is counted twice (H13).
+//!
+//! Time is added in bounded steps: one for each commit, and one for each heartbeat of an idle leader. So a period in
+//! which nothing can be committed counts as one step, however long it is and however much is proposed in it. Clients
+//! could not refresh their leases in that period.
+//!
+//! A step is at most a second, unless commits are slow. Then it may be as long as the quickest of the last three
+//! commits, so that leases still end on time. Each of the three is proposed after the one before has ended. So one
+//! outage, pause, stalled sync or jump of the clock lengthens only one of them, and leaves the step as it was.
+//!
+//! No step is longer than the time that has passed. So log time may lag behind real time, which is always safe, and
+//! runs ahead of it only by the drift of the clocks.
+//!
+//! A stamp also records the leader's view and the index from which the leader counted time, because the batch may be
+//! committed after batches of another leader ([`StampFilter`](crate::service::session::StampFilter)).
+//!
+//! # Ticks
+//! A *tick* is an empty batch. It costs a sync on every disk, so an idle leader proposes one only in these cases:
+//! - The time of day has stepped. The next leader would not know that.
+//! - Something expires.
+//! - A failover would prolong a lease too much, because it loses the time since the last batch. The loss is at most
+//!   [`tick_interval`]. After a leader's first tick, it is also at most half of its time in office. So a lease ends
+//!   even if leaders change all the time.
+
+use crate::{
+    options::Options,
+    time::{Expiries, Span, Time},
+};
+
+/// The longest step of log time, unless two heartbeats take longer or commits are slow.
+pub const STAMP_STEP_MAX: Span = Span::secs(1);
+/// The longest step while commits are slow. A commit may wait for two syncs, and a cluster works with syncs of 5 s.
+const SLOW_STEP_MAX: Span = Span::secs(10);
+/// The shortest time between two ticks.
+const TICK_MIN: Span = Span::millis(1);
+/// The bounds of the time between two ticks at which nothing expires.
+const INTERVAL_MIN: Span = Span::secs(1);
+const INTERVAL_MAX: Span = Span::secs(300);
+/// The time from an election to the first such tick.
+const FIRST_INTERVAL: Span = Span::millis(125);
+
+/// How long log time may stand still under a working leader, if something in the service expires in `left`. That is a
+/// little more than a third of `left`, so a lease that is refreshed three times per TTL needs no tick.
+pub fn tick_interval(left: Span) -> Span {
+    Span(left.0 / 8 * 3).clamp(INTERVAL_MIN, INTERVAL_MAX).min(left)
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LogClock {
+    /// The log time at which this leader took over.
+    start: Time,
+    /// The log time after the last step, and the local time of that step.
+    reading: (Time, Time),
+    last_stamp: Time,
+    /// The longest step while commits are quick.
+    quick_step_max: Span,
+    /// The times from proposal to commit of the last batches that did not overlap, the newest first.
+    latencies: [Span; 3],
+    /// When the newest of them was committed.
+    measured_at: Time,
+}
+
+impl LogClock {
+    pub(crate) fn new(start: Time, now: Time, options: &Options) -> Self {
+        let quick_step_max = STAMP_STEP_MAX.max(options.heartbeat.times(2));
+        Self { start, reading: (start, now), last_stamp: start, quick_step_max, ..Self::default() }
+    }
+
+    fn step_max(&self) -> Span {
+        self.latencies.into_iter().fold(SLOW_STEP_MAX, Span::min).max(self.quick_step_max)
+    }
+
+    pub(crate) fn read(&self, now: Time) -> Time {
+        let (last, at) = self.reading;
+        last + now.since(at).min(self.step_max())
+    }
+
+    pub(crate) fn advance(&mut self, now: Time) {
+        self.reading = (self.read(now), now);
+    }
+
+    /// Takes the step for a commit. Its latency changes only later steps, so log time never goes back.
+    pub(crate) fn committed(&mut self, now: Time, proposed_at: Time) {
+        self.advance(now);
+        let (latency, [newest, second, _]) = (now.since(proposed_at), self.latencies);
+        if proposed_at >= self.measured_at {
+            (self.latencies, self.measured_at) = ([latency, newest, second], now);
+        } else {
+            self.latencies[0] = newest.min(latency);
+        }
+    }
+
+    /// Issues log time for a batch proposed now.
+    pub(crate) fn stamp(&mut self, now: Time) -> Time {
+        self.last_stamp = self.read(now);
+        self.last_stamp
+    }
+
+    /// The local time of the next tick; `None` if none is needed in this step, or if a batch in flight does its job.
+    #[inline]
+    pub(crate) fn tick_at(&self, &Expiries { log_time, session, service }: &Expiries) -> Option<Time> {
+        let time_in_office = log_time.since(self.start).max(FIRST_INTERVAL);
+        let service = service.map(|end| log_time + tick_interval(end.since(log_time)).min(time_in_office));
+        let target = Time::earlier(session, service)?.max(log_time + TICK_MIN);
+        let (last, at) = self.reading;
+        (self.last_stamp < target).then(|| at + target.since(last)).filter(|_| target <= last + self.step_max())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use alloc::vec::Vec;
+
+    fn at(seconds: u64) -> Time {
+        Time::ZERO + Span::secs(seconds)
+    }
+
+    /// The seconds in which a new, idle leader proposes ticks.
+    fn ticks(session: Option<u64>, service: Option<u64>) -> Vec<u64> {
+        let mut clock = LogClock::new(Time::ZERO, Time::ZERO, &Options::default());
+        let mut expiries = Expiries { log_time: Time::ZERO, session: session.map(at), service: service.map(at) };
+        let is_tick = |second: &u64| {
+            clock.advance(at(*second));
+            let is_due = clock.tick_at(&expiries).is_some_and(|tick| tick <= at(*second));
+            if is_due {
+                let stamp = clock.stamp(at(*second));
+                assert_eq!((stamp, clock.tick_at(&expiries)), (at(*second), None));
+                expiries.log_time = stamp;
+            }
+            is_due
+        };
+        (1..=session.or(service).unwrap()).filter(is_tick).collect()
+    }
+
+    #[test]
+    fn session_needs_one_tick() {
+        assert_eq!(ticks(Some(60), None), [60]);
+    }
+
+    #[test]
+    fn ticks_are_frequent_only_after_the_election_and_before_the_end_of_a_lease() {
+        assert_eq!(ticks(None, Some(60)), [1, 2, 4, 8, 16, 32, 43, 50, 54, 57, 59, 60]);
+        assert!((288..320).contains(&ticks(None, Some(24 * 3600)).len()));
+    }
+
+    #[test]
+    fn leader_that_lasts_less_than_a_second_advances_log_time() {
+        let expiries = Expiries { service: Some(at(60)), ..Expiries::default() };
+        let tick = LogClock::new(Time::ZERO, at(5), &Options::default()).tick_at(&expiries);
+        assert_eq!(tick, Some(at(5) + Span::millis(125)));
+    }
+
+    /// The log time that an outage adds after these proposals and commits, in seconds.
+    fn step_after(commits: &[(u64, u64)]) -> u64 {
+        let mut clock = LogClock::new(Time::ZERO, Time::ZERO, &Options::default());
+        commits.iter().for_each(|&(proposed, committed)| clock.committed(at(committed), at(proposed)));
+        clock.read(at(1000)).since(clock.reading.0).0 / Span::secs(1).0
+    }
+
+    #[test]
+    fn step_follows_the_quickest_of_three_commits_up_to_a_bound() {
+        assert_eq!(step_after(&[(0, 3), (3, 6)]), 1);
+        assert_eq!(step_after(&[(0, 3), (3, 5), (5, 9)]), 2);
+        assert_eq!(step_after(&[(0, 60), (60, 120), (120, 180)]), 10);
+    }
+
+    #[test]
+    fn one_stall_leaves_the_step_as_it_was_however_many_batches_it_delays() {
+        assert_eq!(step_after(&[(0, 60), (1, 60), (2, 61), (3, 62), (4, 63)]), 1);
+        assert_eq!(step_after(&[(0, 2), (2, 4), (4, 6), (6, 60), (7, 60), (8, 60)]), 2);
+    }
+
+    #[test]
+    fn one_quick_commit_shortens_the_step() {
+        assert_eq!(step_after(&[(0, 5), (5, 10), (10, 15), (15, 15)]), 1);
+        assert_eq!(step_after(&[(0, 5), (5, 10), (10, 15), (14, 15)]), 1);
+    }
+
+    #[test]
+    fn time_without_a_commit_counts_as_one_step() {
+        let mut clock = LogClock::new(at(7), Time::ZERO, &Options::default());
+        assert_eq!([100, 101, 102].map(|second| clock.stamp(at(second))), [at(8); 3]);
+        assert_eq!(clock.tick_at(&Expiries { log_time: at(7), session: Some(at(9)), service: None }), None);
+        clock.advance(at(103));
+        assert_eq!(clock.stamp(at(108)), at(9));
+    }
+}

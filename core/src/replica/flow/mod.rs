@@ -1,0 +1,251 @@
+//! Proposing: the leader gives each batch the next index.
+//!
+//! The leader proposes exactly once per (view, index), and only within the window: with a window of W, it proposes
+//! index j only when everything up to j - W is committed (H9). The *recovered range* is the indexes that a new leader
+//! proposes again after phase 1.
+
+pub mod admission;
+pub(crate) mod batch_delay;
+pub(crate) mod forwarding;
+pub mod log_clock;
+pub mod request_queue;
+
+use super::{Replica, Role, leader::Leader, turn::Turn};
+use crate::{
+    batch::{Batch, BatchBuilder, LARGE_PAYLOAD_BYTES},
+    ids::{ConnectionId, Index},
+    interface::Note,
+    message::Refusal,
+    time::{
+        Expiries, Time,
+        unix_time::{ClusterTime, UnixTime},
+    },
+};
+use admission::{ExecutionTime, Request, Waiter, refuse};
+use alloc::collections::vec_deque;
+use log_clock::LogClock;
+use request_queue::{BatchInputs, HasExecuted};
+
+/// The kind of the next proposal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Next {
+    /// The batch that starts a restored cluster.
+    Start,
+    /// The capacities of the voters.
+    Capacities,
+    /// A change of the configuration.
+    Change,
+    /// A batch of client commands from the front of the queue.
+    Queued,
+    /// An empty batch. It advances log time, fills an index needed to repair an incomplete log, or fills one of the
+    /// last indexes of an epoch.
+    Tick,
+}
+
+impl Replica {
+    /// Queues a client's command if this node leads; otherwise forwards or refuses it.
+    pub fn submit(&mut self, turn: &mut Turn, request: Request) {
+        let waiter = request.waiter;
+        let Role::Leader(leader) = &self.role else {
+            if let Some(request) = self.forward(turn, request) {
+                let refusal = if self.is_running() { self.not_leader() } else { Refusal::NotReady };
+                refuse(turn, request.waiter, refusal);
+            }
+            return;
+        };
+        if self.requests.take_over(turn, self.me, &request) {
+            return;
+        }
+        // A forwarded command waits for the end of a handover. Its follower would only send it here again.
+        if leader.successor.is_some() && waiter.connection().is_some() {
+            return refuse(turn, waiter, Refusal::NotLeader { leader: leader.successor });
+        }
+        if leader.is_disk_stalled {
+            // Without a pause, the follower's client would send its large value across the link again and again.
+            if waiter.connection().is_none() && request.size() >= LARGE_PAYLOAD_BYTES {
+                return refuse(turn, waiter, Refusal::Overloaded { retry_after: self.options.election_timeout });
+            }
+            return refuse(turn, waiter, Refusal::NoStorage);
+        }
+        if self.is_log_full() || turn.journal.awaits_snapshot() {
+            return refuse(turn, waiter, Refusal::OVERLOADED);
+        }
+        self.requests.enqueue(turn, &self.options, request);
+    }
+
+    /// Drops the requests of a closed connection that are not proposed yet. Nobody would receive their results, and the
+    /// client's retry on another connection must not queue behind them.
+    pub fn forget(&mut self, connection: ConnectionId) {
+        self.reads.forget(connection);
+        self.quorum_reads.forget(connection);
+        self.index_requests.forget(connection);
+        self.requests.forget(connection);
+        self.forwards.forget(connection);
+        self.forget_transfer_client(connection);
+    }
+
+    // ---- Proposing.
+
+    /// Sets the time of day that the next proposals carry. `recorded` is the time in the state. A new leader cannot
+    /// tell a step forward from a pause, so it reports one only if the clocks disagree.
+    pub(crate) fn set_time_of_day(&mut self, now: ClusterTime, recorded: UnixTime) {
+        if let Role::Leader(leader) = &mut self.role
+            && leader.is_window_open
+        {
+            leader.has_stepped |= match leader.time_of_day.replace(now) {
+                Some(before) => before.offset.abs_diff(now.offset) > UnixTime::TOLERANCE.0.into(),
+                None => now.is_disputed || recorded.since(now.time) > UnixTime::TOLERANCE,
+            };
+        }
+    }
+
+    pub(crate) fn wants_proposal(&self, now: Time, expiries: &Expiries) -> bool {
+        self.next_proposal(now, expiries).is_some()
+    }
+
+    /// The next proposal, if one is ready. Client requests come before empty batches ([`Next::Tick`]).
+    fn next_proposal(&self, now: Time, expiries: &Expiries) -> Option<Next> {
+        let Role::Leader(leader) = &self.role else { return None };
+        let next = leader.window.next();
+        let must_fill_index = || leader.fill_until >= next || self.epoch_boundary().is_some();
+        let tick_due = || {
+            must_fill_index() || leader.has_stepped || leader.clock.tick_at(expiries).is_some_and(|tick| now >= tick)
+        };
+        if !leader.is_window_open {
+            (leader.start_batch.is_some() && self.window_has_room()).then_some(Next::Start)
+        } else if !self.window_has_room() {
+            None
+        } else if leader.pending_capacities.is_some() {
+            Some(Next::Capacities)
+        } else if leader.pending_change.is_some() {
+            Some(Next::Change)
+        } else if self.batch_ready_at(leader, now).is_some_and(|at| at <= now) {
+            Some(Next::Queued)
+        } else if !tick_due() {
+            None
+        } else if self.requests.ready_at(&self.options, now, false).is_some_and(|at| at <= now) {
+            // Requests that only wait for a sync replace the tick. Otherwise they would wait for its sync too.
+            Some(Next::Queued)
+        } else {
+            Some(Next::Tick)
+        }
+    }
+
+    /// When the next batch of commands becomes ready; `None` if it waits for something other than a timer.
+    #[inline]
+    fn batch_ready_at(&self, leader: &Leader, now: Time) -> Option<Time> {
+        self.requests.ready_at(&self.options, now, leader.waits_for_own_sync(self.me))
+    }
+
+    /// When the next proposal becomes ready; `None` if it waits for something other than a timer. While the window is
+    /// full, for example, the proposal waits for an acceptance.
+    pub(crate) fn proposal_at(&self, now: Time, expiries: &Expiries) -> Option<Time> {
+        let Role::Leader(leader) = &self.role else { return None };
+        if !leader.is_window_open || !self.window_has_room() {
+            return None;
+        }
+        Time::earlier(leader.clock.tick_at(expiries), self.batch_ready_at(leader, now))
+    }
+
+    /// Proposes everything that is ready, as far as the window allows.
+    pub(crate) fn propose_ready(
+        &mut self,
+        turn: &mut Turn,
+        expiries: &Expiries,
+        has_executed: HasExecuted,
+        execution_time: ExecutionTime,
+    ) {
+        self.requests.backlog.expire_front(turn);
+        while let Some(next) = self.next_proposal(turn.now, expiries) {
+            match next {
+                Next::Start => {
+                    let start = self.role.leader_mut().start_batch.take().expect("checked by `next_proposal`");
+                    self.propose(turn, start, false, None);
+                }
+                Next::Capacities => {
+                    let leader = self.role.leader_mut();
+                    leader.capacities = leader.pending_capacities.take().expect("checked by `next_proposal`");
+                    let batch = Batch::capacities(leader.stamp(turn.now), &leader.capacities);
+                    self.propose(turn, batch, false, None);
+                }
+                Next::Change => {
+                    let change = self.role.leader_mut().pending_change.take().expect("checked by `next_proposal`");
+                    self.propose(turn, change, false, None);
+                }
+                Next::Queued => self.propose_queued(turn, has_executed, execution_time),
+                Next::Tick => {
+                    let leader = self.role.leader_mut();
+                    let tick = BatchBuilder::default().finish(leader.stamp(turn.now));
+                    self.propose(turn, tick, false, None);
+                }
+            }
+        }
+    }
+
+    fn propose_queued(&mut self, turn: &mut Turn, has_executed: HasExecuted, execution_time: ExecutionTime) {
+        let has_lagging_learner = self.has_lagging_learner(turn.now);
+        let leader = self.role.leader_mut();
+        let inputs = BatchInputs {
+            index: leader.window.next(),
+            stamp: leader.stamp(turn.now),
+            has_executed,
+            execution_time,
+            has_lagging_learner,
+        };
+        let (batch, origin) = self.requests.cut(turn, &self.options, &inputs);
+        self.propose(turn, batch, false, origin);
+    }
+
+    /// Whether the window has room for another proposal, and that proposal's index belongs to this epoch.
+    pub(crate) fn window_has_room(&self) -> bool {
+        let Role::Leader(leader) = &self.role else { return false };
+        let next = leader.window.next();
+        leader.successor.is_none()
+            && next <= self.log.commit_index().plus(self.configuration.window())
+            && self.epoch_boundary().is_none_or(|boundary| next <= boundary)
+    }
+
+    // ---- Opening the window.
+
+    /// Schedules the batch that starts a restored cluster. The window opens only after that batch is applied.
+    pub fn schedule_start(&mut self, start: Batch) {
+        self.role.leader_mut().start_batch = Some(start);
+    }
+
+    /// Whether the recovered range is committed. In a restored cluster, the start batch must be committed too.
+    /// The window can then open for client requests, once those entries are applied.
+    pub fn wants_to_open_window(&self) -> bool {
+        let has_recovered = |leader: &Leader| {
+            let last = leader.recovered_until.max(leader.window.last());
+            !leader.is_window_open && leader.start_batch.is_none() && self.log.commit_index() >= last
+        };
+        matches!(&self.role, Role::Leader(leader) if has_recovered(leader)) && !self.has_lost_state()
+    }
+
+    /// Starts proposing client requests. The recovered range must be committed and applied; `log_time` is the log time
+    /// at that point.
+    pub fn open_window(&mut self, turn: &mut Turn, log_time: Time) {
+        let commit_index = self.log.commit_index();
+        let leader = self.role.leader_mut();
+        assert!(
+            !leader.is_window_open && commit_index >= leader.recovered_until,
+            "the window opens once, after recovery"
+        );
+        leader.is_window_open = true;
+        leader.clock = LogClock::new(log_time, turn.now, &self.options);
+        leader.stamp_base_index = commit_index;
+        if !self.log.history().epoch_after(commit_index).disks.is_empty() {
+            // Make sure that the epoch gets a first entry, because removed members wait for that entry.
+            leader.fill_until(Some(self.epochs.first));
+        }
+        let view = leader.view;
+        turn.note(Note::WindowOpened { view, commit_index });
+        self.heartbeat_due(turn);
+    }
+
+    /// The recipients of the results of the batch executed at `index`.
+    pub fn take_waiters(&mut self, turn: &mut Turn, index: Index) -> vec_deque::Drain<'_, Waiter> {
+        let batch = self.log.committed(index).expect("executed entries are committed");
+        self.requests.take_waiters(turn, &self.options, (index, batch), self.followed_leader)
+    }
+}

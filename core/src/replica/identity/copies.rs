@@ -1,0 +1,240 @@
+//! Copies of a disk: a directory that was rolled back, or a clone that runs beside its original (H12).
+//!
+//! # Old copies
+//! Each start draws a token, which is durable before the first `Hello`. A member is a *witness* of the other voters: it
+//! keeps a [`Sighting`] of each, from their `Hello`, `Accepted` and `Progress`. `Hello` carries the sender's tokens,
+//! the votes that it found at its start, and its sightings. The receiver first judges the sender, and believes nothing
+//! of a sender that it refuses. Then it judges itself. If it is superseded, it stops. If it is an old copy, it also
+//! *retires* its disk, or else a restart might meet no witness.
+//!
+//! An honest disk is never accused, whatever the order or age of messages. Its starts form one chain. A sighting names
+//! one of them, and votes that were durable by then. Neither a promise nor the last index of a log shrinks without a
+//! reported loss, and the repair of a loss ends above every lost acceptance. A run without syncs is never sighted.
+//! A disk that has lost an acknowledged record without a trace counts as an old copy. If it has dropped a torn
+//! record, and lacks only acceptances, that record may have rotted before its seal. It then reports a loss instead.
+//!
+//! Nothing waits until a sighting is durable. After a crash the witness has an older one, which is still true.
+//!
+//! # Two live copies
+//! The driver holds back a *newcomer*: a connection from another start of the disk that is on the link. The replica
+//! sends the newcomer's start over that link, in a `Challenge`. An echo proves that two processes run at once, because
+//! a dead process cannot repeat a token that was drawn after its death. Then the newcomer is turned away. Without an
+//! echo it gets the link, and is judged like any start. If it is admitted, the earlier process is superseded, so this
+//! witness never counts the votes of both.
+
+use crate::{
+    ids::{Incarnation, Index, NodeId, NodeSet, View},
+    interface::{Fault, Ignored, Note, Output},
+    message::{
+        Hello, LinkRefusal, PeerMessage,
+        lineage::{Conflict, RecoveredVotes, Sighting, Start},
+    },
+    replica::{Replica, catch_up::IncompleteLog, turn::Turn},
+    time::{Span, Time},
+};
+use alloc::{boxed::Box, collections::BTreeMap};
+
+/// Election timeouts for which a newcomer waits for a silent link.
+const CHALLENGE_TIMEOUTS: u64 = 6;
+/// Election timeouts after which the votes of peers are stored. Each time costs two syncs.
+const STORE_TIMEOUTS: u64 = 10;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Copies {
+    pub(crate) recovered: RecoveredVotes,
+    /// The highest index of a durable acceptance in this incarnation.
+    pub(crate) accepted: Index,
+    /// The votes in the latest `Progress`, and the peers that it was sent to.
+    reported: ((View, Index), NodeSet),
+    /// Since when the sightings have differed from the stored ones.
+    unstored_since: Option<Time>,
+    /// For each link that owes an echo: the latest newcomer, and how long the link has been silent. The retry timer
+    /// counts that time, so a pause of this process is not held against the peer.
+    challenges: BTreeMap<NodeId, (Start, Span)>,
+}
+
+impl Copies {
+    pub(crate) fn new(recovered: RecoveredVotes) -> Self {
+        let reported = ((View::ZERO, Index::ZERO), NodeSet::EMPTY);
+        Self { recovered, accepted: Index::ZERO, reported, unstored_since: None, challenges: BTreeMap::new() }
+    }
+}
+
+impl From<Conflict> for LinkRefusal {
+    fn from(conflict: Conflict) -> Self {
+        match conflict {
+            Conflict::Superseded => LinkRefusal::Incarnation,
+            Conflict::OldCopy => LinkRefusal::OldCopy,
+        }
+    }
+}
+
+impl Replica {
+    fn own_start(&self, turn: &Turn) -> Start {
+        turn.journal.identity().lineage.start(self.incarnation)
+    }
+
+    // ---- Judging.
+
+    pub(crate) fn judge_sender(turn: &Turn, hello: &Hello) -> Option<LinkRefusal> {
+        let seen = turn.journal.identity().lineage.sighting(hello.node, hello.nonce)?;
+        hello.lineage.conflict(hello.incarnation, hello.recovered, seen).map(Into::into)
+    }
+
+    pub(crate) fn judge_self(&self, turn: &Turn, hello: &Hello) -> Option<LinkRefusal> {
+        let seen = hello.lineage.sighting(self.me, self.links.nonce())?;
+        turn.journal.identity().lineage.conflict(self.incarnation, self.copies.recovered, seen).map(Into::into)
+    }
+
+    pub(crate) fn accused(&mut self, turn: &mut Turn, hello: &Hello, why: LinkRefusal) {
+        // If another start of the accuser had no objection, the accuser may be a clone that has met a clone of this
+        // disk, in a copy of the whole cluster.
+        let may_be_clone = self.links.latest_start(hello.node, hello.nonce).is_some_and(|it| it != hello.start());
+        if may_be_clone || self.links.voter(hello.node) != Some(hello.nonce) {
+            return turn.note(Note::RefusedLink { peer: hello.node, why });
+        }
+        let (with_loss, lineage) =
+            (RecoveredVotes { last: Index::MAX, ..self.copies.recovered }, &turn.journal.identity().lineage);
+        let seen = hello.lineage.sighting(self.me, self.links.nonce());
+        let lacks_more = seen.is_none_or(|seen| lineage.conflict(self.incarnation, with_loss, seen).is_some());
+        if lacks_more || !turn.journal.was_torn || self.is_leader_or_candidate() {
+            self.stop_with_fault(Fault::Refused { by: hello.node, why });
+        } else if turn.journal.lose_tail(turn.now, turn.out) {
+            // The next `Hello` reports the loss.
+            self.copies.recovered = with_loss;
+            self.incomplete_log = IncompleteLog::new(Index::MAX, &mut self.log);
+            self.log.set_certain(false);
+        }
+    }
+
+    // ---- Witnessing.
+
+    pub(crate) fn witness_hello(&mut self, turn: &mut Turn, hello: &Hello) {
+        if hello.has_syncs {
+            let (node, disk, start) = (hello.node, hello.nonce, hello.start());
+            self.witness(turn, Sighting { node, disk, start, promised: View::ZERO, accepted: Index::ZERO });
+        }
+    }
+
+    #[inline]
+    pub(crate) fn witness_acceptance(
+        &mut self,
+        turn: &mut Turn,
+        from: (NodeId, Incarnation),
+        view: View,
+        index: Index,
+    ) {
+        // In an earlier epoch, another disk may have had the same id and incarnation.
+        let disk = self.links.voter(from.0).filter(|_| view.epoch() == self.epoch());
+        let seen = disk.and_then(|disk| turn.journal.identity().lineage.sighting(from.0, disk));
+        if let Some(&seen) = seen.filter(|seen| seen.start.incarnation == from.1) {
+            self.record_sighting(turn, Sighting { promised: view, accepted: index, ..seen });
+        }
+    }
+
+    pub(crate) fn progress_received(&mut self, turn: &mut Turn, from: NodeId, seen: Sighting) {
+        if seen.node != from || self.links.latest_start(from, seen.disk) != Some(seen.start) {
+            return turn.ignore(Ignored::OtherIncarnation);
+        }
+        self.witness(turn, seen);
+    }
+
+    /// Records a sighting of an admitted start. A disk that has never voted has nothing to forget.
+    fn witness(&mut self, turn: &mut Turn, seen: Sighting) {
+        let known = turn.journal.identity().lineage.sighting(seen.node, seen.disk).map(|known| known.start);
+        if known.is_some() || self.links.voter(seen.node) == Some(seen.disk) {
+            self.record_sighting(turn, seen);
+            // A new cluster stores its sightings with the bootstrap.
+            if known != Some(seen.start) && self.is_running() {
+                self.store_sightings(turn);
+            }
+        }
+    }
+
+    fn record_sighting(&mut self, turn: &mut Turn, seen: Sighting) {
+        // The rare ticks of an idle cluster are not worth a write.
+        let is_tick = self.log.at(seen.accepted).accepted.as_ref().is_some_and(|(_, batch)| batch.is_empty())
+            && turn
+                .journal
+                .identity()
+                .lineage
+                .sightings
+                .contains(&Sighting { accepted: seen.accepted.minus(1), ..seen });
+        if turn.journal.lineage_mut().record_sighting(seen, |it| self.links.voter(it.node) == Some(it.disk)) && !is_tick
+        {
+            self.copies.unstored_since.get_or_insert(turn.now);
+        }
+    }
+
+    fn store_sightings(&mut self, turn: &mut Turn) {
+        // On a copy-on-write file system that is full, the write would fail and stop the node.
+        if turn.journal.full_since().is_none() && self.copies.unstored_since.take().is_some() {
+            turn.journal.store_lineage(turn.now, turn.out);
+        }
+    }
+
+    /// Called when the link to `peer` goes up or down.
+    pub(crate) fn reset_witness(&mut self, turn: &mut Turn, peer: NodeId) {
+        self.copies.challenges.remove(&peer);
+        self.copies.reported.1.remove(peer);
+        // The peer may come back with a copy of its disk. If it leads, the write would delay the next promise, which
+        // stores the sightings too.
+        if self.links.is_verified(peer) && self.followed_leader != Some(peer) {
+            self.store_sightings(turn);
+        }
+    }
+
+    /// Reports new votes to the witnesses, and stores theirs when that is due. An idle member does neither.
+    pub(crate) fn exchange_progress(&mut self, turn: &mut Turn) {
+        // A slow disk needs its time for the log.
+        let delay = || self.options.election_timeout.times(STORE_TIMEOUTS).max(self.timeout().times(4));
+        if self.copies.unstored_since.is_some_and(|since| since + delay() <= turn.now) {
+            self.store_sightings(turn);
+        }
+        if self.options.has_syncs && self.may_vote() && turn.journal.covers(self.promise_ticket) {
+            let (promised, accepted, witnesses) = (self.promised, self.copies.accepted, self.links.verified());
+            let (votes, informed) = core::mem::replace(&mut self.copies.reported, ((promised, accepted), witnesses));
+            let to = if votes == (promised, accepted) { witnesses.difference(informed) } else { witnesses };
+            let (node, disk, start) = (self.me, self.links.nonce(), self.own_start(turn));
+            turn.send_with(to, || PeerMessage::Progress(Box::new(Sighting { node, disk, start, promised, accepted })));
+        }
+    }
+
+    // ---- Newcomers.
+
+    /// Handles each `Hello` of a newcomer, which repeats it until it gets an answer.
+    pub fn newcomer(&mut self, turn: &mut Turn, peer: NodeId, start: Start) {
+        let silence = self.copies.challenges.get(&peer).map_or(Span::ZERO, |(_, silence)| *silence);
+        if !self.links.is_known(peer) || silence >= self.options.election_timeout.times(CHALLENGE_TIMEOUTS) {
+            return turn.out.push(Output::Newcomer { peer, start, refusal: None });
+        }
+        self.copies.challenges.insert(peer, (start, silence));
+        turn.send(NodeSet::only(peer), PeerMessage::Challenge(start));
+    }
+
+    pub(crate) fn retry_challenges(&mut self, turn: &mut Turn) {
+        let interval = self.retry_interval();
+        for (peer, (start, silence)) in &mut self.copies.challenges {
+            *silence = *silence + interval;
+            turn.send(NodeSet::only(*peer), PeerMessage::Challenge(*start));
+        }
+    }
+
+    pub(crate) fn challenge_received(&mut self, turn: &mut Turn, from: NodeId, newcomer: Start) {
+        if newcomer != self.own_start(turn) {
+            turn.send(NodeSet::only(from), PeerMessage::ChallengeAck(newcomer));
+        }
+    }
+
+    pub(crate) fn challenge_acked(&mut self, turn: &mut Turn, peer: NodeId, start: Start) {
+        let Some((nonce, incumbent)) = self.links.linked_start(peer).filter(|(_, linked)| *linked != start) else {
+            return turn.ignore(Ignored::Unverified);
+        };
+        self.copies.challenges.remove(&peer);
+        // An earlier start may be the original, whose clone took the link while it was unreachable.
+        let why = if start.incarnation < incumbent.incarnation { LinkRefusal::InUse } else { LinkRefusal::Clone };
+        turn.note(Note::RefusedLink { peer, why });
+        let refusal = PeerMessage::Refused { nonce, incarnation: start.incarnation, why };
+        turn.out.push(Output::Newcomer { peer, start, refusal: Some(Box::new(refusal)) });
+    }
+}

@@ -1,0 +1,100 @@
+//! Forks: two members have committed different batches at one index. That takes a disk that forgets unnoticed, such as
+//! an old copy that met no [witness](super::copies). Each side may then hold the only copy of acknowledged writes.
+//!
+//! `Hello`, `Prepare`, `Fetch`, and both directions of every exchange that confirms a read carry the sender's
+//! [`Prefix`]. The end that is not behind compares it with its own log before it acts. If they differ, it processes
+//! nothing more from that link, and repeats `Forked`, so that the other end does the same. So no read is confirmed
+//! across a fork, and neither side fetches entries or a snapshot over its own writes. A prefix that ends in the
+//! compacted part of the log cannot be compared.
+//!
+//! A member stops if the only leader that it hears is on the other side. A side that has a leader goes on. The member
+//! retires its disk, because after a restart the other side may have compacted the evidence.
+//!
+//! The old copy may lead the other side. A witness refuses its `Hello`, but checks its `Forked`. A refused peer may be
+//! a stray clone, so it stops a member only if an admitted voter is on the other side too, and the remaining voters
+//! cannot elect a leader.
+//!
+//! A committed prefix never changes. So without a fork no comparison fails, however late a message is.
+
+use crate::{
+    ids::{NodeId, NodeSet},
+    interface::{Fault, Ignored, Note},
+    message::{PeerMessage, Prefix},
+    quorum::QuorumSystem,
+    replica::{Replica, turn::Turn},
+};
+
+impl Replica {
+    /// Whether the log of `peer` contradicts this one. If so, the link is given up until it reconnects.
+    #[inline]
+    pub(crate) fn detect_fork(&mut self, turn: &mut Turn, peer: NodeId, Prefix { index, hash }: Prefix) -> bool {
+        let Some(hash) = self.log.hash_at(index).filter(|own| *own != hash) else { return false };
+        self.forks.insert(peer, Prefix { index, hash });
+        self.links.unverify(peer);
+        self.report_forks(turn);
+        true
+    }
+
+    pub(crate) fn report_forks(&self, turn: &mut Turn) {
+        for (peer, prefix) in &self.forks {
+            turn.note(Note::StateDiffers { from: *peer, index: prefix.index });
+            turn.send(NodeSet::only(*peer), PeerMessage::Forked(*prefix));
+        }
+    }
+
+    #[cold]
+    pub(crate) fn receive_across_fork(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage, fork: Prefix) {
+        if let PeerMessage::Heartbeat { view, .. } = message
+            && (self.is_outvoted(turn)
+                || *view >= self.promised && (self.followed_leader == Some(from) || self.misses_leader(turn.now)))
+        {
+            self.stop_with_fault(Fault::Divergence { index: fork.index });
+        }
+        turn.ignore(Ignored::Unverified);
+    }
+
+    /// Looks for the leader of a fork's other side on a link that is not admitted.
+    #[cold]
+    pub(crate) fn observe_unverified(&mut self, turn: &Turn, from: NodeId, message: &PeerMessage) {
+        match message {
+            PeerMessage::Forked(Prefix { index, hash }) if self.log.hash_at(*index).is_some_and(|own| own != *hash) => {
+                self.unverified_forks.insert(from, *index);
+            }
+            PeerMessage::Heartbeat { .. } => {
+                if let Some(&index) = self.unverified_forks.get(&from).filter(|_| self.is_outvoted(turn)) {
+                    self.stop_with_fault(Fault::Divergence { index });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn is_outvoted(&self, turn: &Turn) -> bool {
+        let (admitted, unverified) = (self.forks.keys().copied(), self.unverified_forks.keys().copied());
+        self.misses_leader(turn.now)
+            && prevents_election(self.configuration.quorums(), admitted.collect(), unverified.collect())
+    }
+}
+
+/// Whether these peers across a fork prove that this side cannot elect a leader.
+fn prevents_election(quorums: &QuorumSystem, admitted: NodeSet, unverified: NodeSet) -> bool {
+    let voters = quorums.members();
+    !voters.intersection(admitted).is_empty()
+        && !quorums.has_phase1_quorum(voters.difference(admitted.union(unverified)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quorum::QuorumSpec;
+
+    #[test]
+    fn neither_stray_clones_nor_a_minority_outvote_a_member() {
+        let set = |ids: &[u8]| ids.iter().copied().map(NodeId).collect::<NodeSet>();
+        let quorums = QuorumSystem::new(&QuorumSpec::Majority, set(&[0, 1, 2, 3, 4])).unwrap();
+        let prevents = |admitted, unverified| prevents_election(&quorums, set(admitted), set(unverified));
+        assert!(prevents(&[1, 2], &[3]));
+        assert!(!prevents(&[], &[1, 2, 3, 4]) && !prevents(&[1], &[2]));
+        assert!(!prevents(&[5], &[1, 2, 3]), "a learner proves nothing");
+    }
+}

@@ -1,0 +1,630 @@
+//! The handshake of every link (`Hello`), and the bootstrap of the cluster.
+//!
+//! A disk (a data directory) is identified by its random nonce, not by the node id written on it. An emptied or
+//! replaced directory with a known id has forgotten its promises and must not vote (H12). So every link starts with
+//! `Hello`, and all other messages are ignored until the peer's disk and incarnation have been verified.
+//! [`super::copies`] tells a disk from its copies.
+//!
+//! # Bootstrapping
+//! The cluster id is a hash of the first configuration and of the disk nonces of its members, the *first members*.
+//! Bootstrapping takes two steps, so that two sets of disks can never start under the same node ids:
+//! 1. A member that knows the nonce of every member, or receives the full list, persists the list and the cluster id.
+//! 2. A member becomes *complete* once *every* member has reported that it has persisted the same list and id. A
+//!    `Hello` from a member that is already complete is also enough. A complete member starts the protocol.
+//!
+//! A bootstrapped disk never joins another cluster. Completeness need not be stored. Only a complete node makes a
+//! promise above [`View::ZERO`], so such a promise proves completeness after a restart. A node without such a promise
+//! has not voted yet, and can safely repeat step 2.
+//!
+//! # Disks without a vote
+//! In each epoch one disk votes for each member: at first the disk that took part in the bootstrap, later the disk that
+//! a configuration change names. A disk of the same cluster without a vote is a *learner*: either a disk that was
+//! removed, or a new disk that has joined. A new disk may join under any id, even that of a lost disk. Unlike an
+//! emptied directory, a disk that has joined knows the cluster id and the bootstrap's list of nonces. A learner follows
+//! the log and serves log entries to peers ([`crate::replica::membership::learners`]). A link belongs to the disk that last sent `Hello` on
+//! it, and votes that arrive on the link count only if that disk has a vote.
+//!
+//! # Why a vote is never attributed to the wrong disk
+//! - *Within an epoch* a member id maps to one disk. Other disks send no votes in that epoch, because each knows the
+//!   configuration of its own epoch, and enters an epoch only with the configuration recorded in the log.
+//! - *Across epochs* promises, acceptances and acknowledgements carry their view, and so the epoch. Answers without a
+//!   view carry their request's number. That number includes the epoch, so no late answer to the old disk matches a
+//!   request of the new disk ([`Replica::rebase_request_numbers`]).
+//! - *Each end* of a link decides by its own epoch which disks vote. If the epochs differ, the end that is behind
+//!   learns of a later view, and catches up before it votes again.
+//! - *A late `Hello`* of the old disk may make a link appear to belong to that disk. Then votes of the new disk are
+//!   ignored until the next handshake, but every vote that is counted was really sent.
+
+use crate::{
+    configuration::{capacity::Capacity, level, roster::Addresses},
+    history::EpochConfiguration,
+    ids::{ClusterId, DiskNonce, Epoch, Incarnation, NodeId, NodeSet, View},
+    interface::{Fault, Ignored, Note},
+    journal::Identity,
+    message::{BootstrapInfo, Hello, Launch, LinkRefusal, PeerMessage, PeerStatus, lineage::Start},
+    options::NodeConfig,
+    replica::{
+        Replica, Role,
+        turn::{Effect, Turn},
+    },
+    time::Time,
+};
+use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
+
+/// Maximum number of disks remembered for each member, including the one that votes.
+const DISKS_REMEMBERED_MAX: usize = 4;
+
+/// What this replica knows of its peers' disks and of the bootstrap.
+#[derive(Clone, Debug)]
+pub(crate) struct Links {
+    me: NodeId,
+    nonce: DiskNonce,
+    /// The highest [level] that this node supports.
+    level: u32,
+    /// The hash of the first configuration. For a restored cluster, the hash also covers the backup.
+    genesis: u64,
+    /// Cluster id and disk nonces, once handed to the journal.
+    bootstrap: Option<(ClusterId, Vec<DiskNonce>)>,
+    /// Whether `bootstrap` is durable here.
+    is_bootstrap_durable: bool,
+    is_bootstrap_complete: bool,
+    /// Members that have reported that the bootstrap is durable on their disk.
+    bootstrapped_members: NodeSet,
+    /// Whether this disk votes for its member in the present epoch.
+    votes: bool,
+    /// Members whose voting disk is connected and has sent an accepted `Hello`.
+    verified: NodeSet,
+    /// Connected disks without a vote whose `Hello` was accepted.
+    learners: NodeSet,
+    /// Peers whose link is up, whether or not they have sent `Hello`.
+    connected: NodeSet,
+    members: NodeSet,
+    /// Indexed by node id, up to the highest id that has been a member or has sent `Hello`.
+    peers: Vec<Peer>,
+}
+
+#[derive(Clone, Debug)]
+struct Peer {
+    /// The disk that votes under this id.
+    voter: Option<DiskNonce>,
+    /// The disk that most recently sent a valid `Hello` on the link.
+    linked_disk: Option<DiskNonce>,
+    /// The latest start of each disk that this process has admitted.
+    incarnations: BTreeMap<DiskNonce, Start>,
+    /// The last time that the peer may have been behind: when it connected, or when it fetched old entries.
+    lagged_at: Time,
+    /// When the link to the voting disk last went down.
+    went_down_at: Option<Time>,
+    /// The highest level that the peer's binary supports.
+    level: Option<u32>,
+    /// The capacity in the latest `Hello`, with the disk that sent it.
+    capacity: Option<(DiskNonce, Capacity)>,
+    /// The settings that the peer was started with, if it has reported them. They are kept when the peer goes down,
+    /// because that is when operators need them.
+    launch: Option<Box<Launch>>,
+    /// The addresses in the latest `Hello`, with the disk that sent it.
+    addresses: Option<(DiskNonce, Box<Addresses>)>,
+    /// The latest status report from the disk on the link, and when it arrived.
+    status: Option<(Box<PeerStatus>, Time)>,
+}
+
+/// A peer of which nothing is known.
+static UNKNOWN: Peer = Peer {
+    voter: None,
+    linked_disk: None,
+    incarnations: BTreeMap::new(),
+    lagged_at: Time::ZERO,
+    went_down_at: None,
+    level: None,
+    capacity: None,
+    launch: None,
+    addresses: None,
+    status: None,
+};
+
+impl Links {
+    /// The initial link state of a disk that is a voter or a learner in the epoch of `epoch_config`.
+    pub(crate) fn new(config: &NodeConfig, identity: &Identity, epoch_config: &EpochConfiguration) -> Self {
+        let members = epoch_config.configuration.quorums().members();
+        let mut links = Self {
+            me: config.node,
+            nonce: identity.nonce,
+            level: config.options.level,
+            genesis: identity.genesis,
+            is_bootstrap_durable: identity.bootstrapped.is_some(),
+            bootstrap: identity.bootstrapped.clone(),
+            is_bootstrap_complete: identity.bootstrapped.is_some() && identity.promised > View::ZERO,
+            bootstrapped_members: NodeSet::EMPTY,
+            votes: true,
+            verified: NodeSet::EMPTY,
+            learners: NodeSet::EMPTY,
+            connected: NodeSet::EMPTY,
+            members,
+            peers: Vec::new(),
+        };
+        match &identity.bootstrapped {
+            Some((_, initial_disks)) if epoch_config.disks.is_empty() => links.enter(members, initial_disks),
+            Some(_) => links.enter(members, &epoch_config.disks),
+            None => links.peer_mut(config.node).voter = Some(identity.nonce),
+        }
+        links
+    }
+
+    // ---- Disks with and without a vote.
+
+    /// Whether this disk votes in the present epoch.
+    pub(crate) fn votes(&self) -> bool {
+        self.votes
+    }
+
+    /// Whether the disk at the other end of the link votes in the present epoch.
+    pub(crate) fn is_verified(&self, peer: NodeId) -> bool {
+        self.verified.contains(peer)
+    }
+
+    /// The members whose voting disk has a link to this node.
+    pub(crate) fn verified(&self) -> NodeSet {
+        self.verified
+    }
+
+    /// Whether the other end of the link has sent a valid `Hello`.
+    pub(crate) fn is_known(&self, peer: NodeId) -> bool {
+        self.known().contains(peer)
+    }
+
+    /// All peers that have sent a valid `Hello`.
+    pub(crate) fn known(&self) -> NodeSet {
+        self.verified.union(self.learners)
+    }
+
+    /// The disk that votes for each member, in member order. Empty until all disks are known.
+    pub(crate) fn disks(&self) -> Vec<DiskNonce> {
+        self.members.iter().map(|id| self.voter(id)).collect::<Option<_>>().unwrap_or_default()
+    }
+
+    /// The disk that votes under this id.
+    pub(crate) fn voter(&self, id: NodeId) -> Option<DiskNonce> {
+        self.peer(id).voter
+    }
+
+    /// The nonce of this disk.
+    pub(crate) fn nonce(&self) -> DiskNonce {
+        self.nonce
+    }
+
+    /// The ids of the connected disks without a vote.
+    pub(crate) fn learner_ids(&self) -> NodeSet {
+        self.learners
+    }
+
+    /// The connected disks without a vote.
+    pub(crate) fn learners(&self) -> impl Iterator<Item = (NodeId, DiskNonce)> {
+        self.learners.iter().filter_map(|id| Some((id, self.peer(id).linked_disk?)))
+    }
+
+    /// Records that a peer asked for old entries, so its disk is not up to date.
+    pub(crate) fn record_lag(&mut self, peer: NodeId, now: Time) {
+        self.peer_mut(peer).lagged_at = now;
+    }
+
+    /// When the disk on the link last fetched old entries, or connected.
+    pub(crate) fn lagged_at(&self, peer: NodeId) -> Time {
+        self.peer(peer).lagged_at
+    }
+
+    /// When the link to the disk that votes under this id last went down.
+    pub(crate) fn went_down_at(&self, id: NodeId) -> Option<Time> {
+        self.peer(id).went_down_at
+    }
+
+    /// Stores a status report, unless it is a late report from a disk that is no longer on this link.
+    pub(crate) fn record_status(&mut self, from: NodeId, status: Box<PeerStatus>, now: Time) {
+        let peer = self.peer_mut(from);
+        if peer.linked_disk == Some(status.disk) {
+            peer.status = Some((status, now));
+        }
+    }
+
+    /// The latest status report from the disk on the link, and when it arrived.
+    pub(crate) fn status(&self, id: NodeId) -> Option<(&PeerStatus, Time)> {
+        let Peer { status, linked_disk, .. } = self.peer(id);
+        status.as_ref().filter(|(status, _)| Some(status.disk) == *linked_disk).map(|(it, at)| (&**it, *at))
+    }
+
+    /// Enters an epoch in which `disks` vote for `members`. If `disks` is empty, the members and their disks stay the
+    /// same.
+    pub(crate) fn enter(&mut self, members: NodeSet, disks: &[DiskNonce]) {
+        if disks.is_empty() {
+            return;
+        }
+        for id in self.members.union(members).iter() {
+            let disk = disks.get(members.rank(id)).copied().filter(|_| members.contains(id));
+            let peer = self.peer_mut(id);
+            if peer.voter != disk {
+                (peer.voter, peer.went_down_at) = (disk, None);
+                self.classify(id);
+            }
+        }
+        self.members = members;
+        self.votes = self.voter(self.me) == Some(self.nonce);
+    }
+
+    /// Classifies the disk at the other end of the link as a voter, a learner, or neither.
+    fn classify(&mut self, id: NodeId) {
+        let Peer { voter, linked_disk, .. } = self.peer(id);
+        let (is_known, votes) = (linked_disk.is_some(), linked_disk == voter);
+        for (set, belongs) in [(&mut self.verified, is_known && votes), (&mut self.learners, is_known && !votes)] {
+            *set = if belongs { set.with(id) } else { set.without(id) };
+        }
+    }
+
+    /// Records a valid `Hello`. Returns whether the `Hello` binds the link to a new disk: the link was unbound, or
+    /// bound to another disk.
+    fn record_hello(&mut self, from: NodeId, hello: &Hello, now: Time) -> bool {
+        let (is_up, is_bootstrapping) = (self.connected.contains(from), self.bootstrap.is_none());
+        let peer = self.peer_mut(from);
+        peer.level = Some(hello.levels.1);
+        peer.capacity = hello.capacity.map(|capacity| (hello.nonce, capacity));
+        peer.addresses = hello.addresses.clone().filter(|it| it.are_valid()).map(|it| (hello.nonce, it));
+        if is_bootstrapping {
+            peer.voter = Some(hello.nonce);
+        }
+        peer.incarnations.insert(hello.nonce, hello.start());
+        let protected_disks = [peer.voter, Some(hello.nonce)];
+        if peer.incarnations.len() > DISKS_REMEMBERED_MAX
+            && let Some(old) = peer.incarnations.keys().copied().find(|disk| !protected_disks.contains(&Some(*disk)))
+        {
+            peer.incarnations.remove(&old);
+        }
+        let is_newly_bound = is_up && peer.linked_disk != Some(hello.nonce);
+        if is_newly_bound {
+            (peer.linked_disk, peer.lagged_at) = (Some(hello.nonce), now);
+            self.classify(from);
+        }
+        is_newly_bound
+    }
+
+    /// Marks the link as unverified until the peer sends another `Hello`. Besides a reset of the link, the reason may
+    /// be a message from `peer` that cannot have come from the disk recorded for this link. Such a message shows that a
+    /// delayed `Hello` was mistaken for a current one.
+    pub(crate) fn unverify(&mut self, peer: NodeId) {
+        self.peer_mut(peer).linked_disk = None;
+        self.classify(peer);
+    }
+
+    /// Resets the link to `peer` after a disconnect or reconnect.
+    fn unlink(&mut self, peer: NodeId, now: Time) {
+        if self.verified.contains(peer) {
+            self.peer_mut(peer).went_down_at = Some(now);
+        }
+        self.unverify(peer);
+    }
+
+    /// Whether `hello` comes from a disk of this cluster that is not the voting disk of member `from`.
+    fn is_learner(&self, from: NodeId, hello: &Hello) -> bool {
+        let joined = self.bootstrap.is_some() && hello.bootstrapped.is_some();
+        joined && self.peer(from).voter != Some(hello.nonce)
+    }
+
+    // ---- The bootstrap.
+
+    /// Whether the bootstrap is durable at every first member.
+    pub(crate) fn is_bootstrap_complete(&self) -> bool {
+        self.is_bootstrap_complete
+    }
+
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        self.bootstrap.as_ref().filter(|_| self.is_bootstrap_durable).map(|(cluster, _)| *cluster)
+    }
+
+    /// The bootstrap, once it is durable here.
+    pub(crate) fn bootstrapped(&self) -> Option<BootstrapInfo> {
+        let (cluster, disks) = self.bootstrap.clone().filter(|_| self.is_bootstrap_durable)?;
+        Some(BootstrapInfo { cluster, disks, genesis: self.genesis })
+    }
+
+    // ---- Peers.
+
+    fn peer(&self, id: NodeId) -> &Peer {
+        self.peers.get(usize::from(id.0)).unwrap_or(&UNKNOWN)
+    }
+
+    fn peer_mut(&mut self, id: NodeId) -> &mut Peer {
+        let position = usize::from(id.0);
+        if self.peers.len() <= position {
+            self.peers.resize(position + 1, UNKNOWN.clone());
+        }
+        &mut self.peers[position]
+    }
+
+    /// The latest incarnation seen of the disk that votes.
+    pub(crate) fn incarnation(&self, peer: NodeId) -> Option<Incarnation> {
+        Some(self.latest_start(peer, self.voter(peer)?)?.incarnation)
+    }
+
+    pub(crate) fn latest_start(&self, peer: NodeId, disk: DiskNonce) -> Option<Start> {
+        self.peer(peer).incarnations.get(&disk).copied()
+    }
+
+    /// The process at the other end of the link, once it is admitted.
+    pub(crate) fn linked_start(&self, peer: NodeId) -> Option<(DiskNonce, Start)> {
+        let disk = self.peer(peer).linked_disk?;
+        Some((disk, self.latest_start(peer, disk)?))
+    }
+
+    /// The capacity that `disk` has announced, if it was the last to use the link to `id`.
+    pub(crate) fn capacity(&self, id: NodeId, disk: DiskNonce) -> Option<Capacity> {
+        self.peer(id).capacity.filter(|(sender, _)| *sender == disk).map(|(_, capacity)| capacity)
+    }
+
+    /// The addresses that the voting disk of `id` has announced.
+    pub(crate) fn addresses(&self, id: NodeId) -> Option<&Addresses> {
+        let Peer { addresses, voter, .. } = self.peer(id);
+        addresses.as_ref().filter(|(sender, _)| Some(*sender) == *voter).map(|(_, addresses)| &**addresses)
+    }
+
+    /// Whether the peer has announced a highest supported level below `level`.
+    pub(crate) fn is_older_than(&self, id: NodeId, level: u32) -> bool {
+        self.peer(id).level.is_some_and(|supported| supported < level)
+    }
+
+    /// The start-up settings of the other members that have reported theirs.
+    pub(crate) fn launches(&self) -> impl Iterator<Item = (NodeId, &Launch)> {
+        self.members.iter().filter_map(|id| Some((id, self.peer(id).launch.as_deref()?)))
+    }
+
+    /// The reason to refuse `hello`, if there is one.
+    ///
+    /// `level_min` is the level of the cluster, and `epoch` the current epoch. Another disk may take over a member's
+    /// link only if the voting disk has been disconnected since `absent_since` or earlier.
+    fn link_refusal(
+        &self,
+        from: NodeId,
+        hello: &Hello,
+        (level_min, epoch, absent_since): (u32, Epoch, Time),
+    ) -> Option<LinkRefusal> {
+        let peer = self.peer(from);
+        if hello.levels.0 > self.level || hello.levels.1 < level_min {
+            Some(LinkRefusal::Version)
+        } else if hello.genesis != self.genesis {
+            Some(LinkRefusal::Genesis)
+        } else if hello.node != from || !self.members.contains(from) && hello.bootstrapped.is_none() {
+            Some(LinkRefusal::Stranger)
+        } else if matches!((&self.bootstrap, &hello.bootstrapped), (Some(ours), Some(theirs)) if ours != theirs) {
+            Some(LinkRefusal::Cluster)
+        } else if peer.incarnations.get(&hello.nonce).is_some_and(|known| hello.incarnation < known.incarnation) {
+            Some(LinkRefusal::Incarnation)
+        } else if self.is_learner(from, hello) {
+            let is_taken = self.verified.contains(from)
+                || peer.went_down_at.is_some_and(|went_down_at| went_down_at > absent_since);
+            is_taken.then_some(LinkRefusal::Taken(epoch))
+        } else if self.bootstrap.is_some() && peer.voter != Some(hello.nonce) {
+            Some(LinkRefusal::Disk)
+        } else {
+            None
+        }
+    }
+}
+
+impl Replica {
+    /// Starts the protocol. Called once the journal has made this incarnation durable.
+    pub fn start(&mut self, turn: &mut Turn) {
+        self.bootstrap(turn, None);
+        self.complete_bootstrap(turn, false);
+        self.send_hello(turn, self.links.connected, true);
+        self.await_leader(turn);
+    }
+
+    /// Sets the election timer, so that an existing leader or candidate has time to make contact. In a cluster of one,
+    /// the member campaigns at once. So does the first member of a new cluster. If there is a leader after all, the
+    /// pre-vote fails.
+    fn await_leader(&mut self, turn: &mut Turn) {
+        self.election.restart(turn);
+        let is_first = self.promised == View::ZERO && self.members().iter().next() == Some(self.me);
+        if self.others().is_empty() || is_first && self.options.elect_at_bootstrap {
+            self.election.expire(turn.now);
+        }
+    }
+
+    /// Records that a link came up or went down. `sends_hello` is false until [`Replica::start`], which sends `Hello`
+    /// itself.
+    pub fn link(&mut self, turn: &mut Turn, peer: NodeId, up: bool, sends_hello: bool) {
+        if !self.is_peer(peer) {
+            return turn.ignore(Ignored::Stranger);
+        }
+        // The peer may have restarted.
+        self.reset_witness(turn, peer);
+        self.links.unlink(peer, turn.now);
+        self.bulk_transfers.remove(&peer);
+        self.paces.forget(peer);
+        self.commits.forget_fetch_from(peer);
+        self.forks.remove(&peer);
+        self.unverified_forks.remove(&peer);
+        if up {
+            self.links.connected.insert(peer);
+            if sends_hello {
+                self.send_hello(turn, NodeSet::only(peer), true);
+            }
+        } else {
+            self.links.connected.remove(peer);
+            self.link_lost(turn, peer);
+        }
+    }
+
+    /// Repeats `Hello` on links whose peer has not answered.
+    pub(crate) fn retry_hello(&mut self, turn: &mut Turn) {
+        let silent = self.links.connected.difference(self.links.known());
+        // A peer may have mistaken a delayed `Hello` of the old disk for a current one. If this disk votes, its votes
+        // reveal that mistake to the peer. A learner sends no votes, so it repeats its `Hello` on every link.
+        let targets = if self.is_running() && self.links.votes() { silent } else { self.links.connected };
+        if !targets.is_empty() {
+            self.send_hello(turn, targets, true);
+        }
+    }
+
+    fn send_hello(&mut self, turn: &mut Turn, to: NodeSet, wants_answer: bool) {
+        let hello = Hello {
+            levels: (level::FIRST_LEVEL, self.links.level),
+            node: self.me,
+            nonce: self.links.nonce,
+            incarnation: self.incarnation,
+            bootstrapped: self.links.bootstrap.clone().filter(|_| self.links.is_bootstrap_durable),
+            complete: self.links.is_bootstrap_complete,
+            genesis: self.links.genesis,
+            answer: wants_answer,
+            capacity: self.options.capacity,
+            lineage: turn.journal.identity().lineage.clone(),
+            recovered: self.copies.recovered,
+            has_syncs: self.options.has_syncs,
+            prefix: self.log.prefix(),
+            addresses: self.named_addresses().cloned().map(Box::new),
+        };
+        turn.send(to, PeerMessage::Hello(Box::new(hello)));
+    }
+
+    pub(crate) fn hello_received(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
+        // The journal has the level of a change as soon as this member accepts that change.
+        let level_min = turn.journal.level().max(self.log.history().level());
+        let requirements = (level_min, self.epoch(), turn.now - self.options.heartbeat);
+        if let Some(why) =
+            self.links.link_refusal(from, &hello, requirements).or_else(|| Self::judge_sender(turn, &hello))
+        {
+            turn.note(Note::RefusedLink { peer: from, why });
+            let (nonce, incarnation) = (hello.nonce, hello.incarnation);
+            return turn.send(NodeSet::only(from), PeerMessage::Refused { nonce, incarnation, why });
+        }
+        if self.links.bootstrap.is_none() && !self.members().contains(from) {
+            // Only the first members take part in the bootstrap. The sender is a learner, and will repeat its `Hello`.
+            return turn.ignore(Ignored::NotRunning);
+        }
+        if let Some((_, nonces)) = &hello.bootstrapped
+            && self.links.bootstrap.is_none()
+            && nonces.get(self.links.members.rank(self.me)) != Some(&self.links.nonce)
+        {
+            // The cluster was bootstrapped with another disk under this node's id.
+            return self.stop_with_fault(Fault::Refused { by: from, why: LinkRefusal::Disk });
+        }
+        if self.detect_fork(turn, from, hello.prefix) {
+            return;
+        }
+        if let Some(why) = self.judge_self(turn, &hello) {
+            return self.accused(turn, &hello, why);
+        }
+        let is_learner = self.links.is_learner(from, &hello);
+        let is_newly_bound = self.links.record_hello(from, &hello, turn.now);
+        if is_newly_bound {
+            turn.note(Note::Verified { peer: from, incarnation: hello.incarnation });
+        }
+        if is_learner {
+            // Nothing to record: a learner's `Hello` does not count towards the bootstrap.
+        } else if hello.bootstrapped.is_some() {
+            self.bootstrap(turn, hello.bootstrapped.clone());
+            self.links.bootstrapped_members.insert(from);
+        } else {
+            self.bootstrap(turn, None);
+        }
+        self.witness_hello(turn, &hello);
+        self.complete_bootstrap(turn, hello.complete);
+        if matches!(&self.role, Role::Leader(leader) if leader.is_window_open) {
+            self.update_capacities();
+        }
+        if hello.answer {
+            self.send_hello(turn, NodeSet::only(from), false);
+        }
+        // The start-up settings must follow this node's `Hello`. That `Hello` has been sent by now: either before the
+        // peer's `Hello` arrived, or just now in reply.
+        if is_newly_bound && let Some(launch) = &self.options.launch {
+            turn.send(NodeSet::only(from), PeerMessage::Launched(launch.clone()));
+        }
+    }
+
+    /// Stores a peer's start-up settings. The protocol does not depend on them, so a lost message only means that
+    /// operators miss some advice.
+    pub(crate) fn launch_received(&mut self, turn: &mut Turn, from: NodeId, launch: Box<Launch>) {
+        if !launch.is_printable() {
+            return turn.ignore(Ignored::OutOfRange);
+        }
+        self.links.peer_mut(from).launch = Some(launch);
+    }
+
+    /// Step 1 of the bootstrap: persists the list of nonces and the cluster id. Does nothing unless every nonce is
+    /// known, or a bootstrapped member has sent the list (`received`).
+    fn bootstrap(&mut self, turn: &mut Turn, received: Option<(ClusterId, Vec<DiskNonce>)>) {
+        if self.links.bootstrap.is_some() {
+            return;
+        }
+        let seen_disks = Some(self.links.disks()).filter(|disks| !disks.is_empty());
+        let Some(nonces) = received.as_ref().map(|(_, nonces)| nonces.clone()).or(seen_disks) else { return };
+        if nonces.len() != self.members().len() {
+            return turn.ignore(Ignored::OutOfRange);
+        }
+        let cluster = self.configuration.cluster_id(&nonces);
+        if let Some((claimed, _)) = received
+            && claimed != cluster
+        {
+            return turn.ignore(Ignored::Stranger);
+        }
+        self.links.enter(self.members(), &nonces);
+        self.links.bootstrap = Some((cluster, nonces.clone()));
+        turn.journal.record_bootstrap(cluster, nonces);
+        self.withheld.push(turn.journal, || Effect::Bootstrapped);
+    }
+
+    pub(crate) fn bootstrap_durable(&mut self, turn: &mut Turn) {
+        self.links.is_bootstrap_durable = true;
+        self.links.bootstrapped_members.insert(self.me);
+        self.complete_bootstrap(turn, false);
+        self.send_hello(turn, self.links.connected, true);
+    }
+
+    /// Step 2 of the bootstrap.
+    fn complete_bootstrap(&mut self, turn: &mut Turn, peer_is_complete: bool) {
+        if self.links.is_bootstrap_complete || !self.links.is_bootstrap_durable {
+            return;
+        }
+        self.links.bootstrapped_members.insert(self.me);
+        if peer_is_complete || self.links.votes && self.links.bootstrapped_members == self.members() {
+            self.links.is_bootstrap_complete = true;
+            let cluster = self.links.cluster().expect("the bootstrap is durable here");
+            turn.note(Note::Bootstrapped { cluster });
+            self.await_leader(turn);
+            self.send_hello(turn, self.links.connected, false);
+        }
+    }
+
+    pub(crate) fn link_refusal_received(
+        &mut self,
+        turn: &mut Turn,
+        by: NodeId,
+        nonce: DiskNonce,
+        incarnation: Incarnation,
+        why: LinkRefusal,
+    ) {
+        if (nonce, incarnation) != (self.links.nonce, self.incarnation) {
+            return turn.ignore(Ignored::OtherIncarnation);
+        }
+        // If a member of the same cluster knows another disk or a later incarnation under this id, this node must not
+        // vote. A refusal by a node of another cluster must not stop a node that has bootstrapped. Before the
+        // bootstrap, any refusal means a misconfiguration.
+        let must_stop = match why {
+            LinkRefusal::InUse | LinkRefusal::Clone => true,
+            // The proof is in the peer's `Hello`.
+            LinkRefusal::OldCopy => false,
+            // A peer that is not admitted may be a copy itself.
+            LinkRefusal::Incarnation => self.links.is_verified(by),
+            // If this disk has stored the bootstrap meanwhile, the refusal is obsolete: it answers an earlier `Hello`.
+            LinkRefusal::Disk => !self.links.is_bootstrap_durable,
+            // The sender may not have heard yet that this disk has replaced the previous voter.
+            LinkRefusal::Taken(epoch) => !self.links.votes || epoch > self.epoch(),
+            _ => self.links.bootstrap.is_none(),
+        };
+        if must_stop {
+            self.stop_with_fault(Fault::Refused { by, why });
+        } else {
+            turn.note(Note::RefusedLink { peer: by, why });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

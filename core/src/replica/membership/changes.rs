@@ -1,0 +1,225 @@
+//! An operator's request to change the configuration, and the leader's checks of it.
+//!
+//! A leader refuses a change that might leave the cluster unavailable. Safety does not depend on these checks. If an
+//! unchecked change is committed, it either takes effect by the rules of [`super`] or has no effect.
+//!
+//! A voter is identified by its disk. Here, a *new disk* is the disk of a learner that the change makes a voter.
+//!
+//! # Forwarding (`ForwardChange`, `ChangeAnswer`)
+//! A follower that [forwards](crate::replica::flow::forwarding) a client's writes also forwards that client's changes. The leader
+//! checks a forwarded change in the same way as a change from one of its own clients.
+//! - *Duplicates.* The message is addressed to the leader of one view, which detects duplicates by nonce. Only the
+//!   first copy is answered, and only by that leader. So a refusal is final: no other copy can be accepted.
+//! - *Loss, or another leader.* If the follower gets no answer within two election timeouts, or learns of another view,
+//!   it reports that the outcome is unknown. It never sends the message again.
+//! - *Delay.* A change carries the number of the epoch that it is meant to start. So a delayed change has no effect if
+//!   another change has already started that epoch.
+
+use crate::{
+    batch::Batch,
+    caller::Caller,
+    configuration::{Change, Configuration},
+    ids::{ConnectionId, DiskNonce, Incarnation, Index, NodeId, NodeSet, View},
+    interface::{Ignored, Note},
+    message::{Admin, ForwardedChange, PeerMessage, Refusal},
+    replica::{Replica, Role, election::transfer::respond, leader::Leader, turn::Turn},
+    time::Time,
+};
+use alloc::{
+    boxed::Box,
+    format,
+    string::{String, ToString},
+};
+
+const CHANGE_IN_PROGRESS: &str = "another change is under way";
+
+/// A change that this follower has forwarded.
+#[derive(Clone, Debug)]
+pub(crate) struct SentChange {
+    to: NodeId,
+    nonce: (Incarnation, u64),
+    pub(crate) at: Time,
+    /// The connection and the tag of the request.
+    pub(crate) client: (ConnectionId, u64),
+}
+
+impl Replica {
+    /// Handles an operator's request for a change. If the leader accepts the change, the change becomes its next
+    /// proposal. The operator has to read the configuration to see whether the change took effect. With `force`, the
+    /// change is accepted even if the failure of one new disk would then stop the cluster.
+    pub fn change_requested(
+        &mut self,
+        turn: &mut Turn,
+        client: (ConnectionId, u64),
+        caller: Caller,
+        change: Box<Change>,
+        force: bool,
+    ) {
+        let result = match self.forwards_to().filter(|_| self.forwards_for(client.0)) {
+            _ if matches!(self.role, Role::Leader(_)) => {
+                self.queue_change(turn, &change, force).map_err(Refusal::NoChange)
+            }
+            None => Err(self.not_leader()),
+            Some(_) if !self.links.votes() => Err(self.not_leader()),
+            Some(_) if self.forwards.change.is_some() => Err(Refusal::NoChange(CHANGE_IN_PROGRESS.to_string())),
+            Some(to) => {
+                let nonce = (self.incarnation, self.forwards.next_number());
+                self.forwards.change = Some(SentChange { to, nonce, at: turn.now, client });
+                let request = ForwardedChange { nonce, view: self.promised, caller, change, force };
+                return turn.send(NodeSet::only(to), PeerMessage::ForwardChange(Box::new(request)));
+            }
+        };
+        respond(turn, client, result);
+    }
+
+    /// Handles a forwarded change. It is ignored if it is a duplicate or this node does not lead the request's view.
+    pub(crate) fn change_forwarded(&mut self, turn: &mut Turn, from: NodeId, request: ForwardedChange) {
+        let ForwardedChange { nonce, view, caller, change, force } = request;
+        let latest_nonce = match &mut self.role {
+            // Changes and urgent commands travel in the same lane (queue) of the link, so their nonces arrive in
+            // ascending order. Both kinds therefore share the entry whose key has `true`.
+            Role::Leader(leader) if leader.view == view => {
+                leader.last_forward_nonces.entry((from, None, true)).or_insert((Incarnation(0), 0))
+            }
+            _ => return turn.ignore(Ignored::OldView),
+        };
+        if nonce <= *latest_nonce {
+            return turn.ignore(Ignored::Duplicate);
+        }
+        *latest_nonce = nonce;
+        let refusal = self.queue_change(turn, &change, force).err().map(String::into_boxed_str);
+        turn.note(Note::Admin { caller, request: Box::new(Admin::ChangeMembers { change, force }), client: None });
+        turn.send(NodeSet::only(from), PeerMessage::ChangeAnswer { nonce, refusal });
+    }
+
+    pub(crate) fn change_answered(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        nonce: (Incarnation, u64),
+        refusal: Option<Box<str>>,
+    ) {
+        match self.forwards.change.take_if(|sent| (sent.to, sent.nonce) == (from, nonce)) {
+            Some(sent) => respond(turn, sent.client, refusal.map_or(Ok(()), |why| Err(Refusal::NoChange(why.into())))),
+            None => turn.ignore(Ignored::Unasked),
+        }
+    }
+
+    /// Validates a change and queues it as the next proposal. The error is the reason for the refusal.
+    pub(crate) fn queue_change(&mut self, turn: &mut Turn, change: &Change, force: bool) -> Result<(), String> {
+        let epoch_config = self.log.history().epoch_after(self.log.commit_index());
+        if change.epoch == self.epoch() && epoch_config.is_result_of(change) {
+            // A repeated request: this change is committed already.
+            return Ok(());
+        }
+        let changed = self.check_change(self.role.leader(), change)?;
+        self.check_versions(&changed, change.level)?;
+        let members = changed.quorums().members();
+        if !members.contains(self.me) {
+            return Err(match self.transfer_before_removal(turn, members) {
+                Some(to) => format!("{} leads, so it hands over to {to} first; repeat the request", self.me),
+                None => format!("{} is the leader, and none of the remaining members responds", self.me),
+            });
+        }
+        self.check_voters(turn.now, self.role.leader(), &changed, &change.disks, force)?;
+        self.role.leader_mut().pending_change = Some(Batch::change(change));
+        Ok(())
+    }
+
+    /// The configuration after the change, provided that the change is valid and no other change is in progress.
+    fn check_change(&self, leader: &Leader, change: &Change) -> Result<Configuration, String> {
+        let in_flight = (self.log.commit_index().next().0..=leader.window.last().0).map(Index);
+        let is_changing = || in_flight.clone().any(|index| self.log.accepted_batch(index).is_change());
+        if !leader.is_window_open || leader.successor.is_some() {
+            return Err("the leader is changing".to_string());
+        }
+        if leader.pending_change.is_some() || self.epoch_boundary().is_some() || is_changing() {
+            return Err(CHANGE_IN_PROGRESS.to_string());
+        }
+        if change.epoch != self.epoch().next() {
+            return Err(format!("epoch {} is in force, so {} cannot be the next one", self.epoch(), change.epoch));
+        }
+        if change.epoch > View::EPOCH_MAX {
+            return Err(format!("a configuration can change at most {} times", View::EPOCH_MAX));
+        }
+        let changed = self.configuration.with_change(change).map_err(|error| error.to_string())?;
+        if changed.lease() != self.configuration.lease() {
+            self.options.check_for(&changed).map_err(|error| format!("{}: {error}", self.me))?;
+        }
+        Ok(changed)
+    }
+
+    /// Checks that the members can read an entry of this level. A member that the change removes is checked only if it
+    /// is connected.
+    fn check_versions(&self, configuration: &Configuration, level: u32) -> Result<(), String> {
+        let is_older = |id: &NodeId| {
+            if *id == self.me { self.options.level < level } else { self.links.is_older_than(*id, level) }
+        };
+        let affected = configuration.quorums().members().union(self.links.verified()).union(NodeSet::only(self.me));
+        match affected.iter().find(is_older) {
+            Some(old) => Err(format!("{old} runs a version that is too old for this change; upgrade it first")),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that the responsive voters of the new configuration form both a phase 1 and a phase 2 quorum. Without
+    /// `force`, this must hold even if one new disk fails.
+    fn check_voters(
+        &self,
+        now: Time,
+        leader: &Leader,
+        changed: &Configuration,
+        disks: &[DiskNonce],
+        force: bool,
+    ) -> Result<(), String> {
+        let members = changed.quorums().members();
+        let mut new_voters = NodeSet::EMPTY;
+        for (id, disk) in members.iter().zip(disks).filter(|(id, disk)| self.links.voter(*id) != Some(**disk)) {
+            self.check_new_disk(now, leader, id, *disk)?;
+            new_voters.insert(id);
+        }
+        let is_responsive = |id: &NodeId| *id == self.me || new_voters.contains(*id) || self.is_healthy(now, *id);
+        let live: NodeSet = members.iter().filter(is_responsive).collect();
+        let quorums = changed.quorums();
+        let has_quorums = |nodes| quorums.has_phase1_quorum(nodes) && quorums.has_phase2_quorum(nodes);
+        if !has_quorums(live) {
+            return Err(format!("only {live} answer, and the new quorums would need more members"));
+        }
+        match new_voters.iter().find(|id| !force && !has_quorums(live.without(*id))) {
+            Some(id) => Err(format!(
+                "only {live} answer, so the cluster would stop if the new disk of {id} failed; --force accepts that"
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that the learner with a new disk is connected and up to date, and that the voter which it replaces no
+    /// longer responds.
+    fn check_new_disk(&self, now: Time, leader: &Leader, id: NodeId, disk: DiskNonce) -> Result<(), String> {
+        if self.links.learners().all(|learner| learner != (id, disk)) {
+            return Err(format!("disk {disk} is not connected as {id}"));
+        }
+        self.check_capacity(leader, id, disk)?;
+        if !self.is_up_to_date(now, leader, id) {
+            return Err(format!("disk {disk} is not up to date yet"));
+        }
+        match self.links.voter(id).filter(|_| id == self.me || self.acked_recently(leader, now, id)) {
+            Some(old_disk) => Err(format!("{id} is still running with disk {old_disk}; stop that process first")),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a learner is waiting to become a voter, and has every entry that was committed one to two election
+    /// timeouts ago. The leader samples its commit index regularly, and this check uses the older of its two samples.
+    fn is_up_to_date(&self, now: Time, leader: &Leader, id: NodeId) -> bool {
+        let recent_since = now - self.timeout();
+        self.links.status(id).is_some_and(|(status, at)| {
+            let is_nearly_current = leader.has_samples() && !leader.committed_a_timeout_ago(status.commit_index.next());
+            let has_all_entries = status.commit_index >= self.log.commit_index();
+            status.wants_vote
+                && status.epoch == self.epoch()
+                && at >= recent_since
+                && (is_nearly_current || has_all_entries)
+        })
+    }
+}

@@ -1,0 +1,238 @@
+//! Learners: disks of the cluster without a vote. A learner is either a new disk that is waiting to become a voter, or
+//! a removed disk.
+//!
+//! Both ends of a link to a learner periodically report their [`PeerStatus`] in a `Standing` message. So any member
+//! can tell a learner the latest epoch and commit index, even if the learner does not know the leader's address yet.
+//! The reports also tell the leader which learners are up to date. A learner fetches only committed entries and
+//! snapshots, and both are valid in every epoch.
+//!
+//! # Clients
+//! A new disk [forwards](crate::replica::flow::forwarding) commands and asks for [read indexes](crate::replica::reads::read_index) as a follower does.
+//! Neither is a vote. But several disks may do so under one member id in one epoch, and each counts its incarnations
+//! from the start. So a learner mixes the nonce of its disk into the incarnation that identifies its requests.
+//!
+//! # Reservations
+//! A [`Reservation`] is part of an epoch's configuration, so it survives whatever the log survives. It gives no vote.
+//! If it asks for a promotion, the leader requests the change that an operator would, under the same
+//! [checks](super::changes). Every leader repeats that while the reservation exists. The change names its epoch, so
+//! it has no effect after a cancellation, or after the same change of another leader.
+//!
+//! A learner with a [name](Addresses::name) stops when its reservation is cancelled, as in etcd. Rosters no longer show
+//! it then, so nobody promotes it. It records nothing, so if an outdated leader has misled it, it can start again.
+//!
+//! # Leaving
+//! A removed disk continues as a learner and serves its log. It stops when it knows that the first entry of the new
+//! epoch is committed. By then a phase 2 quorum of the new voters has accepted that entry, so each member of that
+//! quorum has entered the epoch and holds all earlier entries. Until then, the removed disks might be the only ones
+//! that can finish the old epoch. Every leader of the new epoch proposes that first entry, even if no client writes.
+//!
+//! A disk that is about to stop must not become a voter again, because the cluster would then lack that voter. So a
+//! leader promotes a disk only if the disk has asked, in the leader's epoch, to become a voter. A removed disk never
+//! asks, because its identity file records the new epoch and the removal in the same update.
+//!
+//! # Why lost, late and repeated reports do no harm
+//! An epoch and a commit index remain valid once reported. A report carries the nonce of its disk, so it is not
+//! mistaken for a report of another disk with the same member id. A late report can only delay a configuration change,
+//! or make a leader think that a learner has just responded.
+
+use crate::{
+    configuration::{
+        Configuration, Reservation,
+        roster::{Addresses, Edit, Roster, RosterDisk},
+    },
+    ids::{Incarnation, Index, NodeId, NodeSet, View},
+    interface::{Fault, Ignored},
+    message::{PeerMessage, PeerStatus},
+    options::Participant,
+    replica::{Replica, Role, turn::Turn},
+    service::hash_words,
+    time::{Span, Time},
+};
+use alloc::{boxed::Box, collections::BTreeMap};
+
+/// A learner counts as lagging for this many election timeouts after its last request for old entries. The leader keeps
+/// throttling its proposals meanwhile, so that the learner stays up to date until it becomes a voter.
+const LAG_MEMORY_TIMEOUTS: u64 = 8;
+
+/// Set in the incarnation that identifies the requests of a learner.
+const LEARNER_BIT: u64 = 1 << 63;
+
+/// The incarnation in a request, if a learner has sent it. Unlike those of voters, these have no order.
+pub(crate) fn as_learner(incarnation: Incarnation) -> Option<Incarnation> {
+    (incarnation.0 & LEARNER_BIT != 0).then_some(incarnation)
+}
+
+impl Replica {
+    pub(crate) fn forwards_as_learner(&self) -> bool {
+        self.options.participant != Participant::Redirect && !self.epochs.is_removed
+    }
+
+    /// Identifies this process in the requests that it sends to the leader for its clients.
+    pub(crate) fn sender_incarnation(&self) -> Incarnation {
+        if self.links.votes() {
+            return self.incarnation;
+        }
+        let disk = self.links.nonce().0;
+        Incarnation(hash_words([disk as u64, (disk >> 64) as u64, self.incarnation.0]) | LEARNER_BIT)
+    }
+
+    /// Follows the leader of `view` without a promise. Requests that wait for another leader are refused.
+    pub(crate) fn follow_as_learner(&mut self, turn: &mut Turn, view: View) {
+        self.followed_leader = Some(view.node);
+        if core::mem::replace(&mut self.forwards.observed_view, view) != view {
+            self.forwards.refuse_all(turn, &self.options, self.followed_leader);
+            self.index_requests.refuse_all(turn, self.followed_leader);
+        }
+    }
+
+    /// Reports this replica's status on all links at which one end has no vote.
+    pub(crate) fn report_status(&mut self, turn: &mut Turn) {
+        let to = if self.links.votes() { self.links.learner_ids() } else { self.links.known() };
+        if to.is_empty() {
+            return;
+        }
+        let status = PeerStatus {
+            disk: self.links.nonce(),
+            epoch: self.epoch(),
+            commit_index: if self.has_lost_state() { Index::ZERO } else { self.log.commit_index() },
+            wants_vote: !self.links.votes() && !self.epochs.is_removed,
+            addresses: self.options.addresses.get(&self.me).cloned().unwrap_or_default(),
+        };
+        turn.send(to, PeerMessage::Standing(Box::new(status)));
+    }
+
+    /// Handles the status report of a peer. The peer is in this replica's epoch or in an earlier one.
+    pub(crate) fn status_received(&mut self, turn: &mut Turn, from: NodeId, status: Box<PeerStatus>) {
+        if !status.addresses.are_valid() || status.commit_index.0 >= u64::MAX / 2 {
+            return turn.ignore(Ignored::OutOfRange);
+        }
+        if !self.links.votes() {
+            self.commits.note_commit_index(status.commit_index);
+            // Only one fetch is in flight, so fetches from a peer that lags too could displace all useful ones.
+            if status.commit_index > self.log.commit_index() {
+                self.fetch_if_missing(turn, from);
+            }
+        } else if self.leader().is_none() && status.commit_index > self.log.commit_index() {
+            // The election may wait for a batch that no reachable voter has.
+            self.fetch_up_to(turn, from, status.commit_index);
+        }
+        // A learner may fetch from another member. The leader then sees only the learner's status, not its requests.
+        let has_advanced = self.links.status(from).is_some_and(|(last, _)| last.commit_index < status.commit_index);
+        let is_behind =
+            matches!(&self.role, Role::Leader(it) if it.committed_a_timeout_ago(status.commit_index.next()));
+        if status.wants_vote && has_advanced && is_behind {
+            self.links.record_lag(from, turn.now);
+        }
+        self.links.record_status(from, status, turn.now);
+    }
+
+    /// Whether a learner has recently fetched old entries or a snapshot.
+    #[inline]
+    pub(crate) fn has_lagging_learner(&self, now: Time) -> bool {
+        let recent = now - self.options.election_timeout.times(LAG_MEMORY_TIMEOUTS);
+        self.links.learner_ids().iter().any(|id| self.links.lagged_at(id) > recent)
+    }
+
+    /// If this member was removed, stops it one election timeout after the new voters no longer need it. During that
+    /// delay the member refers its clients to the leader, and answers the client that asked for the removal.
+    pub(crate) fn leave_if_removed(&mut self, turn: &Turn) {
+        let must_leave = self.epochs.is_removed || self.has_lost_reservation();
+        if must_leave && self.commits.known_commit_index(&self.log) >= self.epochs.first {
+            let at = *self.epochs.leaves_at.get_or_insert(turn.now + self.election.answer_timeout());
+            if turn.now >= at && !self.epochs.is_entering {
+                self.stop_with_fault(Fault::Removed { epoch: self.epoch() });
+            }
+        }
+    }
+
+    /// This member's own addresses, if they have a name.
+    pub(crate) fn named_addresses(&self) -> Option<&Addresses> {
+        self.options.addresses.get(&self.me).filter(|own| own.name.is_some())
+    }
+
+    pub(crate) fn reservations(&self) -> &BTreeMap<NodeId, Reservation> {
+        self.log.history().reservations_in(self.epoch())
+    }
+
+    fn is_member_or_reserved(&self, id: NodeId) -> bool {
+        self.members().contains(id) || self.reservations().contains_key(&id)
+    }
+
+    /// Only the leader's epoch counts, because a new learner passes through the epochs before its reservation.
+    fn has_lost_reservation(&self) -> bool {
+        let leader_view = self.forwards.observed_view;
+        !self.is_member_or_reserved(self.me)
+            && self.named_addresses().is_some()
+            && (leader_view > View::ZERO && leader_view.epoch() == self.epoch())
+            && self.log.commit_index() >= self.epochs.first
+            && self.epoch_boundary().is_none()
+            && !self.has_lost_state()
+    }
+
+    /// At the leader, promotes a learner whose reservation asks for that, if one is ready.
+    pub(crate) fn promote_reserved(&mut self, turn: &mut Turn) {
+        let roster = self.roster(turn.now, &self.configuration);
+        for (id, Reservation { addresses, promotes }) in &roster.reservations {
+            if *promotes
+                && roster.learners.get(id).is_some_and(|disk| disk.addresses.shares_peer_with(addresses))
+                && let Ok(Some(change)) = roster.edited(&Edit { add: NodeSet::only(*id), ..Edit::default() })
+                // A cluster of one can only grow through a cluster of two, which needs both.
+                && self.queue_change(turn, &change, roster.voters.len() == 1).is_ok()
+            {
+                return;
+            }
+        }
+    }
+
+    /// The addresses of the members in this epoch. Addresses in the configuration override those in the options.
+    pub fn addresses(&self) -> BTreeMap<NodeId, Addresses> {
+        let epoch_config = self.log.history().epoch_after(self.log.commit_index());
+        let configured: BTreeMap<_, _> =
+            epoch_config.configuration.members().iter().zip(&epoch_config.addresses).collect();
+        let addresses = |id| {
+            let local = self.options.addresses.get(&id).cloned().unwrap_or_default();
+            let known = configured.get(&id).map(|configured| configured.or(&local)).unwrap_or(local);
+            match if id == self.me { self.named_addresses() } else { self.links.addresses(id) } {
+                Some(announced) => announced.published().or(&known).or(announced),
+                None => known,
+            }
+        };
+        self.members().iter().map(|id| (id, addresses(id))).collect()
+    }
+
+    /// The members and the learners, as far as this replica knows them. `genesis` is the first configuration.
+    pub fn roster(&self, now: Time, genesis: &Configuration) -> Roster {
+        let voters = self.addresses().into_iter().zip(self.links.disks()).map(|((id, addresses), nonce)| {
+            (id, RosterDisk { nonce, addresses, silent: self.silence_of(now, id), commit_index: None })
+        });
+        let learners = self.links.learners().filter_map(|(id, nonce)| {
+            // A learner's addresses are unknown until its first report.
+            let (status, at) = self.links.status(id).filter(|(status, _)| status.wants_vote)?;
+            if status.addresses.name.is_some() && !self.is_member_or_reserved(id) {
+                return None;
+            }
+            let (silent, commit_index) = (Some(now.since(at)), Some(status.commit_index));
+            Some((id, RosterDisk { nonce, addresses: status.addresses.clone(), silent, commit_index }))
+        });
+        Roster {
+            node: self.me,
+            leader: self.leader(),
+            commit_index: self.log.commit_index(),
+            in_force: self.in_force(),
+            level: self.log.history().level(),
+            voters: voters.collect(),
+            learners: learners.collect(),
+            reservations: self.reservations().clone(),
+            bootstrapped: self.links.bootstrapped(),
+            genesis: genesis.draft().clone(),
+        }
+    }
+
+    /// The time since the last contact with the disk that votes for `id`. The last contact is known from that disk's
+    /// heartbeat acknowledgements or, if there are none, from the state of the link to the disk.
+    fn silence_of(&self, now: Time, id: NodeId) -> Option<Span> {
+        let last_ack = if let Role::Leader(leader) = &self.role { leader.acks.get(&id) } else { None };
+        let last_linked_at = || if self.reachable().contains(id) { Some(now) } else { self.links.went_down_at(id) };
+        last_ack.map(|ack| ack.heard_at).or_else(last_linked_at).map(|at| now.since(at))
+    }
+}

@@ -1,0 +1,350 @@
+//! Changes of the configuration: how an epoch ends, and how a replica enters the next one.
+//!
+//! A change is an entry of the log that holds the next configuration
+//! ([`ConfigurationHistory`](crate::history::ConfigurationHistory)). The old configuration governs one more
+//! window of entries. The index of the last of these entries is the *boundary* b. Then a new epoch begins. It has views
+//! of its own, so its voters first elect a leader. Each epoch runs the ordinary protocol on its own range of the log.
+//! Quorums of different epochs need not intersect.
+//!
+//! # The rules
+//! 1. *The boundary.* If the change is at index i and the window size is W, then b = i + W - 1. A leader proposes
+//!    nothing beyond its window, and nothing above a boundary that it knows. The window reaches b + 1 only once the
+//!    leader knows that i is committed, and then the leader also knows b. Therefore no leader of the old epoch, however
+//!    outdated, proposes anything above b.
+//! 2. *Entering* takes three writes, each durable before the next one begins. The first stores all entries up to b, or
+//!    a snapshot of them. The second records that those entries are committed. The third updates the disk's identity
+//!    file with the new epoch and with a promise of a view of that epoch.
+//!    The replica takes part in the old epoch until the third write begins, and in no epoch during that write. After
+//!    the third write, the replica rejects the old epoch. So a replica that rejects an epoch can serve all entries of
+//!    that epoch as committed.
+//! 3. *Messages of other epochs.* Views are ordered by epoch first, so a message of an earlier epoch is rejected like
+//!    any message of an old view. A message of a later epoch is not processed. Such a message only proves that
+//!    everything up to b is committed, and the receiver fetches those entries. The receiver keeps the latest `Prepare`
+//!    of a later epoch until it has entered that epoch, because the candidate waits for the receiver's promise.
+//! 4. *The leader* broadcasts the commit index as soon as that index reaches b, so that all members enter together. The
+//!    leader enters with a promise of its own first view, and asks for promises at once, without a pre-vote.
+//! 5. *Reads.* When the commit index of a replica reaches a boundary, all read confirmations become void, and all reads
+//!    that still wait for their index are confirmed again in the next epoch. When a replica leaves an epoch, both the
+//!    lease that it holds and the lease that it has granted end.
+//! 6. *Disks.* An epoch lists its members and the one disk that votes for each, and a disk votes only in an epoch that
+//!    lists it. A change can give a vote to a new disk, either to add a member or to replace a lost disk. The new disk
+//!    enters by rule 2 like every other disk, so it holds all entries before the epoch. [`super::identity::links`] says why the
+//!    new disk's votes are not mistaken for those of an earlier disk with the same member id. A leader without a vote
+//!    in the next epoch steps down.
+//! 7. *Leaving.* A disk that has lost its vote stops when the new voters no longer need it: see [`learners`].
+//!
+//! # Why it is safe
+//! - *Agreement*: all members agree which entries an epoch decides, because they agree on the log, which holds the
+//!   changes. Only voters that have entered the epoch vote on the epoch's entries, and these voters hold all earlier
+//!   entries. So a candidate never decides an index of an earlier epoch: it starts above its commit index, and a
+//!   replica that has lost an older entry fetches that entry before it campaigns.
+//! - *A new disk* knows nothing of the lost disk's acceptances and promises. Those matter only in the old epoch, in
+//!   which the new disk does not vote. In that epoch, the lost disk counts as a voter that never answers, and quorums
+//!   tolerate such a voter.
+//! - *Crashes*: the identity alone determines in which epoch a disk votes. After a crash before the identity is
+//!   durable, the disk is still in the old epoch, and the replica repeats the writes of rule 2: nothing was promised in
+//!   the new epoch. If power fails everywhere after the identity is durable, the record of the second write shows that
+//!   b is committed, although no member may vote on b any more.
+//! - *Late, repeated and reordered messages* either belong to an earlier epoch and are rejected (rule 3), or belong to
+//!   the current epoch, where the ordinary protocol handles them.
+//! - *Concurrent views*: a leader of the old epoch continues until it learns of the new one. It proposes nothing
+//!   above b. All indexes up to b are committed already, so it can only propose the committed batches again.
+//! - *Reads at the old leader*: without delegates, the old leader is the first to know that b is committed, and stops
+//!   answering reads. With delegates, a read waits for the last proposed index. If the new epoch is active, that index
+//!   is b, and rule 5 applies when b is committed. A quorum read asks a phase 1 quorum of the reader's epoch. If the
+//!   next epoch is active, one of the members that answer has accepted b, so the quorum read waits for b as well.
+//!
+//! # Why it is live
+//! If a member that has entered can be reached, the others fetch the end of the old epoch from it. If no member has
+//! entered, none rejects the old epoch, so the voters of the old epoch can finish it. There is one exception, which
+//! needs two conditions. First, disk damage destroys the same entry of the old epoch at every member that has entered.
+//! Second, the remaining members contain no phase 2 quorum of the old epoch.
+//!
+//! Then nobody can serve that entry as committed, and nobody can commit it again. With `all-in` quorums, phase 2 needs
+//! every member. So one damaged member is enough to cause this, if that member fails before it has told the others that
+//! the epoch is over. The cluster serves no wrong data, but it is unavailable.
+
+pub(crate) mod capacities;
+pub(crate) mod changes;
+pub(crate) mod learners;
+
+use super::{
+    Replica, Role,
+    reads::lease::Grants,
+    turn::{Effect, Turn},
+};
+use crate::{
+    configuration::Configuration,
+    history::EpochConfiguration,
+    ids::{Epoch, Index, NodeId, NodeSet, View},
+    interface::{Ignored, Note, StepDown},
+    journal::EnteredEpoch,
+    message::{InForce, PeerMessage},
+    time::Time,
+};
+
+/// Width of the counter in a request number, in bits. The bits above it hold the epoch.
+const REQUEST_NUMBER_BITS: u32 = 40;
+
+/// A replica's progress from its epoch to the next one.
+#[derive(Clone, Debug)]
+pub(crate) struct Epochs {
+    /// The first index that this epoch decides. Everything below it is committed.
+    pub(crate) first: Index,
+    /// The commit index in the journal record that ends this epoch. Set only while that record is being written.
+    recording_end: Option<Index>,
+    /// Whether the identity that records the new epoch is still waiting to become durable.
+    pub(crate) is_entering: bool,
+    /// Whether this disk had a vote in an earlier epoch and has none now.
+    pub(crate) is_removed: bool,
+    /// The time at which this member will stop, if it has been removed.
+    pub(crate) leaves_at: Option<Time>,
+    /// The latest view of a later epoch seen in a peer's message.
+    latest_view: View,
+    /// The latest `Prepare` of a later epoch: its sender, its view, and the first index it asks for.
+    deferred_prepare: Option<(NodeId, View, Index)>,
+}
+
+impl Epochs {
+    pub(crate) fn new(first: Index, is_removed: bool) -> Self {
+        Self {
+            first,
+            recording_end: None,
+            is_entering: false,
+            is_removed,
+            leaves_at: None,
+            latest_view: View::ZERO,
+            deferred_prepare: None,
+        }
+    }
+}
+
+impl Replica {
+    /// The epoch in which this replica votes.
+    pub fn epoch(&self) -> Epoch {
+        self.promised.epoch()
+    }
+
+    /// The configuration under which this replica votes.
+    pub fn configuration(&self) -> &Configuration {
+        &self.configuration
+    }
+
+    /// The configuration under which this replica votes, with its epoch and first index.
+    pub fn in_force(&self) -> InForce {
+        InForce { epoch: self.epoch(), first: self.epochs.first, draft: self.configuration.draft().clone() }
+    }
+
+    /// Whether this disk has a vote in this epoch.
+    pub fn votes(&self) -> bool {
+        self.links.votes()
+    }
+
+    /// The last index that this epoch decides, if a change is committed.
+    #[inline]
+    pub(crate) fn epoch_boundary(&self) -> Option<Index> {
+        self.log.history().end_of(self.epoch())
+    }
+
+    /// Whether everything that this epoch decides is committed here, so that the replica can leave the epoch.
+    #[inline]
+    pub(crate) fn epoch_is_over(&self) -> bool {
+        self.epoch_boundary().is_some_and(|boundary| self.log.commit_index() >= boundary) && !self.has_lost_state()
+    }
+
+    /// Whether this replica may vote and ask for votes: its disk has a vote, and it is not between two epochs.
+    #[inline]
+    pub(crate) fn may_vote(&self) -> bool {
+        self.links.votes() && !self.epochs.is_entering && !self.epoch_is_over()
+    }
+
+    pub(crate) fn is_between_epochs(&self) -> bool {
+        self.epochs.is_entering || self.epoch_is_over()
+    }
+
+    /// Whether this replica has the state and the entries that a leader needs. Entries of earlier epochs must be
+    /// fetched first, because the voters of this epoch cannot decide them.
+    pub(crate) fn may_campaign(&self) -> bool {
+        !self.has_lost_state() && self.log.commit_index().next() >= self.epochs.first && self.may_vote()
+    }
+
+    /// The peers to ask for committed entries or a snapshot.
+    pub(crate) fn fetch_sources(&self) -> NodeSet {
+        // If this replica is behind, all voters that it knows may have been replaced. It then mistakes the current
+        // voters for learners, so it must ask learners too.
+        let may_be_behind = !self.links.votes() || self.epochs.latest_view.epoch() > self.epoch();
+        let voters = self.links.verified();
+        if may_be_behind || voters.is_empty() {
+            return self.links.known();
+        }
+        let needed = if self.has_lost_state() { self.log.last_evicted() } else { self.log.commit_index().next() };
+        let has_needed = |id: &NodeId| self.links.status(*id).is_some_and(|(status, _)| status.commit_index >= needed);
+        voters.union(self.links.learner_ids().iter().filter(has_needed).collect())
+    }
+
+    // ---- Entering the next epoch.
+
+    /// Starts to record the end of the epoch, once everything in it is committed. Returns whether it started. Called
+    /// whenever the commit index may have risen, before any read is answered.
+    pub(crate) fn end_epoch(&mut self, turn: &mut Turn) -> bool {
+        if self.epochs.recording_end.is_some() || !self.epoch_is_over() || !self.is_running() {
+            return false;
+        }
+        self.reads.confirm_again();
+        self.index_requests.end_epoch();
+        self.quorum_reads.ask_again();
+        if matches!(self.role, Role::Leader(_)) {
+            self.send_heartbeat(turn);
+        }
+        self.epochs.recording_end = Some(self.log.commit_index());
+        self.record_commit_index(turn);
+        self.withheld.push(turn.journal, || Effect::EpochEnded);
+        true
+    }
+
+    /// Enters the epoch that governs the next index. Called once the end of the old epoch is durably recorded.
+    pub(crate) fn enter_epoch(&mut self, turn: &mut Turn) {
+        let recorded_end = self.epochs.recording_end.take().expect("the end was being recorded");
+        let next = self.log.history().epoch_after(self.log.commit_index());
+        if next.first > recorded_end.next() {
+            // A further epoch has ended during the write. The end of that epoch must be recorded before entering.
+            return;
+        }
+        let EpochConfiguration { epoch, first, configuration, disks, .. } = next.clone();
+        let had_vote = self.links.votes() || self.epochs.is_removed;
+        self.links.enter(configuration.quorums().members(), &disks);
+        let is_removed = had_vote && !self.links.votes();
+        (self.epochs.is_removed, self.epochs.leaves_at) = (is_removed, None);
+        let initial_view = View::first_of(epoch);
+        // The last leader of the old epoch campaigns at once. If another member has already campaigned in the new
+        // epoch, this member was not that last leader, even if it still believes that it leads.
+        let campaigns =
+            matches!(self.role, Role::Leader(_)) && self.links.votes() && self.epochs.latest_view <= initial_view;
+        let view = if campaigns { View { round: initial_view.round + 1, node: self.me } } else { initial_view };
+        turn.journal.enter(view, EnteredEpoch { first, draft: configuration.draft().clone(), disks, is_removed });
+        self.configuration = configuration;
+        (self.epochs.first, self.epochs.is_entering) = (first, true);
+        self.grants = Grants::none();
+        self.withheld.push(turn.journal, || Effect::EpochEntered);
+        if let Role::Leader(leader) = &self.role
+            && campaigns
+        {
+            turn.note(Note::SteppedDown { view: leader.view, why: StepDown::Renewed });
+            self.abort_requested_transfer(turn);
+            // Waiting requests stay queued; their clients are not refused.
+            self.campaign(turn, view);
+        } else {
+            self.promise_view(turn, view);
+            self.become_follower(turn, StepDown::HigherView);
+        }
+    }
+
+    /// Puts the epoch into the high bits of this replica's request numbers. In an earlier epoch another disk may have
+    /// sent requests under the same member id and incarnation, and a late answer must not be mistaken for an answer to
+    /// this disk.
+    pub(crate) fn rebase_request_numbers(&mut self) {
+        let first = u64::from(self.epoch().0) << REQUEST_NUMBER_BITS;
+        self.commits.raise_counter_to(first);
+        self.quorum_reads.raise_counter_to(first);
+        self.index_requests.raise_counter_to(first);
+        self.forwards.raise_counter_to(first);
+    }
+
+    /// The new epoch is durable: this replica votes in it from now on.
+    pub(crate) fn epoch_entered(&mut self, turn: &mut Turn) {
+        self.epochs.is_entering = false;
+        self.rebase_request_numbers();
+        let (epoch, first) = (self.epoch(), self.epochs.first);
+        turn.note(Note::Entered { epoch, first });
+        if !self.links.votes() {
+            // No peer answers the quorum reads of a learner. Clients are referred to the leader.
+            self.give_up_quorum_reads(turn, Time::NEVER);
+        }
+        if let Some((from, view, first)) = self.epochs.deferred_prepare.take_if(|(_, view, _)| view.epoch() <= epoch)
+            && view.epoch() == epoch
+            && self.links.votes()
+            && self.links.is_verified(from)
+        {
+            self.prepare_received(turn, from, view, first);
+        }
+    }
+
+    // ---- Messages of later epochs.
+
+    /// Whether a message must wait, because this replica has not entered the message's epoch yet.
+    #[inline]
+    pub(crate) fn is_from_later_epoch(&self, message: &PeerMessage) -> bool {
+        // Committed entries are valid in every epoch.
+        let latest = || message.latest_view();
+        !matches!(message, PeerMessage::Entries { .. })
+            && (latest().epoch() > self.epoch() || self.epochs.is_entering && latest() > View::ZERO)
+    }
+
+    /// Whether a message may be processed: either both ends of the link vote in this epoch, or the message is one that
+    /// disks without a vote may exchange.
+    #[inline]
+    pub(crate) fn may_process(&self, from: NodeId, message: &PeerMessage) -> bool {
+        self.links.votes() && self.links.is_verified(from) || message.is_allowed_for_learners()
+    }
+
+    /// Handles a message of a later epoch, or a message whose sender or receiver has no vote. Either kind may raise the
+    /// commit index.
+    #[cold]
+    pub(crate) fn handle_non_voting(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
+        if self.is_from_later_epoch(message) {
+            self.observe_later_epoch(turn, from, message);
+        } else {
+            self.observe_without_vote(turn, from, message);
+        }
+    }
+
+    fn observe_later_epoch(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
+        if let PeerMessage::Prepare { view, from: first, .. } = message
+            && self.epochs.deferred_prepare.is_none_or(|(_, deferred_view, _)| deferred_view < *view)
+        {
+            self.epochs.deferred_prepare = Some((from, *view, *first));
+        }
+        self.epochs.latest_view = self.epochs.latest_view.max(message.latest_view());
+        self.catch_up(turn, from);
+        turn.ignore(Ignored::NotRunning);
+    }
+
+    /// Fetches the rest of this epoch from `peer`, if a later epoch is known to exist.
+    pub(crate) fn catch_up(&mut self, turn: &mut Turn, peer: NodeId) {
+        if self.epochs.latest_view.epoch() <= self.epoch() || self.epoch_is_over() || self.has_lost_state() {
+            return;
+        }
+        // If the change is not committed here yet, it lies above the commit index. So the epoch ends at least one
+        // window above the commit index.
+        let earliest_boundary = self.log.commit_index().plus(self.configuration.window());
+        self.commits.note_commit_index(self.epoch_boundary().unwrap_or(earliest_boundary));
+        self.fetch_if_missing(turn, peer);
+    }
+
+    /// Handles a message whose sender or receiver has no vote. A replica without a vote learns the commit index from
+    /// the leader's messages.
+    fn observe_without_vote(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
+        let view = message.latest_view();
+        if self.links.votes() && view > View::ZERO && view.epoch() == self.epoch() {
+            // Only a disk with a vote sends a message with a view of this epoch, so this replica is wrong about which
+            // disk is at the other end of the link.
+            self.links.unverify(from);
+        }
+        let commit_index = match message {
+            PeerMessage::Heartbeat { view, commit_index, .. } | PeerMessage::Accept { view, commit_index, .. }
+                if view.node == from && self.links.is_verified(from) && !self.links.votes() =>
+            {
+                *commit_index
+            }
+            PeerMessage::Chosen { index, .. } if self.links.is_verified(from) && !self.links.votes() => {
+                self.commits.note_chosen(*index);
+                return self.fetch_if_missing(turn, from);
+            }
+            _ => return turn.ignore(Ignored::Unverified),
+        };
+        self.election.restart(turn);
+        self.follow_as_learner(turn, view);
+        self.commits.note_commit_index(commit_index);
+        self.fetch_if_missing(turn, from);
+    }
+}

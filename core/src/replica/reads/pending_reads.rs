@@ -1,0 +1,164 @@
+//! Pending reads: a queue of reads that wait for an answer from peers before they can be evaluated.
+//!
+//! ```text
+//!   arrived --(request sent)--> in flight --(answer gives an index)--> answered --(index applied)--> out
+//! ```
+//!
+//! In this file, a *request* is this node's question to its peers, never a client's read. At most one request is in
+//! flight. It serves all reads that arrived before it was sent. Later reads wait for the next request, because they may
+//! have to see writes that happened after the peers answered (H14). Each request has a number that is unique within
+//! this incarnation, and a value of type `Q` that the queue's owner chooses. The owner uses both to match an answer to
+//! its request.
+
+use super::Read;
+use crate::{
+    ids::{ConnectionId, Index},
+    time::Time,
+};
+use alloc::{collections::VecDeque, vec::Vec};
+
+/// Reads in progress, and the current request.
+#[derive(Clone, Debug)]
+pub(crate) struct PendingReads<Q> {
+    arrived: Vec<Read>,
+    in_flight: Option<InFlight<Q>>,
+    answered: VecDeque<AnsweredReads>,
+    /// The number given to the last request in this incarnation.
+    counter: u64,
+}
+
+/// The current request, and the reads that share it.
+#[derive(Clone, Debug)]
+pub(crate) struct InFlight<Q> {
+    pub(crate) number: u64,
+    pub(crate) request: Q,
+    /// When the request was first sent.
+    since: Time,
+    reads: Vec<Read>,
+}
+
+/// Reads whose request has been answered. They wait until `index` is applied.
+#[derive(Clone, Debug)]
+struct AnsweredReads {
+    index: Index,
+    /// When the request was first sent.
+    since: Time,
+    reads: Vec<Read>,
+}
+
+impl<Q> Default for PendingReads<Q> {
+    fn default() -> Self {
+        Self { arrived: Vec::new(), in_flight: None, answered: VecDeque::new(), counter: 0 }
+    }
+}
+
+impl<Q> PendingReads<Q> {
+    /// How many reads are in progress.
+    pub(crate) fn len(&self) -> usize {
+        let in_flight = self.in_flight.as_ref().map_or(0, |in_flight| in_flight.reads.len());
+        self.arrived.len() + in_flight + self.answered.iter().map(|answered| answered.reads.len()).sum::<usize>()
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Read> {
+        let in_flight = self.in_flight.iter().flat_map(|in_flight| &in_flight.reads);
+        self.answered.iter().flat_map(|answered| &answered.reads).chain(in_flight).chain(&self.arrived)
+    }
+
+    /// Adds a read. The next request to peers will cover it.
+    pub(crate) fn push(&mut self, read: Read) {
+        self.arrived.push(read);
+    }
+
+    /// Whether the next request should be sent now.
+    pub(crate) fn wants_request(&self) -> bool {
+        !self.arrived.is_empty() && self.in_flight.is_none()
+    }
+
+    /// Whether any read still lacks an answer.
+    pub(crate) fn has_unanswered(&self) -> bool {
+        !self.arrived.is_empty() || self.in_flight.is_some()
+    }
+
+    /// Starts a request for all reads that have arrived. Returns the request's number.
+    pub(crate) fn ask(&mut self, request: Q, now: Time) -> u64 {
+        assert!(self.in_flight.is_none(), "only one request is in flight");
+        self.counter += 1;
+        let reads = core::mem::take(&mut self.arrived);
+        self.in_flight = Some(InFlight { number: self.counter, request, since: now, reads });
+        self.counter
+    }
+
+    pub(crate) fn in_flight(&self) -> Option<&InFlight<Q>> {
+        self.in_flight.as_ref()
+    }
+
+    pub(crate) fn in_flight_mut(&mut self) -> Option<&mut InFlight<Q>> {
+        self.in_flight.as_mut()
+    }
+
+    /// Records the answer to the current request: its reads must see everything up to `index`.
+    pub(crate) fn answer(&mut self, index: Index) {
+        let InFlight { since, reads, .. } = self.in_flight.take().expect("a request is in flight");
+        self.answered.push_back(AnsweredReads { index, since, reads });
+    }
+
+    /// Ends the current request without an answer, and returns its reads.
+    pub(crate) fn cancel_request(&mut self) -> Vec<Read> {
+        self.in_flight.take().map_or_else(Vec::new, |in_flight| in_flight.reads)
+    }
+
+    /// Raises the request counter to at least `number`.
+    pub(crate) fn raise_counter_to(&mut self, number: u64) {
+        self.counter = self.counter.max(number);
+    }
+
+    /// Moves every read to the next request, because the answers received so far are no longer valid.
+    pub(crate) fn ask_again(&mut self) {
+        let answered = self.answered.drain(..).flat_map(|answered| answered.reads);
+        let in_flight = self.in_flight.take().into_iter().flat_map(|in_flight| in_flight.reads);
+        self.arrived = answered.chain(in_flight).chain(core::mem::take(&mut self.arrived)).collect();
+    }
+
+    /// Removes the reads that have no answer yet.
+    pub(crate) fn take_unanswered(&mut self) -> Vec<Read> {
+        let mut taken = self.cancel_request();
+        taken.append(&mut self.arrived);
+        taken
+    }
+
+    /// Removes the reads whose request was sent before `cutoff`. If `cutoff` is [`Time::NEVER`], removes all reads,
+    /// including those that still wait for a request.
+    pub(crate) fn take_older_than(&mut self, cutoff: Time) -> Vec<Read> {
+        let mut taken = self
+            .in_flight
+            .take_if(|in_flight| in_flight.since < cutoff)
+            .map_or_else(Vec::new, |in_flight| in_flight.reads);
+        // Requests are sent one at a time, so the oldest request is at the front of `answered`.
+        while let Some(mut expired) = self.answered.pop_front_if(|answered| answered.since < cutoff) {
+            taken.append(&mut expired.reads);
+        }
+        if cutoff == Time::NEVER {
+            taken.append(&mut self.arrived);
+        }
+        taken
+    }
+
+    /// Removes and returns the reads of one answered request, once the index in its answer has been applied.
+    pub(crate) fn take_ready(&mut self, applied: Index) -> Option<Vec<Read>> {
+        // Called after every step, and usually there is nothing to do.
+        if self.answered.is_empty() {
+            return None;
+        }
+        let position = self.answered.iter().position(|answered| answered.index <= applied)?;
+        self.answered.remove(position).map(|answered| answered.reads)
+    }
+
+    /// Drops the reads of a closed connection.
+    pub(crate) fn forget(&mut self, connection: ConnectionId) {
+        let in_flight = self.in_flight.iter_mut().map(|in_flight| &mut in_flight.reads);
+        let answered = self.answered.iter_mut().map(|answered| &mut answered.reads);
+        for reads in in_flight.chain(answered).chain([&mut self.arrived]) {
+            reads.retain(|read| read.connection != connection);
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Quorum reads, which any replica can serve without involving a leader (Paxos quorum reads: Charapko, Ailijiang and
+//! Demirbas 2019). Clients ask for them with [`ReadMode::Participant`]. The messages are `HighWaterAsk` and
+//! `HighWater`.
+//!
+//! The replica that serves the read asks every member for its highest index (its high-water mark), and waits for
+//! answers from a phase 1 quorum. Then the replica waits until it has executed everything up to the highest reported
+//! index, and evaluates the read once, on its own state.
+//!
+//! # Why this is linearizable
+//! Take any write that was acknowledged, or seen by any read, before this read arrived. Its batch was chosen by then: a
+//! phase 2 quorum had durably accepted it. The phase 1 quorum that answers intersects that phase 2 quorum, so some
+//! member of both had accepted the batch before being asked. That member never answers with an index below the batch's:
+//! - Acceptances survive crashes. An acceptance still counts if disk damage has left only its header. A member with an
+//!   incomplete log does not answer, nor does it count itself in its own reads.
+//! - A request (`HighWaterAsk`) serves only reads that arrived before it was first sent. Answers carry the request's
+//!   number and the asker's incarnation, so no answer to an earlier request is counted (H14). A request may be sent
+//!   several times; any copy may be answered.
+//! - An answer counts only if its sender is in the same epoch as the asker ([`crate::replica::membership`]).
+//!
+//! So everything that a quorum read must see is executed before the read is evaluated. Only chosen batches are
+//! executed, so quorum reads agree with each other and with reads at the leader. An answer is only an upper bound, so a
+//! member may answer before its disk has synced. If an answer includes an acceptance that is then lost in a crash, the
+//! read only waits longer.
+//!
+//! # Why every read makes progress
+//! Only chosen batches are executed, so a read may wait for a batch that was accepted but never chosen, until a later
+//! leader has decided that index. Also, a phase 1 quorum may be unreachable while a phase 2 quorum is reachable. After
+//! an election timeout the read becomes a leader read, which has neither problem. This node then treats it like any
+//! leader read that arrives here.
+
+use super::{
+    Read,
+    pending_reads::{InFlight, PendingReads},
+    refuse_read,
+};
+use crate::{
+    ids::{Incarnation, Index, NodeId, NodeSet, View},
+    interface::{Ignored, Note},
+    message::{PeerMessage, ReadMode, Refusal},
+    replica::{Replica, Role, turn::Turn},
+    time::Time,
+};
+
+/// Quorum reads in progress at this replica.
+pub(crate) type QuorumReads = PendingReads<Answers>;
+
+/// The answers received so far for the current request.
+#[derive(Clone, Debug)]
+pub(crate) struct Answers {
+    /// Members that have answered.
+    answered: NodeSet,
+    /// The highest index that any of those members reported.
+    high: Index,
+}
+
+/// The content of a `HighWater` message.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HighWaterReply {
+    pub(crate) high: Index,
+    pub(crate) commit_index: Index,
+    pub(crate) view: View,
+}
+
+impl Replica {
+    /// Accepts a quorum read ([`ReadMode::Participant`]). It is answered or refused later.
+    pub fn participant_read(&mut self, turn: &mut Turn, read: Read) {
+        if !self.options.participant_read {
+            return refuse_read(turn, &read, Refusal::NotServed { mode: ReadMode::Participant });
+        }
+        if !self.is_running() || !self.links.votes() {
+            return refuse_read(turn, &read, Refusal::NotReady);
+        }
+        if self.is_read_queue_full(&read, self.quorum_reads.len()) {
+            return refuse_read(turn, &read, Refusal::OVERLOADED);
+        }
+        self.quorum_reads.push(read);
+    }
+
+    /// Whether reads are waiting for a new request to be sent. No request is sent while this replica is between two
+    /// epochs.
+    pub(crate) fn wants_high_water(&self) -> bool {
+        self.quorum_reads.wants_request() && self.may_vote()
+    }
+
+    /// Asks all members for their highest index, in one request for all reads that have arrived.
+    pub(crate) fn begin_quorum_reads(&mut self, turn: &mut Turn) {
+        let answered = if self.is_incomplete() { NodeSet::EMPTY } else { NodeSet::only(self.me) };
+        let number = self.quorum_reads.ask(Answers { answered, high: self.high_index() }, turn.now);
+        turn.send(
+            self.others(),
+            PeerMessage::HighWaterAsk { nonce: (self.incarnation, number), prefix: self.log.prefix() },
+        );
+        self.conclude_quorum_reads(turn);
+    }
+
+    /// The highest index that this replica has accepted or knows to be chosen.
+    fn high_index(&self) -> Index {
+        self.log.last().max(self.commits.known_commit_index(&self.log))
+    }
+
+    pub(crate) fn high_water_requested(&mut self, turn: &mut Turn, from: NodeId, nonce: (Incarnation, u64)) {
+        if self.is_incomplete() {
+            return turn.ignore(Ignored::Incomplete);
+        }
+        let (high, commit_index, view) = (self.high_index(), self.commits.known_commit_index(&self.log), self.promised);
+        turn.send(
+            NodeSet::only(from),
+            PeerMessage::HighWater { nonce, high, commit_index, view, prefix: self.log.prefix() },
+        );
+    }
+
+    pub(crate) fn high_water_received(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        nonce: (Incarnation, u64),
+        reply: HighWaterReply,
+    ) {
+        let (incarnation, epoch) = (self.incarnation, self.epoch());
+        let Some(in_flight) = self
+            .quorum_reads
+            .in_flight_mut()
+            .filter(|in_flight| nonce == (incarnation, in_flight.number) && reply.view.epoch() == epoch)
+        else {
+            return turn.ignore(Ignored::Unasked);
+        };
+        let answers = &mut in_flight.request;
+        answers.answered.insert(from);
+        answers.high = answers.high.max(reply.high);
+        self.highest_round = self.highest_round.max(reply.view.round);
+        // A leader must learn about commits of other views only through the `commit` module, because those commits may
+        // be at indexes where the leader has proposals of its own.
+        if !matches!(self.role, Role::Leader(_)) {
+            self.commits.note_chosen(reply.commit_index);
+            self.fetch_if_missing(turn, from);
+        }
+        self.conclude_quorum_reads(turn);
+    }
+
+    fn conclude_quorum_reads(&mut self, turn: &mut Turn) {
+        let Some(&InFlight { request: Answers { answered, high }, .. }) = self.quorum_reads.in_flight() else { return };
+        if self.configuration.quorums().has_phase1_quorum(answered) {
+            turn.note(Note::QuorumReadConfirmed { high, commit_index: self.log.commit_index() });
+            self.quorum_reads.answer(high);
+        }
+    }
+
+    /// Retries the request to members that have not answered, and falls back to leader reads after a timeout.
+    pub(crate) fn retry_quorum_reads(&mut self, turn: &mut Turn) {
+        self.give_up_quorum_reads(turn, self.reads_late_before(turn.now));
+        if let Some(InFlight { number, request, .. }) = self.quorum_reads.in_flight() {
+            let silent = self.others().difference(request.answered);
+            turn.send(
+                silent,
+                PeerMessage::HighWaterAsk { nonce: (self.incarnation, *number), prefix: self.log.prefix() },
+            );
+        }
+    }
+
+    /// Falls back to leader reads for all reads that have waited since before `time`.
+    pub(crate) fn give_up_quorum_reads(&mut self, turn: &mut Turn, time: Time) {
+        for read in self.quorum_reads.take_older_than(time) {
+            self.read(turn, read);
+        }
+    }
+}

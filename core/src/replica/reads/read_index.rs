@@ -1,0 +1,280 @@
+//! Read index at a follower: the follower serves linearizable reads by asking the leader for an index (`ReadIndexAsk`,
+//! `ReadIndex`).
+//!
+//! Unless it redirects them, and always for local clients ([`ConnectionId::is_local`]), a follower also accepts
+//! reads that are meant for the leader. The follower asks the leader which index these reads must see, executes
+//! the log up to that index, and evaluates the reads on its own state. So a client that can reach only one member
+//! is served, and the leader sends an index instead of an evaluated answer.
+//!
+//! # Why this is linearizable
+//! The leader treats the request like a read of its own ([`super`]). It picks an index, and answers once a phase
+//! 2 quorum has acknowledged a heartbeat round that started after the request arrived, or at once while it holds a
+//! lease. So that index covers every write that was acknowledged, or seen by any read, before the request arrived. All
+//! reads that wait for the answer arrived before the request was sent:
+//! - reads that arrive while a request is in progress wait for the next one (H14);
+//! - an answer identifies its request and the asking incarnation, so an answer to an earlier request or to an earlier
+//!   incarnation is ignored. A request may be sent several times; any copy may be answered, because all of them left
+//!   after the reads had arrived.
+//!
+//! So the follower has executed everything that such a read must see before it evaluates the read. The follower
+//! executes only chosen batches, no matter which node leads by then. So the index stays valid even if the follower
+//! promises a higher view, or if the leader is deposed.
+//!
+//! # Without a round
+//! The request carries the follower's promise. If that is the leader's view, and the two members are a phase 2 quorum,
+//! the leader answers at once. That halves the latency in a cluster of three. A round would prove no more: each of the
+//! two had promised no higher view at some moment after the reads arrived, and every phase 1 quorum contains one of
+//! them. So no later leader existed when the reads arrived. This is a fact about the past, so it holds however late or
+//! often the request arrives. A crash does not matter either: a promise counts for a candidate only once it is durable.
+//! The request confirms no other reads, because the leader does not know when it was sent.
+//!
+//! # Why it is live
+//! A leader that steps down tells every waiting follower. A node that is asked but does not lead says so at once. A
+//! request is repeated until it is answered. After an election timeout, or when this replica learns of another view,
+//! the request's reads are refused with a referral to the leader; a read can always be refused safely. Reads that have
+//! their index are refused too if that index is not applied within an election timeout: with delegates, the index may
+//! belong to a proposal that is never chosen.
+//!
+//! # What it costs
+//! The leader keeps only the newest request of each member. At the follower, the usual limit on waiting reads applies.
+//! Without `explicit_commit`, a read that needs no round still waits at the follower until the next batch or heartbeat
+//! tells the follower what is committed.
+
+use super::{
+    Read,
+    pending_reads::{InFlight, PendingReads},
+    refuse_read,
+};
+use crate::{
+    ids::{ConnectionId, Incarnation, Index, NodeId, NodeSet, View},
+    interface::{Ignored, Note},
+    message::{PeerMessage, Prefix, Refusal},
+    replica::{Replica, Role, turn::Turn},
+    time::Time,
+};
+use alloc::{collections::BTreeMap, vec::Vec};
+
+/// Read index requests: the ones that this replica sends as a follower, and the ones that it receives as the leader.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReadIndexRequests {
+    /// This replica's pending reads. The `NodeId` is the leader that was asked for their read index.
+    pub(crate) reads: PendingReads<NodeId>,
+    /// At a leader: the newest request of each follower.
+    follower_requests: BTreeMap<NodeId, FollowerRequest>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct FollowerRequest {
+    nonce: (Incarnation, u64),
+    /// The heartbeat round that will confirm the request, and the read index assigned to it; `None` until that round
+    /// starts.
+    confirmation: Option<(u64, Index)>,
+}
+
+impl ReadIndexRequests {
+    /// Removes and returns the reads of one answered request whose index has been applied.
+    pub(crate) fn take_ready(&mut self, applied: Index) -> Option<Vec<Read>> {
+        self.reads.take_ready(applied)
+    }
+
+    /// Drops the reads of a closed connection.
+    pub(crate) fn forget(&mut self, connection: ConnectionId) {
+        self.reads.forget(connection);
+    }
+
+    /// Refuses the reads that have no index yet, because the node that was asked no longer leads.
+    pub(crate) fn refuse_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
+        for read in self.reads.take_unanswered() {
+            refuse_read(turn, &read, Refusal::NotLeader { leader });
+        }
+    }
+
+    /// Raises the request counter to at least `number`.
+    pub(crate) fn raise_counter_to(&mut self, number: u64) {
+        self.reads.raise_counter_to(number);
+    }
+
+    /// Discards all read indexes, because the epoch is over. Both this replica's own reads and its followers' requests
+    /// need a new index.
+    pub(crate) fn end_epoch(&mut self) {
+        self.reads.ask_again();
+        self.confirm_again();
+    }
+
+    // ---- The leader's side.
+
+    /// Tells every waiting follower that this node does not lead.
+    pub(crate) fn refuse_followers(&mut self, turn: &mut Turn) {
+        for (node, request) in core::mem::take(&mut self.follower_requests) {
+            turn.send(
+                NodeSet::only(node),
+                PeerMessage::ReadIndex {
+                    nonce: request.nonce,
+                    index: None,
+                    time: Time::ZERO,
+                    prefix: Default::default(),
+                },
+            );
+        }
+    }
+
+    /// Moves all followers' requests to the next heartbeat round, because the leader moves to a new view.
+    pub(crate) fn confirm_again(&mut self) {
+        self.follower_requests.values_mut().for_each(|request| request.confirmation = None);
+    }
+
+    /// Whether a new heartbeat round is needed: there are requests, and no round has started for any of them.
+    pub(crate) fn wants_round(&self) -> bool {
+        !self.follower_requests.is_empty()
+            && self.follower_requests.values().all(|request| request.confirmation.is_none())
+    }
+
+    /// Assigns a heartbeat round that is starting, and its read index, to every request that has no round yet.
+    pub(crate) fn begin_round(&mut self, round: u64, index: Index) {
+        for request in self.follower_requests.values_mut() {
+            request.confirmation.get_or_insert((round, index));
+        }
+    }
+
+    /// Answers the requests whose round a phase 2 quorum has acknowledged.
+    pub(crate) fn confirm(&mut self, turn: &mut Turn, time: Time, prefix: Prefix, by_quorum: impl Fn(u64) -> bool) {
+        self.follower_requests.retain(|node, request| {
+            let Some((_, index)) = request.confirmation.filter(|(round, _)| by_quorum(*round)) else { return true };
+            answer(turn, *node, request.nonce, index, time, prefix);
+            false
+        });
+    }
+}
+
+fn answer(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), index: Index, time: Time, prefix: Prefix) {
+    turn.note(Note::ReadIndexAnswered { to, index });
+    turn.send(NodeSet::only(to), PeerMessage::ReadIndex { nonce, index: Some(index), time, prefix });
+}
+
+impl Replica {
+    // ---- The follower.
+
+    /// Accepts, on a follower, a read that is meant for the leader. Gives the read back if this replica does not
+    /// serve such reads.
+    pub(crate) fn read_at_follower(&mut self, turn: &mut Turn, read: Read) -> Option<Read> {
+        if !self.forwards_for(read.connection) || self.forwards_to().is_none() {
+            return Some(read);
+        }
+        if self.is_read_queue_full(&read, self.index_requests.reads.len()) {
+            refuse_read(turn, &read, Refusal::OVERLOADED);
+        } else {
+            self.index_requests.reads.push(read);
+        }
+        None
+    }
+
+    pub(crate) fn wants_read_index(&self) -> bool {
+        self.index_requests.reads.wants_request() && !self.is_between_epochs()
+    }
+
+    /// Asks the leader for one read index for all reads that have arrived.
+    pub(crate) fn request_read_index(&mut self, turn: &mut Turn) {
+        if !self.index_requests.reads.has_unanswered() {
+            return;
+        }
+        let Some(leader) = self.forwards_to() else {
+            return self.index_requests.refuse_all(turn, self.followed_leader.filter(|leader| *leader != self.me));
+        };
+        if self.wants_read_index() {
+            let number = self.index_requests.reads.ask(leader, turn.now);
+            turn.send(NodeSet::only(leader), self.read_index_request(number));
+        }
+    }
+
+    /// A learner acknowledges nothing, because it may have the member id of a voter.
+    fn read_index_request(&self, number: u64) -> PeerMessage {
+        let promised = if self.links.votes() { self.promised } else { View::ZERO };
+        PeerMessage::ReadIndexAsk { nonce: (self.sender_incarnation(), number), promised, prefix: self.log.prefix() }
+    }
+
+    pub(crate) fn read_index_received(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        nonce: (Incarnation, u64),
+        index: Option<Index>,
+        time: Time,
+    ) {
+        let incarnation = self.sender_incarnation();
+        let matches_request =
+            |in_flight: &InFlight<NodeId>| nonce == (incarnation, in_flight.number) && in_flight.request == from;
+        if !self.index_requests.reads.in_flight().is_some_and(matches_request) {
+            return turn.ignore(Ignored::Unasked);
+        }
+        self.leader_time = time;
+        match index {
+            Some(index) => self.index_requests.reads.answer(index),
+            // The sender does not lead, and may not know the new leader. Clients are not referred back to the sender.
+            None => {
+                let leader = self.followed_leader.filter(|leader| *leader != self.me && *leader != from);
+                let reads = self.index_requests.reads.cancel_request();
+                reads.iter().for_each(|read| refuse_read(turn, read, Refusal::NotLeader { leader }));
+            }
+        }
+    }
+
+    /// The cut-off for timeouts: reads whose request was sent before the returned time have timed out. Between two
+    /// epochs all reads time out at once, because no request is sent then, and a slow disk may delay the next epoch for
+    /// a long time.
+    pub(crate) fn reads_late_before(&self, now: Time) -> Time {
+        if self.is_between_epochs() { Time::NEVER } else { now - self.timeout() }
+    }
+
+    /// Retries an unanswered request, and refuses reads that have timed out.
+    pub(crate) fn retry_read_index(&mut self, turn: &mut Turn) {
+        self.give_up_read_index(turn, self.reads_late_before(turn.now));
+        if let Some(InFlight { number, request: leader, .. }) = self.index_requests.reads.in_flight() {
+            turn.send(NodeSet::only(*leader), self.read_index_request(*number));
+        }
+    }
+
+    /// Refuses the reads that have waited since before `time`; [`Time::NEVER`] refuses all.
+    pub(crate) fn give_up_read_index(&mut self, turn: &mut Turn, time: Time) {
+        let late = self.index_requests.reads.take_older_than(time);
+        let leader = self.followed_leader.filter(|leader| *leader != self.me);
+        late.iter().for_each(|read| refuse_read(turn, read, Refusal::NotLeader { leader }));
+    }
+
+    // ---- The leader.
+
+    pub(crate) fn read_index_requested(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        nonce: (Incarnation, u64),
+        promised: View,
+    ) {
+        if !matches!(self.role, Role::Leader(_)) {
+            return turn.send(
+                NodeSet::only(from),
+                PeerMessage::ReadIndex { nonce, index: None, time: Time::ZERO, prefix: Default::default() },
+            );
+        }
+        let is_duplicate =
+            self.index_requests.follower_requests.get(&from).is_some_and(|request| request.nonce >= nonce);
+        if is_duplicate {
+            return turn.ignore(Ignored::Duplicate);
+        }
+        let leader = self.role.leader();
+        let is_quorum = self.links.is_verified(from)
+            && self.configuration.quorums().has_phase2_quorum(NodeSet::only(from).with(self.me));
+        let confirmed = match is_quorum && promised == leader.view && leader.is_window_open && self.may_vote() {
+            true => Some(self.read_index(leader)),
+            false => self.lease_read_index(turn).inspect(|&index| turn.note(Note::LeaseRead { index })),
+        };
+        match confirmed {
+            Some(index) => {
+                self.index_requests.follower_requests.remove(&from);
+                answer(turn, from, nonce, index, leader.clock.read(turn.now), self.log.prefix());
+            }
+            None => {
+                _ = self.index_requests.follower_requests.insert(from, FollowerRequest { nonce, confirmation: None })
+            }
+        }
+    }
+}

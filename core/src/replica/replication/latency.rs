@@ -1,0 +1,193 @@
+//! Latency tracking of peers: which members are fast, and when a batch counts as late.
+//!
+//! A leader that sends each batch only to a quorum, or uses delegates, should pick the fast members. Heartbeats measure
+//! all members alike at no extra cost: they go to every member, and each acknowledgement identifies its heartbeat. So a
+//! slow member that is left out is still measured, and is used again once it has recovered.
+//!
+//! - *Round trip*: a measurement above the estimate replaces it at once, but a lower measurement reduces the estimate
+//!   by at most an eighth. So a member that was slow a moment ago is not trusted after one good answer, and the choice
+//!   of members does not flap. For an unanswered heartbeat, the time since it was sent counts as the round trip, so a
+//!   silent member is known to be slow.
+//! - *Lag*: the base-2 logarithm of how many times slower a member is than the fastest one. Differences below a factor
+//!   of two, or below a small fraction of the heartbeat interval, are ignored. A delay that hits all members alike,
+//!   such as a pause of the leader, favours none of them.
+//! - *Suspicion* covers delays that heartbeats do not show, such as a slow disk. A member that answered a request late
+//!   is ranked last for a while. After that, its answer to its next batch shows whether it is still slow.
+//! - *Retry timeout*: how long a batch may take before other members are asked. It is twice the recent latency of
+//!   batches, clamped to between one and two heartbeat intervals. A late batch is recorded with the time it has taken
+//!   so far. If only batches chosen in time were recorded, a cluster that became slower as a whole would permanently
+//!   consider every batch late.
+//!
+//! # Why it is safe
+//! This file does not decide whether a batch is chosen, which node leads, or what a read returns. It only decides which
+//! members are asked first. Every member's acceptance counts the same, and a late batch is eventually sent to all
+//! members. The state is volatile, is dropped when the view ends, and has one entry for each member.
+
+use crate::{
+    ids::{NodeId, NodeSet},
+    options::Options,
+    replica::retry_interval,
+    time::{Span, Time},
+};
+use alloc::collections::BTreeMap;
+
+/// The lag of a suspected member. It exceeds every measured lag.
+pub(crate) const SUSPECTED: u32 = u32::MAX;
+/// One measurement reduces an estimate by at most `1 / DECAY_DIVISOR` of its value.
+const DECAY_DIVISOR: u64 = 8;
+/// Round trips that differ by less than `1 / NOISE_DIVISOR` of a heartbeat interval count as equal.
+const NOISE_DIVISOR: u64 = 32;
+/// Duration of a suspicion, in election timeouts.
+const SUSPICION_TIMEOUTS: u64 = 2;
+
+/// The measurements of one leader or delegate in one view.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PeerLatency {
+    members: BTreeMap<NodeId, PeerStats>,
+    /// Recent latency of batches, from when a batch is first sent until it is chosen.
+    batch_latency: Option<Span>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct PeerStats {
+    /// The round (sequence number) of the earliest heartbeat that is still unanswered, and when it was sent.
+    unacked: Option<(u64, Time)>,
+    /// Estimated round trip of a heartbeat.
+    round_trip: Option<Span>,
+    suspected_until: Time,
+}
+
+impl PeerLatency {
+    // ---- Round trips.
+
+    /// Records that heartbeat `round` goes out to `others`.
+    pub(crate) fn heartbeat_sent(&mut self, others: NodeSet, round: u64, now: Time) {
+        for node in others.iter() {
+            self.members.entry(node).or_default().unacked.get_or_insert((round, now));
+        }
+    }
+
+    /// Records that `node` acknowledged heartbeat `round`. If an earlier heartbeat is still unanswered, no round trip
+    /// is measured, because only the sending time of the earliest unanswered heartbeat is kept.
+    pub(crate) fn heartbeat_acked(&mut self, node: NodeId, round: u64, now: Time) {
+        let Some(member) = self.members.get_mut(&node) else { return };
+        if let Some((oldest, sent_at)) = member.unacked.take_if(|(oldest, _)| *oldest <= round)
+            && oldest == round
+        {
+            member.round_trip = Some(updated_estimate(member.round_trip, now.since(sent_at)));
+        }
+    }
+
+    /// The base-2 logarithm of how many times slower `node` is than the fastest member; [`SUSPECTED`] if it is
+    /// suspected.
+    pub(crate) fn lag(&self, node: NodeId, now: Time, options: &Options) -> u32 {
+        let Some(member) = self.members.get(&node) else { return 0 };
+        if now < member.suspected_until {
+            return SUSPECTED;
+        }
+        let Some(fastest) = self.members.values().filter_map(|member| member.round_trip).min() else { return 0 };
+        let unacked_for = member.unacked.map_or(Span::ZERO, |(_, sent_at)| now.since(sent_at));
+        let noise = (options.heartbeat.0 / NOISE_DIVISOR).max(1);
+        let round_trip = member.round_trip.unwrap_or(Span::ZERO).max(unacked_for).0.saturating_add(noise);
+        (round_trip / fastest.0.saturating_add(noise)).checked_ilog2().unwrap_or(0)
+    }
+
+    // ---- Suspicion.
+
+    /// Suspects `node`, because it has not answered a request in time.
+    pub(crate) fn suspect(&mut self, node: NodeId, now: Time, options: &Options) {
+        self.members.entry(node).or_default().suspected_until =
+            now + options.election_timeout.times(SUSPICION_TIMEOUTS);
+    }
+
+    // ---- Retry timeout.
+
+    /// Records that a batch was chosen `span` after it was first sent.
+    pub(crate) fn chosen_within(&mut self, span: Span) {
+        self.batch_latency = Some(updated_estimate(self.batch_latency, span));
+    }
+
+    /// Records that a batch was not chosen within `span`.
+    pub(crate) fn late_after(&mut self, span: Span) {
+        self.batch_latency = self.batch_latency.max(Some(span));
+    }
+
+    /// How long a batch may take before other members are asked.
+    pub(crate) fn retry_timeout(&self, options: &Options) -> Span {
+        let timeout_max = retry_interval(options);
+        self.batch_latency.map_or(timeout_max, |latency| latency.times(2).clamp(options.heartbeat, timeout_max))
+    }
+}
+
+/// The new estimate, given the `previous` estimate and one more measurement.
+fn updated_estimate(previous: Option<Span>, measured: Span) -> Span {
+    previous.map_or(measured, |previous| measured.max(Span(previous.0 - previous.0 / DECAY_DIVISOR)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const N1: NodeId = NodeId(1);
+    const N2: NodeId = NodeId(2);
+
+    fn at(millis: u64) -> Time {
+        Time::ZERO + Span::millis(millis)
+    }
+
+    /// Sends heartbeats every 200 ms, starting with round `first`. N1 answers after 20 ms, N2 after `n2_millis`.
+    fn run_heartbeats(latency: &mut PeerLatency, first: u64, rounds: u64, n2_millis: u64) {
+        for round in first..first + rounds {
+            let others = [N1, N2].into_iter().collect();
+            latency.heartbeat_sent(others, round, at(200 * round));
+            latency.heartbeat_acked(N1, round, at(200 * round + 20));
+            latency.heartbeat_acked(N2, round, at(200 * round + n2_millis));
+        }
+    }
+
+    fn lags(latency: &PeerLatency, millis: u64) -> [u32; 2] {
+        [N1, N2].map(|node| latency.lag(node, at(millis), &Options::default()))
+    }
+
+    #[test]
+    fn lag_decays_slowly_after_slow_ack() {
+        let mut latency = PeerLatency::default();
+        assert_eq!(lags(&latency, 0), [0, 0]);
+        run_heartbeats(&mut latency, 1, 3, 25);
+        assert_eq!(lags(&latency, 700), [0, 0]);
+        run_heartbeats(&mut latency, 4, 1, 180);
+        assert_eq!(lags(&latency, 980), [0, 3]);
+        run_heartbeats(&mut latency, 5, 4, 20);
+        assert_eq!(lags(&latency, 1780), [0, 2]);
+        run_heartbeats(&mut latency, 9, 9, 20);
+        assert_eq!(lags(&latency, 3580), [0, 0]);
+    }
+
+    #[test]
+    fn lag_counts_unacked_heartbeats_but_not_common_delay() {
+        let mut latency = PeerLatency::default();
+        run_heartbeats(&mut latency, 1, 2, 20);
+        latency.heartbeat_sent([N1, N2].into_iter().collect(), 3, at(600));
+        assert_eq!(lags(&latency, 640), [0, 0]);
+        assert_eq!(lags(&latency, 660), [1, 1]);
+        latency.heartbeat_acked(N1, 3, at(661));
+        assert_eq!(lags(&latency, 750), [1, 2]);
+        // The answer to a later heartbeat ends the wait, but does not measure a round trip.
+        latency.heartbeat_acked(N2, 4, at(800));
+        assert_eq!(lags(&latency, 2000), [1, 0]);
+    }
+
+    #[test]
+    fn retry_timeout_is_twice_the_latency_within_bounds() {
+        let (mut latency, options) = (PeerLatency::default(), Options::default());
+        assert_eq!(latency.retry_timeout(&options), Span::millis(100));
+        latency.chosen_within(Span::millis(3));
+        assert_eq!(latency.retry_timeout(&options), Span::millis(50));
+        latency.chosen_within(Span::millis(40));
+        assert_eq!(latency.retry_timeout(&options), Span::millis(80));
+        latency.chosen_within(Span::millis(3));
+        assert_eq!(latency.retry_timeout(&options), Span::millis(70));
+        latency.late_after(Span::millis(70));
+        assert_eq!(latency.retry_timeout(&options), Span::millis(100));
+    }
+}

@@ -1,0 +1,479 @@
+//! Phase 2: storing a batch at a phase 2 quorum (`Accept`, `Accepted`).
+//!
+//! A replica accepts a batch only if the batch's view is not below the replica's promise. Promise and entry are durable
+//! before `Accepted` is sent. Each member's acceptance counts once for one (view, index, digest): an acceptance of
+//! another view, index or batch is a vote for something else. The batch is retransmitted to members that have not
+//! answered. A repeated `Accept` is answered again but not stored again. The leader sends before its own disk has
+//! synced. The leader's own acceptance, like every other, counts only once it is durable. Sending early is safe: if the
+//! leader crashes before the sync, nobody proposes in its view again.
+//!
+//! # Large batches
+//! A [large](crate::batch::LARGE_PAYLOAD_BYTES) batch is retransmitted by its digest (`AcceptDigest`), and a new leader
+//! proposes a recovered large batch by its digest too. A member that holds a batch with that digest at that index
+//! accepts it, exactly as if the batch itself had been sent: the digest identifies the batch everywhere in this
+//! protocol. Any other member answers `Missing`, and gets the batch. `AcceptDigest` is queued behind earlier copies of
+//! the batch, so the batch is sent again only if it was lost.
+//!
+//! # Slow followers
+//! The leader skips a follower that is behind the quorum and has a full [send window](crate::flow_control::send_window). Such a
+//! follower gets only one retransmission per heartbeat interval, and the follower's answer opens the send window again.
+//! So the leader's queue for this follower stays short, and the follower can vote soon if its vote is needed. The
+//! follower fetches the batches that were chosen without it.
+//!
+//! The *coordinator* of an index is the member that runs phase 2 for it: the leader or a delegate. This file covers the
+//! case in which the leader is the coordinator. [`delegation`] covers delegates, and how the leader picks one.
+
+pub(crate) mod delegation;
+pub(crate) mod latency;
+pub(crate) mod proposals;
+
+use super::{
+    Replica, Role,
+    leader::Leader,
+    retry_interval,
+    turn::{Effect, Turn},
+};
+use crate::{
+    batch::Batch,
+    flow_control::send_window::{Path, SendWindow},
+    ids::{Digest, Index, NodeId, NodeSet, View},
+    interface::{Fault, Ignored, Learned, Note},
+    journal::Record,
+    limits::Limit,
+    log::Diverged,
+    message::{AcceptDigest, PeerMessage},
+    options::Options,
+    time::{Span, Time},
+};
+use alloc::{boxed::Box, vec::Vec};
+
+/// The retry interval doubles up to this many times, but not beyond an election timeout: a follower that hears
+/// heartbeats must not wait longer than that for the entries.
+const BACKOFF_DOUBLINGS_MAX: u32 = 4;
+
+/// The batches in flight to one follower.
+#[derive(Clone, Debug)]
+pub(crate) struct Inflights {
+    /// The follower's send window, in which each batch is identified by its log index.
+    pub(crate) window: SendWindow,
+    /// When the leader last sent a retransmission to this follower while skipping it.
+    retransmitted: Time,
+}
+
+/// Whether it is time to retransmit a message that was last sent at `sent` and has been resent `resent` times. The
+/// first retransmission comes after `retry_timeout`.
+pub(crate) fn is_late(now: Time, sent: Time, resent: u32, retry_timeout: Span, options: &Options) -> bool {
+    let interval = retry_interval(options);
+    let wait = interval.times(1 << resent.min(BACKOFF_DOUBLINGS_MAX)).min(options.election_timeout.max(interval));
+    now.since(sent) >= if resent == 0 { retry_timeout } else { wait }
+}
+
+/// The content of an `Accept` message.
+pub(crate) struct Accept {
+    pub(crate) view: View,
+    pub(crate) index: Index,
+    pub(crate) batch: Batch,
+    pub(crate) commit_index: Index,
+    pub(crate) coordinator: NodeId,
+}
+
+impl Accept {
+    fn message(self) -> PeerMessage {
+        let Accept { view, index, batch, commit_index, coordinator } = self;
+        PeerMessage::Accept { view, index, batch, commit_index, coordinator }
+    }
+
+    /// The message to retransmit to receivers that may already have the batch. `attempt` is how often the proposal
+    /// has been retransmitted; 0 if this message takes the place of the first `Accept`.
+    pub(crate) fn retransmission(self, attempt: u32) -> PeerMessage {
+        if !self.batch.is_large() {
+            return self.message();
+        }
+        let Accept { view, index, batch, commit_index, .. } = self;
+        PeerMessage::AcceptDigest(Box::new(AcceptDigest { view, index, digest: batch.digest(), commit_index, attempt }))
+    }
+}
+
+impl Replica {
+    // ---- The leader.
+
+    /// Proposes a batch of the recovered range (the indexes whose batches phase 1 has determined) in this leader's own
+    /// view.
+    pub(crate) fn propose_recovered(&mut self, turn: &mut Turn, index: Index, batch: Batch) {
+        let leader = self.role.leader();
+        assert!(
+            index == leader.window.next() && index <= leader.recovered_until,
+            "the recovered range is proposed in index order"
+        );
+        self.propose(turn, batch, true, None);
+    }
+
+    /// Adds an already committed batch of the recovered range to the window. Such a batch needs no vote.
+    pub(crate) fn keep_recovered(&mut self, now: Time, batch: &Batch) {
+        let leader = self.role.leader_mut();
+        let index = leader.window.next();
+        leader.window.push(batch.digest(), now, self.me, None);
+        leader.window.choose(index);
+    }
+
+    /// Proposes `batch` at the next index: stores it here, and sends it to the acceptors or to a delegate. `origin` is
+    /// the follower that forwarded the batch's commands.
+    pub(crate) fn propose(&mut self, turn: &mut Turn, batch: Batch, recovered: bool, origin: Option<NodeId>) {
+        let commit_index = self.advertised_commit_index();
+        let coordinator = if recovered { self.me } else { self.next_coordinator(turn.now, origin) };
+        let leader = self.role.leader();
+        let (view, index) = (leader.view, leader.window.next());
+        let digest = batch.digest();
+        let is_coordinator = coordinator == self.me;
+        let targets = if is_coordinator { self.initial_acceptors(turn.now, NodeSet::only(self.me)) } else { None };
+        // If the origin had to fetch the batch, it might get a snapshot instead, and could not answer its client.
+        let targets = targets.map(|targets| targets.union(self.others().intersection(origin.into_iter().collect())));
+        let leader = self.role.leader_mut();
+        leader.window.push(digest, turn.now, coordinator, targets);
+        turn.note(Note::Proposed { view, index, digest, recovered });
+        if is_coordinator {
+            let acceptors = targets.unwrap_or(self.others());
+            let (with_batch, with_digest) = match recovered {
+                true if batch.is_large() => (NodeSet::EMPTY, acceptors),
+                true => (acceptors, NodeSet::EMPTY),
+                false => self.reserve_inflight(turn.now, acceptors, index, &batch),
+            };
+            let accept = || Accept { view, index, batch: batch.clone(), commit_index, coordinator };
+            turn.send_with(with_batch, || accept().message());
+            turn.send_with(with_digest, || accept().retransmission(0));
+            if targets.is_none() {
+                self.role.leader_mut().unannounced.retain(|(chosen, _)| *chosen > commit_index);
+            }
+        } else {
+            turn.send(
+                NodeSet::only(coordinator),
+                PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index },
+            );
+        }
+        if targets.is_some() || !is_coordinator {
+            self.arm_overdue_timer(turn.now);
+        }
+        self.store(turn, view, index, batch, coordinator);
+    }
+
+    /// Returns two subsets of `acceptors`. Members of the first have room for the batch in their send window, and the
+    /// batch now counts as in flight to them. Members of the second would be skipped, but are due for their one
+    /// retransmission per heartbeat interval.
+    #[inline]
+    fn reserve_inflight(&mut self, now: Time, acceptors: NodeSet, index: Index, batch: &Batch) -> (NodeSet, NodeSet) {
+        let Options { heartbeat, election_timeout: timeout, link_bytes, .. } = self.options;
+        // A follower that has merely missed the sync which the quorum caught is not behind.
+        let lag_min = self.requests.backlog.window().base().times(3);
+        let (commit_index, Leader { inflights, acks, .. }) = (self.log.commit_index(), self.role.leader_mut());
+        let (mut with_batch, mut with_digest) = (NodeSet::EMPTY, NodeSet::EMPTY);
+        for peer in acceptors.iter() {
+            let Inflights { window, retransmitted } = inflights.entry(peer).or_insert_with(|| Inflights {
+                window: SendWindow::new(Path::Commit, Span(timeout.0 / 2), timeout, link_bytes as u64 / 2),
+                retransmitted: Time::ZERO,
+            });
+            let is_full = window.in_flight() >= window.capacity();
+            let is_behind = is_full
+                && window.oldest_age(now) >= lag_min
+                && window.oldest().is_some_and(|oldest| oldest <= commit_index.0);
+            // A follower that waits for a snapshot cannot execute batches yet, so skip large batches, to keep the
+            // follower's link free for the snapshot.
+            let lacks_state = batch.is_large() && acks.get(&peer).is_some_and(|ack| ack.lacks_state);
+            if !is_behind && !lacks_state {
+                window.send(now, index.0, batch.bytes().len() as u64);
+                with_batch.insert(peer);
+            } else if now.since(*retransmitted) >= heartbeat {
+                *retransmitted = now;
+                with_digest.insert(peer);
+            }
+        }
+        (with_batch, with_digest)
+    }
+
+    /// Handles the answer of a member that lacks the batch of a proposal.
+    pub(crate) fn missing_received(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, attempt: u32) {
+        let commit_index = self.advertised_commit_index();
+        let leader = match &mut self.role {
+            Role::Leader(leader) if leader.view == view => leader,
+            _ => return self.delegated_missing(turn, from, view, index, attempt),
+        };
+        leader.acknowledge(turn.now, from, index);
+        let slot = leader.window.get_mut(index).filter(|slot| !slot.chosen && !slot.accepted.contains(from));
+        if !slot.is_some_and(|slot| slot.copies.grant(from, attempt, slot.resent)) {
+            return turn.ignore(Ignored::Duplicate);
+        }
+        let accept =
+            Accept { view, index, batch: self.log.accepted_batch(index).clone(), commit_index, coordinator: self.me };
+        turn.send(NodeSet::only(from), accept.message());
+    }
+
+    pub(crate) fn accepted_received(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        view: View,
+        index: Index,
+        digest: Digest,
+    ) {
+        let leader = match &mut self.role {
+            Role::Leader(leader) if leader.view == view => leader,
+            _ => return self.delegated_accepted(turn, from, view, index, digest),
+        };
+        leader.acknowledge(turn.now, from, index);
+        let Some(slot) = leader.window.get_mut(index) else {
+            return turn.ignore(Ignored::NotProposed);
+        };
+        let is_new = slot.digest == digest && slot.accepted.insert(from);
+        if !is_new || slot.chosen {
+            return turn.ignore(Ignored::Duplicate);
+        }
+        if !self.configuration.quorums().has_phase2_quorum(slot.accepted) {
+            return;
+        }
+        slot.chosen = true;
+        if self.options.selects_members_by_latency() && slot.is_first_try() {
+            leader.latency.chosen_within(turn.now.since(slot.sent));
+        }
+        turn.note(Note::Chosen { view, index, digest });
+        if self.options.explicit_commit {
+            leader.unannounced.push((index, digest));
+        }
+        self.commit(turn, index, Learned::Counted);
+    }
+
+    pub(crate) fn wants_to_announce(&self) -> bool {
+        matches!(&self.role, Role::Leader(leader) if !leader.unannounced.is_empty())
+    }
+
+    /// Tells the others what was chosen in this turn. A chosen batch stays chosen in every later view, so the
+    /// message is safe however late or often it arrives. If it is lost, the next heartbeat has the commit index.
+    pub(crate) fn announce_chosen(&mut self, turn: &mut Turn) {
+        let others = self.others().union(self.links.learner_ids());
+        let Leader { view, unannounced, .. } = self.role.leader_mut();
+        for (index, digest) in unannounced.drain(..) {
+            turn.send_with(others, || PeerMessage::Chosen { view: *view, index, digest });
+        }
+    }
+
+    /// Retransmits late proposals. A delegated proposal goes to another delegate; a proposal that the leader runs
+    /// itself goes to every member that has not answered.
+    pub(crate) fn retry_proposals(&mut self, turn: &mut Turn) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        let (me, options) = (self.me, &self.options);
+        let (retry_timeout, interval) = (leader.latency.retry_timeout(options), retry_interval(options));
+        let late = leader.window.unchosen().filter(|(_, slot)| {
+            let retry_timeout = if slot.targets.is_some() || slot.coordinator != me { retry_timeout } else { interval };
+            is_late(turn.now, slot.sent, slot.resent, retry_timeout, options)
+        });
+        let late: Vec<Index> = late.map(|(index, _)| index).take(options.limits.resend_proposals).collect();
+        turn.at_limit(Limit::ResendProposals, late.len() == options.limits.resend_proposals);
+        for index in late {
+            let leader = self.role.leader();
+            let coordinator = leader.window.at(index).expect("a late batch is in flight").coordinator;
+            if coordinator == self.me { self.resend(turn, index) } else { self.reassign(turn, index, coordinator) }
+        }
+    }
+
+    /// Sends one of the leader's own proposals to every member that has not accepted it.
+    fn resend(&mut self, turn: &mut Turn, index: Index) {
+        let (me, others, commit_index) = (self.me, self.others(), self.advertised_commit_index());
+        let batch = self.log.accepted_batch(index).clone();
+        let leader = self.role.leader_mut();
+        let slot = leader.window.get_mut(index).expect("a late batch is in flight");
+        assert!(batch.digest() == slot.digest, "a leader's own proposal stays in its log while it leads");
+        if let Some(targets) = slot.targets.filter(|_| slot.resent == 0) {
+            turn.note(Note::Widened { index });
+            leader.latency.late_after(turn.now.since(slot.sent));
+            for late in targets.difference(slot.accepted).iter() {
+                leader.latency.suspect(late, turn.now, &self.options);
+            }
+        }
+        (slot.sent, slot.resent) = (turn.now, slot.resent + 1);
+        turn.note(Note::Retransmitted { index });
+        let accept = Accept { view: leader.view, index, batch, commit_index, coordinator: me };
+        turn.send(others.difference(slot.accepted), accept.retransmission(slot.resent));
+    }
+
+    /// Reassigns a proposal from the delegate `late` to another delegate, or to the leader itself.
+    fn reassign(&mut self, turn: &mut Turn, index: Index, late: NodeId) {
+        let commit_index = self.advertised_commit_index();
+        let batch = self.log.accepted_batch(index).clone();
+        let leader = self.role.leader_mut();
+        let slot = leader.window.at(index).expect("a late batch is in flight");
+        leader.latency.late_after(turn.now.since(slot.sent));
+        leader.latency.suspect(late, turn.now, &self.options);
+        let (view, tried) = (leader.view, leader.window.mark_delegate_late(index, late, turn.now));
+        // Another delegate would need another copy of a large batch, and the first delegate may only be slow.
+        let next = if batch.is_large() { self.me } else { self.replacement_coordinator(turn.now, tried) };
+        turn.note(Note::Reassigned { index, from: late, to: next });
+        let leader = self.role.leader_mut();
+        leader.window.get_mut(index).expect("a late batch is in flight").coordinator = next;
+        if next == self.me {
+            self.resend(turn, index);
+        } else {
+            turn.send(NodeSet::only(next), PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index });
+        }
+        // From now on the leader's own acceptance is counted by the new coordinator.
+        self.store(turn, view, index, batch, next);
+    }
+
+    // ---- The acceptor.
+
+    pub(crate) fn accept_received(&mut self, turn: &mut Turn, from: NodeId, accept: Accept) {
+        let Accept { view, index, batch, commit_index, coordinator } = accept;
+        if coordinator != from {
+            return turn.ignore(Ignored::Impostor);
+        }
+        if self.admit_proposal(turn, from, view, index, commit_index) {
+            self.detect_unheard_acceptance(turn, from, view, index);
+            self.store(turn, view, index, batch, coordinator);
+            self.learn_commit_index(turn, view, commit_index);
+        }
+    }
+
+    pub(crate) fn accept_digest_received(&mut self, turn: &mut Turn, from: NodeId, accept: AcceptDigest) {
+        let AcceptDigest { view, index, digest, commit_index, attempt } = accept;
+        if !self.admit_proposal(turn, from, view, index, commit_index) {
+            return;
+        }
+        self.detect_unheard_acceptance(turn, from, view, index);
+        match self.log.find(index, digest) {
+            Some(batch) => self.store(turn, view, index, batch.clone(), from),
+            None => {
+                // The answer is queued behind the earlier acceptances, which wait for the disk. So the answer also
+                // tells the sender how far this node's disk has progressed.
+                let message = Box::new(PeerMessage::Missing { view, index, attempt });
+                self.withheld.push(turn.journal, || Effect::Send { to: from, message });
+            }
+        }
+        self.learn_commit_index(turn, view, commit_index);
+    }
+
+    /// Whether a proposal of `view`, sent by `from`, may be accepted now.
+    #[inline]
+    pub(crate) fn admit_proposal(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        view: View,
+        index: Index,
+        commit_index: Index,
+    ) -> bool {
+        // A higher view is refused if this node is its leader: a delegate's message must never make a node promise one
+        // of the node's own views.
+        let is_view_acceptable = view == self.promised || view > self.promised && view.node != self.me;
+        let is_within_gap = self.log.is_within_gap(index, self.gap_max());
+        let is_in_range = is_within_gap && index > self.log.base() && !self.is_too_far_behind(turn, index);
+        if !is_view_acceptable || !is_in_range || self.is_disk_behind(turn, view, index, commit_index) {
+            self.decline_proposal(turn, from, view, index, commit_index);
+            return false;
+        }
+        self.observe_view(turn, from, view);
+        self.start_stall_timer(turn.now, view, index);
+        true
+    }
+
+    /// Whether the disk is so far behind that the proposal at `index` may not be accepted.
+    ///
+    /// A backlog of unwritten bytes is a reason to drop the proposal only if the cluster has moved on without this
+    /// node's votes. If the cluster has not moved on, the leader may be waiting for this vote. The leader would repeat
+    /// a dropped proposal only after a timeout, and the disk would be idle meanwhile. The backlog stays bounded,
+    /// because one leader has at most a window of uncommitted proposals.
+    #[inline]
+    fn is_disk_behind(&self, turn: &mut Turn, view: View, index: Index, commit_index: Index) -> bool {
+        let is_left_behind = || {
+            let committed = commit_index.max(self.log.commit_index()).max(index.minus(self.configuration.window()));
+            self.withheld.holds_outdated_acceptance(view, committed)
+        };
+        self.is_withheld_queue_full(turn) || self.is_backlogged(turn) && is_left_behind()
+    }
+
+    #[inline]
+    pub(crate) fn is_withheld_queue_full(&self, turn: &mut Turn) -> bool {
+        turn.at_limit(Limit::WithheldEffects, self.withheld.len() >= self.options.limits.withheld_effects)
+    }
+
+    /// Whether too many bytes are waiting for the disk.
+    #[inline]
+    pub(crate) fn is_backlogged(&self, turn: &mut Turn) -> bool {
+        turn.at_limit(Limit::DiskBacklogBytes, turn.journal.backlog() > self.options.limits.disk_backlog_bytes)
+    }
+
+    /// Answers a proposal that is not admitted, and learns from it whatever is safe to learn.
+    #[cold]
+    fn decline_proposal(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, commit_index: Index) {
+        if view < self.promised {
+            let promised = self.promised;
+            return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
+        }
+        if view > self.promised && view.node == self.me {
+            return turn.ignore(Ignored::Impostor);
+        }
+        let gap = self.gap_max();
+        let is_too_far_behind = index > self.log.base() && self.is_too_far_behind(turn, index);
+        if turn.at_limit(Limit::LogGapEntries, !self.log.is_within_gap(index, gap)) || is_too_far_behind {
+            self.observe_view(turn, from, view);
+            self.learn_commit_index(turn, view, commit_index);
+            // A new leader advertises no commit index, and may need this vote to commit its recovered range. No window
+            // is wider than `gap`, so every index up to `index - gap` is chosen.
+            let window = if is_too_far_behind { self.configuration.window() } else { gap as u64 };
+            self.commits.note_chosen(index.minus(window));
+            let needed = if self.is_gap_too_large(index) { index.minus(1) } else { Index::ZERO };
+            self.fetch_up_to(turn, view.node, needed.max(self.commits.highest_chosen()));
+            return turn.ignore(Ignored::OutOfRange);
+        }
+        if index <= self.log.base() {
+            // The index is already committed. This replica may be the only one from which the leader can still learn
+            // that, so offer the leader a snapshot.
+            self.observe_view(turn, from, view);
+            self.offer_snapshot(turn, view.node);
+            return turn.ignore(Ignored::Duplicate);
+        }
+        turn.ignore(Ignored::NotRunning);
+    }
+
+    /// Follows the leader of `view`, which is not below the promise.
+    pub(crate) fn follow_leader(&mut self, turn: &mut Turn, view: View) {
+        self.adopt_view(turn, view, Some(view.node));
+    }
+
+    /// Joins `view`, which is not below the promise. Only messages from the leader itself show that the leader is
+    /// alive; messages from its delegates do not.
+    pub(crate) fn observe_view(&mut self, turn: &mut Turn, from: NodeId, view: View) {
+        if from == view.node && !self.ignores_leader(view, turn.now) || view > self.promised {
+            self.follow_leader(turn, view);
+        }
+    }
+
+    /// Accepts a batch in memory and journals it. The acceptance is reported once it is durable.
+    pub(crate) fn store(&mut self, turn: &mut Turn, view: View, index: Index, batch: Batch, coordinator: NodeId) {
+        let digest = batch.digest();
+        let acceptance = match self.log.accept(view, index, batch.clone()) {
+            Ok(acceptance) => acceptance,
+            // A node's own proposal must not contradict its own log.
+            Err(diverged) if coordinator == self.me && view.node == self.me => {
+                return self.stop_on_divergence(diverged);
+            }
+            // A peer's proposal may contradict the log: the peer's view is outdated, and this replica has already
+            // fetched the batch that a later view has committed. That is no divergence, because a proposal is not a
+            // commit. The same holds if this replica is the peer's delegate.
+            Err(_) => return turn.ignore(Ignored::OldView),
+        };
+        if acceptance.needs_record {
+            turn.journal.append(Record::Accepted { view, index, batch });
+            if acceptance.repaired {
+                turn.note(Note::Repaired { index });
+            }
+            if acceptance.committed {
+                turn.note(Note::Committed { index, digest, how: Learned::Journal });
+            }
+        }
+        // Even a repeated proposal may bring back a spilled batch.
+        self.commit_if_covered(turn, view, index);
+        self.withheld.push(turn.journal, || Effect::Accepted { view, index, digest, coordinator });
+    }
+
+    /// Two different batches are committed at one index: stop the node before the difference spreads.
+    pub(crate) fn stop_on_divergence(&mut self, Diverged(index): Diverged) {
+        self.stop_with_fault(Fault::Divergence { index });
+    }
+}
