@@ -41,7 +41,7 @@ macro_rules! limits {
 }
 
 limits! {
-    /// Entries in one answer to `Fetch`, for each piece of its window.
+    /// Entries in one answer to `Fetch`, for each piece that it asks for.
     FetchEntries fetch_entries = 256;
     /// The same for payload bytes; the last entry may exceed the limit. The limit is small so that answers do not delay
     /// new commits on a thin link.
@@ -66,8 +66,8 @@ limits! {
     DiskBacklogBytes disk_backlog_bytes = 64 << 20;
     /// Log entries that are removed in one step.
     CompactEntries compact_entries = 4096;
-    /// Unacknowledged heartbeat rounds that a leader tracks. Further rounds do not renew the leader's lease.
-    LeaseRounds lease_rounds = 64;
+    /// Unacknowledged heartbeats that a leader tracks. Further ones do not renew the leader's lease.
+    LeaseHeartbeats lease_heartbeats = 64;
     /// Bytes of the commands that wait to be proposed. A limit on the number of commands alone would not bound
     /// memory.
     QueueBytes queue_bytes = 64 << 20;
@@ -84,8 +84,8 @@ limits! {
     ReadyReadBytes ready_read_bytes = 64 << 20;
     /// Bytes of the reads that are deferred for one slow client; the last read may exceed the limit.
     SlowClientBytes slow_client_bytes = 1 << 20;
-    /// The [work](crate::service::work) of one step for each of batches, reads and watches; the last item may exceed the limit.
-    /// It pays for sending 1 MiB, so the driver notices a slow client before too many results have piled up.
+    /// The [work](crate::service::work) of one step for each of batches, reads and watches; the last item may exceed
+    /// the limit. It pays for sending 1 MiB, so the driver notices a slow client before too many results have piled up.
     WorkPerStep work_per_step = 8 << 20;
     /// Bytes of events in one response; the events of the last revision may exceed the limit.
     WatchResponseBytes watch_response_bytes = 256 << 10;

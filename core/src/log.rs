@@ -3,9 +3,9 @@
 //! Everything up to the *base* is in a snapshot and compacted away. [`Log::at`] returns a blank entry there, so a
 //! caller must compare an index with the base before it concludes that nothing was accepted there.
 //!
-//! The oldest entries above the base may be [evicted](crate::replica::catch_up::eviction). [`Log::at`] shows such an entry as committed,
-//! without a batch. An entry above the commit index may be *spilled*: it has no batch either, but keeps its flags, and
-//! a promise reports its view and digest.
+//! The oldest entries above the base may be [evicted](crate::replica::catch_up::eviction). [`Log::at`] shows such an
+//! entry as committed, without a batch. An entry above the commit index may be *spilled*: it has no batch either, but
+//! keeps its flags, and a promise reports its view and digest.
 //!
 //! Invariants:
 //! - the base is not above the commit index;

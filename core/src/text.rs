@@ -7,7 +7,7 @@
 use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet},
     interface::{DiskAction, DiskResult, FileId, Ignored, Input, Learned, Note, Output, StepDown},
-    journal::{Extent, Fact, SnapshotSeal, extents},
+    journal::{Extent, Fact, SnapshotMeta, extents},
     message::{
         AcceptDigest, Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ForwardOutcome, Hello, PeerMessage,
         PeerStatus, Promise, PromiseEntry, ReadMode, RequestKey, Unknown,
@@ -135,11 +135,11 @@ impl<P: Display> Display for PeerMessage<P> {
                 write!(f, "Accepted {view} {index} {digest} incarnation={incarnation}")
             }
             PeerMessage::Chosen { view, index, digest } => write!(f, "Chosen {view} {index} {digest}"),
-            PeerMessage::Heartbeat { view, round, commit_index, .. } => {
-                write!(f, "Heartbeat {view} round={round} commit={commit_index}")
+            PeerMessage::Heartbeat { view, number, commit_index, .. } => {
+                write!(f, "Heartbeat {view} number={number} commit={commit_index}")
             }
-            PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint, .. } => {
-                write!(f, "HeartbeatAck {view} round={round}")?;
+            PeerMessage::HeartbeatAck { view, number, incomplete_until, checkpoint, .. } => {
+                write!(f, "HeartbeatAck {view} number={number}")?;
                 option(f, "incomplete_until", *incomplete_until)?;
                 checkpoint.iter().try_for_each(|state| write!(f, " state={:016x} at={}", state.1, state.0))
             }
@@ -184,10 +184,10 @@ impl<P: Display> Display for PeerMessage<P> {
                 option(f, "index", *index)
             }
             PeerMessage::SnapshotAsk { above } => write!(f, "SnapshotAsk above={above}"),
-            PeerMessage::SnapshotOffer { seal } => write!(f, "SnapshotOffer {seal}"),
-            PeerMessage::SnapshotAck { seal, next } => write!(f, "SnapshotAck {seal} next={next}"),
-            PeerMessage::SnapshotChunk { seal, number, data } => {
-                write!(f, "SnapshotChunk {seal} number={number} bytes={}", data.len())
+            PeerMessage::SnapshotOffer { meta } => write!(f, "SnapshotOffer {meta}"),
+            PeerMessage::SnapshotAck { meta, next } => write!(f, "SnapshotAck {meta} next={next}"),
+            PeerMessage::SnapshotChunk { meta, number, data } => {
+                write!(f, "SnapshotChunk {meta} number={number} bytes={}", data.len())
             }
             PeerMessage::Diverged { index, state_hash } => write!(f, "Diverged {index} state={state_hash:016x}"),
             PeerMessage::Launched(launch) => write!(f, "Launched machine={}", launch.machine),
@@ -229,7 +229,7 @@ impl Display for PeerStatus {
     }
 }
 
-impl Display for SnapshotSeal {
+impl Display for SnapshotMeta {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         write!(f, "{} blocks={}", self.index, self.blocks())
     }
@@ -369,7 +369,7 @@ impl Display for Admin {
                 flag(f, "force", *force)
             }
             Admin::Snapshot { above } => write!(f, "Snapshot above={above}"),
-            Admin::SnapshotBlock { seal, number } => write!(f, "SnapshotBlock snapshot={} number={number}", seal.index),
+            Admin::SnapshotBlock { meta, number } => write!(f, "SnapshotBlock snapshot={} number={number}", meta.index),
         }
     }
 }
@@ -407,7 +407,7 @@ impl<P: AsRef<[u8]>> Display for ClientResponse<P> {
             ClientResponse::Snapshot { tag, snapshot, written } => {
                 write!(f, "Snapshot tag={tag}")?;
                 match snapshot.as_deref() {
-                    Some(DurableSnapshot { seal, revision }) => write!(f, " {} revision={revision}", seal.index),
+                    Some(DurableSnapshot { meta, revision }) => write!(f, " {} revision={revision}", meta.index),
                     None => write!(f, " written={written}"),
                 }
             }
@@ -434,7 +434,7 @@ impl Display for Fact {
                 write!(f, "incarnation={} promised={}", identity.incarnation, identity.promised)?;
                 flag(f, "bootstrapped", identity.bootstrapped.is_some())
             }
-            Fact::Snapshot(seal) => write!(f, "snapshot={}", seal.index),
+            Fact::Snapshot(meta) => write!(f, "snapshot={}", meta.index),
         }
     }
 }

@@ -174,7 +174,7 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
                 nonce,
                 from: Index(1),
                 to: Index(9),
-                window: 1,
+                pieces: 1,
                 prefix: Default::default(),
             }]),
         ),

@@ -120,7 +120,7 @@ fn claimed_list_lengths_allocate_less_than_two_megabytes() {
 fn healthy_link_allocates_per_chunk() {
     let heartbeat = PeerMessage::Heartbeat {
         view: View { round: 1, node: NodeId(0) },
-        round: 1,
+        number: 1,
         commit_index: Index(1),
         prefix: Default::default(),
     };

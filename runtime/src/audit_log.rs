@@ -160,8 +160,8 @@ impl AuditLog {
     /// Whether a request continues a backup download that the audit log already shows. The block number alone does not
     /// tell, because a client may begin with any block.
     fn continues_download(&mut self, caller: &Caller, request: &Admin) -> bool {
-        let Admin::SnapshotBlock { seal, number } = request else { return false };
-        let download = (caller.clone(), seal.index);
+        let Admin::SnapshotBlock { meta, number } = request else { return false };
+        let download = (caller.clone(), meta.index);
         if self.downloads.contains(&download) {
             return *number > 0;
         }

@@ -463,8 +463,8 @@ impl<S: Service> EventLoop<S> {
             if let Output::Reply { connection, response } = &output {
                 self.meter.count_response(now, *connection, response, |tag| self.node.watcher(*connection, tag));
             }
-            if let Output::Send { to, message: PeerMessage::Heartbeat { view, round, .. } } = &output {
-                self.peers.traffic.heartbeat_sent(now, *to, *view, *round);
+            if let Output::Send { to, message: PeerMessage::Heartbeat { view, number, .. } } = &output {
+                self.peers.traffic.heartbeat_sent(now, *to, *view, *number);
             }
             relays::address_to_peer(&mut output);
             match output {

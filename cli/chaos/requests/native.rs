@@ -7,7 +7,7 @@ use crate::{
 use iosdb_core::{
     Change, ClusterId, ConfigurationDraft, Credentials, Epoch, Index, LeaseId, NodeId, Sequence, SessionId, Span,
     UnixTime,
-    message::{Admin, Alarm, AlarmKind, Body, ReadMode, RequestKey, SnapshotSeal, Topic},
+    message::{Admin, Alarm, AlarmKind, Body, ReadMode, RequestKey, SnapshotMeta, Topic},
     rights::{Right, UserLimits},
 };
 use iosdb_store::{
@@ -138,7 +138,7 @@ fn messages(scene: &Scene) -> Rows<Body> {
     let read = |mode| Body::Read { mode, payload: encode_list(&[Operation::count(RANGE)]).into() };
     let all = Watch { previous: true, ..Watch::new(RANGE) };
     let change = Box::new(Change::of_settings(Epoch::ZERO, ConfigurationDraft::default()));
-    let seal = SnapshotSeal { index: Index(1), state_hash: 0, log_hash: 0, block: 1 << 10, length: 1, checksum: 0 };
+    let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 1 << 10, length: 1, checksum: 0 };
     let (payload, timeout) = (encode_list(&[Operation::AllowLarge]).into(), Span::secs(30));
     vec![
         ("invented", Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout, payload }),
@@ -163,7 +163,7 @@ fn messages(scene: &Scene) -> Rows<Body> {
         ("", Admin::Transfer { to: None }.into()),
         ("", Admin::ChangeMembers { change, force: false }.into()),
         ("", Admin::Snapshot { above: Index(1) }.into()),
-        ("", Admin::SnapshotBlock { seal, number: 0 }.into()),
+        ("", Admin::SnapshotBlock { meta, number: 0 }.into()),
         ("", Admin::Survey(Topic::Top).into()),
         ("", Admin::Survey(Topic::Clients).into()),
         ("", Admin::Survey(Topic::Overview).into()),

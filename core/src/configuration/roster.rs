@@ -46,7 +46,8 @@ pub struct Roster {
     pub leader: Option<NodeId>,
     pub commit_index: Index,
     pub in_force: InForce,
-    /// The [level](crate::configuration::level) of the cluster, which determines the kinds of entries that its log may contain.
+    /// The [level](crate::configuration::level) of the cluster, which determines the kinds of entries that its log may
+    /// contain.
     pub level: u32,
     /// The disk that votes for each member. Empty until the cluster is bootstrapped.
     pub voters: BTreeMap<NodeId, RosterDisk>,

@@ -27,7 +27,7 @@ use alloc::collections::VecDeque;
 
 /// The smallest send window in bytes. This amount is also added to the window size that is derived from the rate, so
 /// that senders with a common bottleneck converge to equal shares.
-pub const WINDOW_MIN: u64 = 4 << 10;
+pub const SEND_WINDOW_MIN: u64 = 4 << 10;
 /// The send window before the first acknowledgement, in bytes.
 const INITIAL_WINDOW: u64 = 32 << 10;
 /// A send window drains at most once in a *period* of this many election timeouts.
@@ -50,7 +50,8 @@ pub(crate) enum Path {
     /// direction, so with a whole one the two queues would raise each other without end.
     Link,
     /// Links and disks. A flight that just misses a sync takes two base delays. A slow path gets up to a third, or the
-    /// window would hardly grow. Its window also has at least [`WINDOW_MIN`] for each target delay in the base delay.
+    /// window would hardly grow. Its window also has at least [`SEND_WINDOW_MIN`] for each target delay in the base
+    /// delay.
     Commit,
 }
 
@@ -155,7 +156,7 @@ impl SendWindow {
     /// The bytes that may be in flight now.
     #[inline]
     pub fn limit(&self, now: Time) -> u64 {
-        if self.is_draining(now) { WINDOW_MIN } else { self.limit }
+        if self.is_draining(now) { SEND_WINDOW_MIN } else { self.limit }
     }
 
     /// Whether `bytes` may be sent in one flight. Two flights of any size fit, so that a link carries the second while
@@ -195,7 +196,7 @@ impl SendWindow {
         while let Some(flight) = self.flights.pop_front_if(|flight| flight.number <= number) {
             self.in_flight -= flight.bytes;
             let (delay, transit) = (now.since(flight.at), arrived.0.wrapping_sub(flight.at.0).cast_signed());
-            let was_alone = flight.bytes_ahead.max(self.in_flight) < WINDOW_MIN;
+            let was_alone = flight.bytes_ahead.max(self.in_flight) < SEND_WINDOW_MIN;
             if was_alone && self.is_base_outdated(now) {
                 (self.transit_min, self.delay_min, self.measured_at) = (transit, delay, now);
             }
@@ -230,10 +231,10 @@ impl SendWindow {
             Path::Link => (Span(self.base.0 / 2), 0),
             Path::Commit => (
                 self.base + Span(self.base.0.saturating_sub(2 * self.target.0)),
-                scale(WINDOW_MIN, self.base.0, self.target.0),
+                scale(SEND_WINDOW_MIN, self.base.0, self.target.0),
             ),
         };
-        let bytes_in = |permitted: Span| scale(total, permitted.0, delay.0).saturating_add(WINDOW_MIN);
+        let bytes_in = |permitted: Span| scale(total, permitted.0, delay.0).saturating_add(SEND_WINDOW_MIN);
         let mut permitted = self.base + slack + self.target;
         let mut capacity = bytes_in(permitted);
         if now < self.short_until {
@@ -356,7 +357,7 @@ mod tests {
     #[test]
     fn small_slow_flight_shrinks_the_send_window_but_keeps_the_bottleneck_rate() {
         let window = after_flights(&[(100, 1), (INITIAL_WINDOW, 50), (100, 200)]);
-        assert!(window.capacity() < 2 * WINDOW_MIN);
+        assert!(window.capacity() < 2 * SEND_WINDOW_MIN);
         assert_eq!(window.time_for(INITIAL_WINDOW), Some(Span::millis(50)));
     }
 
@@ -370,7 +371,7 @@ mod tests {
     fn a_slow_commit_widens_the_send_window_at_once() {
         let mut window = after_flights(&[(100, 1), (100, 5000)]);
         let now = Time::ZERO + Span::millis(5001);
-        assert_eq!((window.limit(now), window.time_for(1)), (200 * WINDOW_MIN, None));
+        assert_eq!((window.limit(now), window.time_for(1)), (200 * SEND_WINDOW_MIN, None));
         window.send(now, 3, 100);
         assert_eq!([1, 7].map(|secs| window.latency(now + Span::secs(secs))), [5, 7].map(Span::secs));
     }

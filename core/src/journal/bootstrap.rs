@@ -68,6 +68,6 @@ impl RestoreFormatter {
 
     /// The operation that creates the identity. Until it completes, the directory counts as not formatted.
     pub fn finish(self) -> DiskAction {
-        identity::create(self.identity, Some(self.draft.seal()))
+        identity::create(self.identity, Some(self.draft.meta()))
     }
 }

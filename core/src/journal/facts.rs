@@ -2,7 +2,7 @@
 //! journal independently, and `ios inspect` uses it to show a log.
 
 use super::{
-    Identity, SnapshotSeal, identity,
+    Identity, SnapshotMeta, identity,
     record::{HEADER_BYTES, Header, Kind, RECORD_MAGIC, SLOT_BYTES, SLOT_MAGIC, footprint},
     segment,
 };
@@ -35,7 +35,7 @@ pub enum Fact {
     /// The identity of the disk, including the member's promise.
     Identity(Identity),
     /// A snapshot replaces everything up to its index.
-    Snapshot(SnapshotSeal),
+    Snapshot(SnapshotMeta),
 }
 
 /// A fact, and the bytes of the file that store it.

@@ -14,7 +14,7 @@
 //!   disk location of an evicted batch are kept.
 
 use super::{
-    EvictedBatch, Identity, Recovered, RecoveredEntry, Replay, SnapshotSeal,
+    EvictedBatch, Identity, Recovered, RecoveredEntry, Replay, SnapshotMeta,
     locations::Locations,
     record::{Header, Kind, Record},
 };
@@ -199,7 +199,7 @@ impl<'r> Fold<'r> {
     }
 
     /// Returns the recovered state, and the locations of its entries.
-    pub(super) fn finish(mut self, identity: Identity, snapshot: Option<SnapshotSeal>) -> (Recovered, Locations) {
+    pub(super) fn finish(mut self, identity: Identity, snapshot: Option<SnapshotMeta>) -> (Recovered, Locations) {
         while self.extend_committed().is_some() {}
         self.losses.retain(|(_, through)| *through > self.committed.0);
         let lost_through = self.losses.iter().map(|(_, through)| *through).max().unwrap_or(Index::ZERO);

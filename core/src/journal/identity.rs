@@ -17,7 +17,7 @@
 //! So a single later record exposes an identity that has lost an update.
 
 use super::{
-    Identity, JournalError, SnapshotSeal,
+    Identity, JournalError, SnapshotMeta,
     block::{self, BLOCK_BYTES, Block},
     manifest::{LostTail, SegmentEntry},
     seal,
@@ -52,7 +52,7 @@ pub(super) struct StoredIdentity {
     /// The oldest segment in use. Files with lower numbers are removed or reused.
     pub(super) oldest_segment: u64,
     /// The metadata of the snapshot in use. The snapshot replaces the log up to its index.
-    pub(super) snapshot: Option<SnapshotSeal>,
+    pub(super) snapshot: Option<SnapshotMeta>,
     /// The highest [level](crate::configuration::level) of any data that might be in the directory.
     pub(super) level: u32,
 }
@@ -65,8 +65,8 @@ impl StoredIdentity {
 
     /// Whether the values are in the range that a correct node writes. Counters must be far from overflow.
     fn is_plausible(&self) -> bool {
-        let snapshot_index_or_length = self.snapshot.map_or(0, |seal| seal.index.0.max(seal.length));
-        let block_bytes = self.snapshot.map_or(1, |seal| seal.block);
+        let snapshot_index_or_length = self.snapshot.map_or(0, |meta| meta.index.0.max(meta.length));
+        let block_bytes = self.snapshot.map_or(1, |meta| meta.block);
         let is_after_first_epoch = self.identity.promised.epoch() > Epoch::ZERO;
         self.generation.max(self.newest_segment()).max(self.identity.incarnation.0).max(snapshot_index_or_length)
             < u64::MAX / 2
@@ -78,7 +78,7 @@ impl StoredIdentity {
 
 /// The operation that creates the identity file of a new directory. For a cluster restored from a backup, `snapshot`
 /// holds the backup's state and must be durable.
-pub(super) fn create(identity: Identity, snapshot: Option<SnapshotSeal>) -> DiskAction {
+pub(super) fn create(identity: Identity, snapshot: Option<SnapshotMeta>) -> DiskAction {
     let slot = block::encode(
         MAGIC,
         &StoredIdentity {

@@ -111,7 +111,7 @@ mod space;
 mod tests;
 mod writer;
 
-pub use crate::message::SnapshotSeal;
+pub use crate::message::SnapshotMeta;
 pub use bootstrap::RestoreFormatter;
 pub use error::JournalError;
 pub use facts::{Extent, Fact, batches, contents, durable_extents, extents, facts};
@@ -223,7 +223,7 @@ pub struct Recovered {
     pub base_hash: u64,
     /// The descriptor of the snapshot at `base`, if the snapshot is undamaged. If it is damaged, the state up to `base`
     /// is lost, but those indexes are known to be committed.
-    pub snapshot: Option<SnapshotSeal>,
+    pub snapshot: Option<SnapshotMeta>,
     /// The batches right above `base` that were passed to [`Replay::spill`] and then dropped from memory.
     pub evicted: Vec<EvictedBatch>,
     /// At most one entry for each index above the evicted batches, in ascending order.
@@ -251,9 +251,8 @@ pub trait Replay {
     /// Takes the next block of the snapshot's stream. Returns false if the block is invalid.
     fn block(&mut self, block: &[u8]) -> bool;
 
-    /// Called after the last block of an undamaged snapshot. Returns false if the stream does not match `seal`, the
-    /// snapshot's descriptor (which is unrelated to the seal of a round).
-    fn seal(&mut self, _seal: &SnapshotSeal) -> bool {
+    /// Called after the last block of an undamaged snapshot. Returns false if the stream does not match `meta`.
+    fn finish_snapshot(&mut self, _meta: &SnapshotMeta) -> bool {
         true
     }
 
@@ -380,8 +379,8 @@ pub struct Journal {
     unsealed_since: Time,
     /// The time since which slots or commit index records have been waiting with no round in progress.
     deferred_since: Option<Time>,
-    /// The number of the identity change that raised the directory's [level](crate::configuration::level). No further record is
-    /// written until that change is durable.
+    /// The number of the identity change that raised the directory's [level](crate::configuration::level). No further
+    /// record is written until that change is durable.
     level_change: Option<u64>,
 
     /// The number of the last record appended. The records of an incarnation are numbered from 1.
@@ -418,12 +417,12 @@ impl Journal {
     ) -> Result<(Journal, Recovered), JournalError> {
         let files = disk.files().map_err(JournalError::ListFailed)?;
         let (mut identity, restoration) = identity::open(node, genesis, &files, disk, replay.may_vote())?;
-        let stored_seal = identity.stored.snapshot;
-        let snapshot = stored_seal.filter(|seal| snapshot::read_snapshot(disk, seal, replay));
-        if snapshot != stored_seal {
+        let stored_meta = identity.stored.snapshot;
+        let snapshot = stored_meta.filter(|meta| snapshot::read_snapshot(disk, meta, replay));
+        if snapshot != stored_meta {
             replay.snapshot_lost(disk);
         }
-        let base = stored_seal.map_or((Index::ZERO, 0), |seal| (seal.index, seal.log_hash));
+        let base = stored_meta.map_or((Index::ZERO, 0), |meta| (meta.index, meta.log_hash));
         let mut fold = Fold::new(base, identity.stored.identity.promised, replay);
         let (manifest, tail) = recovery::read_log(disk, &files, &mut identity.stored, &mut fold)?;
         let opened = &mut identity.stored.identity;
@@ -509,8 +508,9 @@ impl Journal {
         self.promise(view);
     }
 
-    /// Marks the directory so that versions of Ios that do not support this [level](crate::configuration::level) refuse to open it.
-    /// Later records wait until the mark is durable. Called before writing anything that those versions cannot read.
+    /// Marks the directory so that versions of Ios that do not support this [level](crate::configuration::level) refuse
+    /// to open it. Later records wait until the mark is durable. Called before writing anything that those versions
+    /// cannot read.
     pub fn require_level(&mut self, level: u32) {
         if level > self.identity.stored.level {
             self.identity.stored.level = level;
@@ -756,7 +756,7 @@ impl Journal {
     /// blocks that may be queued ahead of the group commit.
     pub fn transfer_time(&self) -> Span {
         let blocks =
-            self.snapshots.draft.as_ref().map_or(0, |it| it.blocks_in_write().max(1) * it.seal().block as usize);
+            self.snapshots.draft.as_ref().map_or(0, |it| it.blocks_in_write().max(1) * it.meta().block as usize);
         TIME_PER_KIB.times((self.round_bytes() + blocks) as u64 >> 10)
     }
 

@@ -7,7 +7,7 @@
 //! and knows no promise. So it serves only a [recovery](crate::recover) that accepts a loss.
 
 use super::{
-    Identity, Journal, JournalOptions, Recovered, Replay, SnapshotSeal, UnsealedDisk,
+    Identity, Journal, JournalOptions, Recovered, Replay, SnapshotMeta, UnsealedDisk,
     block::{self, BLOCK_BYTES, Block},
     identity::{self, FILE_BYTES, StoredIdentity},
     segment::{HEADER_COPIES, SegmentHeader},
@@ -53,8 +53,8 @@ pub(crate) fn is_snapshot_superseded(disk: &mut dyn ReadDisk) -> bool {
 }
 
 /// Only the last block of a snapshot is short, so an unfinished one has no such block.
-fn is_finished(seal: &SnapshotSeal) -> bool {
-    !seal.length.is_multiple_of(seal.block.into())
+fn is_finished(meta: &SnapshotMeta) -> bool {
+    !meta.length.is_multiple_of(meta.block.into())
 }
 
 /// Reads the log as if there were no snapshot.
@@ -70,27 +70,27 @@ fn read_whole_log(disk: &mut dyn ReadDisk, spill: impl FnMut(Index, &Batch) -> b
     )
 }
 
-/// Passes the batches from index 1 to the snapshot's index to `execute`. Returns the snapshot's seal if the log has all
-/// of them.
-pub fn replay_from_start(disk: &mut dyn ReadDisk, mut execute: impl FnMut(Index, &Batch)) -> Option<SnapshotSeal> {
-    let seal = stored_identity(disk).filter(|stored| stored.oldest_segment == 1)?.snapshot?;
+/// Passes the batches from index 1 to the snapshot's index to `execute`. Returns the snapshot's metadata if the log has
+/// all of them.
+pub fn replay_from_start(disk: &mut dyn ReadDisk, mut execute: impl FnMut(Index, &Batch)) -> Option<SnapshotMeta> {
+    let meta = stored_identity(disk).filter(|stored| stored.oldest_segment == 1)?.snapshot?;
     let mut hash = 0;
     let log = read_whole_log(disk, |index, batch| {
-        if index <= seal.index {
+        if index <= meta.index {
             hash = batch.digest().chain(hash);
             execute(index, batch);
         }
         true
     })?;
     // The last of these batches may lack a commit record.
-    let rest = log.entries.iter().take_while(|entry| entry.index <= seal.index);
+    let rest = log.entries.iter().take_while(|entry| entry.index <= meta.index);
     let rest: Vec<_> = rest.filter_map(|entry| Some((entry.index, &entry.accepted.as_ref()?.1))).collect();
     let hash = rest.iter().fold(hash, |hash, (_, batch)| batch.digest().chain(hash));
-    if hash != seal.log_hash || ((log.evicted.len() + rest.len()) as u64) < seal.index.0 {
+    if hash != meta.log_hash || ((log.evicted.len() + rest.len()) as u64) < meta.index.0 {
         return None;
     }
     rest.into_iter().for_each(|(index, batch)| execute(index, batch));
-    Some(seal)
+    Some(meta)
 }
 
 /// The committed batches that the log has, including those that the snapshot covers.
@@ -137,9 +137,9 @@ pub fn guess_identity(disk: &mut dyn ReadDisk, genesis: u64) -> Option<(Identity
                 }
             }
             FileId::Snapshot(_) => {
-                let Some((writer, seal)) = snapshot::describe(disk, file, bytes) else { continue };
-                if *owner.get_or_insert(writer) == writer && (is_finished(&seal) || newest.is_none()) {
-                    newest = Some(seal);
+                let Some((writer, meta)) = snapshot::describe(disk, file, bytes) else { continue };
+                if *owner.get_or_insert(writer) == writer && (is_finished(&meta) || newest.is_none()) {
+                    newest = Some(meta);
                 }
             }
         }

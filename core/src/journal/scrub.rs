@@ -18,7 +18,7 @@
 //! use when the read ends. A part counts as damaged after [`ATTEMPTS`] bad reads in a row.
 
 use super::{
-    Journal, SnapshotSeal,
+    Journal, SnapshotMeta,
     block::{self, BLOCK_BYTES, Block},
     identity::{self, StoredIdentity},
     manifest::SegmentEntry,
@@ -71,7 +71,7 @@ enum Part {
     Identity(u64),
     /// Blocks from `first` on. `sum` is the checksum of the earlier ones.
     Snapshot {
-        seal: SnapshotSeal,
+        meta: SnapshotMeta,
         first: u64,
         sum: u64,
     },
@@ -96,8 +96,8 @@ impl Part {
     fn extent(&self) -> (FileId, Range<u64>) {
         match self {
             Part::Identity(_) => (FileId::Identity, 0..identity::FILE_BYTES),
-            Part::Snapshot { seal, first, .. } => {
-                (snapshot::file_of(seal), snapshot::extent_of_all(seal, &blocks_from(seal, *first)))
+            Part::Snapshot { meta, first, .. } => {
+                (snapshot::file_of(meta), snapshot::extent_of_all(meta, &blocks_from(meta, *first)))
             }
             Part::SegmentHeader(entry) => (entry.file(), 0..TABLE_OFFSET),
             Part::Slots { entry, first, .. } => {
@@ -120,8 +120,8 @@ impl Part {
     }
 }
 
-fn blocks_from(seal: &SnapshotSeal, first: u64) -> Range<u64> {
-    first..seal.blocks().min(first + (SCRUB_BYTES / u64::from(seal.block)).max(1))
+fn blocks_from(meta: &SnapshotMeta, first: u64) -> Range<u64> {
+    first..meta.blocks().min(first + (SCRUB_BYTES / u64::from(meta.block)).max(1))
 }
 
 fn slots_end(entry: &SegmentEntry) -> u32 {
@@ -203,8 +203,8 @@ impl Journal {
     /// The first part of the next file of a pass.
     fn file_after(&self, file: FileId) -> Option<Part> {
         let end = match (file, self.snapshot()) {
-            (FileId::Identity, Some(&seal)) if seal.blocks() > 0 => {
-                return Some(Part::Snapshot { seal, first: 0, sum: 0 });
+            (FileId::Identity, Some(&meta)) if meta.blocks() > 0 => {
+                return Some(Part::Snapshot { meta, first: 0, sum: 0 });
             }
             (FileId::Segment(number), _) => self.manifest.partition_point(|entry| entry.number < number),
             _ if self.next_segment.is_some() => return self.next_segment.map(Part::SegmentHeader),
@@ -263,14 +263,14 @@ impl Journal {
                 require((stored.generation, stored.identity.nonce) == (generation, nonce) && has_equal_blocks())?;
                 Ok(None)
             }
-            Part::Snapshot { seal, first, mut sum } => {
-                let blocks = blocks_from(&seal, first);
+            Part::Snapshot { meta, first, mut sum } => {
+                let blocks = blocks_from(&meta, first);
                 for number in blocks.clone() {
-                    let block = snapshot::unframe(&seal, number, &slice(snapshot::extent_of(&seal, number)));
+                    let block = snapshot::unframe(&meta, number, &slice(snapshot::extent_of(&meta, number)));
                     sum = checksum(sum, &block.ok_or(Mismatch)?);
                 }
-                require(blocks.end < seal.blocks() || sum == seal.checksum)?;
-                Ok((blocks.end < seal.blocks()).then_some(Part::Snapshot { seal, first: blocks.end, sum }))
+                require(blocks.end < meta.blocks() || sum == meta.checksum)?;
+                Ok((blocks.end < meta.blocks()).then_some(Part::Snapshot { meta, first: blocks.end, sum }))
             }
             Part::SegmentHeader(entry) => {
                 let Block::Good(header) = SegmentHeader::decode(&bytes[..BLOCK_BYTES]) else { return Err(Mismatch) };
@@ -343,20 +343,20 @@ impl Journal {
     fn read_back(&mut self, now: Time, op: OpId, result: &DiskResult, out: &mut Vec<Output>) -> bool {
         let attempts = self.scrub.read_backs.extract_if(.., |(read, _)| *read == op).next().map_or(0, |read| read.1);
         let draft = self.snapshots.draft.as_ref().filter(|draft| draft.op == Some(op));
-        let written = draft.and_then(|draft| Some((draft.seal(), draft.writing.clone()?.0)));
+        let written = draft.and_then(|draft| Some((draft.meta(), draft.writing.clone()?.0)));
         if attempts == 0 && (written.is_none() || *result != DiskResult::Done) {
             return false;
         }
         self.snapshots.complete_op(op);
-        if let Some((seal, blocks)) = written
-            && !matches!(result, DiskResult::Read(bytes) if snapshot::are_frames(&seal, &blocks, bytes))
+        if let Some((meta, blocks)) = written
+            && !matches!(result, DiskResult::Read(bytes) if snapshot::are_frames(&meta, &blocks, bytes))
         {
             if attempts < ATTEMPTS {
-                let read = self.read_device(snapshot::file_of(&seal), &snapshot::extent_of_all(&seal, &blocks), out);
+                let read = self.read_device(snapshot::file_of(&meta), &snapshot::extent_of_all(&meta, &blocks), out);
                 self.scrub.read_backs.push((read, attempts + 1));
                 self.snapshots.draft.as_mut().expect("checked above").op = Some(read);
             } else {
-                self.record_damage(snapshot::file_of(&seal), out);
+                self.record_damage(snapshot::file_of(&meta), out);
                 self.abandon_snapshot(out);
                 self.snapshots.has_abandoned_draft = true;
                 self.scrub.next_snapshot_at = Some(now + SNAPSHOT_RETRY_INTERVAL);

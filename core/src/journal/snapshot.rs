@@ -8,20 +8,21 @@
 //! ```
 //! The *stream* is the content of the snapshot: the bytes that the caller writes, and gets back.
 //!
-//! The *seal* of a snapshot ([`SnapshotSeal`]) holds its index, state hash and length, and a checksum over all blocks.
-//! A snapshot is valid once the identity file (*the identity* for short) contains its seal. The identity is a safer
-//! place for the seal than the file's name or the file itself, because the identity has six copies and survives the
-//! corruption of four. So a damaged snapshot is never mistaken for an unfinished one. The same write that makes the
-//! snapshot valid also lists the oldest segment still needed. Before that write, the snapshot file is a leftover that
-//! is removed when the journal is next opened; after that write, older segments are removed or reused. So a crash
-//! between any two disk operations leaves either the old log, or the snapshot and the log that follows the snapshot.
+//! The *metadata* of a snapshot ([`SnapshotMeta`]) holds its index, state hash and length, and a checksum over all
+//! blocks. A snapshot is valid once the identity file (*the identity* for short) contains its metadata. The identity is
+//! a safer place for the metadata than the file's name or the file itself, because the identity has six copies and
+//! survives the corruption of four. So a damaged snapshot is never mistaken for an unfinished one. The same write that
+//! makes the snapshot valid also lists the oldest segment still needed. Before that write, the snapshot file is a
+//! leftover that is removed when the journal is next opened; after that write, older segments are removed or reused. So
+//! a crash between any two disk operations leaves either the old log, or the snapshot and the log that follows the
+//! snapshot.
 //!
 //! A segment is dropped only if all its records are at or below the snapshot's index. Dropping a segment does not lose
 //! the promises in its headers, because the identity has those promises too. A segment with a lost tail stays until
 //! the snapshot covers that loss.
 //!
-//! One write and one sync store a [window](crate::flow_control::transfer_window) of blocks, so that concurrent group commits still
-//! complete quickly. While the node runs, a snapshot is read block by block, to be sent to a peer.
+//! One write and one sync store [several](crate::flow_control::pipeline) blocks at once, so that concurrent group
+//! commits still complete quickly. While the node runs, a snapshot is read block by block, to be sent to a peer.
 //!
 //! A damaged snapshot is replaced by a new one. If the state has not changed, the new one overwrites the same file, so
 //! the member has no snapshot until the new one is complete. Because of this risk, a single read error, which may be
@@ -34,11 +35,11 @@ use super::{
 };
 use crate::{
     audit::{self, AuditResult},
-    flow_control::transfer_window::TransferWindow,
+    flow_control::pipeline::Pipeline,
     ids::{DiskNonce, Index, NodeId, OpId},
     interface::{DiskAction, DiskError, DiskResult, FileId, Output, ReadDisk},
     limits::Limit,
-    message::{SNAPSHOT_BLOCK_MAX, SnapshotSeal},
+    message::{SNAPSHOT_BLOCK_MAX, SnapshotMeta},
     time::{Span, Time},
 };
 use alloc::{
@@ -90,19 +91,19 @@ struct Header {
 /// A snapshot that is being written.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Draft {
-    /// The seal for the blocks added so far.
-    seal: SnapshotSeal,
+    /// The metadata for the blocks added so far.
+    meta: SnapshotMeta,
     /// Number of blocks added.
     blocks: u64,
     /// The blocks that wait for a write, with their offsets.
     staged: Vec<(u64, Bytes)>,
     /// The blocks of `op`, and when their write began.
     pub(super) writing: Option<(Range<u64>, Time)>,
-    window: TransferWindow,
+    pipeline: Pipeline,
     /// The write in progress, or the read that checks it.
     pub(super) op: Option<OpId>,
-    /// The sequence number of the change that adds the seal to the identity file. `None` until sealing starts.
-    seal_change: Option<u64>,
+    /// The sequence number of the change that adds the metadata to the identity file. `None` until finalizing starts.
+    meta_change: Option<u64>,
     /// The file of the previous snapshot.
     replaced_file: Option<FileId>,
 }
@@ -117,44 +118,44 @@ impl Draft {
         block: u32,
         op: Option<OpId>,
     ) -> (Self, DiskAction) {
-        let seal = SnapshotSeal { index, state_hash, log_hash, block, length: 0, checksum: 0 };
+        let meta = SnapshotMeta { index, state_hash, log_hash, block, length: 0, checksum: 0 };
         let header =
             Header { node: identity.node, nonce: identity.nonce, index, hashes: (state_hash, log_hash), block };
         let head = Bytes::from(super::block::encode(MAGIC, &header));
-        let create = DiskAction::Create { file: file_of(&seal), size: BLOCK_BYTES as u64, head };
-        let (staged, window) = (Vec::new(), TransferWindow::default());
-        (Self { seal, blocks: 0, staged, writing: None, window, op, seal_change: None, replaced_file: None }, create)
+        let create = DiskAction::Create { file: file_of(&meta), size: BLOCK_BYTES as u64, head };
+        let (staged, pipeline) = (Vec::new(), Pipeline::default());
+        (Self { meta, blocks: 0, staged, writing: None, pipeline, op, meta_change: None, replaced_file: None }, create)
     }
 
-    /// Adds a block to the seal, and returns the operation that writes it.
+    /// Adds a block to the metadata, and returns the operation that writes it.
     pub(super) fn append(&mut self, data: &[u8]) -> DiskAction {
         self.stage(data);
         self.write(1)
     }
 
     fn stage(&mut self, data: &[u8]) {
-        let full_blocks_bytes = self.blocks * u64::from(self.seal.block);
+        let full_blocks_bytes = self.blocks * u64::from(self.meta.block);
         assert!(
-            self.seal.length == full_blocks_bytes && data.len() <= self.seal.block as usize,
+            self.meta.length == full_blocks_bytes && data.len() <= self.meta.block as usize,
             "only the last block may be shorter than the block size, and none may be longer"
         );
-        self.staged.push((offset_of(&self.seal, self.blocks), frame(&self.seal, self.blocks, data)));
-        self.seal.length += data.len() as u64;
-        self.seal.checksum = checksum(self.seal.checksum, data);
+        self.staged.push((offset_of(&self.meta, self.blocks), frame(&self.meta, self.blocks, data)));
+        self.meta.length += data.len() as u64;
+        self.meta.checksum = checksum(self.meta.checksum, data);
         self.blocks += 1;
     }
 
     fn write(&mut self, count: usize) -> DiskAction {
-        DiskAction::Write { file: file_of(&self.seal), writes: self.staged.drain(..count).collect() }
+        DiskAction::Write { file: file_of(&self.meta), writes: self.staged.drain(..count).collect() }
     }
 
     pub(super) fn blocks_in_write(&self) -> usize {
         self.writing.as_ref().map_or(0, |(blocks, _)| (blocks.end - blocks.start) as usize)
     }
 
-    /// The seal for the blocks added so far.
-    pub(super) fn seal(&self) -> SnapshotSeal {
-        self.seal
+    /// The metadata for the blocks added so far.
+    pub(super) fn meta(&self) -> SnapshotMeta {
+        self.meta
     }
 }
 
@@ -162,10 +163,10 @@ impl Draft {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Snapshots {
     /// The valid snapshot, unless it is damaged.
-    pub(super) current: Option<SnapshotSeal>,
+    pub(super) current: Option<SnapshotMeta>,
     pub(super) draft: Option<Draft>,
     /// Holds a snapshot that has just become valid, until the caller takes it.
-    pub(super) sealed: Option<SnapshotSeal>,
+    pub(super) finalized: Option<SnapshotMeta>,
     /// Set when a draft is abandoned for a full or faulty disk, and cleared when the caller has seen that.
     pub(super) has_abandoned_draft: bool,
     /// Whether file removals are paused, because one failed on a full disk. They resume with the next attempt to create
@@ -181,9 +182,9 @@ pub(super) struct Snapshots {
     /// state. They stay until there is a state for a new snapshot.
     pub(super) kept: Vec<FileId>,
     /// Block reads in progress: the operation, the snapshot, and the block's number.
-    pub(super) reads: Vec<(OpId, SnapshotSeal, u64)>,
+    pub(super) reads: Vec<(OpId, SnapshotMeta, u64)>,
     /// Finished block reads that the caller has not taken yet.
-    pub(super) finished_reads: VecDeque<(SnapshotSeal, u64, BlockRead)>,
+    pub(super) finished_reads: VecDeque<(SnapshotMeta, u64, BlockRead)>,
     /// The number of read errors in a row, by snapshot index and block number.
     pub(super) read_errors: BTreeMap<(Index, u64), u8>,
     /// The segments whose files can be reused once they are obsolete, ascending. All of them were filled by this
@@ -195,7 +196,7 @@ pub(super) struct Snapshots {
 
 impl Snapshots {
     /// Sorts the files that a start has found. `current` is the identity's snapshot, unless that is damaged.
-    pub(super) fn open(files: &[(FileId, u64)], stored: &StoredIdentity, current: Option<SnapshotSeal>) -> Self {
+    pub(super) fn open(files: &[(FileId, u64)], stored: &StoredIdentity, current: Option<SnapshotMeta>) -> Self {
         let (mut snapshots, named) = (Self { current, ..Self::default() }, stored.snapshot.as_ref().map(file_of));
         for &(file, _) in files.iter().filter(|(file, _)| Some(*file) != named) {
             match file {
@@ -213,24 +214,24 @@ impl Snapshots {
         let draft = self.draft.as_ref().filter(|draft| draft.op == Some(op));
         let obsolete_op = self.obsolete_ops.iter().find(|(obsolete_op, _)| *obsolete_op == op);
         let read = self.reads.iter().find(|(read, _, _)| *read == op);
-        let draft = draft.map(|draft| file_of(&draft.seal));
-        draft.or(obsolete_op.map(|(_, file)| *file)).or(read.map(|(_, seal, _)| file_of(seal)))
+        let draft = draft.map(|draft| file_of(&draft.meta));
+        draft.or(obsolete_op.map(|(_, file)| *file)).or(read.map(|(_, meta, _)| file_of(meta)))
     }
 
     /// Handles a completed block read. Returns false if `op` was not a block read. A failed read never stops the node.
     pub(super) fn complete_read(&mut self, op: OpId, result: &DiskResult) -> bool {
         let Some(position) = self.reads.iter().position(|(read, _, _)| *read == op) else { return false };
-        let (_, seal, number) = self.reads.swap_remove(position);
-        let errors = self.read_errors.remove(&(seal.index, number)).unwrap_or(0) + 1;
+        let (_, meta, number) = self.reads.swap_remove(position);
+        let errors = self.read_errors.remove(&(meta.index, number)).unwrap_or(0) + 1;
         let read = match result {
-            DiskResult::Read(bytes) => unframe(&seal, number, bytes).map_or(BlockRead::Damaged, BlockRead::Done),
+            DiskResult::Read(bytes) => unframe(&meta, number, bytes).map_or(BlockRead::Damaged, BlockRead::Done),
             DiskResult::Failed(_) if errors < READ_ERRORS_MAX => {
-                self.read_errors.insert((seal.index, number), errors);
+                self.read_errors.insert((meta.index, number), errors);
                 BlockRead::Failed
             }
             DiskResult::Done | DiskResult::Failed(_) => BlockRead::Damaged,
         };
-        self.finished_reads.push_back((seal, number, read));
+        self.finished_reads.push_back((meta, number, read));
         true
     }
 
@@ -239,7 +240,7 @@ impl Snapshots {
     /// obsolete file.
     pub(super) fn handle_disk_full(&mut self, op: OpId) -> bool {
         if let Some(draft) = self.draft.take_if(|draft| draft.op == Some(op)) {
-            self.to_remove.push_back(file_of(&draft.seal));
+            self.to_remove.push_back(file_of(&draft.meta));
             self.has_abandoned_draft = true;
             return true;
         }
@@ -303,13 +304,13 @@ impl Journal {
     }
 
     /// The valid snapshot, unless it is damaged.
-    pub fn snapshot(&self) -> Option<&SnapshotSeal> {
+    pub fn snapshot(&self) -> Option<&SnapshotMeta> {
         self.snapshots.current.as_ref()
     }
 
     /// The index of the snapshot that is being written.
     pub fn draft_index(&self) -> Option<Index> {
-        self.snapshots.draft.as_ref().map(|draft| draft.seal.index)
+        self.snapshots.draft.as_ref().map(|draft| draft.meta.index)
     }
 
     /// Starts to write a snapshot, with `block` bytes of its stream in each block. An unfinished snapshot is abandoned.
@@ -317,9 +318,9 @@ impl Journal {
     /// `hashes` are those of the state and of the log.
     pub fn draft_snapshot(&mut self, index: Index, hashes: (u64, u64), block: u32, out: &mut Vec<Output>) {
         assert!(self.can_write_snapshots(), "the caller has checked `can_write_snapshots`");
-        assert!(self.snapshot().is_none_or(|seal| seal.index < index), "a snapshot is only replaced by a newer one");
-        let stored_seal = self.identity.stored.snapshot;
-        assert!(stored_seal.is_none_or(|seal| seal.index <= index), "the identity refers to no newer snapshot");
+        assert!(self.snapshot().is_none_or(|meta| meta.index < index), "a snapshot is only replaced by a newer one");
+        let stored_meta = self.identity.stored.snapshot;
+        assert!(stored_meta.is_none_or(|meta| meta.index <= index), "the identity refers to no newer snapshot");
         self.abandon_snapshot(out);
         let op = self.next_op();
         let (draft, create) = Draft::begin(self.identity(), index, hashes, block, Some(op));
@@ -331,14 +332,14 @@ impl Journal {
         self.remove_obsolete(out);
     }
 
-    /// Whether the snapshot being written is ready for its next write, or for its seal.
+    /// Whether the snapshot being written is ready for its next write, or for its metadata.
     pub fn wants_block(&self) -> bool {
-        self.snapshots.draft.as_ref().is_some_and(|draft| draft.op.is_none() && draft.seal_change.is_none())
+        self.snapshots.draft.as_ref().is_some_and(|draft| draft.op.is_none() && draft.meta_change.is_none())
     }
 
-    /// The seal for the part written so far.
-    pub fn draft(&self) -> Option<&SnapshotSeal> {
-        self.snapshots.draft.as_ref().map(|draft| &draft.seal)
+    /// The metadata for the part written so far.
+    pub fn draft(&self) -> Option<&SnapshotMeta> {
+        self.snapshots.draft.as_ref().map(|draft| &draft.meta)
     }
 
     /// Adds the next block. It waits in memory for [`Journal::write_blocks`].
@@ -356,29 +357,30 @@ impl Journal {
         // If blocks are slow only because they wait behind the log, larger writes would take its throughput away.
         let is_disk_saturated = self.backlog() > 0 && self.last_identity_sync <= quick;
         let draft = self.snapshots.draft.as_ref().filter(|_| !is_disk_saturated);
-        draft.is_some_and(|it| it.staged.len() < it.window.pieces() && it.window.base_delay() > Some(quick))
+        draft.is_some_and(|it| it.staged.len() < it.pipeline.pieces() && it.pipeline.base_delay() > Some(quick))
     }
 
-    /// Writes a window of the added blocks. [`Journal::wants_block`] must be true.
+    /// Writes a pipeline of the added blocks. [`Journal::wants_block`] must be true.
     pub fn write_blocks(&mut self, now: Time, out: &mut Vec<Output>) {
         assert!(self.wants_block() && self.pending_blocks() > 0, "one write at a time, and none is empty");
         let op = self.next_op();
         let draft = self.snapshots.draft.as_mut().expect("checked above");
-        let (first, count) = (draft.blocks - draft.staged.len() as u64, draft.staged.len().min(draft.window.pieces()));
+        let (first, count) =
+            (draft.blocks - draft.staged.len() as u64, draft.staged.len().min(draft.pipeline.pieces()));
         out.push(Output::Disk { op, action: draft.write(count) });
         (draft.op, draft.writing) = (Some(op), Some((first..first + count as u64, now)));
     }
 
-    /// Seals the snapshot: it becomes valid once the identity that lists it is durable. All blocks of the snapshot must
-    /// be durable already.
-    pub fn seal_snapshot(&mut self) {
-        assert!(self.wants_block() && self.pending_blocks() == 0, "a snapshot is sealed when all of it is durable");
+    /// Finalizes the snapshot: it becomes valid once the identity that lists it is durable. All blocks of the snapshot
+    /// must be durable already.
+    pub fn finalize_snapshot(&mut self) {
+        assert!(self.wants_block() && self.pending_blocks() == 0, "a snapshot is finalized when all of it is durable");
         let draft = self.snapshots.draft.as_mut().expect("checked above");
-        let seal = draft.seal;
-        let old_seal = self.identity.stored.snapshot.replace(seal);
-        draft.replaced_file = old_seal.map(|old_seal| file_of(&old_seal)).filter(|file| *file != file_of(&seal));
-        draft.seal_change = Some(self.identity.record_change());
-        self.drop_segments(seal.index);
+        let meta = draft.meta;
+        let old_meta = self.identity.stored.snapshot.replace(meta);
+        draft.replaced_file = old_meta.map(|old_meta| file_of(&old_meta)).filter(|file| *file != file_of(&meta));
+        draft.meta_change = Some(self.identity.record_change());
+        self.drop_segments(meta.index);
     }
 
     /// Takes the segments out of use that the snapshot at `index` replaces. The newest one always stays.
@@ -393,63 +395,63 @@ impl Journal {
         }
     }
 
-    /// Abandons the snapshot being written. Panics if that snapshot is already being sealed.
+    /// Abandons the snapshot being written. Panics if that snapshot is already being finalized.
     pub fn abandon_snapshot(&mut self, out: &mut Vec<Output>) {
-        let Some(draft) = self.snapshots.draft.take_if(|draft| draft.seal_change.is_none()) else {
-            assert!(self.snapshots.draft.is_none(), "a snapshot that is being sealed is not given up");
+        let Some(draft) = self.snapshots.draft.take_if(|draft| draft.meta_change.is_none()) else {
+            assert!(self.snapshots.draft.is_none(), "a snapshot that is being finalized is not given up");
             return;
         };
-        let file = file_of(&draft.seal);
+        let file = file_of(&draft.meta);
         self.snapshots.obsolete_ops.extend(draft.op.map(|op| (op, file)));
         self.snapshots.to_remove.push_back(file);
         self.remove_obsolete(out);
     }
 
-    /// Whether a snapshot is being sealed.
-    pub fn is_sealing(&self) -> bool {
-        self.snapshots.draft.as_ref().is_some_and(|draft| draft.seal_change.is_some())
+    /// Whether a snapshot is being finalized.
+    pub fn is_finalizing_snapshot(&self) -> bool {
+        self.snapshots.draft.as_ref().is_some_and(|draft| draft.meta_change.is_some())
     }
 
     /// The snapshot that has just become valid. Each snapshot is returned only once.
-    pub fn take_sealed(&mut self) -> Option<SnapshotSeal> {
-        self.snapshots.sealed.take()
+    pub fn take_finalized(&mut self) -> Option<SnapshotMeta> {
+        self.snapshots.finalized.take()
     }
 
-    /// Makes the draft the current snapshot once its seal is durable, and removes obsolete files.
+    /// Makes the draft the current snapshot once its metadata is durable, and removes obsolete files.
     pub(super) fn proceed_with_snapshot(&mut self, now: Time, out: &mut Vec<Output>) {
         if let Some(draft) = self.snapshots.draft.as_mut().filter(|draft| draft.op.is_none())
             && let Some((blocks, since)) = draft.writing.take()
         {
-            draft.window.observe(blocks.count(), now.since(since), Span::ZERO);
+            draft.pipeline.observe(blocks.count(), now.since(since), Span::ZERO);
         }
-        let seal_change = self.snapshots.draft.as_ref().and_then(|draft| draft.seal_change);
-        if seal_change.is_some_and(|change| self.identity.is_durable(change)) {
+        let meta_change = self.snapshots.draft.as_ref().and_then(|draft| draft.meta_change);
+        if meta_change.is_some_and(|change| self.identity.is_durable(change)) {
             let draft = self.snapshots.draft.take().expect("checked above");
             self.clear_disk_full();
-            self.snapshots.current = Some(draft.seal);
-            self.snapshots.sealed = Some(draft.seal);
+            self.snapshots.current = Some(draft.meta);
+            self.snapshots.finalized = Some(draft.meta);
             self.snapshots.read_errors.clear();
             self.scrub.forget_snapshots();
-            self.locations.forget_up_to(draft.seal.index);
+            self.locations.forget_up_to(draft.meta.index);
             self.snapshots.to_remove.extend(draft.replaced_file);
         }
-        if let Some(seal) = self.snapshots.current.filter(|_| self.ready()) {
-            self.drop_segments(seal.index);
+        if let Some(meta) = self.snapshots.current.filter(|_| self.ready()) {
+            self.drop_segments(meta.index);
             let oldest = self.identity.durable.oldest_segment;
             let obsolete_count = self.manifest.partition_point(|entry| entry.number < oldest);
             let segments = self.manifest.drain(..obsolete_count).map(|entry| entry.number).collect();
-            self.snapshots.release_segments(segments, self.spares_max(&seal));
+            self.snapshots.release_segments(segments, self.spares_max(&meta));
         }
         self.remove_obsolete(out);
     }
 
     /// How many obsolete files to keep for reuse: enough for a log of twice this snapshot's size. Unlike a new
     /// file, a reused one need not be filled with zeros.
-    fn spares_max(&self, seal: &SnapshotSeal) -> usize {
-        self.room_for_spares().min(SPARES_MIN + (2 * seal.length / self.options.segment_bytes) as usize)
+    fn spares_max(&self, meta: &SnapshotMeta) -> usize {
+        self.room_for_spares().min(SPARES_MIN + (2 * meta.length / self.options.segment_bytes) as usize)
     }
 
-    /// Notes that the disk is not full any more. Called when a segment was created or a snapshot was sealed.
+    /// Notes that the disk is not full any more. Called when a segment was created or a snapshot was finalized.
     pub(super) fn clear_disk_full(&mut self) {
         self.disk_full = None;
         self.snapshots.are_removals_paused = false;
@@ -484,7 +486,7 @@ impl Journal {
             _ => !known.contains(file),
         };
         audit::compare("leaked file", files.iter().find(is_leaked), None)?;
-        let spares_max = snapshots.current.as_ref().map_or(usize::MAX, |seal| self.spares_max(seal));
+        let spares_max = snapshots.current.as_ref().map_or(usize::MAX, |meta| self.spares_max(meta));
         audit::require(snapshots.spares.len() <= spares_max, "too many files are kept for reuse")?;
         let may_remove = self.ready() && snapshots.obsolete_ops.is_empty() && !snapshots.are_removals_paused;
         audit::require(!may_remove || snapshots.to_remove.is_empty(), "an obsolete file is not being removed")
@@ -495,59 +497,59 @@ impl Journal {
     /// Starts to read a block of the valid snapshot. Returns false if there is no such block, or if `reads_max` reads
     /// are in progress.
     pub fn read_block(&mut self, number: u64, reads_max: usize, out: &mut Vec<Output>) -> bool {
-        let Some(seal) = self.snapshots.current.filter(|seal| number < seal.blocks()) else { return false };
+        let Some(meta) = self.snapshots.current.filter(|meta| number < meta.blocks()) else { return false };
         if self.snapshots.reads.len() >= reads_max {
             Output::put_limit(out, Limit::SnapshotReads);
             return false;
         }
         let op = self.next_op();
-        let (offset, length) = (offset_of(&seal, number), (FRAME_HEADER_BYTES + seal.bytes_of(number)) as u64);
+        let (offset, length) = (offset_of(&meta, number), (FRAME_HEADER_BYTES + meta.bytes_of(number)) as u64);
         out.push(Output::Disk {
             op,
-            action: DiskAction::Read { file: file_of(&seal), offset, length, from_device: false },
+            action: DiskAction::Read { file: file_of(&meta), offset, length, from_device: false },
         });
-        self.snapshots.reads.push((op, seal, number));
+        self.snapshots.reads.push((op, meta, number));
         true
     }
 
     /// Takes the next finished block read: the snapshot, the block's number, and the result.
-    pub fn take_read(&mut self) -> Option<(SnapshotSeal, u64, BlockRead)> {
+    pub fn take_read(&mut self) -> Option<(SnapshotMeta, u64, BlockRead)> {
         self.snapshots.finished_reads.pop_front()
     }
 }
 
-pub(super) fn file_of(seal: &SnapshotSeal) -> FileId {
-    FileId::Snapshot(seal.index.0)
+pub(super) fn file_of(meta: &SnapshotMeta) -> FileId {
+    FileId::Snapshot(meta.index.0)
 }
 
-fn offset_of(seal: &SnapshotSeal, number: u64) -> u64 {
-    BLOCK_BYTES as u64 + number * (FRAME_HEADER_BYTES as u64 + u64::from(seal.block))
+fn offset_of(meta: &SnapshotMeta, number: u64) -> u64 {
+    BLOCK_BYTES as u64 + number * (FRAME_HEADER_BYTES as u64 + u64::from(meta.block))
 }
 
 /// Where a block lies in the file, with its header.
-pub(super) fn extent_of(seal: &SnapshotSeal, number: u64) -> Range<u64> {
-    let offset = offset_of(seal, number);
-    offset..offset + (FRAME_HEADER_BYTES + seal.bytes_of(number)) as u64
+pub(super) fn extent_of(meta: &SnapshotMeta, number: u64) -> Range<u64> {
+    let offset = offset_of(meta, number);
+    offset..offset + (FRAME_HEADER_BYTES + meta.bytes_of(number)) as u64
 }
 
 /// Where consecutive blocks lie in the file.
-pub(super) fn extent_of_all(seal: &SnapshotSeal, blocks: &Range<u64>) -> Range<u64> {
-    offset_of(seal, blocks.start)..extent_of(seal, blocks.end - 1).end
+pub(super) fn extent_of_all(meta: &SnapshotMeta, blocks: &Range<u64>) -> Range<u64> {
+    offset_of(meta, blocks.start)..extent_of(meta, blocks.end - 1).end
 }
 
 /// Whether `bytes` are exactly these blocks, undamaged.
-pub(super) fn are_frames(seal: &SnapshotSeal, blocks: &Range<u64>, bytes: &Bytes) -> bool {
-    let frames = bytes.chunks(FRAME_HEADER_BYTES + seal.block as usize).map(|frame| bytes.slice_ref(frame));
+pub(super) fn are_frames(meta: &SnapshotMeta, blocks: &Range<u64>, bytes: &Bytes) -> bool {
+    let frames = bytes.chunks(FRAME_HEADER_BYTES + meta.block as usize).map(|frame| bytes.slice_ref(frame));
     frames.len() == blocks.clone().count()
-        && blocks.clone().zip(frames).all(|(number, frame)| unframe(seal, number, &frame).is_some())
+        && blocks.clone().zip(frames).all(|(number, frame)| unframe(meta, number, &frame).is_some())
 }
 
 /// Adds the header that identifies a block.
-fn frame(seal: &SnapshotSeal, number: u64, data: &[u8]) -> Bytes {
+fn frame(meta: &SnapshotMeta, number: u64, data: &[u8]) -> Bytes {
     let mut bytes = Vec::with_capacity(FRAME_HEADER_BYTES + data.len());
     bytes.extend_from_slice(&[0; 4]);
     bytes.extend_from_slice(&(number as u32).to_le_bytes());
-    bytes.extend_from_slice(&seal.index.0.to_le_bytes());
+    bytes.extend_from_slice(&meta.index.0.to_le_bytes());
     bytes.extend_from_slice(data);
     let crc = crc32fast::hash(&bytes[4..]);
     bytes[..4].copy_from_slice(&crc.to_le_bytes());
@@ -560,48 +562,48 @@ pub(super) fn is_frame(bytes: &[u8]) -> bool {
 }
 
 /// The content of a block, if the block is undamaged and has the expected number and index.
-pub(super) fn unframe(seal: &SnapshotSeal, number: u64, bytes: &Bytes) -> Option<Bytes> {
-    let is_intact = bytes.len() == FRAME_HEADER_BYTES + seal.bytes_of(number)
+pub(super) fn unframe(meta: &SnapshotMeta, number: u64, bytes: &Bytes) -> Option<Bytes> {
+    let is_intact = bytes.len() == FRAME_HEADER_BYTES + meta.bytes_of(number)
         && is_frame(bytes)
         && bytes[4..8] == (number as u32).to_le_bytes()
-        && bytes[8..16] == seal.index.0.to_le_bytes();
+        && bytes[8..16] == meta.index.0.to_le_bytes();
     is_intact.then(|| bytes.slice(FRAME_HEADER_BYTES..))
 }
 
 /// Reads a whole snapshot and passes each block to `replay`. Returns whether all blocks are valid and `replay` has
 /// accepted them.
-pub(super) fn read_snapshot(disk: &mut dyn ReadDisk, seal: &SnapshotSeal, replay: &mut dyn Replay) -> bool {
+pub(super) fn read_snapshot(disk: &mut dyn ReadDisk, meta: &SnapshotMeta, replay: &mut dyn Replay) -> bool {
     let mut sum = 0;
-    for number in 0..seal.blocks() {
-        let length = FRAME_HEADER_BYTES + seal.bytes_of(number);
-        let read: Result<Vec<u8>, DiskError> = disk.read(file_of(seal), offset_of(seal, number), length);
-        let Some(block) = read.ok().and_then(|bytes| unframe(seal, number, &Bytes::from(bytes))) else { return false };
+    for number in 0..meta.blocks() {
+        let length = FRAME_HEADER_BYTES + meta.bytes_of(number);
+        let read: Result<Vec<u8>, DiskError> = disk.read(file_of(meta), offset_of(meta, number), length);
+        let Some(block) = read.ok().and_then(|bytes| unframe(meta, number, &Bytes::from(bytes))) else { return false };
         sum = checksum(sum, &block);
         if !replay.block(&block) {
             return false;
         }
     }
-    sum == seal.checksum && replay.seal(seal)
+    sum == meta.checksum && replay.finish_snapshot(meta)
 }
 
-/// The owner of a snapshot file, and the seal of its blocks up to the first damaged one. If any are missing, the state
-/// will not have the seal's hash.
+/// The owner of a snapshot file, and the metadata of its blocks up to the first damaged one. If any are missing, the
+/// state will not have the metadata's hash.
 pub(super) fn describe(
     disk: &mut dyn ReadDisk,
     file: FileId,
     bytes: u64,
-) -> Option<((NodeId, DiskNonce), SnapshotSeal)> {
+) -> Option<((NodeId, DiskNonce), SnapshotMeta)> {
     let header = super::block::decode(MAGIC, &disk.read(file, 0, BLOCK_BYTES).ok()?);
     let Block::Good(Header { node, nonce, index, hashes: (state_hash, log_hash), block }) = header else { return None };
-    let mut seal = SnapshotSeal { index, state_hash, log_hash, block, length: 0, checksum: 0 };
+    let mut meta = SnapshotMeta { index, state_hash, log_hash, block, length: 0, checksum: 0 };
     let frame_bytes = FRAME_HEADER_BYTES + block.min(SNAPSHOT_BLOCK_MAX) as usize;
     for offset in (BLOCK_BYTES as u64..bytes).step_by(frame_bytes) {
         let read = disk.read(file, offset, frame_bytes.min((bytes - offset) as usize));
         let Some(frame) = read.ok().filter(|frame| is_frame(frame)) else { break };
-        seal.length += (frame.len() - FRAME_HEADER_BYTES) as u64;
-        seal.checksum = checksum(seal.checksum, &frame[FRAME_HEADER_BYTES..]);
+        meta.length += (frame.len() - FRAME_HEADER_BYTES) as u64;
+        meta.checksum = checksum(meta.checksum, &frame[FRAME_HEADER_BYTES..]);
     }
-    Some(((node, nonce), seal))
+    Some(((node, nonce), meta))
 }
 
 #[cfg(test)]
@@ -610,14 +612,14 @@ mod tests {
 
     #[test]
     fn a_block_is_damaged_after_three_read_errors_in_a_row_or_one_wrong_checksum() {
-        let seal = SnapshotSeal { index: Index(1), state_hash: 0, log_hash: 0, block: 64, length: 128, checksum: 0 };
+        let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 64, length: 128, checksum: 0 };
         let mut snapshots = Snapshots::default();
         let mut read = |number, result: &DiskResult| {
-            snapshots.reads.push((OpId(1), seal, number));
+            snapshots.reads.push((OpId(1), meta, number));
             assert!(snapshots.complete_read(OpId(1), result));
             snapshots.finished_reads.pop_front().unwrap().2
         };
-        let (error, first) = (DiskResult::Failed(DiskError::Io), DiskResult::Read(frame(&seal, 0, &[7; 64])));
+        let (error, first) = (DiskResult::Failed(DiskError::Io), DiskResult::Read(frame(&meta, 0, &[7; 64])));
         for number in [0, 0, 1, 1] {
             assert_eq!(read(number, &error), BlockRead::Failed, "each block has its own count");
         }

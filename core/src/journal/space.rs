@@ -28,7 +28,7 @@ impl Journal {
 
     /// Whether a snapshot at `index` would cover a segment that the current snapshot does not.
     pub(crate) fn can_shorten_log(&self, index: Index) -> bool {
-        let covered = self.snapshot().map_or(Index::ZERO, |seal| seal.index);
+        let covered = self.snapshot().map_or(Index::ZERO, |meta| meta.index);
         let mut highest_indexes =
             self.manifest.iter().filter(|entry| entry.number < self.segment().number).map(|entry| entry.highest_index);
         highest_indexes.find(|highest| *highest > covered).is_some_and(|highest| highest <= index)

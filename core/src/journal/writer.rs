@@ -386,7 +386,7 @@ impl Journal {
     }
 
     /// The highest index in the current group commit; zero if there is none.
-    pub fn last_index_in_round(&self) -> Index {
+    pub fn last_index_in_group_commit(&self) -> Index {
         self.round.iter().flat_map(|round| &round.headers).map(|header| header.index).max().unwrap_or(Index::ZERO)
     }
 

@@ -1,6 +1,6 @@
 //! The messages between clients and nodes.
 
-use super::{AlarmKind, Report, SnapshotSeal, Status, Topic};
+use super::{AlarmKind, Report, SnapshotMeta, Status, Topic};
 use crate::{
     caller::{
         Caller, Credentials,
@@ -151,9 +151,9 @@ pub enum Admin {
     /// take one. The node responds with [`ClientResponse::Snapshot`] at once, without waiting for the snapshot, so the
     /// client repeats the request until the snapshot exists.
     Snapshot { above: Index },
-    /// Asks for a block of the snapshot that `seal` identifies. If the node has replaced that snapshot, or the block is
+    /// Asks for a block of the snapshot that `meta` identifies. If the node has replaced that snapshot, or the block is
     /// damaged, the response is [`ClientResponse::Snapshot`] instead of the block.
-    SnapshotBlock { seal: SnapshotSeal, number: u64 },
+    SnapshotBlock { meta: SnapshotMeta, number: u64 },
     /// Asks this node to collect the answers of all members about a topic.
     Survey(Topic),
 }
@@ -405,7 +405,7 @@ pub struct SessionOffer {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct DurableSnapshot {
     /// The metadata that identifies the snapshot.
-    pub seal: SnapshotSeal,
+    pub meta: SnapshotMeta,
     /// The revision of the state in the snapshot.
     pub revision: Revision,
 }

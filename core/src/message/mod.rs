@@ -31,5 +31,5 @@ pub use report::{
     Alarm, AlarmKind, Certificate, Expiry, Holder, Host, LastBackup, Launch, Refusals, Report, Role, ScrubStatus,
     Status, Storage, Usage, Utilization,
 };
-pub use snapshot::{SNAPSHOT_BLOCK_MAX, SnapshotSeal};
+pub use snapshot::{SNAPSHOT_BLOCK_MAX, SnapshotMeta};
 pub use survey::{SurveyMessage, Topic};

@@ -6,7 +6,7 @@ use crate::{
     configuration::{Change, capacity::Capacity, level, roster::Addresses},
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View},
     message::{
-        Launch, SnapshotSeal,
+        Launch, SnapshotMeta,
         lineage::{Lineage, RecoveredVotes, Sighting, Start},
     },
     time::{Span, Time},
@@ -80,8 +80,8 @@ pub enum PeerMessage<P = Batch> {
     /// The leader's heartbeat.
     Heartbeat {
         view: View,
-        /// The heartbeat's sequence number within its view; not the round of the view. Acknowledgements echo it.
-        round: u64,
+        /// The heartbeat's sequence number within its view. Acknowledgements echo it.
+        number: u64,
         /// The leader's commit index; zero until it has committed the entries that it recovered in phase 1.
         commit_index: Index,
         prefix: Prefix,
@@ -90,7 +90,7 @@ pub enum PeerMessage<P = Batch> {
     HeartbeatAck {
         view: View,
         /// The number of the acknowledged heartbeat. The message also acknowledges all earlier heartbeats.
-        round: u64,
+        number: u64,
         /// Set if the sender's log is incomplete or has an unreadable record. To repair the log, everything up to this
         /// index must be committed. The special value `Some(Index::ZERO)` means that the sender is waiting for a
         /// snapshot, and so cannot lead.
@@ -110,7 +110,7 @@ pub enum PeerMessage<P = Batch> {
         to: Index,
         /// The answer may have this many times the entries and bytes that the [`Limits`](crate::Limits) name.
         /// Zero asks for a snapshot instead.
-        window: u8,
+        pieces: u8,
         prefix: Prefix,
     },
     /// The answer to `Fetch`: the entries that the sender knows to be committed, in order, possibly with gaps.
@@ -174,12 +174,11 @@ pub enum PeerMessage<P = Batch> {
         above: Index,
     },
     /// Offers the sender's newest snapshot, because the entries that the receiver asked for have been compacted away.
-    /// The *seal* is the metadata that identifies the snapshot.
-    SnapshotOffer { seal: SnapshotSeal },
+    SnapshotOffer { meta: SnapshotMeta },
     /// Asks for block `next` of a snapshot. Several such requests may be in flight.
-    SnapshotAck { seal: SnapshotSeal, next: u64 },
+    SnapshotAck { meta: SnapshotMeta, next: u64 },
     /// One block of a snapshot.
-    SnapshotChunk { seal: Box<SnapshotSeal>, number: u64, data: Bytes },
+    SnapshotChunk { meta: Box<SnapshotMeta>, number: u64, data: Bytes },
     /// The leader reports that the receiver's state differed from the state on which the leader and a majority of the
     /// members agree.
     Diverged {

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 /// The maximum size of a snapshot block in bytes. It is limited because a block is sent in the header of a message.
 pub const SNAPSHOT_BLOCK_MAX: u32 = 512 << 10;
 
-/// A snapshot's *seal*: the metadata that identifies the snapshot. With the length and the checksum, a reader can
+/// The metadata that identifies a snapshot. With the length and the checksum, a reader can
 /// verify that a copy of the snapshot is complete.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct SnapshotSeal {
+pub struct SnapshotMeta {
     /// The last log index that the snapshot covers.
     pub index: Index,
     /// Hash of the state in the snapshot.
@@ -24,7 +24,7 @@ pub struct SnapshotSeal {
     pub checksum: u64,
 }
 
-impl SnapshotSeal {
+impl SnapshotMeta {
     /// Number of blocks.
     pub fn blocks(&self) -> u64 {
         self.length.div_ceil(u64::from(self.block.max(1)))

@@ -1,7 +1,7 @@
 //! Checks of a node's memory against its hashes.
 //!
 //! A node that finds damage drops all outputs of that step, and stops. That is a crash just before the step, which is
-//! always safe. So the damage reaches no client, peer or sealed snapshot, and the next start reads the intact files.
+//! always safe. So the damage reaches no client, peer or finalized snapshot, and the next start reads the intact files.
 //!
 //! - A batch is checked before it is executed or sent. A receiver computes the digest anew, and would notice nothing.
 //! - Counters and sums are covered by the hash of the state, which must not change between two batches.

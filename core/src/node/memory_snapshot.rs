@@ -11,7 +11,7 @@ use super::Node;
 use crate::{
     ids::Index,
     interface::Output,
-    journal::{SnapshotSeal, checksum},
+    journal::{SnapshotMeta, checksum},
     message::DurableSnapshot,
     service::{Service, snapshot::Snapshotter},
     time::Time,
@@ -45,12 +45,12 @@ impl MemorySnapshot {
     }
 
     pub(super) fn encoded_bytes(&self) -> u64 {
-        self.offer.seal.length
+        self.offer.meta.length
     }
 
-    pub(super) fn block(&mut self, now: Time, seal: &SnapshotSeal, number: u64) -> Option<Bytes> {
-        self.offer().filter(|offer| offer.seal == *seal && number < seal.blocks())?;
-        self.stage = Stage::Ready { used_at: now, is_copied: number + 1 == seal.blocks() };
+    pub(super) fn block(&mut self, now: Time, meta: &SnapshotMeta, number: u64) -> Option<Bytes> {
+        self.offer().filter(|offer| offer.meta == *meta && number < meta.blocks())?;
+        self.stage = Stage::Ready { used_at: now, is_copied: number + 1 == meta.blocks() };
         Some(self.blocks[number as usize].clone())
     }
 
@@ -66,7 +66,7 @@ impl<S: Service> Node<S> {
     }
 
     pub(super) fn memory_snapshot_covering(&self, index_min: Index) -> Option<DurableSnapshot> {
-        self.memory_snapshot.as_ref()?.offer().filter(|offer| offer.seal.index >= index_min)
+        self.memory_snapshot.as_ref()?.offer().filter(|offer| offer.meta.index >= index_min)
     }
 
     /// Begins a snapshot of the current state, or makes way for one. The client repeats its request.
@@ -80,7 +80,7 @@ impl<S: Service> Node<S> {
             return;
         }
         // On a full disk, a snapshot in progress soon ends by itself.
-        if self.journal.is_blocked() && !self.journal.is_sealing() {
+        if self.journal.is_blocked() && !self.journal.is_finalizing_snapshot() {
             self.abandon_snapshot(out);
             self.journal.abandon_snapshot(out);
         }
@@ -92,22 +92,22 @@ impl<S: Service> Node<S> {
         let (index, state_hash) = (snapshotter.index(), snapshotter.state_hash());
         let log_hash = self.replica.log().hash_at(index).expect("the state is in the log's range");
         let block = self.config.options.snapshot_block;
-        let seal = SnapshotSeal { index, state_hash, log_hash, block, length: 0, checksum: 0 };
-        let offer = DurableSnapshot { seal, revision: self.machine.revision() };
+        let meta = SnapshotMeta { index, state_hash, log_hash, block, length: 0, checksum: 0 };
+        let offer = DurableSnapshot { meta, revision: self.machine.revision() };
         self.memory_snapshot = Some(MemorySnapshot { offer, blocks: Vec::new(), stage: Stage::Encoding(snapshotter) });
     }
 
     /// Encodes or frees one block.
     pub(super) fn advance_memory_snapshot(&mut self) {
-        let Some(MemorySnapshot { offer: DurableSnapshot { seal, .. }, blocks, stage }) = &mut self.memory_snapshot
+        let Some(MemorySnapshot { offer: DurableSnapshot { meta, .. }, blocks, stage }) = &mut self.memory_snapshot
         else {
             return;
         };
         match stage {
             Stage::Encoding(snapshotter) => {
-                if let Some(block) = snapshotter.block(&mut self.machine, seal.block as usize, Bytes::copy_from_slice) {
-                    seal.length += block.len() as u64;
-                    seal.checksum = checksum(seal.checksum, &block);
+                if let Some(block) = snapshotter.block(&mut self.machine, meta.block as usize, Bytes::copy_from_slice) {
+                    meta.length += block.len() as u64;
+                    meta.checksum = checksum(meta.checksum, &block);
                     blocks.push(block);
                 }
                 if snapshotter.is_finished() {

@@ -41,7 +41,7 @@ use crate::{
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{ConnectionId, Epoch, Index, NodeId, Revision, View},
     interface::{CloseReason, Fault, FileId, Ignored, Input, Note, Output, ReadDisk, Timer},
-    journal::{EnteredEpoch, Journal, JournalError, Recovered, SnapshotSeal, Ticket},
+    journal::{EnteredEpoch, Journal, JournalError, Recovered, SnapshotMeta, Ticket},
     limits::Limit,
     log::{LogGap, check_gaps},
     message::{Body, Host, InForce, PeerMessage, Report, Role, Status, Utilization},
@@ -150,11 +150,11 @@ pub struct Node<S> {
     memory_snapshot: Option<MemorySnapshot>,
     /// The state that is being restored from a peer's snapshot.
     restorer: Option<Restorer<S>>,
-    /// The restored state once it is complete, while its snapshot is being sealed (made durable).
+    /// The restored state once it is complete, while its snapshot is being finalized (made durable).
     restored: Option<(Machine<S>, ConfigurationHistory)>,
     /// The revision of the latest durable snapshot.
     durable_snapshot_revision: Revision,
-    /// The revision of the snapshot that is being taken, or of the received snapshot that is being sealed.
+    /// The revision of the snapshot that is being taken, or of the received snapshot that is being finalized.
     started_snapshot_revision: Revision,
     /// The largest size of the service's history of revisions since a snapshot was last begun, requested or restored.
     peak_history_bytes: u64,
@@ -247,7 +247,7 @@ impl<S: Service> Node<S> {
         let StateReplay { machine, history, snapshot_revision: revision, rebuilt, trace, .. } = replay;
         // The node then goes on as if it had found the damage while it ran, and writes a new snapshot.
         recovered.snapshot = recovered.snapshot.or(rebuilt);
-        let damage = Vec::from_iter(rebuilt.map(|seal| Output::Note(Note::SnapshotLost { index: seal.index })));
+        let damage = Vec::from_iter(rebuilt.map(|meta| Output::Note(Note::SnapshotLost { index: meta.index })));
         let opening_notes = [recovery_notes(&recovered), damage, trace.unwrap_or_default()].concat();
         let epoch_config =
             voting_configuration(&config.configuration, &recovered, journal.level()).ok_or(OpenError::Configuration)?;
@@ -921,7 +921,7 @@ fn recovery_notes(recovered: &Recovered) -> Vec<Output> {
     };
     let base = recovered.base;
     let snapshot = match recovered.snapshot {
-        Some(SnapshotSeal { index, state_hash, .. }) => Some(Note::Restored { index, state_hash }),
+        Some(SnapshotMeta { index, state_hash, .. }) => Some(Note::Restored { index, state_hash }),
         None => (base > Index::ZERO).then_some(Note::SnapshotLost { index: base }),
     };
     [opened].into_iter().chain(snapshot).map(Output::Note).collect()

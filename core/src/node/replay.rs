@@ -6,7 +6,7 @@ use crate::{
     history::ConfigurationHistory,
     ids::{Index, Revision},
     interface::{Note, Output, ReadDisk},
-    journal::{Replay, SnapshotSeal, salvage},
+    journal::{Replay, SnapshotMeta, salvage},
     service::{CommandResult, Machine, Service, snapshot::Restorer},
 };
 use alloc::vec::Vec;
@@ -19,7 +19,7 @@ pub(crate) struct StateReplay<S> {
     /// The revision of the snapshot.
     pub snapshot_revision: Revision,
     /// The damaged snapshot, if its state was rebuilt from the log.
-    pub rebuilt: Option<SnapshotSeal>,
+    pub rebuilt: Option<SnapshotMeta>,
     /// The trace events of the executed batches; `None` if they are discarded to save memory.
     pub trace: Option<Vec<Output>>,
     /// Whether peers can repair a damaged snapshot and resend the log after it. This is false in disaster recovery,
@@ -58,8 +58,8 @@ impl<S: Service> Replay for StateReplay<S> {
         self.restorer.as_mut().is_some_and(|restorer| restorer.feed(block).is_ok())
     }
 
-    fn seal(&mut self, seal: &SnapshotSeal) -> bool {
-        let restored = self.restorer.take().and_then(|restorer| restorer.finish(seal.index, seal.state_hash).ok());
+    fn finish_snapshot(&mut self, meta: &SnapshotMeta) -> bool {
+        let restored = self.restorer.take().and_then(|restorer| restorer.finish(meta.index, meta.state_hash).ok());
         let Some((machine, history)) = restored else { return false };
         (self.snapshot_revision, self.machine, self.history) = (machine.revision(), machine, history);
         true
@@ -68,10 +68,10 @@ impl<S: Service> Replay for StateReplay<S> {
     fn snapshot_lost(&mut self, disk: &mut dyn ReadDisk) {
         self.restorer = None;
         let (mut machine, mut history) = (self.blank(), self.history.clone());
-        let seal = salvage::replay_from_start(disk, |index, batch| {
+        let meta = salvage::replay_from_start(disk, |index, batch| {
             execute_batch((&mut machine, &mut history), index, batch, &mut Vec::new(), &mut Vec::new());
         });
-        self.rebuilt = seal.filter(|seal| seal.state_hash == machine.state_hash());
+        self.rebuilt = meta.filter(|meta| meta.state_hash == machine.state_hash());
         if self.rebuilt.is_some() {
             (self.machine, self.history) = (machine, history);
         }

@@ -343,8 +343,8 @@ impl<S: Service> Node<S> {
             Admin::Snapshot { above } => {
                 self.snapshot_covering(out, above).map(|it| Some(self.snapshot_response(tag, it)))
             }
-            Admin::SnapshotBlock { seal, number } => {
-                self.request_block(out, BlockRequest { connection, tag, seal, number })
+            Admin::SnapshotBlock { meta, number } => {
+                self.request_block(out, BlockRequest { connection, tag, meta, number })
             }
         }
     }

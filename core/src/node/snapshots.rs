@@ -4,7 +4,7 @@
 //! part of the state. A received snapshot is restored alongside the current state. Once the snapshot is durable, the
 //! restored state replaces the current one all at once.
 //!
-//! After its last block, a snapshot is *sealed*: the journal stores its seal, the metadata that identifies the snapshot
+//! After its last block, a snapshot is *finalized*: the journal stores the metadata that identifies the snapshot
 //! and shows that it is complete.
 //!
 //! For a backup, a client copies the newest snapshot block by block. The snapshot is already on disk, so the event
@@ -15,7 +15,7 @@ use super::{Node, Phase, memory_snapshot::MemorySnapshot, requests::RequestOutco
 use crate::{
     ids::{ConnectionId, Index},
     interface::{FileId, Note, Output},
-    journal::{BlockRead, SnapshotSeal},
+    journal::{BlockRead, SnapshotMeta},
     limits::Limit,
     message::{ClientResponse, DurableSnapshot, Refusal, RequestKey},
     replica::{Replica, catch_up::snapshot::SnapshotEvent},
@@ -36,7 +36,7 @@ const NO_STATE: &str = "there is nothing to back up, because nothing was ever wr
 pub(super) struct BlockRequest {
     pub connection: ConnectionId,
     pub(super) tag: u64,
-    pub(super) seal: SnapshotSeal,
+    pub(super) meta: SnapshotMeta,
     /// The position of the block in the snapshot, counted from 0.
     pub(super) number: u64,
 }
@@ -113,8 +113,8 @@ impl<S: Service> Node<S> {
     pub(super) fn advance_snapshots(&mut self, out: &mut Vec<Output>) {
         self.deliver_blocks(out);
         self.restore(out);
-        if let Some(seal) = self.journal.take_sealed() {
-            self.snapshot_sealed(out, &seal);
+        if let Some(meta) = self.journal.take_finalized() {
+            self.snapshot_finalized(out, &meta);
         }
         self.with_turn(out, Replica::continue_receiving);
         if !self.replica.has_snapshot_transfer() {
@@ -128,7 +128,7 @@ impl<S: Service> Node<S> {
         self.with_turn(out, Replica::compact);
     }
 
-    /// Encodes the next block of the snapshot that is being taken, or seals the snapshot after its last block.
+    /// Encodes the next block of the snapshot that is being taken, or finalizes the snapshot after its last block.
     fn write_next_block(&mut self, out: &mut Vec<Output>) {
         let Some(snapshotter) = &mut self.snapshotter else { return };
         if !self.journal.wants_block() {
@@ -145,13 +145,13 @@ impl<S: Service> Node<S> {
             self.journal.write_blocks(self.now, out);
         } else if snapshotter.is_finished() {
             self.snapshotter = None;
-            self.journal.seal_snapshot();
+            self.journal.finalize_snapshot();
         } else if added.is_none() {
             Output::put_limit(out, Limit::SnapshotKeysPerStep);
         }
     }
 
-    /// Rebuilds the state from the blocks received from a peer. Once the state is complete, seals the snapshot.
+    /// Rebuilds the state from the blocks received from a peer. Once the state is complete, finalizes the snapshot.
     fn restore(&mut self, out: &mut Vec<Output>) {
         let mut is_valid = true;
         while let Some(event) = self.replica.take_snapshot_event() {
@@ -163,8 +163,8 @@ impl<S: Service> Node<S> {
             }
         }
         let received = self.with_turn(out, |replica, turn| replica.received_snapshot(turn));
-        if let Some(seal) = received.filter(|_| is_valid) {
-            is_valid = self.finish_restore(&seal);
+        if let Some(meta) = received.filter(|_| is_valid) {
+            is_valid = self.finish_restore(&meta);
         }
         if !is_valid {
             self.restorer = None;
@@ -182,17 +182,17 @@ impl<S: Service> Node<S> {
         self.restorer = Some(Restorer::begin(&self.machine, &self.config.configuration));
     }
 
-    /// Returns whether the blocks make up the state that `seal` describes.
+    /// Returns whether the blocks make up the state that `meta` describes.
     #[inline(never)]
-    fn finish_restore(&mut self, seal: &SnapshotSeal) -> bool {
-        let is_complete = self.journal.draft() == Some(seal);
+    fn finish_restore(&mut self, meta: &SnapshotMeta) -> bool {
+        let is_complete = self.journal.draft() == Some(meta);
         let restorer = self.restorer.take().filter(|_| is_complete);
-        let restored = restorer.and_then(|restorer| restorer.finish(seal.index, seal.state_hash).ok());
+        let restored = restorer.and_then(|restorer| restorer.finish(meta.index, meta.state_hash).ok());
         self.restored = restored.filter(|(_, history)| history.level() <= self.config.options.level);
         if let Some((machine, history)) = &self.restored {
             self.started_snapshot_revision = machine.revision();
             self.journal.require_level(history.level());
-            self.journal.seal_snapshot();
+            self.journal.finalize_snapshot();
         }
         self.restored.is_some()
     }
@@ -200,17 +200,17 @@ impl<S: Service> Node<S> {
     /// Handles a snapshot that has become durable. If the snapshot came from a peer and is ahead of the applied state,
     /// it is installed. In any case, the log up to the snapshot's index can be compacted.
     #[inline(never)]
-    fn snapshot_sealed(&mut self, out: &mut Vec<Output>, seal: &SnapshotSeal) {
+    fn snapshot_finalized(&mut self, out: &mut Vec<Output>, meta: &SnapshotMeta) {
         self.durable_snapshot_revision = self.started_snapshot_revision;
-        if let Some((machine, history)) = self.restored.take().filter(|_| seal.index > self.applied) {
+        if let Some((machine, history)) = self.restored.take().filter(|_| meta.index > self.applied) {
             (self.machine, self.history) = (machine, history.clone());
             self.peak_history_bytes = self.machine.service().history_size();
             self.watches.observe_changes(self.machine.service());
-            self.applied = seal.index;
-            self.memory.state_hash = seal.state_hash;
-            self.with_turn(out, |replica, turn| replica.install(turn, seal, history));
+            self.applied = meta.index;
+            self.memory.state_hash = meta.state_hash;
+            self.with_turn(out, |replica, turn| replica.install(turn, meta, history));
         } else {
-            let (index, state_hash) = (seal.index, seal.state_hash);
+            let (index, state_hash) = (meta.index, meta.state_hash);
             out.push(Output::Note(Note::SnapshotTaken { index, state_hash }));
             self.with_turn(out, Replica::continue_receiving);
             self.replica.compact_to(index);
@@ -227,19 +227,19 @@ impl<S: Service> Node<S> {
     /// The snapshot that this node offers for a backup. A node that is stopping offers none: such a node no longer
     /// updates `durable_snapshot_revision`, so it might report the wrong revision.
     pub fn durable_snapshot(&self) -> Option<DurableSnapshot> {
-        let seal = *self.journal.snapshot().filter(|_| self.phase == Phase::Running)?;
-        Some(DurableSnapshot { seal, revision: self.durable_snapshot_revision })
+        let meta = *self.journal.snapshot().filter(|_| self.phase == Phase::Running)?;
+        Some(DurableSnapshot { meta, revision: self.durable_snapshot_revision })
     }
 
     /// Handles a request for a block. The reply is sent once the block has been read from disk.
     pub(super) fn request_block(&mut self, out: &mut Vec<Output>, block: BlockRequest) -> RequestOutcome {
         if let Some(payload) =
-            self.memory_snapshot.as_mut().and_then(|it| it.block(self.now, &block.seal, block.number))
+            self.memory_snapshot.as_mut().and_then(|it| it.block(self.now, &block.meta, block.number))
         {
             return Ok(Some(ClientResponse::SnapshotBlock { tag: block.tag, payload }));
         }
-        if self.durable_snapshot().is_none_or(|snapshot| snapshot.seal != block.seal)
-            || block.number >= block.seal.blocks()
+        if self.durable_snapshot().is_none_or(|snapshot| snapshot.meta != block.meta)
+            || block.number >= block.meta.blocks()
         {
             return Ok(Some(self.snapshot_response(block.tag, self.durable_snapshot())));
         }
@@ -259,7 +259,7 @@ impl<S: Service> Node<S> {
         out: &mut Vec<Output>,
         index_min: Index,
     ) -> Result<Option<DurableSnapshot>, Refusal> {
-        let newest = self.durable_snapshot().filter(|snapshot| snapshot.seal.index >= index_min);
+        let newest = self.durable_snapshot().filter(|snapshot| snapshot.meta.index >= index_min);
         let newest = newest.or_else(|| self.memory_snapshot_covering(index_min));
         if newest.is_some() {
             return Ok(newest);
@@ -280,23 +280,23 @@ impl<S: Service> Node<S> {
     pub(super) fn snapshot_response(&self, tag: u64, newest: Option<DurableSnapshot>) -> ClientResponse {
         let snapshot = newest.map(Box::new);
         let in_memory = self.memory_snapshot.as_ref().map_or(0, MemorySnapshot::encoded_bytes);
-        ClientResponse::Snapshot { tag, snapshot, written: self.journal.draft().map_or(in_memory, |seal| seal.length) }
+        ClientResponse::Snapshot { tag, snapshot, written: self.journal.draft().map_or(in_memory, |meta| meta.length) }
     }
 
     /// Passes each block that was read from disk to the client or peer that waits for it.
     fn deliver_blocks(&mut self, out: &mut Vec<Output>) {
-        while let Some((seal, number, read)) = self.journal.take_read() {
+        while let Some((meta, number, read)) = self.journal.take_read() {
             if read == BlockRead::Damaged {
-                self.journal.repair(self.now, FileId::Snapshot(seal.index.0), out);
-                out.push(Output::Note(Note::SnapshotLost { index: seal.index }));
+                self.journal.repair(self.now, FileId::Snapshot(meta.index.0), out);
+                out.push(Output::Note(Note::SnapshotLost { index: meta.index }));
             }
-            let is_requested = |request: &mut BlockRequest| request.seal == seal && request.number == number;
+            let is_requested = |request: &mut BlockRequest| request.meta == meta && request.number == number;
             let Some(BlockRequest { connection, tag, .. }) = self.block_requests.extract_if(.., is_requested).next()
             else {
-                self.with_turn(out, |replica, turn| replica.send_block(turn, seal, number, read));
+                self.with_turn(out, |replica, turn| replica.send_block(turn, meta, number, read));
                 continue;
             };
-            if number + 1 == seal.blocks() && read != BlockRead::Failed {
+            if number + 1 == meta.blocks() && read != BlockRead::Failed {
                 self.replica.unpin_snapshot();
             }
             let response = match read {

@@ -48,8 +48,8 @@ pub(crate) struct Leader {
     pub(crate) elected_at: Time,
     /// Whether the members that had promised by `elected_at` contain a phase 2 quorum.
     pub(crate) was_elected_by_phase2_quorum: bool,
-    /// The number of the last heartbeat sent. It has nothing to do with the round of a view.
-    pub(crate) round: u64,
+    /// The number of the last heartbeat sent.
+    pub(crate) last_heartbeat: u64,
     pub(crate) acks: BTreeMap<NodeId, Ack>,
     pub(crate) inflights: BTreeMap<NodeId, Inflights>,
     /// The nonce of each follower's latest forwarded message. Two kinds of message are tracked separately: the `bool`
@@ -98,7 +98,7 @@ pub(crate) struct Leader {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ack {
     /// The number of the acknowledged heartbeat.
-    pub(crate) round: u64,
+    pub(crate) number: u64,
     /// When the acknowledgement arrived.
     pub(crate) received_at: Time,
     /// When the leader last heard from the follower: the arrival of this acknowledgement, or of later bulk data.
@@ -119,7 +119,7 @@ impl Leader {
             unannounced: Vec::new(),
             elected_at: now,
             was_elected_by_phase2_quorum: false,
-            round: 0,
+            last_heartbeat: 0,
             acks: BTreeMap::new(),
             inflights: BTreeMap::new(),
             last_forward_nonces: BTreeMap::new(),
@@ -154,8 +154,8 @@ impl Leader {
     /// Records that `peer` has answered the proposal at `index`, so no earlier batch is still in flight to `peer`.
     #[inline]
     pub(crate) fn acknowledge(&mut self, now: Time, peer: NodeId, index: Index) {
-        if let Some(Inflights { window, .. }) = self.inflights.get_mut(&peer) {
-            window.acknowledge(now, index.0, now);
+        if let Some(Inflights { send_window, .. }) = self.inflights.get_mut(&peer) {
+            send_window.acknowledge(now, index.0, now);
         }
     }
 

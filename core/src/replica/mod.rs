@@ -326,15 +326,15 @@ impl Replica {
                 self.accepted_received(turn, from, view, index, digest);
             }
             PeerMessage::Chosen { view, index, digest } => self.chosen_received(turn, from, view, index, digest),
-            PeerMessage::Heartbeat { view, round, commit_index, .. } => {
-                self.heartbeat_received(turn, from, view, round, commit_index)
+            PeerMessage::Heartbeat { view, number, commit_index, .. } => {
+                self.heartbeat_received(turn, from, view, number, commit_index)
             }
-            PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint, .. } => {
-                self.heartbeat_acked(turn, from, view, round, incomplete_until, checkpoint.as_deref().copied());
+            PeerMessage::HeartbeatAck { view, number, incomplete_until, checkpoint, .. } => {
+                self.heartbeat_acked(turn, from, view, number, incomplete_until, checkpoint.as_deref().copied());
             }
             PeerMessage::Diverged { index, state_hash } => self.divergence_reported(turn, from, index, state_hash),
-            PeerMessage::Fetch { nonce, from: first, to, window, .. } => {
-                self.fetch_received(turn, from, nonce, (first, to), window)
+            PeerMessage::Fetch { nonce, from: first, to, pieces, .. } => {
+                self.fetch_received(turn, from, nonce, (first, to), pieces)
             }
             PeerMessage::Entries { nonce, leading, entries } => {
                 self.entries_received(turn, from, nonce, leading, entries);
@@ -362,10 +362,10 @@ impl Replica {
             PeerMessage::Transfer { view } => self.transfer_received(turn, from, view),
             PeerMessage::Released { view } => self.release_received(turn, from, view),
             PeerMessage::SnapshotAsk { above } => self.snapshot_requested(turn, from, above),
-            PeerMessage::SnapshotOffer { seal } => self.snapshot_offered(turn, from, seal),
-            PeerMessage::SnapshotAck { seal, next } => self.snapshot_acked(turn, from, seal, next),
-            PeerMessage::SnapshotChunk { seal, number, data } => {
-                self.snapshot_chunk_received(turn, from, *seal, number, data);
+            PeerMessage::SnapshotOffer { meta } => self.snapshot_offered(turn, from, meta),
+            PeerMessage::SnapshotAck { meta, next } => self.snapshot_acked(turn, from, meta, next),
+            PeerMessage::SnapshotChunk { meta, number, data } => {
+                self.snapshot_chunk_received(turn, from, *meta, number, data);
             }
         }
     }
@@ -536,7 +536,7 @@ impl Replica {
 
     pub(crate) fn audit(&self) -> AuditResult {
         if let Role::Leader(leader) = &self.role {
-            leader.inflights.values().try_for_each(|inflights| inflights.window.audit())?;
+            leader.inflights.values().try_for_each(|inflights| inflights.send_window.audit())?;
         }
         self.log.audit()?;
         self.requests.audit()?;

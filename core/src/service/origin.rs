@@ -1,5 +1,5 @@
-//! The origin of a state: empty, or a [backup](crate::node::backup). A restored cluster derives its revisions and ids from
-//! the clock.
+//! The origin of a state: empty, or a [backup](crate::node::backup). A restored cluster derives its revisions and ids
+//! from the clock.
 
 use super::{hash_words, snapshot::SNAPSHOT_COUNTER_MAX};
 use crate::ids::Index;

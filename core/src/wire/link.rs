@@ -1,9 +1,9 @@
 //! A link between two members: control messages and bulk data share one stream, and control messages have priority.
 //!
 //! A control frame goes to the socket at once. Bulk frames wait in an [`Outbox`], and leave in order, in *pieces*,
-//! within a [send window](crate::flow_control::send_window). So a heartbeat waits behind at most one send window of data. Sending
-//! that much takes about half a heartbeat interval and half a round trip. This bound holds no matter how many batches
-//! are queued and how large the network's buffers are.
+//! within a [send window](crate::flow_control::send_window). So a heartbeat waits behind at most one send window of
+//! data. Sending that much takes about half a heartbeat interval and half a round trip. This bound holds no matter how
+//! many batches are queued and how large the network's buffers are.
 //!
 //! A piece has this layout:
 //! ```text
@@ -285,7 +285,7 @@ mod tests {
     #[test]
     fn heartbeat_overtakes_bulk_frames_which_stay_in_order() {
         let heartbeat =
-            PeerMessage::Heartbeat { view: View::ZERO, round: 1, commit_index: Index(1), prefix: Default::default() };
+            PeerMessage::Heartbeat { view: View::ZERO, number: 1, commit_index: Index(1), prefix: Default::default() };
         let bulk = [entries(1 << 20), entries(10), entries(100_000)];
         for chunk_len in [1, 7, 1 << 20] {
             let (mut outbox, mut reader) = (Outbox::new(&Options::default()), LinkReader::default());

@@ -128,15 +128,15 @@ impl<P> PeerMessage<P> {
                 PeerMessage::Accepted { view, index, digest, incarnation }
             }
             PeerMessage::Chosen { view, index, digest } => PeerMessage::Chosen { view, index, digest },
-            PeerMessage::Heartbeat { view, round, commit_index, prefix } => {
-                PeerMessage::Heartbeat { view, round, commit_index, prefix }
+            PeerMessage::Heartbeat { view, number, commit_index, prefix } => {
+                PeerMessage::Heartbeat { view, number, commit_index, prefix }
             }
-            PeerMessage::HeartbeatAck { view, round, incomplete_until, ref checkpoint, prefix } => {
-                PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint: checkpoint.clone(), prefix }
+            PeerMessage::HeartbeatAck { view, number, incomplete_until, ref checkpoint, prefix } => {
+                PeerMessage::HeartbeatAck { view, number, incomplete_until, checkpoint: checkpoint.clone(), prefix }
             }
             PeerMessage::Diverged { index, state_hash } => PeerMessage::Diverged { index, state_hash },
-            PeerMessage::Fetch { nonce, from, to, window, prefix } => {
-                PeerMessage::Fetch { nonce, from, to, window, prefix }
+            PeerMessage::Fetch { nonce, from, to, pieces, prefix } => {
+                PeerMessage::Fetch { nonce, from, to, pieces, prefix }
             }
             PeerMessage::Entries { nonce, ref leading, ref entries } => {
                 PeerMessage::Entries { nonce, leading: leading.clone(), entries: try_map_batches(entries, convert)? }
@@ -154,10 +154,10 @@ impl<P> PeerMessage<P> {
             }
             PeerMessage::Transfer { view } => PeerMessage::Transfer { view },
             PeerMessage::SnapshotAsk { above } => PeerMessage::SnapshotAsk { above },
-            PeerMessage::SnapshotOffer { seal } => PeerMessage::SnapshotOffer { seal },
-            PeerMessage::SnapshotAck { seal, next } => PeerMessage::SnapshotAck { seal, next },
-            PeerMessage::SnapshotChunk { ref seal, number, ref data } => {
-                PeerMessage::SnapshotChunk { seal: seal.clone(), number, data: data.clone() }
+            PeerMessage::SnapshotOffer { meta } => PeerMessage::SnapshotOffer { meta },
+            PeerMessage::SnapshotAck { meta, next } => PeerMessage::SnapshotAck { meta, next },
+            PeerMessage::SnapshotChunk { ref meta, number, ref data } => {
+                PeerMessage::SnapshotChunk { meta: meta.clone(), number, data: data.clone() }
             }
             PeerMessage::Released { view } => PeerMessage::Released { view },
             PeerMessage::ReadIndexAsk { nonce, promised, prefix } => {

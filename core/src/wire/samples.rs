@@ -8,7 +8,7 @@ use crate::{
         roster::{Addresses, Roster, RosterDisk},
     },
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, Revision, Sequence, SessionId, View},
-    journal::SnapshotSeal,
+    journal::SnapshotMeta,
     message::*,
     time::{Span, Time},
 };
@@ -65,8 +65,8 @@ fn sighting() -> crate::Sighting {
 }
 
 /// The metadata that identifies a complete snapshot.
-fn seal() -> SnapshotSeal {
-    SnapshotSeal {
+fn meta() -> SnapshotMeta {
+    SnapshotMeta {
         index: Index(1000),
         state_hash: 1 << 60,
         log_hash: 5,
@@ -113,15 +113,15 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         accept(batch(100_000)),
         PeerMessage::Accepted { view: VIEW, index: Index(5), digest: Digest(1 << 63), incarnation },
         PeerMessage::Chosen { view: VIEW, index: Index(5), digest: Digest(0) },
-        PeerMessage::Heartbeat { view: VIEW, round: 12, commit_index: Index(4), prefix: PREFIX },
+        PeerMessage::Heartbeat { view: VIEW, number: 12, commit_index: Index(4), prefix: PREFIX },
         PeerMessage::HeartbeatAck {
             view: VIEW,
-            round: 12,
+            number: 12,
             incomplete_until: Some(Index(u64::MAX)),
             checkpoint: Some(Box::new((Index(64), 0x5eed))),
             prefix: PREFIX,
         },
-        PeerMessage::Fetch { nonce: request_id, from: Index(5), to: Index(6), window: 2, prefix: PREFIX },
+        PeerMessage::Fetch { nonce: request_id, from: Index(5), to: Index(6), pieces: 2, prefix: PREFIX },
         PeerMessage::Entries {
             nonce: request_id,
             leading: Some(Box::new((VIEW, Index(4)))),
@@ -163,9 +163,9 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
         },
         PeerMessage::Transfer { view: VIEW },
         PeerMessage::SnapshotAsk { above: Index(5) },
-        PeerMessage::SnapshotOffer { seal: seal() },
-        PeerMessage::SnapshotAck { seal: seal(), next: 3 },
-        PeerMessage::SnapshotChunk { seal: Box::new(seal()), number: 3, data: Bytes::from_static(b"part of a stream") },
+        PeerMessage::SnapshotOffer { meta: meta() },
+        PeerMessage::SnapshotAck { meta: meta(), next: 3 },
+        PeerMessage::SnapshotChunk { meta: Box::new(meta()), number: 3, data: Bytes::from_static(b"part of a stream") },
         PeerMessage::Diverged { index: Index(64), state_hash: 0x5eed },
         PeerMessage::Released { view: VIEW },
         PeerMessage::ReadIndexAsk { nonce: request_id, promised: VIEW, prefix: PREFIX },
@@ -237,7 +237,7 @@ pub(super) fn requests() -> Vec<ClientRequest> {
         ClientRequest::new(tag, Body::WatchCredit { credit: 1 << 16 }),
         ClientRequest::new(tag, Body::Unwatch),
         ClientRequest::new(tag, Admin::Snapshot { above: Index(5) }),
-        ClientRequest::new(tag, Admin::SnapshotBlock { seal: seal(), number: 3 }),
+        ClientRequest::new(tag, Admin::SnapshotBlock { meta: meta(), number: 3 }),
         ClientRequest::new(tag, Admin::Roster),
         ClientRequest::new(tag, Admin::ChangeMembers { change: Box::new(change()), force: true }),
         ClientRequest::new(0, Body::Inquire { request: RequestKey::Write(SESSION, Sequence(9)) }),
@@ -386,7 +386,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
     all.push(ClientResponse::Report { tag, report: Box::new(report) });
     let payload = Bytes::from_static(b"events");
     all.push(ClientResponse::Events { tag, from: Revision(7), next: Revision(101), payload });
-    let snapshot = Some(Box::new(DurableSnapshot { seal: seal(), revision: Revision(100) }));
+    let snapshot = Some(Box::new(DurableSnapshot { meta: meta(), revision: Revision(100) }));
     all.extend([snapshot, None].map(|snapshot| ClientResponse::Snapshot { tag, snapshot, written: 1 << 20 }));
     all.push(ClientResponse::SnapshotBlock { tag, payload: Bytes::from_static(b"part of a stream") });
     all.push(ClientResponse::Roster { tag, roster: Box::new(roster()) });

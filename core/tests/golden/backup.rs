@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use iosdb_core::{
     ConfigurationHistory, NodeId,
     backup::{Restoration, RestoredLeases},
-    journal::SnapshotSeal,
+    journal::SnapshotMeta,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot},
     service::{Costs, Machine, Restorer, Snapshotter},
 };
@@ -25,9 +25,9 @@ impl Backup {
         while !snapshotter.is_finished() {
             stream.extend(snapshotter.block(&mut state, 4096, <[u8]>::to_vec).unwrap_or_default());
         }
-        let seal =
-            SnapshotSeal { index, state_hash, log_hash: 0, block: 4096, length: stream.len() as u64, checksum: 0 };
-        Self { snapshot: DurableSnapshot { seal, revision: state.revision() }, stream }
+        let meta =
+            SnapshotMeta { index, state_hash, log_hash: 0, block: 4096, length: stream.len() as u64, checksum: 0 };
+        Self { snapshot: DurableSnapshot { meta, revision: state.revision() }, stream }
     }
 }
 
@@ -47,8 +47,8 @@ pub fn back_up(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
         }
     };
     let mut stream = Vec::new();
-    for number in 0..snapshot.seal.blocks() {
-        match ask(ClientRequest::new(2, Admin::SnapshotBlock { seal: snapshot.seal, number }))? {
+    for number in 0..snapshot.meta.blocks() {
+        match ask(ClientRequest::new(2, Admin::SnapshotBlock { meta: snapshot.meta, number }))? {
             ClientResponse::SnapshotBlock { payload, .. } => stream.extend_from_slice(&payload),
             other => return Err(other.to_string()),
         }
@@ -68,7 +68,7 @@ pub fn restore(cluster: &mut Cluster, id: NodeId) -> Result<(), String> {
     let mut restorer = Restorer::begin_foreign(Machine::new(service, cluster.configuration.session_ttl()));
     restorer.feed(stream).map_err(|_| "the backup is damaged")?;
     let (state, _) =
-        restorer.finish(snapshot.seal.index, snapshot.seal.state_hash).map_err(|_| "the backup is incomplete")?;
+        restorer.finish(snapshot.meta.index, snapshot.meta.state_hash).map_err(|_| "the backup is incomplete")?;
     let random = u64::from(id.0) + 1000;
     let restoration = Restoration::new(id, &cluster.configuration, state, RestoredLeases::Keep, random);
     cluster.replace_disk(id, restoration.ok_or("the revision is too high")?);

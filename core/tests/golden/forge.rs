@@ -2,7 +2,7 @@
 
 use iosdb_core::{
     Addresses, Batch, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, Time, View,
-    message::{ForwardOptions, LinkRefusal, PeerMessage, PeerStatus, Probe, Promise, SnapshotSeal},
+    message::{ForwardOptions, LinkRefusal, PeerMessage, PeerStatus, Probe, Promise, SnapshotMeta},
 };
 
 /// The words of a message: its kind, a view, and `key=value` pairs.
@@ -45,7 +45,7 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
     let digest = Digest(words.number("digest"));
     let index = words.index("index");
     let view = words.view();
-    let seal = SnapshotSeal { index, state_hash: 0, log_hash: 0, block: 64, length: 128, checksum: 0 };
+    let meta = SnapshotMeta { index, state_hash: 0, log_hash: 0, block: 64, length: 128, checksum: 0 };
     Ok(match words.0.first().copied().unwrap_or("") {
         "PreVote" => PeerMessage::PreVote { view: view?, commit_index: Default::default() },
         "PreVoteReply" => PeerMessage::PreVoteReply {
@@ -72,21 +72,21 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
         "Delegate" => PeerMessage::Delegate { view: view?, index, batch: Batch::noop(), commit_index: Index::ZERO },
         "Missing" => PeerMessage::Missing { view: view?, index, attempt: 0 },
         "SnapshotAsk" => PeerMessage::SnapshotAsk { above: index },
-        "SnapshotOffer" => PeerMessage::SnapshotOffer { seal },
+        "SnapshotOffer" => PeerMessage::SnapshotOffer { meta },
         "SnapshotChunk" => {
             let data = vec![0; words.number("bytes") as usize].into();
-            PeerMessage::SnapshotChunk { seal: Box::new(seal), number: words.number("number"), data }
+            PeerMessage::SnapshotChunk { meta: Box::new(meta), number: words.number("number"), data }
         }
         "Chosen" => PeerMessage::Chosen { view: view?, index, digest },
         "Heartbeat" => PeerMessage::Heartbeat {
             view: view?,
-            round: words.number("round"),
+            number: words.number("number"),
             commit_index: words.index("commit"),
             prefix: Default::default(),
         },
         "HeartbeatAck" => PeerMessage::HeartbeatAck {
             view: view?,
-            round: words.number("round"),
+            number: words.number("number"),
             incomplete_until: None,
             checkpoint: Some((words.index("at"), words.number("state")))
                 .filter(|(index, _)| *index > Index::ZERO)
@@ -118,8 +118,8 @@ fn message_with_nonce(kind: &str, words: &Words) -> Result<PeerMessage, String> 
     let (view, index) = (words.view(), words.index("index"));
     Ok(match kind {
         "Fetch" => {
-            let (from, to, window) = (words.index("from"), words.index("to"), words.number("window").max(1) as u8);
-            PeerMessage::Fetch { nonce, from, to, window, prefix: Default::default() }
+            let (from, to, pieces) = (words.index("from"), words.index("to"), words.number("pieces").max(1) as u8);
+            PeerMessage::Fetch { nonce, from, to, pieces, prefix: Default::default() }
         }
         "Entries" => PeerMessage::Entries { nonce, leading: None, entries: Vec::new() },
         "HighWaterAsk" => PeerMessage::HighWaterAsk { nonce, prefix: Default::default() },

@@ -322,7 +322,7 @@ fn copy_from(
     let snapshot = copy.snapshot();
     // The date orders a series, so it must not depend on this machine's clock.
     let unix_ns = source.status.time_of_day.0.saturating_mul(1_000_000);
-    let head = Head::new(cluster, copy.node, unix_ns, snapshot.revision, snapshot.seal.index);
+    let head = Head::new(cluster, copy.node, unix_ns, snapshot.revision, snapshot.meta.index);
     let (mut encoder, mut first_bytes) = Encoder::begin(&head);
     let target = match destination {
         Destination::Plain(target) => target,

@@ -69,21 +69,20 @@ impl SnapshotCopy {
     /// The next block, or `None` after the last one. Only the call that would return `None` verifies the checksum, so
     /// the caller must read to the end.
     pub fn next_block(&mut self) -> io::Result<Option<Bytes>> {
-        // The seal is the snapshot's metadata, including its length and checksum.
-        let seal = self.snapshot.seal;
-        if self.received_blocks == seal.blocks() {
-            let is_intact = self.checksum == seal.checksum;
+        let meta = self.snapshot.meta;
+        if self.received_blocks == meta.blocks() {
+            let is_intact = self.checksum == meta.checksum;
             return if is_intact { Ok(None) } else { Err(io::Error::other("its snapshot has a wrong checksum")) };
         }
         self.connection.set_timeout(self.timeout);
         loop {
             match self
                 .connection
-                .ask(&ClientRequest::new(0, Admin::SnapshotBlock { seal, number: self.received_blocks }))
+                .ask(&ClientRequest::new(0, Admin::SnapshotBlock { meta, number: self.received_blocks }))
                 .map_err(io::Error::other)?
             {
                 ClientResponse::SnapshotBlock { payload, .. }
-                    if payload.len() == seal.bytes_of(self.received_blocks) =>
+                    if payload.len() == meta.bytes_of(self.received_blocks) =>
                 {
                     self.checksum = checksum(self.checksum, &payload);
                     self.received_blocks += 1;

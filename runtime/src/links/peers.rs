@@ -711,8 +711,8 @@ impl Peers {
         if hello_sender.is_some() {
             self.reachability.record_hello(now, from);
         }
-        if let LinkEvent::Message(PeerMessage::HeartbeatAck { view, round, .. }) = &event {
-            self.traffic.heartbeat_acked(now, from, *view, *round);
+        if let LinkEvent::Message(PeerMessage::HeartbeatAck { view, number, .. }) = &event {
+            self.traffic.heartbeat_acked(now, from, *view, *number);
         }
         if let Some(dial) = self.dials.get_mut(&from) {
             dial.backoff = BACKOFF_MIN;

@@ -5,7 +5,7 @@ use crate::fixture::{connect, eventually, http::ask, pages};
 use bytes::Bytes;
 use iosdb_core::{
     Credentials, Index, Revision, Sequence, Span,
-    journal::SnapshotSeal,
+    journal::SnapshotMeta,
     message::{Admin, Body, ClientRequest, ClientResponse, ReadMode, Refusal, Topic},
     rights::Denial,
     wire::{Encoder, FrameReader, SmallPayloads},
@@ -215,7 +215,7 @@ fn every_native_request_checks_its_caller() {
     let (mut eve, mut root) = (open(Some(("eve", "marker-eve"))), open(Some(("root", "marker-root"))));
     let ClientResponse::Roster { roster, .. } = root.ask(Admin::Roster) else { panic!("no roster") };
     let (session, get) = (eve.register(), encode(&[Operation::get(b"k")]).unwrap());
-    let seal = SnapshotSeal { index: Index(1), state_hash: 0, log_hash: 0, block: 1, length: 1, checksum: 0 };
+    let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 1, length: 1, checksum: 0 };
     let read = |mode, payload| Body::Read { mode, payload };
     let privileged: [Body; 11] = [
         write(session, encode(&[Operation::put(b"k", b"")]).unwrap()),
@@ -228,7 +228,7 @@ fn every_native_request_checks_its_caller() {
         Admin::Transfer { to: None }.into(),
         Admin::ChangeMembers { change: Box::new(roster.as_change()), force: true }.into(),
         Admin::Snapshot { above: Index(0) }.into(),
-        Admin::SnapshotBlock { seal, number: 0 }.into(),
+        Admin::SnapshotBlock { meta, number: 0 }.into(),
     ];
     let for_all_users: [Body; 8] = [
         Admin::Status.into(),
@@ -292,8 +292,8 @@ fn the_audit_log_has_requests_and_outcomes_despite_a_flood_of_refusals() {
         [None, Some(("eve", "marker-eve")), Some(("root", "marker-root"))].map(open);
     (0..200).for_each(|_| _ = stranger.ask(Admin::Report));
     eve.ask(watch());
-    let seal = SnapshotSeal { index: Index(1), state_hash: 0, log_hash: 0, block: 1, length: 9, checksum: 0 };
-    (1..9).for_each(|number| _ = root.ask(Admin::SnapshotBlock { seal, number }));
+    let meta = SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 1, length: 9, checksum: 0 };
+    (1..9).for_each(|number| _ = root.ask(Admin::SnapshotBlock { meta, number }));
     let why = refusal(root.ask(Admin::Transfer { to: None })).unwrap().to_string();
     as_root(&cluster, &["cluster", "set", "window=9"]);
     let count = |parts: &[&str]| {

@@ -119,7 +119,7 @@ impl History {
                 base += 30;
                 harness.draft_snapshot(base);
                 self.settle(harness);
-                harness.journal.seal_snapshot();
+                harness.journal.finalize_snapshot();
                 self.settle(harness);
             }
         }

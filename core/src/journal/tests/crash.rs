@@ -217,7 +217,7 @@ pub(super) fn continue_snapshot(journal: &mut Journal, out: &mut Vec<Output>) {
     match journal.draft().expect("a snapshot is being written").length {
         length @ (0 | 64) => journal.add_block(&[length as u8; 64]),
         128 => journal.add_block(b"end"),
-        _ => return journal.seal_snapshot(),
+        _ => return journal.finalize_snapshot(),
     }
     journal.write_blocks(Time::ZERO, out);
 }
@@ -394,7 +394,7 @@ impl Explorer {
                 history.acknowledged = history.acknowledged.max(recovered_length(&recovered, &history));
                 history.promised = recovered.identity.promised;
             }
-            history.sealed_snapshot = journal.take_sealed().map_or(history.sealed_snapshot, |seal| seal.index);
+            history.sealed_snapshot = journal.take_finalized().map_or(history.sealed_snapshot, |seal| seal.index);
             while tickets.front().is_some_and(|(ticket, ..)| journal.covers(*ticket)) {
                 let (_, length, promised) = tickets.pop_front().expect("the queue is not empty");
                 history.acknowledged = history.acknowledged.max(acknowledged_count(&history.records[..length]));

@@ -239,7 +239,7 @@ impl Harness {
     fn snapshot(&mut self, index: u64) {
         self.draft_snapshot(index);
         self.settle();
-        self.journal.seal_snapshot();
+        self.journal.finalize_snapshot();
         self.settle();
     }
 

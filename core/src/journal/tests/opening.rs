@@ -11,7 +11,7 @@ use super::{
 use crate::{
     ids::{ClusterId, Epoch, Incarnation, OpId},
     journal::EnteredEpoch,
-    message::SnapshotSeal,
+    message::SnapshotMeta,
 };
 use alloc::string::{String, ToString};
 use expect_test::{Expect, expect};
@@ -230,8 +230,8 @@ fn differing_slots_are_damage_unless_an_interrupted_update_could_explain_them() 
 #[test]
 fn identity_with_impossible_values_is_unreadable() {
     const HUGE: u64 = u64::MAX / 2;
-    const SEAL: SnapshotSeal =
-        SnapshotSeal { index: Index(1), state_hash: 0, log_hash: 0, block: 64, length: 1, checksum: 0 };
+    const SEAL: SnapshotMeta =
+        SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: 64, length: 1, checksum: 0 };
     let is_readable = |change: fn(&mut StoredIdentity)| {
         let mut harness = Harness::open_until_ready(Disk::formatted(), &options(32, 4096));
         change(&mut harness.journal.identity.stored);
@@ -244,9 +244,9 @@ fn identity_with_impossible_values_is_unreadable() {
     assert!(!is_readable(|stored| stored.oldest_segment = stored.newest_segment() + 1));
     assert!(!is_readable(|stored| stored.identity.incarnation = Incarnation(HUGE)));
     assert!(!is_readable(|stored| stored.identity.promised = View::first_of(Epoch(1))));
-    assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotSeal { index: Index(HUGE), ..SEAL })));
-    assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotSeal { length: HUGE, ..SEAL })));
-    assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotSeal { block: 0, ..SEAL })));
+    assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotMeta { index: Index(HUGE), ..SEAL })));
+    assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotMeta { length: HUGE, ..SEAL })));
+    assert!(!is_readable(|stored| stored.snapshot = Some(SnapshotMeta { block: 0, ..SEAL })));
 }
 
 /// A directory is *unfinished* if its formatting was interrupted. Such a directory is formatted again, so a damaged
@@ -457,7 +457,7 @@ fn a_start_with_an_outdated_identity_keeps_the_only_snapshot() {
         harness.pending.extend(out);
         harness.settle();
         assert!(!is_snapshot_superseded(&mut harness.disk));
-        harness.journal.seal_snapshot();
+        harness.journal.finalize_snapshot();
         harness.settle();
     }
     harness.disk.files.insert(FileId::Identity, old);

@@ -18,7 +18,7 @@ fn a_snapshot_is_recovered_only_if_it_is_intact_and_its_state_is_restored() {
         harness.pending.extend(out);
     }
     harness.settle();
-    harness.journal.seal_snapshot();
+    harness.journal.finalize_snapshot();
     harness.settle();
     let recover = |disk: &mut Disk, can_restore: bool| {
         let mut stream = Vec::new();

@@ -54,7 +54,7 @@ pub(crate) struct PendingRead {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum BatchRequest {
-    /// `Fetch`, with its nonce and its window.
+    /// `Fetch`, with its nonce and its number of pieces.
     Fetch((Incarnation, u64), u8),
     /// A candidate's `BatchesAsk`, which asks for batches that were omitted from promises.
     Omitted,
@@ -171,7 +171,7 @@ impl Replica {
             return turn.ignore(Ignored::Duplicate);
         }
         let (entries_max, bytes_max) = match request {
-            BatchRequest::Fetch(_, window) => self.answer_limits(window),
+            BatchRequest::Fetch(_, pieces) => self.answer_limits(pieces),
             BatchRequest::Omitted => (self.options.limits.promise_entries, self.options.limits.omitted_bytes),
             BatchRequest::Reload => self.answer_limits(u8::MAX),
         };

@@ -16,9 +16,9 @@
 //! replica that accepted anything at that index in this leader's view accepted the same batch.
 //!
 //! # Fetching
-//! An answer has the size of a [window](crate::flow_control::transfer_window). If it is overdue, the replica asks another peer, and
-//! takes whichever answer comes. Committed batches are valid however late they arrive. The same peer is asked again
-//! only once a [probe](probes) has shown that its answer is lost, so no link carries an answer twice.
+//! An answer has the size of a [pipeline](crate::flow_control::pipeline). If it is overdue, the replica asks another
+//! peer, and takes whichever answer comes. Committed batches are valid however late they arrive. The same peer is asked
+//! again only once a [probe](probes) has shown that its answer is lost, so no link carries an answer twice.
 
 pub mod eviction;
 pub(crate) mod omitted;
@@ -29,7 +29,7 @@ pub mod snapshot;
 use super::{Replica, Role, turn::Turn};
 use crate::{
     batch::{Batch, LARGE_PAYLOAD_BYTES},
-    flow_control::transfer_window::{PIECES_MAX, next_window},
+    flow_control::pipeline::{PIECES_MAX, next_depth},
     ids::{Digest, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Learned, Note, StepDown},
     journal::Record,
@@ -59,8 +59,8 @@ pub(crate) struct CommitTracker {
     fetches: BTreeMap<NodeId, Fetch>,
     /// The peer whose answer is not overdue yet.
     awaited: Option<NodeId>,
-    /// The window of the next request; `None` unless the last answer had at least one full piece.
-    window: Option<usize>,
+    /// The pieces of the next request; `None` unless the last answer had at least one full piece.
+    pieces: Option<usize>,
     /// Whether a spilled batch was unreadable since the last retry.
     pub(crate) has_reload_failed: bool,
     /// The sequence number of the last `Fetch` sent.
@@ -113,7 +113,7 @@ impl CommitTracker {
             view_commit_index: (View::ZERO, Index::ZERO),
             fetches: BTreeMap::new(),
             awaited: None,
-            window: None,
+            pieces: None,
             has_reload_failed: false,
             counter: 0,
             ring_position: 0,
@@ -334,9 +334,9 @@ impl Replica {
         };
         let pieces_max =
             self.transfer_bytes_max().min(self.room_for_gap(turn)).div_ceil(self.options.limits.fetch_bytes);
-        let window = self.commits.window.unwrap_or(1).min(pieces_max) as u8;
+        let pieces = self.commits.pieces.unwrap_or(1).min(pieces_max) as u8;
         let to =
-            (from.0..=to.0).take(self.answer_limits(window).0).find(has_large_batch).map_or(to, |at| Index(at - 1));
+            (from.0..=to.0).take(self.answer_limits(pieces).0).find(has_large_batch).map_or(to, |at| Index(at - 1));
         // A learner does not use the ring, because the leader judges from the learner's fetch requests whether the
         // learner is up to date.
         let uses_ring = self.options.thrifty && !needs_repair_target && self.links.votes();
@@ -344,8 +344,8 @@ impl Replica {
         if peer == self.me || self.commits.fetches.contains_key(&peer) {
             return;
         }
-        if self.commits.window.is_some() {
-            // Shows how much of the answer's delay is distance. Only that part calls for a larger window.
+        if self.commits.pieces.is_some() {
+            // Shows how much of the answer's delay is distance. Only that part calls for more pieces.
             self.send_probe(turn, peer);
         }
         self.commits.counter += 1;
@@ -353,7 +353,7 @@ impl Replica {
         self.commits.awaited = Some(peer);
         turn.note(Note::Fetching { from, to });
         let nonce = (self.incarnation, self.commits.counter);
-        turn.send(NodeSet::only(peer), PeerMessage::Fetch { nonce, from, to, window, prefix: self.log.prefix() });
+        turn.send(NodeSet::only(peer), PeerMessage::Fetch { nonce, from, to, pieces, prefix: self.log.prefix() });
     }
 
     /// The most bytes of a transfer that are in flight. Proposals may need the other half of the link's queue.
@@ -362,8 +362,8 @@ impl Replica {
     }
 
     /// The entries and the bytes at which an answer ends.
-    pub(crate) fn answer_limits(&self, window: u8) -> (usize, usize) {
-        let (pieces, limits) = (usize::from(window).clamp(1, PIECES_MAX), &self.options.limits);
+    pub(crate) fn answer_limits(&self, pieces: u8) -> (usize, usize) {
+        let (pieces, limits) = (usize::from(pieces).clamp(1, PIECES_MAX), &self.options.limits);
         (pieces * limits.fetch_entries, (pieces * limits.fetch_bytes).min(self.transfer_bytes_max()))
     }
 
@@ -415,7 +415,7 @@ impl Replica {
             && turn.now.since(at) >= self.commits.fetch_timeout.max(self.retry_interval())
             && !self.may_be_in_flight(turn, peer, at)
         {
-            (self.commits.awaited, self.commits.window) = (None, None);
+            (self.commits.awaited, self.commits.pieces) = (None, None);
             self.advance_ring(peer);
         }
         for peer in self.links.known().iter() {
@@ -444,7 +444,7 @@ impl Replica {
         from: NodeId,
         nonce: (Incarnation, u64),
         (first, last): (Index, Index),
-        window: u8,
+        pieces: u8,
     ) {
         if first == Index::ZERO || last < first {
             return turn.ignore(Ignored::OutOfRange);
@@ -457,16 +457,16 @@ impl Replica {
             // This replica has compacted the first requested index away, so it can only offer a snapshot.
             return self.offer_snapshot(turn, from);
         }
-        if window == 0 && first <= self.log.commit_index() && !turn.journal.lacks_storage() && !self.has_lost_state() {
+        if pieces == 0 && first <= self.log.commit_index() && !turn.journal.lacks_storage() && !self.has_lost_state() {
             self.request_snapshot(first);
             return self.offer_snapshot(turn, from);
         }
         if self.log.on_disk(first).is_some() && self.log.at(first).committed {
-            return self.read_evicted(turn, from, (first, last), BatchRequest::Fetch(nonce, window));
+            return self.read_evicted(turn, from, (first, last), BatchRequest::Fetch(nonce, pieces));
         }
         let mut entries: Vec<(Index, Batch)> = Vec::new();
         let mut bytes = 0;
-        let (end, (entries_max, bytes_max)) = (last.0.min(self.log.last().0), self.answer_limits(window));
+        let (end, (entries_max, bytes_max)) = (last.0.min(self.log.last().0), self.answer_limits(pieces));
         for (position, at) in (first.0..=end).enumerate() {
             if turn.at_limit(Limit::FetchEntries, position >= entries_max)
                 || turn.at_limit(Limit::FetchBytes, bytes >= bytes_max)
@@ -529,7 +529,7 @@ impl Replica {
         self.after_commit(turn);
         if self.log.commit_index() > old_commit_index {
             (self.commits.awaited, self.commits.ring_position) = (None, 0);
-            self.adapt_fetch_window(&entries, round_trip, latency);
+            self.adapt_fetch_size(&entries, round_trip, latency);
             self.catch_up(turn, from);
             self.fetch_if_missing(turn, from);
             self.conclude_promises(turn);
@@ -543,11 +543,11 @@ impl Replica {
         }
     }
 
-    fn adapt_fetch_window(&mut self, entries: &[(Index, Batch)], round_trip: Span, latency: Span) {
+    fn adapt_fetch_size(&mut self, entries: &[(Index, Batch)], round_trip: Span, latency: Span) {
         let bytes: usize = entries.iter().map(|(_, batch)| batch.bytes().len()).sum();
         let pieces = (entries.len() / self.options.limits.fetch_entries).max(bytes / self.options.limits.fetch_bytes);
-        self.commits.window =
-            (pieces > 0).then(|| next_window(pieces, round_trip, latency, Span(self.options.heartbeat.0 / 2)));
+        self.commits.pieces =
+            (pieces > 0).then(|| next_depth(pieces, round_trip, latency, Span(self.options.heartbeat.0 / 2)));
     }
 
     // ---- Incomplete logs.

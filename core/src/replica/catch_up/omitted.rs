@@ -1,7 +1,7 @@
 //! A candidate fetches the batches that the `Promise` messages have omitted (`BatchesAsk`, `Batches`).
 //!
-//! A promise carries only the digest of a large batch. From the digests, [`crate::paxos::choice`] decides which batch to
-//! propose at each index. The candidate fetches only those decided batches that it lacks, each from one member.
+//! A promise carries only the digest of a large batch. From the digests, [`crate::paxos::choice`] decides which batch
+//! to propose at each index. The candidate fetches only those decided batches that it lacks, each from one member.
 //! Meanwhile the candidate's requests stop the other members from starting another election. The fetched batches are
 //! kept until there is a leader, so the next candidacy need not fetch them again.
 //!

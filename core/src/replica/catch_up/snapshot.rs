@@ -4,21 +4,21 @@
 //!   receiver                                   sender
 //!   Fetch (of compacted entries), Accept ...
 //!   or SnapshotAsk (its own state is lost) ──>
-//!                                          <── SnapshotOffer: identifies its newest snapshot by the `SnapshotSeal`
-//!   SnapshotAck (send block `next`), for a window of blocks ──>
+//!                                          <── SnapshotOffer: identifies its newest snapshot by the `SnapshotMeta`
+//!   SnapshotAck (send block `next`), for several blocks ──>
 //!                                          <── SnapshotChunk
-//!   ... and so on; then the receiver seals the snapshot and installs it
+//!   ... and so on; then the receiver finalizes the snapshot and installs it
 //! ```
-//! A *seal* is the metadata that identifies a snapshot: its index, length, checksum and state hash. To seal a snapshot
-//! is to store that metadata in the journal's identity record, which makes the snapshot valid. The log's *base* is the
+//! The metadata identifies a snapshot: its index, length, checksum and state hash. To *finalize* a snapshot
+//! is to store its metadata in the journal's identity record, which makes the snapshot valid. The log's *base* is the
 //! last compacted index. An [*evicted*](super::eviction) batch is still in the log, but only on disk, not in memory.
 //!
 //! # Why it is safe
 //! An offered snapshot is durable, and its state comes from applied entries, which are chosen. The received blocks go
 //! to a separate file, and build a separate state. The snapshot is installed only when every block is durable, the
-//! checksum and the state hash equal those offered, and the seal is durable. Installing is one step, and it keeps the
-//! log entries above the snapshot. A crash before that step leaves a file that is never read; after a later crash, the
-//! node opens with the new snapshot. An older snapshot never replaces a newer state.
+//! checksum and the state hash equal those offered, and the metadata is durable. Installing is one step, and it keeps
+//! the log entries above the snapshot. A crash before that step leaves a file that is never read; after a later crash,
+//! the node opens with the new snapshot. An older snapshot never replaces a newer state.
 //!
 //! A snapshot does not contain the batches that it covers, so a leader cannot tell whether those batches are the ones
 //! that it proposed. A leader therefore stops leading before it learns anything from a snapshot (H1), and accepts a
@@ -30,21 +30,22 @@
 //! the committed batch. The replica offers its snapshot instead. From the offer, a leader that still waits for an
 //! answer learns that the index is chosen. If the replica's snapshot is damaged, the replica asks its peers for a new
 //! snapshot. That request tells the leader that everything up to the base is chosen. The leader then runs phase 1
-//! again, and learns which batches are chosen there ([`crate::paxos::choice`]). A replica that has lost its state never leads.
+//! again, and learns which batches are chosen there ([`crate::paxos::choice`]). A replica that has lost its state never
+//! leads.
 //!
 //! # Why it is live
-//! The receiver asks for a [window](crate::flow_control::transfer_window) of blocks, while its disk writes the earlier ones. It asks
-//! for a block again only once a [probe](super::probes) has shown that the block is lost. If the transfer *stalls*,
-//! the receiver asks other peers too. One that offers an identical snapshot continues at the missing block.
+//! The receiver asks for [several](crate::flow_control::pipeline) blocks at once, while its disk writes the earlier
+//! ones. It asks for a block again only once a [probe](super::probes) has shown that the block is lost. If the transfer
+//! *stalls*, the receiver asks other peers too. One that offers an identical snapshot continues at the missing block.
 //! The sender [keeps](super::retention) its snapshot and its log meanwhile.
 
 use super::{next_after, retention::SILENCE_TIMEOUTS};
 use crate::{
-    flow_control::transfer_window::{PIECES_MAX, TransferWindow},
+    flow_control::pipeline::{PIECES_MAX, Pipeline},
     history::ConfigurationHistory,
     ids::{Index, NodeId, NodeSet},
     interface::{Ignored, Note, StepDown},
-    journal::{BlockRead, SnapshotSeal},
+    journal::{BlockRead, SnapshotMeta},
     limits::Limit,
     log::ENTRY_BYTES,
     message::PeerMessage,
@@ -73,7 +74,7 @@ pub(crate) struct Snapshots {
     /// The member that was last asked for a snapshot.
     last_source: Option<NodeId>,
     /// The blocks that each peer has requested. The disk is reading the first one.
-    block_requests: BTreeMap<NodeId, VecDeque<(SnapshotSeal, u64)>>,
+    block_requests: BTreeMap<NodeId, VecDeque<(SnapshotMeta, u64)>>,
     /// The sender of the snapshot that was installed, until this replica has caught up.
     installed_from: Option<NodeId>,
     /// When a client last asked for a block.
@@ -96,13 +97,13 @@ pub(crate) struct Snapshots {
 
 #[derive(Clone, Debug)]
 struct Receiving {
-    seal: SnapshotSeal,
+    meta: SnapshotMeta,
     from: NodeId,
     /// The first missing block.
     next: u64,
     /// The blocks from `next` on that were requested.
     requested: VecDeque<Block>,
-    window: TransferWindow,
+    pipeline: Pipeline,
     /// Since when the receiver has waited for the sender, and not for its own disk.
     waiting_since: Time,
     is_stalled: bool,
@@ -116,9 +117,9 @@ enum Block {
 }
 
 impl Receiving {
-    fn new(seal: SnapshotSeal, from: NodeId, next: u64, now: Time) -> Self {
-        let (requested, window) = (VecDeque::new(), TransferWindow::default());
-        Self { seal, from, next, requested, window, waiting_since: now, is_stalled: false }
+    fn new(meta: SnapshotMeta, from: NodeId, next: u64, now: Time) -> Self {
+        let (requested, pipeline) = (VecDeque::new(), Pipeline::default());
+        Self { meta, from, next, requested, pipeline, waiting_since: now, is_stalled: false }
     }
 }
 
@@ -177,71 +178,71 @@ impl Replica {
         }
     }
 
-    pub(crate) fn snapshot_offered(&mut self, turn: &mut Turn, from: NodeId, seal: SnapshotSeal) {
-        let plausible = (64..=SNAPSHOT_BLOCK_MAX).contains(&seal.block) && (1..u64::MAX / 2).contains(&seal.length);
-        if !plausible || !(1..u64::MAX / 2).contains(&seal.index.0) {
+    pub(crate) fn snapshot_offered(&mut self, turn: &mut Turn, from: NodeId, meta: SnapshotMeta) {
+        let plausible = (64..=SNAPSHOT_BLOCK_MAX).contains(&meta.block) && (1..u64::MAX / 2).contains(&meta.length);
+        if !plausible || !(1..u64::MAX / 2).contains(&meta.index.0) {
             return turn.ignore(Ignored::OutOfRange);
         }
-        self.commits.note_commit_index(seal.index);
+        self.commits.note_commit_index(meta.index);
         self.fetch_answered(turn.now, from);
         let overtaken = match &self.role {
-            Role::Leader(leader) => seal.index > self.log.commit_index() && leader.is_stalled_up_to(seal.index),
+            Role::Leader(leader) => meta.index > self.log.commit_index() && leader.is_stalled_up_to(meta.index),
             _ => false,
         };
         if overtaken {
             self.become_follower(turn, StepDown::Overtaken);
-        } else if matches!(self.role, Role::Leader(_)) && seal.index > self.log.commit_index() {
+        } else if matches!(self.role, Role::Leader(_)) && meta.index > self.log.commit_index() {
             return turn.ignore(Ignored::Duplicate);
         }
         // These checks come after the step-down, so that a leader without disk space for the snapshot still yields to
         // another member.
-        if !self.can_use(&seal) || turn.journal.is_sealing() || !turn.journal.can_write_snapshots() {
+        if !self.can_use(&meta) || turn.journal.is_finalizing_snapshot() || !turn.journal.can_write_snapshots() {
             return turn.ignore(Ignored::Duplicate);
         }
         match &mut self.snapshots.receiving {
             // Only a newer snapshot of the sender interrupts a transfer that makes progress.
-            Some(it) if !it.is_stalled && (it.from != from || it.seal == seal || it.seal.index > seal.index) => {
+            Some(it) if !it.is_stalled && (it.from != from || it.meta == meta || it.meta.index > meta.index) => {
                 return turn.ignore(Ignored::Duplicate);
             }
-            Some(it) if (it.seal, it.from) == (seal, from) => (it.waiting_since, it.is_stalled) = (turn.now, false),
-            Some(it) if it.seal == seal => *it = Receiving::new(seal, from, it.next, turn.now),
+            Some(it) if (it.meta, it.from) == (meta, from) => (it.waiting_since, it.is_stalled) = (turn.now, false),
+            Some(it) if it.meta == meta => *it = Receiving::new(meta, from, it.next, turn.now),
             _ => {
-                turn.journal.draft_snapshot(seal.index, (seal.state_hash, seal.log_hash), seal.block, turn.out);
+                turn.journal.draft_snapshot(meta.index, (meta.state_hash, meta.log_hash), meta.block, turn.out);
                 self.begin_snapshot();
                 self.snapshots.pending_events = VecDeque::from([SnapshotEvent::Begin]);
-                self.snapshots.receiving = Some(Receiving::new(seal, from, 0, turn.now));
+                self.snapshots.receiving = Some(Receiving::new(meta, from, 0, turn.now));
             }
         }
         let number = self.snapshots.receiving.as_ref().map_or(0, |receiving| receiving.next);
-        turn.note(Note::Receiving { from, index: seal.index, number });
+        turn.note(Note::Receiving { from, index: meta.index, number });
         self.continue_receiving(turn);
     }
 
     /// Whether a snapshot is newer than the state here, or can replace a lost state.
-    fn can_use(&self, seal: &SnapshotSeal) -> bool {
-        if self.has_lost_state() { seal.index >= self.log.last_evicted() } else { seal.index > self.log.commit_index() }
+    fn can_use(&self, meta: &SnapshotMeta) -> bool {
+        if self.has_lost_state() { meta.index >= self.log.last_evicted() } else { meta.index > self.log.commit_index() }
     }
 
     pub(crate) fn snapshot_chunk_received(
         &mut self,
         turn: &mut Turn,
         from: NodeId,
-        seal: SnapshotSeal,
+        meta: SnapshotMeta,
         number: u64,
         data: Bytes,
     ) {
         let Some(receiving) = &mut self.snapshots.receiving else { return turn.ignore(Ignored::Unasked) };
-        if receiving.seal != seal || receiving.from != from {
+        if receiving.meta != meta || receiving.from != from {
             return turn.ignore(Ignored::Unasked);
         }
         let position = usize::try_from(number.wrapping_sub(receiving.next)).unwrap_or(usize::MAX);
         let Some(&Block::InFlight(requested_at, in_flight)) = receiving.requested.get(position) else {
             return turn.ignore(Ignored::Duplicate);
         };
-        if data.len() != seal.bytes_of(number) {
+        if data.len() != meta.bytes_of(number) {
             return turn.ignore(Ignored::OutOfRange);
         }
-        receiving.window.observe(in_flight, turn.now.since(requested_at), self.options.heartbeat);
+        receiving.pipeline.observe(in_flight, turn.now.since(requested_at), self.options.heartbeat);
         receiving.requested[position] = Block::Arrived(data);
         (receiving.waiting_since, receiving.is_stalled) = (turn.now, false);
         while let Some(Block::Arrived(data)) = receiving.requested.pop_front_if(|it| matches!(it, Block::Arrived(_))) {
@@ -257,21 +258,21 @@ impl Replica {
     /// Keeps the disk and the link busy. Aborts a transfer that is no longer needed.
     #[inline]
     pub fn continue_receiving(&mut self, turn: &mut Turn) {
-        let Some(Receiving { seal, from, .. }) = self.snapshots.receiving else { return };
-        if !self.can_use(&seal) && !turn.journal.is_sealing() {
+        let Some(Receiving { meta, from, .. }) = self.snapshots.receiving else { return };
+        if !self.can_use(&meta) && !turn.journal.is_finalizing_snapshot() {
             return self.abort_snapshot_transfer(turn);
         }
         if turn.journal.wants_block() && turn.journal.pending_blocks() > 0 {
             turn.journal.write_blocks(turn.now, turn.out);
         }
-        self.request_blocks(turn, from, seal);
+        self.request_blocks(turn, from, meta);
     }
 
-    /// Requests the lost blocks again, and as many new ones as the window and the memory allow. The blocks that wait
+    /// Requests the lost blocks again, and as many new ones as the pipeline and the memory allow. The blocks that wait
     /// for the disk use the memory of one link's queue, which a member that is so far behind does not fill.
-    fn request_blocks(&mut self, turn: &mut Turn, from: NodeId, seal: SnapshotSeal) {
-        let (lost_before, blocks_max) = (self.drained_before(from), self.transfer_bytes_max() / seal.block as usize);
-        let Some(Receiving { next, requested, window, waiting_since, .. }) = &mut self.snapshots.receiving else {
+    fn request_blocks(&mut self, turn: &mut Turn, from: NodeId, meta: SnapshotMeta) {
+        let (lost_before, blocks_max) = (self.drained_before(from), self.transfer_bytes_max() / meta.block as usize);
+        let Some(Receiving { next, requested, pipeline, waiting_since, .. }) = &mut self.snapshots.receiving else {
             return;
         };
         for (number, block) in (*next..).zip(requested.iter_mut()) {
@@ -279,16 +280,16 @@ impl Replica {
                 && *at < lost_before
             {
                 *at = turn.now;
-                turn.send(NodeSet::only(from), PeerMessage::SnapshotAck { seal, next: number });
+                turn.send(NodeSet::only(from), PeerMessage::SnapshotAck { meta, next: number });
             }
         }
         if requested.is_empty() {
             *waiting_since = turn.now;
         }
         let room = (2 * blocks_max).saturating_sub(turn.journal.pending_blocks()).min(blocks_max);
-        for number in *next + requested.len() as u64..seal.blocks().min(*next + window.pieces().min(room) as u64) {
+        for number in *next + requested.len() as u64..meta.blocks().min(*next + pipeline.pieces().min(room) as u64) {
             requested.push_back(Block::InFlight(turn.now, requested.len() + 1));
-            turn.send(NodeSet::only(from), PeerMessage::SnapshotAck { seal, next: number });
+            turn.send(NodeSet::only(from), PeerMessage::SnapshotAck { meta, next: number });
         }
     }
 
@@ -302,13 +303,13 @@ impl Replica {
         self.snapshots.pending_events.pop_front()
     }
 
-    /// The received snapshot, once every block is durable. The snapshot can then be sealed.
-    pub fn received_snapshot(&self, turn: &Turn) -> Option<SnapshotSeal> {
+    /// The received snapshot, once every block is durable. The snapshot can then be finalized.
+    pub fn received_snapshot(&self, turn: &Turn) -> Option<SnapshotMeta> {
         let receiving = self.snapshots.receiving.as_ref()?;
-        let is_complete = receiving.next == receiving.seal.blocks()
+        let is_complete = receiving.next == receiving.meta.blocks()
             && turn.journal.wants_block()
             && turn.journal.pending_blocks() == 0;
-        is_complete.then_some(receiving.seal)
+        is_complete.then_some(receiving.meta)
     }
 
     /// Aborts the transfer: the snapshot is damaged or no longer needed.
@@ -316,13 +317,13 @@ impl Replica {
         let Some(receiving) = self.snapshots.receiving.take() else { return };
         self.snapshots.pending_events.clear();
         turn.journal.abandon_snapshot(turn.out);
-        turn.note(Note::TransferAborted { index: receiving.seal.index });
+        turn.note(Note::TransferAborted { index: receiving.meta.index });
     }
 
-    /// Installs a durable snapshot. The node's state is now that of `seal`, and `history` holds the configurations up
+    /// Installs a durable snapshot. The node's state is now that of `meta`, and `history` holds the configurations up
     /// to the snapshot's index.
-    pub fn install(&mut self, turn: &mut Turn, seal: &SnapshotSeal, history: ConfigurationHistory) {
-        let (index, state_hash) = (seal.index, seal.state_hash);
+    pub fn install(&mut self, turn: &mut Turn, meta: &SnapshotMeta, history: ConfigurationHistory) {
+        let (index, state_hash) = (meta.index, meta.state_hash);
         if matches!(self.role, Role::Leader(_)) && index > self.log.commit_index() {
             self.become_follower(turn, StepDown::Overtaken);
         }
@@ -330,7 +331,7 @@ impl Replica {
         (self.snapshots.has_lost_state, self.snapshots.installed_from) = (false, from);
         turn.note(Note::Installed { index, state_hash });
         if index > self.log.commit_index() {
-            self.log.install(index, seal.log_hash, history);
+            self.log.install(index, meta.log_hash, history);
             self.retention.exempt = (0, 0);
         } else {
             self.log.restore_history(index, history);
@@ -359,7 +360,7 @@ impl Replica {
         }
         self.links.record_lag(from, turn.now);
         self.commits.note_commit_index(above);
-        if turn.journal.snapshot().is_none_or(|seal| seal.index < above) {
+        if turn.journal.snapshot().is_none_or(|meta| meta.index < above) {
             self.request_snapshot(above);
         }
         self.offer_snapshot(turn, from);
@@ -374,13 +375,13 @@ impl Replica {
 
     /// Offers the newest snapshot to a peer that needs compacted entries.
     pub(crate) fn offer_snapshot(&mut self, turn: &mut Turn, to: NodeId) {
-        if let Some(seal) = turn.journal.snapshot().copied().filter(|_| to != self.me) {
-            turn.send(NodeSet::only(to), PeerMessage::SnapshotOffer { seal });
+        if let Some(meta) = turn.journal.snapshot().copied().filter(|_| to != self.me) {
+            turn.send(NodeSet::only(to), PeerMessage::SnapshotOffer { meta });
         }
     }
 
     /// Handles a request for block `next`.
-    pub(crate) fn snapshot_acked(&mut self, turn: &mut Turn, from: NodeId, seal: SnapshotSeal, next: u64) {
+    pub(crate) fn snapshot_acked(&mut self, turn: &mut Turn, from: NodeId, meta: SnapshotMeta, next: u64) {
         self.links.record_lag(from, turn.now);
         let Some(&newest) = turn.journal.snapshot() else { return };
         // An outdated request pins too, or snapshots could follow each other faster than an offer is answered.
@@ -388,16 +389,16 @@ impl Replica {
             turn.now,
             from,
             newest.index,
-            if newest == seal { next.min(seal.blocks()) } else { 0 },
+            if newest == meta { next.min(meta.blocks()) } else { 0 },
         );
-        if newest != seal {
+        if newest != meta {
             return self.offer_snapshot(turn, from);
         }
         let requests = self.snapshots.block_requests.entry(from).or_default();
-        if requests.len() >= PIECES_MAX || requests.contains(&(seal, next)) {
+        if requests.len() >= PIECES_MAX || requests.contains(&(meta, next)) {
             return turn.ignore(Ignored::Duplicate);
         }
-        requests.push_back((seal, next));
+        requests.push_back((meta, next));
         if requests.len() == 1 {
             self.read_requested_block(turn, from);
         }
@@ -410,7 +411,7 @@ impl Replica {
     /// Starts to read the next block for `peer`. If that is impossible, its requests are lost.
     fn read_requested_block(&mut self, turn: &mut Turn, peer: NodeId) {
         let requests = self.snapshots.block_requests.entry(peer).or_default();
-        requests.retain(|(seal, _)| turn.journal.snapshot() == Some(seal));
+        requests.retain(|(meta, _)| turn.journal.snapshot() == Some(meta));
         let reads_max = self.options.limits.snapshot_reads;
         if !requests.front().is_some_and(|(_, number)| turn.journal.read_block(*number, reads_max, turn.out)) {
             self.snapshots.block_requests.remove(&peer);
@@ -418,12 +419,12 @@ impl Replica {
     }
 
     /// Sends a block that the disk has read to the peer that requested it. After a failed read the peer asks again.
-    pub fn send_block(&mut self, turn: &mut Turn, seal: SnapshotSeal, number: u64, read: BlockRead) {
+    pub fn send_block(&mut self, turn: &mut Turn, meta: SnapshotMeta, number: u64, read: BlockRead) {
         let mut requests = self.snapshots.block_requests.iter_mut();
-        let Some((&to, requests)) = requests.find(|(_, it)| it.front() == Some(&(seal, number))) else { return };
+        let Some((&to, requests)) = requests.find(|(_, it)| it.front() == Some(&(meta, number))) else { return };
         requests.pop_front();
         if let BlockRead::Done(data) = read {
-            turn.send(NodeSet::only(to), PeerMessage::SnapshotChunk { seal: Box::new(seal), number, data });
+            turn.send(NodeSet::only(to), PeerMessage::SnapshotChunk { meta: Box::new(meta), number, data });
         }
         self.read_requested_block(turn, to);
     }
@@ -452,7 +453,7 @@ impl Replica {
     #[inline]
     pub fn snapshot_is_due(&self, turn: &Turn, applied: Index, state_bytes: u64) -> bool {
         let journal = &turn.journal;
-        let (newest, length) = journal.snapshot().map_or((Index::ZERO, 0), |seal| (seal.index, seal.length));
+        let (newest, length) = journal.snapshot().map_or((Index::ZERO, 0), |meta| (meta.index, meta.length));
         journal.can_write_snapshots()
             && !self.snapshots.has_lost_state
             && journal.draft_index().is_none()

@@ -9,8 +9,8 @@
 //!
 //! `Prepare` is answered in chunks, and each chunk states the range that it covers. No matter when a chunk is built, it
 //! is complete for all views below the promised one, because nothing can be accepted in those views any more.
-//! [`crate::paxos::choice`] alone decides what the new leader proposes, and [`super::catch_up::omitted`] fetches the batches for which
-//! promises carry only a digest.
+//! [`crate::paxos::choice`] alone decides what the new leader proposes, and [`super::catch_up::omitted`] fetches the
+//! batches for which promises carry only a digest.
 //!
 //! # Why it is live
 //! A member counts its leader as *missing* if it believes that the leader has failed. A pre-vote changes no state. It

@@ -19,9 +19,10 @@
 //!
 //! If the leader has to move to a higher view during a requested transfer, it aborts the transfer and tells the client.
 //!
-//! A follower that has granted a lease cannot promise the successor's view while that grant lasts ([`crate::replica::reads::lease`]). A
-//! leader does not use its lease for reads once it has stopped leading, so it releases the lease: `Transfer` tells the
-//! successor, `Released` tells all others. A member that misses the message waits until its grant expires.
+//! A follower that has granted a lease cannot promise the successor's view while that grant lasts
+//! ([`crate::replica::reads::lease`]). A leader does not use its lease for reads once it has stopped leading, so it
+//! releases the lease: `Transfer` tells the successor, `Released` tells all others. A member that misses the message
+//! waits until its grant expires.
 
 use crate::{
     ids::{ConnectionId, NodeId, NodeSet, View},

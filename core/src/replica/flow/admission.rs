@@ -1,8 +1,9 @@
 //! Admission control: the queue in which commands wait for the send window, at a leader and at a follower that
 //! forwards them.
 //!
-//! - *Flow control.* A [send window](crate::flow_control::send_window) limits the bytes in flight. Under overload commands wait here,
-//!   where they can still be refused, and not in the log, on links and on disks, where they delay all other work.
+//! - *Flow control.* A [send window](crate::flow_control::send_window) limits the bytes in flight. Under overload
+//!   commands wait here, where they can still be refused, and not in the log, on links and on disks, where they delay
+//!   all other work.
 //! - *Admission by delay.* A command is refused if its expected wait exceeds half the time until its deadline, or
 //!   exceeds [`DELAY_MAX`] election timeouts. A command that has waited for three quarters of its timeout is refused
 //!   too, so that its client gets the refusal in time, and no capacity goes to clients that have timed out.
@@ -10,11 +11,11 @@
 //!   Their bytes in flight have a separate limit, proportional to the send window. Each connection has a quota of
 //!   queued urgent bytes; beyond that quota, the connection's commands count as ordinary. A few small commands are
 //!   treated as urgent too, so that a flood of large values does not keep a client from taking a lock.
-//! - *Fair shares.* [Tenants](crate::caller::fair) take turns, both in the urgent queue and in the ordinary queue. So the
-//!   expected wait of a command depends on the queued bytes of its own tenant, and one tenant's flood is refused while
-//!   the commands of others are admitted. While several users write, the send window is kept small, so that little of
-//!   one user's flood is in flight ahead of another user's command. Only users count for this rule, not IP addresses,
-//!   because one application often has many addresses.
+//! - *Fair shares.* [Tenants](crate::caller::fair) take turns, both in the urgent queue and in the ordinary queue. So
+//!   the expected wait of a command depends on the queued bytes of its own tenant, and one tenant's flood is refused
+//!   while the commands of others are admitted. While several users write, the send window is kept small, so that
+//!   little of one user's flood is in flight ahead of another user's command. Only users count for this rule, not IP
+//!   addresses, because one application often has many addresses.
 //! - *Costly commands.* A short command may visit many keys. The command's estimated execution time is charged to its
 //!   tenant in the fair queue. At most one costly batch is in flight at a time.
 //!
@@ -30,7 +31,7 @@ use crate::{
         Caller, CallerRef,
         fair::{FairQueue, Tenant, has_room},
     },
-    flow_control::send_window::{Path, SendWindow, WINDOW_MIN},
+    flow_control::send_window::{Path, SEND_WINDOW_MIN, SendWindow},
     ids::{ConnectionId, Incarnation, NodeId},
     interface::{Note, Output},
     limits::Limit,
@@ -256,7 +257,7 @@ pub(crate) struct Backlog {
     session_requests: BTreeSet<(ConnectionId, RequestKey)>,
     /// Bytes in `urgent`, by connection. Forwarded commands are not counted; the follower limits them.
     urgent_bytes_by_connection: BTreeMap<ConnectionId, usize>,
-    window: SendWindow,
+    send_window: SendWindow,
     /// The user who most recently sent an ordinary command. Commands without a user do not change it.
     last_user: Option<Tenant>,
     /// The send number (see [`Backlog::take_urgent`]) of the costly batch in flight. No ordinary command is sent until
@@ -280,7 +281,7 @@ impl Backlog {
             writes: RequestNumbers::default(),
             session_requests: BTreeSet::new(),
             urgent_bytes_by_connection: BTreeMap::new(),
-            window: SendWindow::new(
+            send_window: SendWindow::new(
                 Path::Commit,
                 target,
                 options.election_timeout,
@@ -302,8 +303,8 @@ impl Backlog {
         self.urgent.bytes() + self.ordinary.bytes()
     }
 
-    pub(crate) fn window(&self) -> &SendWindow {
-        &self.window
+    pub(crate) fn send_window(&self) -> &SendWindow {
+        &self.send_window
     }
 
     /// The arrival time of the oldest command.
@@ -315,7 +316,7 @@ impl Backlog {
     /// Whether the oldest ordinary command has waited longer than the target delay of the send window.
     #[inline]
     pub(crate) fn is_congested(&self, now: Time) -> bool {
-        self.ordinary_since.is_some_and(|since| now.since(since) > self.window.target())
+        self.ordinary_since.is_some_and(|since| now.since(since) > self.send_window.target())
     }
 
     // ---- Arrival.
@@ -355,7 +356,7 @@ impl Backlog {
             && request.caller.borrowed().user().is_some()
             && self.last_user.replace(tenant).is_some()
         {
-            self.window.shorten(turn.now);
+            self.send_window.shorten(turn.now);
         }
         request.is_urgent = (request.is_urgent || self.may_bypass(turn.now, size))
             && connection
@@ -367,7 +368,7 @@ impl Backlog {
         }
         if let Command::Request { payload, .. } = &mut request.command
             && self.is_congested(turn.now)
-            && size < WINDOW_MIN as usize
+            && size < SEND_WINDOW_MIN as usize
         {
             // The command will wait, so copy its payload; otherwise it keeps the whole receive buffer allocated.
             *payload = Bytes::copy_from_slice(payload);
@@ -414,13 +415,13 @@ impl Backlog {
         if request.is_urgent || !self.is_congested(now) {
             return is_full.then_some(Span::ZERO);
         }
-        let latency = self.window.latency(now);
+        let latency = self.send_window.latency(now);
         let unit = if latency > options.election_timeout.times(2) { latency } else { options.election_timeout };
         let request_delay_max = request.delay_max(now, unit);
         // Until throughput is measured, estimate the delay from how long the tenant's oldest command has waited.
         let waited = self.ordinary.front_of(tenant).map_or(Span::ZERO, |first| now.since(first.arrived));
         let bytes_ahead = self.urgent.bytes() + self.ordinary.bytes_until_dequeued(tenant, request.size());
-        let delay = self.window.time_for(bytes_ahead as u64).unwrap_or(waited);
+        let delay = self.send_window.time_for(bytes_ahead as u64).unwrap_or(waited);
         (is_full || delay > request_delay_max).then(|| Span(delay.0 / 2).min(options.election_timeout))
     }
 
@@ -454,13 +455,13 @@ impl Backlog {
     }
 
     fn urgent_limit(&self) -> u64 {
-        (self.window.capacity() / 2).max(WINDOW_MIN)
+        (self.send_window.capacity() / 2).max(SEND_WINDOW_MIN)
     }
 
     /// Whether the send window has room for the next ordinary command.
     #[inline]
     pub(crate) fn may_send_ordinary(&self, now: Time) -> bool {
-        let fits = |size| self.window.fits(now, size as u64);
+        let fits = |size| self.send_window.fits(now, size as u64);
         self.costly_send.is_none() && self.ordinary.front().is_some_and(|first| fits(first.request.size()))
     }
 
@@ -468,7 +469,7 @@ impl Backlog {
     /// in parallel.
     #[inline]
     fn batch_bytes(&self, options: &Options) -> usize {
-        options.max_batch_bytes.min((self.window.capacity() / 4).max(WINDOW_MIN) as usize)
+        options.max_batch_bytes.min((self.send_window.capacity() / 4).max(SEND_WINDOW_MIN) as usize)
     }
 
     /// Whether a batch would gain nothing by waiting for more commands.
@@ -518,7 +519,7 @@ impl Backlog {
         if !self.may_send_ordinary(turn.now) {
             return 0;
         }
-        let free = self.window.limit(turn.now).saturating_sub(self.window.in_flight());
+        let free = self.send_window.limit(turn.now).saturating_sub(self.send_window.in_flight());
         let (bytes_max, mut bytes) = (self.batch_bytes(options).min(free as usize), 0);
         let mut batch_time = Span::ZERO;
         while self.costly_send.is_none() {
@@ -538,7 +539,7 @@ impl Backlog {
         }
         if bytes > 0 {
             self.ordinary_since = oldest_arrival(&self.ordinary);
-            self.window.send(turn.now, number, bytes as u64);
+            self.send_window.send(turn.now, number, bytes as u64);
         }
         bytes as u64
     }
@@ -546,7 +547,7 @@ impl Backlog {
     /// Records that the commands with send numbers up to `number` are no longer in flight.
     #[inline]
     pub(crate) fn acknowledge(&mut self, now: Time, number: u64) {
-        self.window.acknowledge(now, number, now);
+        self.send_window.acknowledge(now, number, now);
         self.costly_send.take_if(|costly| *costly <= number);
         self.acknowledge_urgent(number);
     }
@@ -577,7 +578,7 @@ impl Backlog {
         let before = self.ordinary.len();
         while let Some(queued) = self.ordinary.pop_front_if(|first| first.is_expired(turn.now)) {
             self.finish(&queued.request.waiter);
-            shed(turn, queued.request.waiter, self.window.target());
+            shed(turn, queued.request.waiter, self.send_window.target());
         }
         if self.ordinary.len() < before {
             self.ordinary_since = oldest_arrival(&self.ordinary);
@@ -586,7 +587,7 @@ impl Backlog {
 
     /// Refuses all expired commands, including those that are queued behind a command that has not expired.
     pub(crate) fn expire(&mut self, turn: &mut Turn) {
-        let (now, retry_after) = (turn.now, self.window.target());
+        let (now, retry_after) = (turn.now, self.send_window.target());
         self.remove(|queued| queued.is_expired(now), |waiter| shed(turn, waiter, retry_after));
     }
 
@@ -631,7 +632,7 @@ impl Backlog {
 
     /// The lowest send number under which commands are in flight.
     pub(crate) fn oldest_in_flight(&self) -> Option<u64> {
-        self.window.oldest().into_iter().chain(self.urgent_sends.front().map(|(number, _)| *number)).min()
+        self.send_window.oldest().into_iter().chain(self.urgent_sends.front().map(|(number, _)| *number)).min()
     }
 
     /// Checks the byte counts and the sets of pending requests. `in_flight` yields the waiters of the commands that
@@ -661,7 +662,7 @@ impl Backlog {
         let pending_writes = writes.iter().filter(|write| self.has(**write)).count();
         audit::compare("pending writes", self.writes.table.len(), pending_writes)?;
         audit::require(self.session_requests.is_subset(&session_requests), "a finished request is still pending")?;
-        self.window.audit()
+        self.send_window.audit()
     }
 
     /// Updates the quota of urgent bytes for a command that has left its queue.

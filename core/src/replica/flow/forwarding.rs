@@ -178,8 +178,8 @@ impl Forwards {
 
     pub(crate) fn audit(&self) -> AuditResult {
         audit::compare("waiters of forwarded commands", self.waiting, self.waiters().count())?;
-        let is_window_released = !self.is_idle() || self.backlog.oldest_in_flight().is_none();
-        audit::require(is_window_released, "an answered message occupies the send window")?;
+        let is_released = !self.is_idle() || self.backlog.oldest_in_flight().is_none();
+        audit::require(is_released, "an answered message occupies the send window")?;
         let are_all_unexecuted = self.proposed.keys().all(|index| *index > self.applied);
         audit::require(are_all_unexecuted, "a client waits for a batch that was executed")?;
         let is_awaited = self.early_results.is_empty() || !self.sent.is_empty();
@@ -532,7 +532,7 @@ impl Replica {
         *latest_nonce = nonce;
         turn.note(Note::ForwardQueued { from, commands: batch.len() as u32 });
         let backlog = &self.requests.backlog;
-        let will_wait = backlog.is_congested(turn.now) || backlog.window().base() > backlog.window().target();
+        let will_wait = backlog.is_congested(turn.now) || backlog.send_window().base() > backlog.send_window().target();
         for ((position, (caller, command)), timeout) in
             (0..).zip(batch.owned_commands_with_callers()).zip(&forward_options.timeouts)
         {

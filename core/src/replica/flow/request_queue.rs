@@ -271,9 +271,9 @@ impl RequestQueue {
     fn acknowledge(&mut self, now: Time) {
         self.backlog.acknowledge(now, self.executed.min(self.durable).0);
         if let Throttle::BusySince(since) = self.throttle
-            && self.backlog.window().in_flight() == 0
+            && self.backlog.send_window().in_flight() == 0
         {
-            let pause_max = self.backlog.window().target().times(PAUSE_FACTOR_MAX);
+            let pause_max = self.backlog.send_window().target().times(PAUSE_FACTOR_MAX);
             self.throttle = Throttle::PausedUntil(now + now.since(since).times(2).min(pause_max));
         }
     }
@@ -284,7 +284,7 @@ impl RequestQueue {
     fn ordinary_permitted_at(&self, now: Time) -> Option<Time> {
         match self.throttle {
             Throttle::PausedUntil(until) => Some(until),
-            Throttle::BusySince(since) => (now.since(since) < self.backlog.window().target()).then_some(since),
+            Throttle::BusySince(since) => (now.since(since) < self.backlog.send_window().target()).then_some(since),
         }
     }
 
@@ -397,7 +397,7 @@ mod tests {
     #[test]
     fn a_throttled_leader_sends_for_one_target_delay_and_pauses_for_twice_its_busy_time() {
         let mut queue = RequestQueue::new(&Options::default());
-        let (since, target) = (Time(1), queue.backlog.window().target());
+        let (since, target) = (Time(1), queue.backlog.send_window().target());
         for (busy, pause) in [(target, target.times(2)), (target.times(5), target.times(PAUSE_FACTOR_MAX))] {
             queue.throttle = Throttle::BusySince(since);
             assert_eq!(queue.ordinary_permitted_at(since + target - Span(1)), Some(since));

@@ -21,8 +21,8 @@
 //! a configuration change names. A disk of the same cluster without a vote is a *learner*: either a disk that was
 //! removed, or a new disk that has joined. A new disk may join under any id, even that of a lost disk. Unlike an
 //! emptied directory, a disk that has joined knows the cluster id and the bootstrap's list of nonces. A learner follows
-//! the log and serves log entries to peers ([`crate::replica::membership::learners`]). A link belongs to the disk that last sent `Hello` on
-//! it, and votes that arrive on the link count only if that disk has a vote.
+//! the log and serves log entries to peers ([`crate::replica::membership::learners`]). A link belongs to the disk that
+//! last sent `Hello` on it, and votes that arrive on the link count only if that disk has a vote.
 //!
 //! # Why a vote is never attributed to the wrong disk
 //! - *Within an epoch* a member id maps to one disk. Other disks send no votes in that epoch, because each knows the

@@ -1,4 +1,5 @@
-//! The leader keeps the [capacities](crate::configuration::capacity) in the log up to date, and promotes no learner that is too small.
+//! The leader keeps the [capacities](crate::configuration::capacity) in the log up to date, and promotes no learner
+//! that is too small.
 //!
 //! A new epoch begins with an election, so every change of the voters leads to [`Replica::adopt_capacities`]. The same
 //! call repeats a proposal that was lost with its leader.

@@ -6,8 +6,8 @@
 //! A voter is identified by its disk. Here, a *new disk* is the disk of a learner that the change makes a voter.
 //!
 //! # Forwarding (`ForwardChange`, `ChangeAnswer`)
-//! A follower that [forwards](crate::replica::flow::forwarding) a client's writes also forwards that client's changes. The leader
-//! checks a forwarded change in the same way as a change from one of its own clients.
+//! A follower that [forwards](crate::replica::flow::forwarding) a client's writes also forwards that client's changes.
+//! The leader checks a forwarded change in the same way as a change from one of its own clients.
 //! - *Duplicates.* The message is addressed to the leader of one view, which detects duplicates by nonce. Only the
 //!   first copy is answered, and only by that leader. So a refusal is final: no other copy can be accepted.
 //! - *Loss, or another leader.* If the follower gets no answer within two election timeouts, or learns of another view,

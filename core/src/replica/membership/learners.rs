@@ -7,9 +7,10 @@
 //! snapshots, and both are valid in every epoch.
 //!
 //! # Clients
-//! A new disk [forwards](crate::replica::flow::forwarding) commands and asks for [read indexes](crate::replica::reads::read_index) as a follower does.
-//! Neither is a vote. But several disks may do so under one member id in one epoch, and each counts its incarnations
-//! from the start. So a learner mixes the nonce of its disk into the incarnation that identifies its requests.
+//! A new disk [forwards](crate::replica::flow::forwarding) commands and asks for [read
+//! indexes](crate::replica::reads::read_index) as a follower does. Neither is a vote. But several disks may do so under
+//! one member id in one epoch, and each counts its incarnations from the start. So a learner mixes the nonce of its
+//! disk into the incarnation that identifies its requests.
 //!
 //! # Reservations
 //! A [`Reservation`] is part of an epoch's configuration, so it survives whatever the log survives. It gives no vote.

@@ -28,9 +28,9 @@
 //!    lease that it holds and the lease that it has granted end.
 //! 6. *Disks.* An epoch lists its members and the one disk that votes for each, and a disk votes only in an epoch that
 //!    lists it. A change can give a vote to a new disk, either to add a member or to replace a lost disk. The new disk
-//!    enters by rule 2 like every other disk, so it holds all entries before the epoch. [`super::identity::links`] says why the
-//!    new disk's votes are not mistaken for those of an earlier disk with the same member id. A leader without a vote
-//!    in the next epoch steps down.
+//!    enters by rule 2 like every other disk, so it holds all entries before the epoch. [`super::identity::links`] says
+//!    why the new disk's votes are not mistaken for those of an earlier disk with the same member id. A leader without
+//!    a vote in the next epoch steps down.
 //! 7. *Leaving.* A disk that has lost its vote stops when the new voters no longer need it: see [`learners`].
 //!
 //! # Why it is safe

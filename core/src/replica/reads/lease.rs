@@ -10,11 +10,12 @@
 //! 2. A member that has just started may have granted a lease before the restart, and does not know to whom. So it
 //!    promises no new view until one lease duration has passed since its start.
 //! 3. A leader holds a lease once its window is open (it has committed and applied the batches that it recovered), and
-//!    a phase 2 quorum (counting the leader) has acknowledged a round of heartbeats. It then answers reads alone for
+//!    a phase 2 quorum (counting the leader) has acknowledged a heartbeat. It then answers reads alone for
 //!    [`Lease::safe_duration`](crate::configuration::Lease::safe_duration), measured on its own clock from when it
-//!    *sent* the round. It records a read index, as for other leader reads, and the read waits until that index is
+//!    *sent* the heartbeat. It records a read index, as for other leader reads, and the read waits until that index is
 //!    applied.
-//! 4. A leader that transfers its leadership releases its leases, after it has stopped leading ([`crate::replica::election::transfer`]).
+//! 4. A leader that transfers its leadership releases its leases, after it has stopped leading
+//!    ([`crate::replica::election::transfer`]).
 //!
 //! # Why this is linearizable
 //! The leader checks its clock once per read, after the read has arrived. **Claim**: while a lease of view v is valid,
@@ -24,9 +25,9 @@
 //! is chosen. Waiting for the index to be applied delays the read, but does not make its result stale.
 //!
 //! Suppose the claim is wrong, and take the first moment at which those members contain a phase 1 quorum. That quorum
-//! intersects the phase 2 quorum that acknowledged the round. (Phase 1 quorums need not intersect each other, but each
-//! intersects every phase 2 quorum.) Take a member m of both quorums, and its first promise above v. Member m
-//! acknowledged the round before that promise, because afterwards it would have rejected the heartbeat. If m is the
+//! intersects the phase 2 quorum that acknowledged the heartbeat. (Phase 1 quorums need not intersect each other, but
+//! each intersects every phase 2 quorum.) Take a member m of both quorums, and its first promise above v. Member m
+//! acknowledged the heartbeat before that promise, because afterwards it would have rejected the heartbeat. If m is the
 //! leader of v, or promised a later view of that leader, then v has no leader any more, and the lease of v is void.
 //! Otherwise rule 1 delayed m's promise, for these reasons:
 //! - Member m made the promise by answering a `Prepare`, or by starting a candidacy itself. The only other way is to
@@ -37,19 +38,19 @@
 //! - The grant had not been released. Only the leader of v releases the grant, and only after it has stopped leading.
 //!   Member m accepts the release only while v is its highest promise, so a release cannot end a grant to a later view.
 //!
-//! So the whole duration passed on m's clock between receiving the round and promising a view above v. The round was
-//! received after it was sent. By the bound on clock errors, more than the safe duration has then passed on the
-//! leader's clock, so its lease was over: a contradiction. A member that acknowledged a later round counts for an
-//! earlier one too, because its grant began later still.
+//! So the whole duration passed on m's clock between receiving the heartbeat and promising a view above v. The
+//! heartbeat was received after it was sent. By the bound on clock errors, more than the safe duration has then passed
+//! on the leader's clock, so its lease was over: a contradiction. A member that acknowledged a later heartbeat counts
+//! for an earlier one too, because its grant began later still.
 //!
 //! - *Crashes*: an acknowledgement implies a durable promise of v; the grant itself is in memory only. A leader that
 //!   restarts leads none of its earlier views, and rule 2 binds it too.
 //! - *Pauses*: a driver reads its clock after input has arrived, and the clock advances while the process or machine is
 //!   suspended. A suspended leader finds its lease expired. A read that is evaluated late, or whose reply leaves late,
 //!   still shows a state at least as new as the one required when the lease was checked. A suspended follower times its
-//!   grant from when it read its clock, which is after the round was sent.
-//! - *Late, lost and repeated messages*: acknowledgements carry the view and the round, and a round is timed from when
-//!   it was sent. A heartbeat received late or twice only binds the member for longer than necessary.
+//!   grant from when it read its clock, which is after the heartbeat was sent.
+//! - *Late, lost and repeated messages*: acknowledgements carry the view and the heartbeat, and a heartbeat is timed
+//!   from when it was sent. A heartbeat received late or twice only binds the member for longer than necessary.
 //! - *A leader that moves to a higher view* does not lead until a phase 1 quorum has promised the new view, and it
 //!   relies on nothing granted to the old one. Its followers may promise the new view at once, because their grants are
 //!   to the same leader.
@@ -108,26 +109,26 @@ impl Grants {
 /// The lease that a leader holds.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LeaderLease {
-    /// The heartbeat rounds that no phase 2 quorum has acknowledged yet, and when they were sent.
-    rounds: VecDeque<(u64, Time)>,
-    /// When the leader sent the last round that a phase 2 quorum has acknowledged.
+    /// The heartbeats that no phase 2 quorum has acknowledged yet, and when they were sent.
+    heartbeats: VecDeque<(u64, Time)>,
+    /// When the leader sent the last heartbeat that a phase 2 quorum has acknowledged.
     since: Option<Time>,
 }
 
 impl LeaderLease {
-    /// Records that a heartbeat round is being sent.
-    pub(crate) fn heartbeat_sent(&mut self, round: u64, now: Time) {
-        self.rounds.push_back((round, now));
+    /// Records that a heartbeat is being sent.
+    pub(crate) fn heartbeat_sent(&mut self, number: u64, now: Time) {
+        self.heartbeats.push_back((number, now));
     }
 
-    pub(crate) fn pending_rounds(&self) -> usize {
-        self.rounds.len()
+    pub(crate) fn unacknowledged(&self) -> usize {
+        self.heartbeats.len()
     }
 
-    /// Renews the lease from the latest round that a quorum has acknowledged by now. A member that acknowledged one
-    /// round counts for all earlier ones. `by_quorum` tells whether a phase 2 quorum has acknowledged a round.
+    /// Renews the lease from the latest heartbeat that a quorum has acknowledged by now. A member that acknowledged one
+    /// heartbeat counts for all earlier ones. `by_quorum` tells whether a phase 2 quorum has acknowledged a heartbeat.
     pub(crate) fn renew(&mut self, by_quorum: impl Fn(u64) -> bool) {
-        while let Some((_, sent)) = self.rounds.pop_front_if(|(round, _)| by_quorum(*round)) {
+        while let Some((_, sent)) = self.heartbeats.pop_front_if(|(number, _)| by_quorum(*number)) {
             self.since = Some(sent);
         }
     }

@@ -1,31 +1,31 @@
-//! Heartbeats, and linearizable reads at the leader (Raft's ReadIndex), which the heartbeats confirm. A *round* is one
-//! numbered heartbeat to all members, together with its acknowledgements.
+//! Heartbeats, and linearizable reads at the leader (Raft's ReadIndex), which the heartbeats confirm.
 //!
-//! A leader picks an index when a read arrives. Then it waits until a heartbeat round *started after the read arrived*
+//! A leader picks an index when a read arrives. Then it waits until a heartbeat *started after the read arrived*
 //! is acknowledged by a phase 2 quorum, and until everything up to that index is applied. Then the read is evaluated
 //! once. Without delegates, the read's index is the commit index. With delegates, it is the highest proposed index,
 //! because a delegate may learn that a write is chosen, and answer the client, before the leader learns it.
 //!
 //! Why that is linearizable: no higher view had completed phase 1 when the read arrived. The phase 1 quorum of such a
-//! view would share a member with the quorum that acknowledged the round. But that member acknowledged the round after
-//! the read arrived, and had promised nothing higher by then. So every write answered before the read arrived was
-//! proposed in this view or recovered from an earlier view in phase 1. In both cases it is not above the read's index.
+//! view would share a member with the quorum that acknowledged the heartbeat. But that member acknowledged the
+//! heartbeat after the read arrived, and had promised nothing higher by then. So every write answered before the read
+//! arrived was proposed in this view or recovered from an earlier view in phase 1. In both cases it is not above the
+//! read's index.
 //!
-//! Reads may share a round that has not been sent yet, but a read never joins a round in progress (H14). Rounds are
-//! numbered within a view, and a leader never leads the same view again after a restart. So an acknowledgement meant
-//! for an earlier incarnation never counts.
+//! Reads may share a heartbeat that has not been sent yet, but a read never joins a heartbeat in progress (H14).
+//! Heartbeats are numbered within a view, and a leader never leads the same view again after a restart. So an
+//! acknowledgement meant for an earlier incarnation never counts.
 //!
 //! # A leader whose disk stalls
 //! The leader steps down if the others can commit without it. A committed entry that is not yet durable here proves
 //! that they can. If nothing is in flight, the leader proposes an empty batch to find out. If the others cannot commit,
 //! because their disks are full or gone too, no other member could lead either. So the leader stays: it refuses writes
 //! and answers reads. Reads need no disk. The leader's view was durable before it led, and so were the promises of the
-//! members that acknowledge its rounds. A member that restarts after losing its disk does not vote (H12), so every
+//! members that acknowledge its heartbeats. A member that restarts after losing its disk does not vote (H12), so every
 //! phase 1 quorum still includes a member that remembers its promise.
 //!
 //! A slow disk must not count as stalled. So the time allowed for a write grows with its size, and with the
-//! [pace](super::election::pace) of the quickest quorum. Within that time, the leader steps down only if its own disk lags a vote
-//! timeout behind the disks of the other members.
+//! [pace](super::election::pace) of the quickest quorum. Within that time, the leader steps down only if its own disk
+//! lags a vote timeout behind the disks of the other members.
 
 pub(crate) mod lease;
 pub(crate) mod pending_reads;
@@ -87,25 +87,25 @@ impl Read {
 /// Reads in progress at the leader.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Reads {
-    /// Reads that wait for the next heartbeat round.
+    /// Reads that wait for the next heartbeat.
     unsent: Vec<Read>,
     /// When the first read in `unsent` arrived.
     since: Time,
-    /// Reads whose round is in progress.
-    sent: VecDeque<ReadRound>,
+    /// Reads whose heartbeat is in progress.
+    sent: VecDeque<SentReads>,
     /// Confirmed reads, each group with the index that must be applied first.
     confirmed: VecDeque<(Index, Vec<Read>)>,
 }
 
-/// Reads that share a heartbeat round.
+/// Reads that share a heartbeat.
 #[derive(Clone, Debug)]
-struct ReadRound {
-    round: u64,
+struct SentReads {
+    number: u64,
     /// The index that must be applied first.
     index: Index,
     /// When the first of the reads arrived.
     since: Time,
-    /// When the round was sent.
+    /// When the heartbeat was sent.
     at: Time,
     reads: Vec<Read>,
 }
@@ -122,7 +122,7 @@ impl Reads {
         self.unsent.len() + sent.chain(confirmed).sum::<usize>()
     }
 
-    /// Defers all reads to the next round, because the leader moves to a new view. That includes confirmed reads:
+    /// Defers all reads to the next heartbeat, because the leader moves to a new view. That includes confirmed reads:
     /// the proposal that they wait for may never be committed.
     pub(crate) fn confirm_again(&mut self) {
         self.since = self.sent.front().map_or(self.since, |first| first.since);
@@ -206,12 +206,12 @@ impl Replica {
         }
     }
 
-    /// Whether the leader should start a heartbeat round now, to confirm waiting reads.
+    /// Whether the leader should start a heartbeat now, to confirm waiting reads.
     pub(crate) fn wants_confirm(&self) -> bool {
-        // Reads that arrive during a round share the next one.
+        // Reads that arrive during a heartbeat share the next one.
         let is_window_open = matches!(&self.role, Role::Leader(leader) if leader.is_window_open);
         let has_waiting_reads = !self.reads.unsent.is_empty() && self.reads.sent.is_empty();
-        is_window_open && (has_waiting_reads || self.index_requests.wants_round()) && self.may_vote()
+        is_window_open && (has_waiting_reads || self.index_requests.wants_heartbeat()) && self.may_vote()
     }
 
     pub(crate) fn confirm_reads(&mut self, turn: &mut Turn) {
@@ -232,7 +232,7 @@ impl Replica {
     }
 
     /// Sends the regular heartbeat. A leader with a stalled disk, or without a phase 2 quorum of followers, steps down
-    /// instead. Heartbeat rounds that are started for reads do not postpone the regular heartbeat. Otherwise a steady
+    /// instead. Heartbeats that are started for reads do not postpone the regular heartbeat. Otherwise a steady
     /// stream of reads would prevent these checks.
     pub(crate) fn heartbeat_due(&mut self, turn: &mut Turn) {
         let is_stalled = self.is_disk_stalled(turn);
@@ -261,7 +261,7 @@ impl Replica {
         self.send_heartbeat(turn);
     }
 
-    /// Starts a heartbeat round, which also confirms every read that has arrived by now.
+    /// Starts a heartbeat, which also confirms every read that has arrived by now.
     pub(crate) fn send_heartbeat(&mut self, turn: &mut Turn) {
         let commit_index = self.advertised_commit_index();
         let others = self.others();
@@ -269,41 +269,42 @@ impl Replica {
         let index = self.read_index(leader);
         let confirms_reads = leader.is_window_open && self.may_vote();
         let leader = self.role.leader_mut();
-        leader.round += 1;
-        let (view, round) = (leader.view, leader.round);
+        leader.last_heartbeat += 1;
+        let (view, number) = (leader.view, leader.last_heartbeat);
         if self.options.selects_members_by_latency() {
-            leader.latency.heartbeat_sent(others, round, turn.now);
+            leader.latency.heartbeat_sent(others, number, turn.now);
         }
-        if !turn.at_limit(Limit::LeaseRounds, leader.lease.pending_rounds() >= self.options.limits.lease_rounds) {
-            leader.lease.heartbeat_sent(round, turn.now);
+        if !turn.at_limit(Limit::LeaseHeartbeats, leader.lease.unacknowledged() >= self.options.limits.lease_heartbeats)
+        {
+            leader.lease.heartbeat_sent(number, turn.now);
         }
         if confirms_reads && !self.reads.unsent.is_empty() {
             turn.note(Note::ReadQueued { index });
             let (since, reads) = (self.reads.since, core::mem::take(&mut self.reads.unsent));
-            self.reads.sent.push_back(ReadRound { round, index, since, at: turn.now, reads });
+            self.reads.sent.push_back(SentReads { number, index, since, at: turn.now, reads });
         }
         if confirms_reads {
-            self.index_requests.begin_round(round, index);
+            self.index_requests.heartbeat_sent(number, index);
         }
         turn.send(
             others.union(self.links.learner_ids()),
-            PeerMessage::Heartbeat { view, round, commit_index, prefix: self.log.prefix() },
+            PeerMessage::Heartbeat { view, number, commit_index, prefix: self.log.prefix() },
         );
-        self.confirm_rounds(turn);
+        self.confirm_acknowledged(turn);
     }
 
-    /// Completes the heartbeat rounds that a phase 2 quorum has acknowledged, and confirms their reads.
-    fn confirm_rounds(&mut self, turn: &mut Turn) {
+    /// Completes the heartbeats that a phase 2 quorum has acknowledged, and confirms their reads.
+    fn confirm_acknowledged(&mut self, turn: &mut Turn) {
         let quorums = self.configuration.quorums();
         let Role::Leader(leader) = &mut self.role else { return };
         let Leader { lease, acks, clock, .. } = &mut **leader;
-        let by_quorum = |round| {
-            let acked: NodeSet = acks.iter().filter(|(_, ack)| ack.round >= round).map(|(node, _)| *node).collect();
+        let by_quorum = |number| {
+            let acked: NodeSet = acks.iter().filter(|(_, ack)| ack.number >= number).map(|(node, _)| *node).collect();
             quorums.has_phase2_quorum(acked.with(self.me))
         };
         lease.renew(by_quorum);
-        while let Some(sent) = self.reads.sent.pop_front_if(|sent| by_quorum(sent.round)) {
-            let ReadRound { index, since, at, reads, .. } = sent;
+        while let Some(sent) = self.reads.sent.pop_front_if(|sent| by_quorum(sent.number)) {
+            let SentReads { index, since, at, reads, .. } = sent;
             if self.options.is_slow(turn.now.since(since)) {
                 let (requests, queue, consensus) = (reads.len() as u32, at.since(since), turn.now.since(at));
                 let first = reads.first().map(|it| (it.caller.clone(), it.payload.to_vec())).unwrap_or_default().into();
@@ -319,7 +320,7 @@ impl Replica {
         turn: &mut Turn,
         from: NodeId,
         view: View,
-        round: u64,
+        number: u64,
         commit_index: Index,
     ) {
         if view.node != from {
@@ -341,7 +342,7 @@ impl Replica {
         let incomplete_until = if self.lacks_state() { Some(Index::ZERO) } else { self.incomplete_until() };
         let checkpoint = self.checkpoint().map(Box::new);
         let message =
-            PeerMessage::HeartbeatAck { view, round, incomplete_until, checkpoint, prefix: self.log.prefix() };
+            PeerMessage::HeartbeatAck { view, number, incomplete_until, checkpoint, prefix: self.log.prefix() };
         if turn.journal.covers(self.promise_ticket) {
             turn.send(NodeSet::only(from), message);
         } else if !self.is_withheld_queue_full(turn) {
@@ -354,7 +355,7 @@ impl Replica {
         turn: &mut Turn,
         from: NodeId,
         view: View,
-        round: u64,
+        number: u64,
         incomplete_until: Option<Index>,
         checkpoint: Option<(Index, u64)>,
     ) {
@@ -366,17 +367,17 @@ impl Replica {
         if leader.view != view {
             return turn.ignore(Ignored::OldView);
         }
-        if round > leader.round {
+        if number > leader.last_heartbeat {
             return turn.ignore(Ignored::Unasked);
         }
         let ack = leader.acks.entry(from).or_default();
-        ack.round = ack.round.max(round);
+        ack.number = ack.number.max(number);
         ack.received_at = turn.now;
         (ack.heard_at, ack.lacks_state) = (turn.now, incomplete_until == Some(Index::ZERO));
-        leader.latency.heartbeat_acked(from, round, turn.now);
+        leader.latency.heartbeat_acked(from, number, turn.now);
         leader.fill_until(incomplete_until.map(|until| until.min(window_end)));
         self.compare_state(turn, from, checkpoint);
-        self.confirm_rounds(turn);
+        self.confirm_acknowledged(turn);
     }
 
     /// Whether a phase 2 quorum follows this leader, as far as it can tell.
@@ -414,7 +415,7 @@ impl Replica {
     }
 
     /// Whether this leader's disk has not answered for a vote timeout, and every entry of the pending disk write
-    /// (the journal's "round", or group commit) was already committed a vote timeout ago. Then the other members'
+    /// (group commit) was already committed a vote timeout ago. Then the other members'
     /// disks are faster, whatever the size of the write. It is not enough that some of those entries were committed,
     /// because members group their records into writes differently.
     fn is_disk_lagging(&self, turn: &Turn) -> bool {
@@ -426,6 +427,6 @@ impl Replica {
         turn.journal.waiting_since().is_some_and(|since| turn.now.since(since) >= self.election.vote_timeout())
             && leader
                 .earlier_commit_index()
-                .is_some_and(|index| is_unsynced(index) && index >= turn.journal.last_index_in_round())
+                .is_some_and(|index| is_unsynced(index) && index >= turn.journal.last_index_in_group_commit())
     }
 }

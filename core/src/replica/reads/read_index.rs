@@ -8,7 +8,7 @@
 //!
 //! # Why this is linearizable
 //! The leader treats the request like a read of its own ([`super`]). It picks an index, and answers once a phase
-//! 2 quorum has acknowledged a heartbeat round that started after the request arrived, or at once while it holds a
+//! 2 quorum has acknowledged a heartbeat that started after the request arrived, or at once while it holds a
 //! lease. So that index covers every write that was acknowledged, or seen by any read, before the request arrived. All
 //! reads that wait for the answer arrived before the request was sent:
 //! - reads that arrive while a request is in progress wait for the next one (H14);
@@ -20,10 +20,10 @@
 //! executes only chosen batches, no matter which node leads by then. So the index stays valid even if the follower
 //! promises a higher view, or if the leader is deposed.
 //!
-//! # Without a round
+//! # Without a heartbeat
 //! The request carries the follower's promise. If that is the leader's view, and the two members are a phase 2 quorum,
-//! the leader answers at once. That halves the latency in a cluster of three. A round would prove no more: each of the
-//! two had promised no higher view at some moment after the reads arrived, and every phase 1 quorum contains one of
+//! the leader answers at once. That halves the latency in a cluster of three. A heartbeat would prove no more: each of
+//! the two had promised no higher view at some moment after the reads arrived, and every phase 1 quorum contains one of
 //! them. So no later leader existed when the reads arrived. This is a fact about the past, so it holds however late or
 //! often the request arrives. A crash does not matter either: a promise counts for a candidate only once it is durable.
 //! The request confirms no other reads, because the leader does not know when it was sent.
@@ -37,8 +37,8 @@
 //!
 //! # What it costs
 //! The leader keeps only the newest request of each member. At the follower, the usual limit on waiting reads applies.
-//! Without `explicit_commit`, a read that needs no round still waits at the follower until the next batch or heartbeat
-//! tells the follower what is committed.
+//! Without `explicit_commit`, a read that needs no heartbeat still waits at the follower until the next batch or
+//! heartbeat tells the follower what is committed.
 
 use super::{
     Read,
@@ -66,7 +66,7 @@ pub(crate) struct ReadIndexRequests {
 #[derive(Clone, Copy, Debug)]
 struct FollowerRequest {
     nonce: (Incarnation, u64),
-    /// The heartbeat round that will confirm the request, and the read index assigned to it; `None` until that round
+    /// The heartbeat that will confirm the request, and the read index assigned to it; `None` until that heartbeat
     /// starts.
     confirmation: Option<(u64, Index)>,
 }
@@ -118,28 +118,28 @@ impl ReadIndexRequests {
         }
     }
 
-    /// Moves all followers' requests to the next heartbeat round, because the leader moves to a new view.
+    /// Moves all followers' requests to the next heartbeat, because the leader moves to a new view.
     pub(crate) fn confirm_again(&mut self) {
         self.follower_requests.values_mut().for_each(|request| request.confirmation = None);
     }
 
-    /// Whether a new heartbeat round is needed: there are requests, and no round has started for any of them.
-    pub(crate) fn wants_round(&self) -> bool {
+    /// Whether a new heartbeat is needed: there are requests, and no heartbeat has started for any of them.
+    pub(crate) fn wants_heartbeat(&self) -> bool {
         !self.follower_requests.is_empty()
             && self.follower_requests.values().all(|request| request.confirmation.is_none())
     }
 
-    /// Assigns a heartbeat round that is starting, and its read index, to every request that has no round yet.
-    pub(crate) fn begin_round(&mut self, round: u64, index: Index) {
+    /// Assigns a heartbeat that is starting, and its read index, to every request that has no heartbeat yet.
+    pub(crate) fn heartbeat_sent(&mut self, number: u64, index: Index) {
         for request in self.follower_requests.values_mut() {
-            request.confirmation.get_or_insert((round, index));
+            request.confirmation.get_or_insert((number, index));
         }
     }
 
-    /// Answers the requests whose round a phase 2 quorum has acknowledged.
+    /// Answers the requests whose heartbeat a phase 2 quorum has acknowledged.
     pub(crate) fn confirm(&mut self, turn: &mut Turn, time: Time, prefix: Prefix, by_quorum: impl Fn(u64) -> bool) {
         self.follower_requests.retain(|node, request| {
-            let Some((_, index)) = request.confirmation.filter(|(round, _)| by_quorum(*round)) else { return true };
+            let Some((_, index)) = request.confirmation.filter(|(number, _)| by_quorum(*number)) else { return true };
             answer(turn, *node, request.nonce, index, time, prefix);
             false
         });

@@ -50,7 +50,7 @@ pub(crate) struct PeerLatency {
 
 #[derive(Clone, Debug, Default)]
 struct PeerStats {
-    /// The round (sequence number) of the earliest heartbeat that is still unanswered, and when it was sent.
+    /// The number of the earliest heartbeat that is still unanswered, and when it was sent.
     unacked: Option<(u64, Time)>,
     /// Estimated round trip of a heartbeat.
     round_trip: Option<Span>,
@@ -60,19 +60,19 @@ struct PeerStats {
 impl PeerLatency {
     // ---- Round trips.
 
-    /// Records that heartbeat `round` goes out to `others`.
-    pub(crate) fn heartbeat_sent(&mut self, others: NodeSet, round: u64, now: Time) {
+    /// Records that heartbeat `number` goes out to `others`.
+    pub(crate) fn heartbeat_sent(&mut self, others: NodeSet, number: u64, now: Time) {
         for node in others.iter() {
-            self.members.entry(node).or_default().unacked.get_or_insert((round, now));
+            self.members.entry(node).or_default().unacked.get_or_insert((number, now));
         }
     }
 
-    /// Records that `node` acknowledged heartbeat `round`. If an earlier heartbeat is still unanswered, no round trip
+    /// Records that `node` acknowledged heartbeat `number`. If an earlier heartbeat is still unanswered, no round trip
     /// is measured, because only the sending time of the earliest unanswered heartbeat is kept.
-    pub(crate) fn heartbeat_acked(&mut self, node: NodeId, round: u64, now: Time) {
+    pub(crate) fn heartbeat_acked(&mut self, node: NodeId, number: u64, now: Time) {
         let Some(member) = self.members.get_mut(&node) else { return };
-        if let Some((oldest, sent_at)) = member.unacked.take_if(|(oldest, _)| *oldest <= round)
-            && oldest == round
+        if let Some((oldest, sent_at)) = member.unacked.take_if(|(oldest, _)| *oldest <= number)
+            && oldest == number
         {
             member.round_trip = Some(updated_estimate(member.round_trip, now.since(sent_at)));
         }
@@ -135,13 +135,13 @@ mod tests {
         Time::ZERO + Span::millis(millis)
     }
 
-    /// Sends heartbeats every 200 ms, starting with round `first`. N1 answers after 20 ms, N2 after `n2_millis`.
-    fn run_heartbeats(latency: &mut PeerLatency, first: u64, rounds: u64, n2_millis: u64) {
-        for round in first..first + rounds {
+    /// Sends heartbeats every 200 ms, starting with heartbeat `first`. N1 answers after 20 ms, N2 after `n2_millis`.
+    fn run_heartbeats(latency: &mut PeerLatency, first: u64, heartbeats: u64, n2_millis: u64) {
+        for number in first..first + heartbeats {
             let others = [N1, N2].into_iter().collect();
-            latency.heartbeat_sent(others, round, at(200 * round));
-            latency.heartbeat_acked(N1, round, at(200 * round + 20));
-            latency.heartbeat_acked(N2, round, at(200 * round + n2_millis));
+            latency.heartbeat_sent(others, number, at(200 * number));
+            latency.heartbeat_acked(N1, number, at(200 * number + 20));
+            latency.heartbeat_acked(N2, number, at(200 * number + n2_millis));
         }
     }
 

@@ -15,10 +15,10 @@
 //! the batch, so the batch is sent again only if it was lost.
 //!
 //! # Slow followers
-//! The leader skips a follower that is behind the quorum and has a full [send window](crate::flow_control::send_window). Such a
-//! follower gets only one retransmission per heartbeat interval, and the follower's answer opens the send window again.
-//! So the leader's queue for this follower stays short, and the follower can vote soon if its vote is needed. The
-//! follower fetches the batches that were chosen without it.
+//! The leader skips a follower that is behind the quorum and has a full [send
+//! window](crate::flow_control::send_window). Such a follower gets only one retransmission per heartbeat interval, and
+//! the follower's answer opens the send window again. So the leader's queue for this follower stays short, and the
+//! follower can vote soon if its vote is needed. The follower fetches the batches that were chosen without it.
 //!
 //! The *coordinator* of an index is the member that runs phase 2 for it: the leader or a delegate. This file covers the
 //! case in which the leader is the coordinator. [`delegation`] covers delegates, and how the leader picks one.
@@ -55,7 +55,7 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 4;
 #[derive(Clone, Debug)]
 pub(crate) struct Inflights {
     /// The follower's send window, in which each batch is identified by its log index.
-    pub(crate) window: SendWindow,
+    pub(crate) send_window: SendWindow,
     /// When the leader last sent a retransmission to this follower while skipping it.
     retransmitted: Time,
 }
@@ -163,23 +163,23 @@ impl Replica {
     fn reserve_inflight(&mut self, now: Time, acceptors: NodeSet, index: Index, batch: &Batch) -> (NodeSet, NodeSet) {
         let Options { heartbeat, election_timeout: timeout, link_bytes, .. } = self.options;
         // A follower that has merely missed the sync which the quorum caught is not behind.
-        let lag_min = self.requests.backlog.window().base().times(3);
+        let lag_min = self.requests.backlog.send_window().base().times(3);
         let (commit_index, Leader { inflights, acks, .. }) = (self.log.commit_index(), self.role.leader_mut());
         let (mut with_batch, mut with_digest) = (NodeSet::EMPTY, NodeSet::EMPTY);
         for peer in acceptors.iter() {
-            let Inflights { window, retransmitted } = inflights.entry(peer).or_insert_with(|| Inflights {
-                window: SendWindow::new(Path::Commit, Span(timeout.0 / 2), timeout, link_bytes as u64 / 2),
+            let Inflights { send_window, retransmitted } = inflights.entry(peer).or_insert_with(|| Inflights {
+                send_window: SendWindow::new(Path::Commit, Span(timeout.0 / 2), timeout, link_bytes as u64 / 2),
                 retransmitted: Time::ZERO,
             });
-            let is_full = window.in_flight() >= window.capacity();
+            let is_full = send_window.in_flight() >= send_window.capacity();
             let is_behind = is_full
-                && window.oldest_age(now) >= lag_min
-                && window.oldest().is_some_and(|oldest| oldest <= commit_index.0);
+                && send_window.oldest_age(now) >= lag_min
+                && send_window.oldest().is_some_and(|oldest| oldest <= commit_index.0);
             // A follower that waits for a snapshot cannot execute batches yet, so skip large batches, to keep the
             // follower's link free for the snapshot.
             let lacks_state = batch.is_large() && acks.get(&peer).is_some_and(|ack| ack.lacks_state);
             if !is_behind && !lacks_state {
-                window.send(now, index.0, batch.bytes().len() as u64);
+                send_window.send(now, index.0, batch.bytes().len() as u64);
                 with_batch.insert(peer);
             } else if now.since(*retransmitted) >= heartbeat {
                 *retransmitted = now;

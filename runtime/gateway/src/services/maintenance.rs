@@ -16,7 +16,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Index, NodeId, Revision, Span,
     client::ExecutionMode,
-    journal::SnapshotSeal,
+    journal::SnapshotMeta,
     message::{Admin, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal},
 };
 use iosdb_store::{
@@ -137,9 +137,9 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
     let snapshot = durable_snapshot(call, current).await?;
     let (cluster, member, unix_ns) =
         call.with_member(|member| (member.status.cluster, member.status.node, member.unix_ns));
-    let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, snapshot.revision, snapshot.seal.index);
+    let head = Head::new(cluster.ok_or(error::NO_LEADER)?, member, unix_ns, snapshot.revision, snapshot.meta.index);
     let (layout, mut remaining_bytes, mut first_block) =
-        measure(call, snapshot.seal, Writer::new(head.clone())).await?;
+        measure(call, snapshot.meta, Writer::new(head.clone())).await?;
     if layout.foreign_hashes > 0 {
         let users = layout.foreign_hashes;
         tracing::warn!(users, "an etcd that restores this snapshot cannot verify some passwords; see `bcrypt_cost`");
@@ -160,12 +160,12 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
     };
     send(layout.first_pages).await;
     let mut writer = Writer::new(head);
-    for number in 0..snapshot.seal.blocks() {
+    for number in 0..snapshot.meta.blocks() {
         // Read the block only when the client can take it. Otherwise the block would sit in memory.
         call.wait_for_capacity().await;
         let pages = match first_block.take() {
             Some(block) => writer.block(&block),
-            None => writer.block(&snapshot_block(call, snapshot.seal, number).await?),
+            None => writer.block(&snapshot_block(call, snapshot.meta, number).await?),
         };
         send(pages.map_err(|_| error::UNEXPECTED_REPLY)?).await;
     }
@@ -175,15 +175,15 @@ pub async fn snapshot(call: &Call) -> Result<(), Error> {
 }
 
 /// Converts a snapshot without sending it. Returns its layout, its length without the checksum, and its first block.
-async fn measure(call: &Call, seal: SnapshotSeal, mut writer: Writer) -> Result<(Layout, u64, Option<Bytes>), Error> {
+async fn measure(call: &Call, meta: SnapshotMeta, mut writer: Writer) -> Result<(Layout, u64, Option<Bytes>), Error> {
     let (mut length, mut first_block) = (0, None);
-    for number in 0..seal.blocks() {
+    for number in 0..meta.blocks() {
         // The member keeps a snapshot only while a copy is under way. So the second pass begins before this one ends.
-        if number + 1 == seal.blocks() {
-            first_block = Some(snapshot_block(call, seal, 0).await?);
-            call.charge_memory(seal.bytes_of(0));
+        if number + 1 == meta.blocks() {
+            first_block = Some(snapshot_block(call, meta, 0).await?);
+            call.charge_memory(meta.bytes_of(0));
         }
-        let pages = writer.block(&snapshot_block(call, seal, number).await?);
+        let pages = writer.block(&snapshot_block(call, meta, number).await?);
         length += pages.map_err(|_| error::UNEXPECTED_REPLY)?.len() as u64;
     }
     call.release_memory(first_block.as_ref().map_or(0, Bytes::len));
@@ -218,9 +218,9 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
     Err(error::TIMED_OUT)
 }
 
-async fn snapshot_block(call: &Call, seal: SnapshotSeal, number: u64) -> Result<Bytes, Error> {
+async fn snapshot_block(call: &Call, meta: SnapshotMeta, number: u64) -> Result<Bytes, Error> {
     loop {
-        match call.ask_node(|tag| ClientRequest::new(tag, Admin::SnapshotBlock { seal, number })).await? {
+        match call.ask_node(|tag| ClientRequest::new(tag, Admin::SnapshotBlock { meta, number })).await? {
             ClientResponse::SnapshotBlock { payload, .. } => return Ok(payload),
             ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => call.sleep(RETRY_DELAY).await,
             ClientResponse::Refused { refusal, .. } => return Err(refusal.into()),

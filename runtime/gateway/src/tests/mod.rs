@@ -26,7 +26,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     ClusterId, ConnectionId, Incarnation, Index, Input, NodeId, Roster, SessionId, Span, Time, View,
-    journal::SnapshotSeal,
+    journal::SnapshotMeta,
     message::{
         Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, ReadMode, Refusal, RequestKey, Role, Status,
         Storage,
@@ -258,17 +258,17 @@ impl World {
             // The content of a snapshot is opaque to the gateway.
             ClientRequest { tag, body: Body::Admin(Admin::Snapshot { above }), .. } => {
                 assert_eq!(above, Index(self.applied));
-                let seal =
-                    SnapshotSeal { index: above, state_hash: 7, log_hash: 0, block: 1000, length: 2500, checksum: 0 };
-                let taken = DurableSnapshot { seal, revision: self.store.revision() };
+                let meta =
+                    SnapshotMeta { index: above, state_hash: 7, log_hash: 0, block: 1000, length: 2500, checksum: 0 };
+                let taken = DurableSnapshot { meta, revision: self.store.revision() };
                 let snapshot = self.snapshot_written.is_none().then_some(Box::new(taken));
                 ClientResponse::Snapshot { tag, snapshot, written: self.snapshot_written.unwrap_or(0) }
             }
-            ClientRequest { tag, body: Body::Admin(Admin::SnapshotBlock { seal, number }), .. } => {
+            ClientRequest { tag, body: Body::Admin(Admin::SnapshotBlock { meta, number }), .. } => {
                 // The snapshot consists of a single part, whose length is in the first four bytes.
-                let mut payload = vec![number as u8; seal.bytes_of(number)];
+                let mut payload = vec![number as u8; meta.bytes_of(number)];
                 if number == 0 {
-                    payload[..4].copy_from_slice(&(seal.length as u32 - 4).to_le_bytes());
+                    payload[..4].copy_from_slice(&(meta.length as u32 - 4).to_le_bytes());
                 }
                 ClientResponse::SnapshotBlock { tag, payload: payload.into() }
             }

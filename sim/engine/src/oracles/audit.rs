@@ -90,17 +90,16 @@ fn audit_report(node: &Node<AnyService>, ghost: &Ghost, model_check: &ModelCheck
 
 /// Checks the revision that a member announces for its snapshot. `ios restore` refuses a backup with a wrong revision.
 fn audit_offered_snapshot(node: &Node<AnyService>, model_check: &ModelCheck) -> AuditResult {
-    // `seal` is the metadata that identifies the snapshot.
-    let Some(DurableSnapshot { seal, revision }) = node.durable_snapshot() else { return Ok(()) };
+    let Some(DurableSnapshot { meta, revision }) = node.durable_snapshot() else { return Ok(()) };
     // The store model lacks the revision in two cases: the service is not the store, or the cluster was restored from
     // a backup and the snapshot is older than the entry that starts the restored cluster.
     let is_modelled = match node.origin() {
         Origin::Empty => true,
         Origin::Waiting { .. } => false,
-        Origin::Started { index, .. } => seal.index >= index,
+        Origin::Started { index, .. } => meta.index >= index,
     };
     if !is_modelled || node.service().store().is_none() {
         return Ok(());
     }
-    audit::compare("announced revision of the snapshot", revision, model_check.revision_at(seal.index))
+    audit::compare("announced revision of the snapshot", revision, model_check.revision_at(meta.index))
 }

@@ -34,7 +34,7 @@ impl Backups {
             Kind::BackupCopied { id, snapshot, stream, blank } => {
                 event.count(Oracle::Restore);
                 self.check_copy(event, *snapshot, stream, blank).or_else(|problem| {
-                    event.violation(Oracle::Restore, format!("{id} at {}: {problem}", snapshot.seal.index))
+                    event.violation(Oracle::Restore, format!("{id} at {}: {problem}", snapshot.meta.index))
                 })
             }
             _ => Ok(()),
@@ -45,23 +45,23 @@ impl Backups {
     fn check_copy(
         &mut self,
         event: &Event<'_>,
-        DurableSnapshot { seal, revision }: DurableSnapshot,
+        DurableSnapshot { meta, revision }: DurableSnapshot,
         stream: &[u8],
         blank: &Machine<AnyService>,
     ) -> AuditResult {
         let executed =
-            event.ghost.outcome(seal.index).ok_or(Inconsistency("no member has executed the backup's index".into()))?;
+            event.ghost.outcome(meta.index).ok_or(Inconsistency("no member has executed the backup's index".into()))?;
         let mut restorer = Restorer::begin_foreign(blank.clone());
-        let restored = restorer.feed(stream).and_then(|()| restorer.finish(seal.index, executed.state_hash));
+        let restored = restorer.feed(stream).and_then(|()| restorer.finish(meta.index, executed.state_hash));
         let (original, _) = restored.map_err(|_| Inconsistency("a backup is damaged".into()))?;
         // `ios restore` refuses a file whose header and state disagree on the revision.
         audit::compare("announced revision of a backup", revision, original.revision())?;
         let mut restorer = Restorer::begin_foreign(blank.clone());
         let fed = restorer.feed(&damage(stream, &mut Random::new(event.choose(), u8::MAX - 3, event.now.0 as u32)));
-        if let Ok((other, _)) = fed.and_then(|()| restorer.finish(seal.index, executed.state_hash)) {
+        if let Ok((other, _)) = fed.and_then(|()| restorer.finish(meta.index, executed.state_hash)) {
             Backup::new(other, &original).as_ref().map_or(Ok(()), Backup::check)?;
         }
-        let state = filter_backup(stream.chunks(seal.block as usize), seal.index, blank.clone())?;
+        let state = filter_backup(stream.chunks(meta.block as usize), meta.index, blank.clone())?;
         self.latest = Backup::new(state, &original);
         self.latest.as_ref().map_or(Ok(()), Backup::check)
     }

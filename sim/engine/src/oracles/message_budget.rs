@@ -55,8 +55,8 @@ impl MessageBudget {
     pub fn observe(&mut self, event: &Event<'_>) -> Result<(), Violation> {
         match event.kind {
             Kind::WorkBegan(progress) => *self = Self { phase_start: *progress, blocks: BTreeSet::new() },
-            Kind::Received { to, message: PeerMessage::SnapshotChunk { seal, number, .. }, .. } => {
-                self.blocks.insert((to, seal.index, *number));
+            Kind::Received { to, message: PeerMessage::SnapshotChunk { meta, number, .. }, .. } => {
+                self.blocks.insert((to, meta.index, *number));
             }
             Kind::WorkDone(progress) => self.check_message_budget(event, *progress)?,
             _ => {}

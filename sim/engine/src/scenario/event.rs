@@ -174,9 +174,9 @@ impl Subject {
             PeerMessage::HighWaterAsk { .. } => (MessageKind::HighWaterAsk, None, None),
             PeerMessage::HighWater { view, high, .. } => (MessageKind::HighWater, Some(*view), Some(*high)),
             PeerMessage::SnapshotAsk { above } => (MessageKind::SnapshotAsk, None, Some(*above)),
-            PeerMessage::SnapshotOffer { seal } => (MessageKind::SnapshotOffer, None, Some(seal.index)),
-            PeerMessage::SnapshotAck { seal, .. } => (MessageKind::SnapshotAck, None, Some(seal.index)),
-            PeerMessage::SnapshotChunk { seal, .. } => (MessageKind::SnapshotChunk, None, Some(seal.index)),
+            PeerMessage::SnapshotOffer { meta } => (MessageKind::SnapshotOffer, None, Some(meta.index)),
+            PeerMessage::SnapshotAck { meta, .. } => (MessageKind::SnapshotAck, None, Some(meta.index)),
+            PeerMessage::SnapshotChunk { meta, .. } => (MessageKind::SnapshotChunk, None, Some(meta.index)),
             PeerMessage::Forked(prefix) => (MessageKind::Diverged, None, Some(prefix.index)),
             PeerMessage::Diverged { index, .. } => (MessageKind::Diverged, None, Some(*index)),
         };

@@ -269,7 +269,7 @@ record! { Cluster {
     "withheld_effects" => options.limits.withheld_effects;
     "disk_backlog_bytes" => options.limits.disk_backlog_bytes;
     "compact_entries" => options.limits.compact_entries;
-    "lease_rounds" => options.limits.lease_rounds;
+    "lease_heartbeats" => options.limits.lease_heartbeats;
     "queue_bytes" => options.limits.queue_bytes;
     "urgent_bytes" => options.limits.urgent_bytes;
     "snapshot_reads" => options.limits.snapshot_reads;

@@ -64,7 +64,7 @@ impl World {
             ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {
                 // A later offer means that the first snapshot is gone, and the copy starts again.
                 if self.backup.source.is_none() {
-                    let (index, required) = (snapshot.seal.index, self.backup.required_index);
+                    let (index, required) = (snapshot.meta.index, self.backup.required_index);
                     self.emit(Kind::BackupOffered { id: node, index, required });
                 }
                 (self.backup.source, self.backup.blocks_received) = (Some((node, **snapshot)), 0);
@@ -89,15 +89,15 @@ impl World {
             ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. } => {}
             _ => return,
         }
-        let Some((from, snapshot @ DurableSnapshot { seal, .. })) =
+        let Some((from, snapshot @ DurableSnapshot { meta, .. })) =
             self.backup.source.filter(|(from, _)| *from == node)
         else {
             return;
         };
-        if self.backup.blocks_received < seal.blocks() {
+        if self.backup.blocks_received < meta.blocks() {
             let request = ClientRequest::new(
                 self.backup.tag(),
-                Admin::SnapshotBlock { seal, number: self.backup.blocks_received },
+                Admin::SnapshotBlock { meta, number: self.backup.blocks_received },
             );
             return self.schedule_backup_request(from, Span::millis(1), request);
         }
@@ -105,7 +105,7 @@ impl World {
         let stream = &std::mem::take(&mut self.backup.stream);
         let blank = &self.initial_state(&self.config.as_ref().expect("set before any node starts").configuration);
         if self.passes(Kind::BackupCopied { id: node, snapshot: &snapshot, stream, blank }) {
-            self.offer_base(stream, seal.index);
+            self.offer_base(stream, meta.index);
             self.latest_backup = self.oracles.backups.latest.take();
         }
     }

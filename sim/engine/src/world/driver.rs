@@ -745,7 +745,7 @@ impl World {
 /// A number that distinguishes peer messages of the same kind, view and index.
 fn distinguishing_number(message: &PeerMessage) -> u64 {
     match message {
-        PeerMessage::Heartbeat { round, .. } | PeerMessage::HeartbeatAck { round, .. } => *round,
+        PeerMessage::Heartbeat { number, .. } | PeerMessage::HeartbeatAck { number, .. } => *number,
         PeerMessage::Fetch { nonce, .. }
         | PeerMessage::Entries { nonce, .. }
         | PeerMessage::HighWaterAsk { nonce, .. }

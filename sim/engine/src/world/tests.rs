@@ -11,7 +11,7 @@ use crate::{
 };
 use iosdb_core::{
     ClusterId, ConnectionId, DiskError, DiskNonce, Fault, FileId, Incarnation, Index, QuorumSpec, Revision, Span,
-    journal::SnapshotSeal,
+    journal::SnapshotMeta,
     message::{Admin, Body, ClientRequest, ClientResponse, DurableSnapshot, Hello, PeerMessage, ReadMode},
 };
 
@@ -391,8 +391,8 @@ fn detects_unrestorable_backup() {
     let (mut world, id) = started_world();
     world.begin_backup(id);
     let tag = world.backup.tag();
-    let seal = SnapshotSeal { index: Index(9), state_hash: 7, log_hash: 0, block: 64, length: 3, checksum: 0 };
-    let snapshot = Some(Box::new(DurableSnapshot { seal, revision: Revision(1) }));
+    let meta = SnapshotMeta { index: Index(9), state_hash: 7, log_hash: 0, block: 64, length: 3, checksum: 0 };
+    let snapshot = Some(Box::new(DurableSnapshot { meta, revision: Revision(1) }));
     world.on_backup_response(id, &ClientResponse::Snapshot { tag, snapshot, written: 0 });
     assert_eq!(violated_oracle(&world), None);
     world.on_backup_response(id, &ClientResponse::SnapshotBlock { tag, payload: bytes::Bytes::from_static(b"bad") });

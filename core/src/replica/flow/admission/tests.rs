@@ -238,7 +238,7 @@ fn only_the_writes_of_a_second_user_shorten_the_send_window() {
         let mut test = Fixture::new([of("ada", write(1, 32 * KIB)), second]);
         test.send(0, 1);
         test.backlog.acknowledge(at(1), 1);
-        assert_eq!(test.backlog.window().capacity() < 1 << 20, is_short);
+        assert_eq!(test.backlog.send_window().capacity() < 1 << 20, is_short);
     }
 }
 

@@ -7,7 +7,7 @@ use super::{
 use crate::oracle::Oracle;
 use iosdb_core::{
     Batch, ConnectionId, Epoch, Incarnation, Index, NodeId, NodeSet, REQUEST_OVERHEAD, View,
-    journal::SnapshotSeal,
+    journal::SnapshotMeta,
     message::{ClientResponse, Hello, PeerMessage, Promise, ReadMode, RequestKey},
 };
 use iosdb_store::Reply;
@@ -114,8 +114,8 @@ impl Ghost {
             }
             PeerMessage::Progress(seen) => self.check_incarnation(node, seen.start.incarnation),
             PeerMessage::Standing(standing) => self.check_commit_index(node, "Standing", standing.commit_index),
-            PeerMessage::SnapshotOffer { seal } => self.check_snapshot_offer(node, seal),
-            PeerMessage::SnapshotChunk { seal, .. } => self.check_snapshot_offer(node, seal),
+            PeerMessage::SnapshotOffer { meta } => self.check_snapshot_offer(node, meta),
+            PeerMessage::SnapshotChunk { meta, .. } => self.check_snapshot_offer(node, meta),
             PeerMessage::Refused { .. }
             | PeerMessage::ReadIndex { index: None, .. }
             | PeerMessage::Fetch { .. }
@@ -175,9 +175,9 @@ impl Ghost {
     }
 
     /// Checks a snapshot when a node offers it or sends a chunk of it.
-    fn check_snapshot_offer(&mut self, node: NodeId, seal: &SnapshotSeal) -> Result<(), Finding> {
-        self.check_snapshot_durable(node, "offers", seal.index)?;
-        self.check_state_hash(node, "offers", seal.index, seal.state_hash)
+    fn check_snapshot_offer(&mut self, node: NodeId, meta: &SnapshotMeta) -> Result<(), Finding> {
+        self.check_snapshot_durable(node, "offers", meta.index)?;
+        self.check_state_hash(node, "offers", meta.index, meta.state_hash)
     }
 
     /// Checks and records a node's acknowledgement of a heartbeat.

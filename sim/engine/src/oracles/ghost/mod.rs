@@ -47,7 +47,7 @@ use crate::{
 use iosdb_core::{
     Batch, Configuration, ConnectionId, Digest, Epoch, Incarnation, Index, Input, NodeId, NodeSet, Note, Options,
     Output, Revision, Sequence, SessionId, Span, Time, View,
-    journal::{Fact, Recovered, SnapshotSeal},
+    journal::{Fact, Recovered, SnapshotMeta},
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage},
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -105,8 +105,8 @@ pub struct Ghost {
     effects: BTreeMap<(SessionId, Sequence), Effect>,
     /// For each session whose client was told that it is closed: the index of a batch that closes it.
     closed_sessions: BTreeMap<SessionId, Index>,
-    /// For each index: the seal (the identifying metadata) of the first durable snapshot at that index.
-    snapshot_seals: BTreeMap<Index, SnapshotSeal>,
+    /// For each index: the metadata of the first durable snapshot at that index.
+    snapshot_metas: BTreeMap<Index, SnapshotMeta>,
     /// The highest index executed anywhere.
     highest_executed: Index,
     stamps: Stamps,
@@ -144,7 +144,7 @@ impl Ghost {
             leader_incarnations: BTreeMap::new(),
             effects: BTreeMap::new(),
             closed_sessions: BTreeMap::new(),
-            snapshot_seals: BTreeMap::new(),
+            snapshot_metas: BTreeMap::new(),
             highest_executed: Index::ZERO,
             stamps: Stamps::default(),
             losses: Losses::default(),
@@ -385,7 +385,7 @@ impl Ghost {
                 member.recorded_commit_index = member.recorded_commit_index.max(index);
                 self.check_commit_index(node, "records", index)
             }
-            Fact::Snapshot(seal) => self.check_snapshot(node, seal),
+            Fact::Snapshot(meta) => self.check_snapshot(node, meta),
             // A slot only repeats the header of a record, whose own fact is checked above.
             Fact::Slot { .. } => Ok(()),
         };
@@ -414,10 +414,10 @@ impl Ghost {
             unknown: entry.unknown,
             certain: entry.certain,
         });
-        // The seal of a recovered snapshot may so far exist only in the page cache. That is allowed, because the
-        // snapshot's blocks were durable before the seal was written. So only the state hash is checked.
+        // The metadata of a recovered snapshot may so far exist only in the page cache. That is allowed, because the
+        // snapshot's blocks were durable before the metadata was written. So only the state hash is checked.
         let result = match recovered.snapshot {
-            Some(seal) => self.check_state_hash(node, "recovers", seal.index, seal.state_hash),
+            Some(meta) => self.check_state_hash(node, "recovers", meta.index, meta.state_hash),
             None => self.check_snapshot_durable(node, "recovers", recovered.base),
         };
         self.record_violation(now, result);

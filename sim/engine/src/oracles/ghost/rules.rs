@@ -6,7 +6,7 @@ use super::{Finding, Ghost, epochs::EpochRange};
 use crate::oracle::Oracle;
 use iosdb_core::{
     Digest, Epoch, Incarnation, Index, Lease, NodeId, NodeSet, Span, View,
-    journal::{EnteredEpoch, Identity, SnapshotSeal},
+    journal::{EnteredEpoch, Identity, SnapshotMeta},
 };
 
 impl Ghost {
@@ -155,13 +155,13 @@ impl Ghost {
     /// Checks a snapshot that has become durable. It must cover a chosen prefix and hold the state that executing this
     /// prefix produces on every member. All snapshots of an index must also have the same bytes. Equal state hashes are
     /// not enough: the hash does not cover a pending configuration, and the receiver of a snapshot may get its first
-    /// part from one member and the rest from another. `seal` describes the snapshot.
-    pub(super) fn check_snapshot(&mut self, node: NodeId, seal: SnapshotSeal) -> Result<(), Finding> {
-        let SnapshotSeal { index, state_hash, .. } = seal;
+    /// part from one member and the rest from another. `meta` describes the snapshot.
+    pub(super) fn check_snapshot(&mut self, node: NodeId, meta: SnapshotMeta) -> Result<(), Finding> {
+        let SnapshotMeta { index, state_hash, .. } = meta;
         self.check_commit_index(node, "snapshot", index)?;
         self.check_state_hash(node, "has a snapshot of", index, state_hash)?;
-        let first = *self.snapshot_seals.entry(index).or_insert(seal);
-        if first.length != seal.length || first.block == seal.block && first.checksum != seal.checksum {
+        let first = *self.snapshot_metas.entry(index).or_insert(meta);
+        if first.length != meta.length || first.block == meta.block && first.checksum != meta.checksum {
             return Err((
                 Oracle::Application,
                 format!("{node} has a snapshot of {index} that differs from another snapshot of that index"),

@@ -282,14 +282,14 @@ impl<D: InstantDisk> Drill<D> {
             audit::require(self.cluster.now < deadline, "the leader takes no snapshot")?;
             self.cluster.run_for(POLL_INTERVAL);
         };
-        let (DurableSnapshot { seal, .. }, mut blocks) = (*snapshot, Vec::new());
-        for number in 0..seal.blocks() {
-            match self.request(Admin::SnapshotBlock { seal, number })? {
+        let (DurableSnapshot { meta, .. }, mut blocks) = (*snapshot, Vec::new());
+        for number in 0..meta.blocks() {
+            match self.request(Admin::SnapshotBlock { meta, number })? {
                 ClientResponse::SnapshotBlock { payload, .. } => blocks.push(payload),
                 other => return Err(Inconsistency(format!("a request for a block is answered with {other}"))),
             }
         }
-        Ok((blocks, seal.index))
+        Ok((blocks, meta.index))
     }
 
     /// Audits the members that still run.

@@ -45,8 +45,8 @@ impl Leading {
 
     pub(super) fn on_message(&mut self, now: Time, from: NodeId, message: &PeerMessage) {
         match *message {
-            PeerMessage::HeartbeatAck { view, round, .. } if view == self.view => {
-                if let Some(&sent) = self.rounds.get(&round) {
+            PeerMessage::HeartbeatAck { view, number, .. } if view == self.view => {
+                if let Some(&sent) = self.rounds.get(&number) {
                     let latest = self.acknowledged.entry(from).or_default();
                     *latest = sent.max(*latest);
                 }
@@ -126,8 +126,8 @@ impl Leading {
         epoch: &EpochRange,
     ) -> Result<(), Finding> {
         match *message {
-            PeerMessage::Heartbeat { view, round, .. } => {
-                self.rounds.entry(round).or_insert(process.now);
+            PeerMessage::Heartbeat { view, number, .. } => {
+                self.rounds.entry(number).or_insert(process.now);
                 self.require_leading(process, view, "sends a heartbeat")
             }
             PeerMessage::Entries { leading: Some(ref leading), .. } => {

@@ -99,7 +99,7 @@ fn detects_commit_index_above_chosen_prefix() {
     let nonce = (Incarnation(1), 1);
     for (commit_index, valid) in [(Index(1), true), (Index(2), false)] {
         let messages = [
-            PeerMessage::Heartbeat { view, round: 1, commit_index, prefix: Default::default() },
+            PeerMessage::Heartbeat { view, number: 1, commit_index, prefix: Default::default() },
             PeerMessage::Accept { view, index: Index(3), batch: batch(3), commit_index, coordinator: N0 },
             PeerMessage::Entries { nonce, leading: Some(Box::new((view, commit_index))), entries: Vec::new() },
             PeerMessage::Promise(Box::new(Promise { commit_index, ..promise(view, Vec::new()) })),
@@ -183,7 +183,7 @@ fn detects_unconfirmed_leader_read() {
     let answer = |tag| ClientResponse::Read { tag, revision: Revision(0), payload: "".into() };
     let ack = |view| PeerMessage::HeartbeatAck {
         view,
-        round: 1,
+        number: 1,
         incomplete_until: None,
         checkpoint: None,
         prefix: Default::default(),
@@ -225,7 +225,7 @@ fn a_read_confirmed_in_an_earlier_view_may_be_answered_late() {
                 N1,
                 PeerMessage::HeartbeatAck {
                     view,
-                    round: 1,
+                    number: 1,
                     incomplete_until: None,
                     checkpoint: None,
                     prefix: Default::default(),
@@ -245,7 +245,7 @@ fn detects_unconfirmed_read_index() {
     let answer = ClientResponse::Read { tag: 5, revision: Revision(0), payload: "".into() };
     let ack = || PeerMessage::HeartbeatAck {
         view,
-        round: 1,
+        number: 1,
         incomplete_until: None,
         checkpoint: None,
         prefix: Default::default(),
@@ -347,7 +347,7 @@ fn refused_retry_keeps_the_original_read_pending() {
             N1,
             PeerMessage::HeartbeatAck {
                 view,
-                round: 1,
+                number: 1,
                 incomplete_until: None,
                 checkpoint: None,
                 prefix: Default::default(),
@@ -472,7 +472,7 @@ fn detects_lease_read_once_the_lease_may_have_expired() {
             N1,
             PeerMessage::HeartbeatAck {
                 view,
-                round: 1,
+                number: 1,
                 incomplete_until: None,
                 checkpoint: None,
                 prefix: Default::default(),
@@ -577,7 +577,7 @@ fn detects_oversized_batch_and_message_to_self() {
     let mut test = Fixture::with_leader(N0, N1, 1);
     let ack = PeerMessage::HeartbeatAck {
         view: view(1, N0),
-        round: 1,
+        number: 1,
         incomplete_until: None,
         checkpoint: None,
         prefix: Default::default(),

@@ -89,8 +89,8 @@ impl Run {
     }
 }
 
-fn heartbeat(view: View, round: u64) -> PeerMessage {
-    PeerMessage::Heartbeat { view, round, commit_index: Index::ZERO, prefix: Default::default() }
+fn heartbeat(view: View, number: u64) -> PeerMessage {
+    PeerMessage::Heartbeat { view, number, commit_index: Index::ZERO, prefix: Default::default() }
 }
 
 fn vote(view: View, missing_leader: bool) -> PeerMessage {

@@ -9,13 +9,13 @@ fn detects_message_sent_before_promise_is_durable() {
         PeerMessage::Promise(Box::new(promise(higher, Vec::new()))),
         PeerMessage::HeartbeatAck {
             view: higher,
-            round: 1,
+            number: 1,
             incomplete_until: None,
             checkpoint: None,
             prefix: Default::default(),
         },
         PeerMessage::Prepare { view: higher, from: Index(1), prefix: Default::default() },
-        PeerMessage::Heartbeat { view: higher, round: 1, commit_index: Index::ZERO, prefix: Default::default() },
+        PeerMessage::Heartbeat { view: higher, number: 1, commit_index: Index::ZERO, prefix: Default::default() },
         PeerMessage::Accept {
             view: higher,
             index: Index(1),
@@ -263,8 +263,8 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
         test.applies(N0, 1, 1, Span::millis(1), 77);
         test
     };
-    let seal = SnapshotSeal { index: Index(1), state_hash: 77, log_hash: 0, block: 64, length: 100, checksum: 5 };
-    let snapshot = |state_hash| Fact::Snapshot(SnapshotSeal { state_hash, ..seal });
+    let meta = SnapshotMeta { index: Index(1), state_hash: 77, log_hash: 0, block: 64, length: 100, checksum: 5 };
+    let snapshot = |state_hash| Fact::Snapshot(SnapshotMeta { state_hash, ..meta });
     let restart = |test: &mut Fixture| {
         let recovered = recovered_state(identity(N1, view(1, N0), 1), Index(1), Vec::new());
         test.ghost.on_restart(test.now, N1, &recovered);
@@ -274,9 +274,9 @@ fn compaction_requires_a_durable_and_correct_snapshot() {
     restart(&mut valid);
     valid.assert_ok();
 
-    valid.durable(N2, Fact::Snapshot(SnapshotSeal { block: 128, checksum: 6, ..seal }));
+    valid.durable(N2, Fact::Snapshot(SnapshotMeta { block: 128, checksum: 6, ..meta }));
     valid.assert_ok();
-    valid.durable(N0, Fact::Snapshot(SnapshotSeal { checksum: 6, ..seal }));
+    valid.durable(N0, Fact::Snapshot(SnapshotMeta { checksum: 6, ..meta }));
     valid.assert_violation(Oracle::Application, "n0 has a snapshot of 1 that differs from another");
 
     let mut missing = set_up();
@@ -407,7 +407,7 @@ fn detects_member_that_offers_to_lead_without_a_vote_or_without_its_state() {
     let view = view(2, N1);
     let ack = |incomplete_until| PeerMessage::HeartbeatAck {
         view,
-        round: 1,
+        number: 1,
         incomplete_until,
         checkpoint: None,
         prefix: Default::default(),

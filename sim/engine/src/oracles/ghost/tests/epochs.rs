@@ -124,7 +124,7 @@ fn a_disk_votes_only_in_an_epoch_that_lists_it() {
             N2,
             PeerMessage::HeartbeatAck {
                 view,
-                round: 1,
+                number: 1,
                 incomplete_until: None,
                 checkpoint: None,
                 prefix: Default::default(),
@@ -209,7 +209,7 @@ fn a_lease_ends_with_its_epoch() {
         N1,
         PeerMessage::HeartbeatAck {
             view,
-            round: 1,
+            number: 1,
             incomplete_until: None,
             checkpoint: None,
             prefix: Default::default(),

@@ -224,8 +224,8 @@ fn promise(view: View, entries: Vec<PromiseEntry>) -> Promise {
     }
 }
 
-fn heartbeat_ack(view: View, round: u64) -> PeerMessage {
-    PeerMessage::HeartbeatAck { view, round, incomplete_until: None, checkpoint: None, prefix: Default::default() }
+fn heartbeat_ack(view: View, number: u64) -> PeerMessage {
+    PeerMessage::HeartbeatAck { view, number, incomplete_until: None, checkpoint: None, prefix: Default::default() }
 }
 
 fn read_index_ask(promised: View) -> PeerMessage {
@@ -259,7 +259,7 @@ fn correct_run_passes_and_exercises_every_oracle_of_the_ghost() {
         ConnectionId(0),
         &ClientRequest::new(1, Body::Read { mode: ReadMode::Leader, payload: "".into() }),
     );
-    test.sends(N0, PeerMessage::Heartbeat { view, round: 1, commit_index: Index(1), prefix: Default::default() });
+    test.sends(N0, PeerMessage::Heartbeat { view, number: 1, commit_index: Index(1), prefix: Default::default() });
     test.sends(N1, heartbeat_ack(view, 1));
     let answer = ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
     test.ghost.on_reply(test.now, N0, ConnectionId(0), &answer);

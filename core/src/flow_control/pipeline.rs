@@ -1,28 +1,28 @@
 //! How many pieces of a transfer move at once: blocks over a link, blocks in one sync, or the parts of a fetch.
 //!
-//! Latency is paid once for a whole window, so a distant peer or a slow sync needs a large one. But votes wait behind
-//! the window, so a thin link or a slow disk needs a small one. The window is therefore what moves in twice the time of
-//! a single piece. It at most doubles with each sample.
+//! Latency is paid once for all pieces in the pipeline, so a distant peer or a slow sync needs a deep one. But votes
+//! wait behind those pieces, so a thin link or a slow disk needs a shallow one. The depth is therefore what moves in
+//! twice the time of a single piece. It at most doubles with each sample.
 
 use crate::time::Span;
 
-/// The largest window. An answer to `Fetch` of this size still fits into a frame.
+/// The largest depth. An answer to `Fetch` of this size still fits into a frame.
 pub(crate) const PIECES_MAX: usize = 128;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct TransferWindow {
+pub(crate) struct Pipeline {
     pieces: usize,
     /// The shortest delay since a piece last moved alone.
     base_delay: Option<Span>,
 }
 
-impl Default for TransferWindow {
+impl Default for Pipeline {
     fn default() -> Self {
         Self { pieces: 1, base_delay: None }
     }
 }
 
-impl TransferWindow {
+impl Pipeline {
     pub fn pieces(&self) -> usize {
         self.pieces
     }
@@ -31,15 +31,15 @@ impl TransferWindow {
         self.base_delay
     }
 
-    /// Records that `pieces` have moved within `delay`. The next window may take `slack` longer than the rule says.
+    /// Records that `pieces` have moved within `delay`. The next pieces may take `slack` longer than the rule says.
     pub fn observe(&mut self, pieces: usize, delay: Span, slack: Span) {
         let delay = delay.max(Span::nanos(1));
         let base_delay = self.base_delay.filter(|_| pieces > 1).map_or(delay, |base| base.min(delay));
-        (self.pieces, self.base_delay) = (next_window(pieces, delay, base_delay, slack), Some(base_delay));
+        (self.pieces, self.base_delay) = (next_depth(pieces, delay, base_delay, slack), Some(base_delay));
     }
 }
 
-pub(crate) fn next_window(pieces: usize, delay: Span, base_delay: Span, slack: Span) -> usize {
+pub(crate) fn next_depth(pieces: usize, delay: Span, base_delay: Span, slack: Span) -> usize {
     let fitting = (base_delay.times(2) + slack).times(pieces as u64).0 / delay.0.max(1);
     (fitting.min(2 * pieces as u64) as usize).clamp(1, PIECES_MAX)
 }
@@ -49,14 +49,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_window_hides_latency_and_keeps_the_queue_short() {
-        let mut window = TransferWindow::default();
+    fn the_pipeline_hides_latency_and_keeps_the_queue_short() {
+        let mut pipeline = Pipeline::default();
         let mut settle = |latency: u64, per_piece: u64| {
             for _ in 0..20 {
-                let pieces = window.pieces();
-                window.observe(pieces, Span::millis(latency + per_piece * pieces as u64), Span::ZERO);
+                let pieces = pipeline.pieces();
+                pipeline.observe(pieces, Span::millis(latency + per_piece * pieces as u64), Span::ZERO);
             }
-            window.pieces()
+            pipeline.pieces()
         };
         assert_eq!(settle(100, 10), 11);
         assert_eq!(settle(0, 1000), 2);
