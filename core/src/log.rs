@@ -1,4 +1,5 @@
 //! The log in memory: for each index, the batch that this replica accepted and whether it is committed.
+//! [`crate::paxos`] owns the log and decides what enters it. Other code can only read it, and use its [`Storage`].
 //!
 //! Everything up to the *base* is in a snapshot and compacted away. [`Log::at`] returns a blank entry there, so a
 //! caller must compare an index with the base before it concludes that nothing was accepted there.
@@ -23,7 +24,7 @@ use crate::{
     history::ConfigurationHistory,
     ids::{Digest, Index, View},
     journal::{EvictedBatch, Location},
-    message::{Prefix, PromiseEntry, Unknown},
+    message::{Prefix, Unknown},
 };
 use alloc::{
     boxed::Box,
@@ -91,18 +92,21 @@ impl LogEntry {
     fn bytes(&self) -> u64 {
         self.accepted.as_ref().map_or(0, |(_, batch)| batch.bytes().len() as u64)
     }
-}
 
-/// The effect of an acceptance on the log.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Acceptance {
-    /// Whether the acceptance must be journalled: false if it only repeats an earlier one.
-    pub needs_record: bool,
-    /// Whether the acceptance replaced a lost record (an `unknown`).
-    pub repaired: bool,
-    /// Whether the acceptance made the entry committed. That happens if the acceptance replaces a lost record
-    /// whose header says that the batch is committed.
-    pub committed: bool,
+    /// The entry for a record that is written now.
+    pub fn intact(view: View, batch: Batch, committed: bool) -> Self {
+        Self { accepted: Some((view, batch)), committed, unknown: None, certain: true }
+    }
+
+    /// Whether no newer record of this index can be lost.
+    pub fn is_intact(&self) -> bool {
+        self.certain && self.unknown.is_none()
+    }
+
+    /// The acceptance, unless the header of a lost record shows a newer one.
+    pub fn newest(&self) -> Option<&(View, Batch)> {
+        self.accepted.as_ref().filter(|_| self.unknown.is_none())
+    }
 }
 
 /// The entries of one replica above its base.
@@ -137,10 +141,6 @@ pub struct Log {
 
 static BLANK: LogEntry = LogEntry { accepted: None, committed: false, unknown: None, certain: false };
 static EVICTED: LogEntry = LogEntry { accepted: None, committed: true, unknown: None, certain: true };
-
-/// Two different batches are committed at this index: a fatal fault.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Diverged(pub Index);
 
 impl Log {
     /// Creates a log whose only entries above `base` are the `evicted` batches. `history` has the configurations up to
@@ -198,16 +198,6 @@ impl Log {
         self.evicted.get(usize::try_from(index.0.checked_sub(self.first.0)?).ok()?)
     }
 
-    /// Drops the oldest batch from memory. That batch must be committed, and stored on the disk at `location`.
-    pub fn evict(&mut self, location: Location) {
-        assert!(self.last_evicted() < self.commit_index, "only committed batches are evicted");
-        let (view, batch) = self.entries.pop_front().and_then(|entry| entry.accepted).expect("the entry is committed");
-        assert!(batch.digest() == location.digest(), "the location is that of the committed batch");
-        self.memory_bytes -= location.bytes();
-        self.evicted_bytes += location.bytes();
-        self.evicted.push_back(EvictedBatch { view, location });
-    }
-
     /// The entry at `index`, if it is evicted or spilled.
     pub fn on_disk(&self, index: Index) -> Option<&EvictedBatch> {
         self.evicted(index).or_else(|| self.spilled.get(&index))
@@ -223,35 +213,6 @@ impl Log {
         self.spilled_bytes + self.spilled.len() as u64 * ENTRY_BYTES
     }
 
-    /// Drops the batch at `index` from memory, if that is the batch at `location`.
-    pub fn spill(&mut self, index: Index, location: Location) {
-        assert!(index > self.commit_index, "a batch that can be executed stays in memory");
-        let entry = self.entry_mut(index);
-        if entry.unknown.is_none()
-            && let Some((view, _)) = entry.accepted.take_if(|(_, batch)| batch.digest() == location.digest())
-        {
-            self.memory_bytes -= location.bytes();
-            self.spilled_bytes += location.bytes();
-            self.spilled.insert(index, EvictedBatch { view, location });
-        }
-    }
-
-    /// Puts a spilled batch back into memory. If `batch` is another one, the caller must store it at `index`.
-    #[inline]
-    pub fn unspill(&mut self, index: Index, batch: &Batch) -> Result<(), Diverged> {
-        let Some(&EvictedBatch { view, location }) = self.spilled.get(&index) else { return Ok(()) };
-        if location.digest() == batch.digest() {
-            self.entry_mut(index).accepted = Some((view, batch.clone()));
-            self.memory_bytes += location.bytes();
-            self.advance_commit_index();
-        } else if self.at(index).committed {
-            return Err(Diverged(index));
-        }
-        self.spilled.remove(&index);
-        self.spilled_bytes -= location.bytes();
-        Ok(())
-    }
-
     /// Bytes of all batches ever added. A caller measures the log's growth by comparing this with an earlier value.
     pub fn bytes_added(&self) -> u64 {
         self.bytes_added
@@ -261,12 +222,9 @@ impl Log {
         self.len() == 0
     }
 
-    /// Removes entries up to `index`, but no more than `count_max` of them. The entries must be committed and in a
-    /// durable snapshot.
-    pub fn compact(&mut self, index: Index, count_max: u64) {
-        assert!(index <= self.commit_index, "only committed entries are compacted");
-        let to = index.min(self.base().plus(count_max));
-        while self.first <= to {
+    /// Removes the entries up to `index`, which must be committed.
+    pub fn compact(&mut self, index: Index) {
+        while self.first <= index {
             let digest = self.remove_first();
             self.first = self.first.next();
             self.hashes.pop_front();
@@ -305,7 +263,7 @@ impl Log {
         (self.first, self.commit_index, self.history) = (base.next(), base, history);
         self.compacted_digests.clear();
         self.hashes = VecDeque::from([base_hash]);
-        self.advance_commit_index();
+        self.extend_prefix();
     }
 
     /// Restores the configurations, which were lost together with the snapshot. `history` comes from another snapshot,
@@ -390,140 +348,48 @@ impl Log {
         entry.accepted.as_ref().filter(|_| entry.committed).map(|(_, batch)| batch)
     }
 
-    /// Restores an entry from the journal. [`check_gaps`] must have accepted its index.
-    pub fn restore(&mut self, index: Index, entry: LogEntry) {
-        self.unknown_count += u64::from(entry.unknown.is_some());
-        self.count_bytes(0, entry.bytes());
-        *self.entry_mut(index) = entry;
-        self.advance_commit_index();
+    /// The view and the digest of the batch at `index`, whether it is in memory or on the disk only.
+    #[inline]
+    pub fn acceptance(&self, index: Index) -> Option<(View, Digest)> {
+        let in_memory = self.at(index).accepted.as_ref().map(|(view, batch)| (*view, batch.digest()));
+        in_memory.or_else(|| self.on_disk(index).map(|stored| (stored.view, stored.location.digest())))
     }
 
-    /// Records an acceptance. The caller has checked that `view` is not below the promise.
-    pub fn accept(&mut self, view: View, index: Index, batch: Batch) -> Result<Acceptance, Diverged> {
-        if index <= self.last_evicted() {
-            return self.accept_evicted(view, index, &batch);
-        }
-        self.unspill(index, &batch)?;
-        let entry = self.entry_mut(index);
-        let bytes_before = entry.bytes();
-        let lost_commit = entry.unknown.as_ref().filter(|unknown| unknown.committed);
-        if lost_commit.is_some_and(|unknown| unknown.digest != batch.digest()) {
-            return Err(Diverged(index));
-        }
-        let repaired = entry.unknown.is_some();
-        // The replica knew this batch to be committed, but had lost the record's body. Now it has the batch again.
-        let committed = lost_commit.is_some() && !entry.committed;
-        match &mut entry.accepted {
-            Some((_, stored_batch)) if entry.committed && stored_batch.digest() != batch.digest() => {
-                return Err(Diverged(index));
-            }
-            // A repeated acceptance needs no new record, but only if the entry is `certain`. An uncertain entry is
-            // journalled again, so that its record is newer than every lost one.
-            Some((accepted, stored_batch))
-                if *accepted == view && stored_batch.digest() == batch.digest() && !repaired && entry.certain =>
-            {
-                return Ok(Acceptance { needs_record: false, repaired, committed });
-            }
-            Some((accepted, _)) if entry.committed => *accepted = view.max(*accepted),
-            accepted => *accepted = Some((view, batch)),
-        }
-        entry.committed |= committed;
-        entry.certain = true;
-        if repaired {
-            entry.unknown = None;
-        }
-        let bytes_after = entry.bytes();
-        self.count_bytes(bytes_before, bytes_after);
-        self.unknown_count -= u64::from(repaired);
-        if committed {
-            self.advance_commit_index();
-        }
-        Ok(Acceptance { needs_record: true, repaired, committed })
-    }
-
-    #[cold]
-    fn accept_evicted(&mut self, view: View, index: Index, batch: &Batch) -> Result<Acceptance, Diverged> {
-        let evicted = &mut self.evicted[(index.0 - self.first.0) as usize];
-        if evicted.location.digest() != batch.digest() {
-            return Err(Diverged(index));
-        }
-        let needs_record = evicted.view != view;
-        evicted.view = view.max(evicted.view);
-        Ok(Acceptance { needs_record, repaired: false, committed: false })
-    }
-
-    /// Marks the batch accepted at `index` as committed. Returns `None` if it was already committed. Otherwise returns
-    /// the batch, and whether the entry was `certain`.
-    pub fn commit(&mut self, index: Index) -> Option<(&Batch, bool)> {
-        assert!(index >= self.first, "the log begins above its base");
-        let at = self.position(index)?;
-        let entry = self.entries.get_mut(at).expect("only a stored batch can be marked committed");
-        assert!(entry.unknown.is_none(), "a batch with a newer, lost record must not be committed");
-        assert!(entry.accepted.is_some(), "only a stored batch can be marked committed");
-        if mem::replace(&mut entry.committed, true) {
-            return None;
-        }
-        let was_certain = mem::replace(&mut entry.certain, true);
-        if index == self.commit_index.next() {
-            self.advance_commit_index();
-        }
-        self.entries[at].accepted.as_ref().map(|(_, batch)| (batch, was_certain))
-    }
-
-    /// Stores a batch that is known to be committed, whatever was accepted before. Returns whether the commit is new,
-    /// and whether the batch is new.
-    pub fn learn(&mut self, index: Index, batch: &Batch) -> Result<(bool, bool), Diverged> {
-        if index <= self.last_evicted() {
-            let differs = self.evicted(index).is_some_and(|evicted| evicted.location.digest() != batch.digest());
-            return if differs { Err(Diverged(index)) } else { Ok((false, false)) };
-        }
-        self.unspill(index, batch)?;
-        let entry = self.entry_mut(index);
-        let has_batch = entry.accepted.as_ref().is_some_and(|(_, stored)| stored.digest() == batch.digest());
-        if entry.committed {
-            return if has_batch { Ok((false, false)) } else { Err(Diverged(index)) };
-        }
-        if entry.unknown.as_ref().is_some_and(|unknown| unknown.committed && unknown.digest != batch.digest()) {
-            return Err(Diverged(index));
-        }
-        let view = entry.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);
-        let before = entry.bytes();
-        entry.accepted = Some((view, batch.clone()));
-        entry.committed = true;
-        entry.certain = true;
-        self.count_bytes(before, batch.bytes().len() as u64);
-        self.clear_unknown(index);
-        self.advance_commit_index();
-        Ok((true, !has_batch))
-    }
-
-    /// The first index about which a promise can report anything.
-    pub fn first_reported(&self) -> Index {
+    /// The first index that has an entry or a [`Log::compacted_digest`].
+    pub fn first_remembered(&self) -> Index {
         self.first.minus(self.compacted_digests.len() as u64)
     }
 
-    /// The entry at `index` as a promise reports it; `None` if the index holds nothing. For a batch that is compacted
-    /// away, evicted or spilled, the entry has only the digest.
-    pub fn promise_entry(&self, index: Index) -> Option<PromiseEntry> {
-        if let Some(position) = index.0.checked_sub(self.first_reported().0)
-            && let Some(digest) = self.compacted_digests.get(position as usize)
-        {
-            let unknown = Some(Unknown { view: View::ZERO, digest: *digest, committed: true });
-            return Some(PromiseEntry {
-                index,
-                accepted: None,
-                omitted: None,
-                committed: false,
-                unknown,
-                certain: true,
-            });
+    pub fn compacted_digest(&self, index: Index) -> Option<Digest> {
+        self.compacted_digests.get(usize::try_from(index.0.checked_sub(self.first_remembered().0)?).ok()?).copied()
+    }
+
+    pub fn storage(&mut self) -> Storage<'_> {
+        Storage(self)
+    }
+
+    /// Replaces the entry at `index`. Of an evicted entry, only the view can change.
+    #[inline]
+    pub fn put(&mut self, index: Index, entry: LogEntry) {
+        if let Some((view, _)) = entry.accepted.as_ref().filter(|_| index <= self.last_evicted()) {
+            self.evicted[(index.0 - self.first.0) as usize].view = *view;
+            return;
         }
-        let LogEntry { accepted, committed, unknown, certain } = self.at(index).clone();
-        let omitted = self.on_disk(index).map(|evicted| (evicted.view, evicted.location.digest()));
-        if accepted.is_none() && omitted.is_none() && unknown.is_none() {
-            return None;
+        self.forget_spilled(index);
+        let (bytes, is_unknown, is_committed) = (entry.bytes(), entry.unknown.is_some(), entry.committed);
+        let old = mem::replace(self.entry_mut(index), entry);
+        self.memory_bytes = self.memory_bytes - old.bytes() + bytes;
+        self.bytes_added += bytes;
+        self.unknown_count = self.unknown_count - u64::from(old.unknown.is_some()) + u64::from(is_unknown);
+        if is_committed {
+            self.extend_prefix();
         }
-        Some(PromiseEntry { index, accepted, omitted, committed, unknown: unknown.map(|unknown| *unknown), certain })
+    }
+
+    pub fn mark_committed(&mut self, index: Index) {
+        let entry = self.entry_mut(index);
+        (entry.committed, entry.certain) = (true, true);
+        self.extend_prefix();
     }
 
     /// Marks every entry as `certain` or not, when a repair of the log ends or begins.
@@ -558,19 +424,12 @@ impl Log {
         &mut self.entries[at]
     }
 
-    /// Updates the byte counts for an entry whose size has changed from `before` to `after`, both in bytes.
-    fn count_bytes(&mut self, before: u64, after: u64) {
-        self.memory_bytes = self.memory_bytes - before + after;
-        self.bytes_added += after;
+    fn forget_spilled(&mut self, index: Index) {
+        self.spilled_bytes -= self.spilled.remove(&index).map_or(0, |spilled| spilled.location.bytes());
     }
 
-    fn clear_unknown(&mut self, index: Index) {
-        if self.entry_mut(index).unknown.take().is_some() {
-            self.unknown_count -= 1;
-        }
-    }
-
-    fn advance_commit_index(&mut self) {
+    /// Raises the commit index to the first gap.
+    fn extend_prefix(&mut self) {
         let last_evicted = self.last_evicted();
         let mut end = (self.commit_index.0 - last_evicted.0) as usize;
         while let Some((_, batch)) =
@@ -581,6 +440,50 @@ impl Log {
             end += 1;
         }
         self.commit_index = last_evicted.plus(end as u64);
+    }
+}
+
+/// Access to a log that can only move its batches between memory and disk.
+pub struct Storage<'a>(&'a mut Log);
+
+impl Storage<'_> {
+    /// Drops the oldest batch from memory. That batch must be committed, and stored on the disk at `location`.
+    pub fn evict(&mut self, location: Location) {
+        let Storage(log) = self;
+        assert!(log.last_evicted() < log.commit_index, "only committed batches are evicted");
+        let (view, batch) = log.entries.pop_front().and_then(|entry| entry.accepted).expect("the entry is committed");
+        assert!(batch.digest() == location.digest(), "the location is that of the committed batch");
+        log.memory_bytes -= location.bytes();
+        log.evicted_bytes += location.bytes();
+        log.evicted.push_back(EvictedBatch { view, location });
+    }
+
+    /// Drops the batch at `index` from memory, if that is the batch at `location`.
+    pub fn spill(&mut self, index: Index, location: Location) {
+        let Storage(log) = self;
+        assert!(index > log.commit_index, "a batch that can be executed stays in memory");
+        let entry = log.entry_mut(index);
+        if entry.unknown.is_none()
+            && let Some((view, _)) = entry.accepted.take_if(|(_, batch)| batch.digest() == location.digest())
+        {
+            log.memory_bytes -= location.bytes();
+            log.spilled_bytes += location.bytes();
+            log.spilled.insert(index, EvictedBatch { view, location });
+        }
+    }
+
+    /// Puts `batch` back into memory, if it is the batch that is spilled at `index`.
+    #[inline]
+    pub fn unspill(&mut self, index: Index, batch: &Batch) {
+        let Storage(log) = self;
+        if let Some(&EvictedBatch { view, location }) = log.spilled.get(&index)
+            && location.digest() == batch.digest()
+        {
+            log.forget_spilled(index);
+            log.entry_mut(index).accepted = Some((view, batch.clone()));
+            log.memory_bytes += location.bytes();
+            log.extend_prefix();
+        }
     }
 }
 
@@ -617,7 +520,7 @@ mod tests {
             log.is_within_gap(Index(GAP_MAX), GAP_MAX as usize)
                 && !log.is_within_gap(Index(GAP_MAX + 1), GAP_MAX as usize)
         );
-        log.restore(Index(7), LogEntry::default());
+        log.put(Index(7), LogEntry::default());
         assert!(
             log.is_within_gap(Index(GAP_MAX + 7), GAP_MAX as usize)
                 && !log.is_within_gap(Index(GAP_MAX + 8), GAP_MAX as usize)
@@ -629,19 +532,18 @@ mod tests {
         let view = View { round: 1, node: crate::ids::NodeId(0) };
         let mut log = Log::above(Index::ZERO, 0, Vec::new(), history());
         for index in 1..=6 {
-            log.accept(view, Index(index), Batch::noop()).unwrap();
+            log.put(Index(index), LogEntry::intact(view, Batch::noop(), false));
         }
         for index in 1..=4 {
-            log.commit(Index(index));
+            log.mark_committed(Index(index));
         }
         let batch_bytes = Batch::noop().bytes().len() as u64;
         assert_eq!(log.bytes(), 6 * batch_bytes);
-        log.compact(Index(3), 2);
+        log.compact(Index(2));
         assert_eq!((log.base(), log.commit_index(), log.last(), log.len()), (Index(2), Index(4), Index(6), 4));
-        log.compact(Index(3), 2);
+        log.compact(Index(3));
         assert_eq!((log.base(), log.committed(Index(3)), log.at(Index(5)).committed), (Index(3), None, false));
-        assert_eq!(log.learn(Index(2), &Batch::noop()), Ok((false, false)), "compacted entries count as known");
-        assert_eq!(log.learn(Index(6), &Batch::noop()), Ok((true, false)));
+        log.put(Index(6), LogEntry::intact(view, Batch::noop(), true));
         assert_eq!(log.bytes(), 3 * batch_bytes, "a learned batch replaces the accepted one");
         log.install(Index(5), 7, history());
         assert_eq!(

@@ -41,7 +41,7 @@ use crate::{
     message::PromiseEntry,
     node::replay::StateReplay,
     options::Options,
-    paxos::choice::{Answer, RequiredReports, decide, rules_out_later_entries},
+    paxos::choice::{Answer, RequiredReports, pick, rules_out_later_entries},
     quorum::QuorumSystem,
     service::{Machine, Service},
     time::unix_time::UnixTime,
@@ -340,7 +340,7 @@ impl<S: Service> Recovery<S> {
             Some(batch) => batch.clone(),
             None => {
                 let quorums = history.epoch_after(machine.applied()).configuration.quorums();
-                let batch = decide(index, quorums, REQUIRED_REPORTS, self.known_commit_index, &self.voters, None)
+                let batch = pick(index, quorums, REQUIRED_REPORTS, self.known_commit_index, &self.voters, None)
                     .batch()?
                     .clone();
                 if self.declared_lost.is_some() && !is_uncontested(&self.disks, index, batch.digest()) {

@@ -67,7 +67,7 @@ impl BenchReplica {
     fn settle(&mut self, now: Time) {
         self.sync(now);
         self.turn(now, Replica::release);
-        while self.applied < self.replica.log().commit_index() {
+        while self.applied < self.replica.paxos().log().commit_index() {
             self.applied = self.applied.next();
             let index = self.applied;
             self.turn(now, |replica, turn| drop(replica.take_waiters(turn, index)));

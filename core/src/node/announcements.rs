@@ -60,7 +60,7 @@ impl<S: Service> Node<S> {
         // The incarnation of a node that participates is durable.
         let votes_at_index =
             self.participates() && self.votes() && self.history.epoch_after(self.applied).epoch == self.epoch();
-        if !votes_at_index || self.origin().is_waiting() || self.replica.has_lost_state() {
+        if !votes_at_index || self.origin().is_waiting() || self.replica.paxos().has_lost_state() {
             return None;
         }
         let number = match self.announcements.last_offer {
@@ -97,14 +97,14 @@ impl<S: Service> Node<S> {
     }
 
     fn members_response(&self, tag: u64, offer: Option<Box<SessionOffer>>) -> ClientResponse {
-        let cluster = self.replica.cluster().map(|id| ClusterInfo::new(id, self.replica.configuration()));
+        let cluster = self.replica.cluster().map(|id| ClusterInfo::new(id, self.replica.paxos().configuration()));
         ClientResponse::Members { tag, node: self.config.node, cluster, members: self.client_addresses(), offer }
     }
 
     /// If the addresses have changed, sends them to all subscribers.
     #[inline]
     pub(super) fn announce_members(&mut self, out: &mut Vec<Output>) {
-        let log = self.replica.log();
+        let log = self.replica.paxos().log();
         // A new epoch takes effect in two steps. The addresses change when the commit index reaches the epoch. The set
         // of members changes later, when the replica enters the epoch.
         let source = (log.history().epoch_after(log.commit_index()).epoch, self.replica.members());

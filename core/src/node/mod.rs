@@ -264,7 +264,7 @@ impl<S: Service> Node<S> {
             rng,
             journal,
             applied: machine.applied(),
-            long_batches: LongBatches::above(replica.log().commit_index()),
+            long_batches: LongBatches::above(replica.paxos().log().commit_index()),
             replica,
             is_execution_deferred: false,
             batch_work: 0,
@@ -463,20 +463,20 @@ impl<S: Service> Node<S> {
             incarnation: self.replica.incarnation(),
             cluster: self.replica.cluster(),
             role,
-            view: self.replica.promised(),
+            view: self.replica.paxos().promised(),
             leader: self.replica.leader(),
             members: self.configuration().members().to_vec(),
             reachable: self.replica.reachable().iter().collect(),
-            commit_index: self.replica.log().commit_index(),
+            commit_index: self.replica.paxos().log().commit_index(),
             applied: self.applied,
-            last: self.replica.log().last(),
+            last: self.replica.paxos().log().last(),
             revision: self.machine.revision(),
             state_hash: self.machine.state_hash(),
             sessions: self.machine.sessions() as u64,
             log_time: self.machine.log_time(),
             time_of_day: self.clocks.median(self.id(), self.replica.members()).time,
-            unknown: self.replica.log().unknown_count(),
-            log_incomplete: self.replica.is_incomplete(),
+            unknown: self.replica.paxos().log().unknown_count(),
+            log_incomplete: self.replica.paxos().is_incomplete(),
             timeout: self.replica.timeout(),
         }
     }
@@ -484,7 +484,8 @@ impl<S: Service> Node<S> {
     /// The number of entries that this node knows to be committed and has not executed yet. `None` while it waits for a
     /// snapshot or for the repair of its log.
     pub fn lag(&self) -> Option<u64> {
-        (!self.replica.is_repairing()).then(|| self.replica.known_commit_index().0.saturating_sub(self.applied.0))
+        (!self.replica.is_repairing())
+            .then(|| self.replica.paxos().known_commit_index().0.saturating_sub(self.applied.0))
     }
 
     /// How long this member waits for its peers: `election_timeout`, or more while links or disks are slow.
@@ -500,12 +501,12 @@ impl<S: Service> Node<S> {
 
     /// The epoch in which this node votes.
     pub fn epoch(&self) -> Epoch {
-        self.replica.epoch()
+        self.replica.paxos().epoch()
     }
 
     /// The configuration under which this node votes.
     pub fn configuration(&self) -> &Configuration {
-        self.replica.configuration()
+        self.replica.paxos().configuration()
     }
 
     /// The configuration under which this node votes, with its epoch and first index.
@@ -765,13 +766,13 @@ impl<S: Service> Node<S> {
 
     /// Whether committed batches wait for execution. False if the state up to the log's base index was lost.
     fn wants_to_execute(&self) -> bool {
-        let log = self.replica.log();
+        let log = self.replica.paxos().log();
         (log.base()..log.commit_index()).contains(&self.applied)
     }
 
     /// Whether more than [`INLINE_APPLY_MAX`] committed commands wait for execution.
     fn has_large_apply_backlog(&self) -> bool {
-        let log = self.replica.log();
+        let log = self.replica.paxos().log();
         let waiting = (self.applied.0 + 1..=log.commit_index().0).map_while(|index| log.committed(Index(index)));
         let mut room = INLINE_APPLY_MAX;
         self.wants_to_execute()
@@ -795,7 +796,7 @@ impl<S: Service> Node<S> {
     }
 
     fn has_execution_backlog(&self) -> bool {
-        let log = self.replica.log();
+        let log = self.replica.paxos().log();
         let mut waiting = (self.applied.0 + 1..=log.commit_index().0).map_while(|index| log.committed(Index(index)));
         let fit = |room: usize, batch: &Batch| room.checked_sub(batch.bytes().len().max(WAITING_BATCH_BYTES_MIN));
         waiting.try_fold(self.config.options.limits.log_memory_bytes, fit).is_none()
@@ -821,11 +822,11 @@ impl<S: Service> Node<S> {
 
     /// Executes committed batches in order, and sends the results to clients of this node.
     fn execute(&mut self, out: &mut Vec<Output>) {
-        if self.applied < self.replica.log().base() {
+        if self.applied < self.replica.paxos().log().base() {
             // The state up to the log's base index was lost with its snapshot.
             return;
         }
-        while self.applied < self.replica.log().commit_index() {
+        while self.applied < self.replica.paxos().log().commit_index() {
             if self.pauses_execution() {
                 return Output::put_limit(out, Limit::WorkPerStep);
             }
@@ -834,7 +835,7 @@ impl<S: Service> Node<S> {
                 return;
             }
             let work_before = self.machine.service().work();
-            let batch = self.replica.log().committed(index).expect("everything up to the commit index is here");
+            let batch = self.replica.paxos().log().committed(index).expect("everything up to the commit index is here");
             let state_hash =
                 execute_batch((&mut self.machine, &mut self.history), index, batch, out, &mut self.answers);
             self.applied = index;

@@ -284,7 +284,7 @@ impl<S: Service> Node<S> {
         // A node that has lost its state cannot answer even a stale read. Nor can a node restored from a backup, until
         // it has applied the *start entry*, the batch that starts the restored cluster. Before that, its state has the
         // old cluster's revision and lease ids.
-        if !is_ready || self.replica.has_lost_state() || self.origin().is_waiting() {
+        if !is_ready || self.replica.paxos().has_lost_state() || self.origin().is_waiting() {
             return Err(Refusal::NotReady);
         }
         if read.payload.len() > STRANGER_READ_BYTES_MAX
@@ -361,7 +361,7 @@ impl<S: Service> Node<S> {
     /// Checks that this member can serve a watch. A member without a leader may be cut off from the others, so it
     /// accepts only watches that tolerate stale data.
     fn check_watch(&mut self, out: &mut Vec<Output>, caller: &Caller, watch: &[u8]) -> Result<(), Refusal> {
-        let has_state = self.participates() && !self.replica.has_lost_state() && !self.origin().is_waiting();
+        let has_state = self.participates() && !self.replica.paxos().has_lost_state() && !self.origin().is_waiting();
         if !has_state || self.has_outdated_rights(caller.borrowed()) {
             return Err(Refusal::NotReady);
         }

@@ -55,7 +55,8 @@
 use crate::{
     batch::Batch,
     ids::{Digest, Index, NodeId, NodeSet, View},
-    message::PromiseEntry,
+    interface::Ignored,
+    message::{Promise, PromiseEntry},
     quorum::QuorumSystem,
 };
 use alloc::{collections::BTreeMap, vec::Vec};
@@ -79,6 +80,26 @@ pub struct Answer {
     pub entries: BTreeMap<Index, PromiseEntry>,
     /// Whether all chunks have arrived.
     pub complete: bool,
+}
+
+impl Answer {
+    /// Adds the chunk that begins where the previous one has ended.
+    pub(super) fn add(&mut self, chunk: Promise) -> Result<(), Ignored> {
+        if self.complete || chunk.from != self.covered {
+            return Err(Ignored::Duplicate);
+        }
+        if chunk.to < chunk.from || chunk.entries.iter().any(|entry| !(chunk.from..chunk.to).contains(&entry.index)) {
+            return Err(Ignored::OutOfRange);
+        }
+        self.covered = chunk.to;
+        self.end = self.end.max(chunk.end);
+        self.commit_index = self.commit_index.max(chunk.commit_index);
+        self.compacted_through = self.compacted_through.max(chunk.compacted_through);
+        self.lost_through = self.lost_through.max(chunk.lost_through);
+        self.entries.extend(chunk.entries.into_iter().map(|entry| (entry.index, entry)));
+        self.complete = self.covered >= self.end;
+        Ok(())
+    }
 }
 
 /// What a new leader does at one index.
@@ -134,7 +155,7 @@ impl RequiredReports {
 
 /// Decides index `k` from the complete answers. Everything up to `known_chosen` was chosen before `Prepare` was sent.
 /// An answer may carry only the digest of a batch; `fetched` is the batch for `k` if the candidate has fetched it.
-pub fn decide(
+pub fn pick(
     k: Index,
     quorums: &QuorumSystem,
     required: RequiredReports,

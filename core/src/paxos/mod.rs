@@ -1,3 +1,176 @@
-//! The rules on which safety rests.
+//! The rules on which safety rests: Multi-Paxos with flexible quorums, on disks that may be damaged.
+//!
+//! This folder says what *may* happen. It knows no time, no options and no queues of requests. [`crate::replica`]
+//! decides *when* something happens and to whom it is sent, and can change this state only by these functions.
+//! Read this page, then [`acceptor`], [`durable`], [`proposer`], [`choice`] and [`learner`].
+//!
+//! # Terms
+//! | here | meaning |
+//! | --- | --- |
+//! | view | Raft's term: a round, and the only member that may lead it |
+//! | batch, digest | the content of one log index, and the hash that identifies it |
+//! | promise | a vote in an election. The member accepts nothing of a lower view afterwards |
+//! | phase 1 quorum, phase 2 quorum | enough promises to lead; enough acceptances to choose. Each of one kind shares a member with each of the other. Both are majorities by default |
+//! | chosen | a phase 2 quorum has durably accepted the batch in one view. Raft calls that committed |
+//! | committed | this member knows that the batch is chosen. Everything up to its *commit index* is committed |
+//! | window | how many indexes above the leader's commit index may be in progress |
+//! | epoch | the stretch of the log that one configuration governs. Its views are above all views of earlier epochs |
+//! | (H4) | a known way to lose data, which the rule beside it prevents. `docs/internals/protocol.md` lists them |
+//!
+//! # The algorithm
+//! Raft elects only a member whose log is up to date, and keeps logs free of gaps. Here any member may win, and learns
+//! from its voters what it lacks. Each index is decided on its own, so a log may have gaps.
+//!
+//! 1. A candidate promises a new view of its own, and sends `Prepare` ([`Paxos::campaign`]).
+//! 2. A member that has promised nothing higher promises that view, and reports its log ([`Paxos::report`]).
+//! 3. With the reports of a phase 1 quorum, the candidate picks for each index the batch that was accepted in the
+//!    highest view, or else a no-op ([`Paxos::lead`]). These indexes are its *recovered range*.
+//! 4. The leader proposes those batches again in its own view, and new batches after them ([`Paxos::propose`]).
+//! 5. A member accepts a proposal of the view that it has promised ([`Paxos::accept`]).
+//! 6. The acceptances of a phase 2 quorum choose the batch ([`Paxos::count`]). The members then [commit](learner) it.
+//!
+//! # Why a chosen batch survives
+//! - *An election.* Say b is chosen in view v. The voters of a later leader include a member that accepted b. It did so
+//!   before it promised, so it reports b, or a batch of a view above v. By induction, all those views proposed b too.
+//!   So step 3 picks b.
+//! - *A power loss.* `Prepare`, a report and an acceptance leave only after the disk has synced what they state
+//!   ([`durable`]). So a crash undoes only what nobody has counted. A leader's memory is not durable, and need not be:
+//!   after a restart it can only campaign for a higher view.
+//! - *A damaged record.* The journal notices each loss, and the member reports that it is in doubt, never that the
+//!   index is empty ([`acceptor`]). At that index, the candidate treats it like a member that has not answered
+//!   ([`choice`]). So the candidate finds another copy, or waits.
+//!
+//! # The model
+//! `sim/proof/protocol.model` states these rules as actions with guards, and proves them safe. A function checks the
+//! guards that one member can know. If a message or a disk can break a guard, the function returns an error. If only a
+//! bug of the caller can, it asserts the guard, also in release builds.
 
+mod acceptor;
 pub mod choice;
+mod durable;
+mod learner;
+mod proposer;
+
+use crate::{
+    configuration::Configuration,
+    history::{ConfigurationHistory, EpochConfiguration},
+    ids::{Digest, Epoch, Index, NodeId, View},
+    interface::Note,
+    journal::{EnteredEpoch, Journal, Recovered, Ticket},
+    log::{Log, LogEntry, Storage},
+};
+use acceptor::Loss;
+use alloc::boxed::Box;
+use learner::Learner;
+use proposer::Proposer;
+
+pub use durable::{AfterSync, SyncQueue};
+pub use proposer::{Campaign, Outcome, RecoveredBatch, Tally, Wanted};
+
+/// The state of one member in all three roles of Paxos.
+#[derive(Clone, Debug)]
+pub struct Paxos {
+    me: NodeId,
+    /// The epoch in which this member votes, the first index that it decides, and its quorums and window.
+    epoch: Epoch,
+    epoch_start: Index,
+    configuration: Configuration,
+    /// The highest view promised. It binds at once, and is durable once the journal covers `promise_ticket`.
+    promised: View,
+    promise_ticket: Ticket,
+    /// The accepted and the committed batches, and the commit index.
+    log: Log,
+    loss: Option<Loss>,
+    /// Whether the snapshot is damaged, and with it the state up to the base of the log.
+    has_lost_state: bool,
+    proposer: Proposer,
+    learner: Learner,
+}
+
+/// Identifies a proposal. An acceptance counts only for exactly this view, index and batch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Proposal {
+    pub view: View,
+    pub index: Index,
+    pub digest: Digest,
+}
+
+/// A batch contradicts the one that is committed at this index.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Diverged(pub Index);
+
+/// Takes what a step writes to the disk, and its trace events.
+pub trait Recorder {
+    fn journal(&mut self) -> &mut Journal;
+    fn note(&mut self, note: Note);
+}
+
+impl Paxos {
+    /// The state after a start: the promise and the log from the disk, and no candidacy or leadership. The journal
+    /// syncs what it has read, and `ticket` covers that (H7).
+    pub fn restart(
+        recovered: Recovered,
+        history: ConfigurationHistory,
+        epoch: EpochConfiguration,
+        ticket: Ticket,
+    ) -> Self {
+        let mut log = Log::above(recovered.base, recovered.base_hash, recovered.evicted, history);
+        for entry in recovered.entries {
+            let (accepted, committed, unknown) = (entry.accepted, entry.committed, entry.unknown.map(Box::new));
+            log.put(entry.index, LogEntry { accepted, committed, unknown, certain: entry.certain });
+        }
+        let mut paxos = Self {
+            me: recovered.identity.node,
+            epoch: recovered.identity.promised.epoch(),
+            epoch_start: epoch.first,
+            configuration: epoch.configuration,
+            promised: recovered.identity.promised,
+            promise_ticket: ticket,
+            log,
+            loss: None,
+            has_lost_state: recovered.snapshot.is_none() && recovered.base > Index::ZERO,
+            proposer: Proposer::Idle,
+            learner: Learner::new(recovered.commit_index, epoch.first),
+        };
+        paxos.doubt(recovered.lost_through);
+        paxos
+    }
+
+    pub fn log(&self) -> &Log {
+        &self.log
+    }
+
+    /// Moves batches between memory and disk. That changes no view and no digest, so no rule depends on it.
+    pub fn storage(&mut self) -> Storage<'_> {
+        self.log.storage()
+    }
+
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// The first index that this epoch decides. Everything below it is chosen.
+    pub fn epoch_start(&self) -> Index {
+        self.epoch_start
+    }
+
+    /// The last index that this epoch decides, if a change of the configuration is committed.
+    #[inline]
+    pub fn epoch_boundary(&self) -> Option<Index> {
+        self.log.history().end_of(self.epoch)
+    }
+
+    pub fn configuration(&self) -> &Configuration {
+        &self.configuration
+    }
+
+    /// Enters the epoch that follows the commit index, so all earlier epochs are committed here. The caller then
+    /// promises `view`, or campaigns for it. `is_removed` says that this disk has lost its vote.
+    pub fn enter(&mut self, recorder: &mut impl Recorder, view: View, is_removed: bool) {
+        let EpochConfiguration { epoch, first, configuration, disks, .. } =
+            self.log.history().epoch_after(self.log.commit_index()).clone();
+        recorder.journal().enter(view, EnteredEpoch { first, draft: configuration.draft().clone(), disks, is_removed });
+        (self.epoch, self.epoch_start, self.configuration) = (epoch, first, configuration);
+        self.resign();
+    }
+}

@@ -4,22 +4,18 @@ use super::{
     Role,
     flow::log_clock::LogClock,
     reads::lease::LeaderLease,
-    replication::{Inflights, latency::PeerLatency, proposals::Window},
+    replication::{Inflights, latency::PeerLatency, proposals::Proposals},
 };
 use crate::{
     batch::{Batch, Stamp},
     configuration::capacity::Capacities,
     ids::{Digest, Incarnation, Index, NodeId, View},
-    paxos::choice::Decision,
     time::{
         Span, Time,
         unix_time::{ClusterTime, UnixTime},
     },
 };
-use alloc::{
-    collections::{BTreeMap, VecDeque},
-    vec::Vec,
-};
+use alloc::{collections::BTreeMap, vec::Vec};
 
 impl Role {
     /// The state of this leader. Only called where the replica is known to lead.
@@ -37,11 +33,7 @@ impl Role {
 #[derive(Clone, Debug)]
 pub(crate) struct Leader {
     pub(crate) view: View,
-    /// The last index of the *recovered range*. That range holds the indexes whose batches phase 1 has determined.
-    pub(crate) recovered_until: Index,
-    /// Whether the recovered range is committed and applied, so that new requests may be proposed.
-    pub(crate) is_window_open: bool,
-    pub(crate) window: Window,
+    pub(crate) proposals: Proposals,
     /// The batches chosen in this turn that no proposal has announced. Empty without `explicit_commit`.
     pub(crate) unannounced: Vec<(Index, Digest)>,
     /// When this node became the leader.
@@ -60,9 +52,6 @@ pub(crate) struct Leader {
     pub(crate) latency: PeerLatency,
     /// How many proposals were meant for a delegate. This count selects the next delegate in rotation.
     pub(crate) delegation_count: u64,
-    /// The part of the recovered range that is still to be processed. The leader proposes each of these batches, unless
-    /// the batch is already committed.
-    pub(crate) recovery_plan: VecDeque<(Index, Decision)>,
     pub(crate) lease: LeaderLease,
     /// The leader fills the log up to this index, with empty batches if no requests wait. For example, a replica may
     /// need these indexes to be committed before it can complete the repair of its log.
@@ -109,23 +98,19 @@ pub(crate) struct Ack {
 }
 
 impl Leader {
-    pub(crate) fn new(view: View, first: Index, plan: VecDeque<(Index, Decision)>, now: Time) -> Self {
-        let recovered_until = plan.back().map_or(Index(first.0 - 1), |(index, _)| *index);
+    pub(crate) fn new(view: View, was_elected_by_phase2_quorum: bool, now: Time) -> Self {
         Self {
             view,
-            recovered_until,
-            is_window_open: false,
-            window: Window::new(first),
+            proposals: Proposals::default(),
             unannounced: Vec::new(),
             elected_at: now,
-            was_elected_by_phase2_quorum: false,
+            was_elected_by_phase2_quorum,
             last_heartbeat: 0,
             acks: BTreeMap::new(),
             inflights: BTreeMap::new(),
             last_forward_nonces: BTreeMap::new(),
             latency: PeerLatency::default(),
             delegation_count: 0,
-            recovery_plan: plan,
             lease: LeaderLease::default(),
             fill_until: Index::ZERO,
             is_disk_stalled: false,
@@ -179,36 +164,6 @@ impl Leader {
         self.fill_until = self.fill_until.max(until.unwrap_or(Index::ZERO));
     }
 
-    /// Whether `batch`, committed at `index`, proves that a later view exists. It does if this leader has proposed a
-    /// different batch at `index`, or has not reached `index` yet. A later view may also have chosen the same batch
-    /// that this leader proposed. That case goes undetected, but is harmless: everything that this leader says about
-    /// the batch is still true.
-    pub(crate) fn is_overtaken_by(&self, index: Index, batch: &Batch) -> bool {
-        let planned =
-            || self.recovery_plan.iter().find(|(at, _)| *at == index).and_then(|(_, decision)| decision.batch());
-        match self.window.digest(index).or_else(|| planned().map(Batch::digest)) {
-            Some(proposed) => proposed != batch.digest(),
-            None => index >= self.window.next(),
-        }
-    }
-
-    /// Whether to hold back queued requests. True while the last proposal is still being synced to the leader's own
-    /// disk, unless the peers have already chosen that proposal. Proposing the requests before that sync ends would not
-    /// make them durable any sooner.
-    pub(crate) fn waits_for_own_sync(&self, me: NodeId) -> bool {
-        let last = self.window.at(self.window.last());
-        last.is_some_and(|slot| slot.coordinator == me && !slot.chosen && !slot.accepted.contains(me))
-    }
-
-    /// Whether the first unchosen proposal is at or below `index`, and is delayed: either it was retransmitted, or
-    /// a delegate did not finish phase 2 for it in time.
-    pub(crate) fn is_stalled_up_to(&self, index: Index) -> bool {
-        self.window
-            .unchosen()
-            .next()
-            .is_some_and(|(first, slot)| first <= index && (slot.resent > 0 || !slot.late_delegates.is_empty()))
-    }
-
     /// Issues log time for a batch proposed now.
     pub(crate) fn stamp(&mut self, now: Time) -> Stamp {
         Stamp {
@@ -227,7 +182,7 @@ mod tests {
 
     #[test]
     fn earlier_commit_index_is_at_least_one_interval_old() {
-        let mut leader = Leader::new(View::ZERO, Index(1), VecDeque::new(), Time::ZERO);
+        let mut leader = Leader::new(View::ZERO, true, Time::ZERO);
         // Each sample uses the time as its commit index, so `expected` shows when the sample was taken.
         for (now, expected) in [(5, None), (14, None), (15, Some(5)), (24, Some(5)), (25, Some(15))] {
             leader.sample(Index(now), Time(now), Span(10));

@@ -65,21 +65,17 @@ pub mod turn;
 use crate::{
     audit::AuditResult,
     batch::Batch,
-    configuration::Configuration,
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{ClusterId, ConnectionId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, StepDown},
-    journal::{Record, Recovered, Ticket},
-    log::{Log, LogEntry},
+    journal::{Recovered, Ticket},
     message::{self, Launch, PeerMessage, Prefix, Refusal, RequestKey, lineage::RecoveredVotes},
     options::{NodeConfig, Options},
+    paxos::{Paxos, Proposal},
     time::{Expiries, Span, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
-use catch_up::{
-    CommitTracker, IncompleteLog, eviction::PendingRead, probes::BulkTransfers, retention::Retention,
-    snapshot::Snapshots,
-};
+use catch_up::{Fetches, eviction::PendingRead, probes::BulkTransfers, retention::Retention, snapshot::Snapshots};
 use election::{Candidate, LeaderProgress, PreCandidate, pace::Paces, timer::ElectionTimer, transfer::Handover};
 use flow::{
     admission::ExecutionTime,
@@ -98,7 +94,7 @@ use reads::{
 };
 use replication::{
     Accept,
-    delegation::{Delegations, Proposal},
+    delegation::{Delegated, Delegations},
 };
 use timers::{Timer, Timers};
 use turn::{Effect, Turn, WithheldEffects};
@@ -108,27 +104,19 @@ use turn::{Effect, Turn, WithheldEffects};
 pub struct Replica {
     me: NodeId,
     incarnation: Incarnation,
-    /// The configuration of the epoch in which this replica votes. It defines all quorums, because the replica takes
-    /// part only in views of that epoch.
-    configuration: Configuration,
+    paxos: Paxos,
     epochs: Epochs,
     options: Options,
-    /// The highest view promised. The promise holds as soon as this field is raised, and is durable once the journal
-    /// has synced up to `promise_ticket`.
-    promised: View,
-    promise_ticket: Ticket,
     /// The highest round of any view seen in a message. A pre-vote asks for the next round.
     highest_round: u64,
     role: Role,
-    log: Log,
     withheld: WithheldEffects,
     links: Links,
     copies: Copies,
-    commits: CommitTracker,
+    commits: Fetches,
     delegations: Delegations,
     forwards: Forwards,
     handover: Option<Handover>,
-    incomplete_log: Option<IncompleteLog>,
     requests: RequestQueue,
     reads: Reads,
     quorum_reads: QuorumReads,
@@ -160,8 +148,6 @@ pub struct Replica {
     timers: Timers,
     /// When this leader last renewed its leadership by campaigning for a higher view.
     renewed_at: Option<Time>,
-    /// The commit index most recently handed to the journal.
-    recorded_commit_index: Index,
     fault: Option<Fault>,
 }
 
@@ -185,35 +171,25 @@ impl Replica {
         now: Time,
         rng: &mut ChaCha8Rng,
     ) -> Self {
-        let mut log = Log::above(recovered.base, recovered.base_hash, recovered.evicted, history);
-        for entry in recovered.entries {
-            let (accepted, committed, unknown) = (entry.accepted, entry.committed, entry.unknown.map(Box::new));
-            log.restore(entry.index, LogEntry { accepted, committed, unknown, certain: entry.certain });
-        }
-        let identity = recovered.identity;
+        let links = Links::new(config, &recovered.identity, &epoch_config);
+        let is_removed = recovered.identity.entered.as_ref().is_some_and(|entered| entered.is_removed);
+        let (incarnation, lost_through) = (recovered.identity.incarnation, recovered.lost_through);
+        let paxos = Paxos::restart(recovered, history, epoch_config, ticket);
+        let votes = RecoveredVotes { promised: paxos.promised(), last: paxos.log().last().max(lost_through) };
         let options = config.options.clone();
         let mut timers = Timers::default();
         timers[Timer::Retry] = now;
         let mut replica = Self {
             me: config.node,
-            incarnation: identity.incarnation,
-            epochs: Epochs::new(
-                epoch_config.first,
-                identity.entered.as_ref().is_some_and(|entered| entered.is_removed),
-            ),
-            promised: identity.promised,
-            promise_ticket: ticket,
-            highest_round: identity.promised.round,
+            incarnation,
+            epochs: Epochs::new(is_removed),
+            highest_round: votes.promised.round,
             role: Role::Follower,
-            incomplete_log: IncompleteLog::new(recovered.lost_through, &mut log),
-            copies: Copies::new(RecoveredVotes {
-                promised: identity.promised,
-                last: log.last().max(recovered.lost_through),
-            }),
-            log,
+            copies: Copies::new(votes),
+            paxos,
             withheld: WithheldEffects::default(),
-            links: Links::new(config, &identity, &epoch_config),
-            commits: CommitTracker::new(recovered.commit_index.max(epoch_config.first.minus(1))),
+            links,
+            commits: Fetches::default(),
             delegations: Delegations::default(),
             forwards: Forwards::new(&options),
             handover: None,
@@ -238,14 +214,9 @@ impl Replica {
             progress: LeaderProgress::new(now),
             timers,
             renewed_at: None,
-            recorded_commit_index: recovered.commit_index,
             fault: None,
-            configuration: epoch_config.configuration,
             options,
         };
-        if recovered.snapshot.is_none() && recovered.base > Index::ZERO {
-            replica.lose_state();
-        }
         replica.rebase_request_numbers();
         replica
     }
@@ -323,9 +294,11 @@ impl Replica {
                     return turn.ignore(Ignored::Unverified);
                 }
                 self.witness_acceptance(turn, (from, incarnation), view, index);
-                self.accepted_received(turn, from, view, index, digest);
+                self.accepted_received(turn, from, Proposal { view, index, digest });
             }
-            PeerMessage::Chosen { view, index, digest } => self.chosen_received(turn, from, view, index, digest),
+            PeerMessage::Chosen { view, index, digest } => {
+                self.chosen_received(turn, from, Proposal { view, index, digest })
+            }
             PeerMessage::Heartbeat { view, number, commit_index, .. } => {
                 self.heartbeat_received(turn, from, view, number, commit_index)
             }
@@ -340,7 +313,7 @@ impl Replica {
                 self.entries_received(turn, from, nonce, leading, entries);
             }
             PeerMessage::Delegate { view, index, batch, commit_index } => {
-                self.delegation_received(turn, from, Proposal { view, index, batch, commit_index });
+                self.delegation_received(turn, from, Delegated { view, index, batch, commit_index });
             }
             PeerMessage::Probe(probe) => self.probe_received(turn, from, probe),
             PeerMessage::ProbeAck(probe) => self.probe_acked(turn, from, probe),
@@ -397,19 +370,19 @@ impl Replica {
         while let Some(effect) = self.withheld.pop(turn.journal) {
             match effect {
                 Effect::Send { to, message } => turn.send(NodeSet::only(to), *message),
-                Effect::Accepted { view, index, digest, coordinator } => {
+                Effect::Accepted { proposal: proposal @ Proposal { view, index, digest }, coordinator } => {
                     turn.note(Note::Accepted { view, index, digest });
                     self.copies.accepted = self.copies.accepted.max(index);
                     self.requests.note_durable(index, turn.now);
                     if coordinator == self.me {
-                        self.accepted_received(turn, self.me, view, index, digest);
+                        self.accepted_received(turn, self.me, proposal);
                     } else {
                         let incarnation = self.incarnation;
                         let to = NodeSet::only(coordinator);
                         turn.send_with(to, || PeerMessage::Accepted { view, index, digest, incarnation });
                     }
                 }
-                Effect::Candidacy { view } => self.candidacy_durable(turn, view),
+                Effect::Candidacy(campaign) => self.candidacy_durable(turn, campaign),
                 Effect::Bootstrapped => self.bootstrap_durable(turn),
                 Effect::EpochEnded => self.enter_epoch(turn),
                 Effect::EpochEntered => self.epoch_entered(turn),
@@ -436,10 +409,8 @@ impl Replica {
         if self.wants_high_water() {
             self.begin_quorum_reads(turn);
         }
-        if self.log.commit_index() > self.recorded_commit_index && turn.journal.wants_flush() {
-            self.recorded_commit_index = self.log.commit_index();
-            turn.journal
-                .append(Record::CommitIndex { index: self.recorded_commit_index, hash: self.log.commit_hash() });
+        if !self.paxos.is_commit_index_recorded() && turn.journal.wants_flush() {
+            self.paxos.record_commit_index(turn.journal);
         }
     }
 
@@ -458,8 +429,8 @@ impl Replica {
         if self.is_leader_or_candidate() {
             self.become_follower(turn, StepDown::Stopping);
         }
-        if self.log.commit_index() > self.recorded_commit_index {
-            self.record_commit_index(turn);
+        if !self.paxos.is_commit_index_recorded() {
+            self.paxos.sync_commit_index(turn.journal);
         }
         self.refuse_waiting(turn);
         self.give_up_quorum_reads(turn, Time::NEVER);
@@ -477,13 +448,8 @@ impl Replica {
         self.me
     }
 
-    pub fn log(&self) -> &Log {
-        &self.log
-    }
-
-    /// The highest view this replica has promised.
-    pub fn promised(&self) -> View {
-        self.promised
+    pub fn paxos(&self) -> &Paxos {
+        &self.paxos
     }
 
     /// The number of this run of the member's process.
@@ -538,7 +504,7 @@ impl Replica {
         if let Role::Leader(leader) = &self.role {
             leader.inflights.values().try_for_each(|inflights| inflights.send_window.audit())?;
         }
-        self.log.audit()?;
+        self.paxos.log().audit()?;
         self.requests.audit()?;
         self.forwards.audit()
     }
@@ -554,19 +520,9 @@ impl Replica {
                 && reads.any(|read| (read.connection, read.key()) == (connection, request))
     }
 
-    /// Whether the log is incomplete: recovery could not identify every lost record, and repair is not finished.
-    pub fn is_incomplete(&self) -> bool {
-        self.incomplete_log.is_some()
-    }
-
     /// Whether this replica waits for a snapshot, or for the repair of its log.
     pub fn is_repairing(&self) -> bool {
-        self.lacks_state() || self.is_incomplete() || self.log.unknown_count() > 0
-    }
-
-    /// The highest commit index that this replica knows of, whether or not it has the entries.
-    pub fn known_commit_index(&self) -> Index {
-        self.commits.known_commit_index(&self.log)
+        self.lacks_state() || self.paxos.is_incomplete() || self.paxos.log().unknown_count() > 0
     }
 
     /// The leader to which clients are referred, as far as it is known.
@@ -589,14 +545,14 @@ impl Replica {
             Role::Follower => message::Role::Follower,
             Role::PreCandidate(_) => message::Role::PreCandidate,
             Role::Candidate(_) => message::Role::Candidate,
-            Role::Leader(leader) if leader.is_window_open => message::Role::Leader,
+            Role::Leader(_) if self.paxos.has_recovered() => message::Role::Leader,
             Role::Leader(_) => message::Role::Recovering,
         }
     }
 
     /// Whether no message or acceptance is waiting for the disk.
     pub fn is_settled(&self) -> bool {
-        self.withheld.is_empty()
+        self.withheld.len() == 0
     }
 
     /// Whether the bootstrap of the cluster is complete at this replica.
@@ -605,11 +561,11 @@ impl Replica {
     }
 
     fn is_leader_or_candidate(&self) -> bool {
-        matches!(self.role, Role::Leader(_) | Role::Candidate(_))
+        self.paxos.is_leader() || self.paxos.is_candidate()
     }
 
     pub(crate) fn members(&self) -> NodeSet {
-        self.configuration.quorums().members()
+        self.paxos.configuration().quorums().members()
     }
 
     /// Whether `id` could belong to a peer (another member or a learner): it is in range, and is not this node's id.
@@ -629,15 +585,16 @@ impl Replica {
         Refusal::NotLeader { leader: self.followed_leader }
     }
 
-    // ---- Role changes. Only these functions assign `role`.
+    // ---- Role changes.
 
     /// Promises `view` if it is higher than the current promise. `leader` is set if the view was learned from its own
     /// leader; this replica then follows that leader.
     fn adopt_view(&mut self, turn: &mut Turn, view: View, leader: Option<NodeId>) {
-        assert!(view >= self.promised, "the promised view never decreases");
-        let is_higher = view > self.promised;
+        assert!(view >= self.paxos.promised(), "the promised view never decreases");
+        let is_higher = view > self.paxos.promised();
         if is_higher {
-            self.promise_view(turn, view);
+            self.paxos.promise(turn, view);
+            self.view_changed(turn);
         }
         if let Some(leader) = leader {
             self.followed_leader = Some(leader);
@@ -654,14 +611,9 @@ impl Replica {
         }
     }
 
-    /// Promises `view`: nothing below it is accepted from now on. The promise is durable after the journal's sync.
-    fn promise_view(&mut self, turn: &mut Turn, view: View) {
-        assert!(view > self.promised, "a promise is made once");
-        self.promised = view;
-        self.highest_round = self.highest_round.max(view.round);
-        turn.journal.promise(view);
-        self.promise_ticket = turn.journal.ticket();
-        turn.note(Note::Promised { view });
+    /// Ends what belonged to the previous view. Called after each promise.
+    fn view_changed(&mut self, turn: &mut Turn) {
+        self.highest_round = self.highest_round.max(self.paxos.promised().round);
         self.delegations.clear();
         self.followed_leader = None;
         self.leader_time = Time::ZERO;
@@ -670,8 +622,8 @@ impl Replica {
     }
 
     fn become_follower(&mut self, turn: &mut Turn, why: StepDown) {
-        let view = self.promised;
-        let was_leader_or_candidate = self.is_leader_or_candidate();
+        let was_leader_or_candidate = matches!(self.role, Role::Leader(_) | Role::Candidate(_));
+        self.paxos.resign();
         match core::mem::replace(&mut self.role, Role::Follower) {
             Role::Leader(leader) => turn.note(Note::SteppedDown { view: leader.view, why }),
             Role::Candidate(candidate) => turn.note(Note::SteppedDown { view: candidate.view, why }),
@@ -685,27 +637,6 @@ impl Replica {
             self.refuse_waiting(turn);
         }
         self.election.restart(turn);
-        assert!(self.promised == view, "stepping down changes no promise");
-    }
-
-    fn become_pre_candidate(&mut self, pre_vote: PreCandidate) {
-        assert!(!self.is_leader_or_candidate(), "a leader or candidate steps down first");
-        self.role = Role::PreCandidate(pre_vote);
-    }
-
-    fn become_candidate(&mut self, candidate: Candidate) {
-        assert!(candidate.view == self.promised, "a candidate has promised its own view");
-        assert!(candidate.view.node == self.me, "a candidate owns its view");
-        self.role = Role::Candidate(candidate);
-    }
-
-    fn become_leader(&mut self, leader: Leader) {
-        assert!(leader.view == self.promised, "a leader has promised nothing higher");
-        assert!(matches!(self.role, Role::Candidate(_)), "only a candidate becomes the leader");
-        self.followed_leader = Some(self.me);
-        self.role = Role::Leader(Box::new(leader));
-        self.end_election();
-        self.reset_comparisons();
     }
 
     /// Clears the election state, because there is a leader.

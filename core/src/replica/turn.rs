@@ -1,19 +1,15 @@
-//! The context of one step of the node (a [`Turn`]), and the queue that holds messages back until the disk has synced.
-//!
-//! A message that vouches for durable state (a promise, an acceptance, a candidacy) becomes an [`Effect`] with the
-//! journal's current [`Ticket`]. The effect is performed once *all* records that were handed to the journal earlier are
-//! durable. A single ordered queue is stricter than necessary, but simple. A promise, for instance, waits for every
-//! acceptance journalled before it (H4).
+//! The context of one step of the node (a [`Turn`]), and the actions that wait until the disk has synced.
 
 use crate::{
-    ids::{Digest, Index, NodeId, NodeSet, View},
+    ids::{Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, Output},
-    journal::{Journal, Ticket},
+    journal::Journal,
     limits::Limit,
     message::PeerMessage,
+    paxos::{Campaign, Proposal, Recorder, SyncQueue},
     time::Time,
 };
-use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
+use alloc::{boxed::Box, vec::Vec};
 use rand_chacha::ChaCha8Rng;
 
 /// Time, random numbers, the journal and the outputs of one step.
@@ -62,6 +58,17 @@ impl Turn<'_> {
     }
 }
 
+impl Recorder for Turn<'_> {
+    fn journal(&mut self) -> &mut Journal {
+        self.journal
+    }
+
+    #[inline(always)]
+    fn note(&mut self, note: Note) {
+        Turn::note(self, note);
+    }
+}
+
 /// An action that waits until the earlier journal records are durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
@@ -73,14 +80,12 @@ pub enum Effect {
     },
     /// Count an acceptance here, or report it to the replica that runs phase 2 for the index.
     Accepted {
-        view: View,
-        index: Index,
-        digest: Digest,
+        proposal: Proposal,
         /// The replica that runs phase 2: the leader or its delegate.
         coordinator: NodeId,
     },
-    /// Ask the peers to promise `view`, in which this node is a candidate.
-    Candidacy { view: View },
+    /// Ask the peers to promise the view in which this node is a candidate.
+    Candidacy(Campaign),
     /// The bootstrap of the cluster is durable on this disk.
     Bootstrapped,
     /// Everything that was decided in the epoch is durable on this disk, and recorded as committed.
@@ -89,45 +94,20 @@ pub enum Effect {
     EpochEntered,
 }
 
-/// Effects that wait for the disk, in the order in which they were caused.
-#[derive(Clone, Debug, Default)]
-pub struct WithheldEffects {
-    queue: VecDeque<(Ticket, Effect)>,
-}
+pub type WithheldEffects = SyncQueue<Effect>;
 
 impl WithheldEffects {
-    /// Holds an effect back until everything handed to the journal so far is durable.
-    #[inline(always)]
-    pub fn push(&mut self, journal: &Journal, effect: impl FnOnce() -> Effect) {
-        let ticket = journal.ticket();
-        self.queue.extend(core::iter::once_with(|| (ticket, effect())));
-    }
-
-    /// Removes and returns the oldest effect, if its records are durable.
-    pub fn pop(&mut self, journal: &Journal) -> Option<Effect> {
-        let (ticket, _) = self.queue.front()?;
-        journal.covers(*ticket).then(|| self.queue.pop_front().expect("the queue is not empty").1)
-    }
-
     /// Whether an acceptance at or below `index` waits for the disk.
     pub fn holds_acceptance(&self, index: Index) -> bool {
-        self.queue.iter().any(|(_, effect)| matches!(effect, Effect::Accepted { index: at, .. } if *at <= index))
+        self.any(|effect| matches!(effect, Effect::Accepted { proposal, .. } if proposal.index <= index))
     }
 
     /// Whether an outdated acceptance still waits for the disk. An acceptance is outdated if its view is lower than
     /// `current`, or if its index is at or below `committed`.
     pub fn holds_outdated_acceptance(&self, current: View, committed: Index) -> bool {
-        self.queue.iter().any(|(_, effect)| match effect {
-            Effect::Accepted { view, index, .. } => *view < current || *index <= committed,
+        self.any(|effect| match effect {
+            Effect::Accepted { proposal, .. } => proposal.view < current || proposal.index <= committed,
             _ => false,
         })
-    }
-
-    pub fn len(&self) -> usize {
-        self.queue.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.queue.is_empty()
     }
 }

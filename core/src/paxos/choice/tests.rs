@@ -45,7 +45,7 @@ fn by_member<const N: usize>(answers: [Answer; N]) -> BTreeMap<NodeId, Answer> {
 }
 
 fn decision<const N: usize>(answers: [Answer; N]) -> Decision {
-    decide(K, &quorums(), Phase1Quorum, K.minus(1), &by_member(answers), None)
+    pick(K, &quorums(), Phase1Quorum, K.minus(1), &by_member(answers), None)
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn only_complete_answers_of_members_count() {
 fn chosen_index_is_never_filled_with_a_noop() {
     assert_eq!(decision([empty(), Answer { commit_index: K, ..empty() }]), Decision::Wait);
     assert_eq!(decision([empty(), empty(), Answer { compacted_through: K, ..empty() }]), Decision::Install(NodeId(2)));
-    let when_known_chosen = |first| decide(K, &quorums(), Phase1Quorum, K, &by_member([first, empty()]), None);
+    let when_known_chosen = |first| pick(K, &quorums(), Phase1Quorum, K, &by_member([first, empty()]), None);
     assert_eq!(when_known_chosen(empty()), Decision::Wait);
     assert_eq!(when_known_chosen(accepted(1)), Decision::Committed(batch(1)));
 }
@@ -102,7 +102,7 @@ fn unreadable_record_counts_if_another_member_holds_its_batch() {
 #[test]
 fn omitted_batch_is_fetched_from_its_holders() {
     let answers = by_member([accepted(1), answer(|entry| entry.omitted = Some((view(2), batch(2).digest())))]);
-    let with_fetched = |round| decide(K, &quorums(), Phase1Quorum, Index::ZERO, &answers, Some(&batch(round)));
+    let with_fetched = |round| pick(K, &quorums(), Phase1Quorum, Index::ZERO, &answers, Some(&batch(round)));
     assert_eq!(with_fetched(3), Decision::Fetch(batch(2).digest(), NodeSet::only(NodeId(1))));
     assert_eq!(with_fetched(2), Decision::Propose(batch(2)));
 }
@@ -116,7 +116,7 @@ fn half_of_four_members_suffice_only_if_no_disk_ignores_syncs() {
         (OneOfEachPhase2Quorum, Decision::Propose(batch(1)), true),
         (Phase1Quorum, Decision::Install(NodeId(2)), false),
     ] {
-        assert_eq!(decide(K, &quorums, required, Index::ZERO, &answers, None), decision);
+        assert_eq!(pick(K, &quorums, required, Index::ZERO, &answers, None), decision);
         assert_eq!(rules_out_later_entries(&quorums, required, &answers), is_ruled_out);
     }
 }
@@ -125,11 +125,11 @@ fn half_of_four_members_suffice_only_if_no_disk_ignores_syncs() {
 fn one_intact_member_of_two_suffices_if_both_have_answered() {
     let quorums = QuorumSystem::new(&QuorumSpec::Majority, (0..2).map(NodeId).collect()).unwrap();
     let answers = by_member([accepted(1), Answer { lost_through: Index::MAX, ..empty() }]);
-    assert_eq!(decide(K, &quorums, Phase1Quorum, Index::ZERO, &answers, None), Decision::Propose(batch(1)));
+    assert_eq!(pick(K, &quorums, Phase1Quorum, Index::ZERO, &answers, None), Decision::Propose(batch(1)));
     assert!(rules_out_later_entries(&quorums, Phase1Quorum, &answers));
     assert!(!rules_out_later_entries(&quorums, Phase1Quorum, &by_member([accepted(1)])));
     for (has_lost_state, decision) in [(false, Decision::Install(NodeId(1))), (true, Decision::Committed(batch(1)))] {
         let answers = by_member([accepted(1), Answer { compacted_through: K, has_lost_state, ..empty() }]);
-        assert_eq!(decide(K, &quorums, Phase1Quorum, K, &answers, None), decision);
+        assert_eq!(pick(K, &quorums, Phase1Quorum, K, &answers, None), decision);
     }
 }

@@ -68,40 +68,46 @@ impl Replica {
     #[inline]
     pub fn evict(&mut self, turn: &mut Turn, applied: Index) {
         while self.is_log_memory_full()
-            && let index = self.log.last_evicted().next()
+            && let index = self.paxos.log().last_evicted().next()
             && index <= applied
             && !self.compact_if_in_snapshot(index)
-            && let Some(location) = turn.journal.take_location(index, self.log.accepted_batch(index).digest())
+            && let Some(location) = turn.journal.take_location(index, self.paxos.log().accepted_batch(index).digest())
         {
             turn.at_limit(Limit::LogMemoryBytes, true);
-            self.log.evict(location);
+            self.paxos.storage().evict(location);
         }
-        let chosen = self.known_commit_index();
+        let chosen = self.paxos.known_commit_index();
         if self.is_log_memory_full() && !self.wants_compaction() && !self.is_leader_or_candidate() {
-            let durable = turn.journal.locations_from(self.log.last_spilled().next());
-            durable.take_while(|(index, _)| *index <= chosen).for_each(|(index, at)| self.log.spill(index, at));
+            let durable = turn.journal.locations_from(self.paxos.log().last_spilled().next());
+            durable
+                .take_while(|(index, _)| *index <= chosen)
+                .for_each(|(index, at)| self.paxos.storage().spill(index, at));
         }
     }
 
     fn is_log_memory_full(&self) -> bool {
-        self.log.memory_bytes() > self.options.limits.log_memory_bytes as u64
+        self.paxos.log().memory_bytes() > self.options.limits.log_memory_bytes as u64
     }
 
-    /// Whether the commit index waits until a lost state is replaced. Batches below it could not be spilled.
-    pub(crate) fn holds_commit_index(&self) -> bool {
-        self.has_lost_state() && self.is_snapshot_arriving() && self.is_log_memory_full()
+    /// Whether the commit of `index` waits until a lost state is replaced. Batches below the commit index could not be
+    /// spilled.
+    pub(crate) fn defers_commit(&self, index: Index) -> bool {
+        self.paxos.has_lost_state()
+            && self.is_snapshot_arriving()
+            && self.is_log_memory_full()
+            && index == self.paxos.log().commit_index().next()
     }
 
     /// Whether the batch at `index` is on the disk only, and known to be the committed one.
     pub(crate) fn is_committed_on_disk(&self, index: Index) -> bool {
-        let stored = self.log.on_disk(index);
-        stored.is_some_and(|it| self.log.at(index).committed || index <= self.commits.commit_index_of(it.view))
+        let stored = self.paxos.log().on_disk(index);
+        stored.is_some_and(|it| self.paxos.log().at(index).committed || index <= self.paxos.commit_index_of(it.view))
     }
 
     /// Whether the batch after the commit index comes from this replica's own disk.
     pub(crate) fn can_reload(&self) -> bool {
-        self.is_committed_on_disk(self.log.commit_index().next())
-            && !self.has_lost_state()
+        self.is_committed_on_disk(self.paxos.log().commit_index().next())
+            && !self.paxos.has_lost_state()
             && !self.commits.has_reload_failed
             && !matches!(self.role, Role::Leader(_))
     }
@@ -109,8 +115,8 @@ impl Replica {
     /// Starts to read the next spilled batches, once all earlier batches are executed.
     #[inline]
     pub fn reload(&mut self, turn: &mut Turn, applied: Index) {
-        if applied == self.log.commit_index() && self.can_reload() && !self.is_reading_batches_for(self.me) {
-            self.read_evicted(turn, self.me, (applied.next(), self.log.last()), BatchRequest::Reload);
+        if applied == self.paxos.log().commit_index() && self.can_reload() && !self.is_reading_batches_for(self.me) {
+            self.read_evicted(turn, self.me, (applied.next(), self.paxos.log().last()), BatchRequest::Reload);
         }
     }
 
@@ -120,9 +126,10 @@ impl Replica {
             return;
         }
         for (index, batch) in batches {
-            if let Some(&stored) = self.log.on_disk(*index).filter(|it| it.location.digest() == batch.digest()) {
-                self.log.unspill(*index, batch).expect("the digests are equal");
-                self.commit_if_covered(turn, stored.view, *index);
+            if self.paxos.log().on_disk(*index).is_some_and(|it| it.location.digest() == batch.digest()) {
+                self.paxos.storage().unspill(*index, batch);
+                self.commit_if_covered(turn, *index);
+                self.after_commit(turn);
             }
         }
         self.conclude_promises(turn);
@@ -137,7 +144,8 @@ impl Replica {
     /// memory that `length` reserves.
     #[inline]
     pub(crate) fn gap_max(&self) -> usize {
-        let room = if self.is_snapshot_arriving() { self.options.length.saturating_sub(self.log.len()) } else { 0 };
+        let room =
+            if self.is_snapshot_arriving() { self.options.length.saturating_sub(self.paxos.log().len()) } else { 0 };
         self.options.limits.log_gap_entries.max(room.min(GAP_MAX) as usize)
     }
 
@@ -146,9 +154,9 @@ impl Replica {
     /// may not know yet. The disk sets a limit too.
     #[inline]
     pub(crate) fn is_too_far_behind(&self, turn: &Turn, index: Index) -> bool {
-        let excess = self.log.memory_bytes().saturating_sub(2 * self.options.limits.log_memory_bytes as u64);
-        let is_full = self.log.spilled_bytes() + excess >= self.spare_bytes();
-        is_full && index > self.log.commit_index().plus(2 * self.configuration.window())
+        let excess = self.paxos.log().memory_bytes().saturating_sub(2 * self.options.limits.log_memory_bytes as u64);
+        let is_full = self.paxos.log().spilled_bytes() + excess >= self.spare_bytes();
+        is_full && index > self.paxos.log().commit_index().plus(2 * self.paxos.configuration().window())
             || self.is_gap_too_large(index) && (!self.is_catching_up_by_snapshot() || turn.journal.log_room() == 0)
     }
 
@@ -175,9 +183,10 @@ impl Replica {
             BatchRequest::Omitted => (self.options.limits.promise_entries, self.options.limits.omitted_bytes),
             BatchRequest::Reload => self.answer_limits(u8::MAX),
         };
-        let may_send = |index: &Index| !matches!(request, BatchRequest::Fetch(..)) || self.log.at(*index).committed;
+        let may_send =
+            |index: &Index| !matches!(request, BatchRequest::Fetch(..)) || self.paxos.log().at(*index).committed;
         let indexes = (first.0..=last.0).take(entries_max).map(Index).take_while(may_send);
-        let evicted = indexes.map_while(|index| self.log.on_disk(index));
+        let evicted = indexes.map_while(|index| self.paxos.log().on_disk(index));
         match turn.journal.read_batches(evicted.map(|evicted| evicted.location), bytes_max, turn.out) {
             Some(op) => self.evicted_reads.push(PendingRead { op, peer, first, request }),
             // A snapshot that is just being completed has replaced these batches in the journal. The peer asks again.
@@ -192,7 +201,7 @@ impl Replica {
             let read = self.evicted_reads.extract_if(.., |read| read.op == op).next();
             let PendingRead { peer, first, request, .. } = read.expect("only this module reads batches");
             let batches: Vec<_> = (first.0..).map(Index).zip(batches).collect();
-            if batches.is_empty() && first > self.log.base() {
+            if batches.is_empty() && first > self.paxos.log().base() {
                 turn.note(Note::BatchUnreadable { index: first });
                 self.request_snapshot(first);
             }

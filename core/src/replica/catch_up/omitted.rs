@@ -23,13 +23,11 @@ use crate::{
     interface::Ignored,
     limits::Limit,
     message::PeerMessage,
+    paxos::Wanted,
     replica::{Replica, Role, election::Candidate, turn::Turn},
     time::{Span, Time},
 };
 use alloc::{collections::BTreeMap, vec::Vec};
-
-/// The digest of each decided batch that a candidate lacks, and the members that have it.
-type Wanted = BTreeMap<Index, (Digest, NodeSet)>;
 
 /// The batches that a candidate lacks.
 #[derive(Clone, Debug, Default)]
@@ -149,12 +147,12 @@ impl Replica {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
-        if view != self.promised {
+        if view != self.paxos.promised() {
             return turn.ignore(Ignored::OldView);
         }
         self.extend_candidacy(turn);
         if let (Some(&(first, _)), Some(&(last, _))) = (wanted.first(), wanted.last())
-            && self.log.on_disk(first).is_some()
+            && self.paxos.log().on_disk(first).is_some()
         {
             return self.read_evicted(turn, from, (first, last), BatchRequest::Omitted);
         }
@@ -163,7 +161,7 @@ impl Replica {
             if turn.at_limit(Limit::OmittedBytes, bytes >= self.options.limits.omitted_bytes) {
                 break;
             }
-            if let Some(batch) = self.log.find(index, digest) {
+            if let Some(batch) = self.paxos.log().find(index, digest) {
                 bytes += batch.bytes().len();
                 batches.push((index, batch.clone()));
             }

@@ -60,7 +60,10 @@ impl Replica {
                 }
             }
             Role::Follower if self.followed_leader == Some(peer) => self.election.bulk_moved(turn),
-            Role::Candidate(candidate) if candidate.fetches_from(peer) || candidate.awaits(peer, now - grace) => {
+            // In a new epoch, a member promises only once it has fetched all entries of the old one.
+            Role::Candidate(candidate)
+                if candidate.fetches_from(peer) || candidate.since >= now - grace && !self.paxos.has_heard(peer) =>
+            {
                 self.extend_candidacy(turn);
             }
             Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {}
@@ -108,7 +111,7 @@ impl Replica {
         let drained_until = transfer.drained_until.min(chosen);
         // Each `ProbeAck` calls this function again. To avoid an endless exchange, a probe is sent only if there is a
         // later index to ask about.
-        if drained_until <= self.log.commit_index() && transfer.drained_until < self.commits.highest_chosen() {
+        if drained_until <= self.paxos.log().commit_index() && transfer.drained_until < self.paxos.highest_chosen() {
             self.probe(turn, leader);
         }
         drained_until
@@ -129,7 +132,7 @@ impl Replica {
 
     pub(crate) fn send_probe(&mut self, turn: &mut Turn, peer: NodeId) {
         self.bulk_transfers.entry(peer).or_default().probed_at = Some(turn.now);
-        let probe = Probe { incarnation: self.incarnation, sent: turn.now, chosen: self.commits.highest_chosen() };
+        let probe = Probe { incarnation: self.incarnation, sent: turn.now, chosen: self.paxos.highest_chosen() };
         turn.send(NodeSet::only(peer), PeerMessage::Probe(probe));
     }
 
@@ -146,7 +149,7 @@ impl Replica {
         let Some(transfer) = transfer else { return turn.ignore(Ignored::Unasked) };
         transfer.probed_at.take_if(|at| *at <= probe.sent);
         transfer.drained_before = transfer.drained_before.max(probe.sent.min(turn.now));
-        transfer.drained_until = transfer.drained_until.max(probe.chosen.min(self.commits.highest_chosen()));
+        transfer.drained_until = transfer.drained_until.max(probe.chosen.min(self.paxos.highest_chosen()));
         self.commits.note_latency(from, probe.sent, turn.now);
         if self.forget_lost_fetch(from) || self.followed_leader == Some(from) {
             self.fetch_if_missing(turn, from);

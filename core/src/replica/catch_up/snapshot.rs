@@ -68,9 +68,6 @@ pub(crate) struct Snapshots {
     receiving: Option<Receiving>,
     /// Received blocks that the node has not loaded into the new state yet.
     pending_events: VecDeque<SnapshotEvent>,
-    /// Whether this replica's own snapshot was lost, and with it the state up to the base. Nothing can be executed
-    /// until another snapshot is installed.
-    has_lost_state: bool,
     /// The member that was last asked for a snapshot.
     last_source: Option<NodeId>,
     /// The blocks that each peer has requested. The disk is reading the first one.
@@ -135,18 +132,9 @@ pub enum SnapshotEvent {
 impl Replica {
     // ---- Receiving.
 
-    /// Whether the state up to the base was lost.
-    pub fn has_lost_state(&self) -> bool {
-        self.snapshots.has_lost_state
-    }
-
     /// Whether this replica has lost its state, or lacks so many batches that a snapshot has to replace its state.
     pub(crate) fn lacks_state(&self) -> bool {
-        self.has_lost_state() || self.is_snapshot_arriving()
-    }
-
-    pub(crate) fn lose_state(&mut self) {
-        self.snapshots.has_lost_state = true;
+        self.paxos.has_lost_state() || self.is_snapshot_arriving()
     }
 
     /// Whether a snapshot is arriving and its transfer has not stalled. If so, the missing entries need not be fetched.
@@ -169,11 +157,11 @@ impl Replica {
             self.snapshots.installed_from = None;
         }
         self.retention.expire(turn.now, self.timeout());
-        if self.snapshots.has_lost_state && !self.is_snapshot_arriving() {
+        if self.paxos.has_lost_state() && !self.is_snapshot_arriving() {
             let last = self.snapshots.last_source.or(self.followed_leader);
             self.snapshots.last_source = next_after(self.fetch_sources(), last);
             if let Some(peer) = self.snapshots.last_source {
-                turn.send(NodeSet::only(peer), PeerMessage::SnapshotAsk { above: self.log.last_evicted() });
+                turn.send(NodeSet::only(peer), PeerMessage::SnapshotAsk { above: self.paxos.log().last_evicted() });
             }
         }
     }
@@ -183,15 +171,17 @@ impl Replica {
         if !plausible || !(1..u64::MAX / 2).contains(&meta.index.0) {
             return turn.ignore(Ignored::OutOfRange);
         }
-        self.commits.note_commit_index(meta.index);
+        self.paxos.note_commit_index(meta.index);
         self.fetch_answered(turn.now, from);
         let overtaken = match &self.role {
-            Role::Leader(leader) => meta.index > self.log.commit_index() && leader.is_stalled_up_to(meta.index),
+            Role::Leader(leader) => {
+                meta.index > self.paxos.log().commit_index() && leader.proposals.is_stalled_up_to(meta.index)
+            }
             _ => false,
         };
         if overtaken {
             self.become_follower(turn, StepDown::Overtaken);
-        } else if matches!(self.role, Role::Leader(_)) && meta.index > self.log.commit_index() {
+        } else if matches!(self.role, Role::Leader(_)) && meta.index > self.paxos.log().commit_index() {
             return turn.ignore(Ignored::Duplicate);
         }
         // These checks come after the step-down, so that a leader without disk space for the snapshot still yields to
@@ -220,7 +210,11 @@ impl Replica {
 
     /// Whether a snapshot is newer than the state here, or can replace a lost state.
     fn can_use(&self, meta: &SnapshotMeta) -> bool {
-        if self.has_lost_state() { meta.index >= self.log.last_evicted() } else { meta.index > self.log.commit_index() }
+        if self.paxos.has_lost_state() {
+            meta.index >= self.paxos.log().last_evicted()
+        } else {
+            meta.index > self.paxos.log().commit_index()
+        }
     }
 
     pub(crate) fn snapshot_chunk_received(
@@ -324,23 +318,20 @@ impl Replica {
     /// to the snapshot's index.
     pub fn install(&mut self, turn: &mut Turn, meta: &SnapshotMeta, history: ConfigurationHistory) {
         let (index, state_hash) = (meta.index, meta.state_hash);
-        if matches!(self.role, Role::Leader(_)) && index > self.log.commit_index() {
+        if matches!(self.role, Role::Leader(_)) && index > self.paxos.log().commit_index() {
             self.become_follower(turn, StepDown::Overtaken);
         }
         let from = self.snapshots.receiving.take().map(|receiving| receiving.from);
-        (self.snapshots.has_lost_state, self.snapshots.installed_from) = (false, from);
+        self.snapshots.installed_from = from;
         turn.note(Note::Installed { index, state_hash });
-        if index > self.log.commit_index() {
-            self.log.install(index, meta.log_hash, history);
+        if index > self.paxos.log().commit_index() {
             self.retention.exempt = (0, 0);
-        } else {
-            self.log.restore_history(index, history);
         }
+        self.paxos.install(meta, history);
         self.clear_checkpoints();
         let leader = self.followed_leader.filter(|leader| *leader != self.me);
         self.requests.refuse_up_to(turn, index, leader);
         self.forwards.refuse_up_to(turn, index, leader);
-        self.commits.note_commit_index(index);
         self.compact_to(index);
         self.after_commit(turn);
         self.conclude_promises(turn);
@@ -359,18 +350,20 @@ impl Replica {
             return turn.ignore(Ignored::OutOfRange);
         }
         self.links.record_lag(from, turn.now);
-        self.commits.note_commit_index(above);
+        self.paxos.note_commit_index(above);
         if turn.journal.snapshot().is_none_or(|meta| meta.index < above) {
             self.request_snapshot(above);
         }
         self.offer_snapshot(turn, from);
-        if matches!(&self.role, Role::Leader(leader) if leader.is_stalled_up_to(above)) {
+        if matches!(&self.role, Role::Leader(leader) if leader.proposals.is_stalled_up_to(above)) {
             // The asking peer can no longer vote at indexes up to `above`, nor say which batches are committed there.
             // After a new phase 1 this leader knows that those indexes are chosen, and needs no votes there.
-            let promised = self.promised;
+            let promised = self.paxos.promised();
             self.higher_promise_seen(turn, promised);
         }
-        self.peer_has_lost_state(turn, from);
+        if self.paxos.peer_has_lost_state(from) {
+            self.conclude_promises(turn);
+        }
     }
 
     /// Offers the newest snapshot to a peer that needs compacted entries.
@@ -455,7 +448,7 @@ impl Replica {
         let journal = &turn.journal;
         let (newest, length) = journal.snapshot().map_or((Index::ZERO, 0), |meta| (meta.index, meta.length));
         journal.can_write_snapshots()
-            && !self.snapshots.has_lost_state
+            && !self.paxos.has_lost_state()
             && journal.draft_index().is_none()
             && applied > newest
             && (self.wants_snapshot(turn.now, newest, length, applied, state_bytes)
@@ -475,8 +468,8 @@ impl Replica {
     /// That is live: the leader repeats its lowest unchosen proposal, and all batches below it can be fetched.
     #[inline]
     pub(crate) fn is_gap_too_large(&self, index: Index) -> bool {
-        let has_gap = self.commits.known_commit_index(&self.log) > self.log.commit_index();
-        let present = if has_gap { self.log.commit_index() } else { self.log.last() };
+        let has_gap = self.paxos.known_commit_index() > self.paxos.log().commit_index();
+        let present = if has_gap { self.paxos.log().commit_index() } else { self.paxos.log().last() };
         let bytes = index.0.saturating_sub(present.next().0).saturating_mul(self.options.max_batch_bytes as u64);
         self.options.journal.log_bytes.is_some_and(|limit| bytes > limit / 2)
     }
@@ -488,8 +481,8 @@ impl Replica {
     /// How many fetched bytes fit on the disk. Votes beyond a large gap keep all later segments until the gap is
     /// closed. If no room is left, only a peer's snapshot can free the disk.
     pub(crate) fn room_for_gap(&self, turn: &Turn) -> usize {
-        let room = if self.is_gap_too_large(self.log.last()) { turn.journal.log_room() } else { u64::MAX };
-        let can_make_room = turn.journal.can_shorten_log(self.log.commit_index());
+        let room = if self.is_gap_too_large(self.paxos.log().last()) { turn.journal.log_room() } else { u64::MAX };
+        let can_make_room = turn.journal.can_shorten_log(self.paxos.log().commit_index());
         usize::try_from(room).unwrap_or(usize::MAX).max(can_make_room.into())
     }
 
@@ -505,7 +498,7 @@ impl Replica {
     /// Whether the snapshot and the log are kept for a peer.
     fn is_pinned(&self) -> bool {
         self.retention.has_pin()
-            && self.log.len().saturating_sub(self.options.length) < self.spare_bytes() / ENTRY_BYTES
+            && self.paxos.log().len().saturating_sub(self.options.length) < self.spare_bytes() / ENTRY_BYTES
     }
 
     fn is_client_copying(&self, now: Time) -> bool {
@@ -514,7 +507,7 @@ impl Replica {
 
     /// Records that a snapshot starts now. Later growth of the log is not covered by it.
     pub fn begin_snapshot(&mut self) {
-        self.snapshots.bytes_added_at_latest = self.log.bytes_added();
+        self.snapshots.bytes_added_at_latest = self.paxos.log().bytes_added();
     }
 
     fn wants_snapshot(
@@ -531,7 +524,7 @@ impl Replica {
             && applied.0 - applied.0 % interval > snapshot_index.0
             && snapshot_bytes <= LARGE_SNAPSHOT_BYTES;
         let (growth_threshold, log_growth) =
-            (self.options.snapshot_growth, self.log.bytes_added() - self.snapshots.bytes_added_at_durable);
+            (self.options.snapshot_growth, self.paxos.log().bytes_added() - self.snapshots.bytes_added_at_durable);
         // Estimates the size of the next snapshot. If the state is growing, that snapshot is larger than the last one,
         // and frees little space, because most of the log is live data.
         let next_snapshot_bytes = snapshot_bytes.max(state_bytes);
@@ -539,7 +532,7 @@ impl Replica {
             && log_growth >= growth_threshold.max(snapshot_bytes)
             && log_growth >= self.deferred_growth(now, next_snapshot_bytes);
         let by_request = snapshot_index < self.snapshots.requested_index && self.snapshots.requested_index <= applied;
-        let is_needed = by_request || snapshot_index < self.log.base();
+        let is_needed = by_request || snapshot_index < self.paxos.log().base();
         // Repairs and backups wait for the blocks of an intact snapshot, but not for the log.
         if snapshot_bytes > 0 && self.is_pinned() && (self.retention.is_sending_blocks() || !is_needed) {
             return false;
@@ -580,11 +573,11 @@ impl Replica {
     /// The entries and bytes of the log, without those that were kept only for a peer.
     pub fn log_usage(&self) -> (u64, u64) {
         let (entries, bytes) = self.retention.exempt;
-        (self.log.len().saturating_sub(entries), self.log.bytes().saturating_sub(bytes))
+        (self.paxos.log().len().saturating_sub(entries), self.paxos.log().bytes().saturating_sub(bytes))
     }
 
     fn is_log_half_full(&self) -> bool {
-        self.log.len() * 2 >= self.options.length || self.log.bytes() * 2 >= self.options.length_bytes
+        self.paxos.log().len() * 2 >= self.options.length || self.paxos.log().bytes() * 2 >= self.options.length_bytes
     }
 
     /// Records that everything up to `index` is in a durable snapshot. The entries since the previous snapshot are kept
@@ -594,7 +587,7 @@ impl Replica {
         self.snapshots.bytes_added_at_durable = self.snapshots.bytes_added_at_latest;
         let previous_snapshot_index = core::mem::replace(&mut self.snapshots.durable_index, index);
         let unneeded = previous_snapshot_index.min(self.retention.fetched_through());
-        let to = if self.is_log_half_full() { index } else { unneeded.max(self.log.last_evicted().min(index)) };
+        let to = if self.is_log_half_full() { index } else { unneeded.max(self.paxos.log().last_evicted().min(index)) };
         self.snapshots.compact_to = self.snapshots.compact_to.max(to);
     }
 
@@ -610,23 +603,24 @@ impl Replica {
 
     /// Whether entries wait to be removed.
     pub fn wants_compaction(&self) -> bool {
-        self.log.base() < self.snapshots.compact_to
+        self.paxos.log().base() < self.snapshots.compact_to
     }
 
     /// Removes a bounded number of entries that are in a durable snapshot.
     pub fn compact(&mut self, turn: &mut Turn) {
-        let (entries, bytes) = (self.log.len(), self.log.bytes());
+        let (entries, bytes) = (self.paxos.log().len(), self.paxos.log().bytes());
         // The receiver fetches the same long log, and may lead next.
         if self.is_pinned() || self.snapshots.installed_from.is_some() {
             self.retention.exempt =
                 (entries.saturating_sub(self.options.length / 2), bytes.saturating_sub(self.options.length_bytes / 2));
         }
         if self.wants_compaction() {
-            self.log.compact(self.snapshots.compact_to, self.options.limits.compact_entries as u64);
+            let last = self.paxos.log().base().plus(self.options.limits.compact_entries as u64);
+            self.paxos.compact(self.snapshots.compact_to.min(last));
             turn.at_limit(Limit::CompactEntries, self.wants_compaction());
             let exempt = &mut self.retention.exempt;
-            exempt.0 = exempt.0.saturating_sub(entries - self.log.len());
-            exempt.1 = exempt.1.saturating_sub(bytes - self.log.bytes());
+            exempt.0 = exempt.0.saturating_sub(entries - self.paxos.log().len());
+            exempt.1 = exempt.1.saturating_sub(bytes - self.paxos.log().bytes());
         }
     }
 }

@@ -57,22 +57,18 @@ use super::{
     Replica, Role,
     catch_up::omitted::Omitted,
     leader::Leader,
+    replication::proposals::Flight,
     turn::{Effect, Turn},
 };
 use crate::{
     ids::{Index, NodeId, NodeSet, View},
-    interface::{Ignored, Learned, Note, StepDown},
-    journal::Record,
+    interface::{Fault, Ignored, Note, StepDown},
     limits::{Limit, Limits},
     message::{PeerMessage, Promise},
-    paxos::choice::{Answer, Decision, RequiredReports, decide, rules_out_later_entries},
+    paxos::{Campaign, Diverged, Outcome, Paxos, RecoveredBatch},
     time::Time,
 };
-use alloc::{
-    boxed::Box,
-    collections::{BTreeMap, VecDeque},
-    vec::Vec,
-};
+use alloc::{boxed::Box, vec::Vec};
 use core::mem;
 
 /// Maximum number of recovered batches in flight while the leader does not yet know that a phase 2 quorum follows it.
@@ -121,23 +117,8 @@ impl LeaderProgress {
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
     pub(crate) view: View,
-    /// Whether this node's own promise of the view is durable. `Prepare` is sent only then.
-    is_durable: bool,
-    /// First index that `Prepare` asks about.
-    from: Index,
-    /// Every index up to this one was known to be chosen before `Prepare` was sent.
-    known_chosen: Index,
-    answers: BTreeMap<NodeId, Answer>,
     pub(crate) omitted: Omitted,
-    since: Time,
-}
-
-impl Candidate {
-    /// Whether `peer` has not promised yet, and the candidacy began no earlier than `after`. Such a promise may take
-    /// long, because in a new epoch a member promises only once it has fetched all entries of the old epoch.
-    pub(crate) fn awaits(&self, peer: NodeId, after: Time) -> bool {
-        self.since >= after && !self.answers.contains_key(&peer)
-    }
+    pub(crate) since: Time,
 }
 
 impl Replica {
@@ -170,23 +151,24 @@ impl Replica {
 
     /// A candidate needs a working disk to make its view durable, and the state to execute batches.
     pub(crate) fn can_lead(&self, turn: &Turn) -> bool {
-        !self.is_disk_stalled(turn) && self.may_campaign()
+        !self.is_disk_stalled(turn) && self.paxos.may_campaign() && self.may_vote()
     }
 
     /// Whether a member with this commit index needs a snapshot, or more than one promise carries, to catch up.
     pub(crate) fn is_far_ahead_of(&self, commit_index: Index) -> bool {
-        let (Limits { promise_entries, promise_bytes, .. }, own) = (self.options.limits, self.log.commit_index());
-        let bytes = |index| Some(self.log.committed(Index(index).next())?.bytes().len());
-        commit_index < own.minus(promise_entries as u64).max(self.log.base())
+        let (Limits { promise_entries, promise_bytes, .. }, own) =
+            (self.options.limits, self.paxos.log().commit_index());
+        let bytes = |index| Some(self.paxos.log().committed(Index(index).next())?.bytes().len());
+        commit_index < own.minus(promise_entries as u64).max(self.paxos.log().base())
             || (commit_index.0..own.0).map(bytes).sum::<Option<usize>>().is_none_or(|bytes| bytes > promise_bytes)
     }
 
     fn start_pre_vote(&mut self, turn: &mut Turn) {
         let view = View { round: self.highest_round + 1, node: self.me };
         let me = NodeSet::only(self.me);
-        self.become_pre_candidate(PreCandidate { view, missing: me, replied: me });
+        self.role = Role::PreCandidate(PreCandidate { view, missing: me, replied: me });
         turn.note(Note::PreVoteStarted { view });
-        turn.send(self.others(), PeerMessage::PreVote { view, commit_index: self.log.commit_index() });
+        turn.send(self.others(), PeerMessage::PreVote { view, commit_index: self.paxos.log().commit_index() });
         self.conclude_pre_vote(turn);
     }
 
@@ -206,7 +188,7 @@ impl Replica {
         {
             self.election.expire(turn.now);
         }
-        let reply = PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised: self.promised };
+        let reply = PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised: self.paxos.promised() };
         turn.send(NodeSet::only(from), reply);
         let is_blocked_by_lease = turn.now < self.promise_blocked_until(from);
         self.progress.has_stopped_renewing |=
@@ -216,8 +198,9 @@ impl Replica {
     /// Called for each heartbeat: records whether the leader makes progress. Returns whether this follower has stopped
     /// acknowledging that leader's heartbeats.
     pub(crate) fn has_given_up_leader(&mut self, turn: &Turn) -> bool {
-        let next = (self.promised, self.log.commit_index().next());
-        let is_uncommitted = self.log.at(next.1).accepted.as_ref().is_some_and(|(view, _)| *view == self.promised);
+        let next = (self.paxos.promised(), self.paxos.log().commit_index().next());
+        let is_uncommitted =
+            self.paxos.log().at(next.1).accepted.as_ref().is_some_and(|(view, _)| *view == self.paxos.promised());
         // A member whose own disk stalls never gives up its leader, because it cannot support another one.
         if next != self.progress.next || !is_uncommitted || self.is_disk_stalled(turn) {
             self.progress = LeaderProgress { next, ..LeaderProgress::new(turn.now) };
@@ -229,7 +212,7 @@ impl Replica {
     /// be long after the last heartbeat.
     #[inline]
     pub(crate) fn start_stall_timer(&mut self, now: Time, view: View, index: Index) {
-        let is_new = || self.log.at(index).accepted.as_ref().is_none_or(|(accepted, _)| *accepted != view);
+        let is_new = || self.paxos.log().at(index).accepted.as_ref().is_none_or(|(accepted, _)| *accepted != view);
         if (view, index) == self.progress.next && is_new() {
             self.progress.since = now;
         }
@@ -244,7 +227,7 @@ impl Replica {
         let is_stalled = (view, index) == self.progress.next && self.is_leader_stalled(turn.now);
         if is_stalled
             && from == view.node
-            && index > self.log.commit_index()
+            && index > self.paxos.log().commit_index()
             && !self.withheld.holds_acceptance(index)
             && mem::replace(&mut self.progress.was_retransmitted, true)
         {
@@ -258,7 +241,7 @@ impl Replica {
     /// Whether the leader of `view` is ignored: its messages do not count as contact, and its heartbeats get no answer.
     #[inline]
     pub(crate) fn ignores_leader(&self, view: View, now: Time) -> bool {
-        now < self.progress.ignores_leader_until && self.progress.next == (view, self.log.commit_index().next())
+        now < self.progress.ignores_leader_until && self.progress.next == (view, self.paxos.log().commit_index().next())
     }
 
     /// Whether the leader's next batch has stayed uncommitted for too long.
@@ -298,7 +281,7 @@ impl Replica {
 
     fn conclude_pre_vote(&mut self, turn: &mut Turn) {
         let Role::PreCandidate(pre_vote) = &self.role else { return };
-        let quorums = self.configuration.quorums();
+        let quorums = self.paxos.configuration().quorums();
         if quorums.has_phase1_quorum(pre_vote.missing) && quorums.has_phase2_quorum(pre_vote.replied) {
             self.campaign(turn, pre_vote.view);
         }
@@ -320,28 +303,17 @@ impl Replica {
 
     /// Promises `view`, which this node owns, and asks peers for promises once its own promise is durable.
     pub(crate) fn campaign(&mut self, turn: &mut Turn, view: View) {
-        assert!(view > self.promised, "a view is opened once, above every promise");
         assert!(
             turn.now >= self.promise_blocked_until(self.me),
             "no candidacy begins while another leader may hold a lease"
         );
-        let from = self.log.commit_index().next();
-        self.promise_view(turn, view);
+        let campaign = self.paxos.campaign(turn, view);
+        self.view_changed(turn);
         self.reads.confirm_again();
         self.index_requests.confirm_again();
-        let known_chosen = self.commits.known_commit_index(&self.log);
-        let (answers, omitted) = (BTreeMap::new(), Omitted::default());
-        self.become_candidate(Candidate {
-            view,
-            is_durable: false,
-            from,
-            known_chosen,
-            answers,
-            omitted,
-            since: turn.now,
-        });
+        self.role = Role::Candidate(Candidate { view, omitted: Omitted::default(), since: turn.now });
         self.extend_candidacy(turn);
-        self.withheld.push(turn.journal, || Effect::Candidacy { view });
+        self.withheld.push(turn.journal, campaign.map(Effect::Candidacy));
     }
 
     /// Restarts the timeout of a candidacy: this node's own, or the one to which it has promised.
@@ -356,186 +328,89 @@ impl Replica {
         }
     }
 
-    pub(crate) fn candidacy_durable(&mut self, turn: &mut Turn, view: View) {
-        let Role::Candidate(candidate) = &mut self.role else { return };
-        if candidate.view != view {
-            return;
-        }
-        candidate.is_durable = true;
-        let from = candidate.from;
+    pub(crate) fn candidacy_durable(&mut self, turn: &mut Turn, campaign: Campaign) {
+        let Some(from) = self.paxos.prepare(turn, campaign) else { return };
         self.election.promise_synced(turn.now);
-        turn.note(Note::Candidate { view });
-        turn.send(self.others(), PeerMessage::Prepare { view, from, prefix: self.log.prefix() });
+        turn.send(self.others(), prepare(&self.paxos, from));
         self.conclude_promises(turn);
     }
 
     /// Retransmits `Prepare` to peers whose answer is not complete.
     pub(crate) fn retry_promises(&mut self, turn: &mut Turn) {
-        let Role::Candidate(candidate) = &self.role else { return };
-        if !candidate.is_durable {
-            return;
-        }
         for peer in self.others().iter() {
-            let answer = candidate.answers.get(&peer);
-            if !answer.is_some_and(|answer| answer.complete) {
-                let from = answer.map_or(candidate.from, |answer| answer.covered);
-                turn.send(
-                    NodeSet::only(peer),
-                    PeerMessage::Prepare { view: candidate.view, from, prefix: self.log.prefix() },
-                );
+            if let Some(from) = self.paxos.unreported(peer) {
+                turn.send(NodeSet::only(peer), prepare(&self.paxos, from));
             }
         }
         self.retry_omitted(turn);
     }
 
     pub(crate) fn promise_received(&mut self, turn: &mut Turn, from: NodeId, promise: Promise) {
-        let storable_until = self.log.last().plus(self.options.limits.log_gap_entries as u64);
-        let Role::Candidate(candidate) = &mut self.role else {
-            return turn.ignore(Ignored::Unasked);
-        };
-        if candidate.view != promise.view || !candidate.is_durable {
+        let storable_until = self.paxos.log().last().plus(self.options.limits.log_gap_entries as u64);
+        let view = promise.view;
+        if !self.paxos.collects(view) {
             return turn.ignore(Ignored::Unasked);
         }
         if turn.at_limit(Limit::LogGapEntries, promise.end > storable_until) {
             // This node is too far behind to lead. If it stayed a candidate, each repeated `Prepare` would keep the
             // others from campaigning.
-            if promise.commit_index > self.log.commit_index() {
-                self.commits.note_chosen(promise.commit_index);
+            if promise.commit_index > self.paxos.log().commit_index() {
+                self.paxos.note_chosen(promise.commit_index);
                 self.become_follower(turn, StepDown::Overtaken);
                 self.fetch_if_missing(turn, from);
             }
             return turn.ignore(Ignored::OutOfRange);
         }
-        let first = candidate.from;
-        let answer = candidate.answers.entry(from).or_insert_with(|| Answer { covered: first, ..Answer::default() });
-        if answer.complete || promise.from != answer.covered {
-            return turn.ignore(Ignored::Duplicate);
+        if let Err(why) = self.paxos.collect(from, promise) {
+            return turn.ignore(why);
         }
-        let in_range = |index: Index| index >= promise.from && index < promise.to;
-        if promise.to < promise.from || promise.entries.iter().any(|entry| !in_range(entry.index)) {
-            return turn.ignore(Ignored::OutOfRange);
-        }
-        answer.covered = promise.to;
-        answer.end = answer.end.max(promise.end);
-        answer.commit_index = answer.commit_index.max(promise.commit_index);
-        answer.compacted_through = answer.compacted_through.max(promise.compacted_through);
-        answer.lost_through = answer.lost_through.max(promise.lost_through);
-        answer.entries.extend(promise.entries.into_iter().map(|entry| (entry.index, entry)));
-        answer.complete = answer.covered >= answer.end;
-        if answer.complete {
-            self.conclude_promises(turn);
-        } else {
-            let prepare = PeerMessage::Prepare { view: promise.view, from: promise.to, prefix: self.log.prefix() };
-            turn.send(NodeSet::only(from), prepare);
-            // A long promise may take more round trips than fit into an election timeout. Send an empty request as a
-            // keep-alive to the members whose promises are complete, so that they do not start an election.
-            let finished = candidate.answers.iter().filter(|(_, answer)| answer.complete).map(|(node, _)| *node);
-            turn.send_with(finished.collect(), || PeerMessage::BatchesAsk { view: promise.view, wanted: Vec::new() });
-            self.extend_candidacy(turn);
-        }
-    }
-
-    /// Records that `peer` has lost its service state, so that the candidate stops waiting for a snapshot from it.
-    pub(crate) fn peer_has_lost_state(&mut self, turn: &mut Turn, peer: NodeId) {
-        if let Role::Candidate(candidate) = &mut self.role
-            && let Some(answer) = candidate.answers.get_mut(&peer)
-        {
-            answer.has_lost_state = true;
-            self.conclude_promises(turn);
-        }
+        let Some(next) = self.paxos.unreported(from) else { return self.conclude_promises(turn) };
+        turn.send(NodeSet::only(from), prepare(&self.paxos, next));
+        // A long promise may take more round trips than fit into an election timeout. Send an empty request as a
+        // keep-alive to the members whose promises are complete, so that they do not start an election.
+        let finished = self.others().iter().filter(|peer| self.paxos.unreported(*peer).is_none());
+        turn.send_with(finished.collect(), || PeerMessage::BatchesAsk { view, wanted: Vec::new() });
+        self.extend_candidacy(turn);
     }
 
     /// Becomes the leader if the answers so far decide every index.
     pub(crate) fn conclude_promises(&mut self, turn: &mut Turn) {
-        let Role::Candidate(candidate) = &self.role else { return };
-        if !candidate.is_durable {
-            return;
-        }
-        let (view, known_chosen) = (candidate.view, candidate.known_chosen);
-        let mut answers = candidate.answers.clone();
-        answers.insert(self.me, self.answer_from(self.log.commit_index().next()));
-        let complete: NodeSet = answers.iter().filter(|(_, answer)| answer.complete).map(|(node, _)| *node).collect();
-        let end = answers.values().filter(|answer| answer.complete).map(|answer| answer.end).max().expect("own answer");
-        let quorums = self.configuration.quorums();
-        if !quorums.has_phase1_quorum(complete) {
-            return;
-        }
-        let required = RequiredReports::for_election(quorums);
-        let (mut plan, mut wanted) = (VecDeque::new(), BTreeMap::new());
-        let mut index = self.log.commit_index().next();
-        while index < end {
-            match decide(index, quorums, required, known_chosen, &answers, self.fetched_batches.get(&index)) {
-                Decision::Wait => return,
-                Decision::Install(node) => {
-                    self.commits.note_chosen(answers[&node].compacted_through);
-                    return self.fetch_if_missing(turn, node);
-                }
-                Decision::Fetch(digest, holders) => _ = wanted.insert(index, (digest, holders)),
-                decision => plan.push_back((index, decision)),
+        match self.paxos.lead(turn, &self.fetched_batches) {
+            Outcome::Wait => {}
+            Outcome::Install(node) => self.fetch_if_missing(turn, node),
+            Outcome::Fetch(wanted) => self.fetch_omitted(turn, wanted),
+            Outcome::Elected(voters) => {
+                let is_followed = self.paxos.configuration().quorums().has_phase2_quorum(voters);
+                self.role = Role::Leader(Box::new(Leader::new(self.paxos.promised(), is_followed, turn.now)));
+                self.followed_leader = Some(self.me);
+                self.end_election();
+                self.reset_comparisons();
+                self.propose_recovered_range(turn);
+                self.heartbeat_due(turn);
             }
-            index = index.next();
         }
-        if !wanted.is_empty() {
-            return self.fetch_omitted(turn, wanted);
-        }
-        if rules_out_later_entries(quorums, required, &answers) {
-            self.start_leading(turn, view, plan, quorums.has_phase2_quorum(complete));
-        }
-    }
-
-    /// This node's own answer to `Prepare`, with its entries from `first` on. The content is durable.
-    pub fn answer_from(&self, first: Index) -> Answer {
-        let end = self.log.last().next().max(first);
-        let entries = (first.0..end.0).filter_map(|at| Some((Index(at), self.log.promise_entry(Index(at))?)));
-        Answer {
-            covered: end,
-            end,
-            compacted_through: self.log.base(),
-            commit_index: self.commits.known_commit_index(&self.log),
-            lost_through: self.lost_through(),
-            has_lost_state: self.has_lost_state(),
-            entries: entries.collect(),
-            complete: true,
-        }
-    }
-
-    /// Becomes the leader, and proposes the recovered range (the indexes in `plan`) again in the new view. New requests
-    /// are proposed once that whole range is committed. `is_followed` says whether the members that promised contain a
-    /// phase 2 quorum.
-    fn start_leading(&mut self, turn: &mut Turn, view: View, plan: VecDeque<(Index, Decision)>, is_followed: bool) {
-        let mut leader = Leader::new(view, self.log.commit_index().next(), plan, turn.now);
-        leader.was_elected_by_phase2_quorum = is_followed;
-        let recovered = leader.recovered_until;
-        self.become_leader(leader);
-        turn.note(Note::Leading { view, recovered });
-        self.propose_recovered_range(turn);
-        self.heartbeat_due(turn);
     }
 
     /// Proposes more of the recovered range, within the window of W indexes. So a leader that proposes index j knows
     /// every batch up to j - W (H9).
     pub(crate) fn propose_recovered_range(&mut self, turn: &mut Turn) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        // The plan is moved out of `leader`, so that a nested call of this function does nothing.
-        let mut plan = mem::take(&mut leader.recovery_plan);
-        while self.window_has_room()
+        while let Some(RecoveredBatch { batch, is_chosen }) = self.paxos.next_recovered()
+            && self.paxos.may_propose()
             && !self.awaits_followers(turn.now)
-            && let Some(next) = plan.pop_front()
         {
-            match next {
-                (index, Decision::Committed(batch)) => {
-                    // Followers that lack the batch fetch it once the commit index has passed its index.
-                    self.learn_batch(turn, index, &batch, Learned::Recovered);
-                    self.keep_recovered(turn.now, &batch);
-                }
-                (index, Decision::Propose(batch)) => self.propose_recovered(turn, index, batch),
-                (_, Decision::Wait | Decision::Install(_) | Decision::Fetch(..)) => {
-                    unreachable!("every index of a plan is decided")
+            if !is_chosen {
+                self.propose(turn, batch.clone(), None);
+                continue;
+            }
+            // Followers that lack the batch fetch it once the commit index has passed its index.
+            match self.paxos.commit_recovered(turn) {
+                Ok(tally) => self.role.leader_mut().proposals.push(Flight::new(tally, turn.now, self.me, None)),
+                Err(Diverged(index)) => {
+                    self.become_follower(turn, StepDown::Overtaken);
+                    return self.stop_with_fault(Fault::Divergence { index });
                 }
             }
         }
-        let leader = self.role.leader_mut();
-        leader.recovery_plan = plan;
     }
 
     /// Whether the leader must delay the rest of the recovered range, because [`UNFOLLOWED_WINDOW`] batches are in
@@ -546,7 +421,7 @@ impl Replica {
     /// behind this leader's proposals on every disk. That could repeat forever (livelock).
     fn awaits_followers(&self, now: Time) -> bool {
         let leader = self.role.leader();
-        leader.window.next() > self.log.commit_index().plus(UNFOLLOWED_WINDOW)
+        self.paxos.next_index() > self.paxos.log().commit_index().plus(UNFOLLOWED_WINDOW)
             && !leader.was_elected_by_phase2_quorum
             && !self.is_acknowledged(leader, now)
     }
@@ -560,15 +435,15 @@ impl Replica {
         if first == Index::ZERO {
             return turn.ignore(Ignored::OutOfRange);
         }
-        if view < self.promised {
-            let promised = self.promised;
+        if view < self.paxos.promised() {
+            let promised = self.paxos.promised();
             return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
         }
-        if view > self.promised && turn.now < self.promise_blocked_until(from) {
+        if view > self.paxos.promised() && turn.now < self.promise_blocked_until(from) {
             return turn.ignore(Ignored::Leased);
         }
         if let Role::Leader(leader) = &self.role
-            && view > self.promised
+            && view > self.paxos.promised()
             && self.has_followers(leader, turn.now)
         {
             // The sender's pre-vote is outdated: it ran long ago, or before the members had heard from this leader. If
@@ -579,46 +454,24 @@ impl Replica {
         if self.is_withheld_queue_full(turn) {
             return turn.ignore(Ignored::NotRunning);
         }
-        let chunk = self.promise_chunk(turn, view, first);
-        if turn.at_limit(Limit::PromiseEntries, chunk.to < chunk.end) {
+        let (Limits { promise_entries, promise_bytes, .. }, mut bytes) = (self.options.limits, 0);
+        let (promise, has_more) = self.paxos.report(view, first, promise_entries, |batch| {
+            let omits = batch.is_large() || bytes >= promise_bytes;
+            bytes += if omits { 0 } else { batch.bytes().len() };
+            omits
+        });
+        turn.at_limit(Limit::PromiseBytes, bytes >= promise_bytes);
+        if turn.at_limit(Limit::PromiseEntries, has_more) {
             // The candidate is alive and will ask for the next chunk, so do not start an election meanwhile.
             self.extend_candidacy(turn);
         }
-        let message = PeerMessage::Promise(Box::new(chunk));
-        self.withheld.push(turn.journal, || Effect::Send { to: from, message: Box::new(message) });
-    }
-
-    fn promise_chunk(&self, turn: &mut Turn, view: View, from: Index) -> Promise {
-        let end = self.log.last().next().max(from);
-        let mut entries = Vec::new();
-        let (mut bytes, limits) = (0, &self.options.limits);
-        // Older indexes are covered by `compacted_through`.
-        let mut to = from.max(self.log.first_reported()).min(end);
-        while to < end && entries.len() < limits.promise_entries {
-            if let Some(mut entry) = self.log.promise_entry(to) {
-                let omitted = entry.accepted.take_if(|(_, batch)| batch.is_large() || bytes >= limits.promise_bytes);
-                entry.omitted = omitted.map(|(view, batch)| (view, batch.digest())).or(entry.omitted);
-                bytes += entry.accepted.as_ref().map_or(0, |(_, batch)| batch.bytes().len());
-                entries.push(entry);
-            }
-            to = to.next();
-        }
-        turn.at_limit(Limit::PromiseBytes, bytes >= limits.promise_bytes);
-        Promise {
-            view,
-            from,
-            to,
-            end,
-            compacted_through: self.log.base(),
-            commit_index: self.commits.known_commit_index(&self.log),
-            lost_through: self.lost_through(),
-            entries,
-        }
+        let send = |promise| Effect::Send { to: from, message: Box::new(PeerMessage::Promise(Box::new(promise))) };
+        self.withheld.push(turn.journal, promise.map(send));
     }
 
     pub(crate) fn reject_received(&mut self, turn: &mut Turn, from: NodeId, view: View, promised: View) {
         self.highest_round = self.highest_round.max(promised.round);
-        if view != self.promised || promised <= view {
+        if view != self.paxos.promised() || promised <= view {
             return turn.ignore(Ignored::OldView);
         }
         match &self.role {
@@ -659,23 +512,8 @@ impl Replica {
         // Requests already proposed keep their indexes and their clients: recovery proposes them again.
         self.campaign(turn, view);
     }
+}
 
-    /// Adds a committed batch to the log and to the journal.
-    pub(crate) fn learn_batch(&mut self, turn: &mut Turn, index: Index, batch: &crate::batch::Batch, how: Learned) {
-        let entry = self.log.at(index);
-        let (was_unknown, certain) = (entry.unknown.is_some(), entry.certain);
-        match self.log.learn(index, batch) {
-            Err(diverged) => self.stop_on_divergence(diverged),
-            Ok((false, _)) => {}
-            Ok((true, new_batch)) => {
-                if new_batch || was_unknown || !certain {
-                    turn.journal.append(Record::Committed { index, batch: batch.clone() });
-                }
-                if was_unknown {
-                    turn.note(Note::Repaired { index });
-                }
-                turn.note(Note::Committed { index, digest: batch.digest(), how });
-            }
-        }
-    }
+fn prepare(paxos: &Paxos, from: Index) -> PeerMessage {
+    PeerMessage::Prepare { view: paxos.promised(), from, prefix: paxos.log().prefix() }
 }

@@ -142,7 +142,8 @@ impl Replica {
         self.paces.own_pause.record(turn.now, timeout.times(2), pause);
         self.measure_own_sync(turn);
         let is_slow = self.update_timeouts(turn.now);
-        let uncommitted = Some(self.log.commit_index().next()).filter(|index| *index <= self.log.last());
+        let uncommitted =
+            Some(self.paxos.log().commit_index().next()).filter(|index| *index <= self.paxos.log().last());
         let is_unchanged = core::mem::replace(&mut self.paces.uncommitted, uncommitted) == uncommitted;
         let is_stuck = self.followed_leader.is_none() || uncommitted.is_some() && is_unchanged;
         let interval = turn.now.since(self.paces.pinged_at);
@@ -170,7 +171,7 @@ impl Replica {
         let voters = if self.links.votes() { self.reachable() } else { self.links.verified() };
         let working = || self.paces.working(self.me).filter(|(id, _)| voters.contains(*id));
         let is_slow = working().any(|(_, pace)| pace.vote_timeout() > self.options.election_timeout);
-        let pace = is_slow.then(|| quorum_pace(working().collect(), self.configuration.quorums()));
+        let pace = is_slow.then(|| quorum_pace(working().collect(), self.paxos.configuration().quorums()));
         self.election.pace_measured(pace.unwrap_or_default());
         is_slow
     }

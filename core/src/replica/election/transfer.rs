@@ -50,8 +50,10 @@ impl Replica {
     /// Starts a transfer because this node is shutting down. Returns false if this node does not lead, has only just
     /// been elected, or has no healthy member that can take over.
     pub fn begin_transfer(&mut self, turn: &mut Turn) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        let Some(to) = self.successors(turn.now).next().filter(|_| leader.is_window_open) else { return false };
+        if !self.paxos.has_recovered() {
+            return false;
+        }
+        let Some(to) = self.successors(turn.now).next() else { return false };
         self.hand_over(turn, to, None);
         true
     }
@@ -103,10 +105,10 @@ impl Replica {
         if let Some(next) = leader.successor {
             return refuse(format!("a transfer to {next} is under way"));
         }
-        if !leader.is_window_open {
+        if !self.paxos.has_recovered() {
             return refuse("the leader has only just been elected".to_string());
         }
-        if self.epoch_boundary().is_some() {
+        if self.paxos.epoch_boundary().is_some() {
             return refuse("the configuration is changing".to_string());
         }
         let mut eligible = self.successors(turn.now);
@@ -145,7 +147,7 @@ impl Replica {
                 Err(Refusal::NoTransfer("requests under way did not finish in time".to_string()))
             }
             Role::Leader(_) => Err(Refusal::NoTransfer("the successor did not take over".to_string())),
-            Role::Follower if self.promised > view && new_leader.is_some() => Ok(()),
+            Role::Follower if self.paxos.promised() > view && new_leader.is_some() => Ok(()),
             _ => Err(Refusal::Deposed { leader: new_leader }),
         };
         self.end_requested_transfer(turn, result);
@@ -179,16 +181,16 @@ impl Replica {
         let Some(Handover { view, since, .. }) = self.handover else { return true };
         if let Role::Leader(leader) = &self.role
             && let Some(to) = leader.successor
-            && self.log.commit_index() >= leader.window.last()
+            && self.paxos.log().commit_index() >= self.paxos.next_index().minus(1)
             && self.requests.is_drained()
         {
             self.become_follower(turn, StepDown::Transferred);
-            if self.configuration.lease().is_some() {
+            if self.paxos.configuration().lease().is_some() {
                 turn.send(self.others().without(to), PeerMessage::Released { view });
             }
             turn.send(NodeSet::only(to), PeerMessage::Transfer { view });
         }
-        let succeeded = self.promised > view && self.followed_leader.is_some_and(|leader| leader != self.me);
+        let succeeded = self.paxos.promised() > view && self.followed_leader.is_some_and(|leader| leader != self.me);
         // The last commit, the promise of the successor and those of the others may each be slow.
         succeeded
             || turn.now.since(since) + self.options.election_timeout.times(2) >= self.election.vote_timeout().times(3)
@@ -199,7 +201,7 @@ impl Replica {
             return turn.ignore(Ignored::Impostor);
         }
         let eligible = matches!(self.role, Role::Follower) && self.can_lead(turn);
-        if view != self.promised || !eligible {
+        if view != self.paxos.promised() || !eligible {
             return turn.ignore(Ignored::OldView);
         }
         self.grants.release(from);
@@ -214,7 +216,7 @@ impl Replica {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
-        if view != self.promised {
+        if view != self.paxos.promised() {
             // The sender may lead a later view by now, with a new lease.
             return turn.ignore(Ignored::OldView);
         }

@@ -300,7 +300,7 @@ impl Replica {
         }
         // This replica answers only after it has executed the command itself, so its own lag counts as queueing delay.
         // A slow commit is no lag.
-        let first = self.forwards.proposed.range(..=self.known_commit_index()).next();
+        let first = self.forwards.proposed.range(..=self.paxos.known_commit_index()).next();
         let lag = first.map_or(Span::ZERO, |(_, first)| turn.now.since(first.at));
         if request.is_urgent
             && self.redirects_while_lagging()
@@ -357,7 +357,7 @@ impl Replica {
         self.forwards.waiting += waiters.len();
         self.forwards.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
         let (nonce, batch) = ((self.sender_incarnation(), number), batch.finish(Stamp::without_leader(Time::ZERO)));
-        let view = if self.links.votes() { self.promised } else { self.forwards.observed_view };
+        let view = if self.links.votes() { self.paxos.promised() } else { self.forwards.observed_view };
         let forward_options = Box::new(ForwardOptions { view, is_urgent, timeouts });
         turn.send(NodeSet::only(leader), PeerMessage::Forward { nonce, batch, forward_options });
     }
@@ -378,7 +378,7 @@ impl Replica {
         let leader = self.followed_leader.filter(|leader| *leader != self.me);
         // A committed urgent command waits only because this replica lags in executing the log. Its client gets an
         // answer sooner by retrying at the leader.
-        let (commit_index, lag_max) = (self.known_commit_index(), self.timeout());
+        let (commit_index, lag_max) = (self.paxos.known_commit_index(), self.timeout());
         let redirects = self.redirects_while_lagging();
         let should_redirect = |command: &InFlight| {
             redirects
@@ -463,7 +463,7 @@ impl Replica {
         if sent.is_empty() {
             return;
         }
-        let batch = self.log.committed(index).expect("executed entries are committed");
+        let batch = self.paxos.log().committed(index).expect("executed entries are committed");
         for (position, (command, result)) in batch.commands().zip(results).enumerate() {
             let write = command.write_key();
             if write.is_none_or(|write| backlog.has(write)) {
@@ -483,7 +483,7 @@ impl Replica {
     /// its command. A client whose command is not at the reported position is refused, and its outcome is unknown.
     pub fn take_forwarded_waiters(&mut self, turn: &mut Turn, index: Index) -> Vec<(usize, Waiter)> {
         self.forwards.applied = index;
-        if self.log.committed(index).is_some_and(Batch::is_large) {
+        if self.paxos.log().committed(index).is_some_and(Batch::is_large) {
             self.bulk_activity_at = Some(turn.now);
         }
         if self.forwards.proposed.is_empty() {
@@ -491,7 +491,7 @@ impl Replica {
         }
         let Some(proposed) = self.forwards.proposed.remove(&index) else { return Vec::new() };
         proposed.commands.iter().for_each(|command| self.forwards.finish(&command.waiter));
-        let batch = self.log.committed(index).expect("executed entries are committed");
+        let batch = self.paxos.log().committed(index).expect("executed entries are committed");
         let leader = self.followed_leader.filter(|leader| *leader != self.me);
         let commands: Vec<_> = batch.commands().collect();
         let is_at_position = |(position, waiter): &(usize, Waiter)| {

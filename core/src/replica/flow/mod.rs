@@ -90,7 +90,7 @@ impl Replica {
     /// tell a step forward from a pause, so it reports one only if the clocks disagree.
     pub(crate) fn set_time_of_day(&mut self, now: ClusterTime, recorded: UnixTime) {
         if let Role::Leader(leader) = &mut self.role
-            && leader.is_window_open
+            && self.paxos.has_recovered()
         {
             leader.has_stepped |= match leader.time_of_day.replace(now) {
                 Some(before) => before.offset.abs_diff(now.offset) > UnixTime::TOLERANCE.0.into(),
@@ -106,12 +106,12 @@ impl Replica {
     /// The next proposal, if one is ready. Client requests come before empty batches ([`Next::Tick`]).
     fn next_proposal(&self, now: Time, expiries: &Expiries) -> Option<Next> {
         let Role::Leader(leader) = &self.role else { return None };
-        let next = leader.window.next();
-        let must_fill_index = || leader.fill_until >= next || self.epoch_boundary().is_some();
+        let next = self.paxos.next_index();
+        let must_fill_index = || leader.fill_until >= next || self.paxos.epoch_boundary().is_some();
         let tick_due = || {
             must_fill_index() || leader.has_stepped || leader.clock.tick_at(expiries).is_some_and(|tick| now >= tick)
         };
-        if !leader.is_window_open {
+        if !self.paxos.has_recovered() {
             (leader.start_batch.is_some() && self.window_has_room()).then_some(Next::Start)
         } else if !self.window_has_room() {
             None
@@ -134,14 +134,14 @@ impl Replica {
     /// When the next batch of commands becomes ready; `None` if it waits for something other than a timer.
     #[inline]
     fn batch_ready_at(&self, leader: &Leader, now: Time) -> Option<Time> {
-        self.requests.ready_at(&self.options, now, leader.waits_for_own_sync(self.me))
+        self.requests.ready_at(&self.options, now, leader.proposals.waits_for_own_sync(self.me))
     }
 
     /// When the next proposal becomes ready; `None` if it waits for something other than a timer. While the window is
     /// full, for example, the proposal waits for an acceptance.
     pub(crate) fn proposal_at(&self, now: Time, expiries: &Expiries) -> Option<Time> {
         let Role::Leader(leader) = &self.role else { return None };
-        if !leader.is_window_open || !self.window_has_room() {
+        if !self.paxos.has_recovered() || !self.window_has_room() {
             return None;
         }
         Time::earlier(leader.clock.tick_at(expiries), self.batch_ready_at(leader, now))
@@ -160,23 +160,23 @@ impl Replica {
             match next {
                 Next::Start => {
                     let start = self.role.leader_mut().start_batch.take().expect("checked by `next_proposal`");
-                    self.propose(turn, start, false, None);
+                    self.propose(turn, start, None);
                 }
                 Next::Capacities => {
                     let leader = self.role.leader_mut();
                     leader.capacities = leader.pending_capacities.take().expect("checked by `next_proposal`");
                     let batch = Batch::capacities(leader.stamp(turn.now), &leader.capacities);
-                    self.propose(turn, batch, false, None);
+                    self.propose(turn, batch, None);
                 }
                 Next::Change => {
                     let change = self.role.leader_mut().pending_change.take().expect("checked by `next_proposal`");
-                    self.propose(turn, change, false, None);
+                    self.propose(turn, change, None);
                 }
                 Next::Queued => self.propose_queued(turn, has_executed, execution_time),
                 Next::Tick => {
                     let leader = self.role.leader_mut();
                     let tick = BatchBuilder::default().finish(leader.stamp(turn.now));
-                    self.propose(turn, tick, false, None);
+                    self.propose(turn, tick, None);
                 }
             }
         }
@@ -186,23 +186,19 @@ impl Replica {
         let has_lagging_learner = self.has_lagging_learner(turn.now);
         let leader = self.role.leader_mut();
         let inputs = BatchInputs {
-            index: leader.window.next(),
+            index: self.paxos.next_index(),
             stamp: leader.stamp(turn.now),
             has_executed,
             execution_time,
             has_lagging_learner,
         };
         let (batch, origin) = self.requests.cut(turn, &self.options, &inputs);
-        self.propose(turn, batch, false, origin);
+        self.propose(turn, batch, origin);
     }
 
     /// Whether the window has room for another proposal, and that proposal's index belongs to this epoch.
     pub(crate) fn window_has_room(&self) -> bool {
-        let Role::Leader(leader) = &self.role else { return false };
-        let next = leader.window.next();
-        leader.successor.is_none()
-            && next <= self.log.commit_index().plus(self.configuration.window())
-            && self.epoch_boundary().is_none_or(|boundary| next <= boundary)
+        self.paxos.may_propose() && self.role.leader().successor.is_none()
     }
 
     // ---- Opening the window.
@@ -215,28 +211,20 @@ impl Replica {
     /// Whether the recovered range is committed. In a restored cluster, the start batch must be committed too.
     /// The window can then open for client requests, once those entries are applied.
     pub fn wants_to_open_window(&self) -> bool {
-        let has_recovered = |leader: &Leader| {
-            let last = leader.recovered_until.max(leader.window.last());
-            !leader.is_window_open && leader.start_batch.is_none() && self.log.commit_index() >= last
-        };
-        matches!(&self.role, Role::Leader(leader) if has_recovered(leader)) && !self.has_lost_state()
+        self.paxos.may_finish_recovery() && self.role.leader().start_batch.is_none()
     }
 
     /// Starts proposing client requests. The recovered range must be committed and applied; `log_time` is the log time
     /// at that point.
     pub fn open_window(&mut self, turn: &mut Turn, log_time: Time) {
-        let commit_index = self.log.commit_index();
+        let commit_index = self.paxos.log().commit_index();
         let leader = self.role.leader_mut();
-        assert!(
-            !leader.is_window_open && commit_index >= leader.recovered_until,
-            "the window opens once, after recovery"
-        );
-        leader.is_window_open = true;
+        self.paxos.finish_recovery();
         leader.clock = LogClock::new(log_time, turn.now, &self.options);
         leader.stamp_base_index = commit_index;
-        if !self.log.history().epoch_after(commit_index).disks.is_empty() {
+        if !self.paxos.log().history().epoch_after(commit_index).disks.is_empty() {
             // Make sure that the epoch gets a first entry, because removed members wait for that entry.
-            leader.fill_until(Some(self.epochs.first));
+            leader.fill_until(Some(self.paxos.epoch_start()));
         }
         let view = leader.view;
         turn.note(Note::WindowOpened { view, commit_index });
@@ -245,7 +233,7 @@ impl Replica {
 
     /// The recipients of the results of the batch executed at `index`.
     pub fn take_waiters(&mut self, turn: &mut Turn, index: Index) -> vec_deque::Drain<'_, Waiter> {
-        let batch = self.log.committed(index).expect("executed entries are committed");
+        let batch = self.paxos.log().committed(index).expect("executed entries are committed");
         self.requests.take_waiters(turn, &self.options, (index, batch), self.followed_leader)
     }
 }

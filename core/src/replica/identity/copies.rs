@@ -29,7 +29,7 @@ use crate::{
         Hello, LinkRefusal, PeerMessage,
         lineage::{Conflict, RecoveredVotes, Sighting, Start},
     },
-    replica::{Replica, catch_up::IncompleteLog, turn::Turn},
+    replica::{Replica, turn::Turn},
     time::{Span, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap};
@@ -102,8 +102,7 @@ impl Replica {
         } else if turn.journal.lose_tail(turn.now, turn.out) {
             // The next `Hello` reports the loss.
             self.copies.recovered = with_loss;
-            self.incomplete_log = IncompleteLog::new(Index::MAX, &mut self.log);
-            self.log.set_certain(false);
+            self.paxos.restart_incomplete();
         }
     }
 
@@ -125,7 +124,7 @@ impl Replica {
         index: Index,
     ) {
         // In an earlier epoch, another disk may have had the same id and incarnation.
-        let disk = self.links.voter(from.0).filter(|_| view.epoch() == self.epoch());
+        let disk = self.links.voter(from.0).filter(|_| view.epoch() == self.paxos.epoch());
         let seen = disk.and_then(|disk| turn.journal.identity().lineage.sighting(from.0, disk));
         if let Some(&seen) = seen.filter(|seen| seen.start.incarnation == from.1) {
             self.record_sighting(turn, Sighting { promised: view, accepted: index, ..seen });
@@ -153,7 +152,7 @@ impl Replica {
 
     fn record_sighting(&mut self, turn: &mut Turn, seen: Sighting) {
         // The rare ticks of an idle cluster are not worth a write.
-        let is_tick = self.log.at(seen.accepted).accepted.as_ref().is_some_and(|(_, batch)| batch.is_empty())
+        let is_tick = self.paxos.log().at(seen.accepted).accepted.as_ref().is_some_and(|(_, batch)| batch.is_empty())
             && turn
                 .journal
                 .identity()
@@ -191,8 +190,8 @@ impl Replica {
         if self.copies.unstored_since.is_some_and(|since| since + delay() <= turn.now) {
             self.store_sightings(turn);
         }
-        if self.options.has_syncs && self.may_vote() && turn.journal.covers(self.promise_ticket) {
-            let (promised, accepted, witnesses) = (self.promised, self.copies.accepted, self.links.verified());
+        if self.options.has_syncs && self.may_vote() && self.paxos.is_promise_durable(turn.journal) {
+            let (promised, accepted, witnesses) = (self.paxos.promised(), self.copies.accepted, self.links.verified());
             let (votes, informed) = core::mem::replace(&mut self.copies.reported, ((promised, accepted), witnesses));
             let to = if votes == (promised, accepted) { witnesses.difference(informed) } else { witnesses };
             let (node, disk, start) = (self.me, self.links.nonce(), self.own_start(turn));

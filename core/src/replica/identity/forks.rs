@@ -28,7 +28,7 @@ impl Replica {
     /// Whether the log of `peer` contradicts this one. If so, the link is given up until it reconnects.
     #[inline]
     pub(crate) fn detect_fork(&mut self, turn: &mut Turn, peer: NodeId, Prefix { index, hash }: Prefix) -> bool {
-        let Some(hash) = self.log.hash_at(index).filter(|own| *own != hash) else { return false };
+        let Some(hash) = self.paxos.log().hash_at(index).filter(|own| *own != hash) else { return false };
         self.forks.insert(peer, Prefix { index, hash });
         self.links.unverify(peer);
         self.report_forks(turn);
@@ -46,7 +46,8 @@ impl Replica {
     pub(crate) fn receive_across_fork(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage, fork: Prefix) {
         if let PeerMessage::Heartbeat { view, .. } = message
             && (self.is_outvoted(turn)
-                || *view >= self.promised && (self.followed_leader == Some(from) || self.misses_leader(turn.now)))
+                || *view >= self.paxos.promised()
+                    && (self.followed_leader == Some(from) || self.misses_leader(turn.now)))
         {
             self.stop_with_fault(Fault::Divergence { index: fork.index });
         }
@@ -57,7 +58,9 @@ impl Replica {
     #[cold]
     pub(crate) fn observe_unverified(&mut self, turn: &Turn, from: NodeId, message: &PeerMessage) {
         match message {
-            PeerMessage::Forked(Prefix { index, hash }) if self.log.hash_at(*index).is_some_and(|own| own != *hash) => {
+            PeerMessage::Forked(Prefix { index, hash })
+                if self.paxos.log().hash_at(*index).is_some_and(|own| own != *hash) =>
+            {
                 self.unverified_forks.insert(from, *index);
             }
             PeerMessage::Heartbeat { .. } => {
@@ -72,7 +75,7 @@ impl Replica {
     fn is_outvoted(&self, turn: &Turn) -> bool {
         let (admitted, unverified) = (self.forks.keys().copied(), self.unverified_forks.keys().copied());
         self.misses_leader(turn.now)
-            && prevents_election(self.configuration.quorums(), admitted.collect(), unverified.collect())
+            && prevents_election(self.paxos.configuration().quorums(), admitted.collect(), unverified.collect())
     }
 }
 

@@ -43,8 +43,9 @@ use crate::{
     journal::Identity,
     message::{BootstrapInfo, Hello, Launch, LinkRefusal, PeerMessage, PeerStatus, lineage::Start},
     options::NodeConfig,
+    paxos::AfterSync,
     replica::{
-        Replica, Role,
+        Replica,
         turn::{Effect, Turn},
     },
     time::Time,
@@ -420,7 +421,7 @@ impl Replica {
     /// pre-vote fails.
     fn await_leader(&mut self, turn: &mut Turn) {
         self.election.restart(turn);
-        let is_first = self.promised == View::ZERO && self.members().iter().next() == Some(self.me);
+        let is_first = self.paxos.promised() == View::ZERO && self.members().iter().next() == Some(self.me);
         if self.others().is_empty() || is_first && self.options.elect_at_bootstrap {
             self.election.expire(turn.now);
         }
@@ -476,7 +477,7 @@ impl Replica {
             lineage: turn.journal.identity().lineage.clone(),
             recovered: self.copies.recovered,
             has_syncs: self.options.has_syncs,
-            prefix: self.log.prefix(),
+            prefix: self.paxos.log().prefix(),
             addresses: self.named_addresses().cloned().map(Box::new),
         };
         turn.send(to, PeerMessage::Hello(Box::new(hello)));
@@ -484,8 +485,8 @@ impl Replica {
 
     pub(crate) fn hello_received(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
         // The journal has the level of a change as soon as this member accepts that change.
-        let level_min = turn.journal.level().max(self.log.history().level());
-        let requirements = (level_min, self.epoch(), turn.now - self.options.heartbeat);
+        let level_min = turn.journal.level().max(self.paxos.log().history().level());
+        let requirements = (level_min, self.paxos.epoch(), turn.now - self.options.heartbeat);
         if let Some(why) =
             self.links.link_refusal(from, &hello, requirements).or_else(|| Self::judge_sender(turn, &hello))
         {
@@ -525,7 +526,7 @@ impl Replica {
         }
         self.witness_hello(turn, &hello);
         self.complete_bootstrap(turn, hello.complete);
-        if matches!(&self.role, Role::Leader(leader) if leader.is_window_open) {
+        if self.paxos.has_recovered() {
             self.update_capacities();
         }
         if hello.answer {
@@ -558,7 +559,7 @@ impl Replica {
         if nonces.len() != self.members().len() {
             return turn.ignore(Ignored::OutOfRange);
         }
-        let cluster = self.configuration.cluster_id(&nonces);
+        let cluster = self.paxos.configuration().cluster_id(&nonces);
         if let Some((claimed, _)) = received
             && claimed != cluster
         {
@@ -567,7 +568,7 @@ impl Replica {
         self.links.enter(self.members(), &nonces);
         self.links.bootstrap = Some((cluster, nonces.clone()));
         turn.journal.record_bootstrap(cluster, nonces);
-        self.withheld.push(turn.journal, || Effect::Bootstrapped);
+        self.withheld.push(turn.journal, AfterSync::new(Effect::Bootstrapped));
     }
 
     pub(crate) fn bootstrap_durable(&mut self, turn: &mut Turn) {
@@ -615,7 +616,7 @@ impl Replica {
             // If this disk has stored the bootstrap meanwhile, the refusal is obsolete: it answers an earlier `Hello`.
             LinkRefusal::Disk => !self.links.is_bootstrap_durable,
             // The sender may not have heard yet that this disk has replaced the previous voter.
-            LinkRefusal::Taken(epoch) => !self.links.votes || epoch > self.epoch(),
+            LinkRefusal::Taken(epoch) => !self.links.votes || epoch > self.paxos.epoch(),
             _ => self.links.bootstrap.is_none(),
         };
         if must_stop {

@@ -65,7 +65,7 @@ impl Replica {
             Some(to) => {
                 let nonce = (self.incarnation, self.forwards.next_number());
                 self.forwards.change = Some(SentChange { to, nonce, at: turn.now, client });
-                let request = ForwardedChange { nonce, view: self.promised, caller, change, force };
+                let request = ForwardedChange { nonce, view: self.paxos.promised(), caller, change, force };
                 return turn.send(NodeSet::only(to), PeerMessage::ForwardChange(Box::new(request)));
             }
         };
@@ -107,8 +107,8 @@ impl Replica {
 
     /// Validates a change and queues it as the next proposal. The error is the reason for the refusal.
     pub(crate) fn queue_change(&mut self, turn: &mut Turn, change: &Change, force: bool) -> Result<(), String> {
-        let epoch_config = self.log.history().epoch_after(self.log.commit_index());
-        if change.epoch == self.epoch() && epoch_config.is_result_of(change) {
+        let epoch_config = self.paxos.log().history().epoch_after(self.paxos.log().commit_index());
+        if change.epoch == self.paxos.epoch() && epoch_config.is_result_of(change) {
             // A repeated request: this change is committed already.
             return Ok(());
         }
@@ -128,22 +128,26 @@ impl Replica {
 
     /// The configuration after the change, provided that the change is valid and no other change is in progress.
     fn check_change(&self, leader: &Leader, change: &Change) -> Result<Configuration, String> {
-        let in_flight = (self.log.commit_index().next().0..=leader.window.last().0).map(Index);
-        let is_changing = || in_flight.clone().any(|index| self.log.accepted_batch(index).is_change());
-        if !leader.is_window_open || leader.successor.is_some() {
+        let in_flight = (self.paxos.log().commit_index().next().0..=self.paxos.next_index().minus(1).0).map(Index);
+        let is_changing = || in_flight.clone().any(|index| self.paxos.log().accepted_batch(index).is_change());
+        if !self.paxos.has_recovered() || leader.successor.is_some() {
             return Err("the leader is changing".to_string());
         }
-        if leader.pending_change.is_some() || self.epoch_boundary().is_some() || is_changing() {
+        if leader.pending_change.is_some() || self.paxos.epoch_boundary().is_some() || is_changing() {
             return Err(CHANGE_IN_PROGRESS.to_string());
         }
-        if change.epoch != self.epoch().next() {
-            return Err(format!("epoch {} is in force, so {} cannot be the next one", self.epoch(), change.epoch));
+        if change.epoch != self.paxos.epoch().next() {
+            return Err(format!(
+                "epoch {} is in force, so {} cannot be the next one",
+                self.paxos.epoch(),
+                change.epoch
+            ));
         }
         if change.epoch > View::EPOCH_MAX {
             return Err(format!("a configuration can change at most {} times", View::EPOCH_MAX));
         }
-        let changed = self.configuration.with_change(change).map_err(|error| error.to_string())?;
-        if changed.lease() != self.configuration.lease() {
+        let changed = self.paxos.configuration().with_change(change).map_err(|error| error.to_string())?;
+        if changed.lease() != self.paxos.configuration().lease() {
             self.options.check_for(&changed).map_err(|error| format!("{}: {error}", self.me))?;
         }
         Ok(changed)
@@ -215,9 +219,9 @@ impl Replica {
         let recent_since = now - self.timeout();
         self.links.status(id).is_some_and(|(status, at)| {
             let is_nearly_current = leader.has_samples() && !leader.committed_a_timeout_ago(status.commit_index.next());
-            let has_all_entries = status.commit_index >= self.log.commit_index();
+            let has_all_entries = status.commit_index >= self.paxos.log().commit_index();
             status.wants_vote
-                && status.epoch == self.epoch()
+                && status.epoch == self.paxos.epoch()
                 && at >= recent_since
                 && (is_nearly_current || has_all_entries)
         })

@@ -94,8 +94,8 @@ impl Replica {
         }
         let status = PeerStatus {
             disk: self.links.nonce(),
-            epoch: self.epoch(),
-            commit_index: if self.has_lost_state() { Index::ZERO } else { self.log.commit_index() },
+            epoch: self.paxos.epoch(),
+            commit_index: if self.paxos.has_lost_state() { Index::ZERO } else { self.paxos.log().commit_index() },
             wants_vote: !self.links.votes() && !self.epochs.is_removed,
             addresses: self.options.addresses.get(&self.me).cloned().unwrap_or_default(),
         };
@@ -108,12 +108,12 @@ impl Replica {
             return turn.ignore(Ignored::OutOfRange);
         }
         if !self.links.votes() {
-            self.commits.note_commit_index(status.commit_index);
+            self.paxos.note_commit_index(status.commit_index);
             // Only one fetch is in flight, so fetches from a peer that lags too could displace all useful ones.
-            if status.commit_index > self.log.commit_index() {
+            if status.commit_index > self.paxos.log().commit_index() {
                 self.fetch_if_missing(turn, from);
             }
-        } else if self.leader().is_none() && status.commit_index > self.log.commit_index() {
+        } else if self.leader().is_none() && status.commit_index > self.paxos.log().commit_index() {
             // The election may wait for a batch that no reachable voter has.
             self.fetch_up_to(turn, from, status.commit_index);
         }
@@ -138,10 +138,10 @@ impl Replica {
     /// delay the member refers its clients to the leader, and answers the client that asked for the removal.
     pub(crate) fn leave_if_removed(&mut self, turn: &Turn) {
         let must_leave = self.epochs.is_removed || self.has_lost_reservation();
-        if must_leave && self.commits.known_commit_index(&self.log) >= self.epochs.first {
+        if must_leave && self.paxos.known_commit_index() >= self.paxos.epoch_start() {
             let at = *self.epochs.leaves_at.get_or_insert(turn.now + self.election.answer_timeout());
             if turn.now >= at && !self.epochs.is_entering {
-                self.stop_with_fault(Fault::Removed { epoch: self.epoch() });
+                self.stop_with_fault(Fault::Removed { epoch: self.paxos.epoch() });
             }
         }
     }
@@ -152,7 +152,7 @@ impl Replica {
     }
 
     pub(crate) fn reservations(&self) -> &BTreeMap<NodeId, Reservation> {
-        self.log.history().reservations_in(self.epoch())
+        self.paxos.log().history().reservations_in(self.paxos.epoch())
     }
 
     fn is_member_or_reserved(&self, id: NodeId) -> bool {
@@ -164,15 +164,15 @@ impl Replica {
         let leader_view = self.forwards.observed_view;
         !self.is_member_or_reserved(self.me)
             && self.named_addresses().is_some()
-            && (leader_view > View::ZERO && leader_view.epoch() == self.epoch())
-            && self.log.commit_index() >= self.epochs.first
-            && self.epoch_boundary().is_none()
-            && !self.has_lost_state()
+            && (leader_view > View::ZERO && leader_view.epoch() == self.paxos.epoch())
+            && self.paxos.log().commit_index() >= self.paxos.epoch_start()
+            && self.paxos.epoch_boundary().is_none()
+            && !self.paxos.has_lost_state()
     }
 
     /// At the leader, promotes a learner whose reservation asks for that, if one is ready.
     pub(crate) fn promote_reserved(&mut self, turn: &mut Turn) {
-        let roster = self.roster(turn.now, &self.configuration);
+        let roster = self.roster(turn.now, self.paxos.configuration());
         for (id, Reservation { addresses, promotes }) in &roster.reservations {
             if *promotes
                 && roster.learners.get(id).is_some_and(|disk| disk.addresses.shares_peer_with(addresses))
@@ -187,7 +187,7 @@ impl Replica {
 
     /// The addresses of the members in this epoch. Addresses in the configuration override those in the options.
     pub fn addresses(&self) -> BTreeMap<NodeId, Addresses> {
-        let epoch_config = self.log.history().epoch_after(self.log.commit_index());
+        let epoch_config = self.paxos.log().history().epoch_after(self.paxos.log().commit_index());
         let configured: BTreeMap<_, _> =
             epoch_config.configuration.members().iter().zip(&epoch_config.addresses).collect();
         let addresses = |id| {
@@ -218,9 +218,9 @@ impl Replica {
         Roster {
             node: self.me,
             leader: self.leader(),
-            commit_index: self.log.commit_index(),
+            commit_index: self.paxos.log().commit_index(),
             in_force: self.in_force(),
-            level: self.log.history().level(),
+            level: self.paxos.log().history().level(),
             voters: voters.collect(),
             learners: learners.collect(),
             reservations: self.reservations().clone(),

@@ -74,12 +74,10 @@ use super::{
     turn::{Effect, Turn},
 };
 use crate::{
-    configuration::Configuration,
-    history::EpochConfiguration,
-    ids::{Epoch, Index, NodeId, NodeSet, View},
+    ids::{Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, StepDown},
-    journal::EnteredEpoch,
     message::{InForce, PeerMessage},
+    paxos::AfterSync,
     time::Time,
 };
 
@@ -89,8 +87,6 @@ const REQUEST_NUMBER_BITS: u32 = 40;
 /// A replica's progress from its epoch to the next one.
 #[derive(Clone, Debug)]
 pub(crate) struct Epochs {
-    /// The first index that this epoch decides. Everything below it is committed.
-    pub(crate) first: Index,
     /// The commit index in the journal record that ends this epoch. Set only while that record is being written.
     recording_end: Option<Index>,
     /// Whether the identity that records the new epoch is still waiting to become durable.
@@ -106,9 +102,8 @@ pub(crate) struct Epochs {
 }
 
 impl Epochs {
-    pub(crate) fn new(first: Index, is_removed: bool) -> Self {
+    pub(crate) fn new(is_removed: bool) -> Self {
         Self {
-            first,
             recording_end: None,
             is_entering: false,
             is_removed,
@@ -120,19 +115,13 @@ impl Epochs {
 }
 
 impl Replica {
-    /// The epoch in which this replica votes.
-    pub fn epoch(&self) -> Epoch {
-        self.promised.epoch()
-    }
-
-    /// The configuration under which this replica votes.
-    pub fn configuration(&self) -> &Configuration {
-        &self.configuration
-    }
-
     /// The configuration under which this replica votes, with its epoch and first index.
     pub fn in_force(&self) -> InForce {
-        InForce { epoch: self.epoch(), first: self.epochs.first, draft: self.configuration.draft().clone() }
+        InForce {
+            epoch: self.paxos.epoch(),
+            first: self.paxos.epoch_start(),
+            draft: self.paxos.configuration().draft().clone(),
+        }
     }
 
     /// Whether this disk has a vote in this epoch.
@@ -140,16 +129,11 @@ impl Replica {
         self.links.votes()
     }
 
-    /// The last index that this epoch decides, if a change is committed.
-    #[inline]
-    pub(crate) fn epoch_boundary(&self) -> Option<Index> {
-        self.log.history().end_of(self.epoch())
-    }
-
     /// Whether everything that this epoch decides is committed here, so that the replica can leave the epoch.
     #[inline]
     pub(crate) fn epoch_is_over(&self) -> bool {
-        self.epoch_boundary().is_some_and(|boundary| self.log.commit_index() >= boundary) && !self.has_lost_state()
+        self.paxos.epoch_boundary().is_some_and(|boundary| self.paxos.log().commit_index() >= boundary)
+            && !self.paxos.has_lost_state()
     }
 
     /// Whether this replica may vote and ask for votes: its disk has a vote, and it is not between two epochs.
@@ -162,22 +146,20 @@ impl Replica {
         self.epochs.is_entering || self.epoch_is_over()
     }
 
-    /// Whether this replica has the state and the entries that a leader needs. Entries of earlier epochs must be
-    /// fetched first, because the voters of this epoch cannot decide them.
-    pub(crate) fn may_campaign(&self) -> bool {
-        !self.has_lost_state() && self.log.commit_index().next() >= self.epochs.first && self.may_vote()
-    }
-
     /// The peers to ask for committed entries or a snapshot.
     pub(crate) fn fetch_sources(&self) -> NodeSet {
         // If this replica is behind, all voters that it knows may have been replaced. It then mistakes the current
         // voters for learners, so it must ask learners too.
-        let may_be_behind = !self.links.votes() || self.epochs.latest_view.epoch() > self.epoch();
+        let may_be_behind = !self.links.votes() || self.epochs.latest_view.epoch() > self.paxos.epoch();
         let voters = self.links.verified();
         if may_be_behind || voters.is_empty() {
             return self.links.known();
         }
-        let needed = if self.has_lost_state() { self.log.last_evicted() } else { self.log.commit_index().next() };
+        let needed = if self.paxos.has_lost_state() {
+            self.paxos.log().last_evicted()
+        } else {
+            self.paxos.log().commit_index().next()
+        };
         let has_needed = |id: &NodeId| self.links.status(*id).is_some_and(|(status, _)| status.commit_index >= needed);
         voters.union(self.links.learner_ids().iter().filter(has_needed).collect())
     }
@@ -196,36 +178,34 @@ impl Replica {
         if matches!(self.role, Role::Leader(_)) {
             self.send_heartbeat(turn);
         }
-        self.epochs.recording_end = Some(self.log.commit_index());
-        self.record_commit_index(turn);
-        self.withheld.push(turn.journal, || Effect::EpochEnded);
+        self.epochs.recording_end = Some(self.paxos.log().commit_index());
+        self.paxos.sync_commit_index(turn.journal);
+        self.withheld.push(turn.journal, AfterSync::new(Effect::EpochEnded));
         true
     }
 
     /// Enters the epoch that governs the next index. Called once the end of the old epoch is durably recorded.
     pub(crate) fn enter_epoch(&mut self, turn: &mut Turn) {
         let recorded_end = self.epochs.recording_end.take().expect("the end was being recorded");
-        let next = self.log.history().epoch_after(self.log.commit_index());
+        let next = self.paxos.log().history().epoch_after(self.paxos.log().commit_index());
         if next.first > recorded_end.next() {
             // A further epoch has ended during the write. The end of that epoch must be recorded before entering.
             return;
         }
-        let EpochConfiguration { epoch, first, configuration, disks, .. } = next.clone();
         let had_vote = self.links.votes() || self.epochs.is_removed;
-        self.links.enter(configuration.quorums().members(), &disks);
+        self.links.enter(next.configuration.quorums().members(), &next.disks);
         let is_removed = had_vote && !self.links.votes();
         (self.epochs.is_removed, self.epochs.leaves_at) = (is_removed, None);
-        let initial_view = View::first_of(epoch);
+        let initial_view = View::first_of(next.epoch);
         // The last leader of the old epoch campaigns at once. If another member has already campaigned in the new
         // epoch, this member was not that last leader, even if it still believes that it leads.
         let campaigns =
             matches!(self.role, Role::Leader(_)) && self.links.votes() && self.epochs.latest_view <= initial_view;
         let view = if campaigns { View { round: initial_view.round + 1, node: self.me } } else { initial_view };
-        turn.journal.enter(view, EnteredEpoch { first, draft: configuration.draft().clone(), disks, is_removed });
-        self.configuration = configuration;
-        (self.epochs.first, self.epochs.is_entering) = (first, true);
+        self.paxos.enter(turn, view, is_removed);
+        self.epochs.is_entering = true;
         self.grants = Grants::none();
-        self.withheld.push(turn.journal, || Effect::EpochEntered);
+        self.withheld.push(turn.journal, AfterSync::new(Effect::EpochEntered));
         if let Role::Leader(leader) = &self.role
             && campaigns
         {
@@ -234,7 +214,8 @@ impl Replica {
             // Waiting requests stay queued; their clients are not refused.
             self.campaign(turn, view);
         } else {
-            self.promise_view(turn, view);
+            self.paxos.promise(turn, view);
+            self.view_changed(turn);
             self.become_follower(turn, StepDown::HigherView);
         }
     }
@@ -243,7 +224,7 @@ impl Replica {
     /// sent requests under the same member id and incarnation, and a late answer must not be mistaken for an answer to
     /// this disk.
     pub(crate) fn rebase_request_numbers(&mut self) {
-        let first = u64::from(self.epoch().0) << REQUEST_NUMBER_BITS;
+        let first = u64::from(self.paxos.epoch().0) << REQUEST_NUMBER_BITS;
         self.commits.raise_counter_to(first);
         self.quorum_reads.raise_counter_to(first);
         self.index_requests.raise_counter_to(first);
@@ -254,7 +235,7 @@ impl Replica {
     pub(crate) fn epoch_entered(&mut self, turn: &mut Turn) {
         self.epochs.is_entering = false;
         self.rebase_request_numbers();
-        let (epoch, first) = (self.epoch(), self.epochs.first);
+        let (epoch, first) = (self.paxos.epoch(), self.paxos.epoch_start());
         turn.note(Note::Entered { epoch, first });
         if !self.links.votes() {
             // No peer answers the quorum reads of a learner. Clients are referred to the leader.
@@ -277,7 +258,7 @@ impl Replica {
         // Committed entries are valid in every epoch.
         let latest = || message.latest_view();
         !matches!(message, PeerMessage::Entries { .. })
-            && (latest().epoch() > self.epoch() || self.epochs.is_entering && latest() > View::ZERO)
+            && (latest().epoch() > self.paxos.epoch() || self.epochs.is_entering && latest() > View::ZERO)
     }
 
     /// Whether a message may be processed: either both ends of the link vote in this epoch, or the message is one that
@@ -311,13 +292,14 @@ impl Replica {
 
     /// Fetches the rest of this epoch from `peer`, if a later epoch is known to exist.
     pub(crate) fn catch_up(&mut self, turn: &mut Turn, peer: NodeId) {
-        if self.epochs.latest_view.epoch() <= self.epoch() || self.epoch_is_over() || self.has_lost_state() {
+        if self.epochs.latest_view.epoch() <= self.paxos.epoch() || self.epoch_is_over() || self.paxos.has_lost_state()
+        {
             return;
         }
         // If the change is not committed here yet, it lies above the commit index. So the epoch ends at least one
         // window above the commit index.
-        let earliest_boundary = self.log.commit_index().plus(self.configuration.window());
-        self.commits.note_commit_index(self.epoch_boundary().unwrap_or(earliest_boundary));
+        let earliest_boundary = self.paxos.log().commit_index().plus(self.paxos.configuration().window());
+        self.paxos.note_commit_index(self.paxos.epoch_boundary().unwrap_or(earliest_boundary));
         self.fetch_if_missing(turn, peer);
     }
 
@@ -325,7 +307,7 @@ impl Replica {
     /// the leader's messages.
     fn observe_without_vote(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         let view = message.latest_view();
-        if self.links.votes() && view > View::ZERO && view.epoch() == self.epoch() {
+        if self.links.votes() && view > View::ZERO && view.epoch() == self.paxos.epoch() {
             // Only a disk with a vote sends a message with a view of this epoch, so this replica is wrong about which
             // disk is at the other end of the link.
             self.links.unverify(from);
@@ -337,14 +319,14 @@ impl Replica {
                 *commit_index
             }
             PeerMessage::Chosen { index, .. } if self.links.is_verified(from) && !self.links.votes() => {
-                self.commits.note_chosen(*index);
+                self.paxos.note_chosen(*index);
                 return self.fetch_if_missing(turn, from);
             }
             _ => return turn.ignore(Ignored::Unverified),
         };
         self.election.restart(turn);
         self.follow_as_learner(turn, view);
-        self.commits.note_commit_index(commit_index);
+        self.paxos.note_commit_index(commit_index);
         self.fetch_if_missing(turn, from);
     }
 }

@@ -45,6 +45,7 @@ use crate::{
     limits::Limit,
     message::{ClientResponse, PeerMessage, Refusal, RequestKey},
     options::Delegate,
+    paxos::AfterSync,
     time::{Span, Time},
 };
 use alloc::{boxed::Box, collections::VecDeque, vec::Vec};
@@ -199,19 +200,19 @@ impl Replica {
     }
 
     /// The index that a read arriving now must see.
-    pub(crate) fn read_index(&self, leader: &Leader) -> Index {
+    pub(crate) fn read_index(&self) -> Index {
         match self.options.delegate {
-            Delegate::None => self.log.commit_index(),
-            Delegate::Rotate(_) | Delegate::Forwarder => leader.window.last(),
+            Delegate::None => self.paxos.log().commit_index(),
+            Delegate::Rotate(_) | Delegate::Forwarder => self.paxos.next_index().minus(1),
         }
     }
 
     /// Whether the leader should start a heartbeat now, to confirm waiting reads.
     pub(crate) fn wants_confirm(&self) -> bool {
         // Reads that arrive during a heartbeat share the next one.
-        let is_window_open = matches!(&self.role, Role::Leader(leader) if leader.is_window_open);
+        let has_recovered = self.paxos.has_recovered();
         let has_waiting_reads = !self.reads.unsent.is_empty() && self.reads.sent.is_empty();
-        is_window_open && (has_waiting_reads || self.index_requests.wants_heartbeat()) && self.may_vote()
+        has_recovered && (has_waiting_reads || self.index_requests.wants_heartbeat()) && self.may_vote()
     }
 
     pub(crate) fn confirm_reads(&mut self, turn: &mut Turn) {
@@ -222,34 +223,25 @@ impl Replica {
 
     // ---- Heartbeats.
 
-    /// The commit index that this leader may advertise. It is zero until the entries that the leader has recovered in
-    /// phase 1 are committed and applied.
-    pub(crate) fn advertised_commit_index(&self) -> Index {
-        match &self.role {
-            Role::Leader(leader) if leader.is_window_open => self.log.commit_index(),
-            _ => Index::ZERO,
-        }
-    }
-
     /// Sends the regular heartbeat. A leader with a stalled disk, or without a phase 2 quorum of followers, steps down
     /// instead. Heartbeats that are started for reads do not postpone the regular heartbeat. Otherwise a steady
     /// stream of reads would prevent these checks.
     pub(crate) fn heartbeat_due(&mut self, turn: &mut Turn) {
         let is_stalled = self.is_disk_stalled(turn);
-        if is_stalled && self.withheld.holds_acceptance(self.log.commit_index()) || self.is_disk_lagging(turn) {
+        if is_stalled && self.withheld.holds_acceptance(self.paxos.log().commit_index()) || self.is_disk_lagging(turn) {
             return self.become_follower(turn, StepDown::DiskStalled);
         }
         let is_alone = self.others().is_empty();
         let Role::Leader(leader) = &mut self.role else { return };
-        self.timers[Timer::Heartbeat] = turn.now + self.options.heartbeat_for(&self.configuration);
-        leader.sample(self.log.commit_index(), turn.now, self.election.vote_timeout());
+        self.timers[Timer::Heartbeat] = turn.now + self.options.heartbeat_for(self.paxos.configuration());
+        leader.sample(self.paxos.log().commit_index(), turn.now, self.election.vote_timeout());
         leader.is_disk_stalled = is_stalled;
-        let is_idle = leader.is_window_open && leader.window.last() <= self.log.commit_index();
+        let is_idle = self.paxos.has_recovered() && self.paxos.next_index().minus(1) <= self.paxos.log().commit_index();
         if is_idle && !is_stalled {
             leader.clock.advance(turn.now);
         }
         if is_idle && is_stalled && !is_alone {
-            leader.fill_until(Some(leader.window.next()));
+            leader.fill_until(Some(self.paxos.next_index()));
         }
         // A learner cannot tell an empty log from one whose commit index it has not learned yet. So it serves no data
         // until it has applied an entry.
@@ -263,11 +255,10 @@ impl Replica {
 
     /// Starts a heartbeat, which also confirms every read that has arrived by now.
     pub(crate) fn send_heartbeat(&mut self, turn: &mut Turn) {
-        let commit_index = self.advertised_commit_index();
+        let commit_index = self.paxos.advertised_commit_index();
         let others = self.others();
-        let leader = self.role.leader();
-        let index = self.read_index(leader);
-        let confirms_reads = leader.is_window_open && self.may_vote();
+        let index = self.read_index();
+        let confirms_reads = self.paxos.has_recovered() && self.may_vote();
         let leader = self.role.leader_mut();
         leader.last_heartbeat += 1;
         let (view, number) = (leader.view, leader.last_heartbeat);
@@ -288,14 +279,14 @@ impl Replica {
         }
         turn.send(
             others.union(self.links.learner_ids()),
-            PeerMessage::Heartbeat { view, number, commit_index, prefix: self.log.prefix() },
+            PeerMessage::Heartbeat { view, number, commit_index, prefix: self.paxos.log().prefix() },
         );
         self.confirm_acknowledged(turn);
     }
 
     /// Completes the heartbeats that a phase 2 quorum has acknowledged, and confirms their reads.
     fn confirm_acknowledged(&mut self, turn: &mut Turn) {
-        let quorums = self.configuration.quorums();
+        let quorums = self.paxos.configuration().quorums();
         let Role::Leader(leader) = &mut self.role else { return };
         let Leader { lease, acks, clock, .. } = &mut **leader;
         let by_quorum = |number| {
@@ -312,7 +303,7 @@ impl Replica {
             }
             self.reads.confirmed.push_back((index, reads));
         }
-        self.index_requests.confirm(turn, clock.read(turn.now), self.log.prefix(), by_quorum);
+        self.index_requests.confirm(turn, clock.read(turn.now), self.paxos.log().prefix(), by_quorum);
     }
 
     pub(crate) fn heartbeat_received(
@@ -326,8 +317,8 @@ impl Replica {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
-        if view < self.promised {
-            let promised = self.promised;
+        if view < self.paxos.promised() {
+            let promised = self.paxos.promised();
             return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
         }
         if self.ignores_leader(view, turn.now) {
@@ -339,14 +330,14 @@ impl Replica {
         }
         self.grants.grant(from, turn.now);
         self.learn_commit_index(turn, view, commit_index);
-        let incomplete_until = if self.lacks_state() { Some(Index::ZERO) } else { self.incomplete_until() };
+        let incomplete_until = if self.lacks_state() { Some(Index::ZERO) } else { self.paxos.incomplete_until() };
         let checkpoint = self.checkpoint().map(Box::new);
         let message =
-            PeerMessage::HeartbeatAck { view, number, incomplete_until, checkpoint, prefix: self.log.prefix() };
-        if turn.journal.covers(self.promise_ticket) {
+            PeerMessage::HeartbeatAck { view, number, incomplete_until, checkpoint, prefix: self.paxos.log().prefix() };
+        if self.paxos.is_promise_durable(turn.journal) {
             turn.send(NodeSet::only(from), message);
         } else if !self.is_withheld_queue_full(turn) {
-            self.withheld.push(turn.journal, || Effect::Send { to: from, message: Box::new(message) });
+            self.withheld.push(turn.journal, AfterSync::new(Effect::Send { to: from, message: Box::new(message) }));
         }
     }
 
@@ -359,8 +350,8 @@ impl Replica {
         incomplete_until: Option<Index>,
         checkpoint: Option<(Index, u64)>,
     ) {
-        let commit_index = self.log.commit_index();
-        let window_end = commit_index.plus(self.configuration.window());
+        let commit_index = self.paxos.log().commit_index();
+        let window_end = commit_index.plus(self.paxos.configuration().window());
         let Role::Leader(leader) = &mut self.role else {
             return turn.ignore(Ignored::OldView);
         };
@@ -389,7 +380,7 @@ impl Replica {
     pub(crate) fn is_acknowledged(&self, leader: &Leader, now: Time) -> bool {
         let recent = leader.acks.iter().filter(|(_, ack)| now.since(ack.heard_at) < self.election.answer_timeout());
         let acked: NodeSet = recent.map(|(node, _)| *node).collect();
-        self.configuration.quorums().has_phase2_quorum(acked.with(self.me))
+        self.paxos.configuration().quorums().has_phase2_quorum(acked.with(self.me))
     }
 
     /// Called when the disk stops or resumes accepting writes, so that a leader reacts at once.

@@ -84,28 +84,28 @@ impl Replica {
 
     /// Asks all members for their highest index, in one request for all reads that have arrived.
     pub(crate) fn begin_quorum_reads(&mut self, turn: &mut Turn) {
-        let answered = if self.is_incomplete() { NodeSet::EMPTY } else { NodeSet::only(self.me) };
+        let answered = if self.paxos.is_incomplete() { NodeSet::EMPTY } else { NodeSet::only(self.me) };
         let number = self.quorum_reads.ask(Answers { answered, high: self.high_index() }, turn.now);
         turn.send(
             self.others(),
-            PeerMessage::HighWaterAsk { nonce: (self.incarnation, number), prefix: self.log.prefix() },
+            PeerMessage::HighWaterAsk { nonce: (self.incarnation, number), prefix: self.paxos.log().prefix() },
         );
         self.conclude_quorum_reads(turn);
     }
 
     /// The highest index that this replica has accepted or knows to be chosen.
     fn high_index(&self) -> Index {
-        self.log.last().max(self.commits.known_commit_index(&self.log))
+        self.paxos.log().last().max(self.paxos.known_commit_index())
     }
 
     pub(crate) fn high_water_requested(&mut self, turn: &mut Turn, from: NodeId, nonce: (Incarnation, u64)) {
-        if self.is_incomplete() {
+        if self.paxos.is_incomplete() {
             return turn.ignore(Ignored::Incomplete);
         }
-        let (high, commit_index, view) = (self.high_index(), self.commits.known_commit_index(&self.log), self.promised);
+        let (high, commit_index, view) = (self.high_index(), self.paxos.known_commit_index(), self.paxos.promised());
         turn.send(
             NodeSet::only(from),
-            PeerMessage::HighWater { nonce, high, commit_index, view, prefix: self.log.prefix() },
+            PeerMessage::HighWater { nonce, high, commit_index, view, prefix: self.paxos.log().prefix() },
         );
     }
 
@@ -116,7 +116,7 @@ impl Replica {
         nonce: (Incarnation, u64),
         reply: HighWaterReply,
     ) {
-        let (incarnation, epoch) = (self.incarnation, self.epoch());
+        let (incarnation, epoch) = (self.incarnation, self.paxos.epoch());
         let Some(in_flight) = self
             .quorum_reads
             .in_flight_mut()
@@ -131,7 +131,7 @@ impl Replica {
         // A leader must learn about commits of other views only through the `commit` module, because those commits may
         // be at indexes where the leader has proposals of its own.
         if !matches!(self.role, Role::Leader(_)) {
-            self.commits.note_chosen(reply.commit_index);
+            self.paxos.note_chosen(reply.commit_index);
             self.fetch_if_missing(turn, from);
         }
         self.conclude_quorum_reads(turn);
@@ -139,8 +139,8 @@ impl Replica {
 
     fn conclude_quorum_reads(&mut self, turn: &mut Turn) {
         let Some(&InFlight { request: Answers { answered, high }, .. }) = self.quorum_reads.in_flight() else { return };
-        if self.configuration.quorums().has_phase1_quorum(answered) {
-            turn.note(Note::QuorumReadConfirmed { high, commit_index: self.log.commit_index() });
+        if self.paxos.configuration().quorums().has_phase1_quorum(answered) {
+            turn.note(Note::QuorumReadConfirmed { high, commit_index: self.paxos.log().commit_index() });
             self.quorum_reads.answer(high);
         }
     }
@@ -152,7 +152,7 @@ impl Replica {
             let silent = self.others().difference(request.answered);
             turn.send(
                 silent,
-                PeerMessage::HighWaterAsk { nonce: (self.incarnation, *number), prefix: self.log.prefix() },
+                PeerMessage::HighWaterAsk { nonce: (self.incarnation, *number), prefix: self.paxos.log().prefix() },
             );
         }
     }

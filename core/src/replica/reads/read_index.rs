@@ -188,8 +188,12 @@ impl Replica {
 
     /// A learner acknowledges nothing, because it may have the member id of a voter.
     fn read_index_request(&self, number: u64) -> PeerMessage {
-        let promised = if self.links.votes() { self.promised } else { View::ZERO };
-        PeerMessage::ReadIndexAsk { nonce: (self.sender_incarnation(), number), promised, prefix: self.log.prefix() }
+        let promised = if self.links.votes() { self.paxos.promised() } else { View::ZERO };
+        PeerMessage::ReadIndexAsk {
+            nonce: (self.sender_incarnation(), number),
+            promised,
+            prefix: self.paxos.log().prefix(),
+        }
     }
 
     pub(crate) fn read_index_received(
@@ -262,15 +266,15 @@ impl Replica {
         }
         let leader = self.role.leader();
         let is_quorum = self.links.is_verified(from)
-            && self.configuration.quorums().has_phase2_quorum(NodeSet::only(from).with(self.me));
-        let confirmed = match is_quorum && promised == leader.view && leader.is_window_open && self.may_vote() {
-            true => Some(self.read_index(leader)),
+            && self.paxos.configuration().quorums().has_phase2_quorum(NodeSet::only(from).with(self.me));
+        let confirmed = match is_quorum && promised == leader.view && self.paxos.has_recovered() && self.may_vote() {
+            true => Some(self.read_index()),
             false => self.lease_read_index(turn).inspect(|&index| turn.note(Note::LeaseRead { index })),
         };
         match confirmed {
             Some(index) => {
                 self.index_requests.follower_requests.remove(&from);
-                answer(turn, from, nonce, index, leader.clock.read(turn.now), self.log.prefix());
+                answer(turn, from, nonce, index, leader.clock.read(turn.now), self.paxos.log().prefix());
             }
             None => {
                 _ = self.index_requests.follower_requests.insert(from, FollowerRequest { nonce, confirmation: None })

@@ -22,19 +22,19 @@
 //! commit index that it lacks an entry, and fetches that entry.
 
 use super::{
-    Accept, is_late,
     latency::{PeerLatency, SUSPECTED},
-    proposals::{ResentCopies, Window},
+    proposals::Flight,
 };
 use crate::{
     batch::Batch,
     configuration::WINDOW_MAX,
-    ids::{Digest, Index, NodeId, NodeSet, View},
+    ids::{Index, NodeId, NodeSet, View},
     interface::{Ignored, Learned, Note},
     message::PeerMessage,
     options::{Delegate, Participant},
+    paxos::Proposal,
     quorum::MEMBERS_MAX,
-    replica::{Replica, Role, catch_up::ring_step, leader::Leader, retry_interval, timers::Timer, turn::Turn},
+    replica::{Replica, Role, catch_up::ring_step, leader::Leader, timers::Timer, turn::Turn},
     time::Time,
 };
 use alloc::collections::BTreeMap;
@@ -44,7 +44,7 @@ use alloc::collections::BTreeMap;
 const UNHEALTHY_HEARTBEATS: u64 = 4;
 
 /// The content of a `Delegate` message.
-pub(crate) struct Proposal {
+pub(crate) struct Delegated {
     pub(crate) view: View,
     pub(crate) index: Index,
     pub(crate) batch: Batch,
@@ -62,18 +62,9 @@ pub(crate) struct Delegations {
 
 #[derive(Clone, Debug)]
 struct Delegation {
-    digest: Digest,
+    flight: Flight,
     /// The leader's commit index when it sent the proposal.
     commit_index: Index,
-    /// Members whose acceptance is durable.
-    accepted: NodeSet,
-    /// The members asked first; `None` if all were asked.
-    targets: Option<NodeSet>,
-    /// When the proposal was last sent.
-    sent: Time,
-    /// Number of retransmissions so far.
-    resent: u32,
-    copies: ResentCopies,
 }
 
 impl Delegations {
@@ -105,6 +96,21 @@ impl Replica {
             }
         };
         next.unwrap_or(self.me)
+    }
+
+    /// If the late proposal at `index` is with a delegate, gives it to another one or to the leader, and returns whom.
+    pub(super) fn reassign(&mut self, turn: &mut Turn, index: Index, batch: &Batch) -> Option<NodeId> {
+        let leader = self.role.leader_mut();
+        let flight = leader.proposals.get_mut(index).filter(|flight| flight.coordinator != self.me)?;
+        let (late, tried) = (flight.coordinator, flight.late_delegates.with(flight.coordinator));
+        leader.latency.late_after(turn.now.since(flight.sent));
+        leader.latency.suspect(late, turn.now, &self.options);
+        (flight.late_delegates, flight.sent) = (tried, turn.now);
+        // Another delegate would need another copy of a large batch, and the first delegate may only be slow.
+        let next = if batch.is_large() { self.me } else { self.replacement_coordinator(turn.now, tried) };
+        turn.note(Note::Reassigned { index, from: late, to: next });
+        self.role.leader_mut().proposals.get_mut(index)?.coordinator = next;
+        Some(next)
     }
 
     /// The replica that takes over a proposal. The delegates in `tried` have failed to finish it. The leader itself is
@@ -172,17 +178,10 @@ impl Replica {
     pub(crate) fn retry_late(&mut self, turn: &mut Turn) {
         self.retry_proposals(turn);
         self.retry_delegations(turn);
-        let me = self.me;
-        let delegations = self.delegations.running.values();
-        let delegations = delegations.filter(|delegation| delegation.resent == 0 && delegation.targets.is_some());
-        let delegation_send_times = delegations.map(|delegation| delegation.sent);
-        let proposed = match &self.role {
-            Role::Leader(leader) => Some(&leader.window),
-            _ => None,
-        };
-        let proposed = proposed.into_iter().flat_map(Window::unchosen).map(|(_, slot)| slot);
-        let proposed = proposed.filter(|slot| slot.resent == 0 && (slot.targets.is_some() || slot.coordinator != me));
-        let send_times = delegation_send_times.chain(proposed.map(|slot| slot.sent));
+        let proposed = if let Role::Leader(leader) = &self.role { Some(leader.proposals.unchosen()) } else { None };
+        let flights =
+            self.delegations.running.values().map(|running| &running.flight).chain(proposed.into_iter().flatten());
+        let send_times = flights.filter(|flight| flight.can_widen(self.me)).map(|flight| flight.sent);
         // This timer covers only deadlines in the future. If a proposal's deadline has already passed, the regular
         // retry timer retransmits the proposal.
         let retry_timeout = self.latency().retry_timeout(&self.options);
@@ -198,7 +197,7 @@ impl Replica {
     pub(crate) fn initial_acceptors(&self, now: Time, holders: NodeSet) -> Option<NodeSet> {
         // While the configuration changes, all members are asked, so that they enter the next epoch together.
         let is_thrifty =
-            self.options.thrifty && self.epoch_boundary().is_none() && !self.is_overloaded_by_forwards(now);
+            self.options.thrifty && self.paxos.epoch_boundary().is_none() && !self.is_overloaded_by_forwards(now);
         is_thrifty.then(|| self.sufficient_acceptors(now, holders))
     }
 
@@ -211,7 +210,7 @@ impl Replica {
     /// The fastest members that form a phase 2 quorum together with `holders`. If too few members are healthy, the
     /// result is all other members except `holders`.
     fn sufficient_acceptors(&self, now: Time, holders: NodeSet) -> NodeSet {
-        let quorums = self.configuration.quorums();
+        let quorums = self.paxos.configuration().quorums();
         let mut quorum = holders;
         for (_, node) in self.peers_by_latency(now) {
             if quorums.has_phase2_quorum(quorum) {
@@ -234,26 +233,27 @@ impl Replica {
 
     // ---- The delegate.
 
-    pub(crate) fn delegation_received(&mut self, turn: &mut Turn, from: NodeId, proposal: Proposal) {
-        let Proposal { view, index, batch, commit_index } = proposal;
+    pub(crate) fn delegation_received(&mut self, turn: &mut Turn, from: NodeId, delegated: Delegated) {
+        let Delegated { view, index, batch, commit_index } = delegated;
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
         if !self.admit_proposal(turn, from, view, index, commit_index) {
             return;
         }
-        let (me, digest, running) = (self.me, batch.digest(), &self.delegations.running);
+        let (me, proposal, running) =
+            (self.me, Proposal { view, index, digest: batch.digest() }, &self.delegations.running);
         if running.len() as u64 >= WINDOW_MAX && !running.contains_key(&index) {
             return turn.ignore(Ignored::OutOfRange);
         }
         // If the leader has sent this proposal before, some acceptances may have been counted already.
-        let earlier_run = running.get(&index).filter(|earlier_run| earlier_run.digest == digest);
-        let accepted = earlier_run.map_or(NodeSet::EMPTY, |earlier_run| earlier_run.accepted);
-        let holders = accepted.with(me).with(from);
+        let earlier =
+            running.get(&index).map(|running| &running.flight.tally).filter(|tally| tally.proposal() == proposal);
+        let tally = earlier.cloned().unwrap_or_else(|| self.paxos.delegate(proposal));
+        let holders = tally.accepted().with(me).with(from);
         let targets = self.initial_acceptors(turn.now, holders);
-        let running = &mut self.delegations.running;
-        let (sent, copies) = (turn.now, ResentCopies::default());
-        running.insert(index, Delegation { digest, commit_index, accepted, targets, sent, resent: 0, copies });
+        let flight = Flight::new(tally, turn.now, me, targets);
+        self.delegations.running.insert(index, Delegation { flight, commit_index });
         if targets.is_some() {
             self.arm_overdue_timer(turn.now);
         }
@@ -263,47 +263,32 @@ impl Replica {
         self.learn_commit_index(turn, view, commit_index);
     }
 
-    /// Counts an acceptance of a proposal that this replica runs as a delegate for the leader of `view`.
-    pub(crate) fn delegated_accepted(
-        &mut self,
-        turn: &mut Turn,
-        from: NodeId,
-        view: View,
-        index: Index,
-        digest: Digest,
-    ) {
-        if view != self.promised {
+    /// Counts an acceptance of a proposal that this replica runs as a delegate.
+    pub(crate) fn delegated_accepted(&mut self, turn: &mut Turn, from: NodeId, proposal: Proposal) {
+        let Proposal { view, index, digest } = proposal;
+        if view != self.paxos.promised() {
             return turn.ignore(Ignored::OldView);
         }
-        let running = self.delegations.running.get_mut(&index).filter(|running| running.digest == digest);
-        let Some(running) = running else { return turn.ignore(Ignored::NotProposed) };
-        if !running.accepted.insert(from) {
-            return turn.ignore(Ignored::Duplicate);
-        }
-        if !self.configuration.quorums().has_phase2_quorum(running.accepted) {
+        let flight = self.delegations.running.get_mut(&index).map(|running| &mut running.flight);
+        let Some(flight) = flight.filter(|flight| flight.tally.proposal().digest == digest) else {
+            return turn.ignore(Ignored::NotProposed);
+        };
+        if self.paxos.count(turn, &mut flight.tally, from, proposal).inspect_err(|why| turn.ignore(*why)) != Ok(true) {
             return;
         }
-        if running.resent == 0 {
-            let took = turn.now.since(running.sent);
-            self.delegations.latency.chosen_within(took);
-        }
+        flight.measure(turn.now, &mut self.delegations.latency);
         self.delegations.running.remove(&index);
-        turn.note(Note::Chosen { view, index, digest });
         let recipients = if self.options.explicit_commit { self.others() } else { NodeSet::only(view.node) };
         turn.send(recipients.without(self.me), PeerMessage::Chosen { view, index, digest });
-        let entry = self.log.at(index);
-        let is_chosen = |(accepted_in, batch): &(View, Batch)| *accepted_in == view && batch.digest() == digest;
-        if entry.accepted.as_ref().is_some_and(is_chosen) && entry.unknown.is_none() {
-            self.commit(turn, index, Learned::Counted);
-        }
+        self.commit_chosen(turn, proposal, Learned::Counted);
     }
 
     /// Sends the batch to `from`, which has answered `Missing` to a proposal that this replica runs as a delegate.
     pub(crate) fn delegated_missing(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, attempt: u32) {
-        let running = self.delegations.running.get_mut(&index).filter(|_| view == self.promised);
+        let running = self.delegations.running.get_mut(&index).filter(|_| view == self.paxos.promised());
         let Some(running) = running else { return turn.ignore(Ignored::NotProposed) };
-        match self.log.find(index, running.digest) {
-            Some(batch) if running.copies.grant(from, attempt, running.resent) => {
+        match self.paxos.log().find(index, running.flight.tally.proposal().digest) {
+            Some(batch) if running.flight.grant_copy(from, attempt) => {
                 let (batch, commit_index, coordinator) = (batch.clone(), running.commit_index, self.me);
                 turn.send(NodeSet::only(from), PeerMessage::Accept { view, index, batch, commit_index, coordinator });
             }
@@ -313,34 +298,20 @@ impl Replica {
 
     /// Retransmits each late proposal to every member that has not accepted it.
     pub(crate) fn retry_delegations(&mut self, turn: &mut Turn) {
-        let (view, me, others) = (self.promised, self.me, self.others());
-        let known_commit_index = self.commits.commit_index_of(view).max(self.log.commit_index());
-        let Self { delegations: Delegations { running, latency }, log, options, .. } = self;
         // Drop finished proposals. The leader already knows every batch up to its own commit index. If a batch is
         // committed here, the leader can learn that without this delegate's help.
-        running.retain(|index, running| {
-            let acceptance = log.at(*index).accepted.as_ref();
-            *index > known_commit_index && acceptance.is_some_and(|(_, batch)| batch.digest() == running.digest)
+        let finished = self.paxos.commit_index_of(self.paxos.promised()).max(self.paxos.log().commit_index());
+        self.delegations.running.retain(|index, running| {
+            *index > finished && self.paxos.log().find(*index, running.flight.tally.proposal().digest).is_some()
         });
-        let (retry_timeout, interval) = (latency.retry_timeout(options), retry_interval(options));
-        let (now, running) = (turn.now, running.iter_mut());
-        let late = running.filter(|(_, running)| {
-            let retry_timeout = if running.targets.is_some() { retry_timeout } else { interval };
-            is_late(now, running.sent, running.resent, retry_timeout, options)
-        });
-        for (&index, running) in late.take(options.limits.resend_proposals) {
-            if let Some(targets) = running.targets.filter(|_| running.resent == 0) {
-                turn.note(Note::Widened { index });
-                latency.late_after(now.since(running.sent));
-                for late_member in targets.difference(running.accepted).iter() {
-                    latency.suspect(late_member, now, options);
-                }
-            }
-            (running.sent, running.resent) = (turn.now, running.resent + 1);
-            turn.note(Note::Retransmitted { index });
-            let (batch, commit_index) = (log.accepted_batch(index).clone(), running.commit_index);
-            let accept = Accept { view, index, batch, commit_index, coordinator: me };
-            turn.send(others.difference(running.accepted), accept.retransmission(running.resent));
+        let (now, retry_timeout) = (turn.now, self.delegations.latency.retry_timeout(&self.options));
+        let late = self
+            .delegations
+            .running
+            .values_mut()
+            .filter(|running| running.flight.is_late(now, self.me, retry_timeout, &self.options));
+        for Delegation { flight, commit_index } in late.take(self.options.limits.resend_proposals) {
+            flight.retransmit(turn, &self.paxos, &self.options, &mut self.delegations.latency, *commit_index);
         }
     }
 }

@@ -23,6 +23,7 @@
 //! The *coordinator* of an index is the member that runs phase 2 for it: the leader or a delegate. This file covers the
 //! case in which the leader is the coordinator. [`delegation`] covers delegates, and how the leader picks one.
 
+mod commit;
 pub(crate) mod delegation;
 pub(crate) mod latency;
 pub(crate) mod proposals;
@@ -30,26 +31,21 @@ pub(crate) mod proposals;
 use super::{
     Replica, Role,
     leader::Leader,
-    retry_interval,
     turn::{Effect, Turn},
 };
 use crate::{
     batch::Batch,
     flow_control::send_window::{Path, SendWindow},
-    ids::{Digest, Index, NodeId, NodeSet, View},
-    interface::{Fault, Ignored, Learned, Note},
-    journal::Record,
+    ids::{Index, NodeId, NodeSet, View},
+    interface::{Fault, Ignored, Learned},
     limits::Limit,
-    log::Diverged,
     message::{AcceptDigest, PeerMessage},
     options::Options,
+    paxos::{AfterSync, Diverged, Proposal},
     time::{Span, Time},
 };
 use alloc::{boxed::Box, vec::Vec};
-
-/// The retry interval doubles up to this many times, but not beyond an election timeout: a follower that hears
-/// heartbeats must not wait longer than that for the entries.
-const BACKOFF_DOUBLINGS_MAX: u32 = 4;
+use proposals::Flight;
 
 /// The batches in flight to one follower.
 #[derive(Clone, Debug)]
@@ -58,14 +54,6 @@ pub(crate) struct Inflights {
     pub(crate) send_window: SendWindow,
     /// When the leader last sent a retransmission to this follower while skipping it.
     retransmitted: Time,
-}
-
-/// Whether it is time to retransmit a message that was last sent at `sent` and has been resent `resent` times. The
-/// first retransmission comes after `retry_timeout`.
-pub(crate) fn is_late(now: Time, sent: Time, resent: u32, retry_timeout: Span, options: &Options) -> bool {
-    let interval = retry_interval(options);
-    let wait = interval.times(1 << resent.min(BACKOFF_DOUBLINGS_MAX)).min(options.election_timeout.max(interval));
-    now.since(sent) >= if resent == 0 { retry_timeout } else { wait }
 }
 
 /// The content of an `Accept` message.
@@ -97,40 +85,19 @@ impl Accept {
 impl Replica {
     // ---- The leader.
 
-    /// Proposes a batch of the recovered range (the indexes whose batches phase 1 has determined) in this leader's own
-    /// view.
-    pub(crate) fn propose_recovered(&mut self, turn: &mut Turn, index: Index, batch: Batch) {
-        let leader = self.role.leader();
-        assert!(
-            index == leader.window.next() && index <= leader.recovered_until,
-            "the recovered range is proposed in index order"
-        );
-        self.propose(turn, batch, true, None);
-    }
-
-    /// Adds an already committed batch of the recovered range to the window. Such a batch needs no vote.
-    pub(crate) fn keep_recovered(&mut self, now: Time, batch: &Batch) {
-        let leader = self.role.leader_mut();
-        let index = leader.window.next();
-        leader.window.push(batch.digest(), now, self.me, None);
-        leader.window.choose(index);
-    }
-
     /// Proposes `batch` at the next index: stores it here, and sends it to the acceptors or to a delegate. `origin` is
     /// the follower that forwarded the batch's commands.
-    pub(crate) fn propose(&mut self, turn: &mut Turn, batch: Batch, recovered: bool, origin: Option<NodeId>) {
-        let commit_index = self.advertised_commit_index();
+    pub(crate) fn propose(&mut self, turn: &mut Turn, batch: Batch, origin: Option<NodeId>) {
+        let recovered = self.paxos.next_recovered().is_some();
+        let commit_index = self.paxos.advertised_commit_index();
         let coordinator = if recovered { self.me } else { self.next_coordinator(turn.now, origin) };
-        let leader = self.role.leader();
-        let (view, index) = (leader.view, leader.window.next());
-        let digest = batch.digest();
         let is_coordinator = coordinator == self.me;
         let targets = if is_coordinator { self.initial_acceptors(turn.now, NodeSet::only(self.me)) } else { None };
         // If the origin had to fetch the batch, it might get a snapshot instead, and could not answer its client.
         let targets = targets.map(|targets| targets.union(self.others().intersection(origin.into_iter().collect())));
-        let leader = self.role.leader_mut();
-        leader.window.push(digest, turn.now, coordinator, targets);
-        turn.note(Note::Proposed { view, index, digest, recovered });
+        let tally = self.paxos.propose(turn, batch.digest());
+        let Proposal { view, index, .. } = tally.proposal();
+        self.role.leader_mut().proposals.push(Flight::new(tally, turn.now, coordinator, targets));
         if is_coordinator {
             let acceptors = targets.unwrap_or(self.others());
             let (with_batch, with_digest) = match recovered {
@@ -164,7 +131,7 @@ impl Replica {
         let Options { heartbeat, election_timeout: timeout, link_bytes, .. } = self.options;
         // A follower that has merely missed the sync which the quorum caught is not behind.
         let lag_min = self.requests.backlog.send_window().base().times(3);
-        let (commit_index, Leader { inflights, acks, .. }) = (self.log.commit_index(), self.role.leader_mut());
+        let (commit_index, Leader { inflights, acks, .. }) = (self.paxos.log().commit_index(), self.role.leader_mut());
         let (mut with_batch, mut with_digest) = (NodeSet::EMPTY, NodeSet::EMPTY);
         for peer in acceptors.iter() {
             let Inflights { send_window, retransmitted } = inflights.entry(peer).or_insert_with(|| Inflights {
@@ -191,53 +158,43 @@ impl Replica {
 
     /// Handles the answer of a member that lacks the batch of a proposal.
     pub(crate) fn missing_received(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, attempt: u32) {
-        let commit_index = self.advertised_commit_index();
+        let commit_index = self.paxos.advertised_commit_index();
         let leader = match &mut self.role {
             Role::Leader(leader) if leader.view == view => leader,
             _ => return self.delegated_missing(turn, from, view, index, attempt),
         };
         leader.acknowledge(turn.now, from, index);
-        let slot = leader.window.get_mut(index).filter(|slot| !slot.chosen && !slot.accepted.contains(from));
-        if !slot.is_some_and(|slot| slot.copies.grant(from, attempt, slot.resent)) {
+        let needs_vote = |flight: &&mut Flight| !flight.tally.is_chosen() && !flight.tally.accepted().contains(from);
+        if !leader.proposals.get_mut(index).filter(needs_vote).is_some_and(|flight| flight.grant_copy(from, attempt)) {
             return turn.ignore(Ignored::Duplicate);
         }
-        let accept =
-            Accept { view, index, batch: self.log.accepted_batch(index).clone(), commit_index, coordinator: self.me };
+        let accept = Accept {
+            view,
+            index,
+            batch: self.paxos.log().accepted_batch(index).clone(),
+            commit_index,
+            coordinator: self.me,
+        };
         turn.send(NodeSet::only(from), accept.message());
     }
 
-    pub(crate) fn accepted_received(
-        &mut self,
-        turn: &mut Turn,
-        from: NodeId,
-        view: View,
-        index: Index,
-        digest: Digest,
-    ) {
+    pub(crate) fn accepted_received(&mut self, turn: &mut Turn, from: NodeId, proposal: Proposal) {
         let leader = match &mut self.role {
-            Role::Leader(leader) if leader.view == view => leader,
-            _ => return self.delegated_accepted(turn, from, view, index, digest),
+            Role::Leader(leader) if leader.view == proposal.view => leader,
+            _ => return self.delegated_accepted(turn, from, proposal),
         };
-        leader.acknowledge(turn.now, from, index);
-        let Some(slot) = leader.window.get_mut(index) else {
-            return turn.ignore(Ignored::NotProposed);
-        };
-        let is_new = slot.digest == digest && slot.accepted.insert(from);
-        if !is_new || slot.chosen {
-            return turn.ignore(Ignored::Duplicate);
-        }
-        if !self.configuration.quorums().has_phase2_quorum(slot.accepted) {
+        leader.acknowledge(turn.now, from, proposal.index);
+        let Some(flight) = leader.proposals.get_mut(proposal.index) else { return turn.ignore(Ignored::NotProposed) };
+        if self.paxos.count(turn, &mut flight.tally, from, proposal).inspect_err(|why| turn.ignore(*why)) != Ok(true) {
             return;
         }
-        slot.chosen = true;
-        if self.options.selects_members_by_latency() && slot.is_first_try() {
-            leader.latency.chosen_within(turn.now.since(slot.sent));
+        if self.options.selects_members_by_latency() {
+            flight.measure(turn.now, &mut leader.latency);
         }
-        turn.note(Note::Chosen { view, index, digest });
         if self.options.explicit_commit {
-            leader.unannounced.push((index, digest));
+            leader.unannounced.push((proposal.index, proposal.digest));
         }
-        self.commit(turn, index, Learned::Counted);
+        self.commit_chosen(turn, proposal, Learned::Counted);
     }
 
     pub(crate) fn wants_to_announce(&self) -> bool {
@@ -257,63 +214,34 @@ impl Replica {
     /// Retransmits late proposals. A delegated proposal goes to another delegate; a proposal that the leader runs
     /// itself goes to every member that has not answered.
     pub(crate) fn retry_proposals(&mut self, turn: &mut Turn) {
-        let Role::Leader(leader) = &mut self.role else { return };
-        let (me, options) = (self.me, &self.options);
-        let (retry_timeout, interval) = (leader.latency.retry_timeout(options), retry_interval(options));
-        let late = leader.window.unchosen().filter(|(_, slot)| {
-            let retry_timeout = if slot.targets.is_some() || slot.coordinator != me { retry_timeout } else { interval };
-            is_late(turn.now, slot.sent, slot.resent, retry_timeout, options)
-        });
-        let late: Vec<Index> = late.map(|(index, _)| index).take(options.limits.resend_proposals).collect();
-        turn.at_limit(Limit::ResendProposals, late.len() == options.limits.resend_proposals);
-        for index in late {
-            let leader = self.role.leader();
-            let coordinator = leader.window.at(index).expect("a late batch is in flight").coordinator;
-            if coordinator == self.me { self.resend(turn, index) } else { self.reassign(turn, index, coordinator) }
-        }
-    }
-
-    /// Sends one of the leader's own proposals to every member that has not accepted it.
-    fn resend(&mut self, turn: &mut Turn, index: Index) {
-        let (me, others, commit_index) = (self.me, self.others(), self.advertised_commit_index());
-        let batch = self.log.accepted_batch(index).clone();
-        let leader = self.role.leader_mut();
-        let slot = leader.window.get_mut(index).expect("a late batch is in flight");
-        assert!(batch.digest() == slot.digest, "a leader's own proposal stays in its log while it leads");
-        if let Some(targets) = slot.targets.filter(|_| slot.resent == 0) {
-            turn.note(Note::Widened { index });
-            leader.latency.late_after(turn.now.since(slot.sent));
-            for late in targets.difference(slot.accepted).iter() {
-                leader.latency.suspect(late, turn.now, &self.options);
+        let Role::Leader(leader) = &self.role else { return };
+        let (retry_timeout, count_max) =
+            (leader.latency.retry_timeout(&self.options), self.options.limits.resend_proposals);
+        let late = leader
+            .proposals
+            .unchosen()
+            .filter(|flight| flight.is_late(turn.now, self.me, retry_timeout, &self.options));
+        let late: Vec<Proposal> = late.map(|flight| flight.tally.proposal()).take(count_max).collect();
+        turn.at_limit(Limit::ResendProposals, late.len() == count_max);
+        for Proposal { view, index, .. } in late {
+            let (batch, commit_index) =
+                (self.paxos.log().accepted_batch(index).clone(), self.paxos.advertised_commit_index());
+            let reassigned = self.reassign(turn, index, &batch);
+            if let Some(delegate) = reassigned.filter(|next| *next != self.me) {
+                turn.send(
+                    NodeSet::only(delegate),
+                    PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index },
+                );
+            } else {
+                let leader = self.role.leader_mut();
+                let flight = leader.proposals.get_mut(index).expect("a late batch is in flight");
+                flight.retransmit(turn, &self.paxos, &self.options, &mut leader.latency, commit_index);
+            }
+            if let Some(coordinator) = reassigned {
+                // From now on the leader's own acceptance is counted by the new coordinator.
+                self.store(turn, view, index, batch, coordinator);
             }
         }
-        (slot.sent, slot.resent) = (turn.now, slot.resent + 1);
-        turn.note(Note::Retransmitted { index });
-        let accept = Accept { view: leader.view, index, batch, commit_index, coordinator: me };
-        turn.send(others.difference(slot.accepted), accept.retransmission(slot.resent));
-    }
-
-    /// Reassigns a proposal from the delegate `late` to another delegate, or to the leader itself.
-    fn reassign(&mut self, turn: &mut Turn, index: Index, late: NodeId) {
-        let commit_index = self.advertised_commit_index();
-        let batch = self.log.accepted_batch(index).clone();
-        let leader = self.role.leader_mut();
-        let slot = leader.window.at(index).expect("a late batch is in flight");
-        leader.latency.late_after(turn.now.since(slot.sent));
-        leader.latency.suspect(late, turn.now, &self.options);
-        let (view, tried) = (leader.view, leader.window.mark_delegate_late(index, late, turn.now));
-        // Another delegate would need another copy of a large batch, and the first delegate may only be slow.
-        let next = if batch.is_large() { self.me } else { self.replacement_coordinator(turn.now, tried) };
-        turn.note(Note::Reassigned { index, from: late, to: next });
-        let leader = self.role.leader_mut();
-        leader.window.get_mut(index).expect("a late batch is in flight").coordinator = next;
-        if next == self.me {
-            self.resend(turn, index);
-        } else {
-            turn.send(NodeSet::only(next), PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index });
-        }
-        // From now on the leader's own acceptance is counted by the new coordinator.
-        self.store(turn, view, index, batch, next);
     }
 
     // ---- The acceptor.
@@ -336,13 +264,13 @@ impl Replica {
             return;
         }
         self.detect_unheard_acceptance(turn, from, view, index);
-        match self.log.find(index, digest) {
+        match self.paxos.log().find(index, digest) {
             Some(batch) => self.store(turn, view, index, batch.clone(), from),
             None => {
                 // The answer is queued behind the earlier acceptances, which wait for the disk. So the answer also
                 // tells the sender how far this node's disk has progressed.
                 let message = Box::new(PeerMessage::Missing { view, index, attempt });
-                self.withheld.push(turn.journal, || Effect::Send { to: from, message });
+                self.withheld.push(turn.journal, AfterSync::new(Effect::Send { to: from, message }));
             }
         }
         self.learn_commit_index(turn, view, commit_index);
@@ -358,12 +286,10 @@ impl Replica {
         index: Index,
         commit_index: Index,
     ) -> bool {
-        // A higher view is refused if this node is its leader: a delegate's message must never make a node promise one
-        // of the node's own views.
-        let is_view_acceptable = view == self.promised || view > self.promised && view.node != self.me;
-        let is_within_gap = self.log.is_within_gap(index, self.gap_max());
-        let is_in_range = is_within_gap && index > self.log.base() && !self.is_too_far_behind(turn, index);
-        if !is_view_acceptable || !is_in_range || self.is_disk_behind(turn, view, index, commit_index) {
+        let is_within_gap = self.paxos.log().is_within_gap(index, self.gap_max());
+        let is_in_range = is_within_gap && index > self.paxos.log().base() && !self.is_too_far_behind(turn, index);
+        if self.paxos.check_view(view).is_err() || !is_in_range || self.is_disk_behind(turn, view, index, commit_index)
+        {
             self.decline_proposal(turn, from, view, index, commit_index);
             return false;
         }
@@ -381,7 +307,8 @@ impl Replica {
     #[inline]
     fn is_disk_behind(&self, turn: &mut Turn, view: View, index: Index, commit_index: Index) -> bool {
         let is_left_behind = || {
-            let committed = commit_index.max(self.log.commit_index()).max(index.minus(self.configuration.window()));
+            let committed =
+                commit_index.max(self.paxos.log().commit_index()).max(index.minus(self.paxos.configuration().window()));
             self.withheld.holds_outdated_acceptance(view, committed)
         };
         self.is_withheld_queue_full(turn) || self.is_backlogged(turn) && is_left_behind()
@@ -401,27 +328,27 @@ impl Replica {
     /// Answers a proposal that is not admitted, and learns from it whatever is safe to learn.
     #[cold]
     fn decline_proposal(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, commit_index: Index) {
-        if view < self.promised {
-            let promised = self.promised;
+        if view < self.paxos.promised() {
+            let promised = self.paxos.promised();
             return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
         }
-        if view > self.promised && view.node == self.me {
-            return turn.ignore(Ignored::Impostor);
+        if let Err(why) = self.paxos.check_view(view) {
+            return turn.ignore(why);
         }
         let gap = self.gap_max();
-        let is_too_far_behind = index > self.log.base() && self.is_too_far_behind(turn, index);
-        if turn.at_limit(Limit::LogGapEntries, !self.log.is_within_gap(index, gap)) || is_too_far_behind {
+        let is_too_far_behind = index > self.paxos.log().base() && self.is_too_far_behind(turn, index);
+        if turn.at_limit(Limit::LogGapEntries, !self.paxos.log().is_within_gap(index, gap)) || is_too_far_behind {
             self.observe_view(turn, from, view);
             self.learn_commit_index(turn, view, commit_index);
             // A new leader advertises no commit index, and may need this vote to commit its recovered range. No window
             // is wider than `gap`, so every index up to `index - gap` is chosen.
-            let window = if is_too_far_behind { self.configuration.window() } else { gap as u64 };
-            self.commits.note_chosen(index.minus(window));
+            let window = if is_too_far_behind { self.paxos.configuration().window() } else { gap as u64 };
+            self.paxos.note_chosen(index.minus(window));
             let needed = if self.is_gap_too_large(index) { index.minus(1) } else { Index::ZERO };
-            self.fetch_up_to(turn, view.node, needed.max(self.commits.highest_chosen()));
+            self.fetch_up_to(turn, view.node, needed.max(self.paxos.highest_chosen()));
             return turn.ignore(Ignored::OutOfRange);
         }
-        if index <= self.log.base() {
+        if index <= self.paxos.log().base() {
             // The index is already committed. This replica may be the only one from which the leader can still learn
             // that, so offer the leader a snapshot.
             self.observe_view(turn, from, view);
@@ -439,41 +366,28 @@ impl Replica {
     /// Joins `view`, which is not below the promise. Only messages from the leader itself show that the leader is
     /// alive; messages from its delegates do not.
     pub(crate) fn observe_view(&mut self, turn: &mut Turn, from: NodeId, view: View) {
-        if from == view.node && !self.ignores_leader(view, turn.now) || view > self.promised {
+        if from == view.node && !self.ignores_leader(view, turn.now) || view > self.paxos.promised() {
             self.follow_leader(turn, view);
         }
     }
 
     /// Accepts a batch in memory and journals it. The acceptance is reported once it is durable.
     pub(crate) fn store(&mut self, turn: &mut Turn, view: View, index: Index, batch: Batch, coordinator: NodeId) {
-        let digest = batch.digest();
-        let acceptance = match self.log.accept(view, index, batch.clone()) {
+        let acceptance = match self.paxos.accept(turn, view, index, batch) {
             Ok(acceptance) => acceptance,
             // A node's own proposal must not contradict its own log.
-            Err(diverged) if coordinator == self.me && view.node == self.me => {
-                return self.stop_on_divergence(diverged);
+            Err(Diverged(index)) if coordinator == self.me && view.node == self.me => {
+                return self.stop_with_fault(Fault::Divergence { index });
             }
             // A peer's proposal may contradict the log: the peer's view is outdated, and this replica has already
             // fetched the batch that a later view has committed. That is no divergence, because a proposal is not a
             // commit. The same holds if this replica is the peer's delegate.
             Err(_) => return turn.ignore(Ignored::OldView),
         };
-        if acceptance.needs_record {
-            turn.journal.append(Record::Accepted { view, index, batch });
-            if acceptance.repaired {
-                turn.note(Note::Repaired { index });
-            }
-            if acceptance.committed {
-                turn.note(Note::Committed { index, digest, how: Learned::Journal });
-            }
-        }
         // Even a repeated proposal may bring back a spilled batch.
-        self.commit_if_covered(turn, view, index);
-        self.withheld.push(turn.journal, || Effect::Accepted { view, index, digest, coordinator });
-    }
-
-    /// Two different batches are committed at one index: stop the node before the difference spreads.
-    pub(crate) fn stop_on_divergence(&mut self, Diverged(index): Diverged) {
-        self.stop_with_fault(Fault::Divergence { index });
+        self.commit_if_covered(turn, index);
+        self.retire_proposals(turn.now);
+        self.paxos.finish_repair(turn);
+        self.withheld.push(turn.journal, acceptance.map(|proposal| Effect::Accepted { proposal, coordinator }));
     }
 }

@@ -1,140 +1,147 @@
-//! The leader's window: proposals above the commit index, and the members that accepted each.
+//! Proposals in flight: who was asked and when. The leader and a delegate keep the same record of each.
 
+use super::{Accept, latency::PeerLatency};
 use crate::{
-    ids::{Digest, Index, NodeId, NodeSet},
-    time::Time,
+    ids::{Index, NodeId, NodeSet},
+    interface::Note,
+    options::Options,
+    paxos::{Paxos, Proposal, Tally},
+    replica::{retry_interval, turn::Turn},
+    time::{Span, Time},
 };
 use alloc::{collections::VecDeque, vec::Vec};
 
-/// The leader's state for one proposal in flight, at one index of the window.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Slot {
-    /// Identifies the batch. The batch itself is in the log, because the leader has accepted it.
-    pub digest: Digest,
-    /// Members whose acceptance is durable.
-    pub accepted: NodeSet,
-    /// Whether a phase 2 quorum has accepted the batch.
-    pub chosen: bool,
-    /// The replica that runs phase 2 now: the leader itself or a delegate.
-    pub coordinator: NodeId,
+/// The retry interval doubles up to this many times, but not beyond an election timeout: a follower that hears
+/// heartbeats must not wait longer than that for the entries.
+const BACKOFF_DOUBLINGS_MAX: u32 = 4;
+
+/// One proposal in flight. Its batch is in the log, because this member has accepted it.
+#[derive(Clone, Debug)]
+pub(crate) struct Flight {
+    pub(crate) tally: Tally,
+    /// The replica that runs phase 2 now: the leader or a delegate.
+    pub(super) coordinator: NodeId,
     /// The delegates that did not finish phase 2 for this proposal in time.
-    pub late_delegates: NodeSet,
-    /// The members to which the leader first sent the proposal, if it chose a subset (thrifty mode); otherwise `None`.
-    pub targets: Option<NodeSet>,
-    pub proposed_at: Time,
+    pub(super) late_delegates: NodeSet,
+    /// The members that were asked first, in thrifty mode; `None` if all were.
+    targets: Option<NodeSet>,
+    proposed_at: Time,
     /// When the proposal was last sent.
-    pub sent: Time,
-    /// How many times the leader has retransmitted the proposal.
-    pub resent: u32,
-    pub copies: ResentCopies,
+    pub(super) sent: Time,
+    /// How many times this member has retransmitted the proposal.
+    resent: u32,
+    /// The members that have asked for another copy of a large batch, each with the value of `resent` at that time.
+    copies: Vec<(NodeId, u32)>,
 }
 
-/// The members that were sent another copy of a large batch. A retransmission of such a batch carries only the digest,
-/// and a member that lacks the batch asks for a copy by answering `Missing`. Each member is stored with the value that
-/// [`Slot::resent`] had when its copy was sent.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ResentCopies(Vec<(NodeId, u32)>);
+impl Flight {
+    pub(crate) fn new(tally: Tally, now: Time, coordinator: NodeId, targets: Option<NodeSet>) -> Self {
+        let (late_delegates, copies) = (NodeSet::EMPTY, Vec::new());
+        Self { tally, coordinator, late_delegates, targets, proposed_at: now, sent: now, resent: 0, copies }
+    }
 
-impl ResentCopies {
-    /// Whether to send the batch to `peer`, which answered the `attempt`-th retransmission with `Missing`. Returns
-    /// false if a copy of the batch was sent after that retransmission, because the copy may still arrive. Otherwise
-    /// records the new copy. `resent` counts the retransmissions so far.
-    pub fn grant(&mut self, peer: NodeId, attempt: u32, resent: u32) -> bool {
-        if self.0.iter().any(|(to, resent_at_copy)| *to == peer && attempt <= *resent_at_copy) {
+    pub(super) fn index(&self) -> Index {
+        self.tally.proposal().index
+    }
+
+    fn is_first_try(&self) -> bool {
+        self.resent == 0 && self.late_delegates.is_empty()
+    }
+
+    /// Records the latency of a proposal that is chosen now, unless it is unclear which attempt has succeeded.
+    pub(crate) fn measure(&self, now: Time, latency: &mut PeerLatency) {
+        if self.is_first_try() {
+            latency.chosen_within(now.since(self.sent));
+        }
+    }
+
+    /// Whether there are members left to ask: so far the proposal went only to a delegate, or to one quorum.
+    pub(super) fn can_widen(&self, me: NodeId) -> bool {
+        self.resent == 0 && (self.targets.is_some() || self.coordinator != me)
+    }
+
+    /// Whether it is time to send the proposal again. `retry_timeout` applies if there are members left to ask.
+    pub(super) fn is_late(&self, now: Time, me: NodeId, retry_timeout: Span, options: &Options) -> bool {
+        let interval = retry_interval(options);
+        let backoff = interval.times(1 << self.resent.min(BACKOFF_DOUBLINGS_MAX));
+        let wait = if self.can_widen(me) { retry_timeout } else { backoff.min(options.election_timeout.max(interval)) };
+        now.since(self.sent) >= wait
+    }
+
+    /// Whether to send the batch to `peer`, which answered the `attempt`-th retransmission with `Missing`. A copy that
+    /// was sent after that retransmission may still arrive.
+    pub(super) fn grant_copy(&mut self, peer: NodeId, attempt: u32) -> bool {
+        if self.copies.iter().any(|(to, resent)| *to == peer && attempt <= *resent) {
             return false;
         }
-        self.0.retain(|(to, _)| *to != peer);
-        self.0.push((peer, resent));
+        self.copies.retain(|(to, _)| *to != peer);
+        self.copies.push((peer, self.resent));
         true
     }
-}
 
-impl Slot {
-    /// Whether the proposal was sent only once: it was not retransmitted, and no delegate took too long.
-    pub fn is_first_try(&self) -> bool {
-        self.resent == 0 && self.late_delegates == NodeSet::EMPTY
-    }
-}
-
-/// Proposals at consecutive indexes, starting at `base`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Window {
-    base: Index,
-    slots: VecDeque<Slot>,
-}
-
-impl Window {
-    /// An empty window. The first proposal will be at `base`.
-    pub fn new(base: Index) -> Self {
-        Self { base, slots: VecDeque::new() }
-    }
-
-    /// The index of the next proposal.
-    pub fn next(&self) -> Index {
-        self.base.plus(self.slots.len() as u64)
-    }
-
-    /// The index of the last proposal, or the index before `base` if there is none.
-    pub fn last(&self) -> Index {
-        Index(self.next().0 - 1)
-    }
-
-    /// Adds a proposal at [`Window::next`].
-    pub fn push(&mut self, digest: Digest, now: Time, coordinator: NodeId, targets: Option<NodeSet>) {
-        self.slots.push_back(Slot {
-            digest,
-            accepted: NodeSet::EMPTY,
-            chosen: false,
-            coordinator,
-            late_delegates: NodeSet::EMPTY,
-            targets,
-            proposed_at: now,
-            sent: now,
-            resent: 0,
-            copies: ResentCopies::default(),
-        });
-    }
-
-    /// Marks the proposal at `index` as chosen.
-    pub fn choose(&mut self, index: Index) {
-        self.get_mut(index).expect("a chosen proposal is in the window").chosen = true;
-    }
-
-    /// Removes everything up to the commit index.
-    pub fn retire(&mut self, commit_index: Index) {
-        while self.base <= commit_index && self.slots.pop_front().is_some() {
-            self.base = self.base.next();
+    /// Sends the proposal to every member that has not accepted it, and suspects those that were asked first.
+    pub(super) fn retransmit(
+        &mut self,
+        turn: &mut Turn,
+        paxos: &Paxos,
+        options: &Options,
+        latency: &mut PeerLatency,
+        commit_index: Index,
+    ) {
+        let (Proposal { view, index, digest }, accepted) = (self.tally.proposal(), self.tally.accepted());
+        let batch = paxos.log().find(index, digest).expect("a proposal in flight stays in the log").clone();
+        if let Some(targets) = self.targets.filter(|_| self.resent == 0) {
+            turn.note(Note::Widened { index });
+            latency.late_after(turn.now.since(self.sent));
+            targets.difference(accepted).iter().for_each(|late| latency.suspect(late, turn.now, options));
         }
+        (self.sent, self.resent) = (turn.now, self.resent + 1);
+        turn.note(Note::Retransmitted { index });
+        let accept = Accept { view, index, batch, commit_index, coordinator: self.coordinator };
+        turn.send(
+            paxos.configuration().quorums().members().without(self.coordinator).difference(accepted),
+            accept.retransmission(self.resent),
+        );
+    }
+}
+
+/// The leader's proposals above its commit index, at consecutive indexes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Proposals(VecDeque<Flight>);
+
+impl Proposals {
+    pub(crate) fn push(&mut self, flight: Flight) {
+        self.0.push_back(flight);
     }
 
-    pub fn at(&self, index: Index) -> Option<&Slot> {
-        let offset = usize::try_from(index.0.checked_sub(self.base.0)?).ok()?;
-        self.slots.get(offset)
+    /// Removes everything up to the commit index. If that includes the commit index, returns when it was proposed.
+    #[inline]
+    pub(crate) fn retire(&mut self, commit_index: Index) -> Option<Time> {
+        let mut proposed_at = None;
+        while let Some(flight) = self.0.pop_front_if(|flight| flight.index() <= commit_index) {
+            proposed_at = (flight.index() == commit_index).then_some(flight.proposed_at);
+        }
+        proposed_at
     }
 
-    pub fn digest(&self, index: Index) -> Option<Digest> {
-        self.at(index).map(|slot| slot.digest)
+    pub(crate) fn get_mut(&mut self, index: Index) -> Option<&mut Flight> {
+        self.0.get_mut(usize::try_from(index.0.checked_sub(self.0.front()?.index().0)?).ok()?)
     }
 
-    /// Records that `delegate` took too long at `index`. Returns all delegates that took too long there.
-    pub fn mark_delegate_late(&mut self, index: Index, delegate: NodeId, now: Time) -> NodeSet {
-        let slot = self.get_mut(index).expect("a late batch is in flight");
-        (slot.late_delegates, slot.sent) = (slot.late_delegates.with(delegate), now);
-        slot.late_delegates
+    pub(super) fn unchosen(&self) -> impl Iterator<Item = &Flight> {
+        self.0.iter().filter(|flight| !flight.tally.is_chosen())
     }
 
-    /// Proposals that are not chosen yet, with their indexes.
-    pub fn unchosen(&self) -> impl Iterator<Item = (Index, &Slot)> {
-        let base = self.base;
-        self.slots
-            .iter()
-            .enumerate()
-            .map(move |(offset, slot)| (base.plus(offset as u64), slot))
-            .filter(|(_, slot)| !slot.chosen)
+    /// Whether the last proposal is still being synced to the leader's own disk, and not chosen without it. Requests
+    /// are held back meanwhile, because proposing them would not make them durable any sooner.
+    pub(crate) fn waits_for_own_sync(&self, me: NodeId) -> bool {
+        self.0.back().is_some_and(|last| {
+            last.coordinator == me && !last.tally.is_chosen() && !last.tally.accepted().contains(me)
+        })
     }
 
-    pub fn get_mut(&mut self, index: Index) -> Option<&mut Slot> {
-        let offset = index.0.checked_sub(self.base.0)?;
-        self.slots.get_mut(usize::try_from(offset).ok()?)
+    /// Whether the first unchosen proposal is at or below `index`, and had to be sent again.
+    pub(crate) fn is_stalled_up_to(&self, index: Index) -> bool {
+        self.unchosen().next().is_some_and(|first| first.index() <= index && !first.is_first_try())
     }
 }

@@ -1,0 +1,215 @@
+//! The acceptor promises, reports and accepts. It never claims more than its disk can show.
+//!
+//! A promise binds in memory at once. So an `Accept` of a lower view is either in the report, or refused.
+//!
+//! # What is in doubt after damage
+//! The journal drops a *torn* record, which was being written at a crash and so was never acknowledged. Any other
+//! unreadable record may have helped to choose a batch. The model assumes that a restart notices each such loss (H8).
+//!
+//! | what is lost | how the acceptor knows | what it reports | what repairs it |
+//! | --- | --- | --- | --- |
+//! | the batch of a record | the header is stored twice | `unknown`: index, view and digest | a new record at that index |
+//! | whole records | the journal lists each file's records and highest index | `lost_through`: any index up to there may lack its newest record, unless the entry is `certain` | everything up to there is committed |
+//! | records newer than that list | their file is damaged | `lost_through` without a bound | [`Paxos::set_repair_target`] finds a bound |
+//! | the snapshot | its checksum | `compacted_through`, as before | [`Paxos::install`] |
+//!
+//! A log with a `lost_through` is *incomplete*. An entry is `certain` if its record was written after the loss. The
+//! promise has six copies, and a disk that has lost them never votes again (H11, H12).
+
+use super::{Diverged, Paxos, Proposal, Recorder, durable::AfterSync};
+use crate::{
+    batch::Batch,
+    ids::{Index, View},
+    interface::{Ignored, Learned, Note},
+    journal::{Journal, Record},
+    log::LogEntry,
+    message::{Promise, PromiseEntry, Unknown},
+};
+use alloc::vec::Vec;
+
+/// Records up to `through` may be lost, and the journal cannot tell which.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Loss {
+    through: Index,
+    /// The loss is repaired once the commit index is here.
+    repair_target: Option<Index>,
+}
+
+impl Paxos {
+    // ---- Phase 1.
+
+    pub fn promised(&self) -> View {
+        self.promised
+    }
+
+    pub fn is_promise_durable(&self, journal: &Journal) -> bool {
+        journal.covers(self.promise_ticket)
+    }
+
+    /// Whether a peer's message of `view` may be followed. If the view is above the promise, it must be promised first.
+    #[inline]
+    pub fn check_view(&self, view: View) -> Result<(), Ignored> {
+        if view < self.promised {
+            Err(Ignored::OldView)
+        } else if view > self.promised && view.node == self.me {
+            // This member has never opened that view.
+            Err(Ignored::Impostor)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Promises `view`: nothing below it is accepted or proposed from now on.
+    pub fn promise(&mut self, recorder: &mut impl Recorder, view: View) {
+        assert!(view > self.promised, "no_higher_promise: a promise only rises");
+        self.promised = view;
+        self.resign();
+        recorder.journal().promise(view);
+        self.promise_ticket = recorder.journal().ticket();
+        recorder.note(Note::Promised { view });
+    }
+
+    /// Answers `Prepare` of `view` with at most `entries_max` entries from `from` on. Of a batch that `omits` selects,
+    /// only the digest is sent. Also returns whether the candidate has to ask for more.
+    ///
+    /// Each chunk states its range and what is compacted. So an index without an entry means *nothing accepted*, never
+    /// *removed meanwhile* (H6). Chunks may be of different ages, because nothing of a lower view is accepted any more.
+    pub fn report(
+        &self,
+        view: View,
+        from: Index,
+        entries_max: usize,
+        mut omits: impl FnMut(&Batch) -> bool,
+    ) -> (AfterSync<Promise>, bool) {
+        let mut promise = self.chunk(view, from, entries_max);
+        for entry in &mut promise.entries {
+            let omitted = entry.accepted.take_if(|(_, batch)| omits(batch));
+            entry.omitted = omitted.map(|(view, batch)| (view, batch.digest())).or(entry.omitted);
+        }
+        let has_more = promise.to < promise.end;
+        (AfterSync::new(promise), has_more)
+    }
+
+    pub(super) fn chunk(&self, view: View, from: Index, entries_max: usize) -> Promise {
+        let end = self.log.last().next().max(from);
+        // Older indexes are covered by `compacted_through`.
+        let (mut to, mut entries) = (from.max(self.log.first_remembered()).min(end), Vec::new());
+        while to < end && entries.len() < entries_max {
+            entries.extend(self.report_entry(to));
+            to = to.next();
+        }
+        Promise {
+            view,
+            from,
+            to,
+            end,
+            compacted_through: self.log.base(),
+            commit_index: self.known_commit_index(),
+            lost_through: self.loss.map_or(Index::ZERO, |loss| loss.through),
+            entries,
+        }
+    }
+
+    /// The newest record at `index`; `None` if there is none.
+    fn report_entry(&self, index: Index) -> Option<PromiseEntry> {
+        let LogEntry { accepted, committed, unknown, certain } = self.log.at(index).clone();
+        let omitted = self.log.on_disk(index).map(|stored| (stored.view, stored.location.digest()));
+        // Of a batch that was compacted recently, the digest is still known.
+        let compacted =
+            self.log.compacted_digest(index).map(|digest| Unknown { view: View::ZERO, digest, committed: true });
+        let (unknown, certain) = (unknown.map(|unknown| *unknown).or(compacted), certain || compacted.is_some());
+        let has_record = accepted.is_some() || omitted.is_some() || unknown.is_some();
+        has_record.then_some(PromiseEntry { index, accepted, omitted, committed, unknown, certain })
+    }
+
+    // ---- Phase 2.
+
+    /// Accepts a proposal of the promised view. It replaces an earlier acceptance, but never a committed batch (H5).
+    pub fn accept(
+        &mut self,
+        recorder: &mut impl Recorder,
+        view: View,
+        index: Index,
+        batch: Batch,
+    ) -> Result<AfterSync<Proposal>, Diverged> {
+        let digest = batch.digest();
+        self.check_commit(index, digest)?;
+        self.log.storage().unspill(index, &batch);
+        let (old, acceptance) = (self.log.at(index), self.log.acceptance(index));
+        // An entry in doubt is written again, so that its record is newer than every lost one.
+        let is_repeated = acceptance == Some((view, digest)) && old.is_intact();
+        if !is_repeated {
+            // The header of a lost record may say that this batch is committed.
+            let committed = old.committed || old.unknown.as_ref().is_some_and(|unknown| unknown.committed);
+            if old.unknown.is_some() {
+                recorder.note(Note::Repaired { index });
+            }
+            if committed && !old.committed {
+                recorder.note(Note::Committed { index, digest, how: Learned::Journal });
+            }
+            let newest = acceptance.filter(|_| old.committed).map_or(view, |(accepted, _)| accepted.max(view));
+            self.log.put(index, LogEntry::intact(newest, batch.clone(), committed));
+            recorder.journal().append(Record::Accepted { view, index, batch });
+        }
+        Ok(AfterSync::new(Proposal { view, index, digest }))
+    }
+
+    // ---- Damage and repair.
+
+    pub fn is_incomplete(&self) -> bool {
+        self.loss.is_some()
+    }
+
+    pub fn has_lost_state(&self) -> bool {
+        self.has_lost_state
+    }
+
+    /// Records may be lost up to `through`: zero if none is, and [`Index::MAX`] if no bound is known.
+    pub(super) fn doubt(&mut self, through: Index) {
+        let repair_target = (through < Index::MAX).then_some(through);
+        if repair_target > Some(self.log.last()) {
+            // Reports end at the end of the log, and a candidate must decide each index in doubt.
+            self.log.put(through, LogEntry::default());
+        }
+        self.loss = (through > Index::ZERO).then_some(Loss { through, repair_target });
+    }
+
+    /// A peer has shown that a record which seemed torn was acknowledged. So every index is in doubt.
+    pub fn restart_incomplete(&mut self) {
+        self.doubt(Index::MAX);
+        self.log.set_certain(false);
+    }
+
+    pub fn needs_repair_target(&self) -> bool {
+        self.loss.is_some_and(|loss| loss.repair_target.is_none())
+    }
+
+    /// Bounds a loss by a leader's [`Paxos::answer_repair`]. The request must be from this run of the process.
+    ///
+    /// One window above that commit index is enough, because each lost record was proposed in one of two ways:
+    /// - By that leader. Its proposals are at most one window above its commit index.
+    /// - In an earlier view. No earlier view chooses a batch above that leader's recovered range, which is committed.
+    pub fn set_repair_target(&mut self, view: View, commit_index: Index) {
+        if let Some(loss) = self.loss.as_mut().filter(|_| view >= self.promised) {
+            loss.repair_target.get_or_insert(commit_index.plus(self.configuration.window()));
+        }
+    }
+
+    /// The index up to which everything must be committed to repair the log. It covers each `unknown` too: if that
+    /// batch was never chosen, only a new batch replaces its record.
+    pub fn incomplete_until(&self) -> Option<Index> {
+        self.loss.and_then(|loss| loss.repair_target).max(self.log.last_unknown())
+    }
+
+    /// Ends the doubt once a committed batch stands in for every lost record that mattered.
+    #[inline]
+    pub fn finish_repair(&mut self, recorder: &mut impl Recorder) {
+        let commit_index = self.log.commit_index();
+        if self.loss.take_if(|loss| loss.repair_target.is_some_and(|target| commit_index >= target)).is_some() {
+            self.log.set_certain(true);
+            self.sync_commit_index(recorder.journal());
+            recorder.journal().bound_loss(commit_index);
+            recorder.note(Note::Whole);
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! The learner commits batches that are chosen, and replaces old ones by snapshots.
+//!
+//! To know that an index is chosen is not enough: the batch that this member holds there may be an older one (H2).
+//! There are five ways to commit:
+//! - [`Paxos::commit_chosen`]: a quorum was counted for this batch, here or elsewhere.
+//! - [`Paxos::commit_by_index`]: the commit index of a view covers the batch that was accepted *in that view*.
+//! - [`Paxos::commit_recovered`]: phase 1 has shown that the batch is chosen.
+//! - [`Paxos::fetch`]: a peer sends the batch as committed.
+//! - [`Paxos::install`]: a peer sends a snapshot.
+//!
+//! The commit index is the end of the committed entries without a gap. A commit need not be durable: the acceptances
+//! of the quorum are, so a member that forgets a commit learns it again.
+
+use super::{Diverged, Paxos, Proposal, Recorder};
+use crate::{
+    batch::Batch,
+    history::ConfigurationHistory,
+    ids::{Digest, Index, View},
+    interface::{Learned, Note},
+    journal::{Journal, Record, SnapshotMeta},
+    log::LogEntry,
+};
+use core::ops::RangeInclusive;
+
+/// What this member has heard about chosen indexes, whether or not it has their batches.
+#[derive(Clone, Debug)]
+pub(super) struct Learner {
+    /// Everything up to here is chosen.
+    chosen_through: Index,
+    /// This index is chosen, but lower ones may not be.
+    highest_chosen: Index,
+    /// A view, and the highest commit index in its messages.
+    advertised: (View, Index),
+    /// The commit index that the journal has got last.
+    recorded: Index,
+}
+
+impl Learner {
+    pub(super) fn new(recorded: Index, epoch_start: Index) -> Self {
+        let chosen_through = recorded.max(epoch_start.minus(1));
+        Self { chosen_through, highest_chosen: chosen_through, advertised: (View::ZERO, Index::ZERO), recorded }
+    }
+}
+
+impl Paxos {
+    // ---- Chosen indexes.
+
+    /// Everything up to this index is chosen. The batches may still be missing here.
+    pub fn known_commit_index(&self) -> Index {
+        self.learner.chosen_through.max(self.log.commit_index())
+    }
+
+    /// How far it is worth fetching. No rule depends on it.
+    pub fn highest_chosen(&self) -> Index {
+        self.learner.highest_chosen
+    }
+
+    /// The highest commit index in the messages of `view`.
+    pub fn commit_index_of(&self, view: View) -> Index {
+        if self.learner.advertised.0 == view { self.learner.advertised.1 } else { Index::ZERO }
+    }
+
+    pub fn note_chosen(&mut self, index: Index) {
+        self.learner.highest_chosen = self.learner.highest_chosen.max(index);
+    }
+
+    /// Records that some member has committed everything up to `commit_index`.
+    pub fn note_commit_index(&mut self, commit_index: Index) {
+        self.learner.chosen_through = self.learner.chosen_through.max(commit_index);
+        self.note_chosen(commit_index);
+    }
+
+    /// Records the [commit index of `view`](Paxos::advertised_commit_index). If it has risen, returns the indexes to
+    /// try with [`Paxos::commit_by_index`].
+    pub fn note_advertised(&mut self, view: View, commit_index: Index) -> Option<RangeInclusive<u64>> {
+        let previous = self.commit_index_of(view);
+        (commit_index > previous).then(|| {
+            self.learner.advertised = (view, commit_index);
+            self.note_commit_index(commit_index);
+            previous.max(self.log.commit_index()).next().0..=commit_index.min(self.log.last()).0
+        })
+    }
+
+    // ---- Commits.
+
+    /// Whether the log has the batch that is `chosen`. From that view on, no other batch is proposed at its index.
+    pub fn holds(&self, chosen: Proposal) -> bool {
+        let newest = self.log.at(chosen.index).newest();
+        newest.is_some_and(|(view, batch)| *view >= chosen.view && batch.digest() == chosen.digest)
+    }
+
+    /// Commits a proposal for which a quorum was counted, if the log holds it.
+    pub fn commit_chosen(&mut self, recorder: &mut impl Recorder, chosen: Proposal, how: Learned) {
+        if self.holds(chosen) {
+            self.commit_accepted(recorder, chosen.index, how);
+        }
+    }
+
+    /// Commits the batch at `index`, if the commit index of the view in which it was accepted covers it.
+    #[inline]
+    pub fn commit_by_index(&mut self, recorder: &mut impl Recorder, index: Index) {
+        let (view, commit_index) = self.learner.advertised;
+        if index <= commit_index && self.log.at(index).newest().is_some_and(|(accepted, _)| *accepted == view) {
+            self.commit_accepted(recorder, index, Learned::CommitIndex);
+        }
+    }
+
+    fn commit_accepted(&mut self, recorder: &mut impl Recorder, index: Index, how: Learned) {
+        let LogEntry { accepted: Some((_, batch)), committed: false, certain, .. } = self.log.at(index) else { return };
+        recorder.note(Note::Committed { index, digest: batch.digest(), how });
+        if !certain {
+            // A lost record of this index could become readable again, and hide this one.
+            recorder.journal().append(Record::Committed { index, batch: batch.clone() });
+        }
+        self.log.mark_committed(index);
+    }
+
+    /// Stores a batch that a peer has committed. A leader that it [overtakes](Paxos::is_overtaken_by) resigns first.
+    pub fn fetch(&mut self, recorder: &mut impl Recorder, index: Index, batch: &Batch) -> Result<(), Diverged> {
+        self.commit_batch(recorder, index, batch, Learned::Fetched)
+    }
+
+    /// Replaces whatever was accepted at `index` by the chosen batch. Reports show it as committed, so its view no
+    /// longer matters (H5).
+    pub(super) fn commit_batch(
+        &mut self,
+        recorder: &mut impl Recorder,
+        index: Index,
+        batch: &Batch,
+        how: Learned,
+    ) -> Result<(), Diverged> {
+        let digest = batch.digest();
+        self.check_commit(index, digest)?;
+        self.log.storage().unspill(index, batch);
+        let old = self.log.at(index);
+        if old.committed || index <= self.log.base() {
+            return Ok(());
+        }
+        if self.log.find(index, digest).is_none() || !old.is_intact() {
+            recorder.journal().append(Record::Committed { index, batch: batch.clone() });
+        }
+        if old.unknown.is_some() {
+            recorder.note(Note::Repaired { index });
+        }
+        recorder.note(Note::Committed { index, digest, how });
+        let view = old.accepted.as_ref().map_or(View::ZERO, |(view, _)| *view);
+        self.log.put(index, LogEntry::intact(view, batch.clone(), true));
+        Ok(())
+    }
+
+    /// Fails if another batch is committed at `index`, even if only the header of its record is left.
+    #[inline]
+    pub(super) fn check_commit(&self, index: Index, digest: Digest) -> Result<(), Diverged> {
+        let entry = self.log.at(index);
+        let differs = entry.committed && self.log.acceptance(index).is_some_and(|(_, own)| own != digest)
+            || entry.unknown.as_ref().is_some_and(|unknown| unknown.committed && unknown.digest != digest);
+        if differs { Err(Diverged(index)) } else { Ok(()) }
+    }
+
+    pub fn is_commit_index_recorded(&self) -> bool {
+        self.learner.recorded >= self.log.commit_index()
+    }
+
+    /// Writes the commit index along with the next sync, so that a restart has less to learn.
+    pub fn record_commit_index(&mut self, journal: &mut Journal) {
+        self.learner.recorded = self.log.commit_index();
+        journal.append(Record::CommitIndex { index: self.learner.recorded, hash: self.log.commit_hash() });
+    }
+
+    /// Writes the commit index at once. Each later [`super::AfterSync`] waits for it.
+    pub fn sync_commit_index(&mut self, journal: &mut Journal) {
+        self.learner.recorded = self.log.commit_index();
+        journal.append_commit_index(self.learner.recorded, self.log.commit_hash());
+    }
+
+    // ---- Snapshots.
+
+    /// Adopts a peer's snapshot that is durable here, with the configurations up to its index. Entries above it stay.
+    /// A snapshot does not show its batches, so a leader cannot tell whether it is overtaken, and resigns first (H1).
+    pub fn install(&mut self, meta: &SnapshotMeta, history: ConfigurationHistory) {
+        if meta.index > self.log.commit_index() {
+            self.log.install(meta.index, meta.log_hash, history);
+        } else {
+            self.log.restore_history(meta.index, history);
+        }
+        self.has_lost_state = false;
+        self.note_commit_index(meta.index);
+    }
+
+    /// Drops the entries up to `index`, which are in a durable snapshot. This member no longer accepts anything there,
+    /// and its reports say so by `compacted_through`.
+    pub fn compact(&mut self, index: Index) {
+        assert!(index <= self.log.commit_index(), "only committed entries are compacted");
+        self.log.compact(index);
+    }
+}

@@ -1,0 +1,352 @@
+//! The proposer campaigns, leads, proposes and counts. All its state is in memory, and ends with its view.
+//!
+//! Each view belongs to one member. That member opens only views above its promise, and the new promise is durable
+//! before `Prepare` leaves. So no view is led twice, not even after a crash. A leader gives each index one batch.
+//! So a view and an index determine the batch, and the leader may send a proposal before its own disk has synced.
+
+use super::{
+    Diverged, Paxos, Proposal, Recorder,
+    choice::{Answer, Decision, RequiredReports, pick, rules_out_later_entries},
+    durable::AfterSync,
+};
+use crate::{
+    batch::Batch,
+    ids::{Digest, Index, NodeId, NodeSet, View},
+    interface::{Ignored, Learned, Note},
+    message::Promise,
+};
+use alloc::collections::{BTreeMap, VecDeque};
+use core::mem;
+
+/// What this member does in the view that it has promised.
+#[derive(Clone, Debug)]
+pub(super) enum Proposer {
+    Idle,
+    /// The promise of its own view is not durable yet.
+    Syncing,
+    Candidate(Candidacy),
+    Leader(Leadership),
+}
+
+/// The result of [`Paxos::campaign`], for [`Paxos::prepare`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Campaign {
+    view: View,
+    /// The first index that `Prepare` asks about. Everything below it is committed here.
+    from: Index,
+    /// Every index up to this one was known to be chosen before `Prepare` was sent.
+    known_chosen: Index,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Candidacy {
+    campaign: Campaign,
+    answers: BTreeMap<NodeId, Answer>,
+}
+
+/// The digest of each picked batch that a candidate lacks, and the members that have it.
+pub type Wanted = BTreeMap<Index, (Digest, NodeSet)>;
+
+/// What the answers so far allow a candidate to do.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Outcome {
+    Wait,
+    /// It needs the snapshot of this member.
+    Install(NodeId),
+    Fetch(Wanted),
+    /// It leads, by the promises of these members.
+    Elected(NodeSet),
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Leadership {
+    /// The index of the next proposal.
+    next: Index,
+    /// The digests of the proposals right below `next`. They include all that are above the commit index.
+    proposed: VecDeque<Digest>,
+    /// The rest of the recovered range, from `next` on.
+    plan: VecDeque<RecoveredBatch>,
+    /// Whether the recovered range is committed.
+    has_recovered: bool,
+}
+
+/// What phase 1 has picked for one index.
+#[derive(Clone, Debug)]
+pub struct RecoveredBatch {
+    pub batch: Batch,
+    /// Whether the batch is known to be chosen, and so needs no vote.
+    pub is_chosen: bool,
+}
+
+impl Leadership {
+    /// The one batch of this view at `index`, unless the index is committed long since or not reached yet.
+    fn digest(&self, index: Index) -> Option<Digest> {
+        match index.0.checked_sub(self.next.0) {
+            Some(ahead) => self.plan.get(usize::try_from(ahead).ok()?).map(|picked| picked.batch.digest()),
+            None => self.proposed.iter().nth_back(usize::try_from(self.next.0 - index.0 - 1).ok()?).copied(),
+        }
+    }
+}
+
+/// The members that have durably accepted one proposal.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Tally {
+    proposal: Proposal,
+    accepted: NodeSet,
+    is_chosen: bool,
+}
+
+impl Tally {
+    fn new(proposal: Proposal) -> Self {
+        Self { proposal, accepted: NodeSet::EMPTY, is_chosen: false }
+    }
+
+    pub fn proposal(&self) -> Proposal {
+        self.proposal
+    }
+
+    pub fn accepted(&self) -> NodeSet {
+        self.accepted
+    }
+
+    pub fn is_chosen(&self) -> bool {
+        self.is_chosen
+    }
+
+    /// Ends the count if a delegate has reported this proposal as `chosen`. Returns whether that is news.
+    pub fn close(&mut self, chosen: Proposal) -> bool {
+        chosen == self.proposal && !mem::replace(&mut self.is_chosen, true)
+    }
+}
+
+impl Paxos {
+    // ---- Phase 1.
+
+    /// A leader needs the state, and the entries of earlier epochs: the voters of this epoch cannot decide those.
+    pub fn may_campaign(&self) -> bool {
+        !self.has_lost_state && self.log.commit_index().next() >= self.epoch_start
+    }
+
+    /// Promises a new view of this member.
+    pub fn campaign(&mut self, recorder: &mut impl Recorder, view: View) -> AfterSync<Campaign> {
+        assert!(view.node == self.me, "new_view: a candidate owns its view");
+        self.promise(recorder, view);
+        self.proposer = Proposer::Syncing;
+        AfterSync::new(Campaign { view, from: self.log.commit_index().next(), known_chosen: self.known_commit_index() })
+    }
+
+    /// Begins to collect promises. Returns the first index for `Prepare`; `None` if the candidacy has ended meanwhile.
+    pub fn prepare(&mut self, recorder: &mut impl Recorder, campaign: Campaign) -> Option<Index> {
+        (matches!(self.proposer, Proposer::Syncing) && campaign.view == self.promised).then(|| {
+            self.proposer = Proposer::Candidate(Candidacy { campaign, answers: BTreeMap::new() });
+            recorder.note(Note::Candidate { view: campaign.view });
+            campaign.from
+        })
+    }
+
+    pub fn is_candidate(&self) -> bool {
+        matches!(self.proposer, Proposer::Syncing | Proposer::Candidate(_))
+    }
+
+    /// Whether `Prepare` of `view` is sent, and its answers still count.
+    pub fn collects(&self, view: View) -> bool {
+        matches!(self.proposer, Proposer::Candidate(_)) && view == self.promised
+    }
+
+    pub fn has_heard(&self, peer: NodeId) -> bool {
+        matches!(&self.proposer, Proposer::Candidate(candidacy) if candidacy.answers.contains_key(&peer))
+    }
+
+    /// The first index that `peer` has yet to report; `None` if it owes nothing.
+    pub fn unreported(&self, peer: NodeId) -> Option<Index> {
+        let Proposer::Candidate(Candidacy { campaign, answers }) = &self.proposer else { return None };
+        answers.get(&peer).map_or(Some(campaign.from), |answer| (!answer.complete).then_some(answer.covered))
+    }
+
+    /// Adds the next chunk of a member's report.
+    pub fn collect(&mut self, from: NodeId, promise: Promise) -> Result<(), Ignored> {
+        let (true, Proposer::Candidate(candidacy)) = (self.collects(promise.view), &mut self.proposer) else {
+            return Err(Ignored::Unasked);
+        };
+        let first = candidacy.campaign.from;
+        candidacy.answers.entry(from).or_insert_with(|| Answer { covered: first, ..Answer::default() }).add(promise)
+    }
+
+    /// Records that `peer` has no snapshot to send. Returns whether that concerns a candidacy.
+    pub fn peer_has_lost_state(&mut self, peer: NodeId) -> bool {
+        let Proposer::Candidate(candidacy) = &mut self.proposer else { return false };
+        candidacy.answers.get_mut(&peer).map(|answer| answer.has_lost_state = true).is_some()
+    }
+
+    /// Becomes the leader if the answers decide every index above the commit index. `fetched` supplies the bytes of
+    /// batches that the answers name only by their digests.
+    pub fn lead(&mut self, recorder: &mut impl Recorder, fetched: &BTreeMap<Index, Batch>) -> Outcome {
+        let Proposer::Candidate(Candidacy { campaign, answers }) = &self.proposer else { return Outcome::Wait };
+        let (view, first, quorums) = (campaign.view, self.log.commit_index().next(), self.configuration.quorums());
+        let mut answers = answers.clone();
+        answers.retain(|_, answer| answer.complete);
+        let own = answers.entry(self.me).insert_entry(Answer { covered: first, ..Answer::default() });
+        own.into_mut().add(self.chunk(view, first, usize::MAX)).expect("the own report is well-formed");
+        let voters: NodeSet = answers.keys().copied().collect();
+        if !quorums.has_phase1_quorum(voters) {
+            return Outcome::Wait;
+        }
+        let end = answers.values().map(|answer| answer.end).fold(first, Index::max);
+        let (required, mut plan, mut wanted) = (RequiredReports::for_election(quorums), VecDeque::new(), Wanted::new());
+        for index in (first.0..end.0).map(Index) {
+            match pick(index, quorums, required, campaign.known_chosen, &answers, fetched.get(&index)) {
+                Decision::Propose(batch) => plan.push_back(RecoveredBatch { batch, is_chosen: false }),
+                Decision::Committed(batch) => plan.push_back(RecoveredBatch { batch, is_chosen: true }),
+                Decision::Fetch(digest, holders) => _ = wanted.insert(index, (digest, holders)),
+                Decision::Wait => return Outcome::Wait,
+                Decision::Install(node) => {
+                    self.note_chosen(answers[&node].compacted_through);
+                    return Outcome::Install(node);
+                }
+            }
+        }
+        if !wanted.is_empty() {
+            return Outcome::Fetch(wanted);
+        }
+        if !rules_out_later_entries(quorums, required, &answers) {
+            return Outcome::Wait;
+        }
+        recorder.note(Note::Leading { view, recovered: first.plus(plan.len() as u64).minus(1) });
+        self.proposer =
+            Proposer::Leader(Leadership { next: first, proposed: VecDeque::new(), plan, has_recovered: false });
+        Outcome::Elected(voters)
+    }
+
+    /// Gives up the candidacy or the leadership. That is safe at any time, and there is no way back into the view.
+    pub fn resign(&mut self) {
+        self.proposer = Proposer::Idle;
+    }
+
+    // ---- Phase 2.
+
+    fn leadership(&self) -> Option<&Leadership> {
+        if let Proposer::Leader(leadership) = &self.proposer { Some(leadership) } else { None }
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.leadership().is_some()
+    }
+
+    /// The index of this leader's next proposal.
+    pub fn next_index(&self) -> Index {
+        self.leadership().expect("is_leader: only a leader proposes").next
+    }
+
+    /// Whether the next index is within the window (H9) and the epoch (H10). A change of the configuration takes effect
+    /// one window after its index, so the window ensures that a leader knows the boundary in time.
+    #[inline]
+    pub fn may_propose(&self) -> bool {
+        self.leadership().is_some_and(|&Leadership { next, .. }| {
+            next <= self.log.commit_index().plus(self.configuration.window())
+                && self.epoch_boundary().is_none_or(|boundary| next <= boundary)
+        })
+    }
+
+    /// What phase 1 has picked for the next index; `None` above the recovered range, where any batch is safe.
+    #[inline]
+    pub fn next_recovered(&self) -> Option<&RecoveredBatch> {
+        self.leadership()?.plan.front()
+    }
+
+    /// Gives the next index to the batch with this digest. The caller sends the proposal, and accepts it here too.
+    pub fn propose(&mut self, recorder: &mut impl Recorder, digest: Digest) -> Tally {
+        let recovered = self.next_recovered().is_some();
+        let proposal @ Proposal { view, index, .. } = self.take_index(digest);
+        recorder.note(Note::Proposed { view, index, digest, recovered });
+        Tally::new(proposal)
+    }
+
+    /// Commits the next batch of the recovered range without a vote, because phase 1 has shown that it is chosen.
+    pub fn commit_recovered(&mut self, recorder: &mut impl Recorder) -> Result<Tally, Diverged> {
+        let picked = self.next_recovered().filter(|picked| picked.is_chosen);
+        let batch = picked.expect("known_chosen: any other batch needs a vote").batch.clone();
+        let proposal = self.take_index(batch.digest());
+        self.commit_batch(recorder, proposal.index, &batch, Learned::Recovered)?;
+        Ok(Tally { is_chosen: true, ..Tally::new(proposal) })
+    }
+
+    fn take_index(&mut self, digest: Digest) -> Proposal {
+        let Proposer::Leader(leadership) = &mut self.proposer else { panic!("is_leader: only a leader proposes") };
+        leadership.plan.pop_front();
+        let index = leadership.next;
+        leadership.next = index.next();
+        leadership.proposed.push_back(digest);
+        while leadership.proposed.len() as u64 > index.0.saturating_sub(self.log.commit_index().0) {
+            leadership.proposed.pop_front();
+        }
+        Proposal { view: self.promised, index, digest }
+    }
+
+    /// Begins to count for the leader, as its *delegate*. A delegate decides nothing: whether a quorum has accepted is
+    /// a fact about the acceptors. So several members may count one proposal, and each may crash.
+    pub fn delegate(&self, proposal: Proposal) -> Tally {
+        Tally::new(proposal)
+    }
+
+    /// Counts the durable acceptance of `from`. Returns whether it chooses the batch.
+    #[inline]
+    pub fn count(
+        &self,
+        recorder: &mut impl Recorder,
+        tally: &mut Tally,
+        from: NodeId,
+        accepted: Proposal,
+    ) -> Result<bool, Ignored> {
+        if accepted != tally.proposal || !tally.accepted.insert(from) || tally.is_chosen {
+            return Err(Ignored::Duplicate);
+        }
+        tally.is_chosen = self.configuration.quorums().has_phase2_quorum(tally.accepted);
+        if tally.is_chosen {
+            let Proposal { view, index, digest } = tally.proposal;
+            recorder.note(Note::Chosen { view, index, digest });
+        }
+        Ok(tally.is_chosen)
+    }
+
+    // ---- The commit index of the view.
+
+    /// Whether the recovered range, and whatever was proposed after it, has just become committed.
+    #[inline]
+    pub fn may_finish_recovery(&self) -> bool {
+        self.leadership().is_some_and(|leadership| {
+            let end = leadership.next.plus(leadership.plan.len() as u64);
+            !leadership.has_recovered && self.log.commit_index().next() >= end
+        })
+    }
+
+    /// From now on the commit index covers everything that an earlier view has chosen, or ever will.
+    pub fn finish_recovery(&mut self) {
+        assert!(self.may_finish_recovery(), "has_recovered: the recovered range is committed");
+        if let Proposer::Leader(leadership) = &mut self.proposer {
+            leadership.has_recovered = true;
+        }
+    }
+
+    /// Whether this member leads, and has committed its recovered range.
+    #[inline]
+    pub fn has_recovered(&self) -> bool {
+        self.leadership().is_some_and(|leadership| leadership.has_recovered)
+    }
+
+    /// The commit index for this leader's messages, zero until it has recovered. It says: up to here, what *this view*
+    /// has proposed is chosen. That stays true because an [overtaken](Paxos::is_overtaken_by) leader resigns.
+    pub fn advertised_commit_index(&self) -> Index {
+        if self.has_recovered() { self.log.commit_index() } else { Index::ZERO }
+    }
+
+    /// The arguments of [`Paxos::set_repair_target`], if this member can give them.
+    pub fn answer_repair(&self) -> Option<(View, Index)> {
+        self.has_recovered().then(|| (self.promised, self.log.commit_index()))
+    }
+
+    /// Whether this member leads, and a batch that is chosen at `index` proves that a later view exists: the leader has
+    /// another batch there, or none yet (H1). If a later view chose the same batch, all that this one says stays true.
+    pub fn is_overtaken_by(&self, index: Index, digest: Digest) -> bool {
+        index > self.log.commit_index() && self.leadership().is_some_and(|it| it.digest(index) != Some(digest))
+    }
+}
