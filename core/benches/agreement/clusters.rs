@@ -67,7 +67,7 @@ impl BenchReplica {
     fn settle(&mut self, now: Time) {
         self.sync(now);
         self.turn(now, Replica::release);
-        while self.applied < self.replica.paxos().log().commit_index() {
+        while self.applied < self.replica.member.log().commit_index() {
             self.applied = self.applied.next();
             let index = self.applied;
             self.turn(now, |replica, turn| drop(replica.take_waiters(turn, index)));
@@ -112,12 +112,12 @@ impl ReplicaCluster {
         for member in &mut self.members {
             member.turn(Time::ZERO, Replica::start);
             for peer in 0..NODES {
-                if NodeId(peer) != member.replica.id() {
+                if NodeId(peer) != member.replica.member.id() {
                     member.turn(Time::ZERO, |replica, turn| replica.link(turn, NodeId(peer), true, true));
                 }
             }
         }
-        while !self.members.iter().any(|member| member.replica.role() == Role::Leader) {
+        while !self.members.iter().any(|member| member.replica.member.role() == Role::Leader) {
             self.deliver_all();
             self.now = self
                 .members
@@ -130,7 +130,7 @@ impl ReplicaCluster {
             }
         }
         self.deliver_all();
-        let is_leader = |member: &BenchReplica| member.replica.role() == Role::Leader;
+        let is_leader = |member: &BenchReplica| member.replica.member.role() == Role::Leader;
         self.leader = self.members.iter().position(is_leader).expect("a leader was elected");
     }
 

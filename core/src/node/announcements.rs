@@ -60,7 +60,7 @@ impl<S: Service> Node<S> {
         // The incarnation of a node that participates is durable.
         let votes_at_index =
             self.participates() && self.votes() && self.history.epoch_after(self.applied).epoch == self.epoch();
-        if !votes_at_index || self.origin().is_waiting() || self.replica.paxos().has_lost_state() {
+        if !votes_at_index || self.origin().is_waiting() || self.replica.member.paxos().has_lost_state() {
             return None;
         }
         let number = match self.announcements.last_offer {
@@ -69,21 +69,21 @@ impl<S: Service> Node<S> {
             _ => 0,
         };
         let index = self.origin().session_index(self.applied);
-        let session = SessionId::offered(index, self.config.node, self.replica.incarnation(), number)?;
+        let session = SessionId::offered(index, self.config.node, self.replica.member.incarnation(), number)?;
         self.announcements.last_offer = Some((self.applied, number));
         Some(SessionOffer { session, ttl: self.machine.session_ttl() })
     }
 
     #[inline]
     pub(super) fn refers_clients(&self) -> bool {
-        self.replica.leader().is_some_and(|leader| leader != self.config.node)
+        self.replica.member.leader().is_some_and(|leader| leader != self.config.node)
             && self.config.options.participant == Participant::Refer
     }
 
     /// Counts a request that needs the leader, and sends a referral if one is due.
     pub(super) fn count_forwarded(&mut self, out: &mut Vec<Output>, connection: ConnectionId) {
         let Some(subscriber) = self.announcements.subscribers.get_mut(&connection) else { return };
-        let leader = self.replica.leader();
+        let leader = self.replica.member.leader();
         if subscriber.leader != leader {
             *subscriber = Subscriber { leader, ..Subscriber::default() };
         }
@@ -97,17 +97,18 @@ impl<S: Service> Node<S> {
     }
 
     fn members_response(&self, tag: u64, offer: Option<Box<SessionOffer>>) -> ClientResponse {
-        let cluster = self.replica.cluster().map(|id| ClusterInfo::new(id, self.replica.paxos().configuration()));
+        let cluster =
+            self.replica.member.cluster().map(|id| ClusterInfo::new(id, self.replica.member.paxos().configuration()));
         ClientResponse::Members { tag, node: self.config.node, cluster, members: self.client_addresses(), offer }
     }
 
     /// If the addresses have changed, sends them to all subscribers.
     #[inline]
     pub(super) fn announce_members(&mut self, out: &mut Vec<Output>) {
-        let log = self.replica.paxos().log();
+        let log = self.replica.member.log();
         // A new epoch takes effect in two steps. The addresses change when the commit index reaches the epoch. The set
         // of members changes later, when the replica enters the epoch.
-        let source = (log.history().epoch_after(log.commit_index()).epoch, self.replica.members());
+        let source = (log.history().epoch_after(log.commit_index()).epoch, self.replica.member.members());
         if self.announcements.source.replace(source) != Some(source) {
             self.announce_if_changed(out);
         }

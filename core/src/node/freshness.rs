@@ -61,13 +61,13 @@ impl<S: Service> Node<S> {
 
     #[inline]
     pub(super) fn record_freshness(&mut self) {
-        self.freshness
-            .lag
-            .record(self.now, self.applied, self.replica.paxos().known_commit_index(), || self.replica.timeout());
-        let has_leader = self.replica.leader().is_some();
-        if has_leader && self.is_catching_up() && !self.replica.lacks_batches() {
+        self.freshness.lag.record(self.now, self.applied, self.replica.member.paxos().known_commit_index(), || {
+            self.replica.member.timeout()
+        });
+        let has_leader = self.replica.member.leader().is_some();
+        if has_leader && self.is_catching_up() && !self.replica.member.lacks_batches() {
             self.freshness.has_caught_up_as_learner =
-                self.applied >= self.replica.paxos().known_commit_index().max(Index(1));
+                self.applied >= self.replica.member.paxos().known_commit_index().max(Index(1));
         }
         let is_cut_off = !has_leader && self.machine.service().auth_status().is_enabled;
         self.freshness.leaderless_since = is_cut_off.then(|| self.freshness.leaderless_since.unwrap_or(self.now));
@@ -75,7 +75,7 @@ impl<S: Service> Node<S> {
 
     /// Whether the state of this member is recent enough to decide what `caller` may see.
     pub fn knows_rights_of(&self, caller: CallerRef<'_>) -> bool {
-        !self.replica.paxos().has_lost_state() && !self.has_outdated_rights(caller)
+        !self.replica.member.paxos().has_lost_state() && !self.has_outdated_rights(caller)
     }
 
     /// Whether `caller` must use another member, because this member may have missed a revocation of the caller's

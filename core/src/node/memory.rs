@@ -57,14 +57,14 @@ impl<S: Service> Node<S> {
     /// Returns whether the batch at `index` may be executed.
     pub(super) fn check_before_execution(&mut self, index: Index) -> bool {
         self.check_state_hash();
-        self.memory.is_corrupt |= self.replica.paxos().log().committed(index).is_some_and(|batch| !batch.is_intact());
+        self.memory.is_corrupt |= self.replica.member.log().committed(index).is_some_and(|batch| !batch.is_intact());
         !self.memory.is_corrupt
     }
 
     /// Continues the pass over memory. Returns whether it has ended.
     pub(super) fn scrub_memory(&mut self, mut budget: Work) -> bool {
         self.check_state_hash();
-        let log = self.replica.paxos().log();
+        let log = self.replica.member.log();
         while budget > 0 && !self.memory.is_corrupt {
             let (scrubbed, next) = match self.memory.stage {
                 Stage::Sessions => (self.machine.scrub_sessions(&mut budget), Stage::Service),

@@ -264,7 +264,7 @@ impl<S: Service> Node<S> {
             rng,
             journal,
             applied: machine.applied(),
-            long_batches: LongBatches::above(replica.paxos().log().commit_index()),
+            long_batches: LongBatches::above(replica.member.log().commit_index()),
             replica,
             is_execution_deferred: false,
             batch_work: 0,
@@ -361,7 +361,7 @@ impl<S: Service> Node<S> {
             Input::DiskBlocked { blocked } => {
                 self.journal.set_blocked(blocked);
                 if self.participates() {
-                    self.with_turn(out, Replica::disk_changed);
+                    self.with_turn(out, Replica::heartbeat_due);
                 }
             }
             Input::Wake => {
@@ -413,7 +413,7 @@ impl<S: Service> Node<S> {
             return Some((self.now, Timer::Turn));
         }
         let replica_due = participates.then(|| self.replica.deadline(self.now, expiries));
-        let watches_due = if participates { self.watches.deadline(self.replica.timeout()) } else { None };
+        let watches_due = if participates { self.watches.deadline(self.replica.member.timeout()) } else { None };
         // A node that shuts down waits for its disk for one election timeout at most.
         let disk_wait_start = if self.phase == Phase::Stopping { self.journal.waiting_since() } else { None };
         let disk_due = disk_wait_start.map(|start| start + self.config.options.election_timeout);
@@ -448,36 +448,36 @@ impl<S: Service> Node<S> {
 
     /// The leader that the node follows, or the node itself if it leads.
     pub fn leader(&self) -> Option<NodeId> {
-        self.replica.leader()
+        self.replica.member.leader()
     }
 
     /// The status that clients and operators see.
     pub fn status(&self) -> Status {
         let role = match self.phase {
             Phase::Opening => Role::Opening,
-            Phase::Running => self.replica.role(),
+            Phase::Running => self.replica.member.role(),
             Phase::TransferringLeadership | Phase::Stopping | Phase::Retiring { .. } | Phase::Stopped => Role::Stopping,
         };
         Status {
             node: self.config.node,
-            incarnation: self.replica.incarnation(),
-            cluster: self.replica.cluster(),
+            incarnation: self.replica.member.incarnation(),
+            cluster: self.replica.member.cluster(),
             role,
-            view: self.replica.paxos().promised(),
-            leader: self.replica.leader(),
+            view: self.replica.member.paxos().promised(),
+            leader: self.replica.member.leader(),
             members: self.configuration().members().to_vec(),
-            reachable: self.replica.reachable().iter().collect(),
-            commit_index: self.replica.paxos().log().commit_index(),
+            reachable: self.replica.member.reachable().iter().collect(),
+            commit_index: self.replica.member.log().commit_index(),
             applied: self.applied,
-            last: self.replica.paxos().log().last(),
+            last: self.replica.member.log().last(),
             revision: self.machine.revision(),
             state_hash: self.machine.state_hash(),
             sessions: self.machine.sessions() as u64,
             log_time: self.machine.log_time(),
-            time_of_day: self.clocks.median(self.id(), self.replica.members()).time,
-            unknown: self.replica.paxos().log().unknown_count(),
-            log_incomplete: self.replica.paxos().is_incomplete(),
-            timeout: self.replica.timeout(),
+            time_of_day: self.clocks.median(self.id(), self.replica.member.members()).time,
+            unknown: self.replica.member.log().unknown_count(),
+            log_incomplete: self.replica.member.paxos().is_incomplete(),
+            timeout: self.replica.member.timeout(),
         }
     }
 
@@ -485,12 +485,12 @@ impl<S: Service> Node<S> {
     /// snapshot or for the repair of its log.
     pub fn lag(&self) -> Option<u64> {
         (!self.replica.is_repairing())
-            .then(|| self.replica.paxos().known_commit_index().0.saturating_sub(self.applied.0))
+            .then(|| self.replica.member.paxos().known_commit_index().0.saturating_sub(self.applied.0))
     }
 
     /// How long this member waits for its peers: `election_timeout`, or more while links or disks are slow.
     pub fn timeout(&self) -> Span {
-        self.replica.timeout()
+        self.replica.member.timeout()
     }
 
     /// The heartbeat interval in effect, if the lease duration forces it below the configured interval.
@@ -501,38 +501,38 @@ impl<S: Service> Node<S> {
 
     /// The epoch in which this node votes.
     pub fn epoch(&self) -> Epoch {
-        self.replica.paxos().epoch()
+        self.replica.member.paxos().epoch()
     }
 
     /// The configuration under which this node votes.
     pub fn configuration(&self) -> &Configuration {
-        self.replica.paxos().configuration()
+        self.replica.member.paxos().configuration()
     }
 
     /// The configuration under which this node votes, with its epoch and first index.
     pub fn in_force(&self) -> InForce {
-        self.replica.in_force()
+        self.replica.member.in_force()
     }
 
     /// Whether this node, with its current disk, has a vote in its epoch.
     pub fn votes(&self) -> bool {
-        self.replica.votes()
+        self.replica.member.votes()
     }
 
     /// The members and the learners, as far as this node knows them.
     pub fn roster(&self) -> Roster {
-        self.replica.roster(self.now, &self.config.configuration)
+        self.replica.member.roster(self.now, &self.config.configuration)
     }
 
     /// The addresses of the members in this node's epoch. The addresses may change with [`Note::Entered`] and
     /// [`Note::Installed`].
     pub fn addresses(&self) -> BTreeMap<NodeId, Addresses> {
-        self.replica.addresses()
+        self.replica.member.addresses()
     }
 
     /// Whether the link to a peer is up and verified.
     pub fn is_linked(&self, peer: NodeId) -> bool {
-        self.replica.is_linked(peer)
+        self.replica.member.is_linked(peer)
     }
 
     /// The open watches of this node's clients.
@@ -562,7 +562,7 @@ impl<S: Service> Node<S> {
             lag: self.lag(),
             behind_for: self.freshness.lag.behind_for(self.now),
             usage: self.machine.service().usage(),
-            launches: self.replica.launches(),
+            launches: self.replica.member.launches(),
             quotas: self.machine.capacities().0.iter().map(|(id, capacity)| (*id, capacity.quota_bytes)).collect(),
             scrub: self.scrub_status(),
             host: Host::default(),
@@ -607,7 +607,7 @@ impl<S: Service> Node<S> {
     fn read_clock(&mut self, now: Time, unix_ns: u64, out: &mut Vec<Output>) {
         self.clocks.set(now, unix_ns);
         if self.participates() && self.recorded_time().is_some() {
-            let peers = self.replica.members().iter().filter(|peer| self.is_linked(*peer)).collect();
+            let peers = self.replica.member.members().iter().filter(|peer| self.is_linked(*peer)).collect();
             self.clocks.compare(now, peers, out);
         }
     }
@@ -630,7 +630,7 @@ impl<S: Service> Node<S> {
         let is_urgent = self.has_urgent_output();
         if self.participates() {
             if let Some(recorded) = self.recorded_time() {
-                self.replica.set_time_of_day(self.clocks.median(self.id(), self.replica.members()), recorded);
+                self.replica.set_time_of_day(self.clocks.median(self.id(), self.replica.member.members()), recorded);
             }
             let Self { now, rng, journal, replica, machine, .. } = self;
             let has_executed = |session, sequence| machine.has_executed(session, sequence);
@@ -766,13 +766,13 @@ impl<S: Service> Node<S> {
 
     /// Whether committed batches wait for execution. False if the state up to the log's base index was lost.
     fn wants_to_execute(&self) -> bool {
-        let log = self.replica.paxos().log();
+        let log = self.replica.member.log();
         (log.base()..log.commit_index()).contains(&self.applied)
     }
 
     /// Whether more than [`INLINE_APPLY_MAX`] committed commands wait for execution.
     fn has_large_apply_backlog(&self) -> bool {
-        let log = self.replica.paxos().log();
+        let log = self.replica.member.log();
         let waiting = (self.applied.0 + 1..=log.commit_index().0).map_while(|index| log.committed(Index(index)));
         let mut room = INLINE_APPLY_MAX;
         self.wants_to_execute()
@@ -796,7 +796,7 @@ impl<S: Service> Node<S> {
     }
 
     fn has_execution_backlog(&self) -> bool {
-        let log = self.replica.paxos().log();
+        let log = self.replica.member.log();
         let mut waiting = (self.applied.0 + 1..=log.commit_index().0).map_while(|index| log.committed(Index(index)));
         let fit = |room: usize, batch: &Batch| room.checked_sub(batch.bytes().len().max(WAITING_BATCH_BYTES_MIN));
         waiting.try_fold(self.config.options.limits.log_memory_bytes, fit).is_none()
@@ -822,11 +822,11 @@ impl<S: Service> Node<S> {
 
     /// Executes committed batches in order, and sends the results to clients of this node.
     fn execute(&mut self, out: &mut Vec<Output>) {
-        if self.applied < self.replica.paxos().log().base() {
+        if self.applied < self.replica.member.log().base() {
             // The state up to the log's base index was lost with its snapshot.
             return;
         }
-        while self.applied < self.replica.paxos().log().commit_index() {
+        while self.applied < self.replica.member.log().commit_index() {
             if self.pauses_execution() {
                 return Output::put_limit(out, Limit::WorkPerStep);
             }
@@ -835,7 +835,7 @@ impl<S: Service> Node<S> {
                 return;
             }
             let work_before = self.machine.service().work();
-            let batch = self.replica.paxos().log().committed(index).expect("everything up to the commit index is here");
+            let batch = self.replica.member.log().committed(index).expect("everything up to the commit index is here");
             let state_hash =
                 execute_batch((&mut self.machine, &mut self.history), index, batch, out, &mut self.answers);
             self.applied = index;

@@ -75,7 +75,7 @@ impl<S: Service> Node<S> {
                 self.read(out, mode, Read { connection, purpose: Purpose::Query(tag), caller, payload, at: self.now })
             }
             Body::Hello => {
-                Ok(Some(ClientResponse::Welcome { tag, node: self.config.node, leader: self.replica.leader() }))
+                Ok(Some(ClientResponse::Welcome { tag, node: self.config.node, leader: self.replica.member.leader() }))
             }
             Body::Members => Ok(Some(self.subscribe_to_members(connection, tag))),
             Body::Inquire { request } => {
@@ -171,7 +171,7 @@ impl<S: Service> Node<S> {
         let (service, caller) = (self.machine.service(), request.caller.borrowed());
         // Keep unauthenticated requests out of the log. Only the leader denies them at once.
         if let Err(denial) = service.identify(caller) {
-            if self.replica.role() == Role::Leader {
+            if self.replica.member.role() == Role::Leader {
                 let summary = request.command.payload().map(|payload| service.summarize(Action::Request(&payload)));
                 return Err(report_denial(out, &request.caller, denial, summary.as_deref().unwrap_or(USE_OF_SESSION)));
             } else if request.waiter.can_change_member() {
@@ -202,7 +202,7 @@ impl<S: Service> Node<S> {
     fn refuse_write(&mut self, out: &mut Vec<Output>, request: Request, refusal: Refusal) -> RequestOutcome {
         let may_be_stale = matches!(refusal, Refusal::Alarm(_) | Refusal::Full { .. });
         let Waiter::Client { connection, .. } = request.waiter else { return Err(refusal) };
-        if may_be_stale && self.replica.role() != Role::Leader && !connection.is_local() {
+        if may_be_stale && self.replica.member.role() != Role::Leader && !connection.is_local() {
             return self.recheck_later(out, request);
         }
         // The gateway follows such a refusal with a read and a retry. Only the read counts against the user's limit.
@@ -224,7 +224,7 @@ impl<S: Service> Node<S> {
         Request { waiter, caller, command, .. }: Request,
     ) -> RequestOutcome {
         match waiter {
-            Waiter::Client { connection, request, at } if self.replica.forwards_for(connection) => {
+            Waiter::Client { connection, request, at } if self.replica.member.forwards_for(connection) => {
                 // A caller without a login must not occupy memory.
                 let is_known = self.machine.service().identify(caller.borrowed()).is_ok();
                 let payload = command.payload().filter(|_| is_known).unwrap_or_default();
@@ -232,7 +232,7 @@ impl<S: Service> Node<S> {
                 self.with_turn(out, |replica, turn| replica.read(turn, read));
                 Ok(None)
             }
-            _ => Err(Refusal::NotLeader { leader: self.replica.leader() }),
+            _ => Err(Refusal::NotLeader { leader: self.replica.member.leader() }),
         }
     }
 
@@ -284,7 +284,7 @@ impl<S: Service> Node<S> {
         // A node that has lost its state cannot answer even a stale read. Nor can a node restored from a backup, until
         // it has applied the *start entry*, the batch that starts the restored cluster. Before that, its state has the
         // old cluster's revision and lease ids.
-        if !is_ready || self.replica.paxos().has_lost_state() || self.origin().is_waiting() {
+        if !is_ready || self.replica.member.paxos().has_lost_state() || self.origin().is_waiting() {
             return Err(Refusal::NotReady);
         }
         if read.payload.len() > STRANGER_READ_BYTES_MAX
@@ -361,7 +361,8 @@ impl<S: Service> Node<S> {
     /// Checks that this member can serve a watch. A member without a leader may be cut off from the others, so it
     /// accepts only watches that tolerate stale data.
     fn check_watch(&mut self, out: &mut Vec<Output>, caller: &Caller, watch: &[u8]) -> Result<(), Refusal> {
-        let has_state = self.participates() && !self.replica.paxos().has_lost_state() && !self.origin().is_waiting();
+        let has_state =
+            self.participates() && !self.replica.member.paxos().has_lost_state() && !self.origin().is_waiting();
         if !has_state || self.has_outdated_rights(caller.borrowed()) {
             return Err(Refusal::NotReady);
         }
@@ -370,7 +371,7 @@ impl<S: Service> Node<S> {
             let report = |denial| report_denial(out, caller, denial, &service.summarize(action));
             service.authorize(caller.borrowed(), action).map_err(report)
         })?;
-        let is_served = self.replica.leader().is_some() || self.machine.service().is_stale_watch(watch);
+        let is_served = self.replica.member.leader().is_some() || self.machine.service().is_stale_watch(watch);
         if is_served { Ok(()) } else { Err(Refusal::NotLeader { leader: None }) }
     }
 
@@ -387,9 +388,9 @@ impl<S: Service> Node<S> {
     /// Sends pending events to watchers.
     pub(super) fn serve_watches(&mut self, out: &mut Vec<Output>) {
         if self.participates() && !self.watches.is_empty() {
-            let is_progressing = !self.replica.lacks_batches() || self.watches.has_applied_more(self.applied);
+            let is_progressing = !self.replica.member.lacks_batches() || self.watches.has_applied_more(self.applied);
             let (is_following_log, timeout) =
-                (self.replica.leader().is_some() && is_progressing, self.replica.timeout());
+                (self.replica.member.leader().is_some() && is_progressing, self.replica.member.timeout());
             self.watches.maintain(self.machine.service(), self.now, is_following_log, timeout, out);
             self.watches.serve(self.machine.service_mut(), &self.config.options.limits, out);
         }

@@ -86,7 +86,7 @@ impl<S: Service> Node<S> {
         self.peak_history_bytes = self.machine.service().history_size();
         let hashes = (
             snapshotter.state_hash(),
-            self.replica.paxos().log().hash_at(index).expect("the state is in the log's range"),
+            self.replica.member.log().hash_at(index).expect("the state is in the log's range"),
         );
         self.journal.draft_snapshot(index, hashes, self.config.options.snapshot_block, out);
         self.snapshotter = Some(snapshotter);
@@ -221,7 +221,7 @@ impl<S: Service> Node<S> {
 
     /// Whether the snapshot on disk is damaged, and not replaced yet.
     pub fn lacks_snapshot(&self) -> bool {
-        self.journal.snapshot().is_none() && self.replica.paxos().log().base() > Index::ZERO
+        self.journal.snapshot().is_none() && self.replica.member.log().base() > Index::ZERO
     }
 
     // ---- Snapshot downloads by clients.

@@ -1,7 +1,6 @@
 //! The state of a leader in its view.
 
 use super::{
-    Role,
     flow::log_clock::LogClock,
     reads::lease::LeaderLease,
     replication::{Inflights, latency::PeerLatency, proposals::Proposals},
@@ -16,18 +15,6 @@ use crate::{
     },
 };
 use alloc::{collections::BTreeMap, vec::Vec};
-
-impl Role {
-    /// The state of this leader. Only called where the replica is known to lead.
-    pub(crate) fn leader(&self) -> &Leader {
-        if let Role::Leader(leader) = self { leader } else { unreachable!("this replica is the leader") }
-    }
-
-    /// Like [`Role::leader`].
-    pub(crate) fn leader_mut(&mut self) -> &mut Leader {
-        if let Role::Leader(leader) = self { leader } else { unreachable!("this replica is the leader") }
-    }
-}
 
 /// State that only a leader has.
 #[derive(Clone, Debug)]

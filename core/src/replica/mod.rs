@@ -56,6 +56,7 @@ pub(crate) mod election;
 pub(crate) mod flow;
 mod identity;
 mod leader;
+pub(crate) mod member;
 pub(crate) mod membership;
 pub mod reads;
 mod replication;
@@ -66,24 +67,24 @@ use crate::{
     audit::AuditResult,
     batch::Batch,
     history::{ConfigurationHistory, EpochConfiguration},
-    ids::{ClusterId, ConnectionId, Incarnation, Index, NodeId, NodeSet, View},
+    ids::{ConnectionId, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, StepDown},
     journal::{Recovered, Ticket},
-    message::{self, Launch, PeerMessage, Prefix, Refusal, RequestKey, lineage::RecoveredVotes},
+    message::{PeerMessage, Prefix, RequestKey, lineage::RecoveredVotes},
     options::{NodeConfig, Options},
     paxos::{Paxos, Proposal},
     time::{Expiries, Span, Time},
 };
-use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
+use alloc::{collections::BTreeMap, vec::Vec};
 use catch_up::{Fetches, eviction::PendingRead, probes::BulkTransfers, retention::Retention, snapshot::Snapshots};
-use election::{Candidate, LeaderProgress, PreCandidate, pace::Paces, timer::ElectionTimer, transfer::Handover};
+use election::{Election, pace::Paces, timer::Evidence};
 use flow::{
     admission::ExecutionTime,
     forwarding::Forwards,
     request_queue::{HasExecuted, RequestQueue},
 };
 use identity::{copies::Copies, divergence::Checkpoints, links::Links};
-use leader::Leader;
+use member::{Member, Role};
 use membership::Epochs;
 use rand_chacha::ChaCha8Rng;
 use reads::{
@@ -102,21 +103,12 @@ use turn::{Effect, Turn, WithheldEffects};
 /// The protocol state of one replica, in memory. The replica hands everything that must be durable to the journal.
 #[derive(Clone, Debug)]
 pub struct Replica {
-    me: NodeId,
-    incarnation: Incarnation,
-    paxos: Paxos,
-    epochs: Epochs,
-    options: Options,
-    /// The highest round of any view seen in a message. A pre-vote asks for the next round.
-    highest_round: u64,
-    role: Role,
+    pub member: Member,
     withheld: WithheldEffects,
-    links: Links,
     copies: Copies,
     commits: Fetches,
     delegations: Delegations,
     forwards: Forwards,
-    handover: Option<Handover>,
     requests: RequestQueue,
     reads: Reads,
     quorum_reads: QuorumReads,
@@ -132,31 +124,17 @@ pub struct Replica {
     unverified_forks: BTreeMap<NodeId, Index>,
     /// The lease that this member has granted to a leader.
     grants: Grants,
-    /// The leader of the promised view, once a message from it has arrived.
-    followed_leader: Option<NodeId>,
     /// That leader's log time at the last linearizable read. An idle leader rarely writes it to the log.
     leader_time: Time,
-    election: ElectionTimer,
-    paces: Paces,
     bulk_transfers: BulkTransfers,
     /// When bulk data last moved on any link, or a large batch was executed.
     bulk_activity_at: Option<Time>,
     /// Batches that this node has fetched as a candidate, because promises carried only their digests. Cleared when
     /// there is a leader.
     fetched_batches: BTreeMap<Index, Batch>,
-    progress: LeaderProgress,
     timers: Timers,
-    /// When this leader last renewed its leadership by campaigning for a higher view.
-    renewed_at: Option<Time>,
+    election: Election,
     fault: Option<Fault>,
-}
-
-#[derive(Clone, Debug)]
-pub(crate) enum Role {
-    Follower,
-    PreCandidate(PreCandidate),
-    Candidate(Candidate),
-    Leader(Box<Leader>),
 }
 
 impl Replica {
@@ -176,24 +154,28 @@ impl Replica {
         let (incarnation, lost_through) = (recovered.identity.incarnation, recovered.lost_through);
         let paxos = Paxos::restart(recovered, history, epoch_config, ticket);
         let votes = RecoveredVotes { promised: paxos.promised(), last: paxos.log().last().max(lost_through) };
-        let options = config.options.clone();
+        let options = &config.options;
         let mut timers = Timers::default();
         timers[Timer::Retry] = now;
-        let mut replica = Self {
-            me: config.node,
+        let member = Member {
+            id: config.node,
             incarnation,
-            epochs: Epochs::new(is_removed),
-            highest_round: votes.promised.round,
-            role: Role::Follower,
-            copies: Copies::new(votes),
+            options: options.clone(),
             paxos,
-            withheld: WithheldEffects::default(),
+            role: Role::Follower,
+            followed_leader: None,
             links,
+            epochs: Epochs::new(is_removed),
+            paces: Paces::default(),
+        };
+        let mut replica = Self {
+            member,
+            copies: Copies::new(votes),
+            withheld: WithheldEffects::default(),
             commits: Fetches::default(),
             delegations: Delegations::default(),
-            forwards: Forwards::new(&options),
-            handover: None,
-            requests: RequestQueue::new(&options),
+            forwards: Forwards::new(options),
+            requests: RequestQueue::new(options),
             reads: Reads::default(),
             quorum_reads: QuorumReads::default(),
             index_requests: ReadIndexRequests::default(),
@@ -204,18 +186,13 @@ impl Replica {
             forks: BTreeMap::new(),
             unverified_forks: BTreeMap::new(),
             grants: Grants::new(now),
-            followed_leader: None,
             leader_time: Time::ZERO,
-            election: ElectionTimer::new(&options, now, rng),
-            paces: Paces::default(),
             bulk_transfers: BulkTransfers::new(),
             bulk_activity_at: None,
             fetched_batches: BTreeMap::new(),
-            progress: LeaderProgress::new(now),
             timers,
-            renewed_at: None,
+            election: Election::new(options, votes.promised, now, rng),
             fault: None,
-            options,
         };
         replica.rebase_request_numbers();
         replica
@@ -226,7 +203,7 @@ impl Replica {
     /// Handles a message from a peer. Until the peer has sent a valid `Hello`, only the messages of the handshake
     /// are processed.
     pub fn receive(&mut self, turn: &mut Turn, from: NodeId, mut message: PeerMessage) {
-        if !self.is_peer(from) {
+        if !self.member.is_peer(from) {
             return turn.ignore(Ignored::Stranger);
         }
         if let Some(&fork) = self.forks.get(&from) {
@@ -247,7 +224,7 @@ impl Replica {
             }
             return turn.ignore(why);
         }
-        if let (PeerMessage::HeartbeatAck { prefix, .. }, Role::Leader(leader)) = (&message, &mut self.role)
+        if let (PeerMessage::HeartbeatAck { prefix, .. }, Role::Leader(leader)) = (&message, &mut self.member.role)
             && let Some(ack) = leader.acks.get_mut(&from)
         {
             ack.reported_commit_index = prefix.index;
@@ -263,7 +240,7 @@ impl Replica {
 
     #[inline(always)]
     #[expect(clippy::too_many_lines, reason = "one short arm for each message")]
-    fn dispatch(&mut self, turn: &mut Turn, from: NodeId, message: PeerMessage) {
+    pub(crate) fn dispatch(&mut self, turn: &mut Turn, from: NodeId, message: PeerMessage) {
         match message {
             PeerMessage::Hello(_)
             | PeerMessage::Refused { .. }
@@ -289,8 +266,8 @@ impl Replica {
             PeerMessage::AcceptDigest(accept) => self.accept_digest_received(turn, from, *accept),
             PeerMessage::Missing { view, index, attempt } => self.missing_received(turn, from, view, index, attempt),
             PeerMessage::Accepted { view, index, digest, incarnation } => {
-                if self.links.incarnation(from).is_some_and(|known| incarnation > known) {
-                    self.links.unverify(from);
+                if self.member.links.incarnation(from).is_some_and(|known| incarnation > known) {
+                    self.member.links.unverify(from);
                     return turn.ignore(Ignored::Unverified);
                 }
                 self.witness_acceptance(turn, (from, incarnation), view, index);
@@ -343,14 +320,14 @@ impl Replica {
         }
     }
 
-    fn reason_to_ignore(&self, from: NodeId, message: &PeerMessage) -> Option<Ignored> {
+    pub(crate) fn reason_to_ignore(&self, from: NodeId, message: &PeerMessage) -> Option<Ignored> {
         // Members exchange their start-up settings even before the cluster is bootstrapped.
-        if !self.is_running() && !matches!(message, PeerMessage::Launched(_)) {
+        if !self.member.is_running() && !matches!(message, PeerMessage::Launched(_)) {
             Some(Ignored::NotRunning)
-        } else if !self.links.is_known(from) {
+        } else if !self.member.links.is_known(from) {
             Some(Ignored::Unverified)
         } else {
-            let is_too_new = message.level() > self.options.level;
+            let is_too_new = message.level() > self.member.options.level;
             let is_out_of_range = message.latest_view().round_in_epoch() > View::ROUND_MAX;
             (is_out_of_range || is_too_new).then_some(Ignored::OutOfRange)
         }
@@ -366,7 +343,7 @@ impl Replica {
         }
     }
 
-    fn release_durable(&mut self, turn: &mut Turn) {
+    pub(crate) fn release_durable(&mut self, turn: &mut Turn) {
         while let Some(effect) = self.withheld.pop(turn.journal) {
             match effect {
                 Effect::Send { to, message } => turn.send(NodeSet::only(to), *message),
@@ -374,10 +351,10 @@ impl Replica {
                     turn.note(Note::Accepted { view, index, digest });
                     self.copies.accepted = self.copies.accepted.max(index);
                     self.requests.note_durable(index, turn.now);
-                    if coordinator == self.me {
-                        self.accepted_received(turn, self.me, proposal);
+                    if coordinator == self.member.id {
+                        self.accepted_received(turn, self.member.id, proposal);
                     } else {
-                        let incarnation = self.incarnation;
+                        let incarnation = self.member.incarnation;
                         let to = NodeSet::only(coordinator);
                         turn.send_with(to, || PeerMessage::Accepted { view, index, digest, incarnation });
                     }
@@ -409,8 +386,8 @@ impl Replica {
         if self.wants_high_water() {
             self.begin_quorum_reads(turn);
         }
-        if !self.paxos.is_commit_index_recorded() && turn.journal.wants_flush() {
-            self.paxos.record_commit_index(turn.journal);
+        if !self.member.paxos.is_commit_index_recorded() && turn.journal.wants_flush() {
+            self.member.paxos.record_commit_index(turn.journal);
         }
     }
 
@@ -426,11 +403,11 @@ impl Replica {
 
     /// Stops leading because the node shuts down, and refuses every request that still waits.
     pub fn shut_down(&mut self, turn: &mut Turn) {
-        if self.is_leader_or_candidate() {
+        if self.member.is_leader_or_candidate() {
             self.become_follower(turn, StepDown::Stopping);
         }
-        if !self.paxos.is_commit_index_recorded() {
-            self.paxos.sync_commit_index(turn.journal);
+        if !self.member.paxos.is_commit_index_recorded() {
+            self.member.paxos.sync_commit_index(turn.journal);
         }
         self.refuse_waiting(turn);
         self.give_up_quorum_reads(turn, Time::NEVER);
@@ -442,40 +419,6 @@ impl Replica {
     /// The fault that forces this node to stop, if there is one.
     pub fn take_fault(&mut self) -> Option<Fault> {
         self.fault.take()
-    }
-
-    pub fn id(&self) -> NodeId {
-        self.me
-    }
-
-    pub fn paxos(&self) -> &Paxos {
-        &self.paxos
-    }
-
-    /// The number of this run of the member's process.
-    pub fn incarnation(&self) -> Incarnation {
-        self.incarnation
-    }
-
-    /// The cluster's id, once the bootstrap is durable here.
-    pub fn cluster(&self) -> Option<ClusterId> {
-        self.links.cluster()
-    }
-
-    /// This node, and the members with a verified link.
-    pub fn reachable(&self) -> NodeSet {
-        self.links.verified().with(self.me)
-    }
-
-    /// Whether the peer has sent a valid `Hello` on its current link.
-    pub fn is_linked(&self, peer: NodeId) -> bool {
-        self.is_peer(peer) && self.links.is_known(peer)
-    }
-
-    /// The start-up settings of the members, as far as this node knows them.
-    pub fn launches(&self) -> BTreeMap<NodeId, Launch> {
-        let own_launch = self.options.launch.iter().map(|launch| (self.me, &**launch));
-        own_launch.chain(self.links.launches()).map(|(id, launch)| (id, launch.clone())).collect()
     }
 
     /// Number of commands that wait to be proposed.
@@ -501,10 +444,10 @@ impl Replica {
     }
 
     pub(crate) fn audit(&self) -> AuditResult {
-        if let Role::Leader(leader) = &self.role {
+        if let Role::Leader(leader) = &self.member.role {
             leader.inflights.values().try_for_each(|inflights| inflights.send_window.audit())?;
         }
-        self.paxos.log().audit()?;
+        self.member.log().audit()?;
         self.requests.audit()?;
         self.forwards.audit()
     }
@@ -516,38 +459,17 @@ impl Replica {
         const READS_SEARCHED: usize = 256;
         let mut reads = self.reads.iter().chain(self.index_requests.reads.iter()).take(READS_SEARCHED);
         [&self.requests.backlog, &self.forwards.backlog].iter().any(|backlog| backlog.is_pending(connection, request))
-            || self.timeout() > self.options.election_timeout
+            || self.member.timeout() > self.member.options.election_timeout
                 && reads.any(|read| (read.connection, read.key()) == (connection, request))
     }
 
     /// Whether this replica waits for a snapshot, or for the repair of its log.
     pub fn is_repairing(&self) -> bool {
-        self.lacks_state() || self.paxos.is_incomplete() || self.paxos.log().unknown_count() > 0
-    }
-
-    /// The leader to which clients are referred, as far as it is known.
-    pub fn leader(&self) -> Option<NodeId> {
-        match self.role {
-            Role::Leader(_) => Some(self.me),
-            _ => self.followed_leader,
-        }
+        self.lacks_state() || self.member.paxos.is_incomplete() || self.member.log().unknown_count() > 0
     }
 
     pub fn leader_time(&self) -> Time {
         self.leader_time
-    }
-
-    /// The role as shown in the node's status.
-    pub fn role(&self) -> message::Role {
-        match &self.role {
-            _ if !self.links.votes() => message::Role::Learner,
-            _ if !self.is_running() => message::Role::Bootstrapping,
-            Role::Follower => message::Role::Follower,
-            Role::PreCandidate(_) => message::Role::PreCandidate,
-            Role::Candidate(_) => message::Role::Candidate,
-            Role::Leader(_) if self.paxos.has_recovered() => message::Role::Leader,
-            Role::Leader(_) => message::Role::Recovering,
-        }
     }
 
     /// Whether no message or acceptance is waiting for the disk.
@@ -555,94 +477,63 @@ impl Replica {
         self.withheld.len() == 0
     }
 
-    /// Whether the bootstrap of the cluster is complete at this replica.
-    fn is_running(&self) -> bool {
-        self.links.is_bootstrap_complete()
-    }
-
-    fn is_leader_or_candidate(&self) -> bool {
-        self.paxos.is_leader() || self.paxos.is_candidate()
-    }
-
-    pub(crate) fn members(&self) -> NodeSet {
-        self.paxos.configuration().quorums().members()
-    }
-
-    /// Whether `id` could belong to a peer (another member or a learner): it is in range, and is not this node's id.
-    fn is_peer(&self, id: NodeId) -> bool {
-        id != self.me && id.0 < NodeId::LIMIT
-    }
-
-    fn others(&self) -> NodeSet {
-        self.members().without(self.me)
-    }
-
-    fn retry_interval(&self) -> Span {
-        retry_interval(&self.options)
-    }
-
-    fn not_leader(&self) -> Refusal {
-        Refusal::NotLeader { leader: self.followed_leader }
-    }
-
     // ---- Role changes.
 
     /// Promises `view` if it is higher than the current promise. `leader` is set if the view was learned from its own
     /// leader; this replica then follows that leader.
-    fn adopt_view(&mut self, turn: &mut Turn, view: View, leader: Option<NodeId>) {
-        assert!(view >= self.paxos.promised(), "the promised view never decreases");
-        let is_higher = view > self.paxos.promised();
+    pub(crate) fn adopt_view(&mut self, turn: &mut Turn, view: View, leader: Option<NodeId>) {
+        assert!(view >= self.member.paxos.promised(), "the promised view never decreases");
+        let is_higher = view > self.member.paxos.promised();
         if is_higher {
-            self.paxos.promise(turn, view);
+            self.member.paxos.promise(turn, view);
             self.view_changed(turn);
         }
-        if let Some(leader) = leader {
-            self.followed_leader = Some(leader);
-            self.election.leader_heard(turn.now);
-            self.end_election();
+        if leader.is_some() {
+            self.member.followed_leader = leader;
+            self.end_election(turn);
         } else if is_higher {
-            self.count_failed_candidacy(turn.now);
+            self.count_failed_candidacy(turn);
+        } else {
+            return;
         }
-        if is_higher || leader.is_some() {
-            if !matches!(self.role, Role::Follower) {
-                self.become_follower(turn, StepDown::HigherView);
-            }
-            if leader.is_some() { self.election.restart(turn) } else { self.extend_candidacy(turn) }
+        if !matches!(self.member.role, Role::Follower) {
+            self.become_follower(turn, StepDown::HigherView);
         }
+        self.election.observe(turn, if leader.is_some() { Evidence::LeaderHeard } else { Evidence::CandidacyAdvanced });
     }
 
     /// Ends what belonged to the previous view. Called after each promise.
-    fn view_changed(&mut self, turn: &mut Turn) {
-        self.highest_round = self.highest_round.max(self.paxos.promised().round);
+    pub(crate) fn view_changed(&mut self, turn: &mut Turn) {
+        self.election.note_view(self.member.paxos.promised());
         self.delegations.clear();
-        self.followed_leader = None;
+        self.member.followed_leader = None;
         self.leader_time = Time::ZERO;
-        self.forwards.refuse_all(turn, &self.options, None);
+        self.forwards.refuse_all(turn, &self.member.options, None);
         self.index_requests.refuse_all(turn, None);
     }
 
-    fn become_follower(&mut self, turn: &mut Turn, why: StepDown) {
-        let was_leader_or_candidate = matches!(self.role, Role::Leader(_) | Role::Candidate(_));
-        self.paxos.resign();
-        match core::mem::replace(&mut self.role, Role::Follower) {
+    pub(crate) fn become_follower(&mut self, turn: &mut Turn, why: StepDown) {
+        let was_leader_or_candidate = matches!(self.member.role, Role::Leader(_) | Role::Candidate(_));
+        self.member.paxos.resign();
+        match core::mem::replace(&mut self.member.role, Role::Follower) {
             Role::Leader(leader) => turn.note(Note::SteppedDown { view: leader.view, why }),
             Role::Candidate(candidate) => turn.note(Note::SteppedDown { view: candidate.view, why }),
             Role::PreCandidate(_) | Role::Follower => {}
         }
-        if self.followed_leader == Some(self.me) {
-            self.followed_leader = None;
+        if self.member.followed_leader == Some(self.member.id) {
+            self.member.followed_leader = None;
         }
         // A follower or pre-candidate keeps its forwarded commands pending, because its leader may answer after all.
         if was_leader_or_candidate {
             self.refuse_waiting(turn);
         }
-        self.election.restart(turn);
+        self.election.observe(turn, Evidence::WaitBegan);
     }
 
     /// Clears the election state, because there is a leader.
     #[inline]
-    fn end_election(&mut self) {
-        self.election.election_ended();
+    pub(crate) fn end_election(&mut self, turn: &mut Turn) {
+        self.election.observe(turn, Evidence::ElectionEnded);
         if !self.fetched_batches.is_empty() {
             self.fetched_batches.clear();
         }
@@ -650,16 +541,16 @@ impl Replica {
 
     /// Refuses all waiting requests of clients and peers: those that this node would answer as the leader, and those
     /// for which it would relay the leader's answer.
-    fn refuse_waiting(&mut self, turn: &mut Turn) {
-        let leader = self.followed_leader.filter(|leader| *leader != self.me);
-        self.requests.refuse_all(turn, &self.options, leader);
+    pub(crate) fn refuse_waiting(&mut self, turn: &mut Turn) {
+        let leader = self.member.other_leader();
+        self.requests.refuse_all(turn, &self.member.options, leader);
         self.reads.refuse_all(turn, leader);
-        self.forwards.refuse_all(turn, &self.options, leader);
+        self.forwards.refuse_all(turn, &self.member.options, leader);
         self.index_requests.refuse_all(turn, leader);
         self.index_requests.refuse_followers(turn);
     }
 
-    fn stop_with_fault(&mut self, fault: Fault) {
+    pub(crate) fn stop_with_fault(&mut self, fault: Fault) {
         self.fault.get_or_insert(fault);
     }
 }

@@ -4,7 +4,7 @@
 //! a variant to [`Timer`], and set its deadline in the module that uses it. The deadline of the next proposal is not
 //! in the table, because it also depends on conditions other than time. [`Replica::proposal_at`] computes it.
 
-use super::{Replica, Role, turn::Turn};
+use super::{Replica, turn::Turn};
 use crate::time::{Expiries, Time};
 use core::ops::{Index, IndexMut};
 
@@ -53,17 +53,17 @@ impl IndexMut<Timer> for Timers {
 impl Replica {
     /// The deadline of a timer; [`Time::NEVER`] if it does not apply to the current role.
     #[inline(always)]
-    fn due(&self, timer: Timer) -> Time {
-        let leads = matches!(self.role, Role::Leader(_));
+    pub(crate) fn due(&self, timer: Timer) -> Time {
+        let leads = self.member.paxos.is_leader();
         let applies = match timer {
             Timer::Retry => true,
-            Timer::Overdue => self.is_running(),
-            Timer::Heartbeat => self.is_running() && leads,
-            Timer::Election => self.is_running() && !leads,
+            Timer::Overdue => self.member.is_running(),
+            Timer::Heartbeat => self.member.is_running() && leads,
+            Timer::Election => self.member.is_running() && !leads,
         };
         match timer {
             _ if !applies => Time::NEVER,
-            Timer::Election => self.election.deadline(self.followed_leader.is_some()),
+            Timer::Election => self.election.deadline(&self.member),
             _ => self.timers[timer],
         }
     }
@@ -83,13 +83,13 @@ impl Replica {
     }
 
     /// Retries every kind of unanswered request.
-    fn retry(&mut self, turn: &mut Turn) {
+    pub(crate) fn retry(&mut self, turn: &mut Turn) {
         let late = turn.now.since(self.timers[Timer::Retry]);
-        self.timers[Timer::Retry] = turn.now + self.retry_interval();
+        self.timers[Timer::Retry] = turn.now + self.member.retry_interval();
         self.retry_hello(turn);
         self.retry_challenges(turn);
         self.report_forks(turn);
-        if self.is_running() {
+        if self.member.is_running() {
             self.measure_pace(turn, late);
             self.retry_promises(turn);
             self.retry_late(turn);
@@ -102,7 +102,7 @@ impl Replica {
             self.report_status(turn);
             self.exchange_progress(turn);
             self.leave_if_removed(turn);
-            if matches!(self.role, Role::Leader(_)) && !self.reservations().is_empty() {
+            if self.member.paxos.is_leader() && !self.member.reservations().is_empty() {
                 self.promote_reserved(turn);
             }
         }

@@ -39,7 +39,7 @@ use crate::{
     limits::Limit,
     log::GAP_MAX,
     message::PeerMessage,
-    replica::{Replica, Role, turn::Turn},
+    replica::{Replica, turn::Turn},
 };
 use alloc::vec::Vec;
 
@@ -68,72 +68,77 @@ impl Replica {
     #[inline]
     pub fn evict(&mut self, turn: &mut Turn, applied: Index) {
         while self.is_log_memory_full()
-            && let index = self.paxos.log().last_evicted().next()
+            && let index = self.member.log().last_evicted().next()
             && index <= applied
             && !self.compact_if_in_snapshot(index)
-            && let Some(location) = turn.journal.take_location(index, self.paxos.log().accepted_batch(index).digest())
+            && let Some(location) = turn.journal.take_location(index, self.member.log().accepted_batch(index).digest())
         {
             turn.at_limit(Limit::LogMemoryBytes, true);
-            self.paxos.storage().evict(location);
+            self.member.paxos.storage().evict(location);
         }
-        let chosen = self.paxos.known_commit_index();
-        if self.is_log_memory_full() && !self.wants_compaction() && !self.is_leader_or_candidate() {
-            let durable = turn.journal.locations_from(self.paxos.log().last_spilled().next());
+        let chosen = self.member.paxos.known_commit_index();
+        if self.is_log_memory_full() && !self.wants_compaction() && !self.member.is_leader_or_candidate() {
+            let durable = turn.journal.locations_from(self.member.log().last_spilled().next());
             durable
                 .take_while(|(index, _)| *index <= chosen)
-                .for_each(|(index, at)| self.paxos.storage().spill(index, at));
+                .for_each(|(index, at)| self.member.paxos.storage().spill(index, at));
         }
     }
 
-    fn is_log_memory_full(&self) -> bool {
-        self.paxos.log().memory_bytes() > self.options.limits.log_memory_bytes as u64
+    pub(crate) fn is_log_memory_full(&self) -> bool {
+        self.member.log().memory_bytes() > self.member.options.limits.log_memory_bytes as u64
     }
 
     /// Whether the commit of `index` waits until a lost state is replaced. Batches below the commit index could not be
     /// spilled.
     pub(crate) fn defers_commit(&self, index: Index) -> bool {
-        self.paxos.has_lost_state()
+        self.member.paxos.has_lost_state()
             && self.is_snapshot_arriving()
             && self.is_log_memory_full()
-            && index == self.paxos.log().commit_index().next()
+            && index == self.member.log().commit_index().next()
     }
 
     /// Whether the batch at `index` is on the disk only, and known to be the committed one.
     pub(crate) fn is_committed_on_disk(&self, index: Index) -> bool {
-        let stored = self.paxos.log().on_disk(index);
-        stored.is_some_and(|it| self.paxos.log().at(index).committed || index <= self.paxos.commit_index_of(it.view))
+        let stored = self.member.log().on_disk(index);
+        stored.is_some_and(|it| {
+            self.member.log().at(index).committed || index <= self.member.paxos.commit_index_of(it.view)
+        })
     }
 
     /// Whether the batch after the commit index comes from this replica's own disk.
     pub(crate) fn can_reload(&self) -> bool {
-        self.is_committed_on_disk(self.paxos.log().commit_index().next())
-            && !self.paxos.has_lost_state()
+        self.is_committed_on_disk(self.member.log().commit_index().next())
+            && !self.member.paxos.has_lost_state()
             && !self.commits.has_reload_failed
-            && !matches!(self.role, Role::Leader(_))
+            && !self.member.paxos.is_leader()
     }
 
     /// Starts to read the next spilled batches, once all earlier batches are executed.
     #[inline]
     pub fn reload(&mut self, turn: &mut Turn, applied: Index) {
-        if applied == self.paxos.log().commit_index() && self.can_reload() && !self.is_reading_batches_for(self.me) {
-            self.read_evicted(turn, self.me, (applied.next(), self.paxos.log().last()), BatchRequest::Reload);
+        if applied == self.member.log().commit_index()
+            && self.can_reload()
+            && !self.is_reading_batches_for(self.member.id)
+        {
+            self.read_evicted(turn, self.member.id, (applied.next(), self.member.log().last()), BatchRequest::Reload);
         }
     }
 
-    fn reloaded(&mut self, turn: &mut Turn, batches: &[(Index, Batch)]) {
+    pub(crate) fn reloaded(&mut self, turn: &mut Turn, batches: &[(Index, Batch)]) {
         self.commits.has_reload_failed = batches.is_empty();
-        if matches!(self.role, Role::Leader(_)) {
+        if self.member.paxos.is_leader() {
             return;
         }
         for (index, batch) in batches {
-            if self.paxos.log().on_disk(*index).is_some_and(|it| it.location.digest() == batch.digest()) {
-                self.paxos.storage().unspill(*index, batch);
+            if self.member.log().on_disk(*index).is_some_and(|it| it.location.digest() == batch.digest()) {
+                self.member.paxos.storage().unspill(*index, batch);
                 self.commit_if_covered(turn, *index);
                 self.after_commit(turn);
             }
         }
         self.conclude_promises(turn);
-        if let Some(leader) = self.followed_leader {
+        if let Some(leader) = self.member.followed_leader {
             self.fetch_if_missing(turn, leader);
         }
         // Reads that were confirmed in an epoch must not be answered after its end.
@@ -144,9 +149,12 @@ impl Replica {
     /// memory that `length` reserves.
     #[inline]
     pub(crate) fn gap_max(&self) -> usize {
-        let room =
-            if self.is_snapshot_arriving() { self.options.length.saturating_sub(self.paxos.log().len()) } else { 0 };
-        self.options.limits.log_gap_entries.max(room.min(GAP_MAX) as usize)
+        let room = if self.is_snapshot_arriving() {
+            self.member.options.length.saturating_sub(self.member.log().len())
+        } else {
+            0
+        };
+        self.member.options.limits.log_gap_entries.max(room.min(GAP_MAX) as usize)
     }
 
     /// Whether a batch at `index` could neither be held nor be executed soon. The check allows a distance of two
@@ -154,9 +162,10 @@ impl Replica {
     /// may not know yet. The disk sets a limit too.
     #[inline]
     pub(crate) fn is_too_far_behind(&self, turn: &Turn, index: Index) -> bool {
-        let excess = self.paxos.log().memory_bytes().saturating_sub(2 * self.options.limits.log_memory_bytes as u64);
-        let is_full = self.paxos.log().spilled_bytes() + excess >= self.spare_bytes();
-        is_full && index > self.paxos.log().commit_index().plus(2 * self.paxos.configuration().window())
+        let excess =
+            self.member.log().memory_bytes().saturating_sub(2 * self.member.options.limits.log_memory_bytes as u64);
+        let is_full = self.member.log().spilled_bytes() + excess >= self.spare_bytes();
+        is_full && index > self.member.log().commit_index().plus(2 * self.member.paxos.configuration().window())
             || self.is_gap_too_large(index) && (!self.is_catching_up_by_snapshot() || turn.journal.log_room() == 0)
     }
 
@@ -172,7 +181,7 @@ impl Replica {
         (first, last): (Index, Index),
         request: BatchRequest,
     ) {
-        if peer != self.me {
+        if peer != self.member.id {
             self.snapshots.evicted_served_at = Some(turn.now);
         }
         if self.is_reading_batches_for(peer) {
@@ -180,13 +189,15 @@ impl Replica {
         }
         let (entries_max, bytes_max) = match request {
             BatchRequest::Fetch(_, pieces) => self.answer_limits(pieces),
-            BatchRequest::Omitted => (self.options.limits.promise_entries, self.options.limits.omitted_bytes),
+            BatchRequest::Omitted => {
+                (self.member.options.limits.promise_entries, self.member.options.limits.omitted_bytes)
+            }
             BatchRequest::Reload => self.answer_limits(u8::MAX),
         };
         let may_send =
-            |index: &Index| !matches!(request, BatchRequest::Fetch(..)) || self.paxos.log().at(*index).committed;
+            |index: &Index| !matches!(request, BatchRequest::Fetch(..)) || self.member.log().at(*index).committed;
         let indexes = (first.0..=last.0).take(entries_max).map(Index).take_while(may_send);
-        let evicted = indexes.map_while(|index| self.paxos.log().on_disk(index));
+        let evicted = indexes.map_while(|index| self.member.log().on_disk(index));
         match turn.journal.read_batches(evicted.map(|evicted| evicted.location), bytes_max, turn.out) {
             Some(op) => self.evicted_reads.push(PendingRead { op, peer, first, request }),
             // A snapshot that is just being completed has replaced these batches in the journal. The peer asks again.
@@ -201,7 +212,7 @@ impl Replica {
             let read = self.evicted_reads.extract_if(.., |read| read.op == op).next();
             let PendingRead { peer, first, request, .. } = read.expect("only this module reads batches");
             let batches: Vec<_> = (first.0..).map(Index).zip(batches).collect();
-            if batches.is_empty() && first > self.paxos.log().base() {
+            if batches.is_empty() && first > self.member.log().base() {
                 turn.note(Note::BatchUnreadable { index: first });
                 self.request_snapshot(first);
             }
@@ -209,7 +220,7 @@ impl Replica {
                 BatchRequest::Fetch(nonce, _) => self.send_entries(turn, peer, nonce, batches),
                 BatchRequest::Reload => self.reloaded(turn, &batches),
                 BatchRequest::Omitted if batches.is_empty() => {}
-                BatchRequest::Omitted if peer == self.me => self.batches_received(turn, peer, batches),
+                BatchRequest::Omitted if peer == self.member.id => self.batches_received(turn, peer, batches),
                 BatchRequest::Omitted => turn.send(NodeSet::only(peer), PeerMessage::Batches { batches }),
             }
         }

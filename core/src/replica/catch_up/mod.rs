@@ -10,7 +10,7 @@ pub(crate) mod probes;
 pub(crate) mod retention;
 pub mod snapshot;
 
-use super::{Replica, Role, turn::Turn};
+use super::{Replica, member::Role, turn::Turn};
 use crate::{
     batch::{Batch, LARGE_PAYLOAD_BYTES},
     flow_control::pipeline::{PIECES_MAX, next_depth},
@@ -90,52 +90,47 @@ pub(crate) fn next_after(peers: NodeSet, last: Option<NodeId>) -> Option<NodeId>
 impl Replica {
     // ---- Fetching.
 
-    /// Whether this replica lacks a batch that it knows to be chosen.
-    pub fn lacks_batches(&self) -> bool {
-        self.paxos.highest_chosen() > self.paxos.log().commit_index()
-    }
-
     /// Asks `peer` for chosen batches that are missing here, unless a request is in progress. In thrifty mode, where
     /// the leader sends each proposal to only one quorum, another member may be asked: see [`Replica::next_in_ring`].
     pub(crate) fn fetch_if_missing(&mut self, turn: &mut Turn, peer: NodeId) {
-        self.fetch_up_to(turn, peer, self.paxos.highest_chosen());
+        self.fetch_up_to(turn, peer, self.member.paxos.highest_chosen());
     }
 
     /// `last` need not be chosen, because a peer sends only committed batches.
     pub(crate) fn fetch_up_to(&mut self, turn: &mut Turn, peer: NodeId, last: Index) {
-        let needs_repair_target = self.paxos.needs_repair_target();
-        let needs_fetch = last > self.paxos.log().commit_index() || needs_repair_target;
+        let needs_repair_target = self.member.paxos.needs_repair_target();
+        let needs_fetch = last > self.member.log().commit_index() || needs_repair_target;
         // Fetched batches are journalled, so a replica postpones the fetch while its disk has a backlog.
         if self.commits.awaited.is_some() || !needs_fetch || self.is_snapshot_arriving() || self.is_backlogged(turn) {
             return;
         }
-        if matches!(&self.role, Role::Candidate(candidate) if candidate.is_fetching()) || self.can_reload() {
+        if matches!(&self.member.role, Role::Candidate(candidate) if candidate.is_fetching()) || self.can_reload() {
             return;
         }
-        let from = self.paxos.log().commit_index().next();
+        let from = self.member.log().commit_index().next();
         let to = self.last_fetchable(turn, last.max(from));
         if to < from {
             return;
         }
         // The range ends before the first large batch that is already committed here, to avoid fetching it again.
-        let has_large_batch = |at: &u64| match self.paxos.log().on_disk(Index(*at)) {
+        let has_large_batch = |at: &u64| match self.member.log().on_disk(Index(*at)) {
             Some(spilled) => {
                 *at > from.0
                     && spilled.location.bytes() >= LARGE_PAYLOAD_BYTES as u64
                     && self.is_committed_on_disk(Index(*at))
             }
-            None => self.paxos.log().committed(Index(*at)).is_some_and(Batch::is_large),
+            None => self.member.log().committed(Index(*at)).is_some_and(Batch::is_large),
         };
         let pieces_max =
-            self.transfer_bytes_max().min(self.room_for_gap(turn)).div_ceil(self.options.limits.fetch_bytes);
+            self.transfer_bytes_max().min(self.room_for_gap(turn)).div_ceil(self.member.options.limits.fetch_bytes);
         let pieces = self.commits.pieces.unwrap_or(1).min(pieces_max) as u8;
         let to =
             (from.0..=to.0).take(self.answer_limits(pieces).0).find(has_large_batch).map_or(to, |at| Index(at - 1));
         // A learner does not use the ring, because the leader judges from the learner's fetch requests whether the
         // learner is up to date.
-        let uses_ring = self.options.thrifty && !needs_repair_target && self.links.votes();
+        let uses_ring = self.member.options.thrifty && !needs_repair_target && self.member.links.votes();
         let peer = if uses_ring { self.next_in_ring(turn.now).unwrap_or(peer) } else { peer };
-        if peer == self.me || self.commits.fetches.contains_key(&peer) {
+        if peer == self.member.id || self.commits.fetches.contains_key(&peer) {
             return;
         }
         if self.commits.pieces.is_some() {
@@ -146,26 +141,26 @@ impl Replica {
         self.commits.fetches.insert(peer, Fetch { counter: self.commits.counter, at: turn.now, latency: None });
         self.commits.awaited = Some(peer);
         turn.note(Note::Fetching { from, to });
-        let nonce = (self.incarnation, self.commits.counter);
+        let nonce = (self.member.incarnation, self.commits.counter);
         turn.send(
             NodeSet::only(peer),
-            PeerMessage::Fetch { nonce, from, to, pieces, prefix: self.paxos.log().prefix() },
+            PeerMessage::Fetch { nonce, from, to, pieces, prefix: self.member.log().prefix() },
         );
     }
 
     /// The most bytes of a transfer that are in flight. Proposals may need the other half of the link's queue.
     pub(crate) fn transfer_bytes_max(&self) -> usize {
-        self.options.link_bytes / 2
+        self.member.options.link_bytes / 2
     }
 
     /// The entries and the bytes at which an answer ends.
     pub(crate) fn answer_limits(&self, pieces: u8) -> (usize, usize) {
-        let (pieces, limits) = (usize::from(pieces).clamp(1, PIECES_MAX), &self.options.limits);
+        let (pieces, limits) = (usize::from(pieces).clamp(1, PIECES_MAX), &self.member.options.limits);
         (pieces * limits.fetch_entries, (pieces * limits.fetch_bytes).min(self.transfer_bytes_max()))
     }
 
     /// The peers to ask that owe no answer.
-    fn idle_sources(&self) -> NodeSet {
+    pub(crate) fn idle_sources(&self) -> NodeSet {
         self.fetch_sources().difference(self.commits.fetches.keys().copied().collect())
     }
 
@@ -176,8 +171,8 @@ impl Replica {
     /// leader, the leader would send every batch as often as without thrifty mode. Instead they ask each other: the
     /// leader sends a batch to one of them, and the batch travels on around the ring. A member that gets nothing from
     /// the others eventually asks the leader.
-    fn next_in_ring(&mut self, now: Time) -> Option<NodeId> {
-        let (sources, step) = (self.idle_sources(), |node: &NodeId| ring_step(self.me, *node));
+    pub(crate) fn next_in_ring(&mut self, now: Time) -> Option<NodeId> {
+        let (sources, step) = (self.idle_sources(), |node: &NodeId| ring_step(self.member.id, *node));
         let Fetches { skipped, ring_position, .. } = &mut self.commits;
         skipped.retain(|_, until| now < *until);
         let ahead = sources.iter().filter(|node| step(node) > *ring_position && !skipped.contains_key(node));
@@ -188,8 +183,8 @@ impl Replica {
     }
 
     /// Called when `node` returned no entries, or did not answer. The next request goes to the next member in the ring.
-    fn advance_ring(&mut self, node: NodeId) {
-        self.commits.ring_position = ring_step(self.me, node);
+    pub(crate) fn advance_ring(&mut self, node: NodeId) {
+        self.commits.ring_position = ring_step(self.member.id, node);
     }
 
     /// Ends the fetch from `peer` if a probe has shown that its answer is lost. Returns whether it did.
@@ -201,7 +196,7 @@ impl Replica {
     /// Ends the fetch that `peer` has answered. Returns how long that took.
     pub(crate) fn fetch_answered(&mut self, now: Time, peer: NodeId) -> Option<Span> {
         let round_trip = now.since(self.commits.forget_fetch_from(peer)?);
-        self.commits.fetch_timeout = round_trip.times(2).min(self.timeout().times(FETCH_TIMEOUT_MAX));
+        self.commits.fetch_timeout = round_trip.times(2).min(self.member.timeout().times(FETCH_TIMEOUT_MAX));
         Some(round_trip)
     }
 
@@ -209,22 +204,22 @@ impl Replica {
     pub(crate) fn retry_fetch(&mut self, turn: &mut Turn) {
         if let Some(peer) = self.commits.awaited
             && let at = self.commits.fetches[&peer].at
-            && turn.now.since(at) >= self.commits.fetch_timeout.max(self.retry_interval())
+            && turn.now.since(at) >= self.commits.fetch_timeout.max(self.member.retry_interval())
             && !self.may_be_in_flight(turn, peer, at)
         {
             (self.commits.awaited, self.commits.pieces) = (None, None);
             self.advance_ring(peer);
         }
-        for peer in self.links.known().iter() {
+        for peer in self.member.links.known().iter() {
             if self.commits.fetches.contains_key(&peer) && self.commits.awaited != Some(peer) {
                 self.probe(turn, peer);
             }
         }
         // Only the leader can say when an incomplete log is repaired. Any member can send entries.
-        let needs_repair_target = self.paxos.needs_repair_target();
-        let leader = self
-            .followed_leader
-            .filter(|leader| *leader != self.me && (needs_repair_target || self.idle_sources().contains(*leader)));
+        let needs_repair_target = self.member.paxos.needs_repair_target();
+        let leader = self.member.followed_leader.filter(|leader| {
+            *leader != self.member.id && (needs_repair_target || self.idle_sources().contains(*leader))
+        });
         if self.commits.awaited.is_none()
             && let Some(peer) = leader.or_else(|| self.next_in_ring(turn.now))
         {
@@ -245,35 +240,35 @@ impl Replica {
         if first == Index::ZERO || last < first {
             return turn.ignore(Ignored::OutOfRange);
         }
-        if matches!(&self.role, Role::Leader(leader) if leader.committed_a_timeout_ago(first)) {
-            self.links.record_lag(from, turn.now);
+        if matches!(&self.member.role, Role::Leader(leader) if leader.committed_a_timeout_ago(first)) {
+            self.member.links.record_lag(from, turn.now);
         }
-        self.retention.batches_requested(turn.now, from, first, self.paxos.log());
-        if first <= self.paxos.log().base() {
+        self.retention.batches_requested(turn.now, from, first, self.member.log());
+        if first <= self.member.log().base() {
             // This replica has compacted the first requested index away, so it can only offer a snapshot.
             return self.offer_snapshot(turn, from);
         }
         if pieces == 0
-            && first <= self.paxos.log().commit_index()
+            && first <= self.member.log().commit_index()
             && !turn.journal.lacks_storage()
-            && !self.paxos.has_lost_state()
+            && !self.member.paxos.has_lost_state()
         {
             self.request_snapshot(first);
             return self.offer_snapshot(turn, from);
         }
-        if self.paxos.log().on_disk(first).is_some() && self.paxos.log().at(first).committed {
+        if self.member.log().on_disk(first).is_some() && self.member.log().at(first).committed {
             return self.read_evicted(turn, from, (first, last), BatchRequest::Fetch(nonce, pieces));
         }
         let mut entries: Vec<(Index, Batch)> = Vec::new();
         let mut bytes = 0;
-        let (end, (entries_max, bytes_max)) = (last.0.min(self.paxos.log().last().0), self.answer_limits(pieces));
+        let (end, (entries_max, bytes_max)) = (last.0.min(self.member.log().last().0), self.answer_limits(pieces));
         for (position, at) in (first.0..=end).enumerate() {
             if turn.at_limit(Limit::FetchEntries, position >= entries_max)
                 || turn.at_limit(Limit::FetchBytes, bytes >= bytes_max)
             {
                 break;
             }
-            if let Some(batch) = self.paxos.log().committed(Index(at)) {
+            if let Some(batch) = self.member.log().committed(Index(at)) {
                 bytes += batch.bytes().len();
                 entries.push((Index(at), batch.clone()));
             }
@@ -288,7 +283,7 @@ impl Replica {
         nonce: (Incarnation, u64),
         entries: Vec<(Index, Batch)>,
     ) {
-        let leading = self.paxos.answer_repair().map(Box::new);
+        let leading = self.member.paxos.answer_repair().map(Box::new);
         turn.send(NodeSet::only(to), PeerMessage::Entries { nonce, leading, entries });
     }
 
@@ -300,19 +295,19 @@ impl Replica {
         leading: Option<Box<(View, Index)>>,
         entries: Vec<(Index, Batch)>,
     ) {
-        if self.commits.fetches.get(&from).is_none_or(|fetch| nonce != (self.incarnation, fetch.counter)) {
+        if self.commits.fetches.get(&from).is_none_or(|fetch| nonce != (self.member.incarnation, fetch.counter)) {
             return turn.ignore(Ignored::Unasked);
         }
         let (was_awaited, expected) = (self.commits.awaited == Some(from), self.commits.fetch_timeout);
         let latency = self.commits.fetches[&from].latency.unwrap_or(Span::ZERO);
         let round_trip = self.fetch_answered(turn.now, from).expect("checked above");
-        if entries.iter().any(|(index, batch)| self.paxos.is_overtaken_by(*index, batch.digest())) {
+        if entries.iter().any(|(index, batch)| self.member.paxos.is_overtaken_by(*index, batch.digest())) {
             self.become_follower(turn, StepDown::Overtaken);
         }
-        let old_commit_index = self.paxos.log().commit_index();
+        let old_commit_index = self.member.log().commit_index();
         for (index, batch) in &entries {
-            if self.paxos.log().is_within_gap(*index, self.options.limits.log_gap_entries)
-                && let Err(Diverged(index)) = self.paxos.fetch(turn, *index, batch)
+            if self.member.log().is_within_gap(*index, self.member.options.limits.log_gap_entries)
+                && let Err(Diverged(index)) = self.member.paxos.fetch(turn, *index, batch)
             {
                 self.stop_with_fault(Fault::Divergence { index });
             }
@@ -320,10 +315,10 @@ impl Replica {
         if let Some((view, commit_index)) = leading.as_deref().copied()
             && view.node == from
         {
-            self.paxos.set_repair_target(view, commit_index);
+            self.member.paxos.set_repair_target(view, commit_index);
         }
         self.after_commit(turn);
-        if self.paxos.log().commit_index() > old_commit_index {
+        if self.member.log().commit_index() > old_commit_index {
             (self.commits.awaited, self.commits.ring_position) = (None, 0);
             self.adapt_fetch_size(&entries, round_trip, latency);
             self.catch_up(turn, from);
@@ -333,26 +328,27 @@ impl Replica {
             if was_awaited {
                 self.advance_ring(from);
             }
-            if round_trip > expected.max(self.options.heartbeat) {
-                self.commits.skipped.insert(from, turn.now + self.timeout().times(SKIP_TIMEOUTS));
+            if round_trip > expected.max(self.member.options.heartbeat) {
+                self.commits.skipped.insert(from, turn.now + self.member.timeout().times(SKIP_TIMEOUTS));
             }
         }
     }
 
-    fn adapt_fetch_size(&mut self, entries: &[(Index, Batch)], round_trip: Span, latency: Span) {
+    pub(crate) fn adapt_fetch_size(&mut self, entries: &[(Index, Batch)], round_trip: Span, latency: Span) {
         let bytes: usize = entries.iter().map(|(_, batch)| batch.bytes().len()).sum();
-        let pieces = (entries.len() / self.options.limits.fetch_entries).max(bytes / self.options.limits.fetch_bytes);
+        let pieces = (entries.len() / self.member.options.limits.fetch_entries)
+            .max(bytes / self.member.options.limits.fetch_bytes);
         self.commits.pieces =
-            (pieces > 0).then(|| next_depth(pieces, round_trip, latency, Span(self.options.heartbeat.0 / 2)));
+            (pieces > 0).then(|| next_depth(pieces, round_trip, latency, Span(self.member.options.heartbeat.0 / 2)));
     }
 
     // ---- Incomplete logs.
 
     /// A leader has no other leader to ask, so it derives its repair target from its own commit index.
-    fn set_own_repair_target(&mut self, turn: &mut Turn) {
-        if let Some((view, commit_index)) = self.paxos.answer_repair() {
-            self.paxos.set_repair_target(view, commit_index);
-            self.role.leader_mut().fill_until(self.paxos.incomplete_until());
+    pub(crate) fn set_own_repair_target(&mut self, turn: &mut Turn) {
+        if let Some((view, commit_index)) = self.member.paxos.answer_repair() {
+            self.member.paxos.set_repair_target(view, commit_index);
+            self.member.role.leader_mut().fill_until(self.member.paxos.incomplete_until());
             self.after_commit(turn);
         }
     }

@@ -24,7 +24,12 @@ use crate::{
     limits::Limit,
     message::PeerMessage,
     paxos::Wanted,
-    replica::{Replica, Role, election::Candidate, turn::Turn},
+    replica::{
+        Replica,
+        election::{phase1::Candidate, timer::Evidence},
+        member::Role,
+        turn::Turn,
+    },
     time::{Span, Time},
 };
 use alloc::{collections::BTreeMap, vec::Vec};
@@ -70,7 +75,7 @@ impl Replica {
 
     /// Fetches the decided batches that this candidate lacks.
     pub(crate) fn fetch_omitted(&mut self, turn: &mut Turn, wanted: Wanted) {
-        let Role::Candidate(Candidate { omitted, .. }) = &mut self.role else { return };
+        let Role::Candidate(Candidate { omitted, .. }) = &mut self.member.role else { return };
         omitted.wanted = wanted;
         if omitted.pending.is_none() {
             self.ask_for_omitted(turn);
@@ -79,21 +84,21 @@ impl Replica {
 
     /// Asks the fastest holder of the first missing batch, or the next holder if a request has timed out. Of the first
     /// `promise_entries` missing batches, the request lists those that this peer holds.
-    fn ask_for_omitted(&mut self, turn: &mut Turn) {
-        let Role::Candidate(Candidate { view, omitted, .. }) = &mut self.role else { return };
+    pub(crate) fn ask_for_omitted(&mut self, turn: &mut Turn) {
+        let Role::Candidate(Candidate { view, omitted, .. }) = &mut self.member.role else { return };
         let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| match omitted.pending {
             Some((silent, _)) => next_after(*holders, Some(silent)),
             None => holders.iter().min_by_key(|peer| omitted.expected_latency(*peer)),
         }) else {
             return;
         };
-        let first_wanted = omitted.wanted.iter().take(self.options.limits.promise_entries);
+        let first_wanted = omitted.wanted.iter().take(self.member.options.limits.promise_entries);
         let held_by_peer = first_wanted.filter(|(_, (_, holders))| holders.contains(peer));
         let wanted: Vec<_> = held_by_peer.map(|(index, (digest, _))| (*index, *digest)).collect();
         omitted.pending = Some((peer, turn.now));
         omitted.last_requests.insert(peer, Request::SentAt(turn.now));
         let view = *view;
-        if peer == self.me {
+        if peer == self.member.id {
             // The batch is spilled.
             return self.read_evicted(turn, peer, (wanted[0].0, wanted[wanted.len() - 1].0), BatchRequest::Omitted);
         }
@@ -103,18 +108,19 @@ impl Replica {
     /// Retries a request whose answer is lost. Until the retry is due, the candidate sends all members an empty
     /// request, to show that it is alive.
     pub(crate) fn retry_omitted(&mut self, turn: &mut Turn) {
-        let Role::Candidate(Candidate { view, omitted: Omitted { pending: Some((peer, at)), .. }, .. }) = self.role
+        let Role::Candidate(Candidate { view, omitted: Omitted { pending: Some((peer, at)), .. }, .. }) =
+            self.member.role
         else {
             return;
         };
-        if turn.now.since(at) >= self.retry_interval() && !self.may_be_in_flight(turn, peer, at) {
+        if turn.now.since(at) >= self.member.retry_interval() && !self.may_be_in_flight(turn, peer, at) {
             return self.ask_for_omitted(turn);
         }
-        turn.send(self.others(), PeerMessage::BatchesAsk { view, wanted: Vec::new() });
+        turn.send(self.member.others(), PeerMessage::BatchesAsk { view, wanted: Vec::new() });
     }
 
     pub(crate) fn batches_received(&mut self, turn: &mut Turn, from: NodeId, batches: Vec<(Index, Batch)>) {
-        let Role::Candidate(Candidate { omitted, .. }) = &mut self.role else {
+        let Role::Candidate(Candidate { omitted, .. }) = &mut self.member.role else {
             return turn.ignore(Ignored::Unasked);
         };
         if let Some(&Request::SentAt(at)) = omitted.last_requests.get(&from) {
@@ -133,7 +139,7 @@ impl Replica {
         let is_complete = omitted.wanted.is_empty();
         // A late answer also ends the wait, because the peer that was asked meanwhile may never answer.
         omitted.pending = None;
-        self.extend_candidacy(turn);
+        self.election.observe(turn, Evidence::CandidacyAdvanced);
         if is_complete {
             self.conclude_promises(turn);
         } else {
@@ -147,21 +153,21 @@ impl Replica {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
-        if view != self.paxos.promised() {
+        if view != self.member.paxos.promised() {
             return turn.ignore(Ignored::OldView);
         }
-        self.extend_candidacy(turn);
+        self.election.observe(turn, Evidence::CandidacyAdvanced);
         if let (Some(&(first, _)), Some(&(last, _))) = (wanted.first(), wanted.last())
-            && self.paxos.log().on_disk(first).is_some()
+            && self.member.log().on_disk(first).is_some()
         {
             return self.read_evicted(turn, from, (first, last), BatchRequest::Omitted);
         }
         let (mut batches, mut bytes) = (Vec::new(), 0);
-        for &(index, digest) in wanted.iter().take(self.options.limits.promise_entries) {
-            if turn.at_limit(Limit::OmittedBytes, bytes >= self.options.limits.omitted_bytes) {
+        for &(index, digest) in wanted.iter().take(self.member.options.limits.promise_entries) {
+            if turn.at_limit(Limit::OmittedBytes, bytes >= self.member.options.limits.omitted_bytes) {
                 break;
             }
-            if let Some(batch) = self.paxos.log().find(index, digest) {
+            if let Some(batch) = self.member.log().find(index, digest) {
                 bytes += batch.bytes().len();
                 batches.push((index, batch.clone()));
             }

@@ -1,4 +1,4 @@
-//! Congested links: bulk data (large messages, such as batches) counts as a liveness signal, and probes detect whether
+//! Probes detect whether
 //! an answer is still in flight (`Probe`, `ProbeAck`).
 //!
 //! A timeout cannot tell a slow link from a lost message, and a repeated request makes a slow link slower. So while the
@@ -9,23 +9,14 @@
 //!
 //! A heartbeat can overtake batches, so a follower may hear that a batch is committed while the batch is in flight. A
 //! probe also shows which batches are lost and must be fetched.
-//!
-//! A slow link is not the only harmless cause of silence: a member is also silent while it executes a batch that
-//! touches millions of keys. All members have that batch before it is executed, so each member estimates the execution
-//! time itself, and tolerates the silence of the others for that long.
-//!
-//! # Why it is safe
-//! This file only delays a retry, an election, or a leader's step-down. It grants no lease and confirms no read,
-//! because both need the acknowledgement of a numbered heartbeat. Bulk data does not prove that its sender still leads
-//! or follows, so it counts as contact only for [`Replica::bulk_grace_period`] after the last
-//! message that did prove the sender's role.
+//! A probe only delays or allows a retry, so it cannot affect safety.
 
 use crate::{
     ids::{Index, NodeId, NodeSet},
     interface::Ignored,
     message::{PeerMessage, Probe},
-    replica::{Replica, Role, turn::Turn},
-    time::{Span, Time},
+    replica::{Replica, turn::Turn},
+    time::Time,
 };
 use alloc::collections::BTreeMap;
 
@@ -45,46 +36,11 @@ pub(crate) struct BulkTransfer {
 }
 
 impl Replica {
-    /// Records that bulk data is moving on the link to `peer`.
-    pub fn transferring(&mut self, turn: &mut Turn, peer: NodeId) {
-        if !self.is_peer(peer) || !self.links.is_known(peer) {
-            return turn.ignore(Ignored::Unverified);
-        }
-        let (now, grace) = (turn.now, self.bulk_grace_period());
-        self.bulk_transfers.entry(peer).or_default().last_activity_at = Some(now);
-        self.bulk_activity_at = Some(now);
-        match &mut self.role {
-            Role::Leader(leader) => {
-                if let Some(ack) = leader.acks.get_mut(&peer).filter(|ack| now.since(ack.received_at) < grace) {
-                    ack.heard_at = now;
-                }
-            }
-            Role::Follower if self.followed_leader == Some(peer) => self.election.bulk_moved(turn),
-            // In a new epoch, a member promises only once it has fetched all entries of the old one.
-            Role::Candidate(candidate)
-                if candidate.fetches_from(peer) || candidate.since >= now - grace && !self.paxos.has_heard(peer) =>
-            {
-                self.extend_candidacy(turn);
-            }
-            Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {}
-        }
-    }
-
-    /// Expects the members to be silent for `time` from now, because they execute a long batch. Their silence then
-    /// causes no election and no step-down. A broken link can still cause either.
-    pub fn expect_pause(&mut self, now: Time, time: Span) {
-        self.election.execution_began(now, time);
-    }
-
-    pub(crate) fn bulk_grace_period(&self) -> Span {
-        self.election.bulk_grace_period()
-    }
-
     /// The state of the link to `peer`, if bulk data has moved on it within the answer timeout.
-    fn active_transfer(&self, now: Time, peer: NodeId) -> Option<&BulkTransfer> {
-        self.bulk_transfers.get(&peer).filter(|transfer| {
-            transfer.last_activity_at.is_some_and(|at| now.since(at) < self.election.answer_timeout())
-        })
+    pub(crate) fn active_transfer(&self, now: Time, peer: NodeId) -> Option<&BulkTransfer> {
+        self.bulk_transfers
+            .get(&peer)
+            .filter(|transfer| transfer.last_activity_at.is_some_and(|at| now.since(at) < self.member.answer_timeout()))
     }
 
     /// Whether the answer to a request sent at `requested_at` may be in flight. If so, sends a probe to find out.
@@ -102,7 +58,7 @@ impl Replica {
     /// limited to [`BulkTransfer::drained_until`]. If this replica has every batch up to that limit, and a later
     /// batch is chosen, this function sends a probe. The probe's answer raises the limit.
     pub(crate) fn last_fetchable(&mut self, turn: &mut Turn, chosen: Index) -> Index {
-        let leader = self.followed_leader.filter(|_| self.links.votes());
+        let leader = self.member.followed_leader.filter(|_| self.member.links.votes());
         let Some((leader, transfer)) =
             leader.and_then(|leader| Some((leader, self.active_transfer(turn.now, leader)?)))
         else {
@@ -111,7 +67,9 @@ impl Replica {
         let drained_until = transfer.drained_until.min(chosen);
         // Each `ProbeAck` calls this function again. To avoid an endless exchange, a probe is sent only if there is a
         // later index to ask about.
-        if drained_until <= self.paxos.log().commit_index() && transfer.drained_until < self.paxos.highest_chosen() {
+        if drained_until <= self.member.log().commit_index()
+            && transfer.drained_until < self.member.paxos.highest_chosen()
+        {
             self.probe(turn, leader);
         }
         drained_until
@@ -123,7 +81,7 @@ impl Replica {
     }
 
     pub(crate) fn probe(&mut self, turn: &mut Turn, peer: NodeId) {
-        let interval = self.retry_interval();
+        let interval = self.member.retry_interval();
         let transfer = self.bulk_transfers.entry(peer).or_default();
         if transfer.probed_at.is_none_or(|at| turn.now.since(at) >= interval) {
             self.send_probe(turn, peer);
@@ -132,7 +90,8 @@ impl Replica {
 
     pub(crate) fn send_probe(&mut self, turn: &mut Turn, peer: NodeId) {
         self.bulk_transfers.entry(peer).or_default().probed_at = Some(turn.now);
-        let probe = Probe { incarnation: self.incarnation, sent: turn.now, chosen: self.paxos.highest_chosen() };
+        let probe =
+            Probe { incarnation: self.member.incarnation, sent: turn.now, chosen: self.member.paxos.highest_chosen() };
         turn.send(NodeSet::only(peer), PeerMessage::Probe(probe));
     }
 
@@ -145,14 +104,18 @@ impl Replica {
     }
 
     pub(crate) fn probe_acked(&mut self, turn: &mut Turn, from: NodeId, probe: Probe) {
-        let transfer = self.bulk_transfers.get_mut(&from).filter(|_| probe.incarnation == self.incarnation);
+        let transfer = self.bulk_transfers.get_mut(&from).filter(|_| probe.incarnation == self.member.incarnation);
         let Some(transfer) = transfer else { return turn.ignore(Ignored::Unasked) };
         transfer.probed_at.take_if(|at| *at <= probe.sent);
         transfer.drained_before = transfer.drained_before.max(probe.sent.min(turn.now));
-        transfer.drained_until = transfer.drained_until.max(probe.chosen.min(self.paxos.highest_chosen()));
+        transfer.drained_until = transfer.drained_until.max(probe.chosen.min(self.member.paxos.highest_chosen()));
         self.commits.note_latency(from, probe.sent, turn.now);
-        if self.forget_lost_fetch(from) || self.followed_leader == Some(from) {
+        if self.forget_lost_fetch(from) || self.member.followed_leader == Some(from) {
             self.fetch_if_missing(turn, from);
         }
+    }
+
+    pub(crate) fn bulk_data_moved(&mut self, now: Time, peer: NodeId) {
+        self.bulk_transfers.entry(peer).or_default().last_activity_at = Some(now);
     }
 }

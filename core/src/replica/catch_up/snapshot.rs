@@ -50,7 +50,7 @@ use crate::{
     log::ENTRY_BYTES,
     message::PeerMessage,
     options::SNAPSHOT_BLOCK_MAX,
-    replica::{Replica, Role, turn::Turn},
+    replica::{Replica, election::timer::Evidence, member::Role, turn::Turn},
     time::Time,
 };
 use alloc::{
@@ -134,7 +134,7 @@ impl Replica {
 
     /// Whether this replica has lost its state, or lacks so many batches that a snapshot has to replace its state.
     pub(crate) fn lacks_state(&self) -> bool {
-        self.paxos.has_lost_state() || self.is_snapshot_arriving()
+        self.member.paxos.has_lost_state() || self.is_snapshot_arriving()
     }
 
     /// Whether a snapshot is arriving and its transfer has not stalled. If so, the missing entries need not be fetched.
@@ -145,23 +145,24 @@ impl Replica {
     /// Looks for lost blocks and for a stall, and repeats the request for a snapshot.
     pub(crate) fn retry_snapshot(&mut self, turn: &mut Turn) {
         if let Some(Receiving { from, waiting_since, ref requested, .. }) = self.snapshots.receiving {
-            let is_overdue = turn.now.since(waiting_since) >= self.timeout().max(self.commits.fetch_timeout);
+            let is_overdue = turn.now.since(waiting_since) >= self.member.timeout().max(self.commits.fetch_timeout);
             let is_stalled = !requested.is_empty()
-                && (!self.links.is_known(from) || is_overdue && !self.may_be_in_flight(turn, from, waiting_since));
+                && (!self.member.links.is_known(from)
+                    || is_overdue && !self.may_be_in_flight(turn, from, waiting_since));
             self.snapshots.receiving.iter_mut().for_each(|receiving| receiving.is_stalled |= is_stalled);
             self.probe(turn, from);
-        } else if let Some(from) = self.snapshots.installed_from.filter(|_| self.lacks_batches()) {
+        } else if let Some(from) = self.snapshots.installed_from.filter(|_| self.member.lacks_batches()) {
             // Keeps the sender's log pinned.
             self.probe(turn, from);
         } else {
             self.snapshots.installed_from = None;
         }
-        self.retention.expire(turn.now, self.timeout());
-        if self.paxos.has_lost_state() && !self.is_snapshot_arriving() {
-            let last = self.snapshots.last_source.or(self.followed_leader);
+        self.retention.expire(turn.now, self.member.timeout());
+        if self.member.paxos.has_lost_state() && !self.is_snapshot_arriving() {
+            let last = self.snapshots.last_source.or(self.member.followed_leader);
             self.snapshots.last_source = next_after(self.fetch_sources(), last);
             if let Some(peer) = self.snapshots.last_source {
-                turn.send(NodeSet::only(peer), PeerMessage::SnapshotAsk { above: self.paxos.log().last_evicted() });
+                turn.send(NodeSet::only(peer), PeerMessage::SnapshotAsk { above: self.member.log().last_evicted() });
             }
         }
     }
@@ -171,17 +172,17 @@ impl Replica {
         if !plausible || !(1..u64::MAX / 2).contains(&meta.index.0) {
             return turn.ignore(Ignored::OutOfRange);
         }
-        self.paxos.note_commit_index(meta.index);
+        self.member.paxos.note_commit_index(meta.index);
         self.fetch_answered(turn.now, from);
-        let overtaken = match &self.role {
+        let overtaken = match &self.member.role {
             Role::Leader(leader) => {
-                meta.index > self.paxos.log().commit_index() && leader.proposals.is_stalled_up_to(meta.index)
+                meta.index > self.member.log().commit_index() && leader.proposals.is_stalled_up_to(meta.index)
             }
             _ => false,
         };
         if overtaken {
             self.become_follower(turn, StepDown::Overtaken);
-        } else if matches!(self.role, Role::Leader(_)) && meta.index > self.paxos.log().commit_index() {
+        } else if self.member.paxos.is_leader() && meta.index > self.member.log().commit_index() {
             return turn.ignore(Ignored::Duplicate);
         }
         // These checks come after the step-down, so that a leader without disk space for the snapshot still yields to
@@ -209,11 +210,11 @@ impl Replica {
     }
 
     /// Whether a snapshot is newer than the state here, or can replace a lost state.
-    fn can_use(&self, meta: &SnapshotMeta) -> bool {
-        if self.paxos.has_lost_state() {
-            meta.index >= self.paxos.log().last_evicted()
+    pub(crate) fn can_use(&self, meta: &SnapshotMeta) -> bool {
+        if self.member.paxos.has_lost_state() {
+            meta.index >= self.member.log().last_evicted()
         } else {
-            meta.index > self.paxos.log().commit_index()
+            meta.index > self.member.log().commit_index()
         }
     }
 
@@ -236,7 +237,7 @@ impl Replica {
         if data.len() != meta.bytes_of(number) {
             return turn.ignore(Ignored::OutOfRange);
         }
-        receiving.pipeline.observe(in_flight, turn.now.since(requested_at), self.options.heartbeat);
+        receiving.pipeline.observe(in_flight, turn.now.since(requested_at), self.member.options.heartbeat);
         receiving.requested[position] = Block::Arrived(data);
         (receiving.waiting_since, receiving.is_stalled) = (turn.now, false);
         while let Some(Block::Arrived(data)) = receiving.requested.pop_front_if(|it| matches!(it, Block::Arrived(_))) {
@@ -244,8 +245,8 @@ impl Replica {
             turn.journal.add_block(&data);
             self.snapshots.pending_events.push_back(SnapshotEvent::Block(data));
         }
-        if matches!(self.role, Role::Candidate(_)) {
-            self.extend_candidacy(turn);
+        if matches!(self.member.role, Role::Candidate(_)) {
+            self.election.observe(turn, Evidence::CandidacyAdvanced);
         }
     }
 
@@ -264,7 +265,7 @@ impl Replica {
 
     /// Requests the lost blocks again, and as many new ones as the pipeline and the memory allow. The blocks that wait
     /// for the disk use the memory of one link's queue, which a member that is so far behind does not fill.
-    fn request_blocks(&mut self, turn: &mut Turn, from: NodeId, meta: SnapshotMeta) {
+    pub(crate) fn request_blocks(&mut self, turn: &mut Turn, from: NodeId, meta: SnapshotMeta) {
         let (lost_before, blocks_max) = (self.drained_before(from), self.transfer_bytes_max() / meta.block as usize);
         let Some(Receiving { next, requested, pipeline, waiting_since, .. }) = &mut self.snapshots.receiving else {
             return;
@@ -318,18 +319,18 @@ impl Replica {
     /// to the snapshot's index.
     pub fn install(&mut self, turn: &mut Turn, meta: &SnapshotMeta, history: ConfigurationHistory) {
         let (index, state_hash) = (meta.index, meta.state_hash);
-        if matches!(self.role, Role::Leader(_)) && index > self.paxos.log().commit_index() {
+        if self.member.paxos.is_leader() && index > self.member.log().commit_index() {
             self.become_follower(turn, StepDown::Overtaken);
         }
         let from = self.snapshots.receiving.take().map(|receiving| receiving.from);
         self.snapshots.installed_from = from;
         turn.note(Note::Installed { index, state_hash });
-        if index > self.paxos.log().commit_index() {
+        if index > self.member.log().commit_index() {
             self.retention.exempt = (0, 0);
         }
-        self.paxos.install(meta, history);
+        self.member.paxos.install(meta, history);
         self.clear_checkpoints();
-        let leader = self.followed_leader.filter(|leader| *leader != self.me);
+        let leader = self.member.other_leader();
         self.requests.refuse_up_to(turn, index, leader);
         self.forwards.refuse_up_to(turn, index, leader);
         self.compact_to(index);
@@ -349,33 +350,33 @@ impl Replica {
         if above == Index::ZERO || above.0 >= u64::MAX / 2 {
             return turn.ignore(Ignored::OutOfRange);
         }
-        self.links.record_lag(from, turn.now);
-        self.paxos.note_commit_index(above);
+        self.member.links.record_lag(from, turn.now);
+        self.member.paxos.note_commit_index(above);
         if turn.journal.snapshot().is_none_or(|meta| meta.index < above) {
             self.request_snapshot(above);
         }
         self.offer_snapshot(turn, from);
-        if matches!(&self.role, Role::Leader(leader) if leader.proposals.is_stalled_up_to(above)) {
+        if matches!(&self.member.role, Role::Leader(leader) if leader.proposals.is_stalled_up_to(above)) {
             // The asking peer can no longer vote at indexes up to `above`, nor say which batches are committed there.
             // After a new phase 1 this leader knows that those indexes are chosen, and needs no votes there.
-            let promised = self.paxos.promised();
+            let promised = self.member.paxos.promised();
             self.higher_promise_seen(turn, promised);
         }
-        if self.paxos.peer_has_lost_state(from) {
+        if self.member.paxos.peer_has_lost_state(from) {
             self.conclude_promises(turn);
         }
     }
 
     /// Offers the newest snapshot to a peer that needs compacted entries.
     pub(crate) fn offer_snapshot(&mut self, turn: &mut Turn, to: NodeId) {
-        if let Some(meta) = turn.journal.snapshot().copied().filter(|_| to != self.me) {
+        if let Some(meta) = turn.journal.snapshot().copied().filter(|_| to != self.member.id) {
             turn.send(NodeSet::only(to), PeerMessage::SnapshotOffer { meta });
         }
     }
 
     /// Handles a request for block `next`.
     pub(crate) fn snapshot_acked(&mut self, turn: &mut Turn, from: NodeId, meta: SnapshotMeta, next: u64) {
-        self.links.record_lag(from, turn.now);
+        self.member.links.record_lag(from, turn.now);
         let Some(&newest) = turn.journal.snapshot() else { return };
         // An outdated request pins too, or snapshots could follow each other faster than an offer is answered.
         self.retention.block_requested(
@@ -402,10 +403,10 @@ impl Replica {
     }
 
     /// Starts to read the next block for `peer`. If that is impossible, its requests are lost.
-    fn read_requested_block(&mut self, turn: &mut Turn, peer: NodeId) {
+    pub(crate) fn read_requested_block(&mut self, turn: &mut Turn, peer: NodeId) {
         let requests = self.snapshots.block_requests.entry(peer).or_default();
         requests.retain(|(meta, _)| turn.journal.snapshot() == Some(meta));
-        let reads_max = self.options.limits.snapshot_reads;
+        let reads_max = self.member.options.limits.snapshot_reads;
         if !requests.front().is_some_and(|(_, number)| turn.journal.read_block(*number, reads_max, turn.out)) {
             self.snapshots.block_requests.remove(&peer);
         }
@@ -448,7 +449,7 @@ impl Replica {
         let journal = &turn.journal;
         let (newest, length) = journal.snapshot().map_or((Index::ZERO, 0), |meta| (meta.index, meta.length));
         journal.can_write_snapshots()
-            && !self.paxos.has_lost_state()
+            && !self.member.paxos.has_lost_state()
             && journal.draft_index().is_none()
             && applied > newest
             && (self.wants_snapshot(turn.now, newest, length, applied, state_bytes)
@@ -456,8 +457,8 @@ impl Replica {
     }
 
     /// Whether the log has used half of its disk space, or all of it while the current snapshot is being copied.
-    fn needs_disk_space(&self, turn: &Turn, applied: Index) -> bool {
-        let Some(limit) = self.options.journal.log_bytes else { return false };
+    pub(crate) fn needs_disk_space(&self, turn: &Turn, applied: Index) -> bool {
+        let Some(limit) = self.member.options.journal.log_bytes else { return false };
         let is_copied = self.is_pinned() || self.is_client_copying(turn.now);
         turn.journal.log_bytes() >= if is_copied { limit } else { limit / 2 } && turn.journal.can_shorten_log(applied)
     }
@@ -468,10 +469,10 @@ impl Replica {
     /// That is live: the leader repeats its lowest unchosen proposal, and all batches below it can be fetched.
     #[inline]
     pub(crate) fn is_gap_too_large(&self, index: Index) -> bool {
-        let has_gap = self.paxos.known_commit_index() > self.paxos.log().commit_index();
-        let present = if has_gap { self.paxos.log().commit_index() } else { self.paxos.log().last() };
-        let bytes = index.0.saturating_sub(present.next().0).saturating_mul(self.options.max_batch_bytes as u64);
-        self.options.journal.log_bytes.is_some_and(|limit| bytes > limit / 2)
+        let has_gap = self.member.paxos.known_commit_index() > self.member.log().commit_index();
+        let present = if has_gap { self.member.log().commit_index() } else { self.member.log().last() };
+        let bytes = index.0.saturating_sub(present.next().0).saturating_mul(self.member.options.max_batch_bytes as u64);
+        self.member.options.journal.log_bytes.is_some_and(|limit| bytes > limit / 2)
     }
 
     pub(crate) fn is_catching_up_by_snapshot(&self) -> bool {
@@ -481,8 +482,8 @@ impl Replica {
     /// How many fetched bytes fit on the disk. Votes beyond a large gap keep all later segments until the gap is
     /// closed. If no room is left, only a peer's snapshot can free the disk.
     pub(crate) fn room_for_gap(&self, turn: &Turn) -> usize {
-        let room = if self.is_gap_too_large(self.paxos.log().last()) { turn.journal.log_room() } else { u64::MAX };
-        let can_make_room = turn.journal.can_shorten_log(self.paxos.log().commit_index());
+        let room = if self.is_gap_too_large(self.member.log().last()) { turn.journal.log_room() } else { u64::MAX };
+        let can_make_room = turn.journal.can_shorten_log(self.member.log().commit_index());
         usize::try_from(room).unwrap_or(usize::MAX).max(can_make_room.into())
     }
 
@@ -492,25 +493,25 @@ impl Replica {
 
     /// The memory for a second copy of the state. It is free while no snapshot is taken or received.
     pub(crate) fn spare_bytes(&self) -> u64 {
-        self.options.capacity.map_or(u64::MAX, |capacity| capacity.service_bytes)
+        self.member.options.capacity.map_or(u64::MAX, |capacity| capacity.service_bytes)
     }
 
     /// Whether the snapshot and the log are kept for a peer.
-    fn is_pinned(&self) -> bool {
+    pub(crate) fn is_pinned(&self) -> bool {
         self.retention.has_pin()
-            && self.paxos.log().len().saturating_sub(self.options.length) < self.spare_bytes() / ENTRY_BYTES
+            && self.member.log().len().saturating_sub(self.member.options.length) < self.spare_bytes() / ENTRY_BYTES
     }
 
-    fn is_client_copying(&self, now: Time) -> bool {
+    pub(crate) fn is_client_copying(&self, now: Time) -> bool {
         self.snapshots.client_copies > 0 && self.is_recent(self.snapshots.client_served_at, now)
     }
 
     /// Records that a snapshot starts now. Later growth of the log is not covered by it.
     pub fn begin_snapshot(&mut self) {
-        self.snapshots.bytes_added_at_latest = self.paxos.log().bytes_added();
+        self.snapshots.bytes_added_at_latest = self.member.log().bytes_added();
     }
 
-    fn wants_snapshot(
+    pub(crate) fn wants_snapshot(
         &self,
         now: Time,
         snapshot_index: Index,
@@ -518,13 +519,15 @@ impl Replica {
         applied: Index,
         state_bytes: u64,
     ) -> bool {
-        let interval = self.options.snapshot_interval;
+        let interval = self.member.options.snapshot_interval;
         // True if a multiple of the interval lies above `snapshot_index` and at or below `applied`.
         let by_count = interval > 0
             && applied.0 - applied.0 % interval > snapshot_index.0
             && snapshot_bytes <= LARGE_SNAPSHOT_BYTES;
-        let (growth_threshold, log_growth) =
-            (self.options.snapshot_growth, self.paxos.log().bytes_added() - self.snapshots.bytes_added_at_durable);
+        let (growth_threshold, log_growth) = (
+            self.member.options.snapshot_growth,
+            self.member.log().bytes_added() - self.snapshots.bytes_added_at_durable,
+        );
         // Estimates the size of the next snapshot. If the state is growing, that snapshot is larger than the last one,
         // and frees little space, because most of the log is live data.
         let next_snapshot_bytes = snapshot_bytes.max(state_bytes);
@@ -532,7 +535,7 @@ impl Replica {
             && log_growth >= growth_threshold.max(snapshot_bytes)
             && log_growth >= self.deferred_growth(now, next_snapshot_bytes);
         let by_request = snapshot_index < self.snapshots.requested_index && self.snapshots.requested_index <= applied;
-        let is_needed = by_request || snapshot_index < self.paxos.log().base();
+        let is_needed = by_request || snapshot_index < self.member.log().base();
         // Repairs and backups wait for the blocks of an intact snapshot, but not for the log.
         if snapshot_bytes > 0 && self.is_pinned() && (self.retention.is_sending_blocks() || !is_needed) {
             return false;
@@ -548,36 +551,37 @@ impl Replica {
     /// The snapshot is deferred longest while a peer is down or catching up. Taking a snapshot deletes the evicted
     /// batches from the disk, so that peer would have to fetch the whole state instead of those batches. If no peer is
     /// behind, each member has a different threshold, so that the members do not all write at once.
-    fn deferred_growth(&self, now: Time, length: u64) -> u64 {
-        let is_peer_behind = self.others().difference(self.reachable()) != NodeSet::EMPTY
+    pub(crate) fn deferred_growth(&self, now: Time, length: u64) -> u64 {
+        let is_peer_behind = self.member.others().difference(self.member.reachable()) != NodeSet::EMPTY
             || self.is_recent(self.snapshots.evicted_served_at, now);
-        let rank = self.members().iter().position(|member| member == self.me).unwrap_or(0) as u64;
+        let rank = self.member.members().iter().position(|member| member == self.member.id).unwrap_or(0) as u64;
         match length {
             ..=LARGE_SNAPSHOT_BYTES => 0,
             _ if is_peer_behind => 2 * length,
-            _ => length + length / 2 * rank / self.members().iter().count().max(1) as u64,
+            _ => length + length / 2 * rank / self.member.members().iter().count().max(1) as u64,
         }
     }
 
     /// Whether a transfer still counts as in progress. `at` is the time of its latest request for a block.
-    fn is_recent(&self, at: Option<Time>, now: Time) -> bool {
-        at.is_some_and(|at| now.since(at) < self.timeout().times(SILENCE_TIMEOUTS))
+    pub(crate) fn is_recent(&self, at: Option<Time>, now: Time) -> bool {
+        at.is_some_and(|at| now.since(at) < self.member.timeout().times(SILENCE_TIMEOUTS))
     }
 
     /// Whether the log has reached its maximum length, so that no new commands are accepted.
     pub(crate) fn is_log_full(&self) -> bool {
         let (entries, bytes) = self.log_usage();
-        entries >= self.options.length || bytes >= self.options.length_bytes
+        entries >= self.member.options.length || bytes >= self.member.options.length_bytes
     }
 
     /// The entries and bytes of the log, without those that were kept only for a peer.
     pub fn log_usage(&self) -> (u64, u64) {
         let (entries, bytes) = self.retention.exempt;
-        (self.paxos.log().len().saturating_sub(entries), self.paxos.log().bytes().saturating_sub(bytes))
+        (self.member.log().len().saturating_sub(entries), self.member.log().bytes().saturating_sub(bytes))
     }
 
-    fn is_log_half_full(&self) -> bool {
-        self.paxos.log().len() * 2 >= self.options.length || self.paxos.log().bytes() * 2 >= self.options.length_bytes
+    pub(crate) fn is_log_half_full(&self) -> bool {
+        self.member.log().len() * 2 >= self.member.options.length
+            || self.member.log().bytes() * 2 >= self.member.options.length_bytes
     }
 
     /// Records that everything up to `index` is in a durable snapshot. The entries since the previous snapshot are kept
@@ -587,7 +591,8 @@ impl Replica {
         self.snapshots.bytes_added_at_durable = self.snapshots.bytes_added_at_latest;
         let previous_snapshot_index = core::mem::replace(&mut self.snapshots.durable_index, index);
         let unneeded = previous_snapshot_index.min(self.retention.fetched_through());
-        let to = if self.is_log_half_full() { index } else { unneeded.max(self.paxos.log().last_evicted().min(index)) };
+        let to =
+            if self.is_log_half_full() { index } else { unneeded.max(self.member.log().last_evicted().min(index)) };
         self.snapshots.compact_to = self.snapshots.compact_to.max(to);
     }
 
@@ -603,24 +608,26 @@ impl Replica {
 
     /// Whether entries wait to be removed.
     pub fn wants_compaction(&self) -> bool {
-        self.paxos.log().base() < self.snapshots.compact_to
+        self.member.log().base() < self.snapshots.compact_to
     }
 
     /// Removes a bounded number of entries that are in a durable snapshot.
     pub fn compact(&mut self, turn: &mut Turn) {
-        let (entries, bytes) = (self.paxos.log().len(), self.paxos.log().bytes());
+        let (entries, bytes) = (self.member.log().len(), self.member.log().bytes());
         // The receiver fetches the same long log, and may lead next.
         if self.is_pinned() || self.snapshots.installed_from.is_some() {
-            self.retention.exempt =
-                (entries.saturating_sub(self.options.length / 2), bytes.saturating_sub(self.options.length_bytes / 2));
+            self.retention.exempt = (
+                entries.saturating_sub(self.member.options.length / 2),
+                bytes.saturating_sub(self.member.options.length_bytes / 2),
+            );
         }
         if self.wants_compaction() {
-            let last = self.paxos.log().base().plus(self.options.limits.compact_entries as u64);
-            self.paxos.compact(self.snapshots.compact_to.min(last));
+            let last = self.member.log().base().plus(self.member.options.limits.compact_entries as u64);
+            self.member.paxos.compact(self.snapshots.compact_to.min(last));
             turn.at_limit(Limit::CompactEntries, self.wants_compaction());
             let exempt = &mut self.retention.exempt;
-            exempt.0 = exempt.0.saturating_sub(entries - self.paxos.log().len());
-            exempt.1 = exempt.1.saturating_sub(bytes - self.paxos.log().bytes());
+            exempt.0 = exempt.0.saturating_sub(entries - self.member.log().len());
+            exempt.1 = exempt.1.saturating_sub(bytes - self.member.log().bytes());
         }
     }
 }

@@ -12,12 +12,17 @@
 //! A measurement moves only timeouts, and no vote, read or lease depends on one. Nothing is durable. A repeated or
 //! overtaken `Pong` is ignored. If all are lost, the timeouts return to `election_timeout`.
 
+use super::timer::{BULK_GRACE_TIMEOUTS, Evidence};
 use crate::{
     ids::{Index, NodeId, NodeSet},
     interface::Ignored,
     message::{PeerMessage, Ping},
     quorum::QuorumSystem,
-    replica::{Replica, Role, turn::Turn},
+    replica::{
+        Replica,
+        member::{Member, Role},
+        turn::Turn,
+    },
     time::{Span, Time},
 };
 use alloc::{collections::BTreeMap, vec::Vec};
@@ -87,6 +92,8 @@ impl Peer {
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Paces {
+    /// The pace of the quickest quorum; zero while `election_timeout` is enough for every member.
+    quorum: Pace,
     peers: BTreeMap<NodeId, Peer>,
     /// `None` if the disk has failed.
     own_sync: Option<RecentMax>,
@@ -125,80 +132,97 @@ fn quorum_pace(mut members: Vec<(NodeId, Pace)>, quorums: &QuorumSystem) -> Pace
     if quorums.has_phase2_quorum(quickest) { pace } else { Pace::default() }
 }
 
-impl Replica {
+impl Member {
+    /// How long a peer may be silent. It needs no disk, so slow disks do not delay the detection of a dead leader.
+    pub(crate) fn answer_timeout(&self) -> Span {
+        self.options.election_timeout.max(self.paces.quorum.answer_timeout())
+    }
+
+    /// How long a quorum may take to make a vote durable.
+    pub(crate) fn vote_timeout(&self) -> Span {
+        self.options.election_timeout.max(self.paces.quorum.vote_timeout())
+    }
+
+    /// How long bulk data counts as contact with a peer.
+    pub(crate) fn bulk_grace_period(&self) -> Span {
+        self.options.election_timeout.times(BULK_GRACE_TIMEOUTS)
+    }
+
     /// How long to wait for work that needs peers and their disks. At least `election_timeout`.
     pub fn timeout(&self) -> Span {
         // The leader may be further away than the quickest quorum.
         let leader = self.followed_leader.and_then(|leader| self.paces.peers.get(&leader));
-        self.election.vote_timeout().max(leader.map_or(Span::ZERO, |leader| leader.delay().times(2)))
+        self.vote_timeout().max(leader.map_or(Span::ZERO, |leader| leader.delay().times(2)))
     }
+}
 
+impl Replica {
     /// Updates the timeouts, and pings the members if that is due. The retry timer has fired `late`.
     pub(crate) fn measure_pace(&mut self, turn: &mut Turn, late: Span) {
-        let timeout = self.options.election_timeout;
+        let timeout = self.member.options.election_timeout;
         // Processes that are throttled together answer quickly whenever they run. A longer pause is an outage.
-        let is_throttled = (self.options.heartbeat..timeout.times(2)).contains(&late);
-        let pause = if is_throttled { late + self.retry_interval() } else { Span::ZERO };
-        self.paces.own_pause.record(turn.now, timeout.times(2), pause);
+        let is_throttled = (self.member.options.heartbeat..timeout.times(2)).contains(&late);
+        let pause = if is_throttled { late + self.member.retry_interval() } else { Span::ZERO };
+        self.member.paces.own_pause.record(turn.now, timeout.times(2), pause);
         self.measure_own_sync(turn);
         let is_slow = self.update_timeouts(turn.now);
         let uncommitted =
-            Some(self.paxos.log().commit_index().next()).filter(|index| *index <= self.paxos.log().last());
-        let is_unchanged = core::mem::replace(&mut self.paces.uncommitted, uncommitted) == uncommitted;
-        let is_stuck = self.followed_leader.is_none() || uncommitted.is_some() && is_unchanged;
-        let interval = turn.now.since(self.paces.pinged_at);
+            Some(self.member.log().commit_index().next()).filter(|index| *index <= self.member.log().last());
+        let is_unchanged = core::mem::replace(&mut self.member.paces.uncommitted, uncommitted) == uncommitted;
+        let is_stuck = self.member.followed_leader.is_none() || uncommitted.is_some() && is_unchanged;
+        let interval = turn.now.since(self.member.paces.pinged_at);
         if (is_slow || is_stuck) && interval.times(PING_FACTOR) >= timeout
             || interval >= timeout.times(PING_FACTOR) && self.waiting_connections().next().is_some()
         {
-            self.paces.pinged_at = turn.now;
-            let is_candidate = matches!(self.role, Role::Candidate(_));
-            let ping = Ping { incarnation: self.incarnation, sent: turn.now, is_candidate };
-            turn.send(self.links.verified(), PeerMessage::Ping(ping));
+            self.member.paces.pinged_at = turn.now;
+            let is_candidate = matches!(self.member.role, Role::Candidate(_));
+            let ping = Ping { incarnation: self.member.incarnation, sent: turn.now, is_candidate };
+            turn.send(self.member.links.verified(), PeerMessage::Ping(ping));
         }
     }
 
-    fn measure_own_sync(&mut self, turn: &Turn) {
-        let timeout = self.options.election_timeout;
+    pub(crate) fn measure_own_sync(&mut self, turn: &Turn) {
+        let timeout = self.member.options.election_timeout;
         match turn.journal.sync_time(turn.now, timeout.times(SLOWNESS_MAX)) {
-            Some(sample) => self.paces.own_sync.get_or_insert_default().record(turn.now, timeout, sample),
-            None => self.paces.own_sync = None,
+            Some(sample) => self.member.paces.own_sync.get_or_insert_default().record(turn.now, timeout, sample),
+            None => self.member.paces.own_sync = None,
         }
     }
 
     /// Returns whether any member is too slow for `election_timeout`.
-    fn update_timeouts(&mut self, now: Time) -> bool {
-        self.paces.peers.retain(|_, peer| now < peer.expires_at);
-        let voters = if self.links.votes() { self.reachable() } else { self.links.verified() };
-        let working = || self.paces.working(self.me).filter(|(id, _)| voters.contains(*id));
-        let is_slow = working().any(|(_, pace)| pace.vote_timeout() > self.options.election_timeout);
-        let pace = is_slow.then(|| quorum_pace(working().collect(), self.paxos.configuration().quorums()));
-        self.election.pace_measured(pace.unwrap_or_default());
+    pub(crate) fn update_timeouts(&mut self, now: Time) -> bool {
+        self.member.paces.peers.retain(|_, peer| now < peer.expires_at);
+        let voters = if self.member.links.votes() { self.member.reachable() } else { self.member.links.verified() };
+        let working = || self.member.paces.working(self.member.id).filter(|(id, _)| voters.contains(*id));
+        let is_slow = working().any(|(_, pace)| pace.vote_timeout() > self.member.options.election_timeout);
+        let pace = is_slow.then(|| quorum_pace(working().collect(), self.member.quorums()));
+        self.member.paces.quorum = pace.unwrap_or_default();
         is_slow
     }
 
     pub(crate) fn ping_received(&mut self, turn: &mut Turn, from: NodeId, ping: Ping) {
-        if ping.is_candidate && matches!(self.role, Role::Follower) {
-            self.election.candidate_heard();
+        if ping.is_candidate && matches!(self.member.role, Role::Follower) {
+            self.election.observe(turn, Evidence::CandidateHeard);
         }
         self.measure_own_sync(turn);
         turn.send(
             NodeSet::only(from),
             PeerMessage::Pong {
                 ping,
-                pause: self.paces.own_pause.get(),
-                sync: self.paces.own_sync.map(|sync| sync.get()),
+                pause: self.member.paces.own_pause.get(),
+                sync: self.member.paces.own_sync.map(|sync| sync.get()),
             },
         );
     }
 
     pub(crate) fn pong_received(&mut self, turn: &mut Turn, from: NodeId, ping: Ping, pause: Span, sync: Option<Span>) {
-        let (round_trip, timeout) = (turn.now.since(ping.sent).max(pause), self.options.election_timeout);
-        let is_new = self.paces.peers.get(&from).is_none_or(|peer| peer.answered < ping.sent);
-        let is_own = ping.incarnation == self.incarnation && ping.sent <= self.paces.pinged_at;
+        let (round_trip, timeout) = (turn.now.since(ping.sent).max(pause), self.member.options.election_timeout);
+        let is_new = self.member.paces.peers.get(&from).is_none_or(|peer| peer.answered < ping.sent);
+        let is_own = ping.incarnation == self.member.incarnation && ping.sent <= self.member.paces.pinged_at;
         if !is_new || !is_own || round_trip.max(sync.unwrap_or_default()) > timeout.times(SLOWNESS_MAX) {
             return turn.ignore(Ignored::Unasked);
         }
-        let peer = self.paces.peers.entry(from).or_default();
+        let peer = self.member.paces.peers.entry(from).or_default();
         peer.round_trip.record(turn.now, timeout, turn.now.since(ping.sent));
         peer.pause = pause;
         // One lost packet stalls a TCP connection for about a round trip.

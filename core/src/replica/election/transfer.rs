@@ -28,7 +28,7 @@ use crate::{
     ids::{ConnectionId, NodeId, NodeSet, View},
     interface::{Ignored, Output, StepDown},
     message::{ClientResponse, PeerMessage, Refusal, RequestKey},
-    replica::{Replica, Role, turn::Turn},
+    replica::{Replica, member::Role, turn::Turn},
     time::Time,
 };
 use alloc::{
@@ -50,7 +50,7 @@ impl Replica {
     /// Starts a transfer because this node is shutting down. Returns false if this node does not lead, has only just
     /// been elected, or has no healthy member that can take over.
     pub fn begin_transfer(&mut self, turn: &mut Turn) -> bool {
-        if !self.paxos.has_recovered() {
+        if !self.member.paxos.has_recovered() {
             return false;
         }
         let Some(to) = self.successors(turn.now).next() else { return false };
@@ -58,13 +58,13 @@ impl Replica {
         true
     }
 
-    fn hand_over(&mut self, turn: &mut Turn, to: NodeId, waiter: Option<(ConnectionId, u64)>) {
+    pub(crate) fn hand_over(&mut self, turn: &mut Turn, to: NodeId, waiter: Option<(ConnectionId, u64)>) {
         // End any earlier transfer first. This node may still be waiting to hear from the successor of that transfer,
         // even though the successor has since handed the leadership back.
         self.end_requested_transfer(turn, Err(Refusal::Deposed { leader: None }));
-        let leader = self.role.leader_mut();
+        let leader = self.member.role.leader_mut();
         leader.successor = Some(to);
-        self.handover = Some(Handover { view: leader.view, since: turn.now, waiter });
+        self.election.handover = Some(Handover { view: leader.view, since: turn.now, waiter });
         self.requests.backlog.refuse_all(turn, Some(to));
     }
 
@@ -87,35 +87,35 @@ impl Replica {
     }
 
     /// The members that could lead at once, the fastest first.
-    fn successors(&self, now: Time) -> impl Iterator<Item = NodeId> {
-        let eligible = |node: &NodeId| !self.role.leader().acks.get(node).is_some_and(|ack| ack.lacks_state);
+    pub(crate) fn successors(&self, now: Time) -> impl Iterator<Item = NodeId> {
+        let eligible = |node: &NodeId| !self.member.role.leader().acks.get(node).is_some_and(|ack| ack.lacks_state);
         self.peers_by_latency(now).map(|(_, node)| node).filter(eligible).filter(|node| !self.is_far_behind(*node))
     }
 
     /// Whether the cluster would have no leader for long, while `node` fetches what it lacks.
-    fn is_far_behind(&self, node: NodeId) -> bool {
-        let leader = self.role.leader();
+    pub(crate) fn is_far_behind(&self, node: NodeId) -> bool {
+        let leader = self.member.role.leader();
         let index = leader.acks.get(&node).filter(|ack| !ack.lacks_state).map(|ack| ack.reported_commit_index);
         index.is_some_and(|index| leader.earlier_commit_index() > Some(index) && self.is_far_ahead_of(index))
     }
 
-    fn choose_successor(&self, turn: &Turn, to: Option<NodeId>) -> Result<NodeId, Refusal> {
-        let Role::Leader(leader) = &self.role else { return Err(self.not_leader()) };
+    pub(crate) fn choose_successor(&self, turn: &Turn, to: Option<NodeId>) -> Result<NodeId, Refusal> {
+        let Role::Leader(leader) = &self.member.role else { return Err(self.member.not_leader()) };
         let refuse = |why: String| Err(Refusal::NoTransfer(why));
         if let Some(next) = leader.successor {
             return refuse(format!("a transfer to {next} is under way"));
         }
-        if !self.paxos.has_recovered() {
+        if !self.member.paxos.has_recovered() {
             return refuse("the leader has only just been elected".to_string());
         }
-        if self.paxos.epoch_boundary().is_some() {
+        if self.member.paxos.epoch_boundary().is_some() {
             return refuse("the configuration is changing".to_string());
         }
         let mut eligible = self.successors(turn.now);
         let responds = |to| self.peers_by_latency(turn.now).any(|(_, node)| node == to);
         match to {
-            Some(to) if to == self.me => refuse(format!("{to} leads already")),
-            Some(to) if !self.members().contains(to) => refuse(format!("{to} is not a member")),
+            Some(to) if to == self.member.id => refuse(format!("{to} leads already")),
+            Some(to) if !self.member.members().contains(to) => refuse(format!("{to} is not a member")),
             Some(to) if !responds(to) => refuse(format!("{to} does not respond to the leader")),
             Some(to) if self.is_far_behind(to) => refuse(format!("{to} is catching up; try again when it is ready")),
             Some(to) if !eligible.any(|node| node == to) => refuse(format!("{to} waits for a snapshot of the state")),
@@ -130,24 +130,24 @@ impl Replica {
     /// If the proposals are not executed in time, this node resumes leading.
     #[inline]
     pub fn advance_requested_transfer(&mut self, turn: &mut Turn) {
-        if let Some(Handover { view, .. }) = self.handover {
+        if let Some(Handover { view, .. }) = self.election.handover {
             self.conclude_requested_transfer(turn, view);
         }
     }
 
-    fn conclude_requested_transfer(&mut self, turn: &mut Turn, view: View) {
-        let is_elected_again = matches!(&self.role, Role::Leader(leader) if leader.view > view);
+    pub(crate) fn conclude_requested_transfer(&mut self, turn: &mut Turn, view: View) {
+        let is_elected_again = matches!(&self.member.role, Role::Leader(leader) if leader.view > view);
         if !is_elected_again && !self.proceed_with_transfer(turn) {
             return;
         }
-        let new_leader = self.followed_leader.filter(|leader| *leader != self.me);
-        let result = match &mut self.role {
+        let new_leader = self.member.other_leader();
+        let result = match &mut self.member.role {
             Role::Leader(leader) if leader.view == view => {
                 leader.successor = None;
                 Err(Refusal::NoTransfer("requests under way did not finish in time".to_string()))
             }
             Role::Leader(_) => Err(Refusal::NoTransfer("the successor did not take over".to_string())),
-            Role::Follower if self.paxos.promised() > view && new_leader.is_some() => Ok(()),
+            Role::Follower if self.member.paxos.promised() > view && new_leader.is_some() => Ok(()),
             _ => Err(Refusal::Deposed { leader: new_leader }),
         };
         self.end_requested_transfer(turn, result);
@@ -155,7 +155,7 @@ impl Replica {
 
     /// Aborts a requested transfer, because the leader moves to a higher view, in which it proposes again.
     pub(crate) fn abort_requested_transfer(&mut self, turn: &mut Turn) {
-        if self.handover.is_some_and(|handover| handover.waiter.is_some()) {
+        if self.election.handover.is_some_and(|handover| handover.waiter.is_some()) {
             let why = "the leader had to move to a higher view".to_string();
             self.end_requested_transfer(turn, Err(Refusal::NoTransfer(why)));
         }
@@ -163,13 +163,13 @@ impl Replica {
 
     /// Forgets the client of a closed connection. The transfer continues.
     pub(crate) fn forget_transfer_client(&mut self, connection: ConnectionId) {
-        if let Some(handover) = &mut self.handover {
+        if let Some(handover) = &mut self.election.handover {
             handover.waiter.take_if(|(client, _)| *client == connection);
         }
     }
 
-    fn end_requested_transfer(&mut self, turn: &mut Turn, result: Result<(), Refusal>) {
-        if let Some(client) = self.handover.take().and_then(|handover| handover.waiter) {
+    pub(crate) fn end_requested_transfer(&mut self, turn: &mut Turn, result: Result<(), Refusal>) {
+        if let Some(client) = self.election.handover.take().and_then(|handover| handover.waiter) {
             respond(turn, client, result);
         }
     }
@@ -178,45 +178,47 @@ impl Replica {
     /// whether this node has nothing left to do, because it has heard from another leader or the transfer has timed
     /// out.
     pub fn proceed_with_transfer(&mut self, turn: &mut Turn) -> bool {
-        let Some(Handover { view, since, .. }) = self.handover else { return true };
-        if let Role::Leader(leader) = &self.role
+        let Some(Handover { view, since, .. }) = self.election.handover else { return true };
+        if let Role::Leader(leader) = &self.member.role
             && let Some(to) = leader.successor
-            && self.paxos.log().commit_index() >= self.paxos.next_index().minus(1)
+            && self.member.log().commit_index() >= self.member.paxos.next_index().minus(1)
             && self.requests.is_drained()
         {
             self.become_follower(turn, StepDown::Transferred);
-            if self.paxos.configuration().lease().is_some() {
-                turn.send(self.others().without(to), PeerMessage::Released { view });
+            if self.member.paxos.configuration().lease().is_some() {
+                turn.send(self.member.others().without(to), PeerMessage::Released { view });
             }
             turn.send(NodeSet::only(to), PeerMessage::Transfer { view });
         }
-        let succeeded = self.paxos.promised() > view && self.followed_leader.is_some_and(|leader| leader != self.me);
+        let succeeded = self.member.paxos.promised() > view
+            && self.member.followed_leader.is_some_and(|leader| leader != self.member.id);
         // The last commit, the promise of the successor and those of the others may each be slow.
         succeeded
-            || turn.now.since(since) + self.options.election_timeout.times(2) >= self.election.vote_timeout().times(3)
+            || turn.now.since(since) + self.member.options.election_timeout.times(2)
+                >= self.member.vote_timeout().times(3)
     }
 
     pub(crate) fn transfer_received(&mut self, turn: &mut Turn, from: NodeId, view: View) {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
-        let eligible = matches!(self.role, Role::Follower) && self.can_lead(turn);
-        if view != self.paxos.promised() || !eligible {
+        let eligible = matches!(self.member.role, Role::Follower) && self.can_lead(turn);
+        if view != self.member.paxos.promised() || !eligible {
             return turn.ignore(Ignored::OldView);
         }
         self.grants.release(from);
-        if turn.now < self.promise_blocked_until(self.me) {
+        if turn.now < self.promise_blocked_until(self.member.id) {
             return turn.ignore(Ignored::Leased);
         }
-        self.followed_leader = None;
-        self.campaign(turn, View { round: self.highest_round + 1, node: self.me });
+        self.member.followed_leader = None;
+        self.campaign(turn, self.election.next_view(&self.member));
     }
 
     pub(crate) fn release_received(&mut self, turn: &mut Turn, from: NodeId, view: View) {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
-        if view != self.paxos.promised() {
+        if view != self.member.paxos.promised() {
             // The sender may lead a later view by now, with a new lease.
             return turn.ignore(Ignored::OldView);
         }

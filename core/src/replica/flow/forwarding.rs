@@ -45,8 +45,9 @@ use crate::{
     message::{ForwardOptions, ForwardOutcome, PeerMessage, Refusal, RequestKey},
     options::{Delegate, Options, Participant},
     replica::{
-        Replica, Role,
+        Replica,
         election::transfer::respond,
+        member::{Member, Role},
         membership::{changes::SentChange, learners::as_learner},
         turn::Turn,
     },
@@ -269,52 +270,53 @@ impl Forwards {
     }
 }
 
-impl Replica {
-    // ---- The follower.
-
+impl Member {
     /// Whether this replica contacts the leader on behalf of this client, instead of redirecting the client. This
     /// applies to commands, and to reads that need the leader.
     pub(crate) fn forwards_for(&self, connection: ConnectionId) -> bool {
         self.options.participant != Participant::Redirect || connection.is_local()
     }
 
-    /// Whether a lagging replica refuses urgent commands, so that their clients go to the leader. With
-    /// [`Participant::Refer`], the clients that are still here probably cannot.
-    fn redirects_while_lagging(&self) -> bool {
-        self.options.participant == Participant::Forward
-    }
-
     /// The leader to forward commands and read index requests to, if this replica follows one.
     pub(crate) fn forwards_to(&self) -> Option<NodeId> {
-        let may_forward = self.is_running() && (self.links.votes() || self.forwards_as_learner());
-        let leader = self.followed_leader.filter(|leader| *leader != self.me && may_forward);
-        let leader = leader.filter(|_| matches!(self.role, Role::Follower));
-        leader.filter(|leader| self.links.is_verified(*leader))
+        let Member { links, options, epochs, .. } = self;
+        let may_forward = links.votes() || options.participant != Participant::Redirect && !epochs.is_removed;
+        self.other_leader().filter(|leader| may_forward && self.is_running() && links.is_verified(*leader))
+    }
+}
+
+impl Replica {
+    // ---- The follower.
+
+    /// Whether a lagging replica refuses urgent commands, so that their clients go to the leader. With
+    /// [`Participant::Refer`], the clients that are still here probably cannot.
+    pub(crate) fn redirects_while_lagging(&self) -> bool {
+        self.member.options.participant == Participant::Forward
     }
 
     /// Queues a command for the leader. Hands the request back if this replica does not forward it.
     pub(crate) fn forward(&mut self, turn: &mut Turn, request: Request) -> Option<Request> {
-        let is_forwarded = request.waiter.connection().is_some_and(|connection| self.forwards_for(connection));
-        if !is_forwarded || self.forwards_to().is_none() {
+        let is_forwarded = request.waiter.connection().is_some_and(|connection| self.member.forwards_for(connection));
+        if !is_forwarded || self.member.forwards_to().is_none() {
             return Some(request);
         }
         // This replica answers only after it has executed the command itself, so its own lag counts as queueing delay.
         // A slow commit is no lag.
-        let first = self.forwards.proposed.range(..=self.paxos.known_commit_index()).next();
+        let first = self.forwards.proposed.range(..=self.member.paxos.known_commit_index()).next();
         let lag = first.map_or(Span::ZERO, |(_, first)| turn.now.since(first.at));
         if request.is_urgent
             && self.redirects_while_lagging()
             && request.waiter.can_change_member()
-            && lag > self.timeout()
+            && lag > self.member.timeout()
         {
             // This replica lags, so its answer might come too late to keep a session or a lease alive. The client is
             // referred to the leader, which answers sooner.
             return Some(request);
         }
-        if !request.is_urgent && lag > request.delay_max(turn.now, self.timeout()) {
-            shed(turn, request.waiter, self.options.election_timeout);
+        if !request.is_urgent && lag > request.delay_max(turn.now, self.member.timeout()) {
+            shed(turn, request.waiter, self.member.options.election_timeout);
         } else {
-            self.forwards.backlog.admit(turn, &self.options, self.forwards.waiting, request);
+            self.forwards.backlog.admit(turn, &self.member.options, self.forwards.waiting, request);
         }
         None
     }
@@ -324,12 +326,8 @@ impl Replica {
         if self.forwards.is_idle() {
             return;
         }
-        let Some(leader) = self.forwards_to() else {
-            return self.forwards.refuse_all(
-                turn,
-                &self.options,
-                self.followed_leader.filter(|leader| *leader != self.me),
-            );
+        let Some(leader) = self.member.forwards_to() else {
+            return self.forwards.refuse_all(turn, &self.member.options, self.member.other_leader());
         };
         self.forwards.backlog.expire_front(turn);
         while self.forwards.wants_to_send(turn.now) {
@@ -337,8 +335,9 @@ impl Replica {
         }
     }
 
-    fn send_forward(&mut self, turn: &mut Turn, leader: NodeId, has_executed: HasExecuted) {
-        let Self { forwards: Forwards { backlog, counter, .. }, options, .. } = self;
+    pub(crate) fn send_forward(&mut self, turn: &mut Turn, leader: NodeId, has_executed: HasExecuted) {
+        let (options, backlog, counter) =
+            (&self.member.options, &mut self.forwards.backlog, &mut self.forwards.counter);
         *counter += 1;
         let (now, number, is_urgent) = (turn.now, *counter, backlog.may_send_urgent());
         let (mut batch, mut waiters, mut timeouts) = (BatchBuilder::default(), Vec::new(), Vec::new());
@@ -356,8 +355,9 @@ impl Replica {
         }
         self.forwards.waiting += waiters.len();
         self.forwards.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
-        let (nonce, batch) = ((self.sender_incarnation(), number), batch.finish(Stamp::without_leader(Time::ZERO)));
-        let view = if self.links.votes() { self.paxos.promised() } else { self.forwards.observed_view };
+        let (nonce, batch) =
+            ((self.member.sender_incarnation(), number), batch.finish(Stamp::without_leader(Time::ZERO)));
+        let view = if self.member.links.votes() { self.member.paxos.promised() } else { self.forwards.observed_view };
         let forward_options = Box::new(ForwardOptions { view, is_urgent, timeouts });
         turn.send(NodeSet::only(leader), PeerMessage::Forward { nonce, batch, forward_options });
     }
@@ -371,14 +371,14 @@ impl Replica {
         if self.forwards.is_idle() {
             return;
         }
-        let (now, timeout, grace) = (turn.now, self.timeout().times(2), self.bulk_grace_period());
+        let (now, timeout, grace) = (turn.now, self.member.timeout().times(2), self.member.bulk_grace_period());
         let last_bulk_activity = self.bulk_activity_at.unwrap_or(Time::ZERO);
         let is_late =
             |at: Time| now.since(at.max(last_bulk_activity)) >= timeout || now.since(at) >= grace.max(timeout);
-        let leader = self.followed_leader.filter(|leader| *leader != self.me);
+        let leader = self.member.other_leader();
         // A committed urgent command waits only because this replica lags in executing the log. Its client gets an
         // answer sooner by retrying at the leader.
-        let (commit_index, lag_max) = (self.paxos.known_commit_index(), self.timeout());
+        let (commit_index, lag_max) = (self.member.paxos.known_commit_index(), self.member.timeout());
         let redirects = self.redirects_while_lagging();
         let should_redirect = |command: &InFlight| {
             redirects
@@ -412,8 +412,8 @@ impl Replica {
         nonce: (Incarnation, u64),
         outcome: ForwardOutcome,
     ) {
-        let leader = self.followed_leader.filter(|leader| *leader != self.me);
-        let (incarnation, forwards) = (self.sender_incarnation(), &mut self.forwards);
+        let leader = self.member.other_leader();
+        let (incarnation, forwards) = (self.member.sender_incarnation(), &mut self.forwards);
         let sent = forwards.sent.get_mut(&nonce.1).filter(|sent| nonce.0 == incarnation && sent.to == from);
         let Some(sent) = sent else { return turn.ignore(Ignored::Unasked) };
         let (first, count) = outcome.range();
@@ -463,7 +463,7 @@ impl Replica {
         if sent.is_empty() {
             return;
         }
-        let batch = self.paxos.log().committed(index).expect("executed entries are committed");
+        let batch = self.member.log().committed(index).expect("executed entries are committed");
         for (position, (command, result)) in batch.commands().zip(results).enumerate() {
             let write = command.write_key();
             if write.is_none_or(|write| backlog.has(write)) {
@@ -483,7 +483,7 @@ impl Replica {
     /// its command. A client whose command is not at the reported position is refused, and its outcome is unknown.
     pub fn take_forwarded_waiters(&mut self, turn: &mut Turn, index: Index) -> Vec<(usize, Waiter)> {
         self.forwards.applied = index;
-        if self.paxos.log().committed(index).is_some_and(Batch::is_large) {
+        if self.member.log().committed(index).is_some_and(Batch::is_large) {
             self.bulk_activity_at = Some(turn.now);
         }
         if self.forwards.proposed.is_empty() {
@@ -491,8 +491,8 @@ impl Replica {
         }
         let Some(proposed) = self.forwards.proposed.remove(&index) else { return Vec::new() };
         proposed.commands.iter().for_each(|command| self.forwards.finish(&command.waiter));
-        let batch = self.paxos.log().committed(index).expect("executed entries are committed");
-        let leader = self.followed_leader.filter(|leader| *leader != self.me);
+        let batch = self.member.log().committed(index).expect("executed entries are committed");
+        let leader = self.member.other_leader();
         let commands: Vec<_> = batch.commands().collect();
         let is_at_position = |(position, waiter): &(usize, Waiter)| {
             proposed.digest == batch.digest() && commands.get(*position).is_some_and(|it| waiter.matches_command(it))
@@ -517,7 +517,7 @@ impl Replica {
     ) {
         let reply =
             |turn: &mut Turn, outcome| turn.send(NodeSet::only(from), PeerMessage::Forwarded { nonce, outcome });
-        let latest_nonce = match &mut self.role {
+        let latest_nonce = match &mut self.member.role {
             Role::Leader(leader)
                 if leader.view == forward_options.view && forward_options.timeouts.len() == batch.len() =>
             {

@@ -10,7 +10,7 @@ pub(crate) mod forwarding;
 pub mod log_clock;
 pub mod request_queue;
 
-use super::{Replica, Role, leader::Leader, turn::Turn};
+use super::{Replica, leader::Leader, member::Role, turn::Turn};
 use crate::{
     batch::{Batch, BatchBuilder, LARGE_PAYLOAD_BYTES},
     ids::{ConnectionId, Index},
@@ -28,7 +28,7 @@ use request_queue::{BatchInputs, HasExecuted};
 
 /// The kind of the next proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Next {
+pub(crate) enum Next {
     /// The batch that starts a restored cluster.
     Start,
     /// The capacities of the voters.
@@ -46,14 +46,14 @@ impl Replica {
     /// Queues a client's command if this node leads; otherwise forwards or refuses it.
     pub fn submit(&mut self, turn: &mut Turn, request: Request) {
         let waiter = request.waiter;
-        let Role::Leader(leader) = &self.role else {
+        let Role::Leader(leader) = &self.member.role else {
             if let Some(request) = self.forward(turn, request) {
-                let refusal = if self.is_running() { self.not_leader() } else { Refusal::NotReady };
+                let refusal = if self.member.is_running() { self.member.not_leader() } else { Refusal::NotReady };
                 refuse(turn, request.waiter, refusal);
             }
             return;
         };
-        if self.requests.take_over(turn, self.me, &request) {
+        if self.requests.take_over(turn, self.member.id, &request) {
             return;
         }
         // A forwarded command waits for the end of a handover. Its follower would only send it here again.
@@ -63,14 +63,14 @@ impl Replica {
         if leader.is_disk_stalled {
             // Without a pause, the follower's client would send its large value across the link again and again.
             if waiter.connection().is_none() && request.size() >= LARGE_PAYLOAD_BYTES {
-                return refuse(turn, waiter, Refusal::Overloaded { retry_after: self.options.election_timeout });
+                return refuse(turn, waiter, Refusal::Overloaded { retry_after: self.member.options.election_timeout });
             }
             return refuse(turn, waiter, Refusal::NoStorage);
         }
         if self.is_log_full() || turn.journal.awaits_snapshot() {
             return refuse(turn, waiter, Refusal::OVERLOADED);
         }
-        self.requests.enqueue(turn, &self.options, request);
+        self.requests.enqueue(turn, &self.member.options, request);
     }
 
     /// Drops the requests of a closed connection that are not proposed yet. Nobody would receive their results, and the
@@ -89,8 +89,8 @@ impl Replica {
     /// Sets the time of day that the next proposals carry. `recorded` is the time in the state. A new leader cannot
     /// tell a step forward from a pause, so it reports one only if the clocks disagree.
     pub(crate) fn set_time_of_day(&mut self, now: ClusterTime, recorded: UnixTime) {
-        if let Role::Leader(leader) = &mut self.role
-            && self.paxos.has_recovered()
+        if let Role::Leader(leader) = &mut self.member.role
+            && self.member.paxos.has_recovered()
         {
             leader.has_stepped |= match leader.time_of_day.replace(now) {
                 Some(before) => before.offset.abs_diff(now.offset) > UnixTime::TOLERANCE.0.into(),
@@ -104,14 +104,14 @@ impl Replica {
     }
 
     /// The next proposal, if one is ready. Client requests come before empty batches ([`Next::Tick`]).
-    fn next_proposal(&self, now: Time, expiries: &Expiries) -> Option<Next> {
-        let Role::Leader(leader) = &self.role else { return None };
-        let next = self.paxos.next_index();
-        let must_fill_index = || leader.fill_until >= next || self.paxos.epoch_boundary().is_some();
+    pub(crate) fn next_proposal(&self, now: Time, expiries: &Expiries) -> Option<Next> {
+        let Role::Leader(leader) = &self.member.role else { return None };
+        let next = self.member.paxos.next_index();
+        let must_fill_index = || leader.fill_until >= next || self.member.paxos.epoch_boundary().is_some();
         let tick_due = || {
             must_fill_index() || leader.has_stepped || leader.clock.tick_at(expiries).is_some_and(|tick| now >= tick)
         };
-        if !self.paxos.has_recovered() {
+        if !self.member.paxos.has_recovered() {
             (leader.start_batch.is_some() && self.window_has_room()).then_some(Next::Start)
         } else if !self.window_has_room() {
             None
@@ -123,7 +123,7 @@ impl Replica {
             Some(Next::Queued)
         } else if !tick_due() {
             None
-        } else if self.requests.ready_at(&self.options, now, false).is_some_and(|at| at <= now) {
+        } else if self.requests.ready_at(&self.member.options, now, false).is_some_and(|at| at <= now) {
             // Requests that only wait for a sync replace the tick. Otherwise they would wait for its sync too.
             Some(Next::Queued)
         } else {
@@ -133,15 +133,15 @@ impl Replica {
 
     /// When the next batch of commands becomes ready; `None` if it waits for something other than a timer.
     #[inline]
-    fn batch_ready_at(&self, leader: &Leader, now: Time) -> Option<Time> {
-        self.requests.ready_at(&self.options, now, leader.proposals.waits_for_own_sync(self.me))
+    pub(crate) fn batch_ready_at(&self, leader: &Leader, now: Time) -> Option<Time> {
+        self.requests.ready_at(&self.member.options, now, leader.proposals.waits_for_own_sync(self.member.id))
     }
 
     /// When the next proposal becomes ready; `None` if it waits for something other than a timer. While the window is
     /// full, for example, the proposal waits for an acceptance.
     pub(crate) fn proposal_at(&self, now: Time, expiries: &Expiries) -> Option<Time> {
-        let Role::Leader(leader) = &self.role else { return None };
-        if !self.paxos.has_recovered() || !self.window_has_room() {
+        let Role::Leader(leader) = &self.member.role else { return None };
+        if !self.member.paxos.has_recovered() || !self.window_has_room() {
             return None;
         }
         Time::earlier(leader.clock.tick_at(expiries), self.batch_ready_at(leader, now))
@@ -159,22 +159,23 @@ impl Replica {
         while let Some(next) = self.next_proposal(turn.now, expiries) {
             match next {
                 Next::Start => {
-                    let start = self.role.leader_mut().start_batch.take().expect("checked by `next_proposal`");
+                    let start = self.member.role.leader_mut().start_batch.take().expect("checked by `next_proposal`");
                     self.propose(turn, start, None);
                 }
                 Next::Capacities => {
-                    let leader = self.role.leader_mut();
+                    let leader = self.member.role.leader_mut();
                     leader.capacities = leader.pending_capacities.take().expect("checked by `next_proposal`");
                     let batch = Batch::capacities(leader.stamp(turn.now), &leader.capacities);
                     self.propose(turn, batch, None);
                 }
                 Next::Change => {
-                    let change = self.role.leader_mut().pending_change.take().expect("checked by `next_proposal`");
+                    let change =
+                        self.member.role.leader_mut().pending_change.take().expect("checked by `next_proposal`");
                     self.propose(turn, change, None);
                 }
                 Next::Queued => self.propose_queued(turn, has_executed, execution_time),
                 Next::Tick => {
-                    let leader = self.role.leader_mut();
+                    let leader = self.member.role.leader_mut();
                     let tick = BatchBuilder::default().finish(leader.stamp(turn.now));
                     self.propose(turn, tick, None);
                 }
@@ -182,49 +183,49 @@ impl Replica {
         }
     }
 
-    fn propose_queued(&mut self, turn: &mut Turn, has_executed: HasExecuted, execution_time: ExecutionTime) {
+    pub(crate) fn propose_queued(&mut self, turn: &mut Turn, has_executed: HasExecuted, execution_time: ExecutionTime) {
         let has_lagging_learner = self.has_lagging_learner(turn.now);
-        let leader = self.role.leader_mut();
+        let leader = self.member.role.leader_mut();
         let inputs = BatchInputs {
-            index: self.paxos.next_index(),
+            index: self.member.paxos.next_index(),
             stamp: leader.stamp(turn.now),
             has_executed,
             execution_time,
             has_lagging_learner,
         };
-        let (batch, origin) = self.requests.cut(turn, &self.options, &inputs);
+        let (batch, origin) = self.requests.cut(turn, &self.member.options, &inputs);
         self.propose(turn, batch, origin);
     }
 
     /// Whether the window has room for another proposal, and that proposal's index belongs to this epoch.
     pub(crate) fn window_has_room(&self) -> bool {
-        self.paxos.may_propose() && self.role.leader().successor.is_none()
+        self.member.paxos.may_propose() && self.member.role.leader().successor.is_none()
     }
 
     // ---- Opening the window.
 
     /// Schedules the batch that starts a restored cluster. The window opens only after that batch is applied.
     pub fn schedule_start(&mut self, start: Batch) {
-        self.role.leader_mut().start_batch = Some(start);
+        self.member.role.leader_mut().start_batch = Some(start);
     }
 
     /// Whether the recovered range is committed. In a restored cluster, the start batch must be committed too.
     /// The window can then open for client requests, once those entries are applied.
     pub fn wants_to_open_window(&self) -> bool {
-        self.paxos.may_finish_recovery() && self.role.leader().start_batch.is_none()
+        self.member.paxos.may_finish_recovery() && self.member.role.leader().start_batch.is_none()
     }
 
     /// Starts proposing client requests. The recovered range must be committed and applied; `log_time` is the log time
     /// at that point.
     pub fn open_window(&mut self, turn: &mut Turn, log_time: Time) {
-        let commit_index = self.paxos.log().commit_index();
-        let leader = self.role.leader_mut();
-        self.paxos.finish_recovery();
-        leader.clock = LogClock::new(log_time, turn.now, &self.options);
+        let commit_index = self.member.log().commit_index();
+        let leader = self.member.role.leader_mut();
+        self.member.paxos.finish_recovery();
+        leader.clock = LogClock::new(log_time, turn.now, &self.member.options);
         leader.stamp_base_index = commit_index;
-        if !self.paxos.log().history().epoch_after(commit_index).disks.is_empty() {
+        if !self.member.paxos.log().history().epoch_after(commit_index).disks.is_empty() {
             // Make sure that the epoch gets a first entry, because removed members wait for that entry.
-            leader.fill_until(Some(self.paxos.epoch_start()));
+            leader.fill_until(Some(self.member.paxos.epoch_start()));
         }
         let view = leader.view;
         turn.note(Note::WindowOpened { view, commit_index });
@@ -233,7 +234,7 @@ impl Replica {
 
     /// The recipients of the results of the batch executed at `index`.
     pub fn take_waiters(&mut self, turn: &mut Turn, index: Index) -> vec_deque::Drain<'_, Waiter> {
-        let batch = self.paxos.log().committed(index).expect("executed entries are committed");
-        self.requests.take_waiters(turn, &self.options, (index, batch), self.followed_leader)
+        let batch = self.member.log().committed(index).expect("executed entries are committed");
+        self.requests.take_waiters(turn, &self.member.options, (index, batch), self.member.followed_leader)
     }
 }

@@ -70,8 +70,8 @@ impl From<Conflict> for LinkRefusal {
 }
 
 impl Replica {
-    fn own_start(&self, turn: &Turn) -> Start {
-        turn.journal.identity().lineage.start(self.incarnation)
+    pub(crate) fn own_start(&self, turn: &Turn) -> Start {
+        turn.journal.identity().lineage.start(self.member.incarnation)
     }
 
     // ---- Judging.
@@ -82,27 +82,28 @@ impl Replica {
     }
 
     pub(crate) fn judge_self(&self, turn: &Turn, hello: &Hello) -> Option<LinkRefusal> {
-        let seen = hello.lineage.sighting(self.me, self.links.nonce())?;
-        turn.journal.identity().lineage.conflict(self.incarnation, self.copies.recovered, seen).map(Into::into)
+        let seen = hello.lineage.sighting(self.member.id, self.member.links.nonce())?;
+        turn.journal.identity().lineage.conflict(self.member.incarnation, self.copies.recovered, seen).map(Into::into)
     }
 
     pub(crate) fn accused(&mut self, turn: &mut Turn, hello: &Hello, why: LinkRefusal) {
         // If another start of the accuser had no objection, the accuser may be a clone that has met a clone of this
         // disk, in a copy of the whole cluster.
-        let may_be_clone = self.links.latest_start(hello.node, hello.nonce).is_some_and(|it| it != hello.start());
-        if may_be_clone || self.links.voter(hello.node) != Some(hello.nonce) {
+        let may_be_clone =
+            self.member.links.latest_start(hello.node, hello.nonce).is_some_and(|it| it != hello.start());
+        if may_be_clone || self.member.links.voter(hello.node) != Some(hello.nonce) {
             return turn.note(Note::RefusedLink { peer: hello.node, why });
         }
         let (with_loss, lineage) =
             (RecoveredVotes { last: Index::MAX, ..self.copies.recovered }, &turn.journal.identity().lineage);
-        let seen = hello.lineage.sighting(self.me, self.links.nonce());
-        let lacks_more = seen.is_none_or(|seen| lineage.conflict(self.incarnation, with_loss, seen).is_some());
-        if lacks_more || !turn.journal.was_torn || self.is_leader_or_candidate() {
+        let seen = hello.lineage.sighting(self.member.id, self.member.links.nonce());
+        let lacks_more = seen.is_none_or(|seen| lineage.conflict(self.member.incarnation, with_loss, seen).is_some());
+        if lacks_more || !turn.journal.was_torn || self.member.is_leader_or_candidate() {
             self.stop_with_fault(Fault::Refused { by: hello.node, why });
         } else if turn.journal.lose_tail(turn.now, turn.out) {
             // The next `Hello` reports the loss.
             self.copies.recovered = with_loss;
-            self.paxos.restart_incomplete();
+            self.member.paxos.restart_incomplete();
         }
     }
 
@@ -124,7 +125,7 @@ impl Replica {
         index: Index,
     ) {
         // In an earlier epoch, another disk may have had the same id and incarnation.
-        let disk = self.links.voter(from.0).filter(|_| view.epoch() == self.paxos.epoch());
+        let disk = self.member.links.voter(from.0).filter(|_| view.epoch() == self.member.paxos.epoch());
         let seen = disk.and_then(|disk| turn.journal.identity().lineage.sighting(from.0, disk));
         if let Some(&seen) = seen.filter(|seen| seen.start.incarnation == from.1) {
             self.record_sighting(turn, Sighting { promised: view, accepted: index, ..seen });
@@ -132,40 +133,41 @@ impl Replica {
     }
 
     pub(crate) fn progress_received(&mut self, turn: &mut Turn, from: NodeId, seen: Sighting) {
-        if seen.node != from || self.links.latest_start(from, seen.disk) != Some(seen.start) {
+        if seen.node != from || self.member.links.latest_start(from, seen.disk) != Some(seen.start) {
             return turn.ignore(Ignored::OtherIncarnation);
         }
         self.witness(turn, seen);
     }
 
     /// Records a sighting of an admitted start. A disk that has never voted has nothing to forget.
-    fn witness(&mut self, turn: &mut Turn, seen: Sighting) {
+    pub(crate) fn witness(&mut self, turn: &mut Turn, seen: Sighting) {
         let known = turn.journal.identity().lineage.sighting(seen.node, seen.disk).map(|known| known.start);
-        if known.is_some() || self.links.voter(seen.node) == Some(seen.disk) {
+        if known.is_some() || self.member.links.voter(seen.node) == Some(seen.disk) {
             self.record_sighting(turn, seen);
             // A new cluster stores its sightings with the bootstrap.
-            if known != Some(seen.start) && self.is_running() {
+            if known != Some(seen.start) && self.member.is_running() {
                 self.store_sightings(turn);
             }
         }
     }
 
-    fn record_sighting(&mut self, turn: &mut Turn, seen: Sighting) {
+    pub(crate) fn record_sighting(&mut self, turn: &mut Turn, seen: Sighting) {
         // The rare ticks of an idle cluster are not worth a write.
-        let is_tick = self.paxos.log().at(seen.accepted).accepted.as_ref().is_some_and(|(_, batch)| batch.is_empty())
+        let is_tick = self.member.log().at(seen.accepted).accepted.as_ref().is_some_and(|(_, batch)| batch.is_empty())
             && turn
                 .journal
                 .identity()
                 .lineage
                 .sightings
                 .contains(&Sighting { accepted: seen.accepted.minus(1), ..seen });
-        if turn.journal.lineage_mut().record_sighting(seen, |it| self.links.voter(it.node) == Some(it.disk)) && !is_tick
+        if turn.journal.lineage_mut().record_sighting(seen, |it| self.member.links.voter(it.node) == Some(it.disk))
+            && !is_tick
         {
             self.copies.unstored_since.get_or_insert(turn.now);
         }
     }
 
-    fn store_sightings(&mut self, turn: &mut Turn) {
+    pub(crate) fn store_sightings(&mut self, turn: &mut Turn) {
         // On a copy-on-write file system that is full, the write would fail and stop the node.
         if turn.journal.full_since().is_none() && self.copies.unstored_since.take().is_some() {
             turn.journal.store_lineage(turn.now, turn.out);
@@ -178,7 +180,7 @@ impl Replica {
         self.copies.reported.1.remove(peer);
         // The peer may come back with a copy of its disk. If it leads, the write would delay the next promise, which
         // stores the sightings too.
-        if self.links.is_verified(peer) && self.followed_leader != Some(peer) {
+        if self.member.links.is_verified(peer) && self.member.followed_leader != Some(peer) {
             self.store_sightings(turn);
         }
     }
@@ -186,15 +188,17 @@ impl Replica {
     /// Reports new votes to the witnesses, and stores theirs when that is due. An idle member does neither.
     pub(crate) fn exchange_progress(&mut self, turn: &mut Turn) {
         // A slow disk needs its time for the log.
-        let delay = || self.options.election_timeout.times(STORE_TIMEOUTS).max(self.timeout().times(4));
+        let delay = || self.member.options.election_timeout.times(STORE_TIMEOUTS).max(self.member.timeout().times(4));
         if self.copies.unstored_since.is_some_and(|since| since + delay() <= turn.now) {
             self.store_sightings(turn);
         }
-        if self.options.has_syncs && self.may_vote() && self.paxos.is_promise_durable(turn.journal) {
-            let (promised, accepted, witnesses) = (self.paxos.promised(), self.copies.accepted, self.links.verified());
+        if self.member.options.has_syncs && self.member.may_vote() && self.member.paxos.is_promise_durable(turn.journal)
+        {
+            let (promised, accepted, witnesses) =
+                (self.member.paxos.promised(), self.copies.accepted, self.member.links.verified());
             let (votes, informed) = core::mem::replace(&mut self.copies.reported, ((promised, accepted), witnesses));
             let to = if votes == (promised, accepted) { witnesses.difference(informed) } else { witnesses };
-            let (node, disk, start) = (self.me, self.links.nonce(), self.own_start(turn));
+            let (node, disk, start) = (self.member.id, self.member.links.nonce(), self.own_start(turn));
             turn.send_with(to, || PeerMessage::Progress(Box::new(Sighting { node, disk, start, promised, accepted })));
         }
     }
@@ -204,7 +208,9 @@ impl Replica {
     /// Handles each `Hello` of a newcomer, which repeats it until it gets an answer.
     pub fn newcomer(&mut self, turn: &mut Turn, peer: NodeId, start: Start) {
         let silence = self.copies.challenges.get(&peer).map_or(Span::ZERO, |(_, silence)| *silence);
-        if !self.links.is_known(peer) || silence >= self.options.election_timeout.times(CHALLENGE_TIMEOUTS) {
+        if !self.member.links.is_known(peer)
+            || silence >= self.member.options.election_timeout.times(CHALLENGE_TIMEOUTS)
+        {
             return turn.out.push(Output::Newcomer { peer, start, refusal: None });
         }
         self.copies.challenges.insert(peer, (start, silence));
@@ -212,7 +218,7 @@ impl Replica {
     }
 
     pub(crate) fn retry_challenges(&mut self, turn: &mut Turn) {
-        let interval = self.retry_interval();
+        let interval = self.member.retry_interval();
         for (peer, (start, silence)) in &mut self.copies.challenges {
             *silence = *silence + interval;
             turn.send(NodeSet::only(*peer), PeerMessage::Challenge(*start));
@@ -226,7 +232,8 @@ impl Replica {
     }
 
     pub(crate) fn challenge_acked(&mut self, turn: &mut Turn, peer: NodeId, start: Start) {
-        let Some((nonce, incumbent)) = self.links.linked_start(peer).filter(|(_, linked)| *linked != start) else {
+        let Some((nonce, incumbent)) = self.member.links.linked_start(peer).filter(|(_, linked)| *linked != start)
+        else {
             return turn.ignore(Ignored::Unverified);
         };
         self.copies.challenges.remove(&peer);

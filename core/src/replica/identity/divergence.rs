@@ -22,7 +22,7 @@ use crate::{
     ids::{Index, NodeId, NodeSet},
     interface::{Fault, Ignored, Note},
     message::PeerMessage,
-    replica::{Replica, Role, turn::Turn},
+    replica::{Replica, turn::Turn},
 };
 use alloc::collections::{BTreeMap, VecDeque};
 
@@ -79,7 +79,7 @@ impl Replica {
     pub(crate) fn compare_state(&mut self, turn: &mut Turn, from: NodeId, checkpoint: Option<(Index, u64)>) {
         let Some((index, follower_hash)) = checkpoint else { return };
         let Some(state_hash) = self.checkpoints.at(index) else { return };
-        let member_count = self.members().len();
+        let member_count = self.member.members().len();
         let majority = member_count / 2 + 1;
         self.checkpoints.compared.insert(from, (index, follower_hash == state_hash));
         if follower_hash == state_hash {
@@ -99,7 +99,7 @@ impl Replica {
     /// Handles the leader's report that this replica's state after `index` differs from that of the leader and a
     /// majority.
     pub(crate) fn divergence_reported(&mut self, turn: &mut Turn, from: NodeId, index: Index, state_hash: u64) {
-        if self.followed_leader != Some(from) || matches!(self.role, Role::Leader(_)) {
+        if self.member.followed_leader != Some(from) || self.member.paxos.is_leader() {
             return turn.ignore(Ignored::OldView);
         }
         match self.checkpoints.at(index) {

@@ -28,9 +28,9 @@ impl Replica {
     /// Whether the log of `peer` contradicts this one. If so, the link is given up until it reconnects.
     #[inline]
     pub(crate) fn detect_fork(&mut self, turn: &mut Turn, peer: NodeId, Prefix { index, hash }: Prefix) -> bool {
-        let Some(hash) = self.paxos.log().hash_at(index).filter(|own| *own != hash) else { return false };
+        let Some(hash) = self.member.log().hash_at(index).filter(|own| *own != hash) else { return false };
         self.forks.insert(peer, Prefix { index, hash });
-        self.links.unverify(peer);
+        self.member.links.unverify(peer);
         self.report_forks(turn);
         true
     }
@@ -46,8 +46,8 @@ impl Replica {
     pub(crate) fn receive_across_fork(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage, fork: Prefix) {
         if let PeerMessage::Heartbeat { view, .. } = message
             && (self.is_outvoted(turn)
-                || *view >= self.paxos.promised()
-                    && (self.followed_leader == Some(from) || self.misses_leader(turn.now)))
+                || *view >= self.member.paxos.promised()
+                    && (self.member.followed_leader == Some(from) || self.misses_leader(turn.now)))
         {
             self.stop_with_fault(Fault::Divergence { index: fork.index });
         }
@@ -59,7 +59,7 @@ impl Replica {
     pub(crate) fn observe_unverified(&mut self, turn: &Turn, from: NodeId, message: &PeerMessage) {
         match message {
             PeerMessage::Forked(Prefix { index, hash })
-                if self.paxos.log().hash_at(*index).is_some_and(|own| own != *hash) =>
+                if self.member.log().hash_at(*index).is_some_and(|own| own != *hash) =>
             {
                 self.unverified_forks.insert(from, *index);
             }
@@ -72,10 +72,10 @@ impl Replica {
         }
     }
 
-    fn is_outvoted(&self, turn: &Turn) -> bool {
+    pub(crate) fn is_outvoted(&self, turn: &Turn) -> bool {
         let (admitted, unverified) = (self.forks.keys().copied(), self.unverified_forks.keys().copied());
         self.misses_leader(turn.now)
-            && prevents_election(self.paxos.configuration().quorums(), admitted.collect(), unverified.collect())
+            && prevents_election(self.member.quorums(), admitted.collect(), unverified.collect())
     }
 }
 

@@ -46,6 +46,7 @@ use crate::{
     paxos::AfterSync,
     replica::{
         Replica,
+        election::timer::Evidence,
         turn::{Effect, Turn},
     },
     time::Time,
@@ -412,95 +413,99 @@ impl Replica {
     pub fn start(&mut self, turn: &mut Turn) {
         self.bootstrap(turn, None);
         self.complete_bootstrap(turn, false);
-        self.send_hello(turn, self.links.connected, true);
+        self.send_hello(turn, self.member.links.connected, true);
         self.await_leader(turn);
     }
 
     /// Sets the election timer, so that an existing leader or candidate has time to make contact. In a cluster of one,
     /// the member campaigns at once. So does the first member of a new cluster. If there is a leader after all, the
     /// pre-vote fails.
-    fn await_leader(&mut self, turn: &mut Turn) {
-        self.election.restart(turn);
-        let is_first = self.paxos.promised() == View::ZERO && self.members().iter().next() == Some(self.me);
-        if self.others().is_empty() || is_first && self.options.elect_at_bootstrap {
-            self.election.expire(turn.now);
+    pub(crate) fn await_leader(&mut self, turn: &mut Turn) {
+        self.election.observe(turn, Evidence::WaitBegan);
+        let is_first =
+            self.member.paxos.promised() == View::ZERO && self.member.members().iter().next() == Some(self.member.id);
+        if self.member.others().is_empty() || is_first && self.member.options.elect_at_bootstrap {
+            self.election.observe(turn, Evidence::NoLeader);
         }
     }
 
     /// Records that a link came up or went down. `sends_hello` is false until [`Replica::start`], which sends `Hello`
     /// itself.
     pub fn link(&mut self, turn: &mut Turn, peer: NodeId, up: bool, sends_hello: bool) {
-        if !self.is_peer(peer) {
+        if !self.member.is_peer(peer) {
             return turn.ignore(Ignored::Stranger);
         }
         // The peer may have restarted.
         self.reset_witness(turn, peer);
-        self.links.unlink(peer, turn.now);
+        self.member.links.unlink(peer, turn.now);
         self.bulk_transfers.remove(&peer);
-        self.paces.forget(peer);
+        self.member.paces.forget(peer);
         self.commits.forget_fetch_from(peer);
         self.forks.remove(&peer);
         self.unverified_forks.remove(&peer);
         if up {
-            self.links.connected.insert(peer);
+            self.member.links.connected.insert(peer);
             if sends_hello {
                 self.send_hello(turn, NodeSet::only(peer), true);
             }
         } else {
-            self.links.connected.remove(peer);
-            self.link_lost(turn, peer);
+            self.member.links.connected.remove(peer);
+            if self.member.followed_leader == Some(peer) {
+                self.election.observe(turn, Evidence::LinkBroke);
+            }
         }
     }
 
     /// Repeats `Hello` on links whose peer has not answered.
     pub(crate) fn retry_hello(&mut self, turn: &mut Turn) {
-        let silent = self.links.connected.difference(self.links.known());
+        let silent = self.member.links.connected.difference(self.member.links.known());
         // A peer may have mistaken a delayed `Hello` of the old disk for a current one. If this disk votes, its votes
         // reveal that mistake to the peer. A learner sends no votes, so it repeats its `Hello` on every link.
-        let targets = if self.is_running() && self.links.votes() { silent } else { self.links.connected };
+        let targets =
+            if self.member.is_running() && self.member.links.votes() { silent } else { self.member.links.connected };
         if !targets.is_empty() {
             self.send_hello(turn, targets, true);
         }
     }
 
-    fn send_hello(&mut self, turn: &mut Turn, to: NodeSet, wants_answer: bool) {
+    pub(crate) fn send_hello(&mut self, turn: &mut Turn, to: NodeSet, wants_answer: bool) {
         let hello = Hello {
-            levels: (level::FIRST_LEVEL, self.links.level),
-            node: self.me,
-            nonce: self.links.nonce,
-            incarnation: self.incarnation,
-            bootstrapped: self.links.bootstrap.clone().filter(|_| self.links.is_bootstrap_durable),
-            complete: self.links.is_bootstrap_complete,
-            genesis: self.links.genesis,
+            levels: (level::FIRST_LEVEL, self.member.links.level),
+            node: self.member.id,
+            nonce: self.member.links.nonce,
+            incarnation: self.member.incarnation,
+            bootstrapped: self.member.links.bootstrap.clone().filter(|_| self.member.links.is_bootstrap_durable),
+            complete: self.member.links.is_bootstrap_complete,
+            genesis: self.member.links.genesis,
             answer: wants_answer,
-            capacity: self.options.capacity,
+            capacity: self.member.options.capacity,
             lineage: turn.journal.identity().lineage.clone(),
             recovered: self.copies.recovered,
-            has_syncs: self.options.has_syncs,
-            prefix: self.paxos.log().prefix(),
-            addresses: self.named_addresses().cloned().map(Box::new),
+            has_syncs: self.member.options.has_syncs,
+            prefix: self.member.log().prefix(),
+            addresses: self.member.named_addresses().cloned().map(Box::new),
         };
         turn.send(to, PeerMessage::Hello(Box::new(hello)));
     }
 
     pub(crate) fn hello_received(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
         // The journal has the level of a change as soon as this member accepts that change.
-        let level_min = turn.journal.level().max(self.paxos.log().history().level());
-        let requirements = (level_min, self.paxos.epoch(), turn.now - self.options.heartbeat);
+        let level_min = turn.journal.level().max(self.member.log().history().level());
+        let requirements = (level_min, self.member.paxos.epoch(), turn.now - self.member.options.heartbeat);
         if let Some(why) =
-            self.links.link_refusal(from, &hello, requirements).or_else(|| Self::judge_sender(turn, &hello))
+            self.member.links.link_refusal(from, &hello, requirements).or_else(|| Self::judge_sender(turn, &hello))
         {
             turn.note(Note::RefusedLink { peer: from, why });
             let (nonce, incarnation) = (hello.nonce, hello.incarnation);
             return turn.send(NodeSet::only(from), PeerMessage::Refused { nonce, incarnation, why });
         }
-        if self.links.bootstrap.is_none() && !self.members().contains(from) {
+        if self.member.links.bootstrap.is_none() && !self.member.members().contains(from) {
             // Only the first members take part in the bootstrap. The sender is a learner, and will repeat its `Hello`.
             return turn.ignore(Ignored::NotRunning);
         }
         if let Some((_, nonces)) = &hello.bootstrapped
-            && self.links.bootstrap.is_none()
-            && nonces.get(self.links.members.rank(self.me)) != Some(&self.links.nonce)
+            && self.member.links.bootstrap.is_none()
+            && nonces.get(self.member.links.members.rank(self.member.id)) != Some(&self.member.links.nonce)
         {
             // The cluster was bootstrapped with another disk under this node's id.
             return self.stop_with_fault(Fault::Refused { by: from, why: LinkRefusal::Disk });
@@ -511,8 +516,8 @@ impl Replica {
         if let Some(why) = self.judge_self(turn, &hello) {
             return self.accused(turn, &hello, why);
         }
-        let is_learner = self.links.is_learner(from, &hello);
-        let is_newly_bound = self.links.record_hello(from, &hello, turn.now);
+        let is_learner = self.member.links.is_learner(from, &hello);
+        let is_newly_bound = self.member.links.record_hello(from, &hello, turn.now);
         if is_newly_bound {
             turn.note(Note::Verified { peer: from, incarnation: hello.incarnation });
         }
@@ -520,13 +525,13 @@ impl Replica {
             // Nothing to record: a learner's `Hello` does not count towards the bootstrap.
         } else if hello.bootstrapped.is_some() {
             self.bootstrap(turn, hello.bootstrapped.clone());
-            self.links.bootstrapped_members.insert(from);
+            self.member.links.bootstrapped_members.insert(from);
         } else {
             self.bootstrap(turn, None);
         }
         self.witness_hello(turn, &hello);
         self.complete_bootstrap(turn, hello.complete);
-        if self.paxos.has_recovered() {
+        if self.member.paxos.has_recovered() {
             self.update_capacities();
         }
         if hello.answer {
@@ -534,7 +539,7 @@ impl Replica {
         }
         // The start-up settings must follow this node's `Hello`. That `Hello` has been sent by now: either before the
         // peer's `Hello` arrived, or just now in reply.
-        if is_newly_bound && let Some(launch) = &self.options.launch {
+        if is_newly_bound && let Some(launch) = &self.member.options.launch {
             turn.send(NodeSet::only(from), PeerMessage::Launched(launch.clone()));
         }
     }
@@ -545,51 +550,53 @@ impl Replica {
         if !launch.is_printable() {
             return turn.ignore(Ignored::OutOfRange);
         }
-        self.links.peer_mut(from).launch = Some(launch);
+        self.member.links.peer_mut(from).launch = Some(launch);
     }
 
     /// Step 1 of the bootstrap: persists the list of nonces and the cluster id. Does nothing unless every nonce is
     /// known, or a bootstrapped member has sent the list (`received`).
-    fn bootstrap(&mut self, turn: &mut Turn, received: Option<(ClusterId, Vec<DiskNonce>)>) {
-        if self.links.bootstrap.is_some() {
+    pub(crate) fn bootstrap(&mut self, turn: &mut Turn, received: Option<(ClusterId, Vec<DiskNonce>)>) {
+        if self.member.links.bootstrap.is_some() {
             return;
         }
-        let seen_disks = Some(self.links.disks()).filter(|disks| !disks.is_empty());
+        let seen_disks = Some(self.member.links.disks()).filter(|disks| !disks.is_empty());
         let Some(nonces) = received.as_ref().map(|(_, nonces)| nonces.clone()).or(seen_disks) else { return };
-        if nonces.len() != self.members().len() {
+        if nonces.len() != self.member.members().len() {
             return turn.ignore(Ignored::OutOfRange);
         }
-        let cluster = self.paxos.configuration().cluster_id(&nonces);
+        let cluster = self.member.paxos.configuration().cluster_id(&nonces);
         if let Some((claimed, _)) = received
             && claimed != cluster
         {
             return turn.ignore(Ignored::Stranger);
         }
-        self.links.enter(self.members(), &nonces);
-        self.links.bootstrap = Some((cluster, nonces.clone()));
+        self.member.links.enter(self.member.members(), &nonces);
+        self.member.links.bootstrap = Some((cluster, nonces.clone()));
         turn.journal.record_bootstrap(cluster, nonces);
         self.withheld.push(turn.journal, AfterSync::new(Effect::Bootstrapped));
     }
 
     pub(crate) fn bootstrap_durable(&mut self, turn: &mut Turn) {
-        self.links.is_bootstrap_durable = true;
-        self.links.bootstrapped_members.insert(self.me);
+        self.member.links.is_bootstrap_durable = true;
+        self.member.links.bootstrapped_members.insert(self.member.id);
         self.complete_bootstrap(turn, false);
-        self.send_hello(turn, self.links.connected, true);
+        self.send_hello(turn, self.member.links.connected, true);
     }
 
     /// Step 2 of the bootstrap.
-    fn complete_bootstrap(&mut self, turn: &mut Turn, peer_is_complete: bool) {
-        if self.links.is_bootstrap_complete || !self.links.is_bootstrap_durable {
+    pub(crate) fn complete_bootstrap(&mut self, turn: &mut Turn, peer_is_complete: bool) {
+        if self.member.links.is_bootstrap_complete || !self.member.links.is_bootstrap_durable {
             return;
         }
-        self.links.bootstrapped_members.insert(self.me);
-        if peer_is_complete || self.links.votes && self.links.bootstrapped_members == self.members() {
-            self.links.is_bootstrap_complete = true;
-            let cluster = self.links.cluster().expect("the bootstrap is durable here");
+        self.member.links.bootstrapped_members.insert(self.member.id);
+        if peer_is_complete
+            || self.member.links.votes && self.member.links.bootstrapped_members == self.member.members()
+        {
+            self.member.links.is_bootstrap_complete = true;
+            let cluster = self.member.links.cluster().expect("the bootstrap is durable here");
             turn.note(Note::Bootstrapped { cluster });
             self.await_leader(turn);
-            self.send_hello(turn, self.links.connected, false);
+            self.send_hello(turn, self.member.links.connected, false);
         }
     }
 
@@ -601,7 +608,7 @@ impl Replica {
         incarnation: Incarnation,
         why: LinkRefusal,
     ) {
-        if (nonce, incarnation) != (self.links.nonce, self.incarnation) {
+        if (nonce, incarnation) != (self.member.links.nonce, self.member.incarnation) {
             return turn.ignore(Ignored::OtherIncarnation);
         }
         // If a member of the same cluster knows another disk or a later incarnation under this id, this node must not
@@ -612,12 +619,12 @@ impl Replica {
             // The proof is in the peer's `Hello`.
             LinkRefusal::OldCopy => false,
             // A peer that is not admitted may be a copy itself.
-            LinkRefusal::Incarnation => self.links.is_verified(by),
+            LinkRefusal::Incarnation => self.member.links.is_verified(by),
             // If this disk has stored the bootstrap meanwhile, the refusal is obsolete: it answers an earlier `Hello`.
-            LinkRefusal::Disk => !self.links.is_bootstrap_durable,
+            LinkRefusal::Disk => !self.member.links.is_bootstrap_durable,
             // The sender may not have heard yet that this disk has replaced the previous voter.
-            LinkRefusal::Taken(epoch) => !self.links.votes || epoch > self.paxos.epoch(),
-            _ => self.links.bootstrap.is_none(),
+            LinkRefusal::Taken(epoch) => !self.member.links.votes || epoch > self.member.paxos.epoch(),
+            _ => self.member.links.bootstrap.is_none(),
         };
         if must_stop {
             self.stop_with_fault(Fault::Refused { by, why });

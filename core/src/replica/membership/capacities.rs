@@ -7,38 +7,38 @@
 use crate::{
     configuration::capacity::Capacities,
     ids::{DiskNonce, NodeId},
-    replica::{Replica, Role, leader::Leader},
+    replica::{Replica, leader::Leader, member::Role},
 };
 use alloc::{format, string::String};
 
 impl Replica {
     /// Tells a leader whose window is about to open which capacities are in force.
     pub(crate) fn adopt_capacities(&mut self, capacities: Capacities) {
-        self.role.leader_mut().capacities = capacities;
+        self.member.role.leader_mut().capacities = capacities;
         self.update_capacities();
     }
 
     /// Schedules a proposal if the voters' capacities differ from those in the log.
     pub(crate) fn update_capacities(&mut self) {
-        let logged = &self.role.leader().capacities;
+        let logged = &self.member.role.leader().capacities;
         let capacity_of = |id| {
-            let announced = self.links.voter(id).and_then(|disk| self.links.capacity(id, disk));
-            if id == self.me {
-                self.options.capacity
-            } else if self.links.is_verified(id) {
+            let announced = self.member.links.voter(id).and_then(|disk| self.member.links.capacity(id, disk));
+            if id == self.member.id {
+                self.member.options.capacity
+            } else if self.member.links.is_verified(id) {
                 announced
             } else {
                 // An earlier leader may have heard from this voter more recently.
                 logged.0.get(&id).copied().or(announced)
             }
         };
-        let current = Capacities(self.members().iter().filter_map(|id| Some((id, capacity_of(id)?))).collect());
-        self.role.leader_mut().pending_capacities = (current != *logged).then_some(current);
+        let current = Capacities(self.member.members().iter().filter_map(|id| Some((id, capacity_of(id)?))).collect());
+        self.member.role.leader_mut().pending_capacities = (current != *logged).then_some(current);
     }
 
     #[inline]
     pub(crate) fn set_state_bytes(&mut self, bytes: u64) {
-        if let Role::Leader(leader) = &mut self.role {
+        if let Role::Leader(leader) = &mut self.member.role {
             leader.state_bytes = bytes;
         }
     }
@@ -48,7 +48,7 @@ impl Replica {
     pub(crate) fn check_capacity(&self, leader: &Leader, id: NodeId, disk: DiskNonce) -> Result<(), String> {
         let size = leader.state_bytes;
         let needed = leader.capacities.lowest().map_or(size, |cluster| cluster.quota_bytes.min(size));
-        match self.links.capacity(id, disk).map(|capacity| capacity.quota_bytes) {
+        match self.member.links.capacity(id, disk).map(|capacity| capacity.quota_bytes) {
             Some(quota) if quota < needed => Err(format!(
                 "{id} is too small: it has room for {quota} bytes of data, and the cluster holds {size}; raise its \
                  `memory`, `disk` or `max_state_bytes` and restart it, or delete keys"

@@ -22,7 +22,7 @@ use crate::{
     ids::{ConnectionId, DiskNonce, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note},
     message::{Admin, ForwardedChange, PeerMessage, Refusal},
-    replica::{Replica, Role, election::transfer::respond, leader::Leader, turn::Turn},
+    replica::{Replica, election::transfer::respond, leader::Leader, member::Role, turn::Turn},
     time::Time,
 };
 use alloc::{
@@ -55,17 +55,15 @@ impl Replica {
         change: Box<Change>,
         force: bool,
     ) {
-        let result = match self.forwards_to().filter(|_| self.forwards_for(client.0)) {
-            _ if matches!(self.role, Role::Leader(_)) => {
-                self.queue_change(turn, &change, force).map_err(Refusal::NoChange)
-            }
-            None => Err(self.not_leader()),
-            Some(_) if !self.links.votes() => Err(self.not_leader()),
+        let result = match self.member.forwards_to().filter(|_| self.member.forwards_for(client.0)) {
+            _ if self.member.paxos.is_leader() => self.queue_change(turn, &change, force).map_err(Refusal::NoChange),
+            None => Err(self.member.not_leader()),
+            Some(_) if !self.member.links.votes() => Err(self.member.not_leader()),
             Some(_) if self.forwards.change.is_some() => Err(Refusal::NoChange(CHANGE_IN_PROGRESS.to_string())),
             Some(to) => {
-                let nonce = (self.incarnation, self.forwards.next_number());
+                let nonce = (self.member.incarnation, self.forwards.next_number());
                 self.forwards.change = Some(SentChange { to, nonce, at: turn.now, client });
-                let request = ForwardedChange { nonce, view: self.paxos.promised(), caller, change, force };
+                let request = ForwardedChange { nonce, view: self.member.paxos.promised(), caller, change, force };
                 return turn.send(NodeSet::only(to), PeerMessage::ForwardChange(Box::new(request)));
             }
         };
@@ -75,7 +73,7 @@ impl Replica {
     /// Handles a forwarded change. It is ignored if it is a duplicate or this node does not lead the request's view.
     pub(crate) fn change_forwarded(&mut self, turn: &mut Turn, from: NodeId, request: ForwardedChange) {
         let ForwardedChange { nonce, view, caller, change, force } = request;
-        let latest_nonce = match &mut self.role {
+        let latest_nonce = match &mut self.member.role {
             // Changes and urgent commands travel in the same lane (queue) of the link, so their nonces arrive in
             // ascending order. Both kinds therefore share the entry whose key has `true`.
             Role::Leader(leader) if leader.view == view => {
@@ -107,59 +105,65 @@ impl Replica {
 
     /// Validates a change and queues it as the next proposal. The error is the reason for the refusal.
     pub(crate) fn queue_change(&mut self, turn: &mut Turn, change: &Change, force: bool) -> Result<(), String> {
-        let epoch_config = self.paxos.log().history().epoch_after(self.paxos.log().commit_index());
-        if change.epoch == self.paxos.epoch() && epoch_config.is_result_of(change) {
+        let epoch_config = self.member.log().history().epoch_after(self.member.log().commit_index());
+        if change.epoch == self.member.paxos.epoch() && epoch_config.is_result_of(change) {
             // A repeated request: this change is committed already.
             return Ok(());
         }
-        let changed = self.check_change(self.role.leader(), change)?;
+        let changed = self.check_change(self.member.role.leader(), change)?;
         self.check_versions(&changed, change.level)?;
         let members = changed.quorums().members();
-        if !members.contains(self.me) {
+        if !members.contains(self.member.id) {
             return Err(match self.transfer_before_removal(turn, members) {
-                Some(to) => format!("{} leads, so it hands over to {to} first; repeat the request", self.me),
-                None => format!("{} is the leader, and none of the remaining members responds", self.me),
+                Some(to) => format!("{} leads, so it hands over to {to} first; repeat the request", self.member.id),
+                None => format!("{} is the leader, and none of the remaining members responds", self.member.id),
             });
         }
-        self.check_voters(turn.now, self.role.leader(), &changed, &change.disks, force)?;
-        self.role.leader_mut().pending_change = Some(Batch::change(change));
+        self.check_voters(turn.now, self.member.role.leader(), &changed, &change.disks, force)?;
+        self.member.role.leader_mut().pending_change = Some(Batch::change(change));
         Ok(())
     }
 
     /// The configuration after the change, provided that the change is valid and no other change is in progress.
-    fn check_change(&self, leader: &Leader, change: &Change) -> Result<Configuration, String> {
-        let in_flight = (self.paxos.log().commit_index().next().0..=self.paxos.next_index().minus(1).0).map(Index);
-        let is_changing = || in_flight.clone().any(|index| self.paxos.log().accepted_batch(index).is_change());
-        if !self.paxos.has_recovered() || leader.successor.is_some() {
+    pub(crate) fn check_change(&self, leader: &Leader, change: &Change) -> Result<Configuration, String> {
+        let in_flight =
+            (self.member.log().commit_index().next().0..=self.member.paxos.next_index().minus(1).0).map(Index);
+        let is_changing = || in_flight.clone().any(|index| self.member.log().accepted_batch(index).is_change());
+        if !self.member.paxos.has_recovered() || leader.successor.is_some() {
             return Err("the leader is changing".to_string());
         }
-        if leader.pending_change.is_some() || self.paxos.epoch_boundary().is_some() || is_changing() {
+        if leader.pending_change.is_some() || self.member.paxos.epoch_boundary().is_some() || is_changing() {
             return Err(CHANGE_IN_PROGRESS.to_string());
         }
-        if change.epoch != self.paxos.epoch().next() {
+        if change.epoch != self.member.paxos.epoch().next() {
             return Err(format!(
                 "epoch {} is in force, so {} cannot be the next one",
-                self.paxos.epoch(),
+                self.member.paxos.epoch(),
                 change.epoch
             ));
         }
         if change.epoch > View::EPOCH_MAX {
             return Err(format!("a configuration can change at most {} times", View::EPOCH_MAX));
         }
-        let changed = self.paxos.configuration().with_change(change).map_err(|error| error.to_string())?;
-        if changed.lease() != self.paxos.configuration().lease() {
-            self.options.check_for(&changed).map_err(|error| format!("{}: {error}", self.me))?;
+        let changed = self.member.paxos.configuration().with_change(change).map_err(|error| error.to_string())?;
+        if changed.lease() != self.member.paxos.configuration().lease() {
+            self.member.options.check_for(&changed).map_err(|error| format!("{}: {error}", self.member.id))?;
         }
         Ok(changed)
     }
 
     /// Checks that the members can read an entry of this level. A member that the change removes is checked only if it
     /// is connected.
-    fn check_versions(&self, configuration: &Configuration, level: u32) -> Result<(), String> {
+    pub(crate) fn check_versions(&self, configuration: &Configuration, level: u32) -> Result<(), String> {
         let is_older = |id: &NodeId| {
-            if *id == self.me { self.options.level < level } else { self.links.is_older_than(*id, level) }
+            if *id == self.member.id {
+                self.member.options.level < level
+            } else {
+                self.member.links.is_older_than(*id, level)
+            }
         };
-        let affected = configuration.quorums().members().union(self.links.verified()).union(NodeSet::only(self.me));
+        let affected =
+            configuration.quorums().members().union(self.member.links.verified()).union(NodeSet::only(self.member.id));
         match affected.iter().find(is_older) {
             Some(old) => Err(format!("{old} runs a version that is too old for this change; upgrade it first")),
             None => Ok(()),
@@ -168,7 +172,7 @@ impl Replica {
 
     /// Checks that the responsive voters of the new configuration form both a phase 1 and a phase 2 quorum. Without
     /// `force`, this must hold even if one new disk fails.
-    fn check_voters(
+    pub(crate) fn check_voters(
         &self,
         now: Time,
         leader: &Leader,
@@ -178,11 +182,12 @@ impl Replica {
     ) -> Result<(), String> {
         let members = changed.quorums().members();
         let mut new_voters = NodeSet::EMPTY;
-        for (id, disk) in members.iter().zip(disks).filter(|(id, disk)| self.links.voter(*id) != Some(**disk)) {
+        for (id, disk) in members.iter().zip(disks).filter(|(id, disk)| self.member.links.voter(*id) != Some(**disk)) {
             self.check_new_disk(now, leader, id, *disk)?;
             new_voters.insert(id);
         }
-        let is_responsive = |id: &NodeId| *id == self.me || new_voters.contains(*id) || self.is_healthy(now, *id);
+        let is_responsive =
+            |id: &NodeId| *id == self.member.id || new_voters.contains(*id) || self.is_healthy(now, *id);
         let live: NodeSet = members.iter().filter(is_responsive).collect();
         let quorums = changed.quorums();
         let has_quorums = |nodes| quorums.has_phase1_quorum(nodes) && quorums.has_phase2_quorum(nodes);
@@ -199,15 +204,15 @@ impl Replica {
 
     /// Checks that the learner with a new disk is connected and up to date, and that the voter which it replaces no
     /// longer responds.
-    fn check_new_disk(&self, now: Time, leader: &Leader, id: NodeId, disk: DiskNonce) -> Result<(), String> {
-        if self.links.learners().all(|learner| learner != (id, disk)) {
+    pub(crate) fn check_new_disk(&self, now: Time, leader: &Leader, id: NodeId, disk: DiskNonce) -> Result<(), String> {
+        if self.member.links.learners().all(|learner| learner != (id, disk)) {
             return Err(format!("disk {disk} is not connected as {id}"));
         }
         self.check_capacity(leader, id, disk)?;
         if !self.is_up_to_date(now, leader, id) {
             return Err(format!("disk {disk} is not up to date yet"));
         }
-        match self.links.voter(id).filter(|_| id == self.me || self.acked_recently(leader, now, id)) {
+        match self.member.links.voter(id).filter(|_| id == self.member.id || self.acked_recently(leader, now, id)) {
             Some(old_disk) => Err(format!("{id} is still running with disk {old_disk}; stop that process first")),
             None => Ok(()),
         }
@@ -215,13 +220,13 @@ impl Replica {
 
     /// Whether a learner is waiting to become a voter, and has every entry that was committed one to two election
     /// timeouts ago. The leader samples its commit index regularly, and this check uses the older of its two samples.
-    fn is_up_to_date(&self, now: Time, leader: &Leader, id: NodeId) -> bool {
-        let recent_since = now - self.timeout();
-        self.links.status(id).is_some_and(|(status, at)| {
+    pub(crate) fn is_up_to_date(&self, now: Time, leader: &Leader, id: NodeId) -> bool {
+        let recent_since = now - self.member.timeout();
+        self.member.links.status(id).is_some_and(|(status, at)| {
             let is_nearly_current = leader.has_samples() && !leader.committed_a_timeout_ago(status.commit_index.next());
-            let has_all_entries = status.commit_index >= self.paxos.log().commit_index();
+            let has_all_entries = status.commit_index >= self.member.log().commit_index();
             status.wants_vote
-                && status.epoch == self.paxos.epoch()
+                && status.epoch == self.member.paxos.epoch()
                 && at >= recent_since
                 && (is_nearly_current || has_all_entries)
         })

@@ -44,8 +44,11 @@ use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored},
     message::{PeerMessage, PeerStatus},
-    options::Participant,
-    replica::{Replica, Role, turn::Turn},
+    replica::{
+        Replica,
+        member::{Member, Role},
+        turn::Turn,
+    },
     service::hash_words,
     time::{Span, Time},
 };
@@ -63,11 +66,7 @@ pub(crate) fn as_learner(incarnation: Incarnation) -> Option<Incarnation> {
     (incarnation.0 & LEARNER_BIT != 0).then_some(incarnation)
 }
 
-impl Replica {
-    pub(crate) fn forwards_as_learner(&self) -> bool {
-        self.options.participant != Participant::Redirect && !self.epochs.is_removed
-    }
-
+impl Member {
     /// Identifies this process in the requests that it sends to the leader for its clients.
     pub(crate) fn sender_incarnation(&self) -> Incarnation {
         if self.links.votes() {
@@ -77,123 +76,28 @@ impl Replica {
         Incarnation(hash_words([disk as u64, (disk >> 64) as u64, self.incarnation.0]) | LEARNER_BIT)
     }
 
-    /// Follows the leader of `view` without a promise. Requests that wait for another leader are refused.
-    pub(crate) fn follow_as_learner(&mut self, turn: &mut Turn, view: View) {
-        self.followed_leader = Some(view.node);
-        if core::mem::replace(&mut self.forwards.observed_view, view) != view {
-            self.forwards.refuse_all(turn, &self.options, self.followed_leader);
-            self.index_requests.refuse_all(turn, self.followed_leader);
-        }
-    }
-
-    /// Reports this replica's status on all links at which one end has no vote.
-    pub(crate) fn report_status(&mut self, turn: &mut Turn) {
-        let to = if self.links.votes() { self.links.learner_ids() } else { self.links.known() };
-        if to.is_empty() {
-            return;
-        }
-        let status = PeerStatus {
-            disk: self.links.nonce(),
-            epoch: self.paxos.epoch(),
-            commit_index: if self.paxos.has_lost_state() { Index::ZERO } else { self.paxos.log().commit_index() },
-            wants_vote: !self.links.votes() && !self.epochs.is_removed,
-            addresses: self.options.addresses.get(&self.me).cloned().unwrap_or_default(),
-        };
-        turn.send(to, PeerMessage::Standing(Box::new(status)));
-    }
-
-    /// Handles the status report of a peer. The peer is in this replica's epoch or in an earlier one.
-    pub(crate) fn status_received(&mut self, turn: &mut Turn, from: NodeId, status: Box<PeerStatus>) {
-        if !status.addresses.are_valid() || status.commit_index.0 >= u64::MAX / 2 {
-            return turn.ignore(Ignored::OutOfRange);
-        }
-        if !self.links.votes() {
-            self.paxos.note_commit_index(status.commit_index);
-            // Only one fetch is in flight, so fetches from a peer that lags too could displace all useful ones.
-            if status.commit_index > self.paxos.log().commit_index() {
-                self.fetch_if_missing(turn, from);
-            }
-        } else if self.leader().is_none() && status.commit_index > self.paxos.log().commit_index() {
-            // The election may wait for a batch that no reachable voter has.
-            self.fetch_up_to(turn, from, status.commit_index);
-        }
-        // A learner may fetch from another member. The leader then sees only the learner's status, not its requests.
-        let has_advanced = self.links.status(from).is_some_and(|(last, _)| last.commit_index < status.commit_index);
-        let is_behind =
-            matches!(&self.role, Role::Leader(it) if it.committed_a_timeout_ago(status.commit_index.next()));
-        if status.wants_vote && has_advanced && is_behind {
-            self.links.record_lag(from, turn.now);
-        }
-        self.links.record_status(from, status, turn.now);
-    }
-
-    /// Whether a learner has recently fetched old entries or a snapshot.
-    #[inline]
-    pub(crate) fn has_lagging_learner(&self, now: Time) -> bool {
-        let recent = now - self.options.election_timeout.times(LAG_MEMORY_TIMEOUTS);
-        self.links.learner_ids().iter().any(|id| self.links.lagged_at(id) > recent)
-    }
-
-    /// If this member was removed, stops it one election timeout after the new voters no longer need it. During that
-    /// delay the member refers its clients to the leader, and answers the client that asked for the removal.
-    pub(crate) fn leave_if_removed(&mut self, turn: &Turn) {
-        let must_leave = self.epochs.is_removed || self.has_lost_reservation();
-        if must_leave && self.paxos.known_commit_index() >= self.paxos.epoch_start() {
-            let at = *self.epochs.leaves_at.get_or_insert(turn.now + self.election.answer_timeout());
-            if turn.now >= at && !self.epochs.is_entering {
-                self.stop_with_fault(Fault::Removed { epoch: self.paxos.epoch() });
-            }
-        }
-    }
-
     /// This member's own addresses, if they have a name.
     pub(crate) fn named_addresses(&self) -> Option<&Addresses> {
-        self.options.addresses.get(&self.me).filter(|own| own.name.is_some())
+        self.options.addresses.get(&self.id).filter(|own| own.name.is_some())
     }
 
     pub(crate) fn reservations(&self) -> &BTreeMap<NodeId, Reservation> {
-        self.paxos.log().history().reservations_in(self.paxos.epoch())
+        self.log().history().reservations_in(self.paxos.epoch())
     }
 
-    fn is_member_or_reserved(&self, id: NodeId) -> bool {
+    pub(crate) fn is_member_or_reserved(&self, id: NodeId) -> bool {
         self.members().contains(id) || self.reservations().contains_key(&id)
-    }
-
-    /// Only the leader's epoch counts, because a new learner passes through the epochs before its reservation.
-    fn has_lost_reservation(&self) -> bool {
-        let leader_view = self.forwards.observed_view;
-        !self.is_member_or_reserved(self.me)
-            && self.named_addresses().is_some()
-            && (leader_view > View::ZERO && leader_view.epoch() == self.paxos.epoch())
-            && self.paxos.log().commit_index() >= self.paxos.epoch_start()
-            && self.paxos.epoch_boundary().is_none()
-            && !self.paxos.has_lost_state()
-    }
-
-    /// At the leader, promotes a learner whose reservation asks for that, if one is ready.
-    pub(crate) fn promote_reserved(&mut self, turn: &mut Turn) {
-        let roster = self.roster(turn.now, self.paxos.configuration());
-        for (id, Reservation { addresses, promotes }) in &roster.reservations {
-            if *promotes
-                && roster.learners.get(id).is_some_and(|disk| disk.addresses.shares_peer_with(addresses))
-                && let Ok(Some(change)) = roster.edited(&Edit { add: NodeSet::only(*id), ..Edit::default() })
-                // A cluster of one can only grow through a cluster of two, which needs both.
-                && self.queue_change(turn, &change, roster.voters.len() == 1).is_ok()
-            {
-                return;
-            }
-        }
     }
 
     /// The addresses of the members in this epoch. Addresses in the configuration override those in the options.
     pub fn addresses(&self) -> BTreeMap<NodeId, Addresses> {
-        let epoch_config = self.paxos.log().history().epoch_after(self.paxos.log().commit_index());
+        let epoch_config = self.log().history().epoch_after(self.log().commit_index());
         let configured: BTreeMap<_, _> =
             epoch_config.configuration.members().iter().zip(&epoch_config.addresses).collect();
         let addresses = |id| {
             let local = self.options.addresses.get(&id).cloned().unwrap_or_default();
             let known = configured.get(&id).map(|configured| configured.or(&local)).unwrap_or(local);
-            match if id == self.me { self.named_addresses() } else { self.links.addresses(id) } {
+            match if id == self.id { self.named_addresses() } else { self.links.addresses(id) } {
                 Some(announced) => announced.published().or(&known).or(announced),
                 None => known,
             }
@@ -216,11 +120,11 @@ impl Replica {
             Some((id, RosterDisk { nonce, addresses: status.addresses.clone(), silent, commit_index }))
         });
         Roster {
-            node: self.me,
+            node: self.id,
             leader: self.leader(),
-            commit_index: self.paxos.log().commit_index(),
+            commit_index: self.log().commit_index(),
             in_force: self.in_force(),
-            level: self.paxos.log().history().level(),
+            level: self.log().history().level(),
             voters: voters.collect(),
             learners: learners.collect(),
             reservations: self.reservations().clone(),
@@ -231,9 +135,111 @@ impl Replica {
 
     /// The time since the last contact with the disk that votes for `id`. The last contact is known from that disk's
     /// heartbeat acknowledgements or, if there are none, from the state of the link to the disk.
-    fn silence_of(&self, now: Time, id: NodeId) -> Option<Span> {
+    pub(crate) fn silence_of(&self, now: Time, id: NodeId) -> Option<Span> {
         let last_ack = if let Role::Leader(leader) = &self.role { leader.acks.get(&id) } else { None };
         let last_linked_at = || if self.reachable().contains(id) { Some(now) } else { self.links.went_down_at(id) };
         last_ack.map(|ack| ack.heard_at).or_else(last_linked_at).map(|at| now.since(at))
+    }
+}
+
+impl Replica {
+    /// Follows the leader of `view` without a promise. Requests that wait for another leader are refused.
+    pub(crate) fn follow_as_learner(&mut self, turn: &mut Turn, view: View) {
+        self.member.followed_leader = Some(view.node);
+        if core::mem::replace(&mut self.forwards.observed_view, view) != view {
+            self.forwards.refuse_all(turn, &self.member.options, self.member.followed_leader);
+            self.index_requests.refuse_all(turn, self.member.followed_leader);
+        }
+    }
+
+    /// Reports this replica's status on all links at which one end has no vote.
+    pub(crate) fn report_status(&mut self, turn: &mut Turn) {
+        let to = if self.member.links.votes() { self.member.links.learner_ids() } else { self.member.links.known() };
+        if to.is_empty() {
+            return;
+        }
+        let status = PeerStatus {
+            disk: self.member.links.nonce(),
+            epoch: self.member.paxos.epoch(),
+            commit_index: if self.member.paxos.has_lost_state() {
+                Index::ZERO
+            } else {
+                self.member.log().commit_index()
+            },
+            wants_vote: !self.member.links.votes() && !self.member.epochs.is_removed,
+            addresses: self.member.options.addresses.get(&self.member.id).cloned().unwrap_or_default(),
+        };
+        turn.send(to, PeerMessage::Standing(Box::new(status)));
+    }
+
+    /// Handles the status report of a peer. The peer is in this replica's epoch or in an earlier one.
+    pub(crate) fn status_received(&mut self, turn: &mut Turn, from: NodeId, status: Box<PeerStatus>) {
+        if !status.addresses.are_valid() || status.commit_index.0 >= u64::MAX / 2 {
+            return turn.ignore(Ignored::OutOfRange);
+        }
+        if !self.member.links.votes() {
+            self.member.paxos.note_commit_index(status.commit_index);
+            // Only one fetch is in flight, so fetches from a peer that lags too could displace all useful ones.
+            if status.commit_index > self.member.log().commit_index() {
+                self.fetch_if_missing(turn, from);
+            }
+        } else if self.member.leader().is_none() && status.commit_index > self.member.log().commit_index() {
+            // The election may wait for a batch that no reachable voter has.
+            self.fetch_up_to(turn, from, status.commit_index);
+        }
+        // A learner may fetch from another member. The leader then sees only the learner's status, not its requests.
+        let has_advanced =
+            self.member.links.status(from).is_some_and(|(last, _)| last.commit_index < status.commit_index);
+        let is_behind =
+            matches!(&self.member.role, Role::Leader(it) if it.committed_a_timeout_ago(status.commit_index.next()));
+        if status.wants_vote && has_advanced && is_behind {
+            self.member.links.record_lag(from, turn.now);
+        }
+        self.member.links.record_status(from, status, turn.now);
+    }
+
+    /// Whether a learner has recently fetched old entries or a snapshot.
+    #[inline]
+    pub(crate) fn has_lagging_learner(&self, now: Time) -> bool {
+        let recent = now - self.member.options.election_timeout.times(LAG_MEMORY_TIMEOUTS);
+        self.member.links.learner_ids().iter().any(|id| self.member.links.lagged_at(id) > recent)
+    }
+
+    /// If this member was removed, stops it one election timeout after the new voters no longer need it. During that
+    /// delay the member refers its clients to the leader, and answers the client that asked for the removal.
+    pub(crate) fn leave_if_removed(&mut self, turn: &Turn) {
+        let must_leave = self.member.epochs.is_removed || self.has_lost_reservation();
+        if must_leave && self.member.paxos.known_commit_index() >= self.member.paxos.epoch_start() {
+            let at = *self.member.epochs.leaves_at.get_or_insert(turn.now + self.member.answer_timeout());
+            if turn.now >= at && !self.member.epochs.is_entering {
+                self.stop_with_fault(Fault::Removed { epoch: self.member.paxos.epoch() });
+            }
+        }
+    }
+
+    /// Only the leader's epoch counts, because a new learner passes through the epochs before its reservation.
+    pub(crate) fn has_lost_reservation(&self) -> bool {
+        let leader_view = self.forwards.observed_view;
+        !self.member.is_member_or_reserved(self.member.id)
+            && self.member.named_addresses().is_some()
+            && (leader_view > View::ZERO && leader_view.epoch() == self.member.paxos.epoch())
+            && self.member.log().commit_index() >= self.member.paxos.epoch_start()
+            && self.member.paxos.epoch_boundary().is_none()
+            && !self.member.paxos.has_lost_state()
+    }
+
+    /// At the leader, promotes a learner whose reservation asks for that, if one is ready.
+    pub(crate) fn promote_reserved(&mut self, turn: &mut Turn) {
+        let roster = self.member.roster(turn.now, self.member.paxos.configuration());
+        for (id, Reservation { addresses, promotes }) in &roster.reservations {
+            if *promotes
+                && roster.learners.get(id).is_some_and(|disk| disk.addresses.shares_peer_with(addresses))
+                && let Ok(Some(change)) = roster.edited(&Edit { add: NodeSet::only(*id), ..Edit::default() })
+                // A cluster of one can only grow through a cluster of two, which needs both.
+                && self.queue_change(turn, &change, roster.voters.len() == 1).is_ok()
+            {
+                return;
+            }
+        }
     }
 }

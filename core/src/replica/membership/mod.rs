@@ -69,7 +69,9 @@ pub(crate) mod changes;
 pub(crate) mod learners;
 
 use super::{
-    Replica, Role,
+    Replica,
+    election::timer::Evidence,
+    member::{Member, Role},
     reads::lease::Grants,
     turn::{Effect, Turn},
 };
@@ -114,7 +116,7 @@ impl Epochs {
     }
 }
 
-impl Replica {
+impl Member {
     /// The configuration under which this replica votes, with its epoch and first index.
     pub fn in_force(&self) -> InForce {
         InForce {
@@ -124,15 +126,10 @@ impl Replica {
         }
     }
 
-    /// Whether this disk has a vote in this epoch.
-    pub fn votes(&self) -> bool {
-        self.links.votes()
-    }
-
     /// Whether everything that this epoch decides is committed here, so that the replica can leave the epoch.
     #[inline]
     pub(crate) fn epoch_is_over(&self) -> bool {
-        self.paxos.epoch_boundary().is_some_and(|boundary| self.paxos.log().commit_index() >= boundary)
+        self.paxos.epoch_boundary().is_some_and(|boundary| self.log().commit_index() >= boundary)
             && !self.paxos.has_lost_state()
     }
 
@@ -145,23 +142,27 @@ impl Replica {
     pub(crate) fn is_between_epochs(&self) -> bool {
         self.epochs.is_entering || self.epoch_is_over()
     }
+}
 
+impl Replica {
     /// The peers to ask for committed entries or a snapshot.
     pub(crate) fn fetch_sources(&self) -> NodeSet {
         // If this replica is behind, all voters that it knows may have been replaced. It then mistakes the current
         // voters for learners, so it must ask learners too.
-        let may_be_behind = !self.links.votes() || self.epochs.latest_view.epoch() > self.paxos.epoch();
-        let voters = self.links.verified();
+        let may_be_behind =
+            !self.member.links.votes() || self.member.epochs.latest_view.epoch() > self.member.paxos.epoch();
+        let voters = self.member.links.verified();
         if may_be_behind || voters.is_empty() {
-            return self.links.known();
+            return self.member.links.known();
         }
-        let needed = if self.paxos.has_lost_state() {
-            self.paxos.log().last_evicted()
+        let needed = if self.member.paxos.has_lost_state() {
+            self.member.log().last_evicted()
         } else {
-            self.paxos.log().commit_index().next()
+            self.member.log().commit_index().next()
         };
-        let has_needed = |id: &NodeId| self.links.status(*id).is_some_and(|(status, _)| status.commit_index >= needed);
-        voters.union(self.links.learner_ids().iter().filter(has_needed).collect())
+        let has_needed =
+            |id: &NodeId| self.member.links.status(*id).is_some_and(|(status, _)| status.commit_index >= needed);
+        voters.union(self.member.links.learner_ids().iter().filter(has_needed).collect())
     }
 
     // ---- Entering the next epoch.
@@ -169,44 +170,45 @@ impl Replica {
     /// Starts to record the end of the epoch, once everything in it is committed. Returns whether it started. Called
     /// whenever the commit index may have risen, before any read is answered.
     pub(crate) fn end_epoch(&mut self, turn: &mut Turn) -> bool {
-        if self.epochs.recording_end.is_some() || !self.epoch_is_over() || !self.is_running() {
+        if self.member.epochs.recording_end.is_some() || !self.member.epoch_is_over() || !self.member.is_running() {
             return false;
         }
         self.reads.confirm_again();
         self.index_requests.end_epoch();
         self.quorum_reads.ask_again();
-        if matches!(self.role, Role::Leader(_)) {
+        if self.member.paxos.is_leader() {
             self.send_heartbeat(turn);
         }
-        self.epochs.recording_end = Some(self.paxos.log().commit_index());
-        self.paxos.sync_commit_index(turn.journal);
+        self.member.epochs.recording_end = Some(self.member.log().commit_index());
+        self.member.paxos.sync_commit_index(turn.journal);
         self.withheld.push(turn.journal, AfterSync::new(Effect::EpochEnded));
         true
     }
 
     /// Enters the epoch that governs the next index. Called once the end of the old epoch is durably recorded.
     pub(crate) fn enter_epoch(&mut self, turn: &mut Turn) {
-        let recorded_end = self.epochs.recording_end.take().expect("the end was being recorded");
-        let next = self.paxos.log().history().epoch_after(self.paxos.log().commit_index());
+        let recorded_end = self.member.epochs.recording_end.take().expect("the end was being recorded");
+        let next = self.member.paxos.log().history().epoch_after(self.member.log().commit_index());
         if next.first > recorded_end.next() {
             // A further epoch has ended during the write. The end of that epoch must be recorded before entering.
             return;
         }
-        let had_vote = self.links.votes() || self.epochs.is_removed;
-        self.links.enter(next.configuration.quorums().members(), &next.disks);
-        let is_removed = had_vote && !self.links.votes();
-        (self.epochs.is_removed, self.epochs.leaves_at) = (is_removed, None);
+        let had_vote = self.member.links.votes() || self.member.epochs.is_removed;
+        self.member.links.enter(next.configuration.quorums().members(), &next.disks);
+        let is_removed = had_vote && !self.member.links.votes();
+        (self.member.epochs.is_removed, self.member.epochs.leaves_at) = (is_removed, None);
         let initial_view = View::first_of(next.epoch);
         // The last leader of the old epoch campaigns at once. If another member has already campaigned in the new
         // epoch, this member was not that last leader, even if it still believes that it leads.
-        let campaigns =
-            matches!(self.role, Role::Leader(_)) && self.links.votes() && self.epochs.latest_view <= initial_view;
-        let view = if campaigns { View { round: initial_view.round + 1, node: self.me } } else { initial_view };
-        self.paxos.enter(turn, view, is_removed);
-        self.epochs.is_entering = true;
+        let campaigns = self.member.paxos.is_leader()
+            && self.member.links.votes()
+            && self.member.epochs.latest_view <= initial_view;
+        let view = if campaigns { View { round: initial_view.round + 1, node: self.member.id } } else { initial_view };
+        self.member.paxos.enter(turn, view, is_removed);
+        self.member.epochs.is_entering = true;
         self.grants = Grants::none();
         self.withheld.push(turn.journal, AfterSync::new(Effect::EpochEntered));
-        if let Role::Leader(leader) = &self.role
+        if let Role::Leader(leader) = &self.member.role
             && campaigns
         {
             turn.note(Note::SteppedDown { view: leader.view, why: StepDown::Renewed });
@@ -214,7 +216,7 @@ impl Replica {
             // Waiting requests stay queued; their clients are not refused.
             self.campaign(turn, view);
         } else {
-            self.paxos.promise(turn, view);
+            self.member.paxos.promise(turn, view);
             self.view_changed(turn);
             self.become_follower(turn, StepDown::HigherView);
         }
@@ -224,7 +226,7 @@ impl Replica {
     /// sent requests under the same member id and incarnation, and a late answer must not be mistaken for an answer to
     /// this disk.
     pub(crate) fn rebase_request_numbers(&mut self) {
-        let first = u64::from(self.paxos.epoch().0) << REQUEST_NUMBER_BITS;
+        let first = u64::from(self.member.paxos.epoch().0) << REQUEST_NUMBER_BITS;
         self.commits.raise_counter_to(first);
         self.quorum_reads.raise_counter_to(first);
         self.index_requests.raise_counter_to(first);
@@ -233,18 +235,19 @@ impl Replica {
 
     /// The new epoch is durable: this replica votes in it from now on.
     pub(crate) fn epoch_entered(&mut self, turn: &mut Turn) {
-        self.epochs.is_entering = false;
+        self.member.epochs.is_entering = false;
         self.rebase_request_numbers();
-        let (epoch, first) = (self.paxos.epoch(), self.paxos.epoch_start());
+        let (epoch, first) = (self.member.paxos.epoch(), self.member.paxos.epoch_start());
         turn.note(Note::Entered { epoch, first });
-        if !self.links.votes() {
+        if !self.member.links.votes() {
             // No peer answers the quorum reads of a learner. Clients are referred to the leader.
             self.give_up_quorum_reads(turn, Time::NEVER);
         }
-        if let Some((from, view, first)) = self.epochs.deferred_prepare.take_if(|(_, view, _)| view.epoch() <= epoch)
+        if let Some((from, view, first)) =
+            self.member.epochs.deferred_prepare.take_if(|(_, view, _)| view.epoch() <= epoch)
             && view.epoch() == epoch
-            && self.links.votes()
-            && self.links.is_verified(from)
+            && self.member.links.votes()
+            && self.member.links.is_verified(from)
         {
             self.prepare_received(turn, from, view, first);
         }
@@ -258,14 +261,14 @@ impl Replica {
         // Committed entries are valid in every epoch.
         let latest = || message.latest_view();
         !matches!(message, PeerMessage::Entries { .. })
-            && (latest().epoch() > self.paxos.epoch() || self.epochs.is_entering && latest() > View::ZERO)
+            && (latest().epoch() > self.member.paxos.epoch() || self.member.epochs.is_entering && latest() > View::ZERO)
     }
 
     /// Whether a message may be processed: either both ends of the link vote in this epoch, or the message is one that
     /// disks without a vote may exchange.
     #[inline]
     pub(crate) fn may_process(&self, from: NodeId, message: &PeerMessage) -> bool {
-        self.links.votes() && self.links.is_verified(from) || message.is_allowed_for_learners()
+        self.member.links.votes() && self.member.links.is_verified(from) || message.is_allowed_for_learners()
     }
 
     /// Handles a message of a later epoch, or a message whose sender or receiver has no vote. Either kind may raise the
@@ -279,54 +282,56 @@ impl Replica {
         }
     }
 
-    fn observe_later_epoch(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
+    pub(crate) fn observe_later_epoch(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         if let PeerMessage::Prepare { view, from: first, .. } = message
-            && self.epochs.deferred_prepare.is_none_or(|(_, deferred_view, _)| deferred_view < *view)
+            && self.member.epochs.deferred_prepare.is_none_or(|(_, deferred_view, _)| deferred_view < *view)
         {
-            self.epochs.deferred_prepare = Some((from, *view, *first));
+            self.member.epochs.deferred_prepare = Some((from, *view, *first));
         }
-        self.epochs.latest_view = self.epochs.latest_view.max(message.latest_view());
+        self.member.epochs.latest_view = self.member.epochs.latest_view.max(message.latest_view());
         self.catch_up(turn, from);
         turn.ignore(Ignored::NotRunning);
     }
 
     /// Fetches the rest of this epoch from `peer`, if a later epoch is known to exist.
     pub(crate) fn catch_up(&mut self, turn: &mut Turn, peer: NodeId) {
-        if self.epochs.latest_view.epoch() <= self.paxos.epoch() || self.epoch_is_over() || self.paxos.has_lost_state()
+        if self.member.epochs.latest_view.epoch() <= self.member.paxos.epoch()
+            || self.member.epoch_is_over()
+            || self.member.paxos.has_lost_state()
         {
             return;
         }
         // If the change is not committed here yet, it lies above the commit index. So the epoch ends at least one
         // window above the commit index.
-        let earliest_boundary = self.paxos.log().commit_index().plus(self.paxos.configuration().window());
-        self.paxos.note_commit_index(self.paxos.epoch_boundary().unwrap_or(earliest_boundary));
+        let earliest_boundary = self.member.log().commit_index().plus(self.member.paxos.configuration().window());
+        self.member.paxos.note_commit_index(self.member.paxos.epoch_boundary().unwrap_or(earliest_boundary));
         self.fetch_if_missing(turn, peer);
     }
 
     /// Handles a message whose sender or receiver has no vote. A replica without a vote learns the commit index from
     /// the leader's messages.
-    fn observe_without_vote(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
+    pub(crate) fn observe_without_vote(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         let view = message.latest_view();
-        if self.links.votes() && view > View::ZERO && view.epoch() == self.paxos.epoch() {
+        if self.member.links.votes() && view > View::ZERO && view.epoch() == self.member.paxos.epoch() {
             // Only a disk with a vote sends a message with a view of this epoch, so this replica is wrong about which
             // disk is at the other end of the link.
-            self.links.unverify(from);
+            self.member.links.unverify(from);
         }
         let commit_index = match message {
             PeerMessage::Heartbeat { view, commit_index, .. } | PeerMessage::Accept { view, commit_index, .. }
-                if view.node == from && self.links.is_verified(from) && !self.links.votes() =>
+                if view.node == from && self.member.links.is_verified(from) && !self.member.links.votes() =>
             {
                 *commit_index
             }
-            PeerMessage::Chosen { index, .. } if self.links.is_verified(from) && !self.links.votes() => {
-                self.paxos.note_chosen(*index);
+            PeerMessage::Chosen { index, .. } if self.member.links.is_verified(from) && !self.member.links.votes() => {
+                self.member.paxos.note_chosen(*index);
                 return self.fetch_if_missing(turn, from);
             }
             _ => return turn.ignore(Ignored::Unverified),
         };
-        self.election.restart(turn);
+        self.election.observe(turn, Evidence::WaitBegan);
         self.follow_as_learner(turn, view);
-        self.paxos.note_commit_index(commit_index);
+        self.member.paxos.note_commit_index(commit_index);
         self.fetch_if_missing(turn, from);
     }
 }

@@ -70,7 +70,7 @@
 use crate::{
     ids::{Index, NodeId},
     interface::Note,
-    replica::{Replica, Role, turn::Turn},
+    replica::{Replica, member::Role, turn::Turn},
     time::Time,
 };
 use alloc::collections::VecDeque;
@@ -137,18 +137,18 @@ impl LeaderLease {
 impl Replica {
     /// The time before which this node must not promise a view of `candidate`, because another leader may hold a lease.
     pub(crate) fn promise_blocked_until(&self, candidate: NodeId) -> Time {
-        let Some(lease) = self.paxos.configuration().lease() else { return Time::ZERO };
+        let Some(lease) = self.member.paxos.configuration().lease() else { return Time::ZERO };
         let granted = self.grants.last.filter(|(leader, _)| *leader != candidate).map(|(_, at)| at);
         granted.max(self.grants.started_at).map_or(Time::ZERO, |at| at + lease.duration)
     }
 
     /// The index that a read arriving now must see, if this leader holds a lease and may answer without asking peers.
     pub(crate) fn lease_read_index(&self, turn: &mut Turn) -> Option<Index> {
-        let (Role::Leader(leader), Some(lease)) = (&self.role, self.paxos.configuration().lease()) else {
+        let (Role::Leader(leader), Some(lease)) = (&self.member.role, self.member.paxos.configuration().lease()) else {
             return None;
         };
-        let expiry =
-            leader.lease.since.filter(|_| self.paxos.has_recovered() && self.may_vote())? + lease.safe_duration();
+        let expiry = leader.lease.since.filter(|_| self.member.paxos.has_recovered() && self.member.may_vote())?
+            + lease.safe_duration();
         if turn.now >= expiry {
             turn.note(Note::LeaseExpired { at: expiry });
             return None;

@@ -37,7 +37,7 @@ use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note},
     message::{PeerMessage, ReadMode, Refusal},
-    replica::{Replica, Role, turn::Turn},
+    replica::{Replica, turn::Turn},
     time::Time,
 };
 
@@ -64,10 +64,10 @@ pub(crate) struct HighWaterReply {
 impl Replica {
     /// Accepts a quorum read ([`ReadMode::Participant`]). It is answered or refused later.
     pub fn participant_read(&mut self, turn: &mut Turn, read: Read) {
-        if !self.options.participant_read {
+        if !self.member.options.participant_read {
             return refuse_read(turn, &read, Refusal::NotServed { mode: ReadMode::Participant });
         }
-        if !self.is_running() || !self.links.votes() {
+        if !self.member.is_running() || !self.member.links.votes() {
             return refuse_read(turn, &read, Refusal::NotReady);
         }
         if self.is_read_queue_full(&read, self.quorum_reads.len()) {
@@ -79,33 +79,34 @@ impl Replica {
     /// Whether reads are waiting for a new request to be sent. No request is sent while this replica is between two
     /// epochs.
     pub(crate) fn wants_high_water(&self) -> bool {
-        self.quorum_reads.wants_request() && self.may_vote()
+        self.quorum_reads.wants_request() && self.member.may_vote()
     }
 
     /// Asks all members for their highest index, in one request for all reads that have arrived.
     pub(crate) fn begin_quorum_reads(&mut self, turn: &mut Turn) {
-        let answered = if self.paxos.is_incomplete() { NodeSet::EMPTY } else { NodeSet::only(self.me) };
+        let answered = if self.member.paxos.is_incomplete() { NodeSet::EMPTY } else { NodeSet::only(self.member.id) };
         let number = self.quorum_reads.ask(Answers { answered, high: self.high_index() }, turn.now);
         turn.send(
-            self.others(),
-            PeerMessage::HighWaterAsk { nonce: (self.incarnation, number), prefix: self.paxos.log().prefix() },
+            self.member.others(),
+            PeerMessage::HighWaterAsk { nonce: (self.member.incarnation, number), prefix: self.member.log().prefix() },
         );
         self.conclude_quorum_reads(turn);
     }
 
     /// The highest index that this replica has accepted or knows to be chosen.
-    fn high_index(&self) -> Index {
-        self.paxos.log().last().max(self.paxos.known_commit_index())
+    pub(crate) fn high_index(&self) -> Index {
+        self.member.log().last().max(self.member.paxos.known_commit_index())
     }
 
     pub(crate) fn high_water_requested(&mut self, turn: &mut Turn, from: NodeId, nonce: (Incarnation, u64)) {
-        if self.paxos.is_incomplete() {
+        if self.member.paxos.is_incomplete() {
             return turn.ignore(Ignored::Incomplete);
         }
-        let (high, commit_index, view) = (self.high_index(), self.paxos.known_commit_index(), self.paxos.promised());
+        let (high, commit_index, view) =
+            (self.high_index(), self.member.paxos.known_commit_index(), self.member.paxos.promised());
         turn.send(
             NodeSet::only(from),
-            PeerMessage::HighWater { nonce, high, commit_index, view, prefix: self.paxos.log().prefix() },
+            PeerMessage::HighWater { nonce, high, commit_index, view, prefix: self.member.log().prefix() },
         );
     }
 
@@ -116,7 +117,7 @@ impl Replica {
         nonce: (Incarnation, u64),
         reply: HighWaterReply,
     ) {
-        let (incarnation, epoch) = (self.incarnation, self.paxos.epoch());
+        let (incarnation, epoch) = (self.member.incarnation, self.member.paxos.epoch());
         let Some(in_flight) = self
             .quorum_reads
             .in_flight_mut()
@@ -127,20 +128,20 @@ impl Replica {
         let answers = &mut in_flight.request;
         answers.answered.insert(from);
         answers.high = answers.high.max(reply.high);
-        self.highest_round = self.highest_round.max(reply.view.round);
+        self.election.note_view(reply.view);
         // A leader must learn about commits of other views only through the `commit` module, because those commits may
         // be at indexes where the leader has proposals of its own.
-        if !matches!(self.role, Role::Leader(_)) {
-            self.paxos.note_chosen(reply.commit_index);
+        if !self.member.paxos.is_leader() {
+            self.member.paxos.note_chosen(reply.commit_index);
             self.fetch_if_missing(turn, from);
         }
         self.conclude_quorum_reads(turn);
     }
 
-    fn conclude_quorum_reads(&mut self, turn: &mut Turn) {
+    pub(crate) fn conclude_quorum_reads(&mut self, turn: &mut Turn) {
         let Some(&InFlight { request: Answers { answered, high }, .. }) = self.quorum_reads.in_flight() else { return };
-        if self.paxos.configuration().quorums().has_phase1_quorum(answered) {
-            turn.note(Note::QuorumReadConfirmed { high, commit_index: self.paxos.log().commit_index() });
+        if self.member.quorums().has_phase1_quorum(answered) {
+            turn.note(Note::QuorumReadConfirmed { high, commit_index: self.member.log().commit_index() });
             self.quorum_reads.answer(high);
         }
     }
@@ -149,10 +150,13 @@ impl Replica {
     pub(crate) fn retry_quorum_reads(&mut self, turn: &mut Turn) {
         self.give_up_quorum_reads(turn, self.reads_late_before(turn.now));
         if let Some(InFlight { number, request, .. }) = self.quorum_reads.in_flight() {
-            let silent = self.others().difference(request.answered);
+            let silent = self.member.others().difference(request.answered);
             turn.send(
                 silent,
-                PeerMessage::HighWaterAsk { nonce: (self.incarnation, *number), prefix: self.paxos.log().prefix() },
+                PeerMessage::HighWaterAsk {
+                    nonce: (self.member.incarnation, *number),
+                    prefix: self.member.log().prefix(),
+                },
             );
         }
     }

@@ -49,7 +49,7 @@ use crate::{
     ids::{ConnectionId, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note},
     message::{PeerMessage, Prefix, Refusal},
-    replica::{Replica, Role, turn::Turn},
+    replica::{Replica, turn::Turn},
     time::Time,
 };
 use alloc::{collections::BTreeMap, vec::Vec};
@@ -157,7 +157,7 @@ impl Replica {
     /// Accepts, on a follower, a read that is meant for the leader. Gives the read back if this replica does not
     /// serve such reads.
     pub(crate) fn read_at_follower(&mut self, turn: &mut Turn, read: Read) -> Option<Read> {
-        if !self.forwards_for(read.connection) || self.forwards_to().is_none() {
+        if !self.member.forwards_for(read.connection) || self.member.forwards_to().is_none() {
             return Some(read);
         }
         if self.is_read_queue_full(&read, self.index_requests.reads.len()) {
@@ -169,7 +169,7 @@ impl Replica {
     }
 
     pub(crate) fn wants_read_index(&self) -> bool {
-        self.index_requests.reads.wants_request() && !self.is_between_epochs()
+        self.index_requests.reads.wants_request() && !self.member.is_between_epochs()
     }
 
     /// Asks the leader for one read index for all reads that have arrived.
@@ -177,8 +177,8 @@ impl Replica {
         if !self.index_requests.reads.has_unanswered() {
             return;
         }
-        let Some(leader) = self.forwards_to() else {
-            return self.index_requests.refuse_all(turn, self.followed_leader.filter(|leader| *leader != self.me));
+        let Some(leader) = self.member.forwards_to() else {
+            return self.index_requests.refuse_all(turn, self.member.other_leader());
         };
         if self.wants_read_index() {
             let number = self.index_requests.reads.ask(leader, turn.now);
@@ -187,12 +187,12 @@ impl Replica {
     }
 
     /// A learner acknowledges nothing, because it may have the member id of a voter.
-    fn read_index_request(&self, number: u64) -> PeerMessage {
-        let promised = if self.links.votes() { self.paxos.promised() } else { View::ZERO };
+    pub(crate) fn read_index_request(&self, number: u64) -> PeerMessage {
+        let promised = if self.member.links.votes() { self.member.paxos.promised() } else { View::ZERO };
         PeerMessage::ReadIndexAsk {
-            nonce: (self.sender_incarnation(), number),
+            nonce: (self.member.sender_incarnation(), number),
             promised,
-            prefix: self.paxos.log().prefix(),
+            prefix: self.member.log().prefix(),
         }
     }
 
@@ -204,7 +204,7 @@ impl Replica {
         index: Option<Index>,
         time: Time,
     ) {
-        let incarnation = self.sender_incarnation();
+        let incarnation = self.member.sender_incarnation();
         let matches_request =
             |in_flight: &InFlight<NodeId>| nonce == (incarnation, in_flight.number) && in_flight.request == from;
         if !self.index_requests.reads.in_flight().is_some_and(matches_request) {
@@ -215,7 +215,7 @@ impl Replica {
             Some(index) => self.index_requests.reads.answer(index),
             // The sender does not lead, and may not know the new leader. Clients are not referred back to the sender.
             None => {
-                let leader = self.followed_leader.filter(|leader| *leader != self.me && *leader != from);
+                let leader = self.member.followed_leader.filter(|leader| *leader != self.member.id && *leader != from);
                 let reads = self.index_requests.reads.cancel_request();
                 reads.iter().for_each(|read| refuse_read(turn, read, Refusal::NotLeader { leader }));
             }
@@ -226,7 +226,7 @@ impl Replica {
     /// epochs all reads time out at once, because no request is sent then, and a slow disk may delay the next epoch for
     /// a long time.
     pub(crate) fn reads_late_before(&self, now: Time) -> Time {
-        if self.is_between_epochs() { Time::NEVER } else { now - self.timeout() }
+        if self.member.is_between_epochs() { Time::NEVER } else { now - self.member.timeout() }
     }
 
     /// Retries an unanswered request, and refuses reads that have timed out.
@@ -240,7 +240,7 @@ impl Replica {
     /// Refuses the reads that have waited since before `time`; [`Time::NEVER`] refuses all.
     pub(crate) fn give_up_read_index(&mut self, turn: &mut Turn, time: Time) {
         let late = self.index_requests.reads.take_older_than(time);
-        let leader = self.followed_leader.filter(|leader| *leader != self.me);
+        let leader = self.member.other_leader();
         late.iter().for_each(|read| refuse_read(turn, read, Refusal::NotLeader { leader }));
     }
 
@@ -253,7 +253,7 @@ impl Replica {
         nonce: (Incarnation, u64),
         promised: View,
     ) {
-        if !matches!(self.role, Role::Leader(_)) {
+        if !self.member.paxos.is_leader() {
             return turn.send(
                 NodeSet::only(from),
                 PeerMessage::ReadIndex { nonce, index: None, time: Time::ZERO, prefix: Default::default() },
@@ -264,17 +264,18 @@ impl Replica {
         if is_duplicate {
             return turn.ignore(Ignored::Duplicate);
         }
-        let leader = self.role.leader();
-        let is_quorum = self.links.is_verified(from)
-            && self.paxos.configuration().quorums().has_phase2_quorum(NodeSet::only(from).with(self.me));
-        let confirmed = match is_quorum && promised == leader.view && self.paxos.has_recovered() && self.may_vote() {
-            true => Some(self.read_index()),
-            false => self.lease_read_index(turn).inspect(|&index| turn.note(Note::LeaseRead { index })),
-        };
+        let leader = self.member.role.leader();
+        let is_quorum = self.member.links.is_verified(from)
+            && self.member.quorums().has_phase2_quorum(NodeSet::only(from).with(self.member.id));
+        let confirmed =
+            match is_quorum && promised == leader.view && self.member.paxos.has_recovered() && self.member.may_vote() {
+                true => Some(self.read_index()),
+                false => self.lease_read_index(turn).inspect(|&index| turn.note(Note::LeaseRead { index })),
+            };
         match confirmed {
             Some(index) => {
                 self.index_requests.follower_requests.remove(&from);
-                answer(turn, from, nonce, index, leader.clock.read(turn.now), self.paxos.log().prefix());
+                answer(turn, from, nonce, index, leader.clock.read(turn.now), self.member.log().prefix());
             }
             None => {
                 _ = self.index_requests.follower_requests.insert(from, FollowerRequest { nonce, confirmation: None })

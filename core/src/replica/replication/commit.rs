@@ -5,7 +5,7 @@ use crate::{
     ids::{Index, NodeId, View},
     interface::{Ignored, Learned},
     paxos::Proposal,
-    replica::{Replica, Role, turn::Turn},
+    replica::{Replica, member::Role, turn::Turn},
     time::Time,
 };
 
@@ -15,39 +15,39 @@ impl Replica {
         if index == Index::ZERO {
             return turn.ignore(Ignored::OutOfRange);
         }
-        match self.paxos.check_view(view) {
+        match self.member.paxos.check_view(view) {
             Ok(()) => self.observe_view(turn, from, view),
             // A chosen batch stays chosen in every later view.
             Err(Ignored::OldView) => {}
             Err(why) => return turn.ignore(why),
         }
-        if let Role::Leader(leader) = &mut self.role
+        if let Role::Leader(leader) = &mut self.member.role
             && let Some(flight) = leader.proposals.get_mut(index)
             && flight.tally.close(chosen)
         {
             flight.measure(turn.now, &mut leader.latency);
         }
-        if self.paxos.log().at(index).committed || index <= self.paxos.log().base() {
+        if self.member.log().at(index).committed || index <= self.member.log().base() {
             return turn.ignore(Ignored::Duplicate);
         }
-        self.paxos.note_chosen(index);
-        if self.paxos.holds(chosen) {
+        self.member.paxos.note_chosen(index);
+        if self.member.paxos.holds(chosen) {
             self.commit_chosen(turn, chosen, Learned::Chosen);
         } else {
             self.fetch_if_missing(turn, from);
         }
     }
 
-    pub(super) fn commit_chosen(&mut self, turn: &mut Turn, chosen: Proposal, how: Learned) {
+    pub(crate) fn commit_chosen(&mut self, turn: &mut Turn, chosen: Proposal, how: Learned) {
         if !self.defers_commit(chosen.index) {
-            self.paxos.commit_chosen(turn, chosen, how);
+            self.member.paxos.commit_chosen(turn, chosen, how);
         }
         self.after_commit(turn);
     }
 
     /// Learns from the commit index in a message of `view`.
     pub(crate) fn learn_commit_index(&mut self, turn: &mut Turn, view: View, commit_index: Index) {
-        let Some(covered) = self.paxos.note_advertised(view, commit_index) else { return };
+        let Some(covered) = self.member.paxos.note_advertised(view, commit_index) else { return };
         covered.for_each(|index| self.commit_if_covered(turn, Index(index)));
         self.after_commit(turn);
         self.fetch_if_missing(turn, view.node);
@@ -57,7 +57,7 @@ impl Replica {
     #[inline]
     pub(crate) fn commit_if_covered(&mut self, turn: &mut Turn, index: Index) {
         if !self.defers_commit(index) {
-            self.paxos.commit_by_index(turn, index);
+            self.member.paxos.commit_by_index(turn, index);
         }
     }
 
@@ -65,13 +65,13 @@ impl Replica {
     pub(crate) fn after_commit(&mut self, turn: &mut Turn) {
         self.retire_proposals(turn.now);
         self.propose_recovered_range(turn);
-        self.paxos.finish_repair(turn);
+        self.member.paxos.finish_repair(turn);
     }
 
     #[inline]
-    pub(super) fn retire_proposals(&mut self, now: Time) {
-        if let Role::Leader(leader) = &mut self.role
-            && let Some(proposed_at) = leader.proposals.retire(self.paxos.log().commit_index())
+    pub(crate) fn retire_proposals(&mut self, now: Time) {
+        if let Role::Leader(leader) = &mut self.member.role
+            && let Some(proposed_at) = leader.proposals.retire(self.member.paxos.log().commit_index())
         {
             leader.clock.committed(now, proposed_at);
         }

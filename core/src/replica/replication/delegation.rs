@@ -34,7 +34,7 @@ use crate::{
     options::{Delegate, Participant},
     paxos::Proposal,
     quorum::MEMBERS_MAX,
-    replica::{Replica, Role, catch_up::ring_step, leader::Leader, timers::Timer, turn::Turn},
+    replica::{Replica, catch_up::ring_step, leader::Leader, member::Role, timers::Timer, turn::Turn},
     time::Time,
 };
 use alloc::collections::BTreeMap;
@@ -79,7 +79,7 @@ impl Replica {
 
     /// The replica that runs phase 2 for the next batch. `origin` is the follower that forwarded its commands.
     pub(crate) fn next_coordinator(&mut self, now: Time, origin: Option<NodeId>) -> NodeId {
-        let next = match self.options.delegate {
+        let next = match self.member.options.delegate {
             Delegate::None => None,
             _ if self.is_overloaded_by_forwards(now) => None,
             Delegate::Forwarder => origin.filter(|origin| self.delegates(now).any(|node| node == *origin)),
@@ -87,7 +87,7 @@ impl Replica {
             // index. So the leader does not delegate.
             Delegate::Rotate(_) if origin.is_some() => None,
             Delegate::Rotate(delegates_max) => {
-                let leader = self.role.leader_mut();
+                let leader = self.member.role.leader_mut();
                 leader.delegation_count += 1;
                 let rotation = leader.delegation_count;
                 let delegates: NodeSet = self.delegates(now).take(usize::from(delegates_max)).collect();
@@ -95,35 +95,35 @@ impl Replica {
                 position.and_then(|position| delegates.iter().nth(position as usize))
             }
         };
-        next.unwrap_or(self.me)
+        next.unwrap_or(self.member.id)
     }
 
     /// If the late proposal at `index` is with a delegate, gives it to another one or to the leader, and returns whom.
-    pub(super) fn reassign(&mut self, turn: &mut Turn, index: Index, batch: &Batch) -> Option<NodeId> {
-        let leader = self.role.leader_mut();
-        let flight = leader.proposals.get_mut(index).filter(|flight| flight.coordinator != self.me)?;
+    pub(crate) fn reassign(&mut self, turn: &mut Turn, index: Index, batch: &Batch) -> Option<NodeId> {
+        let leader = self.member.role.leader_mut();
+        let flight = leader.proposals.get_mut(index).filter(|flight| flight.coordinator != self.member.id)?;
         let (late, tried) = (flight.coordinator, flight.late_delegates.with(flight.coordinator));
         leader.latency.late_after(turn.now.since(flight.sent));
-        leader.latency.suspect(late, turn.now, &self.options);
+        leader.latency.suspect(late, turn.now, &self.member.options);
         (flight.late_delegates, flight.sent) = (tried, turn.now);
         // Another delegate would need another copy of a large batch, and the first delegate may only be slow.
-        let next = if batch.is_large() { self.me } else { self.replacement_coordinator(turn.now, tried) };
+        let next = if batch.is_large() { self.member.id } else { self.replacement_coordinator(turn.now, tried) };
         turn.note(Note::Reassigned { index, from: late, to: next });
-        self.role.leader_mut().proposals.get_mut(index)?.coordinator = next;
+        self.member.role.leader_mut().proposals.get_mut(index)?.coordinator = next;
         Some(next)
     }
 
     /// The replica that takes over a proposal. The delegates in `tried` have failed to finish it. The leader itself is
     /// the last resort.
     pub(crate) fn replacement_coordinator(&self, now: Time, tried: NodeSet) -> NodeId {
-        let Delegate::Rotate(delegates_max) = self.options.delegate else { return self.me };
+        let Delegate::Rotate(delegates_max) = self.member.options.delegate else { return self.member.id };
         let mut others = self.delegates(now).take(usize::from(delegates_max));
-        others.find(|node| !tried.contains(*node)).unwrap_or(self.me)
+        others.find(|node| !tried.contains(*node)).unwrap_or(self.member.id)
     }
 
     /// Members that may run phase 2 for this leader, the fastest first. Suspected members are left out, and so is every
     /// member slower than the median: batches are executed in order, so a slow delegate delays all later batches.
-    fn delegates(&self, now: Time) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn delegates(&self, now: Time) -> impl Iterator<Item = NodeId> {
         let unsuspected = self.peers_by_latency(now).filter(|(lag, _)| *lag < SUSPECTED);
         let middle = unsuspected.clone().count().saturating_sub(1) / 2;
         let median_lag = unsuspected.clone().nth(middle).map_or(0, |(lag, _)| lag);
@@ -133,18 +133,19 @@ impl Replica {
     /// Healthy members with their [lag](PeerLatency::lag), the fastest first. Ties are ordered by id, starting after
     /// this node's id, so that different nodes prefer different members.
     pub(crate) fn peers_by_latency(&self, now: Time) -> impl Iterator<Item = (u32, NodeId)> + Clone {
-        let mut ranked = [(u32::MAX, u8::MAX, self.me); MEMBERS_MAX];
+        let mut ranked = [(u32::MAX, u8::MAX, self.member.id); MEMBERS_MAX];
         let mut count = 0;
-        for node in self.others().iter().filter(|node| self.is_healthy(now, *node)) {
-            ranked[count] = (self.latency().lag(node, now, &self.options), ring_step(node, self.me), node);
+        for node in self.member.others().iter().filter(|node| self.is_healthy(now, *node)) {
+            ranked[count] =
+                (self.latency().lag(node, now, &self.member.options), ring_step(node, self.member.id), node);
             count += 1;
         }
         ranked[..count].sort_unstable();
         ranked.into_iter().take(count).map(|(lag, _, node)| (lag, node))
     }
 
-    fn latency(&self) -> &PeerLatency {
-        match &self.role {
+    pub(crate) fn latency(&self) -> &PeerLatency {
+        match &self.member.role {
             Role::Leader(leader) => &leader.latency,
             _ => &self.delegations.latency,
         }
@@ -153,15 +154,15 @@ impl Replica {
     /// Whether a member is likely to answer. A leader judges by the member's acknowledgements; a delegate judges only
     /// by whether it has a verified connection to the member.
     pub(crate) fn is_healthy(&self, now: Time, node: NodeId) -> bool {
-        let is_responsive = match &self.role {
+        let is_responsive = match &self.member.role {
             Role::Leader(leader) => self.acked_recently(leader, now, node),
             _ => true,
         };
-        is_responsive && self.links.verified().contains(node)
+        is_responsive && self.member.links.verified().contains(node)
     }
 
     pub(crate) fn acked_recently(&self, leader: &Leader, now: Time, node: NodeId) -> bool {
-        let timeout = self.options.heartbeat.times(UNHEALTHY_HEARTBEATS);
+        let timeout = self.member.options.heartbeat.times(UNHEALTHY_HEARTBEATS);
         let is_recent = |at: Time| now.since(at) < timeout;
         is_recent(leader.elected_at) || leader.acks.get(&node).is_some_and(|ack| is_recent(ack.heard_at))
     }
@@ -170,7 +171,7 @@ impl Replica {
 
     /// Schedules a check for the moment at which a proposal sent now becomes overdue.
     pub(crate) fn arm_overdue_timer(&mut self, now: Time) {
-        let due = now + self.latency().retry_timeout(&self.options);
+        let due = now + self.latency().retry_timeout(&self.member.options);
         self.timers[Timer::Overdue] = self.timers[Timer::Overdue].min(due);
     }
 
@@ -178,13 +179,14 @@ impl Replica {
     pub(crate) fn retry_late(&mut self, turn: &mut Turn) {
         self.retry_proposals(turn);
         self.retry_delegations(turn);
-        let proposed = if let Role::Leader(leader) = &self.role { Some(leader.proposals.unchosen()) } else { None };
+        let proposed =
+            if let Role::Leader(leader) = &self.member.role { Some(leader.proposals.unchosen()) } else { None };
         let flights =
             self.delegations.running.values().map(|running| &running.flight).chain(proposed.into_iter().flatten());
-        let send_times = flights.filter(|flight| flight.can_widen(self.me)).map(|flight| flight.sent);
+        let send_times = flights.filter(|flight| flight.can_widen(self.member.id)).map(|flight| flight.sent);
         // This timer covers only deadlines in the future. If a proposal's deadline has already passed, the regular
         // retry timer retransmits the proposal.
-        let retry_timeout = self.latency().retry_timeout(&self.options);
+        let retry_timeout = self.latency().retry_timeout(&self.member.options);
         let due = send_times.map(|sent| sent + retry_timeout).filter(|due| *due > turn.now).min();
         self.timers[Timer::Overdue] = due.unwrap_or(Time::NEVER);
     }
@@ -196,21 +198,22 @@ impl Replica {
     #[inline]
     pub(crate) fn initial_acceptors(&self, now: Time, holders: NodeSet) -> Option<NodeSet> {
         // While the configuration changes, all members are asked, so that they enter the next epoch together.
-        let is_thrifty =
-            self.options.thrifty && self.paxos.epoch_boundary().is_none() && !self.is_overloaded_by_forwards(now);
+        let is_thrifty = self.member.options.thrifty
+            && self.member.paxos.epoch_boundary().is_none()
+            && !self.is_overloaded_by_forwards(now);
         is_thrifty.then(|| self.sufficient_acceptors(now, holders))
     }
 
     /// Whether followers forward more than this leader can commit. Their acceptances then seem late, so most batches
     /// would be sent to the other members anyway.
-    fn is_overloaded_by_forwards(&self, now: Time) -> bool {
-        self.options.participant == Participant::Forward && self.requests.backlog.is_congested(now)
+    pub(crate) fn is_overloaded_by_forwards(&self, now: Time) -> bool {
+        self.member.options.participant == Participant::Forward && self.requests.backlog.is_congested(now)
     }
 
     /// The fastest members that form a phase 2 quorum together with `holders`. If too few members are healthy, the
     /// result is all other members except `holders`.
-    fn sufficient_acceptors(&self, now: Time, holders: NodeSet) -> NodeSet {
-        let quorums = self.paxos.configuration().quorums();
+    pub(crate) fn sufficient_acceptors(&self, now: Time, holders: NodeSet) -> NodeSet {
+        let quorums = self.member.quorums();
         let mut quorum = holders;
         for (_, node) in self.peers_by_latency(now) {
             if quorums.has_phase2_quorum(quorum) {
@@ -219,7 +222,7 @@ impl Replica {
             quorum = quorum.with(node);
         }
         if !quorums.has_phase2_quorum(quorum) {
-            return self.others().difference(holders);
+            return self.member.others().difference(holders);
         }
         // In a quorum system that depends on more than the number of members, the last member added may make an earlier
         // one superfluous.
@@ -242,14 +245,14 @@ impl Replica {
             return;
         }
         let (me, proposal, running) =
-            (self.me, Proposal { view, index, digest: batch.digest() }, &self.delegations.running);
+            (self.member.id, Proposal { view, index, digest: batch.digest() }, &self.delegations.running);
         if running.len() as u64 >= WINDOW_MAX && !running.contains_key(&index) {
             return turn.ignore(Ignored::OutOfRange);
         }
         // If the leader has sent this proposal before, some acceptances may have been counted already.
         let earlier =
             running.get(&index).map(|running| &running.flight.tally).filter(|tally| tally.proposal() == proposal);
-        let tally = earlier.cloned().unwrap_or_else(|| self.paxos.delegate(proposal));
+        let tally = earlier.cloned().unwrap_or_else(|| self.member.paxos.delegate(proposal));
         let holders = tally.accepted().with(me).with(from);
         let targets = self.initial_acceptors(turn.now, holders);
         let flight = Flight::new(tally, turn.now, me, targets);
@@ -257,7 +260,7 @@ impl Replica {
         if targets.is_some() {
             self.arm_overdue_timer(turn.now);
         }
-        let acceptors = targets.unwrap_or(self.others().difference(holders));
+        let acceptors = targets.unwrap_or(self.member.others().difference(holders));
         turn.send(acceptors, PeerMessage::Accept { view, index, batch: batch.clone(), commit_index, coordinator: me });
         self.store(turn, view, index, batch, me);
         self.learn_commit_index(turn, view, commit_index);
@@ -266,30 +269,33 @@ impl Replica {
     /// Counts an acceptance of a proposal that this replica runs as a delegate.
     pub(crate) fn delegated_accepted(&mut self, turn: &mut Turn, from: NodeId, proposal: Proposal) {
         let Proposal { view, index, digest } = proposal;
-        if view != self.paxos.promised() {
+        if view != self.member.paxos.promised() {
             return turn.ignore(Ignored::OldView);
         }
         let flight = self.delegations.running.get_mut(&index).map(|running| &mut running.flight);
         let Some(flight) = flight.filter(|flight| flight.tally.proposal().digest == digest) else {
             return turn.ignore(Ignored::NotProposed);
         };
-        if self.paxos.count(turn, &mut flight.tally, from, proposal).inspect_err(|why| turn.ignore(*why)) != Ok(true) {
+        if self.member.paxos.count(turn, &mut flight.tally, from, proposal).inspect_err(|why| turn.ignore(*why))
+            != Ok(true)
+        {
             return;
         }
         flight.measure(turn.now, &mut self.delegations.latency);
         self.delegations.running.remove(&index);
-        let recipients = if self.options.explicit_commit { self.others() } else { NodeSet::only(view.node) };
-        turn.send(recipients.without(self.me), PeerMessage::Chosen { view, index, digest });
+        let recipients =
+            if self.member.options.explicit_commit { self.member.others() } else { NodeSet::only(view.node) };
+        turn.send(recipients.without(self.member.id), PeerMessage::Chosen { view, index, digest });
         self.commit_chosen(turn, proposal, Learned::Counted);
     }
 
     /// Sends the batch to `from`, which has answered `Missing` to a proposal that this replica runs as a delegate.
     pub(crate) fn delegated_missing(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, attempt: u32) {
-        let running = self.delegations.running.get_mut(&index).filter(|_| view == self.paxos.promised());
+        let running = self.delegations.running.get_mut(&index).filter(|_| view == self.member.paxos.promised());
         let Some(running) = running else { return turn.ignore(Ignored::NotProposed) };
-        match self.paxos.log().find(index, running.flight.tally.proposal().digest) {
+        match self.member.log().find(index, running.flight.tally.proposal().digest) {
             Some(batch) if running.flight.grant_copy(from, attempt) => {
-                let (batch, commit_index, coordinator) = (batch.clone(), running.commit_index, self.me);
+                let (batch, commit_index, coordinator) = (batch.clone(), running.commit_index, self.member.id);
                 turn.send(NodeSet::only(from), PeerMessage::Accept { view, index, batch, commit_index, coordinator });
             }
             _ => turn.ignore(Ignored::Duplicate),
@@ -300,18 +306,25 @@ impl Replica {
     pub(crate) fn retry_delegations(&mut self, turn: &mut Turn) {
         // Drop finished proposals. The leader already knows every batch up to its own commit index. If a batch is
         // committed here, the leader can learn that without this delegate's help.
-        let finished = self.paxos.commit_index_of(self.paxos.promised()).max(self.paxos.log().commit_index());
+        let finished =
+            self.member.paxos.commit_index_of(self.member.paxos.promised()).max(self.member.log().commit_index());
         self.delegations.running.retain(|index, running| {
-            *index > finished && self.paxos.log().find(*index, running.flight.tally.proposal().digest).is_some()
+            *index > finished && self.member.log().find(*index, running.flight.tally.proposal().digest).is_some()
         });
-        let (now, retry_timeout) = (turn.now, self.delegations.latency.retry_timeout(&self.options));
+        let (now, retry_timeout) = (turn.now, self.delegations.latency.retry_timeout(&self.member.options));
         let late = self
             .delegations
             .running
             .values_mut()
-            .filter(|running| running.flight.is_late(now, self.me, retry_timeout, &self.options));
-        for Delegation { flight, commit_index } in late.take(self.options.limits.resend_proposals) {
-            flight.retransmit(turn, &self.paxos, &self.options, &mut self.delegations.latency, *commit_index);
+            .filter(|running| running.flight.is_late(now, self.member.id, retry_timeout, &self.member.options));
+        for Delegation { flight, commit_index } in late.take(self.member.options.limits.resend_proposals) {
+            flight.retransmit(
+                turn,
+                &self.member.paxos,
+                &self.member.options,
+                &mut self.delegations.latency,
+                *commit_index,
+            );
         }
     }
 }

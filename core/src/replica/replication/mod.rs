@@ -29,8 +29,9 @@ pub(crate) mod latency;
 pub(crate) mod proposals;
 
 use super::{
-    Replica, Role,
+    Replica,
     leader::Leader,
+    member::Role,
     turn::{Effect, Turn},
 };
 use crate::{
@@ -88,18 +89,20 @@ impl Replica {
     /// Proposes `batch` at the next index: stores it here, and sends it to the acceptors or to a delegate. `origin` is
     /// the follower that forwarded the batch's commands.
     pub(crate) fn propose(&mut self, turn: &mut Turn, batch: Batch, origin: Option<NodeId>) {
-        let recovered = self.paxos.next_recovered().is_some();
-        let commit_index = self.paxos.advertised_commit_index();
-        let coordinator = if recovered { self.me } else { self.next_coordinator(turn.now, origin) };
-        let is_coordinator = coordinator == self.me;
-        let targets = if is_coordinator { self.initial_acceptors(turn.now, NodeSet::only(self.me)) } else { None };
+        let recovered = self.member.paxos.next_recovered().is_some();
+        let commit_index = self.member.paxos.advertised_commit_index();
+        let coordinator = if recovered { self.member.id } else { self.next_coordinator(turn.now, origin) };
+        let is_coordinator = coordinator == self.member.id;
+        let targets =
+            if is_coordinator { self.initial_acceptors(turn.now, NodeSet::only(self.member.id)) } else { None };
         // If the origin had to fetch the batch, it might get a snapshot instead, and could not answer its client.
-        let targets = targets.map(|targets| targets.union(self.others().intersection(origin.into_iter().collect())));
-        let tally = self.paxos.propose(turn, batch.digest());
+        let targets =
+            targets.map(|targets| targets.union(self.member.others().intersection(origin.into_iter().collect())));
+        let tally = self.member.paxos.propose(turn, batch.digest());
         let Proposal { view, index, .. } = tally.proposal();
-        self.role.leader_mut().proposals.push(Flight::new(tally, turn.now, coordinator, targets));
+        self.member.role.leader_mut().proposals.push(Flight::new(tally, turn.now, coordinator, targets));
         if is_coordinator {
-            let acceptors = targets.unwrap_or(self.others());
+            let acceptors = targets.unwrap_or(self.member.others());
             let (with_batch, with_digest) = match recovered {
                 true if batch.is_large() => (NodeSet::EMPTY, acceptors),
                 true => (acceptors, NodeSet::EMPTY),
@@ -109,7 +112,7 @@ impl Replica {
             turn.send_with(with_batch, || accept().message());
             turn.send_with(with_digest, || accept().retransmission(0));
             if targets.is_none() {
-                self.role.leader_mut().unannounced.retain(|(chosen, _)| *chosen > commit_index);
+                self.member.role.leader_mut().unannounced.retain(|(chosen, _)| *chosen > commit_index);
             }
         } else {
             turn.send(
@@ -127,11 +130,18 @@ impl Replica {
     /// batch now counts as in flight to them. Members of the second would be skipped, but are due for their one
     /// retransmission per heartbeat interval.
     #[inline]
-    fn reserve_inflight(&mut self, now: Time, acceptors: NodeSet, index: Index, batch: &Batch) -> (NodeSet, NodeSet) {
-        let Options { heartbeat, election_timeout: timeout, link_bytes, .. } = self.options;
+    pub(crate) fn reserve_inflight(
+        &mut self,
+        now: Time,
+        acceptors: NodeSet,
+        index: Index,
+        batch: &Batch,
+    ) -> (NodeSet, NodeSet) {
+        let Options { heartbeat, election_timeout: timeout, link_bytes, .. } = self.member.options;
         // A follower that has merely missed the sync which the quorum caught is not behind.
         let lag_min = self.requests.backlog.send_window().base().times(3);
-        let (commit_index, Leader { inflights, acks, .. }) = (self.paxos.log().commit_index(), self.role.leader_mut());
+        let (commit_index, Leader { inflights, acks, .. }) =
+            (self.member.log().commit_index(), self.member.role.leader_mut());
         let (mut with_batch, mut with_digest) = (NodeSet::EMPTY, NodeSet::EMPTY);
         for peer in acceptors.iter() {
             let Inflights { send_window, retransmitted } = inflights.entry(peer).or_insert_with(|| Inflights {
@@ -158,8 +168,8 @@ impl Replica {
 
     /// Handles the answer of a member that lacks the batch of a proposal.
     pub(crate) fn missing_received(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, attempt: u32) {
-        let commit_index = self.paxos.advertised_commit_index();
-        let leader = match &mut self.role {
+        let commit_index = self.member.paxos.advertised_commit_index();
+        let leader = match &mut self.member.role {
             Role::Leader(leader) if leader.view == view => leader,
             _ => return self.delegated_missing(turn, from, view, index, attempt),
         };
@@ -171,41 +181,43 @@ impl Replica {
         let accept = Accept {
             view,
             index,
-            batch: self.paxos.log().accepted_batch(index).clone(),
+            batch: self.member.log().accepted_batch(index).clone(),
             commit_index,
-            coordinator: self.me,
+            coordinator: self.member.id,
         };
         turn.send(NodeSet::only(from), accept.message());
     }
 
     pub(crate) fn accepted_received(&mut self, turn: &mut Turn, from: NodeId, proposal: Proposal) {
-        let leader = match &mut self.role {
+        let leader = match &mut self.member.role {
             Role::Leader(leader) if leader.view == proposal.view => leader,
             _ => return self.delegated_accepted(turn, from, proposal),
         };
         leader.acknowledge(turn.now, from, proposal.index);
         let Some(flight) = leader.proposals.get_mut(proposal.index) else { return turn.ignore(Ignored::NotProposed) };
-        if self.paxos.count(turn, &mut flight.tally, from, proposal).inspect_err(|why| turn.ignore(*why)) != Ok(true) {
+        if self.member.paxos.count(turn, &mut flight.tally, from, proposal).inspect_err(|why| turn.ignore(*why))
+            != Ok(true)
+        {
             return;
         }
-        if self.options.selects_members_by_latency() {
+        if self.member.options.selects_members_by_latency() {
             flight.measure(turn.now, &mut leader.latency);
         }
-        if self.options.explicit_commit {
+        if self.member.options.explicit_commit {
             leader.unannounced.push((proposal.index, proposal.digest));
         }
         self.commit_chosen(turn, proposal, Learned::Counted);
     }
 
     pub(crate) fn wants_to_announce(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if !leader.unannounced.is_empty())
+        matches!(&self.member.role, Role::Leader(leader) if !leader.unannounced.is_empty())
     }
 
     /// Tells the others what was chosen in this turn. A chosen batch stays chosen in every later view, so the
     /// message is safe however late or often it arrives. If it is lost, the next heartbeat has the commit index.
     pub(crate) fn announce_chosen(&mut self, turn: &mut Turn) {
-        let others = self.others().union(self.links.learner_ids());
-        let Leader { view, unannounced, .. } = self.role.leader_mut();
+        let others = self.member.others().union(self.member.links.learner_ids());
+        let Leader { view, unannounced, .. } = self.member.role.leader_mut();
         for (index, digest) in unannounced.drain(..) {
             turn.send_with(others, || PeerMessage::Chosen { view: *view, index, digest });
         }
@@ -214,28 +226,28 @@ impl Replica {
     /// Retransmits late proposals. A delegated proposal goes to another delegate; a proposal that the leader runs
     /// itself goes to every member that has not answered.
     pub(crate) fn retry_proposals(&mut self, turn: &mut Turn) {
-        let Role::Leader(leader) = &self.role else { return };
+        let Role::Leader(leader) = &self.member.role else { return };
         let (retry_timeout, count_max) =
-            (leader.latency.retry_timeout(&self.options), self.options.limits.resend_proposals);
+            (leader.latency.retry_timeout(&self.member.options), self.member.options.limits.resend_proposals);
         let late = leader
             .proposals
             .unchosen()
-            .filter(|flight| flight.is_late(turn.now, self.me, retry_timeout, &self.options));
+            .filter(|flight| flight.is_late(turn.now, self.member.id, retry_timeout, &self.member.options));
         let late: Vec<Proposal> = late.map(|flight| flight.tally.proposal()).take(count_max).collect();
         turn.at_limit(Limit::ResendProposals, late.len() == count_max);
         for Proposal { view, index, .. } in late {
             let (batch, commit_index) =
-                (self.paxos.log().accepted_batch(index).clone(), self.paxos.advertised_commit_index());
+                (self.member.log().accepted_batch(index).clone(), self.member.paxos.advertised_commit_index());
             let reassigned = self.reassign(turn, index, &batch);
-            if let Some(delegate) = reassigned.filter(|next| *next != self.me) {
+            if let Some(delegate) = reassigned.filter(|next| *next != self.member.id) {
                 turn.send(
                     NodeSet::only(delegate),
                     PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index },
                 );
             } else {
-                let leader = self.role.leader_mut();
+                let leader = self.member.role.leader_mut();
                 let flight = leader.proposals.get_mut(index).expect("a late batch is in flight");
-                flight.retransmit(turn, &self.paxos, &self.options, &mut leader.latency, commit_index);
+                flight.retransmit(turn, &self.member.paxos, &self.member.options, &mut leader.latency, commit_index);
             }
             if let Some(coordinator) = reassigned {
                 // From now on the leader's own acceptance is counted by the new coordinator.
@@ -264,7 +276,7 @@ impl Replica {
             return;
         }
         self.detect_unheard_acceptance(turn, from, view, index);
-        match self.paxos.log().find(index, digest) {
+        match self.member.log().find(index, digest) {
             Some(batch) => self.store(turn, view, index, batch.clone(), from),
             None => {
                 // The answer is queued behind the earlier acceptances, which wait for the disk. So the answer also
@@ -286,9 +298,11 @@ impl Replica {
         index: Index,
         commit_index: Index,
     ) -> bool {
-        let is_within_gap = self.paxos.log().is_within_gap(index, self.gap_max());
-        let is_in_range = is_within_gap && index > self.paxos.log().base() && !self.is_too_far_behind(turn, index);
-        if self.paxos.check_view(view).is_err() || !is_in_range || self.is_disk_behind(turn, view, index, commit_index)
+        let is_within_gap = self.member.log().is_within_gap(index, self.gap_max());
+        let is_in_range = is_within_gap && index > self.member.log().base() && !self.is_too_far_behind(turn, index);
+        if self.member.paxos.check_view(view).is_err()
+            || !is_in_range
+            || self.is_disk_behind(turn, view, index, commit_index)
         {
             self.decline_proposal(turn, from, view, index, commit_index);
             return false;
@@ -305,10 +319,11 @@ impl Replica {
     /// a dropped proposal only after a timeout, and the disk would be idle meanwhile. The backlog stays bounded,
     /// because one leader has at most a window of uncommitted proposals.
     #[inline]
-    fn is_disk_behind(&self, turn: &mut Turn, view: View, index: Index, commit_index: Index) -> bool {
+    pub(crate) fn is_disk_behind(&self, turn: &mut Turn, view: View, index: Index, commit_index: Index) -> bool {
         let is_left_behind = || {
-            let committed =
-                commit_index.max(self.paxos.log().commit_index()).max(index.minus(self.paxos.configuration().window()));
+            let committed = commit_index
+                .max(self.member.log().commit_index())
+                .max(index.minus(self.member.paxos.configuration().window()));
             self.withheld.holds_outdated_acceptance(view, committed)
         };
         self.is_withheld_queue_full(turn) || self.is_backlogged(turn) && is_left_behind()
@@ -316,39 +331,46 @@ impl Replica {
 
     #[inline]
     pub(crate) fn is_withheld_queue_full(&self, turn: &mut Turn) -> bool {
-        turn.at_limit(Limit::WithheldEffects, self.withheld.len() >= self.options.limits.withheld_effects)
+        turn.at_limit(Limit::WithheldEffects, self.withheld.len() >= self.member.options.limits.withheld_effects)
     }
 
     /// Whether too many bytes are waiting for the disk.
     #[inline]
     pub(crate) fn is_backlogged(&self, turn: &mut Turn) -> bool {
-        turn.at_limit(Limit::DiskBacklogBytes, turn.journal.backlog() > self.options.limits.disk_backlog_bytes)
+        turn.at_limit(Limit::DiskBacklogBytes, turn.journal.backlog() > self.member.options.limits.disk_backlog_bytes)
     }
 
     /// Answers a proposal that is not admitted, and learns from it whatever is safe to learn.
     #[cold]
-    fn decline_proposal(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, commit_index: Index) {
-        if view < self.paxos.promised() {
-            let promised = self.paxos.promised();
+    pub(crate) fn decline_proposal(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        view: View,
+        index: Index,
+        commit_index: Index,
+    ) {
+        if view < self.member.paxos.promised() {
+            let promised = self.member.paxos.promised();
             return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
         }
-        if let Err(why) = self.paxos.check_view(view) {
+        if let Err(why) = self.member.paxos.check_view(view) {
             return turn.ignore(why);
         }
         let gap = self.gap_max();
-        let is_too_far_behind = index > self.paxos.log().base() && self.is_too_far_behind(turn, index);
-        if turn.at_limit(Limit::LogGapEntries, !self.paxos.log().is_within_gap(index, gap)) || is_too_far_behind {
+        let is_too_far_behind = index > self.member.log().base() && self.is_too_far_behind(turn, index);
+        if turn.at_limit(Limit::LogGapEntries, !self.member.log().is_within_gap(index, gap)) || is_too_far_behind {
             self.observe_view(turn, from, view);
             self.learn_commit_index(turn, view, commit_index);
             // A new leader advertises no commit index, and may need this vote to commit its recovered range. No window
             // is wider than `gap`, so every index up to `index - gap` is chosen.
-            let window = if is_too_far_behind { self.paxos.configuration().window() } else { gap as u64 };
-            self.paxos.note_chosen(index.minus(window));
+            let window = if is_too_far_behind { self.member.paxos.configuration().window() } else { gap as u64 };
+            self.member.paxos.note_chosen(index.minus(window));
             let needed = if self.is_gap_too_large(index) { index.minus(1) } else { Index::ZERO };
-            self.fetch_up_to(turn, view.node, needed.max(self.paxos.highest_chosen()));
+            self.fetch_up_to(turn, view.node, needed.max(self.member.paxos.highest_chosen()));
             return turn.ignore(Ignored::OutOfRange);
         }
-        if index <= self.paxos.log().base() {
+        if index <= self.member.log().base() {
             // The index is already committed. This replica may be the only one from which the leader can still learn
             // that, so offer the leader a snapshot.
             self.observe_view(turn, from, view);
@@ -358,25 +380,20 @@ impl Replica {
         turn.ignore(Ignored::NotRunning);
     }
 
-    /// Follows the leader of `view`, which is not below the promise.
-    pub(crate) fn follow_leader(&mut self, turn: &mut Turn, view: View) {
-        self.adopt_view(turn, view, Some(view.node));
-    }
-
     /// Joins `view`, which is not below the promise. Only messages from the leader itself show that the leader is
     /// alive; messages from its delegates do not.
     pub(crate) fn observe_view(&mut self, turn: &mut Turn, from: NodeId, view: View) {
-        if from == view.node && !self.ignores_leader(view, turn.now) || view > self.paxos.promised() {
-            self.follow_leader(turn, view);
+        if from == view.node && !self.ignores_leader(view, turn.now) || view > self.member.paxos.promised() {
+            self.adopt_view(turn, view, Some(view.node));
         }
     }
 
     /// Accepts a batch in memory and journals it. The acceptance is reported once it is durable.
     pub(crate) fn store(&mut self, turn: &mut Turn, view: View, index: Index, batch: Batch, coordinator: NodeId) {
-        let acceptance = match self.paxos.accept(turn, view, index, batch) {
+        let acceptance = match self.member.paxos.accept(turn, view, index, batch) {
             Ok(acceptance) => acceptance,
             // A node's own proposal must not contradict its own log.
-            Err(Diverged(index)) if coordinator == self.me && view.node == self.me => {
+            Err(Diverged(index)) if coordinator == self.member.id && view.node == self.member.id => {
                 return self.stop_with_fault(Fault::Divergence { index });
             }
             // A peer's proposal may contradict the log: the peer's view is outdated, and this replica has already
@@ -387,7 +404,7 @@ impl Replica {
         // Even a repeated proposal may bring back a spilled batch.
         self.commit_if_covered(turn, index);
         self.retire_proposals(turn.now);
-        self.paxos.finish_repair(turn);
+        self.member.paxos.finish_repair(turn);
         self.withheld.push(turn.journal, acceptance.map(|proposal| Effect::Accepted { proposal, coordinator }));
     }
 }

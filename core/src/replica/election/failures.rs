@@ -1,0 +1,240 @@
+//! Failure detection: when a follower counts its leader as gone, and when a leader must step down.
+//!
+//!
+//! # When a link breaks
+//! A process that dies closes its links, and every peer notices at once. So a follower whose link to the leader breaks
+//! waits only for the reconnect timeout: two heartbeats or a quarter of the election timeout, whichever is longer. That
+//! is enough for a reconnect if only the link failed. Then the follower counts the leader as missing and starts a
+//! pre-vote. Like an election timeout, a broken link does not prove that the leader has failed: the leader remains
+//! in place until a phase 1 quorum counts it as missing. If the leader is heard again, the follower resumes following.
+//!
+//!
+//! # When a leader cannot commit
+//! A leader keeps leading while a phase 2 quorum answers its heartbeats, even if some disks of that quorum accept no
+//! writes. Another leader could perhaps commit, but followers that receive heartbeats have no reason to count this
+//! leader as missing. So a follower also counts its leader as missing once a batch that it has accepted stays
+//! uncommitted for two vote timeouts. Such a leader is called *stalled*. A stall has no effect until
+//! another member starts a pre-vote. Until then, the leader continues to answer reads. If the lease that the follower
+//! has granted to the leader keeps the follower from supporting the pre-vote, the follower stops renewing the lease.
+//!
+//! In an asymmetric partition, a follower receives the leader's messages but its replies are lost. If such a follower
+//! still gets retransmissions of the batch that stays uncommitted, the leader lacks its acceptance. So that follower
+//! starts the pre-vote itself. The follower answers no heartbeat until the batch is committed or the retransmissions
+//! end. With leases, such a pre-vote makes the other followers stop renewing as well. So the pre-vote can stop a leader
+//! from answering reads even if no other member can be elected.
+//!
+//!
+//! # A leader whose disk stalls
+//! The leader steps down if the others can commit without it. A committed entry that is not yet durable here proves
+//! that they can. If nothing is in flight, the leader proposes an empty batch to find out. If the others cannot commit,
+//! because their disks are full or gone too, no other member could lead either. So the leader stays: it refuses writes
+//! and answers reads. Reads need no disk. The leader's view was durable before it led, and so were the promises of the
+//! members that acknowledge its heartbeats. A member that restarts after losing its disk does not vote (H12), so every
+//! phase 1 quorum still includes a member that remembers its promise.
+//!
+//! A slow disk must not count as stalled. So the time allowed for a write grows with its size, and with the
+//! [pace](super::election::pace) of the quickest quorum. Within that time, the leader steps down only if its own disk
+//! lags a vote timeout behind the disks of the other members.
+//!
+//! # Harmless silence
+//! Heartbeats may wait behind bulk data. Such data does not prove that its sender still leads or follows, so it counts
+//! as contact only for [`Member::bulk_grace_period`] after the last message that did. It grants no lease and confirms
+//! no read. A member is also silent while it executes a batch that touches millions of keys. All members have that
+//! batch, so each estimates the time itself, and tolerates the silence of the others for that long.
+
+use super::timer::Evidence;
+use crate::{
+    ids::{Index, NodeId, NodeSet, View},
+    interface::Ignored,
+    replica::{Replica, leader::Leader, member::Role, turn::Turn},
+    time::{Span, Time},
+};
+use core::mem;
+
+/// Tracks whether the batches of this follower's leader become committed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeaderProgress {
+    /// The leader's view, and the first index that is not committed.
+    next: (View, Index),
+    /// When this follower began to wait for the commit of the batch that `next` identifies. If the follower has not
+    /// accepted such a batch, this is the time of the last heartbeat.
+    since: Time,
+    /// Whether this follower has stopped acknowledging heartbeats. It then no longer renews the leader's lease.
+    pub(super) has_stopped_renewing: bool,
+    /// Whether the stalled leader has retransmitted the batch of `next` after this follower reported its acceptance.
+    was_retransmitted: bool,
+    /// Until this time the follower ignores its leader. Otherwise the leader's messages would end the pre-vote and
+    /// renew the lease.
+    ignores_leader_until: Time,
+}
+
+impl LeaderProgress {
+    pub(crate) fn new(now: Time) -> Self {
+        Self {
+            next: (View::ZERO, Index::ZERO),
+            since: now,
+            has_stopped_renewing: false,
+            was_retransmitted: false,
+            ignores_leader_until: Time::ZERO,
+        }
+    }
+}
+
+impl Replica {
+    /// Whether this node counts the leader as missing. A leader counts itself as missing when no phase 2 quorum
+    /// answers it.
+    pub(crate) fn misses_leader(&self, now: Time) -> bool {
+        match &self.member.role {
+            Role::Leader(leader) => !self.has_followers(leader, now),
+            Role::Candidate(_) | Role::PreCandidate(_) => true,
+            Role::Follower => {
+                self.member.followed_leader.is_none()
+                    || self.election.timer.is_leader_silent(now, self.member.answer_timeout())
+                    || self.is_leader_stalled(now)
+            }
+        }
+    }
+
+    /// Whether the leader's next batch has stayed uncommitted for too long.
+    pub(crate) fn is_leader_stalled(&self, now: Time) -> bool {
+        now.since(self.election.progress.since.max(self.election.timer.busy_until()))
+            >= self.member.vote_timeout().times(2)
+    }
+
+    /// Called for each heartbeat: records whether the leader makes progress. Returns whether this follower has stopped
+    /// acknowledging that leader's heartbeats.
+    pub(crate) fn has_given_up_leader(&mut self, turn: &Turn) -> bool {
+        let next = (self.member.paxos.promised(), self.member.log().commit_index().next());
+        let is_uncommitted = self
+            .member
+            .log()
+            .at(next.1)
+            .accepted
+            .as_ref()
+            .is_some_and(|(view, _)| *view == self.member.paxos.promised());
+        // A member whose own disk stalls never gives up its leader, because it cannot support another one.
+        if next != self.election.progress.next || !is_uncommitted || self.is_disk_stalled(turn) {
+            self.election.progress = LeaderProgress { next, ..LeaderProgress::new(turn.now) };
+        }
+        self.election.progress.has_stopped_renewing
+    }
+
+    /// Called before a proposal is stored. The wait for the next commit begins when the batch first arrives, which may
+    /// be long after the last heartbeat.
+    #[inline]
+    pub(crate) fn start_stall_timer(&mut self, now: Time, view: View, index: Index) {
+        let is_new = || self.member.log().at(index).accepted.as_ref().is_none_or(|(accepted, _)| *accepted != view);
+        if (view, index) == self.election.progress.next && is_new() {
+            self.election.progress.since = now;
+        }
+    }
+
+    /// Called before the batch of an `Accept` is stored. Triggers an election if the message shows that the leader is
+    /// stalled and does not hear this follower. Two retransmissions are needed as evidence, because the first may have
+    /// crossed the acceptance in transit. A repeated `Delegate` is no evidence: the acceptance went to another
+    /// delegate, not to the leader.
+    #[inline]
+    pub(crate) fn detect_unheard_acceptance(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index) {
+        let is_stalled = (view, index) == self.election.progress.next && self.is_leader_stalled(turn.now);
+        if is_stalled
+            && from == view.node
+            && index > self.member.log().commit_index()
+            && !self.withheld.holds_acceptance(index)
+            && mem::replace(&mut self.election.progress.was_retransmitted, true)
+        {
+            // Retransmissions are about one election timeout apart. So each one extends this deadline before it passes,
+            // and the leader stays ignored until the retransmissions stop.
+            self.election.progress.ignores_leader_until = turn.now + self.member.options.election_timeout.times(2);
+            self.election.observe(turn, Evidence::NoLeader);
+        }
+    }
+
+    /// Whether the leader of `view` is ignored: its messages do not count as contact, and its heartbeats get no answer.
+    #[inline]
+    pub(crate) fn ignores_leader(&self, view: View, now: Time) -> bool {
+        now < self.election.progress.ignores_leader_until
+            && self.election.progress.next == (view, self.member.log().commit_index().next())
+    }
+
+    /// Whether a phase 2 quorum follows this leader, as far as it can tell.
+    pub(crate) fn has_followers(&self, leader: &Leader, now: Time) -> bool {
+        // The followers may still sync their promises, and on a slow disk those wait behind the promises to a rival.
+        let is_new =
+            now.since(leader.elected_at) + self.member.options.election_timeout < self.member.vote_timeout().times(2);
+        is_new || now < self.election.timer.busy_until() || self.is_acknowledged(leader, now)
+    }
+
+    /// Whether a phase 2 quorum has acknowledged a heartbeat of this leader within the answer timeout.
+    pub(crate) fn is_acknowledged(&self, leader: &Leader, now: Time) -> bool {
+        let recent = leader.acks.iter().filter(|(_, ack)| now.since(ack.heard_at) < self.member.answer_timeout());
+        let acked: NodeSet = recent.map(|(node, _)| *node).collect();
+        self.member.quorums().has_phase2_quorum(acked.with(self.member.id))
+    }
+
+    /// Whether the disk is stalled, which means one of the following:
+    /// - It accepts no writes.
+    /// - A write has taken a vote timeout longer than expected for its size.
+    /// - The log is full, and for a vote timeout the disk has had no room for a snapshot.
+    pub fn is_disk_stalled(&self, turn: &Turn) -> bool {
+        if turn.journal.is_blocked() {
+            return true;
+        }
+        let full_since = turn.journal.full_since().filter(|_| self.is_log_full());
+        let write_expected_at = turn
+            .journal
+            .waiting_since()
+            .map(|since| since + turn.journal.transfer_time().min(self.member.bulk_grace_period()));
+        Time::earlier(write_expected_at, full_since)
+            .is_some_and(|since| turn.now.since(since) >= self.member.vote_timeout())
+    }
+
+    /// Whether this leader's disk has not answered for a vote timeout, and every entry of the pending disk write
+    /// (group commit) was already committed a vote timeout ago. Then the other members'
+    /// disks are faster, whatever the size of the write. It is not enough that some of those entries were committed,
+    /// because members group their records into writes differently.
+    pub(crate) fn is_disk_lagging(&self, turn: &Turn) -> bool {
+        let Role::Leader(leader) = &self.member.role else { return false };
+        // A withheld acceptance alone does not prove that the index is unsynced. A proposal that was reassigned from
+        // its delegate is accepted a second time, and that acceptance waits for the disk although the proposal is
+        // already durable.
+        let is_unsynced = |index| index > self.requests.durable() && self.withheld.holds_acceptance(index);
+        turn.journal.waiting_since().is_some_and(|since| turn.now.since(since) >= self.member.vote_timeout())
+            && leader
+                .earlier_commit_index()
+                .is_some_and(|index| is_unsynced(index) && index >= turn.journal.last_index_in_group_commit())
+    }
+
+    /// Records that bulk data is moving on the link to `peer`.
+    pub fn transferring(&mut self, turn: &mut Turn, peer: NodeId) {
+        if !self.member.is_peer(peer) || !self.member.links.is_known(peer) {
+            return turn.ignore(Ignored::Unverified);
+        }
+        let (now, grace) = (turn.now, self.member.bulk_grace_period());
+        self.bulk_data_moved(now, peer);
+        self.bulk_activity_at = Some(now);
+        match &mut self.member.role {
+            Role::Leader(leader) => {
+                if let Some(ack) = leader.acks.get_mut(&peer).filter(|ack| now.since(ack.received_at) < grace) {
+                    ack.heard_at = now;
+                }
+            }
+            Role::Follower if self.member.followed_leader == Some(peer) => {
+                self.election.observe(turn, Evidence::BulkDataMoved)
+            }
+            // In a new epoch, a member promises only once it has fetched all entries of the old one.
+            Role::Candidate(candidate)
+                if candidate.fetches_from(peer)
+                    || candidate.since >= now - grace && !self.member.paxos.has_heard(peer) =>
+            {
+                self.election.observe(turn, Evidence::CandidacyAdvanced);
+            }
+            Role::Follower | Role::PreCandidate(_) | Role::Candidate(_) => {}
+        }
+    }
+
+    /// Expects the members to be silent for `time` from now, because they execute a long batch. Their silence then
+    /// causes no election and no step-down. A broken link can still cause either.
+    pub fn expect_pause(&mut self, now: Time, time: Span) {
+        self.election.timer.expect_pause(now, time);
+    }
+}

@@ -1,0 +1,138 @@
+//! Heartbeats (`Heartbeat`, `HeartbeatAck`). They show followers that the leader is alive, and the leader that a
+//! quorum follows. They also carry the commit index, confirm [reads](crate::replica::reads) and renew leases.
+
+use crate::{
+    ids::{Index, NodeId, NodeSet, View},
+    interface::{Ignored, StepDown},
+    message::PeerMessage,
+    paxos::AfterSync,
+    replica::{
+        Replica,
+        member::Role,
+        timers::Timer,
+        turn::{Effect, Turn},
+    },
+};
+use alloc::boxed::Box;
+
+impl Replica {
+    /// Sends the regular heartbeat. A leader with a stalled disk, or without a phase 2 quorum of followers, steps down
+    /// instead. Heartbeats that are started for reads do not postpone the regular heartbeat. Otherwise a steady
+    /// stream of reads would prevent these checks. Also called when the disk stops or resumes accepting writes.
+    pub(crate) fn heartbeat_due(&mut self, turn: &mut Turn) {
+        let (is_stalled, commit_index) = (self.is_disk_stalled(turn), self.member.log().commit_index());
+        if is_stalled && self.withheld.holds_acceptance(commit_index) || self.is_disk_lagging(turn) {
+            return self.become_follower(turn, StepDown::DiskStalled);
+        }
+        let (is_alone, vote_timeout) = (self.member.others().is_empty(), self.member.vote_timeout());
+        let Role::Leader(leader) = &mut self.member.role else { return };
+        self.timers[Timer::Heartbeat] = turn.now + self.member.options.heartbeat_for(self.member.paxos.configuration());
+        leader.sample(commit_index, turn.now, vote_timeout);
+        leader.is_disk_stalled = is_stalled;
+        let is_idle = self.member.paxos.has_recovered() && self.member.paxos.next_index() <= commit_index.next();
+        if is_idle && !is_stalled {
+            leader.clock.advance(turn.now);
+        }
+        if is_idle && is_stalled && !is_alone {
+            leader.fill_until(Some(self.member.paxos.next_index()));
+        }
+        // A learner cannot tell an empty log from one whose commit index it has not learned yet. So it serves no data
+        // until it has applied an entry.
+        leader.fill_until((!self.member.links.learner_ids().is_empty()).then_some(Index(1)));
+        let Role::Leader(leader) = &self.member.role else { return };
+        if !self.has_followers(leader, turn.now) {
+            return self.become_follower(turn, StepDown::NoQuorum);
+        }
+        self.send_heartbeat(turn);
+    }
+
+    /// Starts a heartbeat, which also confirms every read that has arrived by now.
+    pub(crate) fn send_heartbeat(&mut self, turn: &mut Turn) {
+        let commit_index = self.member.paxos.advertised_commit_index();
+        let others = self.member.others();
+        let leader = self.member.role.leader_mut();
+        leader.last_heartbeat += 1;
+        let (view, number) = (leader.view, leader.last_heartbeat);
+        if self.member.options.selects_members_by_latency() {
+            leader.latency.heartbeat_sent(others, number, turn.now);
+        }
+
+        self.confirm_by_heartbeat(turn, number);
+        turn.send(
+            others.union(self.member.links.learner_ids()),
+            PeerMessage::Heartbeat { view, number, commit_index, prefix: self.member.log().prefix() },
+        );
+        self.confirm_acknowledged(turn);
+    }
+
+    pub(crate) fn heartbeat_received(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        view: View,
+        number: u64,
+        commit_index: Index,
+    ) {
+        if view.node != from {
+            return turn.ignore(Ignored::Impostor);
+        }
+        if view < self.member.paxos.promised() {
+            let promised = self.member.paxos.promised();
+            return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
+        }
+        if self.ignores_leader(view, turn.now) {
+            return self.learn_commit_index(turn, view, commit_index);
+        }
+        self.adopt_view(turn, view, Some(view.node));
+        if self.has_given_up_leader(turn) {
+            return self.learn_commit_index(turn, view, commit_index);
+        }
+        self.grants.grant(from, turn.now);
+        self.learn_commit_index(turn, view, commit_index);
+        let incomplete_until =
+            if self.lacks_state() { Some(Index::ZERO) } else { self.member.paxos.incomplete_until() };
+        let checkpoint = self.checkpoint().map(Box::new);
+        let message = PeerMessage::HeartbeatAck {
+            view,
+            number,
+            incomplete_until,
+            checkpoint,
+            prefix: self.member.log().prefix(),
+        };
+        if self.member.paxos.is_promise_durable(turn.journal) {
+            turn.send(NodeSet::only(from), message);
+        } else if !self.is_withheld_queue_full(turn) {
+            self.withheld.push(turn.journal, AfterSync::new(Effect::Send { to: from, message: Box::new(message) }));
+        }
+    }
+
+    pub(crate) fn heartbeat_acked(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        view: View,
+        number: u64,
+        incomplete_until: Option<Index>,
+        checkpoint: Option<(Index, u64)>,
+    ) {
+        let commit_index = self.member.log().commit_index();
+        let window_end = commit_index.plus(self.member.paxos.configuration().window());
+        let Role::Leader(leader) = &mut self.member.role else {
+            return turn.ignore(Ignored::OldView);
+        };
+        if leader.view != view {
+            return turn.ignore(Ignored::OldView);
+        }
+        if number > leader.last_heartbeat {
+            return turn.ignore(Ignored::Unasked);
+        }
+        let ack = leader.acks.entry(from).or_default();
+        ack.number = ack.number.max(number);
+        ack.received_at = turn.now;
+        (ack.heard_at, ack.lacks_state) = (turn.now, incomplete_until == Some(Index::ZERO));
+        leader.latency.heartbeat_acked(from, number, turn.now);
+        leader.fill_until(incomplete_until.map(|until| until.min(window_end)));
+        self.compare_state(turn, from, checkpoint);
+        self.confirm_acknowledged(turn);
+    }
+}

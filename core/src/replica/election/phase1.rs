@@ -1,0 +1,262 @@
+//! The messages of phase 1 (`Prepare`, `Promise`), and the reaction to a higher promise elsewhere (`Reject`).
+//! [`crate::paxos`] has the rules, and [`crate::replica::catch_up`] gets what a candidate lacks.
+//!
+//!
+//! If a leader learns of a higher promise while a phase 2 quorum still follows it, it moves to a view above that
+//! promise, at most once per election timeout. So a stale `Prepare` never deposes a leader, and a replica that is stuck
+//! on a high promise can rejoin (H16). If a member also rejects the new view, the leader stops counting that member as
+//! a follower. So if two leaders keep deposing each other, one of them soon lacks its quorum and steps down.
+
+use super::timer::Evidence;
+use crate::{
+    ids::{Index, NodeId, NodeSet, View},
+    interface::{Fault, Ignored, Note, StepDown},
+    limits::{Limit, Limits},
+    message::{PeerMessage, Promise},
+    paxos::{Campaign, Diverged, Outcome, Paxos, RecoveredBatch},
+    replica::{
+        Replica,
+        catch_up::omitted::Omitted,
+        leader::Leader,
+        member::Role,
+        replication::proposals::Flight,
+        turn::{Effect, Turn},
+    },
+    time::Time,
+};
+use alloc::{boxed::Box, vec::Vec};
+
+/// Maximum number of recovered batches in flight while the leader does not yet know that a phase 2 quorum follows it.
+const UNFOLLOWED_BATCHES_MAX: u64 = 16;
+
+/// Phase 1 in progress: the node collects promises for its own view.
+#[derive(Clone, Debug)]
+pub(crate) struct Candidate {
+    pub(crate) view: View,
+    pub(crate) omitted: Omitted,
+    pub(crate) since: Time,
+}
+
+impl Replica {
+    // ---- The candidate.
+
+    /// Promises `view`, which this node owns, and asks peers for promises once its own promise is durable.
+    pub(crate) fn campaign(&mut self, turn: &mut Turn, view: View) {
+        assert!(
+            turn.now >= self.promise_blocked_until(self.member.id),
+            "no candidacy begins while another leader may hold a lease"
+        );
+        let campaign = self.member.paxos.campaign(turn, view);
+        self.view_changed(turn);
+        self.reads.confirm_again();
+        self.index_requests.confirm_again();
+        self.member.role = Role::Candidate(Candidate { view, omitted: Omitted::default(), since: turn.now });
+        self.election.observe(turn, Evidence::CandidacyAdvanced);
+        self.withheld.push(turn.journal, campaign.map(Effect::Candidacy));
+    }
+
+    pub(crate) fn candidacy_durable(&mut self, turn: &mut Turn, campaign: Campaign) {
+        let Some(from) = self.member.paxos.prepare(turn, campaign) else { return };
+        self.election.observe(turn, Evidence::OwnPromiseSynced);
+        turn.send(self.member.others(), prepare(&self.member.paxos, from));
+        self.conclude_promises(turn);
+    }
+
+    /// Retransmits `Prepare` to peers whose answer is not complete.
+    pub(crate) fn retry_promises(&mut self, turn: &mut Turn) {
+        for peer in self.member.others().iter() {
+            if let Some(from) = self.member.paxos.unreported(peer) {
+                turn.send(NodeSet::only(peer), prepare(&self.member.paxos, from));
+            }
+        }
+        self.retry_omitted(turn);
+    }
+
+    pub(crate) fn promise_received(&mut self, turn: &mut Turn, from: NodeId, promise: Promise) {
+        let storable_until = self.member.log().last().plus(self.member.options.limits.log_gap_entries as u64);
+        let view = promise.view;
+        if !self.member.paxos.collects(view) {
+            return turn.ignore(Ignored::Unasked);
+        }
+        if turn.at_limit(Limit::LogGapEntries, promise.end > storable_until) {
+            // This node is too far behind to lead. If it stayed a candidate, each repeated `Prepare` would keep the
+            // others from campaigning.
+            if promise.commit_index > self.member.log().commit_index() {
+                self.member.paxos.note_chosen(promise.commit_index);
+                self.become_follower(turn, StepDown::Overtaken);
+                self.fetch_if_missing(turn, from);
+            }
+            return turn.ignore(Ignored::OutOfRange);
+        }
+        if let Err(why) = self.member.paxos.collect(from, promise) {
+            return turn.ignore(why);
+        }
+        let Some(next) = self.member.paxos.unreported(from) else { return self.conclude_promises(turn) };
+        turn.send(NodeSet::only(from), prepare(&self.member.paxos, next));
+        // A long promise may take more round trips than fit into an election timeout. Send an empty request as a
+        // keep-alive to the members whose promises are complete, so that they do not start an election.
+        let finished = self.member.others().iter().filter(|peer| self.member.paxos.unreported(*peer).is_none());
+        turn.send_with(finished.collect(), || PeerMessage::BatchesAsk { view, wanted: Vec::new() });
+        self.election.observe(turn, Evidence::CandidacyAdvanced);
+    }
+
+    /// Becomes the leader if the answers so far decide every index.
+    pub(crate) fn conclude_promises(&mut self, turn: &mut Turn) {
+        match self.member.paxos.lead(turn, &self.fetched_batches) {
+            Outcome::Wait => {}
+            Outcome::Install(node) => self.fetch_if_missing(turn, node),
+            Outcome::Fetch(wanted) => self.fetch_omitted(turn, wanted),
+            Outcome::Elected(voters) => {
+                let is_followed = self.member.quorums().has_phase2_quorum(voters);
+                self.member.role =
+                    Role::Leader(Box::new(Leader::new(self.member.paxos.promised(), is_followed, turn.now)));
+                self.member.followed_leader = Some(self.member.id);
+                self.end_election(turn);
+                self.reset_comparisons();
+                self.propose_recovered_range(turn);
+                self.heartbeat_due(turn);
+            }
+        }
+    }
+
+    /// Proposes more of the recovered range, within the window of W indexes. So a leader that proposes index j knows
+    /// every batch up to j - W (H9).
+    pub(crate) fn propose_recovered_range(&mut self, turn: &mut Turn) {
+        while let Some(RecoveredBatch { batch, is_chosen }) = self.member.paxos.next_recovered()
+            && self.member.paxos.may_propose()
+            && !self.awaits_followers(turn.now)
+        {
+            if !is_chosen {
+                self.propose(turn, batch.clone(), None);
+                continue;
+            }
+            // Followers that lack the batch fetch it once the commit index has passed its index.
+            match self.member.paxos.commit_recovered(turn) {
+                Ok(tally) => {
+                    self.member.role.leader_mut().proposals.push(Flight::new(tally, turn.now, self.member.id, None))
+                }
+                Err(Diverged(index)) => {
+                    self.become_follower(turn, StepDown::Overtaken);
+                    return self.stop_with_fault(Fault::Divergence { index });
+                }
+            }
+        }
+    }
+
+    /// Whether the leader must delay the rest of the recovered range, because [`UNFOLLOWED_BATCHES_MAX`] batches are in
+    /// flight and no phase 2 quorum is known to follow it.
+    ///
+    /// If the phase 1 quorum that elected a leader contains no phase 2 quorum, the leader may step down before the
+    /// promises of a phase 2 quorum are durable. Without this limit, the promise to the next leader would then queue
+    /// behind this leader's proposals on every disk. That could repeat forever (livelock).
+    pub(crate) fn awaits_followers(&self, now: Time) -> bool {
+        let leader = self.member.role.leader();
+        self.member.paxos.next_index() > self.member.log().commit_index().plus(UNFOLLOWED_BATCHES_MAX)
+            && !leader.was_elected_by_phase2_quorum
+            && !self.is_acknowledged(leader, now)
+    }
+
+    /// Called when this node's candidacy, if it has one, times out or is preempted.
+    pub(crate) fn count_failed_candidacy(&mut self, turn: &mut Turn) {
+        // A quick failure is no sign of slow links or disks, and jitter resolves it.
+        if matches!(&self.member.role, Role::Candidate(it) if turn.now.since(it.since) >= self.member.vote_timeout()) {
+            self.election.observe(turn, Evidence::CandidacyTooSlow);
+        }
+    }
+
+    // ---- The acceptor.
+
+    pub(crate) fn prepare_received(&mut self, turn: &mut Turn, from: NodeId, view: View, first: Index) {
+        if view.node != from {
+            return turn.ignore(Ignored::Impostor);
+        }
+        if first == Index::ZERO {
+            return turn.ignore(Ignored::OutOfRange);
+        }
+        if view < self.member.paxos.promised() {
+            let promised = self.member.paxos.promised();
+            return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
+        }
+        if view > self.member.paxos.promised() && turn.now < self.promise_blocked_until(from) {
+            return turn.ignore(Ignored::Leased);
+        }
+        if let Role::Leader(leader) = &self.member.role
+            && view > self.member.paxos.promised()
+            && self.has_followers(leader, turn.now)
+        {
+            // The sender's pre-vote is outdated: it ran long ago, or before the members had heard from this leader. If
+            // this leader promised, it would depose itself although it is healthy.
+            return self.higher_promise_seen(turn, view);
+        }
+        self.adopt_view(turn, view, None);
+        if self.is_withheld_queue_full(turn) {
+            return turn.ignore(Ignored::NotRunning);
+        }
+        let (Limits { promise_entries, promise_bytes, .. }, mut bytes) = (self.member.options.limits, 0);
+        let (promise, has_more) = self.member.paxos.report(view, first, promise_entries, |batch| {
+            let omits = batch.is_large() || bytes >= promise_bytes;
+            bytes += if omits { 0 } else { batch.bytes().len() };
+            omits
+        });
+        turn.at_limit(Limit::PromiseBytes, bytes >= promise_bytes);
+        if turn.at_limit(Limit::PromiseEntries, has_more) {
+            // The candidate is alive and will ask for the next chunk, so do not start an election meanwhile.
+            self.election.observe(turn, Evidence::CandidacyAdvanced);
+        }
+        let send = |promise| Effect::Send { to: from, message: Box::new(PeerMessage::Promise(Box::new(promise))) };
+        self.withheld.push(turn.journal, promise.map(send));
+    }
+
+    // ---- A higher promise.
+
+    pub(crate) fn reject_received(&mut self, turn: &mut Turn, from: NodeId, view: View, promised: View) {
+        self.election.note_view(promised);
+        if view != self.member.paxos.promised() || promised <= view {
+            return turn.ignore(Ignored::OldView);
+        }
+        match &self.member.role {
+            Role::Leader(_) => {
+                self.higher_promise_seen(turn, promised);
+                if let Role::Leader(leader) = &mut self.member.role {
+                    // The leader has not moved to a higher view, so stop counting the sender as a follower.
+                    leader.acks.remove(&from);
+                }
+            }
+            Role::Candidate(_) => {
+                self.count_failed_candidacy(turn);
+                self.become_follower(turn, StepDown::HigherPromise);
+                // The holder of the higher promise may be about to lead.
+                self.election.observe(turn, Evidence::CandidacyAdvanced);
+            }
+            Role::Follower | Role::PreCandidate(_) => turn.ignore(Ignored::Unasked),
+        }
+    }
+
+    /// A leader that learns of a higher promise moves to a view above it, by a full phase 1, at most once per election
+    /// timeout. It does so only if a phase 2 quorum has recently acknowledged its heartbeats. A leader that was elected
+    /// by delayed promises may already have lost its followers, and then must not move. Without this condition two
+    /// leaders would depose each other for ever.
+    pub(crate) fn higher_promise_seen(&mut self, turn: &mut Turn, promised: View) {
+        self.election.note_view(promised);
+        let Role::Leader(leader) = &self.member.role else { return };
+        let renewed_recently = self.election.renewed_at.is_some_and(|at| turn.now.since(at) < self.member.timeout());
+        // With a stalled disk the leader cannot make a new view durable. If it tried, it would only stop leading.
+        if renewed_recently
+            || !self.is_acknowledged(leader, turn.now)
+            || self.is_disk_stalled(turn)
+            || !self.member.may_vote()
+        {
+            return turn.ignore(Ignored::Duplicate);
+        }
+        self.election.renewed_at = Some(turn.now);
+        turn.note(Note::SteppedDown { view: leader.view, why: StepDown::Renewed });
+        self.abort_requested_transfer(turn);
+        let view = self.election.next_view(&self.member);
+        // Requests already proposed keep their indexes and their clients: recovery proposes them again.
+        self.campaign(turn, view);
+    }
+}
+
+fn prepare(paxos: &Paxos, from: Index) -> PeerMessage {
+    PeerMessage::Prepare { view: paxos.promised(), from, prefix: paxos.log().prefix() }
+}

@@ -1,0 +1,165 @@
+//! The facts that every part of the replica may read: who this member is, who its peers are, and who leads.
+//!
+//! A part gets `&Member`, never `&mut Member`. So only the handlers of [`Replica`](super::Replica) change these facts.
+
+use super::{
+    election::{PreCandidate, pace::Paces, phase1::Candidate},
+    identity::links::Links,
+    leader::Leader,
+    membership::Epochs,
+    retry_interval,
+};
+use crate::{
+    ids::{ClusterId, Incarnation, NodeId, NodeSet},
+    log::Log,
+    message::{self, Launch, Refusal},
+    options::Options,
+    paxos::Paxos,
+    quorum::QuorumSystem,
+    time::Span,
+};
+use alloc::{boxed::Box, collections::BTreeMap};
+
+#[derive(Clone, Debug)]
+pub struct Member {
+    pub(super) id: NodeId,
+    pub(super) incarnation: Incarnation,
+    pub(super) options: Options,
+    pub(super) paxos: Paxos,
+    pub(super) role: Role,
+    /// The leader of the promised view, once a message from it has arrived.
+    pub(super) followed_leader: Option<NodeId>,
+    pub(super) links: Links,
+    pub(super) epochs: Epochs,
+    pub(super) paces: Paces,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Role {
+    Follower,
+    PreCandidate(PreCandidate),
+    Candidate(Candidate),
+    Leader(Box<Leader>),
+}
+
+impl Role {
+    /// The state of this leader. Only called where the replica is known to lead.
+    pub(crate) fn leader(&self) -> &Leader {
+        if let Role::Leader(leader) = self { leader } else { unreachable!("this replica is the leader") }
+    }
+
+    /// Like [`Role::leader`].
+    pub(crate) fn leader_mut(&mut self) -> &mut Leader {
+        if let Role::Leader(leader) = self { leader } else { unreachable!("this replica is the leader") }
+    }
+}
+
+impl Member {
+    pub fn id(&self) -> NodeId {
+        self.id
+    }
+
+    pub fn log(&self) -> &Log {
+        self.paxos.log()
+    }
+
+    pub(super) fn quorums(&self) -> &QuorumSystem {
+        self.paxos.configuration().quorums()
+    }
+
+    /// The leader to which refused clients are referred, unless it is this member.
+    pub(super) fn other_leader(&self) -> Option<NodeId> {
+        self.followed_leader.filter(|leader| *leader != self.id)
+    }
+
+    /// Whether this replica lacks a batch that it knows to be chosen.
+    pub fn lacks_batches(&self) -> bool {
+        self.paxos.highest_chosen() > self.log().commit_index()
+    }
+
+    /// Whether this disk has a vote in this epoch.
+    pub fn votes(&self) -> bool {
+        self.links.votes()
+    }
+
+    pub fn paxos(&self) -> &Paxos {
+        &self.paxos
+    }
+
+    /// The number of this run of the member's process.
+    pub fn incarnation(&self) -> Incarnation {
+        self.incarnation
+    }
+
+    /// The cluster's id, once the bootstrap is durable here.
+    pub fn cluster(&self) -> Option<ClusterId> {
+        self.links.cluster()
+    }
+
+    /// This node, and the members with a verified link.
+    pub fn reachable(&self) -> NodeSet {
+        self.links.verified().with(self.id)
+    }
+
+    /// Whether the peer has sent a valid `Hello` on its current link.
+    pub fn is_linked(&self, peer: NodeId) -> bool {
+        self.is_peer(peer) && self.links.is_known(peer)
+    }
+
+    /// The start-up settings of the members, as far as this node knows them.
+    pub fn launches(&self) -> BTreeMap<NodeId, Launch> {
+        let own_launch = self.options.launch.iter().map(|launch| (self.id, &**launch));
+        own_launch.chain(self.links.launches()).map(|(id, launch)| (id, launch.clone())).collect()
+    }
+
+    /// The leader to which clients are referred, as far as it is known.
+    pub fn leader(&self) -> Option<NodeId> {
+        match self.role {
+            Role::Leader(_) => Some(self.id),
+            _ => self.followed_leader,
+        }
+    }
+
+    /// The role as shown in the node's status.
+    pub fn role(&self) -> message::Role {
+        match &self.role {
+            _ if !self.links.votes() => message::Role::Learner,
+            _ if !self.is_running() => message::Role::Bootstrapping,
+            Role::Follower => message::Role::Follower,
+            Role::PreCandidate(_) => message::Role::PreCandidate,
+            Role::Candidate(_) => message::Role::Candidate,
+            Role::Leader(_) if self.paxos.has_recovered() => message::Role::Leader,
+            Role::Leader(_) => message::Role::Recovering,
+        }
+    }
+
+    /// Whether the bootstrap of the cluster is complete at this replica.
+    pub(crate) fn is_running(&self) -> bool {
+        self.links.is_bootstrap_complete()
+    }
+
+    pub(crate) fn is_leader_or_candidate(&self) -> bool {
+        self.paxos.is_leader() || self.paxos.is_candidate()
+    }
+
+    pub(crate) fn members(&self) -> NodeSet {
+        self.quorums().members()
+    }
+
+    /// Whether `id` could belong to a peer (another member or a learner): it is in range, and is not this node's id.
+    pub(crate) fn is_peer(&self, id: NodeId) -> bool {
+        id != self.id && id.0 < NodeId::LIMIT
+    }
+
+    pub(crate) fn others(&self) -> NodeSet {
+        self.members().without(self.id)
+    }
+
+    pub(crate) fn retry_interval(&self) -> Span {
+        retry_interval(&self.options)
+    }
+
+    pub(crate) fn not_leader(&self) -> Refusal {
+        Refusal::NotLeader { leader: self.followed_leader }
+    }
+}
