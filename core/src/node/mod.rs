@@ -552,7 +552,7 @@ impl<S: Service> Node<S> {
     /// The status, together with the utilization of the queue and the log.
     pub fn report(&self) -> Report {
         let options = &self.config.options;
-        let (entries, bytes) = self.replica.log_usage();
+        let (entries, bytes) = self.replica.catch_up.log_usage(&self.replica.member);
         Report {
             status: self.status(),
             client_addresses: self.client_addresses(),
@@ -730,9 +730,13 @@ impl<S: Service> Node<S> {
         let applied = self.applied;
         self.with_turn(out, |replica, turn| replica.evict(turn, applied));
         if self.phase == Phase::Running {
-            self.with_turn(out, |replica, turn| replica.reload(turn, applied));
+            self.with_turn(out, |replica, turn| replica.catch_up.reload(turn, &replica.member, applied));
         }
-        self.journal.limit_log(self.now, self.phase == Phase::Running && !self.replica.has_stalled_transfer(), out);
+        self.journal.limit_log(
+            self.now,
+            self.phase == Phase::Running && !self.replica.catch_up.has_stalled_transfer(),
+            out,
+        );
         self.record_freshness();
         self.collect_reads(out);
         self.announce_members(out);

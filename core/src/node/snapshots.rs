@@ -45,7 +45,8 @@ impl<S: Service> Node<S> {
     /// Whether a snapshot or compaction can continue without any input.
     pub(super) fn has_snapshot_work(&self) -> bool {
         self.phase == Phase::Running
-            && (self.replica.wants_compaction() || self.snapshotter.is_some() && self.journal.wants_block())
+            && (self.replica.catch_up.wants_compaction(&self.replica.member)
+                || self.snapshotter.is_some() && self.journal.wants_block())
             || self.memory_snapshot.as_ref().is_some_and(|snapshot| snapshot.offer().is_none())
     }
 
@@ -62,7 +63,7 @@ impl<S: Service> Node<S> {
             && discarded_bytes >= service.size().saturating_add(history_bytes) / 2
         {
             self.peak_history_bytes = history_bytes;
-            self.replica.request_snapshot(self.applied);
+            self.replica.catch_up.request_snapshot(self.applied);
         }
     }
 
@@ -71,7 +72,9 @@ impl<S: Service> Node<S> {
         let (index, state_bytes) = (self.applied, self.machine.service().size());
         if self.phase == Phase::Running
             && !self.is_encoding_in_memory()
-            && self.with_turn(out, |replica, turn| replica.snapshot_is_due(turn, index, state_bytes))
+            && self.with_turn(out, |replica, turn| {
+                replica.catch_up.snapshot_is_due(turn, &replica.member, index, state_bytes)
+            })
         {
             self.begin_snapshot(out, index);
         }
@@ -80,7 +83,7 @@ impl<S: Service> Node<S> {
     #[cold]
     fn begin_snapshot(&mut self, out: &mut Vec<Output>, index: Index) {
         self.check_state_hash();
-        self.replica.begin_snapshot();
+        self.replica.catch_up.begin_snapshot(&self.replica.member);
         let snapshotter = Snapshotter::begin(&mut self.machine, &self.history);
         self.started_snapshot_revision = self.machine.revision();
         self.peak_history_bytes = self.machine.service().history_size();
@@ -109,7 +112,7 @@ impl<S: Service> Node<S> {
     pub(super) fn abandon_snapshot(&mut self, out: &mut Vec<Output>) {
         self.cancel_snapshot();
         self.restorer = None;
-        self.with_turn(out, Replica::abort_snapshot_transfer);
+        self.with_turn(out, |replica, turn| replica.catch_up.abort_snapshot_transfer(turn));
     }
 
     pub(super) fn advance_snapshots(&mut self, out: &mut Vec<Output>) {
@@ -118,12 +121,12 @@ impl<S: Service> Node<S> {
         if let Some(meta) = self.journal.take_finalized() {
             self.snapshot_finalized(out, &meta);
         }
-        self.with_turn(out, Replica::continue_receiving);
-        if !self.replica.has_snapshot_transfer() {
+        self.with_turn(out, |replica, turn| replica.catch_up.continue_receiving(turn, &replica.member));
+        if !self.replica.catch_up.has_snapshot_transfer() {
             self.restorer = None;
         }
         if let Some(index) = self.journal.advance_repairs(self.now, self.applied) {
-            self.replica.request_snapshot(index);
+            self.replica.catch_up.request_snapshot(index);
         }
         self.begin_snapshot_if_due(out);
         self.write_next_block(out);
@@ -156,7 +159,7 @@ impl<S: Service> Node<S> {
     /// Rebuilds the state from the blocks received from a peer. Once the state is complete, finalizes the snapshot.
     fn restore(&mut self, out: &mut Vec<Output>) {
         let mut is_valid = true;
-        while let Some(event) = self.replica.take_snapshot_event() {
+        while let Some(event) = self.replica.catch_up.take_snapshot_event() {
             match event {
                 SnapshotEvent::Begin => self.begin_restore(),
                 SnapshotEvent::Block(data) => {
@@ -164,13 +167,13 @@ impl<S: Service> Node<S> {
                 }
             }
         }
-        let received = self.with_turn(out, |replica, turn| replica.received_snapshot(turn));
+        let received = self.with_turn(out, |replica, turn| replica.catch_up.received_snapshot(turn));
         if let Some(meta) = received.filter(|_| is_valid) {
             is_valid = self.finish_restore(&meta);
         }
         if !is_valid {
             self.restorer = None;
-            self.with_turn(out, Replica::abort_snapshot_transfer);
+            self.with_turn(out, |replica, turn| replica.catch_up.abort_snapshot_transfer(turn));
         }
     }
 
@@ -214,8 +217,8 @@ impl<S: Service> Node<S> {
         } else {
             let (index, state_hash) = (meta.index, meta.state_hash);
             out.push(Output::Note(Note::SnapshotTaken { index, state_hash }));
-            self.with_turn(out, Replica::continue_receiving);
-            self.replica.compact_to(index);
+            self.with_turn(out, |replica, turn| replica.catch_up.continue_receiving(turn, &replica.member));
+            self.replica.catch_up.compact_to(&self.replica.member, index);
         }
     }
 
@@ -249,7 +252,7 @@ impl<S: Service> Node<S> {
         if self.block_requests.len() >= BLOCK_REQUESTS_MAX || !self.journal.read_block(block.number, reads_max, out) {
             return Err(Refusal::OVERLOADED);
         }
-        self.replica.pin_snapshot(self.now, block.number == 0);
+        self.replica.catch_up.pin_snapshot(&self.replica.member, self.now, block.number == 0);
         self.block_requests.push(block);
         Ok(None)
     }
@@ -274,7 +277,7 @@ impl<S: Service> Node<S> {
         if index_min <= self.applied && self.journal.lacks_storage() {
             self.request_memory_snapshot(out);
         } else if index_min <= self.applied {
-            self.replica.request_snapshot(index_min);
+            self.replica.catch_up.request_snapshot(index_min);
         }
         Ok(None)
     }
@@ -295,11 +298,13 @@ impl<S: Service> Node<S> {
             let is_requested = |request: &mut BlockRequest| request.meta == meta && request.number == number;
             let Some(BlockRequest { connection, tag, .. }) = self.block_requests.extract_if(.., is_requested).next()
             else {
-                self.with_turn(out, |replica, turn| replica.send_block(turn, meta, number, read));
+                self.with_turn(out, |replica, turn| {
+                    replica.catch_up.send_block(turn, &replica.member, meta, number, read)
+                });
                 continue;
             };
             if number + 1 == meta.blocks() && read != BlockRead::Failed {
-                self.replica.unpin_snapshot();
+                self.replica.catch_up.unpin_snapshot();
             }
             let response = match read {
                 BlockRead::Done(payload) => ClientResponse::SnapshotBlock { tag, payload },

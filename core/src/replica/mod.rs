@@ -65,7 +65,6 @@ pub mod turn;
 
 use crate::{
     audit::AuditResult,
-    batch::Batch,
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{ConnectionId, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, StepDown},
@@ -75,8 +74,8 @@ use crate::{
     paxos::{Paxos, Proposal},
     time::{Expiries, Span, Time},
 };
-use alloc::{collections::BTreeMap, vec::Vec};
-use catch_up::{Fetches, eviction::PendingRead, probes::BulkTransfers, retention::Retention, snapshot::Snapshots};
+use alloc::collections::BTreeMap;
+use catch_up::CatchUp;
 use election::{Election, pace::Paces, timer::Evidence};
 use flow::{
     admission::ExecutionTime,
@@ -106,17 +105,12 @@ pub struct Replica {
     pub member: Member,
     withheld: WithheldEffects,
     copies: Copies,
-    commits: Fetches,
     delegations: Delegations,
     forwards: Forwards,
     requests: RequestQueue,
     reads: Reads,
     quorum_reads: QuorumReads,
     index_requests: ReadIndexRequests,
-    snapshots: Snapshots,
-    retention: Retention,
-    /// Disk reads in progress for peers that have asked for evicted batches.
-    evicted_reads: Vec<PendingRead>,
     checkpoints: Checkpoints,
     /// The links to peers with another log, each with a prefix of this log that the peer contradicts.
     forks: BTreeMap<NodeId, Prefix>,
@@ -126,14 +120,11 @@ pub struct Replica {
     grants: Grants,
     /// That leader's log time at the last linearizable read. An idle leader rarely writes it to the log.
     leader_time: Time,
-    bulk_transfers: BulkTransfers,
     /// When bulk data last moved on any link, or a large batch was executed.
     bulk_activity_at: Option<Time>,
-    /// Batches that this node has fetched as a candidate, because promises carried only their digests. Cleared when
-    /// there is a leader.
-    fetched_batches: BTreeMap<Index, Batch>,
     timers: Timers,
     election: Election,
+    pub(crate) catch_up: CatchUp,
     fault: Option<Fault>,
 }
 
@@ -172,26 +163,21 @@ impl Replica {
             member,
             copies: Copies::new(votes),
             withheld: WithheldEffects::default(),
-            commits: Fetches::default(),
             delegations: Delegations::default(),
             forwards: Forwards::new(options),
             requests: RequestQueue::new(options),
             reads: Reads::default(),
             quorum_reads: QuorumReads::default(),
             index_requests: ReadIndexRequests::default(),
-            snapshots: Snapshots::default(),
-            retention: Retention::default(),
-            evicted_reads: Vec::new(),
             checkpoints: Checkpoints::default(),
             forks: BTreeMap::new(),
             unverified_forks: BTreeMap::new(),
             grants: Grants::new(now),
             leader_time: Time::ZERO,
-            bulk_transfers: BulkTransfers::new(),
             bulk_activity_at: None,
-            fetched_batches: BTreeMap::new(),
             timers,
             election: Election::new(options, votes.promised, now, rng),
+            catch_up: CatchUp::default(),
             fault: None,
         };
         replica.rebase_request_numbers();
@@ -292,8 +278,8 @@ impl Replica {
             PeerMessage::Delegate { view, index, batch, commit_index } => {
                 self.delegation_received(turn, from, Delegated { view, index, batch, commit_index });
             }
-            PeerMessage::Probe(probe) => self.probe_received(turn, from, probe),
-            PeerMessage::ProbeAck(probe) => self.probe_acked(turn, from, probe),
+            PeerMessage::Probe(probe) => self.catch_up.probe_received(turn, from, probe),
+            PeerMessage::ProbeAck(probe) => self.catch_up.probe_acked(turn, &self.member, from, probe),
             PeerMessage::Forward { nonce, batch, forward_options } => {
                 self.forward_received(turn, from, nonce, &batch, &forward_options)
             }
@@ -465,7 +451,9 @@ impl Replica {
 
     /// Whether this replica waits for a snapshot, or for the repair of its log.
     pub fn is_repairing(&self) -> bool {
-        self.lacks_state() || self.member.paxos.is_incomplete() || self.member.log().unknown_count() > 0
+        self.catch_up.lacks_state(&self.member)
+            || self.member.paxos.is_incomplete()
+            || self.member.log().unknown_count() > 0
     }
 
     pub fn leader_time(&self) -> Time {
@@ -515,6 +503,7 @@ impl Replica {
     pub(crate) fn become_follower(&mut self, turn: &mut Turn, why: StepDown) {
         let was_leader_or_candidate = matches!(self.member.role, Role::Leader(_) | Role::Candidate(_));
         self.member.paxos.resign();
+        self.catch_up.candidacy_ended();
         match core::mem::replace(&mut self.member.role, Role::Follower) {
             Role::Leader(leader) => turn.note(Note::SteppedDown { view: leader.view, why }),
             Role::Candidate(candidate) => turn.note(Note::SteppedDown { view: candidate.view, why }),
@@ -534,9 +523,7 @@ impl Replica {
     #[inline]
     pub(crate) fn end_election(&mut self, turn: &mut Turn) {
         self.election.observe(turn, Evidence::ElectionEnded);
-        if !self.fetched_batches.is_empty() {
-            self.fetched_batches.clear();
-        }
+        self.catch_up.election_ended();
     }
 
     /// Refuses all waiting requests of clients and peers: those that this node would answer as the leader, and those

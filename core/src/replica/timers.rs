@@ -95,8 +95,9 @@ impl Replica {
             self.retry_late(turn);
             self.requests.backlog.expire(turn);
             self.time_out_forwards(turn);
-            self.retry_snapshot(turn);
-            self.retry_fetch(turn);
+            self.catch_up.retry_snapshot(turn, &self.member);
+            self.catch_up.retry_fetch(turn, &self.member);
+            self.set_own_repair_target(turn);
             self.retry_quorum_reads(turn);
             self.retry_read_index(turn);
             self.report_status(turn);

@@ -32,6 +32,11 @@
 //! the leader's commit index stops advancing. So the follower can catch up, and then accepts the retransmitted
 //! proposal.
 
+use super::{
+    CatchUp, answer_limits,
+    compaction::{is_gap_too_large, spare_bytes},
+    send_entries,
+};
 use crate::{
     batch::Batch,
     ids::{Incarnation, Index, NodeId, NodeSet, OpId},
@@ -39,7 +44,7 @@ use crate::{
     limits::Limit,
     log::GAP_MAX,
     message::PeerMessage,
-    replica::{Replica, turn::Turn},
+    replica::{Replica, member::Member, turn::Turn},
 };
 use alloc::vec::Vec;
 
@@ -62,22 +67,107 @@ pub(crate) enum BatchRequest {
     Reload,
 }
 
+impl CatchUp {
+    /// Whether the commit of `index` waits until a lost state is replaced. Batches below the commit index could not be
+    /// spilled.
+    pub(crate) fn defers_commit(&self, member: &Member, index: Index) -> bool {
+        member.paxos.has_lost_state()
+            && self.is_snapshot_arriving()
+            && is_log_memory_full(member)
+            && index == member.log().commit_index().next()
+    }
+
+    /// Whether the batch after the commit index comes from this replica's own disk.
+    pub(crate) fn can_reload(&self, member: &Member) -> bool {
+        is_committed_on_disk(member, member.log().commit_index().next())
+            && !member.paxos.has_lost_state()
+            && !self.fetches.has_reload_failed
+            && !member.paxos.is_leader()
+    }
+
+    /// Starts to read the next spilled batches, once all earlier batches are executed.
+    #[inline]
+    pub fn reload(&mut self, turn: &mut Turn, member: &Member, applied: Index) {
+        if applied == member.log().commit_index() && self.can_reload(member) && !self.is_reading_batches_for(member.id)
+        {
+            self.read_evicted(turn, member, member.id, (applied.next(), member.log().last()), BatchRequest::Reload);
+        }
+    }
+
+    /// How far above the last entry a proposal may be. A snapshot closes even a long gap, whose blank entries use the
+    /// memory that `length` reserves.
+    #[inline]
+    pub(crate) fn gap_max(&self, member: &Member) -> usize {
+        let room =
+            if self.is_snapshot_arriving() { member.options.length.saturating_sub(member.log().len()) } else { 0 };
+        member.options.limits.log_gap_entries.max(room.min(GAP_MAX) as usize)
+    }
+
+    /// Whether a batch at `index` could neither be held nor be executed soon. The check allows a distance of two
+    /// windows from the commit index to `index`: one that is in flight, and one of commits that an up-to-date follower
+    /// may not know yet. The disk sets a limit too.
+    #[inline]
+    pub(crate) fn is_too_far_behind(&self, turn: &Turn, member: &Member, index: Index) -> bool {
+        let excess = member.log().memory_bytes().saturating_sub(2 * member.options.limits.log_memory_bytes as u64);
+        let is_full = member.log().spilled_bytes() + excess >= spare_bytes(member);
+        is_full && index > member.log().commit_index().plus(2 * member.paxos.configuration().window())
+            || is_gap_too_large(member, index) && (!self.is_catching_up_by_snapshot() || turn.journal.log_room() == 0)
+    }
+
+    pub(crate) fn is_reading_batches_for(&self, peer: NodeId) -> bool {
+        self.evicted_reads.iter().any(|read| read.peer == peer)
+    }
+
+    /// Starts to read evicted batches from `first` to at most `last`, to answer a request of `peer`.
+    pub(crate) fn read_evicted(
+        &mut self,
+        turn: &mut Turn,
+        member: &Member,
+        peer: NodeId,
+        (first, last): (Index, Index),
+        request: BatchRequest,
+    ) {
+        if peer != member.id {
+            self.compaction.evicted_served_at = Some(turn.now);
+        }
+        if self.is_reading_batches_for(peer) {
+            return turn.ignore(Ignored::Duplicate);
+        }
+        let (entries_max, bytes_max) = match request {
+            BatchRequest::Fetch(_, pieces) => answer_limits(member, pieces),
+            BatchRequest::Omitted => (member.options.limits.promise_entries, member.options.limits.omitted_bytes),
+            BatchRequest::Reload => answer_limits(member, u8::MAX),
+        };
+        let may_send = |index: &Index| !matches!(request, BatchRequest::Fetch(..)) || member.log().at(*index).committed;
+        let indexes = (first.0..=last.0).take(entries_max).map(Index).take_while(may_send);
+        let evicted = indexes.map_while(|index| member.log().on_disk(index));
+        match turn.journal.read_batches(evicted.map(|evicted| evicted.location), bytes_max, turn.out) {
+            Some(op) => self.evicted_reads.push(PendingRead { op, peer, first, request }),
+            // A snapshot that is just being completed has replaced these batches in the journal. The peer asks again.
+            None => turn.ignore(Ignored::NotRunning),
+        }
+    }
+}
+
 impl Replica {
     /// Evicts the oldest batches up to `applied` until the log is within its memory limit. If that is not enough,
     /// spills the batches that cannot be executed yet.
     #[inline]
     pub fn evict(&mut self, turn: &mut Turn, applied: Index) {
-        while self.is_log_memory_full()
+        while is_log_memory_full(&self.member)
             && let index = self.member.log().last_evicted().next()
             && index <= applied
-            && !self.compact_if_in_snapshot(index)
+            && !self.catch_up.compact_if_in_snapshot(index)
             && let Some(location) = turn.journal.take_location(index, self.member.log().accepted_batch(index).digest())
         {
             turn.at_limit(Limit::LogMemoryBytes, true);
             self.member.paxos.storage().evict(location);
         }
         let chosen = self.member.paxos.known_commit_index();
-        if self.is_log_memory_full() && !self.wants_compaction() && !self.member.is_leader_or_candidate() {
+        if is_log_memory_full(&self.member)
+            && !self.catch_up.wants_compaction(&self.member)
+            && !self.member.is_leader_or_candidate()
+        {
             let durable = turn.journal.locations_from(self.member.log().last_spilled().next());
             durable
                 .take_while(|(index, _)| *index <= chosen)
@@ -85,48 +175,8 @@ impl Replica {
         }
     }
 
-    pub(crate) fn is_log_memory_full(&self) -> bool {
-        self.member.log().memory_bytes() > self.member.options.limits.log_memory_bytes as u64
-    }
-
-    /// Whether the commit of `index` waits until a lost state is replaced. Batches below the commit index could not be
-    /// spilled.
-    pub(crate) fn defers_commit(&self, index: Index) -> bool {
-        self.member.paxos.has_lost_state()
-            && self.is_snapshot_arriving()
-            && self.is_log_memory_full()
-            && index == self.member.log().commit_index().next()
-    }
-
-    /// Whether the batch at `index` is on the disk only, and known to be the committed one.
-    pub(crate) fn is_committed_on_disk(&self, index: Index) -> bool {
-        let stored = self.member.log().on_disk(index);
-        stored.is_some_and(|it| {
-            self.member.log().at(index).committed || index <= self.member.paxos.commit_index_of(it.view)
-        })
-    }
-
-    /// Whether the batch after the commit index comes from this replica's own disk.
-    pub(crate) fn can_reload(&self) -> bool {
-        self.is_committed_on_disk(self.member.log().commit_index().next())
-            && !self.member.paxos.has_lost_state()
-            && !self.commits.has_reload_failed
-            && !self.member.paxos.is_leader()
-    }
-
-    /// Starts to read the next spilled batches, once all earlier batches are executed.
-    #[inline]
-    pub fn reload(&mut self, turn: &mut Turn, applied: Index) {
-        if applied == self.member.log().commit_index()
-            && self.can_reload()
-            && !self.is_reading_batches_for(self.member.id)
-        {
-            self.read_evicted(turn, self.member.id, (applied.next(), self.member.log().last()), BatchRequest::Reload);
-        }
-    }
-
     pub(crate) fn reloaded(&mut self, turn: &mut Turn, batches: &[(Index, Batch)]) {
-        self.commits.has_reload_failed = batches.is_empty();
+        self.catch_up.fetches.has_reload_failed = batches.is_empty();
         if self.member.paxos.is_leader() {
             return;
         }
@@ -139,85 +189,25 @@ impl Replica {
         }
         self.conclude_promises(turn);
         if let Some(leader) = self.member.followed_leader {
-            self.fetch_if_missing(turn, leader);
+            self.catch_up.fetch_if_missing(turn, &self.member, leader);
         }
         // Reads that were confirmed in an epoch must not be answered after its end.
         self.end_epoch(turn);
-    }
-
-    /// How far above the last entry a proposal may be. A snapshot closes even a long gap, whose blank entries use the
-    /// memory that `length` reserves.
-    #[inline]
-    pub(crate) fn gap_max(&self) -> usize {
-        let room = if self.is_snapshot_arriving() {
-            self.member.options.length.saturating_sub(self.member.log().len())
-        } else {
-            0
-        };
-        self.member.options.limits.log_gap_entries.max(room.min(GAP_MAX) as usize)
-    }
-
-    /// Whether a batch at `index` could neither be held nor be executed soon. The check allows a distance of two
-    /// windows from the commit index to `index`: one that is in flight, and one of commits that an up-to-date follower
-    /// may not know yet. The disk sets a limit too.
-    #[inline]
-    pub(crate) fn is_too_far_behind(&self, turn: &Turn, index: Index) -> bool {
-        let excess =
-            self.member.log().memory_bytes().saturating_sub(2 * self.member.options.limits.log_memory_bytes as u64);
-        let is_full = self.member.log().spilled_bytes() + excess >= self.spare_bytes();
-        is_full && index > self.member.log().commit_index().plus(2 * self.member.paxos.configuration().window())
-            || self.is_gap_too_large(index) && (!self.is_catching_up_by_snapshot() || turn.journal.log_room() == 0)
-    }
-
-    pub(crate) fn is_reading_batches_for(&self, peer: NodeId) -> bool {
-        self.evicted_reads.iter().any(|read| read.peer == peer)
-    }
-
-    /// Starts to read evicted batches from `first` to at most `last`, to answer a request of `peer`.
-    pub(crate) fn read_evicted(
-        &mut self,
-        turn: &mut Turn,
-        peer: NodeId,
-        (first, last): (Index, Index),
-        request: BatchRequest,
-    ) {
-        if peer != self.member.id {
-            self.snapshots.evicted_served_at = Some(turn.now);
-        }
-        if self.is_reading_batches_for(peer) {
-            return turn.ignore(Ignored::Duplicate);
-        }
-        let (entries_max, bytes_max) = match request {
-            BatchRequest::Fetch(_, pieces) => self.answer_limits(pieces),
-            BatchRequest::Omitted => {
-                (self.member.options.limits.promise_entries, self.member.options.limits.omitted_bytes)
-            }
-            BatchRequest::Reload => self.answer_limits(u8::MAX),
-        };
-        let may_send =
-            |index: &Index| !matches!(request, BatchRequest::Fetch(..)) || self.member.log().at(*index).committed;
-        let indexes = (first.0..=last.0).take(entries_max).map(Index).take_while(may_send);
-        let evicted = indexes.map_while(|index| self.member.log().on_disk(index));
-        match turn.journal.read_batches(evicted.map(|evicted| evicted.location), bytes_max, turn.out) {
-            Some(op) => self.evicted_reads.push(PendingRead { op, peer, first, request }),
-            // A snapshot that is just being completed has replaced these batches in the journal. The peer asks again.
-            None => turn.ignore(Ignored::NotRunning),
-        }
     }
 
     /// Answers the requests whose batches the disk has read.
     #[inline]
     pub fn send_evicted(&mut self, turn: &mut Turn) {
         while let Some((op, batches)) = turn.journal.take_read_batches() {
-            let read = self.evicted_reads.extract_if(.., |read| read.op == op).next();
+            let read = self.catch_up.evicted_reads.extract_if(.., |read| read.op == op).next();
             let PendingRead { peer, first, request, .. } = read.expect("only this module reads batches");
             let batches: Vec<_> = (first.0..).map(Index).zip(batches).collect();
             if batches.is_empty() && first > self.member.log().base() {
                 turn.note(Note::BatchUnreadable { index: first });
-                self.request_snapshot(first);
+                self.catch_up.request_snapshot(first);
             }
             match request {
-                BatchRequest::Fetch(nonce, _) => self.send_entries(turn, peer, nonce, batches),
+                BatchRequest::Fetch(nonce, _) => send_entries(turn, &self.member, peer, nonce, batches),
                 BatchRequest::Reload => self.reloaded(turn, &batches),
                 BatchRequest::Omitted if batches.is_empty() => {}
                 BatchRequest::Omitted if peer == self.member.id => self.batches_received(turn, peer, batches),
@@ -225,4 +215,14 @@ impl Replica {
             }
         }
     }
+}
+
+pub(crate) fn is_log_memory_full(member: &Member) -> bool {
+    member.log().memory_bytes() > member.options.limits.log_memory_bytes as u64
+}
+
+/// Whether the batch at `index` is on the disk only, and known to be the committed one.
+pub(crate) fn is_committed_on_disk(member: &Member, index: Index) -> bool {
+    let stored = member.log().on_disk(index);
+    stored.is_some_and(|it| member.log().at(index).committed || index <= member.paxos.commit_index_of(it.view))
 }

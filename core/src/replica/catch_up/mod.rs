@@ -1,16 +1,26 @@
-//! A replica fetches the chosen batches that it lacks (`Fetch`, `Entries`).
+//! Catching up: a member gets the batches or the snapshot that it lacks, and keeps its own for others.
 //!
+//! [`CatchUp`] owns the transfers in progress, and decides when the log is evicted and compacted. The handlers give
+//! [`crate::paxos`] only what a peer has committed, and make a leader step down that this overtakes.
+//!
+//! # Fetching (`Fetch`, `Entries`)
 //! An answer has the size of a [pipeline](crate::flow_control::pipeline). If it is overdue, the replica asks another
 //! peer, and takes whichever answer comes. Committed batches are valid however late they arrive. The same peer is asked
 //! again only once a [probe](probes) has shown that its answer is lost, so no link carries an answer twice.
 
+pub(crate) mod compaction;
 pub mod eviction;
 pub(crate) mod omitted;
 pub(crate) mod probes;
 pub(crate) mod retention;
 pub mod snapshot;
 
-use super::{Replica, member::Role, turn::Turn};
+use super::{
+    Replica,
+    member::{Member, Role},
+    replication::is_backlogged,
+    turn::Turn,
+};
 use crate::{
     batch::{Batch, LARGE_PAYLOAD_BYTES},
     flow_control::pipeline::{PIECES_MAX, next_depth},
@@ -22,18 +32,37 @@ use crate::{
     time::{Span, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
-use eviction::BatchRequest;
+use compaction::{Compaction, room_for_gap};
+use eviction::{BatchRequest, PendingRead, is_committed_on_disk};
+use omitted::Omitted;
+use probes::BulkTransfers;
+use retention::Retention;
+use snapshot::{Snapshots, offer_snapshot};
 
 /// How long the ring skips a member that was slow to report that it has nothing, in election timeouts.
 const SKIP_TIMEOUTS: u64 = 16;
 /// The maximum fetch timeout, in election timeouts.
 const FETCH_TIMEOUT_MAX: u64 = 4;
 
+#[derive(Clone, Debug, Default)]
+pub(crate) struct CatchUp {
+    fetches: Fetches,
+    snapshots: Snapshots,
+    compaction: Compaction,
+    retention: Retention,
+    /// Disk reads in progress for peers that have asked for evicted batches.
+    evicted_reads: Vec<PendingRead>,
+    bulk_transfers: BulkTransfers,
+    omitted: Omitted,
+    /// Batches that this node has fetched as a candidate, because promises carried only their digests.
+    fetched_batches: BTreeMap<Index, Batch>,
+}
+
 /// The requests for missing batches.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Fetches {
     /// The unanswered request to each peer.
-    fetches: BTreeMap<NodeId, Fetch>,
+    unanswered: BTreeMap<NodeId, Fetch>,
     /// The peer whose answer is not overdue yet.
     awaited: Option<NodeId>,
     /// The pieces of the next request; `None` unless the last answer had at least one full piece.
@@ -63,14 +92,9 @@ struct Fetch {
 }
 
 impl Fetches {
-    /// Raises the request counter to at least `number`.
-    pub(crate) fn raise_counter_to(&mut self, number: u64) {
-        self.counter = self.counter.max(number);
-    }
-
     /// Records the echo of a probe that was sent to `peer` at `sent`.
     pub(crate) fn note_latency(&mut self, peer: NodeId, sent: Time, now: Time) {
-        if let Some(fetch) = self.fetches.get_mut(&peer).filter(|fetch| fetch.at == sent) {
+        if let Some(fetch) = self.unanswered.get_mut(&peer).filter(|fetch| fetch.at == sent) {
             fetch.latency.get_or_insert(now.since(sent));
         }
     }
@@ -78,7 +102,7 @@ impl Fetches {
     /// Ends the pending fetch from `peer`. Returns when it was sent.
     pub(crate) fn forget_fetch_from(&mut self, peer: NodeId) -> Option<Time> {
         self.awaited.take_if(|awaited| *awaited == peer);
-        self.fetches.remove(&peer).map(|fetch| fetch.at)
+        self.unanswered.remove(&peer).map(|fetch| fetch.at)
     }
 }
 
@@ -87,81 +111,77 @@ pub(crate) fn next_after(peers: NodeSet, last: Option<NodeId>) -> Option<NodeId>
     peers.iter().find(|node| last.is_none_or(|last| *node > last)).or_else(|| peers.iter().next())
 }
 
-impl Replica {
-    // ---- Fetching.
+impl CatchUp {
+    /// Raises the request counter to at least `number`.
+    pub(crate) fn raise_counter_to(&mut self, number: u64) {
+        self.fetches.counter = self.fetches.counter.max(number);
+    }
+
+    /// Whatever was in flight from `peer` is lost.
+    pub(crate) fn link_reset(&mut self, peer: NodeId) {
+        self.bulk_transfers.remove(&peer);
+        self.fetches.forget_fetch_from(peer);
+    }
 
     /// Asks `peer` for chosen batches that are missing here, unless a request is in progress. In thrifty mode, where
     /// the leader sends each proposal to only one quorum, another member may be asked: see [`Replica::next_in_ring`].
-    pub(crate) fn fetch_if_missing(&mut self, turn: &mut Turn, peer: NodeId) {
-        self.fetch_up_to(turn, peer, self.member.paxos.highest_chosen());
+    pub(crate) fn fetch_if_missing(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
+        self.fetch_up_to(turn, member, peer, member.paxos.highest_chosen());
     }
 
     /// `last` need not be chosen, because a peer sends only committed batches.
-    pub(crate) fn fetch_up_to(&mut self, turn: &mut Turn, peer: NodeId, last: Index) {
-        let needs_repair_target = self.member.paxos.needs_repair_target();
-        let needs_fetch = last > self.member.log().commit_index() || needs_repair_target;
+    pub(crate) fn fetch_up_to(&mut self, turn: &mut Turn, member: &Member, peer: NodeId, last: Index) {
+        let needs_repair_target = member.paxos.needs_repair_target();
+        let needs_fetch = last > member.log().commit_index() || needs_repair_target;
         // Fetched batches are journalled, so a replica postpones the fetch while its disk has a backlog.
-        if self.commits.awaited.is_some() || !needs_fetch || self.is_snapshot_arriving() || self.is_backlogged(turn) {
+        if self.fetches.awaited.is_some() || !needs_fetch || self.is_snapshot_arriving() || is_backlogged(turn, member)
+        {
             return;
         }
-        if matches!(&self.member.role, Role::Candidate(candidate) if candidate.is_fetching()) || self.can_reload() {
+        if self.lacks_omitted() || self.can_reload(member) {
             return;
         }
-        let from = self.member.log().commit_index().next();
-        let to = self.last_fetchable(turn, last.max(from));
+        let from = member.log().commit_index().next();
+        let to = self.last_fetchable(turn, member, last.max(from));
         if to < from {
             return;
         }
         // The range ends before the first large batch that is already committed here, to avoid fetching it again.
-        let has_large_batch = |at: &u64| match self.member.log().on_disk(Index(*at)) {
+        let has_large_batch = |at: &u64| match member.log().on_disk(Index(*at)) {
             Some(spilled) => {
                 *at > from.0
                     && spilled.location.bytes() >= LARGE_PAYLOAD_BYTES as u64
-                    && self.is_committed_on_disk(Index(*at))
+                    && is_committed_on_disk(member, Index(*at))
             }
-            None => self.member.log().committed(Index(*at)).is_some_and(Batch::is_large),
+            None => member.log().committed(Index(*at)).is_some_and(Batch::is_large),
         };
         let pieces_max =
-            self.transfer_bytes_max().min(self.room_for_gap(turn)).div_ceil(self.member.options.limits.fetch_bytes);
-        let pieces = self.commits.pieces.unwrap_or(1).min(pieces_max) as u8;
+            transfer_bytes_max(member).min(room_for_gap(turn, member)).div_ceil(member.options.limits.fetch_bytes);
+        let pieces = self.fetches.pieces.unwrap_or(1).min(pieces_max) as u8;
         let to =
-            (from.0..=to.0).take(self.answer_limits(pieces).0).find(has_large_batch).map_or(to, |at| Index(at - 1));
+            (from.0..=to.0).take(answer_limits(member, pieces).0).find(has_large_batch).map_or(to, |at| Index(at - 1));
         // A learner does not use the ring, because the leader judges from the learner's fetch requests whether the
         // learner is up to date.
-        let uses_ring = self.member.options.thrifty && !needs_repair_target && self.member.links.votes();
-        let peer = if uses_ring { self.next_in_ring(turn.now).unwrap_or(peer) } else { peer };
-        if peer == self.member.id || self.commits.fetches.contains_key(&peer) {
+        let uses_ring = member.options.thrifty && !needs_repair_target && member.links.votes();
+        let peer = if uses_ring { self.next_in_ring(member, turn.now).unwrap_or(peer) } else { peer };
+        if peer == member.id || self.fetches.unanswered.contains_key(&peer) {
             return;
         }
-        if self.commits.pieces.is_some() {
+        if self.fetches.pieces.is_some() {
             // Shows how much of the answer's delay is distance. Only that part calls for more pieces.
-            self.send_probe(turn, peer);
+            self.send_probe(turn, member, peer);
         }
-        self.commits.counter += 1;
-        self.commits.fetches.insert(peer, Fetch { counter: self.commits.counter, at: turn.now, latency: None });
-        self.commits.awaited = Some(peer);
+        self.fetches.counter += 1;
+        self.fetches.unanswered.insert(peer, Fetch { counter: self.fetches.counter, at: turn.now, latency: None });
+        self.fetches.awaited = Some(peer);
         turn.note(Note::Fetching { from, to });
-        let nonce = (self.member.incarnation, self.commits.counter);
-        turn.send(
-            NodeSet::only(peer),
-            PeerMessage::Fetch { nonce, from, to, pieces, prefix: self.member.log().prefix() },
-        );
-    }
-
-    /// The most bytes of a transfer that are in flight. Proposals may need the other half of the link's queue.
-    pub(crate) fn transfer_bytes_max(&self) -> usize {
-        self.member.options.link_bytes / 2
-    }
-
-    /// The entries and the bytes at which an answer ends.
-    pub(crate) fn answer_limits(&self, pieces: u8) -> (usize, usize) {
-        let (pieces, limits) = (usize::from(pieces).clamp(1, PIECES_MAX), &self.member.options.limits);
-        (pieces * limits.fetch_entries, (pieces * limits.fetch_bytes).min(self.transfer_bytes_max()))
+        let nonce = (member.incarnation, self.fetches.counter);
+        turn.send(NodeSet::only(peer), PeerMessage::Fetch { nonce, from, to, pieces, prefix: member.log().prefix() });
     }
 
     /// The peers to ask that owe no answer.
-    pub(crate) fn idle_sources(&self) -> NodeSet {
-        self.fetch_sources().difference(self.commits.fetches.keys().copied().collect())
+    pub(crate) fn idle_sources(&self, member: &Member) -> NodeSet {
+        fetch_sources(member).difference(self.fetches.unanswered.keys().copied().collect())
     }
 
     /// The next member to ask. The reachable members form a ring, walked backwards from this member's predecessor.
@@ -171,9 +191,9 @@ impl Replica {
     /// leader, the leader would send every batch as often as without thrifty mode. Instead they ask each other: the
     /// leader sends a batch to one of them, and the batch travels on around the ring. A member that gets nothing from
     /// the others eventually asks the leader.
-    pub(crate) fn next_in_ring(&mut self, now: Time) -> Option<NodeId> {
-        let (sources, step) = (self.idle_sources(), |node: &NodeId| ring_step(self.member.id, *node));
-        let Fetches { skipped, ring_position, .. } = &mut self.commits;
+    pub(crate) fn next_in_ring(&mut self, member: &Member, now: Time) -> Option<NodeId> {
+        let (sources, step) = (self.idle_sources(member), |node: &NodeId| ring_step(member.id, *node));
+        let Fetches { skipped, ring_position, .. } = &mut self.fetches;
         skipped.retain(|_, until| now < *until);
         let ahead = sources.iter().filter(|node| step(node) > *ring_position && !skipped.contains_key(node));
         ahead.min_by_key(step).or_else(|| {
@@ -183,51 +203,68 @@ impl Replica {
     }
 
     /// Called when `node` returned no entries, or did not answer. The next request goes to the next member in the ring.
-    pub(crate) fn advance_ring(&mut self, node: NodeId) {
-        self.commits.ring_position = ring_step(self.member.id, node);
+    pub(crate) fn advance_ring(&mut self, member: &Member, node: NodeId) {
+        self.fetches.ring_position = ring_step(member.id, node);
     }
 
     /// Ends the fetch from `peer` if a probe has shown that its answer is lost. Returns whether it did.
     pub(crate) fn forget_lost_fetch(&mut self, peer: NodeId) -> bool {
-        let is_lost = self.commits.fetches.get(&peer).is_some_and(|fetch| fetch.at < self.drained_before(peer));
-        is_lost && self.commits.awaited != Some(peer) && self.commits.forget_fetch_from(peer).is_some()
+        let is_lost = self.fetches.unanswered.get(&peer).is_some_and(|fetch| fetch.at < self.drained_before(peer));
+        is_lost && self.fetches.awaited != Some(peer) && self.fetches.forget_fetch_from(peer).is_some()
     }
 
     /// Ends the fetch that `peer` has answered. Returns how long that took.
-    pub(crate) fn fetch_answered(&mut self, now: Time, peer: NodeId) -> Option<Span> {
-        let round_trip = now.since(self.commits.forget_fetch_from(peer)?);
-        self.commits.fetch_timeout = round_trip.times(2).min(self.member.timeout().times(FETCH_TIMEOUT_MAX));
+    pub(crate) fn fetch_answered(&mut self, member: &Member, now: Time, peer: NodeId) -> Option<Span> {
+        let round_trip = now.since(self.fetches.forget_fetch_from(peer)?);
+        self.fetches.fetch_timeout = round_trip.times(2).min(member.timeout().times(FETCH_TIMEOUT_MAX));
         Some(round_trip)
     }
 
     /// Asks another member if an answer is overdue, and probes the members that owe one.
-    pub(crate) fn retry_fetch(&mut self, turn: &mut Turn) {
-        if let Some(peer) = self.commits.awaited
-            && let at = self.commits.fetches[&peer].at
-            && turn.now.since(at) >= self.commits.fetch_timeout.max(self.member.retry_interval())
-            && !self.may_be_in_flight(turn, peer, at)
+    pub(crate) fn retry_fetch(&mut self, turn: &mut Turn, member: &Member) {
+        if let Some(peer) = self.fetches.awaited
+            && let at = self.fetches.unanswered[&peer].at
+            && turn.now.since(at) >= self.fetches.fetch_timeout.max(member.retry_interval())
+            && !self.may_be_in_flight(turn, member, peer, at)
         {
-            (self.commits.awaited, self.commits.pieces) = (None, None);
-            self.advance_ring(peer);
+            (self.fetches.awaited, self.fetches.pieces) = (None, None);
+            self.advance_ring(member, peer);
         }
-        for peer in self.member.links.known().iter() {
-            if self.commits.fetches.contains_key(&peer) && self.commits.awaited != Some(peer) {
-                self.probe(turn, peer);
+        for peer in member.links.known().iter() {
+            if self.fetches.unanswered.contains_key(&peer) && self.fetches.awaited != Some(peer) {
+                self.probe(turn, member, peer);
             }
         }
         // Only the leader can say when an incomplete log is repaired. Any member can send entries.
-        let needs_repair_target = self.member.paxos.needs_repair_target();
-        let leader = self.member.followed_leader.filter(|leader| {
-            *leader != self.member.id && (needs_repair_target || self.idle_sources().contains(*leader))
+        let needs_repair_target = member.paxos.needs_repair_target();
+        let leader = member.followed_leader.filter(|leader| {
+            *leader != member.id && (needs_repair_target || self.idle_sources(member).contains(*leader))
         });
-        if self.commits.awaited.is_none()
-            && let Some(peer) = leader.or_else(|| self.next_in_ring(turn.now))
+        if self.fetches.awaited.is_none()
+            && let Some(peer) = leader.or_else(|| self.next_in_ring(member, turn.now))
         {
-            self.fetch_if_missing(turn, peer);
+            self.fetch_if_missing(turn, member, peer);
         }
-        self.commits.has_reload_failed = false;
-        self.set_own_repair_target(turn);
+        self.fetches.has_reload_failed = false;
     }
+
+    pub(crate) fn adapt_fetch_size(
+        &mut self,
+        member: &Member,
+        entries: &[(Index, Batch)],
+        round_trip: Span,
+        latency: Span,
+    ) {
+        let bytes: usize = entries.iter().map(|(_, batch)| batch.bytes().len()).sum();
+        let pieces =
+            (entries.len() / member.options.limits.fetch_entries).max(bytes / member.options.limits.fetch_bytes);
+        self.fetches.pieces =
+            (pieces > 0).then(|| next_depth(pieces, round_trip, latency, Span(member.options.heartbeat.0 / 2)));
+    }
+}
+
+impl Replica {
+    // ---- Fetching.
 
     pub(crate) fn fetch_received(
         &mut self,
@@ -243,25 +280,32 @@ impl Replica {
         if matches!(&self.member.role, Role::Leader(leader) if leader.committed_a_timeout_ago(first)) {
             self.member.links.record_lag(from, turn.now);
         }
-        self.retention.batches_requested(turn.now, from, first, self.member.log());
+        self.catch_up.retention.batches_requested(turn.now, from, first, self.member.log());
         if first <= self.member.log().base() {
             // This replica has compacted the first requested index away, so it can only offer a snapshot.
-            return self.offer_snapshot(turn, from);
+            return offer_snapshot(turn, &self.member, from);
         }
         if pieces == 0
             && first <= self.member.log().commit_index()
             && !turn.journal.lacks_storage()
             && !self.member.paxos.has_lost_state()
         {
-            self.request_snapshot(first);
-            return self.offer_snapshot(turn, from);
+            self.catch_up.request_snapshot(first);
+            return offer_snapshot(turn, &self.member, from);
         }
         if self.member.log().on_disk(first).is_some() && self.member.log().at(first).committed {
-            return self.read_evicted(turn, from, (first, last), BatchRequest::Fetch(nonce, pieces));
+            return self.catch_up.read_evicted(
+                turn,
+                &self.member,
+                from,
+                (first, last),
+                BatchRequest::Fetch(nonce, pieces),
+            );
         }
         let mut entries: Vec<(Index, Batch)> = Vec::new();
         let mut bytes = 0;
-        let (end, (entries_max, bytes_max)) = (last.0.min(self.member.log().last().0), self.answer_limits(pieces));
+        let (end, (entries_max, bytes_max)) =
+            (last.0.min(self.member.log().last().0), answer_limits(&self.member, pieces));
         for (position, at) in (first.0..=end).enumerate() {
             if turn.at_limit(Limit::FetchEntries, position >= entries_max)
                 || turn.at_limit(Limit::FetchBytes, bytes >= bytes_max)
@@ -273,18 +317,7 @@ impl Replica {
                 entries.push((Index(at), batch.clone()));
             }
         }
-        self.send_entries(turn, from, nonce, entries);
-    }
-
-    pub(crate) fn send_entries(
-        &self,
-        turn: &mut Turn,
-        to: NodeId,
-        nonce: (Incarnation, u64),
-        entries: Vec<(Index, Batch)>,
-    ) {
-        let leading = self.member.paxos.answer_repair().map(Box::new);
-        turn.send(NodeSet::only(to), PeerMessage::Entries { nonce, leading, entries });
+        send_entries(turn, &self.member, from, nonce, entries);
     }
 
     pub(crate) fn entries_received(
@@ -295,12 +328,19 @@ impl Replica {
         leading: Option<Box<(View, Index)>>,
         entries: Vec<(Index, Batch)>,
     ) {
-        if self.commits.fetches.get(&from).is_none_or(|fetch| nonce != (self.member.incarnation, fetch.counter)) {
+        if self
+            .catch_up
+            .fetches
+            .unanswered
+            .get(&from)
+            .is_none_or(|fetch| nonce != (self.member.incarnation, fetch.counter))
+        {
             return turn.ignore(Ignored::Unasked);
         }
-        let (was_awaited, expected) = (self.commits.awaited == Some(from), self.commits.fetch_timeout);
-        let latency = self.commits.fetches[&from].latency.unwrap_or(Span::ZERO);
-        let round_trip = self.fetch_answered(turn.now, from).expect("checked above");
+        let (was_awaited, expected) =
+            (self.catch_up.fetches.awaited == Some(from), self.catch_up.fetches.fetch_timeout);
+        let latency = self.catch_up.fetches.unanswered[&from].latency.unwrap_or(Span::ZERO);
+        let round_trip = self.catch_up.fetch_answered(&self.member, turn.now, from).expect("checked above");
         if entries.iter().any(|(index, batch)| self.member.paxos.is_overtaken_by(*index, batch.digest())) {
             self.become_follower(turn, StepDown::Overtaken);
         }
@@ -319,27 +359,19 @@ impl Replica {
         }
         self.after_commit(turn);
         if self.member.log().commit_index() > old_commit_index {
-            (self.commits.awaited, self.commits.ring_position) = (None, 0);
-            self.adapt_fetch_size(&entries, round_trip, latency);
-            self.catch_up(turn, from);
-            self.fetch_if_missing(turn, from);
+            (self.catch_up.fetches.awaited, self.catch_up.fetches.ring_position) = (None, 0);
+            self.catch_up.adapt_fetch_size(&self.member, &entries, round_trip, latency);
+            self.fetch_rest_of_epoch(turn, from);
+            self.catch_up.fetch_if_missing(turn, &self.member, from);
             self.conclude_promises(turn);
         } else {
             if was_awaited {
-                self.advance_ring(from);
+                self.catch_up.advance_ring(&self.member, from);
             }
             if round_trip > expected.max(self.member.options.heartbeat) {
-                self.commits.skipped.insert(from, turn.now + self.member.timeout().times(SKIP_TIMEOUTS));
+                self.catch_up.fetches.skipped.insert(from, turn.now + self.member.timeout().times(SKIP_TIMEOUTS));
             }
         }
-    }
-
-    pub(crate) fn adapt_fetch_size(&mut self, entries: &[(Index, Batch)], round_trip: Span, latency: Span) {
-        let bytes: usize = entries.iter().map(|(_, batch)| batch.bytes().len()).sum();
-        let pieces = (entries.len() / self.member.options.limits.fetch_entries)
-            .max(bytes / self.member.options.limits.fetch_bytes);
-        self.commits.pieces =
-            (pieces > 0).then(|| next_depth(pieces, round_trip, latency, Span(self.member.options.heartbeat.0 / 2)));
     }
 
     // ---- Incomplete logs.
@@ -357,4 +389,41 @@ impl Replica {
 /// The number of steps from `node` forward to `me` in the ring of ids.
 pub(crate) fn ring_step(me: NodeId, node: NodeId) -> u8 {
     (me.0 + NodeId::LIMIT - node.0) % NodeId::LIMIT
+}
+
+/// The most bytes of a transfer that are in flight. Proposals may need the other half of the link's queue.
+pub(crate) fn transfer_bytes_max(member: &Member) -> usize {
+    member.options.link_bytes / 2
+}
+
+/// The entries and the bytes at which an answer ends.
+pub(crate) fn answer_limits(member: &Member, pieces: u8) -> (usize, usize) {
+    let (pieces, limits) = (usize::from(pieces).clamp(1, PIECES_MAX), &member.options.limits);
+    (pieces * limits.fetch_entries, (pieces * limits.fetch_bytes).min(transfer_bytes_max(member)))
+}
+
+pub(crate) fn send_entries(
+    turn: &mut Turn,
+    member: &Member,
+    to: NodeId,
+    nonce: (Incarnation, u64),
+    entries: Vec<(Index, Batch)>,
+) {
+    let leading = member.paxos.answer_repair().map(Box::new);
+    turn.send(NodeSet::only(to), PeerMessage::Entries { nonce, leading, entries });
+}
+
+/// The peers to ask for committed entries or a snapshot.
+pub(crate) fn fetch_sources(member: &Member) -> NodeSet {
+    // If this replica is behind, all voters that it knows may have been replaced. It then mistakes the current
+    // voters for learners, so it must ask learners too.
+    let may_be_behind = !member.links.votes() || member.epochs.latest_view.epoch() > member.paxos.epoch();
+    let voters = member.links.verified();
+    if may_be_behind || voters.is_empty() {
+        return member.links.known();
+    }
+    let needed =
+        if member.paxos.has_lost_state() { member.log().last_evicted() } else { member.log().commit_index().next() };
+    let has_needed = |id: &NodeId| member.links.status(*id).is_some_and(|(status, _)| status.commit_index >= needed);
+    voters.union(member.links.learner_ids().iter().filter(has_needed).collect())
 }

@@ -16,7 +16,7 @@
 //! holder that has crashed, or has compacted its log since its promise, stays silent and counts as the slowest. An
 //! answer causes at most one request, and only if it brings a missing batch.
 
-use super::{eviction::BatchRequest, next_after};
+use super::{CatchUp, eviction::BatchRequest, next_after};
 use crate::{
     batch::Batch,
     ids::{Digest, Index, NodeId, NodeSet, View},
@@ -24,12 +24,7 @@ use crate::{
     limits::Limit,
     message::PeerMessage,
     paxos::Wanted,
-    replica::{
-        Replica,
-        election::{phase1::Candidate, timer::Evidence},
-        member::Role,
-        turn::Turn,
-    },
+    replica::{Replica, election::timer::Evidence, member::Member, turn::Turn},
     time::{Span, Time},
 };
 use alloc::{collections::BTreeMap, vec::Vec};
@@ -60,69 +55,85 @@ impl Omitted {
     }
 }
 
-impl Candidate {
-    pub(crate) fn is_fetching(&self) -> bool {
+impl CatchUp {
+    pub(crate) fn candidacy_ended(&mut self) {
+        self.omitted = Omitted::default();
+    }
+
+    #[inline]
+    pub(crate) fn election_ended(&mut self) {
+        if !self.fetched_batches.is_empty() {
+            self.fetched_batches.clear();
+        }
+    }
+
+    pub(crate) fn fetched_batches(&self) -> &BTreeMap<Index, Batch> {
+        &self.fetched_batches
+    }
+
+    pub(super) fn lacks_omitted(&self) -> bool {
         !self.omitted.wanted.is_empty()
     }
 
-    pub(crate) fn fetches_from(&self, peer: NodeId) -> bool {
+    pub(crate) fn fetches_omitted_from(&self, peer: NodeId) -> bool {
         self.omitted.pending.is_some_and(|(source, _)| source == peer)
     }
-}
-
-impl Replica {
-    // ---- The candidate.
 
     /// Fetches the decided batches that this candidate lacks.
-    pub(crate) fn fetch_omitted(&mut self, turn: &mut Turn, wanted: Wanted) {
-        let Role::Candidate(Candidate { omitted, .. }) = &mut self.member.role else { return };
-        omitted.wanted = wanted;
-        if omitted.pending.is_none() {
-            self.ask_for_omitted(turn);
+    pub(crate) fn fetch_omitted(&mut self, turn: &mut Turn, member: &Member, wanted: Wanted) {
+        self.omitted.wanted = wanted;
+        if self.omitted.pending.is_none() {
+            self.ask_for_omitted(turn, member);
         }
     }
 
     /// Asks the fastest holder of the first missing batch, or the next holder if a request has timed out. Of the first
     /// `promise_entries` missing batches, the request lists those that this peer holds.
-    pub(crate) fn ask_for_omitted(&mut self, turn: &mut Turn) {
-        let Role::Candidate(Candidate { view, omitted, .. }) = &mut self.member.role else { return };
+    pub(crate) fn ask_for_omitted(&mut self, turn: &mut Turn, member: &Member) {
+        let (view, omitted) = (member.paxos.promised(), &mut self.omitted);
         let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| match omitted.pending {
             Some((silent, _)) => next_after(*holders, Some(silent)),
             None => holders.iter().min_by_key(|peer| omitted.expected_latency(*peer)),
         }) else {
             return;
         };
-        let first_wanted = omitted.wanted.iter().take(self.member.options.limits.promise_entries);
+        let first_wanted = omitted.wanted.iter().take(member.options.limits.promise_entries);
         let held_by_peer = first_wanted.filter(|(_, (_, holders))| holders.contains(peer));
         let wanted: Vec<_> = held_by_peer.map(|(index, (digest, _))| (*index, *digest)).collect();
         omitted.pending = Some((peer, turn.now));
         omitted.last_requests.insert(peer, Request::SentAt(turn.now));
-        let view = *view;
-        if peer == self.member.id {
+        if peer == member.id {
             // The batch is spilled.
-            return self.read_evicted(turn, peer, (wanted[0].0, wanted[wanted.len() - 1].0), BatchRequest::Omitted);
+            return self.read_evicted(
+                turn,
+                member,
+                peer,
+                (wanted[0].0, wanted[wanted.len() - 1].0),
+                BatchRequest::Omitted,
+            );
         }
         turn.send(NodeSet::only(peer), PeerMessage::BatchesAsk { view, wanted });
     }
 
     /// Retries a request whose answer is lost. Until the retry is due, the candidate sends all members an empty
     /// request, to show that it is alive.
-    pub(crate) fn retry_omitted(&mut self, turn: &mut Turn) {
-        let Role::Candidate(Candidate { view, omitted: Omitted { pending: Some((peer, at)), .. }, .. }) =
-            self.member.role
-        else {
-            return;
-        };
-        if turn.now.since(at) >= self.member.retry_interval() && !self.may_be_in_flight(turn, peer, at) {
-            return self.ask_for_omitted(turn);
+    pub(crate) fn retry_omitted(&mut self, turn: &mut Turn, member: &Member) {
+        let Some((peer, at)) = self.omitted.pending else { return };
+        if turn.now.since(at) >= member.retry_interval() && !self.may_be_in_flight(turn, member, peer, at) {
+            return self.ask_for_omitted(turn, member);
         }
-        turn.send(self.member.others(), PeerMessage::BatchesAsk { view, wanted: Vec::new() });
+        turn.send(member.others(), PeerMessage::BatchesAsk { view: member.paxos.promised(), wanted: Vec::new() });
     }
+}
+
+impl Replica {
+    // ---- The candidate.
 
     pub(crate) fn batches_received(&mut self, turn: &mut Turn, from: NodeId, batches: Vec<(Index, Batch)>) {
-        let Role::Candidate(Candidate { omitted, .. }) = &mut self.member.role else {
+        if !self.member.paxos.is_candidate() {
             return turn.ignore(Ignored::Unasked);
-        };
+        }
+        let omitted = &mut self.catch_up.omitted;
         if let Some(&Request::SentAt(at)) = omitted.last_requests.get(&from) {
             omitted.last_requests.insert(from, Request::AnsweredIn(turn.now.since(at)));
         }
@@ -130,7 +141,7 @@ impl Replica {
         for (index, batch) in batches {
             if omitted.wanted.get(&index).is_some_and(|(digest, _)| *digest == batch.digest()) {
                 omitted.wanted.remove(&index);
-                self.fetched_batches.insert(index, batch);
+                self.catch_up.fetched_batches.insert(index, batch);
             }
         }
         if omitted.wanted.len() == wanted_before {
@@ -143,7 +154,7 @@ impl Replica {
         if is_complete {
             self.conclude_promises(turn);
         } else {
-            self.ask_for_omitted(turn);
+            self.catch_up.ask_for_omitted(turn, &self.member);
         }
     }
 
@@ -160,7 +171,7 @@ impl Replica {
         if let (Some(&(first, _)), Some(&(last, _))) = (wanted.first(), wanted.last())
             && self.member.log().on_disk(first).is_some()
         {
-            return self.read_evicted(turn, from, (first, last), BatchRequest::Omitted);
+            return self.catch_up.read_evicted(turn, &self.member, from, (first, last), BatchRequest::Omitted);
         }
         let (mut batches, mut bytes) = (Vec::new(), 0);
         for &(index, digest) in wanted.iter().take(self.member.options.limits.promise_entries) {

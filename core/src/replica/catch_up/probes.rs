@@ -11,11 +11,12 @@
 //! probe also shows which batches are lost and must be fetched.
 //! A probe only delays or allows a retry, so it cannot affect safety.
 
+use super::CatchUp;
 use crate::{
     ids::{Index, NodeId, NodeSet},
     interface::Ignored,
     message::{PeerMessage, Probe},
-    replica::{Replica, turn::Turn},
+    replica::{member::Member, turn::Turn},
     time::Time,
 };
 use alloc::collections::BTreeMap;
@@ -35,20 +36,27 @@ pub(crate) struct BulkTransfer {
     drained_until: Index,
 }
 
-impl Replica {
+impl CatchUp {
     /// The state of the link to `peer`, if bulk data has moved on it within the answer timeout.
-    pub(crate) fn active_transfer(&self, now: Time, peer: NodeId) -> Option<&BulkTransfer> {
+    pub(crate) fn active_transfer(&self, member: &Member, now: Time, peer: NodeId) -> Option<&BulkTransfer> {
         self.bulk_transfers
             .get(&peer)
-            .filter(|transfer| transfer.last_activity_at.is_some_and(|at| now.since(at) < self.member.answer_timeout()))
+            .filter(|transfer| transfer.last_activity_at.is_some_and(|at| now.since(at) < member.answer_timeout()))
     }
 
     /// Whether the answer to a request sent at `requested_at` may be in flight. If so, sends a probe to find out.
-    pub(crate) fn may_be_in_flight(&mut self, turn: &mut Turn, peer: NodeId, requested_at: Time) -> bool {
-        let may_still_arrive =
-            self.active_transfer(turn.now, peer).is_some_and(|transfer| transfer.drained_before <= requested_at);
+    pub(crate) fn may_be_in_flight(
+        &mut self,
+        turn: &mut Turn,
+        member: &Member,
+        peer: NodeId,
+        requested_at: Time,
+    ) -> bool {
+        let may_still_arrive = self
+            .active_transfer(member, turn.now, peer)
+            .is_some_and(|transfer| transfer.drained_before <= requested_at);
         if may_still_arrive {
-            self.probe(turn, peer);
+            self.probe(turn, member, peer);
         }
         may_still_arrive
     }
@@ -57,20 +65,18 @@ impl Replica {
     /// missing batch may still be in flight, and fetching it would transfer it twice. So the result is then also
     /// limited to [`BulkTransfer::drained_until`]. If this replica has every batch up to that limit, and a later
     /// batch is chosen, this function sends a probe. The probe's answer raises the limit.
-    pub(crate) fn last_fetchable(&mut self, turn: &mut Turn, chosen: Index) -> Index {
-        let leader = self.member.followed_leader.filter(|_| self.member.links.votes());
+    pub(crate) fn last_fetchable(&mut self, turn: &mut Turn, member: &Member, chosen: Index) -> Index {
+        let leader = member.followed_leader.filter(|_| member.links.votes());
         let Some((leader, transfer)) =
-            leader.and_then(|leader| Some((leader, self.active_transfer(turn.now, leader)?)))
+            leader.and_then(|leader| Some((leader, self.active_transfer(member, turn.now, leader)?)))
         else {
             return chosen;
         };
         let drained_until = transfer.drained_until.min(chosen);
         // Each `ProbeAck` calls this function again. To avoid an endless exchange, a probe is sent only if there is a
         // later index to ask about.
-        if drained_until <= self.member.log().commit_index()
-            && transfer.drained_until < self.member.paxos.highest_chosen()
-        {
-            self.probe(turn, leader);
+        if drained_until <= member.log().commit_index() && transfer.drained_until < member.paxos.highest_chosen() {
+            self.probe(turn, member, leader);
         }
         drained_until
     }
@@ -80,18 +86,17 @@ impl Replica {
         self.bulk_transfers.get(&peer).map_or(Time::ZERO, |transfer| transfer.drained_before)
     }
 
-    pub(crate) fn probe(&mut self, turn: &mut Turn, peer: NodeId) {
-        let interval = self.member.retry_interval();
+    pub(crate) fn probe(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
+        let interval = member.retry_interval();
         let transfer = self.bulk_transfers.entry(peer).or_default();
         if transfer.probed_at.is_none_or(|at| turn.now.since(at) >= interval) {
-            self.send_probe(turn, peer);
+            self.send_probe(turn, member, peer);
         }
     }
 
-    pub(crate) fn send_probe(&mut self, turn: &mut Turn, peer: NodeId) {
+    pub(crate) fn send_probe(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
         self.bulk_transfers.entry(peer).or_default().probed_at = Some(turn.now);
-        let probe =
-            Probe { incarnation: self.member.incarnation, sent: turn.now, chosen: self.member.paxos.highest_chosen() };
+        let probe = Probe { incarnation: member.incarnation, sent: turn.now, chosen: member.paxos.highest_chosen() };
         turn.send(NodeSet::only(peer), PeerMessage::Probe(probe));
     }
 
@@ -103,15 +108,15 @@ impl Replica {
         }
     }
 
-    pub(crate) fn probe_acked(&mut self, turn: &mut Turn, from: NodeId, probe: Probe) {
-        let transfer = self.bulk_transfers.get_mut(&from).filter(|_| probe.incarnation == self.member.incarnation);
+    pub(crate) fn probe_acked(&mut self, turn: &mut Turn, member: &Member, from: NodeId, probe: Probe) {
+        let transfer = self.bulk_transfers.get_mut(&from).filter(|_| probe.incarnation == member.incarnation);
         let Some(transfer) = transfer else { return turn.ignore(Ignored::Unasked) };
         transfer.probed_at.take_if(|at| *at <= probe.sent);
         transfer.drained_before = transfer.drained_before.max(probe.sent.min(turn.now));
-        transfer.drained_until = transfer.drained_until.max(probe.chosen.min(self.member.paxos.highest_chosen()));
-        self.commits.note_latency(from, probe.sent, turn.now);
-        if self.forget_lost_fetch(from) || self.member.followed_leader == Some(from) {
-            self.fetch_if_missing(turn, from);
+        transfer.drained_until = transfer.drained_until.max(probe.chosen.min(member.paxos.highest_chosen()));
+        self.fetches.note_latency(from, probe.sent, turn.now);
+        if self.forget_lost_fetch(from) || member.followed_leader == Some(from) {
+            self.fetch_if_missing(turn, member, from);
         }
     }
 

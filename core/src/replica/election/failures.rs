@@ -179,7 +179,7 @@ impl Replica {
         if turn.journal.is_blocked() {
             return true;
         }
-        let full_since = turn.journal.full_since().filter(|_| self.is_log_full());
+        let full_since = turn.journal.full_since().filter(|_| self.catch_up.is_log_full(&self.member));
         let write_expected_at = turn
             .journal
             .waiting_since()
@@ -210,7 +210,7 @@ impl Replica {
             return turn.ignore(Ignored::Unverified);
         }
         let (now, grace) = (turn.now, self.member.bulk_grace_period());
-        self.bulk_data_moved(now, peer);
+        self.catch_up.bulk_data_moved(now, peer);
         self.bulk_activity_at = Some(now);
         match &mut self.member.role {
             Role::Leader(leader) => {
@@ -223,7 +223,7 @@ impl Replica {
             }
             // In a new epoch, a member promises only once it has fetched all entries of the old one.
             Role::Candidate(candidate)
-                if candidate.fetches_from(peer)
+                if self.catch_up.fetches_omitted_from(peer)
                     || candidate.since >= now - grace && !self.member.paxos.has_heard(peer) =>
             {
                 self.election.observe(turn, Evidence::CandidacyAdvanced);

@@ -89,8 +89,11 @@ impl Replica {
         }
         self.grants.grant(from, turn.now);
         self.learn_commit_index(turn, view, commit_index);
-        let incomplete_until =
-            if self.lacks_state() { Some(Index::ZERO) } else { self.member.paxos.incomplete_until() };
+        let incomplete_until = if self.catch_up.lacks_state(&self.member) {
+            Some(Index::ZERO)
+        } else {
+            self.member.paxos.incomplete_until()
+        };
         let checkpoint = self.checkpoint().map(Box::new);
         let message = PeerMessage::HeartbeatAck {
             view,

@@ -16,7 +16,6 @@ use crate::{
     paxos::{Campaign, Diverged, Outcome, Paxos, RecoveredBatch},
     replica::{
         Replica,
-        catch_up::omitted::Omitted,
         leader::Leader,
         member::Role,
         replication::proposals::Flight,
@@ -33,7 +32,6 @@ const UNFOLLOWED_BATCHES_MAX: u64 = 16;
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
     pub(crate) view: View,
-    pub(crate) omitted: Omitted,
     pub(crate) since: Time,
 }
 
@@ -50,7 +48,7 @@ impl Replica {
         self.view_changed(turn);
         self.reads.confirm_again();
         self.index_requests.confirm_again();
-        self.member.role = Role::Candidate(Candidate { view, omitted: Omitted::default(), since: turn.now });
+        self.member.role = Role::Candidate(Candidate { view, since: turn.now });
         self.election.observe(turn, Evidence::CandidacyAdvanced);
         self.withheld.push(turn.journal, campaign.map(Effect::Candidacy));
     }
@@ -69,7 +67,7 @@ impl Replica {
                 turn.send(NodeSet::only(peer), prepare(&self.member.paxos, from));
             }
         }
-        self.retry_omitted(turn);
+        self.catch_up.retry_omitted(turn, &self.member);
     }
 
     pub(crate) fn promise_received(&mut self, turn: &mut Turn, from: NodeId, promise: Promise) {
@@ -84,7 +82,7 @@ impl Replica {
             if promise.commit_index > self.member.log().commit_index() {
                 self.member.paxos.note_chosen(promise.commit_index);
                 self.become_follower(turn, StepDown::Overtaken);
-                self.fetch_if_missing(turn, from);
+                self.catch_up.fetch_if_missing(turn, &self.member, from);
             }
             return turn.ignore(Ignored::OutOfRange);
         }
@@ -102,15 +100,16 @@ impl Replica {
 
     /// Becomes the leader if the answers so far decide every index.
     pub(crate) fn conclude_promises(&mut self, turn: &mut Turn) {
-        match self.member.paxos.lead(turn, &self.fetched_batches) {
+        match self.member.paxos.lead(turn, self.catch_up.fetched_batches()) {
             Outcome::Wait => {}
-            Outcome::Install(node) => self.fetch_if_missing(turn, node),
-            Outcome::Fetch(wanted) => self.fetch_omitted(turn, wanted),
+            Outcome::Install(node) => self.catch_up.fetch_if_missing(turn, &self.member, node),
+            Outcome::Fetch(wanted) => self.catch_up.fetch_omitted(turn, &self.member, wanted),
             Outcome::Elected(voters) => {
                 let is_followed = self.member.quorums().has_phase2_quorum(voters);
                 self.member.role =
                     Role::Leader(Box::new(Leader::new(self.member.paxos.promised(), is_followed, turn.now)));
                 self.member.followed_leader = Some(self.member.id);
+                self.catch_up.candidacy_ended();
                 self.end_election(turn);
                 self.reset_comparisons();
                 self.propose_recovered_range(turn);

@@ -67,7 +67,7 @@ impl Replica {
             }
             return refuse(turn, waiter, Refusal::NoStorage);
         }
-        if self.is_log_full() || turn.journal.awaits_snapshot() {
+        if self.catch_up.is_log_full(&self.member) || turn.journal.awaits_snapshot() {
             return refuse(turn, waiter, Refusal::OVERLOADED);
         }
         self.requests.enqueue(turn, &self.member.options, request);

@@ -438,9 +438,8 @@ impl Replica {
         // The peer may have restarted.
         self.reset_witness(turn, peer);
         self.member.links.unlink(peer, turn.now);
-        self.bulk_transfers.remove(&peer);
         self.member.paces.forget(peer);
-        self.commits.forget_fetch_from(peer);
+        self.catch_up.link_reset(peer);
         self.forks.remove(&peer);
         self.unverified_forks.remove(&peer);
         if up {

@@ -181,11 +181,11 @@ impl Replica {
             self.member.paxos.note_commit_index(status.commit_index);
             // Only one fetch is in flight, so fetches from a peer that lags too could displace all useful ones.
             if status.commit_index > self.member.log().commit_index() {
-                self.fetch_if_missing(turn, from);
+                self.catch_up.fetch_if_missing(turn, &self.member, from);
             }
         } else if self.member.leader().is_none() && status.commit_index > self.member.log().commit_index() {
             // The election may wait for a batch that no reachable voter has.
-            self.fetch_up_to(turn, from, status.commit_index);
+            self.catch_up.fetch_up_to(turn, &self.member, from, status.commit_index);
         }
         // A learner may fetch from another member. The leader then sees only the learner's status, not its requests.
         let has_advanced =

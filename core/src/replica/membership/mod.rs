@@ -76,7 +76,7 @@ use super::{
     turn::{Effect, Turn},
 };
 use crate::{
-    ids::{Index, NodeId, NodeSet, View},
+    ids::{Index, NodeId, View},
     interface::{Ignored, Note, StepDown},
     message::{InForce, PeerMessage},
     paxos::AfterSync,
@@ -98,7 +98,7 @@ pub(crate) struct Epochs {
     /// The time at which this member will stop, if it has been removed.
     pub(crate) leaves_at: Option<Time>,
     /// The latest view of a later epoch seen in a peer's message.
-    latest_view: View,
+    pub(crate) latest_view: View,
     /// The latest `Prepare` of a later epoch: its sender, its view, and the first index it asks for.
     deferred_prepare: Option<(NodeId, View, Index)>,
 }
@@ -145,26 +145,6 @@ impl Member {
 }
 
 impl Replica {
-    /// The peers to ask for committed entries or a snapshot.
-    pub(crate) fn fetch_sources(&self) -> NodeSet {
-        // If this replica is behind, all voters that it knows may have been replaced. It then mistakes the current
-        // voters for learners, so it must ask learners too.
-        let may_be_behind =
-            !self.member.links.votes() || self.member.epochs.latest_view.epoch() > self.member.paxos.epoch();
-        let voters = self.member.links.verified();
-        if may_be_behind || voters.is_empty() {
-            return self.member.links.known();
-        }
-        let needed = if self.member.paxos.has_lost_state() {
-            self.member.log().last_evicted()
-        } else {
-            self.member.log().commit_index().next()
-        };
-        let has_needed =
-            |id: &NodeId| self.member.links.status(*id).is_some_and(|(status, _)| status.commit_index >= needed);
-        voters.union(self.member.links.learner_ids().iter().filter(has_needed).collect())
-    }
-
     // ---- Entering the next epoch.
 
     /// Starts to record the end of the epoch, once everything in it is committed. Returns whether it started. Called
@@ -227,7 +207,7 @@ impl Replica {
     /// this disk.
     pub(crate) fn rebase_request_numbers(&mut self) {
         let first = u64::from(self.member.paxos.epoch().0) << REQUEST_NUMBER_BITS;
-        self.commits.raise_counter_to(first);
+        self.catch_up.raise_counter_to(first);
         self.quorum_reads.raise_counter_to(first);
         self.index_requests.raise_counter_to(first);
         self.forwards.raise_counter_to(first);
@@ -289,12 +269,12 @@ impl Replica {
             self.member.epochs.deferred_prepare = Some((from, *view, *first));
         }
         self.member.epochs.latest_view = self.member.epochs.latest_view.max(message.latest_view());
-        self.catch_up(turn, from);
+        self.fetch_rest_of_epoch(turn, from);
         turn.ignore(Ignored::NotRunning);
     }
 
     /// Fetches the rest of this epoch from `peer`, if a later epoch is known to exist.
-    pub(crate) fn catch_up(&mut self, turn: &mut Turn, peer: NodeId) {
+    pub(crate) fn fetch_rest_of_epoch(&mut self, turn: &mut Turn, peer: NodeId) {
         if self.member.epochs.latest_view.epoch() <= self.member.paxos.epoch()
             || self.member.epoch_is_over()
             || self.member.paxos.has_lost_state()
@@ -305,7 +285,7 @@ impl Replica {
         // window above the commit index.
         let earliest_boundary = self.member.log().commit_index().plus(self.member.paxos.configuration().window());
         self.member.paxos.note_commit_index(self.member.paxos.epoch_boundary().unwrap_or(earliest_boundary));
-        self.fetch_if_missing(turn, peer);
+        self.catch_up.fetch_if_missing(turn, &self.member, peer);
     }
 
     /// Handles a message whose sender or receiver has no vote. A replica without a vote learns the commit index from
@@ -325,13 +305,13 @@ impl Replica {
             }
             PeerMessage::Chosen { index, .. } if self.member.links.is_verified(from) && !self.member.links.votes() => {
                 self.member.paxos.note_chosen(*index);
-                return self.fetch_if_missing(turn, from);
+                return self.catch_up.fetch_if_missing(turn, &self.member, from);
             }
             _ => return turn.ignore(Ignored::Unverified),
         };
         self.election.observe(turn, Evidence::WaitBegan);
         self.follow_as_learner(turn, view);
         self.member.paxos.note_commit_index(commit_index);
-        self.fetch_if_missing(turn, from);
+        self.catch_up.fetch_if_missing(turn, &self.member, from);
     }
 }

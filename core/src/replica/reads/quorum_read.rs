@@ -133,7 +133,7 @@ impl Replica {
         // be at indexes where the leader has proposals of its own.
         if !self.member.paxos.is_leader() {
             self.member.paxos.note_chosen(reply.commit_index);
-            self.fetch_if_missing(turn, from);
+            self.catch_up.fetch_if_missing(turn, &self.member, from);
         }
         self.conclude_quorum_reads(turn);
     }

@@ -34,12 +34,12 @@ impl Replica {
         if self.member.paxos.holds(chosen) {
             self.commit_chosen(turn, chosen, Learned::Chosen);
         } else {
-            self.fetch_if_missing(turn, from);
+            self.catch_up.fetch_if_missing(turn, &self.member, from);
         }
     }
 
     pub(crate) fn commit_chosen(&mut self, turn: &mut Turn, chosen: Proposal, how: Learned) {
-        if !self.defers_commit(chosen.index) {
+        if !self.catch_up.defers_commit(&self.member, chosen.index) {
             self.member.paxos.commit_chosen(turn, chosen, how);
         }
         self.after_commit(turn);
@@ -50,13 +50,13 @@ impl Replica {
         let Some(covered) = self.member.paxos.note_advertised(view, commit_index) else { return };
         covered.for_each(|index| self.commit_if_covered(turn, Index(index)));
         self.after_commit(turn);
-        self.fetch_if_missing(turn, view.node);
+        self.catch_up.fetch_if_missing(turn, &self.member, view.node);
     }
 
     /// Commits the batch at `index`, if a commit index that has arrived covers it.
     #[inline]
     pub(crate) fn commit_if_covered(&mut self, turn: &mut Turn, index: Index) {
-        if !self.defers_commit(index) {
+        if !self.catch_up.defers_commit(&self.member, index) {
             self.member.paxos.commit_by_index(turn, index);
         }
     }

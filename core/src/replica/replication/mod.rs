@@ -30,8 +30,9 @@ pub(crate) mod proposals;
 
 use super::{
     Replica,
+    catch_up::{compaction::is_gap_too_large, snapshot::offer_snapshot},
     leader::Leader,
-    member::Role,
+    member::{Member, Role},
     turn::{Effect, Turn},
 };
 use crate::{
@@ -298,8 +299,10 @@ impl Replica {
         index: Index,
         commit_index: Index,
     ) -> bool {
-        let is_within_gap = self.member.log().is_within_gap(index, self.gap_max());
-        let is_in_range = is_within_gap && index > self.member.log().base() && !self.is_too_far_behind(turn, index);
+        let is_within_gap = self.member.log().is_within_gap(index, self.catch_up.gap_max(&self.member));
+        let is_in_range = is_within_gap
+            && index > self.member.log().base()
+            && !self.catch_up.is_too_far_behind(turn, &self.member, index);
         if self.member.paxos.check_view(view).is_err()
             || !is_in_range
             || self.is_disk_behind(turn, view, index, commit_index)
@@ -326,18 +329,12 @@ impl Replica {
                 .max(index.minus(self.member.paxos.configuration().window()));
             self.withheld.holds_outdated_acceptance(view, committed)
         };
-        self.is_withheld_queue_full(turn) || self.is_backlogged(turn) && is_left_behind()
+        self.is_withheld_queue_full(turn) || is_backlogged(turn, &self.member) && is_left_behind()
     }
 
     #[inline]
     pub(crate) fn is_withheld_queue_full(&self, turn: &mut Turn) -> bool {
         turn.at_limit(Limit::WithheldEffects, self.withheld.len() >= self.member.options.limits.withheld_effects)
-    }
-
-    /// Whether too many bytes are waiting for the disk.
-    #[inline]
-    pub(crate) fn is_backlogged(&self, turn: &mut Turn) -> bool {
-        turn.at_limit(Limit::DiskBacklogBytes, turn.journal.backlog() > self.member.options.limits.disk_backlog_bytes)
     }
 
     /// Answers a proposal that is not admitted, and learns from it whatever is safe to learn.
@@ -357,8 +354,9 @@ impl Replica {
         if let Err(why) = self.member.paxos.check_view(view) {
             return turn.ignore(why);
         }
-        let gap = self.gap_max();
-        let is_too_far_behind = index > self.member.log().base() && self.is_too_far_behind(turn, index);
+        let gap = self.catch_up.gap_max(&self.member);
+        let is_too_far_behind =
+            index > self.member.log().base() && self.catch_up.is_too_far_behind(turn, &self.member, index);
         if turn.at_limit(Limit::LogGapEntries, !self.member.log().is_within_gap(index, gap)) || is_too_far_behind {
             self.observe_view(turn, from, view);
             self.learn_commit_index(turn, view, commit_index);
@@ -366,15 +364,15 @@ impl Replica {
             // is wider than `gap`, so every index up to `index - gap` is chosen.
             let window = if is_too_far_behind { self.member.paxos.configuration().window() } else { gap as u64 };
             self.member.paxos.note_chosen(index.minus(window));
-            let needed = if self.is_gap_too_large(index) { index.minus(1) } else { Index::ZERO };
-            self.fetch_up_to(turn, view.node, needed.max(self.member.paxos.highest_chosen()));
+            let needed = if is_gap_too_large(&self.member, index) { index.minus(1) } else { Index::ZERO };
+            self.catch_up.fetch_up_to(turn, &self.member, view.node, needed.max(self.member.paxos.highest_chosen()));
             return turn.ignore(Ignored::OutOfRange);
         }
         if index <= self.member.log().base() {
             // The index is already committed. This replica may be the only one from which the leader can still learn
             // that, so offer the leader a snapshot.
             self.observe_view(turn, from, view);
-            self.offer_snapshot(turn, view.node);
+            offer_snapshot(turn, &self.member, view.node);
             return turn.ignore(Ignored::Duplicate);
         }
         turn.ignore(Ignored::NotRunning);
@@ -407,4 +405,10 @@ impl Replica {
         self.member.paxos.finish_repair(turn);
         self.withheld.push(turn.journal, acceptance.map(|proposal| Effect::Accepted { proposal, coordinator }));
     }
+}
+
+/// Whether too many bytes are waiting for the disk.
+#[inline]
+pub(crate) fn is_backlogged(turn: &mut Turn, member: &Member) -> bool {
+    turn.at_limit(Limit::DiskBacklogBytes, turn.journal.backlog() > member.options.limits.disk_backlog_bytes)
 }

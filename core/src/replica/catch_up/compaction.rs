@@ -1,0 +1,232 @@
+//! When a member takes a snapshot, and how far it then compacts its log.
+
+use super::{CatchUp, retention::SILENCE_TIMEOUTS};
+use crate::{
+    ids::{Index, NodeSet},
+    limits::Limit,
+    log::ENTRY_BYTES,
+    replica::{Replica, member::Member, turn::Turn},
+    time::Time,
+};
+
+/// A snapshot of more bytes than this is *large*: it takes long to write and to send.
+const LARGE_SNAPSHOT_BYTES: u64 = 32 << 20;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Compaction {
+    /// When a client last asked for a block.
+    client_served_at: Option<Time>,
+    /// The copies that clients have begun and not finished. A miscount only delays a backup, or restarts one.
+    client_copies: u32,
+    /// When a peer last asked for an evicted batch.
+    pub(crate) evicted_served_at: Option<Time>,
+    /// A peer or a client needs a snapshot of at least this index.
+    requested_index: Index,
+    /// The value of `Log::bytes_added` when the latest snapshot began, whether or not that snapshot is durable yet.
+    bytes_added_at_latest: u64,
+    /// The value of `Log::bytes_added` when the latest durable snapshot began.
+    bytes_added_at_durable: u64,
+    /// Everything up to this index is in a durable snapshot.
+    durable_index: Index,
+    /// The log is to be compacted up to this index.
+    compact_to: Index,
+}
+
+impl CatchUp {
+    /// Records the need for a snapshot whose index is at least `min_index`.
+    pub fn request_snapshot(&mut self, min_index: Index) {
+        self.compaction.requested_index = self.compaction.requested_index.max(min_index);
+    }
+
+    /// Records that a client is copying the newest snapshot. That snapshot is then replaced only if necessary.
+    pub fn pin_snapshot(&mut self, member: &Member, now: Time, is_first_block: bool) {
+        let copies =
+            if is_recent(member, self.compaction.client_served_at, now) { self.compaction.client_copies } else { 0 };
+        self.compaction.client_copies = copies.saturating_add(is_first_block.into()).max(1);
+        self.compaction.client_served_at = Some(now);
+    }
+
+    /// Records that a client has got the last block.
+    pub fn unpin_snapshot(&mut self) {
+        self.compaction.client_copies = self.compaction.client_copies.saturating_sub(1);
+    }
+
+    /// Whether a snapshot of the state at `applied` is due. `state_bytes` is the current size of that state.
+    #[inline]
+    pub fn snapshot_is_due(&self, turn: &Turn, member: &Member, applied: Index, state_bytes: u64) -> bool {
+        let journal = &turn.journal;
+        let (newest, length) = journal.snapshot().map_or((Index::ZERO, 0), |meta| (meta.index, meta.length));
+        journal.can_write_snapshots()
+            && !member.paxos.has_lost_state()
+            && journal.draft_index().is_none()
+            && applied > newest
+            && (self.wants_snapshot(member, turn.now, newest, length, applied, state_bytes)
+                || self.needs_disk_space(turn, member, applied))
+    }
+
+    /// Whether the log has used half of its disk space, or all of it while the current snapshot is being copied.
+    pub(crate) fn needs_disk_space(&self, turn: &Turn, member: &Member, applied: Index) -> bool {
+        let Some(limit) = member.options.journal.log_bytes else { return false };
+        let is_copied = self.is_pinned(member) || self.is_client_copying(member, turn.now);
+        turn.journal.log_bytes() >= if is_copied { limit } else { limit / 2 } && turn.journal.can_shorten_log(applied)
+    }
+
+    /// Whether the snapshot and the log are kept for a peer.
+    pub(crate) fn is_pinned(&self, member: &Member) -> bool {
+        self.retention.has_pin()
+            && member.log().len().saturating_sub(member.options.length) < spare_bytes(member) / ENTRY_BYTES
+    }
+
+    pub(crate) fn is_client_copying(&self, member: &Member, now: Time) -> bool {
+        self.compaction.client_copies > 0 && is_recent(member, self.compaction.client_served_at, now)
+    }
+
+    /// Records that a snapshot starts now. Later growth of the log is not covered by it.
+    pub fn begin_snapshot(&mut self, member: &Member) {
+        self.compaction.bytes_added_at_latest = member.log().bytes_added();
+    }
+
+    pub(crate) fn wants_snapshot(
+        &self,
+        member: &Member,
+        now: Time,
+        snapshot_index: Index,
+        snapshot_bytes: u64,
+        applied: Index,
+        state_bytes: u64,
+    ) -> bool {
+        let interval = member.options.snapshot_interval;
+        // True if a multiple of the interval lies above `snapshot_index` and at or below `applied`.
+        let by_count = interval > 0
+            && applied.0 - applied.0 % interval > snapshot_index.0
+            && snapshot_bytes <= LARGE_SNAPSHOT_BYTES;
+        let (growth_threshold, log_growth) =
+            (member.options.snapshot_growth, member.log().bytes_added() - self.compaction.bytes_added_at_durable);
+        // Estimates the size of the next snapshot. If the state is growing, that snapshot is larger than the last one,
+        // and frees little space, because most of the log is live data.
+        let next_snapshot_bytes = snapshot_bytes.max(state_bytes);
+        let by_growth = growth_threshold > 0
+            && log_growth >= growth_threshold.max(snapshot_bytes)
+            && log_growth >= self.deferred_growth(member, now, next_snapshot_bytes);
+        let by_request = snapshot_index < self.compaction.requested_index && self.compaction.requested_index <= applied;
+        let is_needed = by_request || snapshot_index < member.log().base();
+        // Repairs and backups wait for the blocks of an intact snapshot, but not for the log.
+        if snapshot_bytes > 0 && self.is_pinned(member) && (self.retention.is_sending_blocks() || !is_needed) {
+            return false;
+        }
+        // If the log is too long, a new snapshot is taken even while a client copies the old one for a backup: a slow
+        // client must not cause the log to fill up.
+        is_log_half_full(member) && !self.wants_compaction(member)
+            || !self.is_client_copying(member, now) && (by_count || by_growth || is_needed)
+    }
+
+    /// How many bytes the log may grow by before a large snapshot of `length` bytes is taken.
+    ///
+    /// The snapshot is deferred longest while a peer is down or catching up. Taking a snapshot deletes the evicted
+    /// batches from the disk, so that peer would have to fetch the whole state instead of those batches. If no peer is
+    /// behind, each member has a different threshold, so that the members do not all write at once.
+    pub(crate) fn deferred_growth(&self, member: &Member, now: Time, length: u64) -> u64 {
+        let is_peer_behind = member.others().difference(member.reachable()) != NodeSet::EMPTY
+            || is_recent(member, self.compaction.evicted_served_at, now);
+        let rank = member.members().iter().position(|id| id == member.id).unwrap_or(0) as u64;
+        match length {
+            ..=LARGE_SNAPSHOT_BYTES => 0,
+            _ if is_peer_behind => 2 * length,
+            _ => length + length / 2 * rank / member.members().iter().count().max(1) as u64,
+        }
+    }
+
+    /// Whether the log has reached its maximum length, so that no new commands are accepted.
+    pub(crate) fn is_log_full(&self, member: &Member) -> bool {
+        let (entries, bytes) = self.log_usage(member);
+        entries >= member.options.length || bytes >= member.options.length_bytes
+    }
+
+    /// The entries and bytes of the log, without those that were kept only for a peer.
+    pub fn log_usage(&self, member: &Member) -> (u64, u64) {
+        let (entries, bytes) = self.retention.exempt;
+        (member.log().len().saturating_sub(entries), member.log().bytes().saturating_sub(bytes))
+    }
+
+    /// Records that everything up to `index` is in a durable snapshot. The entries since the previous snapshot are kept
+    /// if there is room, and so are those that a peer is about to fetch. A peer slightly behind then needs no whole
+    /// state. Evicted batches are not kept, because the snapshot has replaced the journal segments that held them.
+    pub fn compact_to(&mut self, member: &Member, index: Index) {
+        self.compaction.bytes_added_at_durable = self.compaction.bytes_added_at_latest;
+        let previous_snapshot_index = core::mem::replace(&mut self.compaction.durable_index, index);
+        let unneeded = previous_snapshot_index.min(self.retention.fetched_through());
+        let to = if is_log_half_full(member) { index } else { unneeded.max(member.log().last_evicted().min(index)) };
+        self.compaction.compact_to = self.compaction.compact_to.max(to);
+    }
+
+    /// If the durable snapshot covers `index`, schedules the compaction of the log up to that snapshot and returns
+    /// true.
+    pub(crate) fn compact_if_in_snapshot(&mut self, index: Index) -> bool {
+        let Compaction { durable_index, compact_to, .. } = &mut self.compaction;
+        if index <= *durable_index {
+            *compact_to = *durable_index;
+        }
+        index <= *durable_index
+    }
+
+    /// Whether entries wait to be removed.
+    pub fn wants_compaction(&self, member: &Member) -> bool {
+        member.log().base() < self.compaction.compact_to
+    }
+}
+
+impl Replica {
+    /// Removes a bounded number of entries that are in a durable snapshot.
+    pub fn compact(&mut self, turn: &mut Turn) {
+        let (entries, bytes) = (self.member.log().len(), self.member.log().bytes());
+        // The receiver fetches the same long log, and may lead next.
+        if self.catch_up.is_pinned(&self.member) || self.catch_up.snapshots.installed_from.is_some() {
+            self.catch_up.retention.exempt = (
+                entries.saturating_sub(self.member.options.length / 2),
+                bytes.saturating_sub(self.member.options.length_bytes / 2),
+            );
+        }
+        if self.catch_up.wants_compaction(&self.member) {
+            let last = self.member.log().base().plus(self.member.options.limits.compact_entries as u64);
+            self.member.paxos.compact(self.catch_up.compaction.compact_to.min(last));
+            turn.at_limit(Limit::CompactEntries, self.catch_up.wants_compaction(&self.member));
+            let exempt = &mut self.catch_up.retention.exempt;
+            exempt.0 = exempt.0.saturating_sub(entries - self.member.log().len());
+            exempt.1 = exempt.1.saturating_sub(bytes - self.member.log().bytes());
+        }
+    }
+}
+
+/// Whether the batches from the first missing one to a proposal at `index` may not fit on the disk. The gap
+/// must then be closed first: until then, no snapshot could drop the proposal's segment or a later one.
+///
+/// That is live: the leader repeats its lowest unchosen proposal, and all batches below it can be fetched.
+#[inline]
+pub(crate) fn is_gap_too_large(member: &Member, index: Index) -> bool {
+    let has_gap = member.paxos.known_commit_index() > member.log().commit_index();
+    let present = if has_gap { member.log().commit_index() } else { member.log().last() };
+    let bytes = index.0.saturating_sub(present.next().0).saturating_mul(member.options.max_batch_bytes as u64);
+    member.options.journal.log_bytes.is_some_and(|limit| bytes > limit / 2)
+}
+
+/// How many fetched bytes fit on the disk. Votes beyond a large gap keep all later segments until the gap is
+/// closed. If no room is left, only a peer's snapshot can free the disk.
+pub(crate) fn room_for_gap(turn: &Turn, member: &Member) -> usize {
+    let room = if is_gap_too_large(member, member.log().last()) { turn.journal.log_room() } else { u64::MAX };
+    let can_make_room = turn.journal.can_shorten_log(member.log().commit_index());
+    usize::try_from(room).unwrap_or(usize::MAX).max(can_make_room.into())
+}
+
+/// The memory for a second copy of the state. It is free while no snapshot is taken or received.
+pub(crate) fn spare_bytes(member: &Member) -> u64 {
+    member.options.capacity.map_or(u64::MAX, |capacity| capacity.service_bytes)
+}
+
+/// Whether a transfer still counts as in progress. `at` is the time of its latest request for a block.
+pub(crate) fn is_recent(member: &Member, at: Option<Time>, now: Time) -> bool {
+    at.is_some_and(|at| now.since(at) < member.timeout().times(SILENCE_TIMEOUTS))
+}
+
+pub(crate) fn is_log_half_full(member: &Member) -> bool {
+    member.log().len() * 2 >= member.options.length || member.log().bytes() * 2 >= member.options.length_bytes
+}
