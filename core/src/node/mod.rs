@@ -443,7 +443,7 @@ impl<S: Service> Node<S> {
 
     /// The log time for [`Service::query_at`]. It may be behind that of the state.
     pub fn leader_time(&self) -> Time {
-        self.replica.leader_time()
+        self.replica.reads.leader_time()
     }
 
     /// The leader that the node follows, or the node itself if it leads.

@@ -229,7 +229,7 @@ impl<S: Service> Node<S> {
                 let is_known = self.machine.service().identify(caller.borrowed()).is_ok();
                 let payload = command.payload().filter(|_| is_known).unwrap_or_default();
                 let read = Read { connection, purpose: Purpose::Recheck(request), caller, payload, at };
-                self.with_turn(out, |replica, turn| replica.read(turn, read));
+                self.with_turn(out, |replica, turn| replica.reads.read(turn, &replica.member, read));
                 Ok(None)
             }
             _ => Err(Refusal::NotLeader { leader: self.replica.member.leader() }),
@@ -298,8 +298,10 @@ impl<S: Service> Node<S> {
             self.count_forwarded(out, read.connection);
         }
         match mode {
-            ReadMode::Leader => self.with_turn(out, |replica, turn| replica.read(turn, read)),
-            ReadMode::Participant => self.with_turn(out, |replica, turn| replica.participant_read(turn, read)),
+            ReadMode::Leader => self.with_turn(out, |replica, turn| replica.reads.read(turn, &replica.member, read)),
+            ReadMode::Participant => {
+                self.with_turn(out, |replica, turn| replica.reads.participant_read(turn, &replica.member, read))
+            }
             ReadMode::Stale => self.queue_read(out, read),
         }
         Ok(None)
@@ -398,7 +400,7 @@ impl<S: Service> Node<S> {
 
     /// Queues the reads that may be answered now.
     pub(super) fn collect_reads(&mut self, out: &mut Vec<Output>) {
-        while let Some(reads) = self.replica.take_confirmed(self.applied) {
+        while let Some(reads) = self.replica.reads.take_confirmed(self.applied) {
             reads.into_iter().for_each(|read| self.queue_read(out, read));
         }
     }

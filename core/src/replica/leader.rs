@@ -2,7 +2,6 @@
 
 use super::{
     flow::log_clock::LogClock,
-    reads::lease::LeaderLease,
     replication::{Inflights, latency::PeerLatency, proposals::Proposals},
 };
 use crate::{
@@ -39,7 +38,6 @@ pub(crate) struct Leader {
     pub(crate) latency: PeerLatency,
     /// How many proposals were meant for a delegate. This count selects the next delegate in rotation.
     pub(crate) delegation_count: u64,
-    pub(crate) lease: LeaderLease,
     /// The leader fills the log up to this index, with empty batches if no requests wait. For example, a replica may
     /// need these indexes to be committed before it can complete the repair of its log.
     pub(crate) fill_until: Index,
@@ -98,7 +96,6 @@ impl Leader {
             last_forward_nonces: BTreeMap::new(),
             latency: PeerLatency::default(),
             delegation_count: 0,
-            lease: LeaderLease::default(),
             fill_until: Index::ZERO,
             is_disk_stalled: false,
             start_batch: None,

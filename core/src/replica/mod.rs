@@ -88,9 +88,7 @@ use membership::Epochs;
 use rand_chacha::ChaCha8Rng;
 use reads::{
     Reads,
-    lease::Grants,
-    quorum_read::{HighWaterReply, QuorumReads},
-    read_index::ReadIndexRequests,
+    quorum_read::{HighWaterReply, high_water_requested},
 };
 use replication::{
     Accept,
@@ -108,23 +106,17 @@ pub struct Replica {
     delegations: Delegations,
     forwards: Forwards,
     requests: RequestQueue,
-    reads: Reads,
-    quorum_reads: QuorumReads,
-    index_requests: ReadIndexRequests,
     checkpoints: Checkpoints,
     /// The links to peers with another log, each with a prefix of this log that the peer contradicts.
     forks: BTreeMap<NodeId, Prefix>,
     /// The same for peers that are not admitted, with the index at which the logs differ.
     unverified_forks: BTreeMap<NodeId, Index>,
-    /// The lease that this member has granted to a leader.
-    grants: Grants,
-    /// That leader's log time at the last linearizable read. An idle leader rarely writes it to the log.
-    leader_time: Time,
     /// When bulk data last moved on any link, or a large batch was executed.
     bulk_activity_at: Option<Time>,
     timers: Timers,
     election: Election,
     pub(crate) catch_up: CatchUp,
+    pub(crate) reads: Reads,
     fault: Option<Fault>,
 }
 
@@ -166,18 +158,14 @@ impl Replica {
             delegations: Delegations::default(),
             forwards: Forwards::new(options),
             requests: RequestQueue::new(options),
-            reads: Reads::default(),
-            quorum_reads: QuorumReads::default(),
-            index_requests: ReadIndexRequests::default(),
             checkpoints: Checkpoints::default(),
             forks: BTreeMap::new(),
             unverified_forks: BTreeMap::new(),
-            grants: Grants::new(now),
-            leader_time: Time::ZERO,
             bulk_activity_at: None,
             timers,
             election: Election::new(options, votes.promised, now, rng),
             catch_up: CatchUp::default(),
+            reads: Reads::new(now),
             fault: None,
         };
         replica.rebase_request_numbers();
@@ -287,13 +275,15 @@ impl Replica {
             PeerMessage::ForwardChange(request) => self.change_forwarded(turn, from, *request),
             PeerMessage::ChangeAnswer { nonce, refusal } => self.change_answered(turn, from, nonce, refusal),
             PeerMessage::Survey(_) | PeerMessage::Forked(_) | PeerMessage::Clock(_) => turn.ignore(Ignored::Unasked),
-            PeerMessage::HighWaterAsk { nonce, .. } => self.high_water_requested(turn, from, nonce),
+            PeerMessage::HighWaterAsk { nonce, .. } => high_water_requested(turn, &self.member, from, nonce),
             PeerMessage::HighWater { nonce, high, commit_index, view, .. } => {
                 self.high_water_received(turn, from, nonce, HighWaterReply { high, commit_index, view });
             }
-            PeerMessage::ReadIndexAsk { nonce, promised, .. } => self.read_index_requested(turn, from, nonce, promised),
+            PeerMessage::ReadIndexAsk { nonce, promised, .. } => {
+                self.reads.read_index_requested(turn, &self.member, from, nonce, promised)
+            }
             PeerMessage::ReadIndex { nonce, index, time, .. } => {
-                self.read_index_received(turn, from, nonce, index, time)
+                self.reads.read_index_received(turn, &self.member, from, nonce, index, time)
             }
             PeerMessage::Transfer { view } => self.transfer_received(turn, from, view),
             PeerMessage::Released { view } => self.release_received(turn, from, view),
@@ -363,14 +353,16 @@ impl Replica {
         execution_time: ExecutionTime,
     ) {
         self.forward_queued(turn, has_executed);
-        self.request_read_index(turn);
+        self.reads.request_read_index(turn, &self.member);
         self.propose_ready(turn, expiries, has_executed, execution_time);
         if self.wants_to_announce() {
             self.announce_chosen(turn);
         }
-        self.confirm_reads(turn);
-        if self.wants_high_water() {
-            self.begin_quorum_reads(turn);
+        if self.reads.wants_confirm(&self.member) {
+            self.send_heartbeat(turn);
+        }
+        if self.reads.wants_high_water(&self.member) {
+            self.reads.begin_quorum_reads(turn, &self.member);
         }
         if !self.member.paxos.is_commit_index_recorded() && turn.journal.wants_flush() {
             self.member.paxos.record_commit_index(turn.journal);
@@ -381,10 +373,10 @@ impl Replica {
     pub fn wants_turn(&self, now: Time, expiries: &Expiries) -> bool {
         self.wants_proposal(now, expiries)
             || self.wants_to_announce()
-            || self.wants_confirm()
+            || self.reads.wants_confirm(&self.member)
             || self.forwards.wants_to_send(now)
-            || self.wants_high_water()
-            || self.wants_read_index()
+            || self.reads.wants_high_water(&self.member)
+            || self.reads.wants_read_index(&self.member)
     }
 
     /// Stops leading because the node shuts down, and refuses every request that still waits.
@@ -396,8 +388,8 @@ impl Replica {
             self.member.paxos.sync_commit_index(turn.journal);
         }
         self.refuse_waiting(turn);
-        self.give_up_quorum_reads(turn, Time::NEVER);
-        self.give_up_read_index(turn, Time::NEVER);
+        self.reads.give_up_quorum_reads(turn, &self.member, Time::NEVER);
+        self.reads.give_up_read_index(turn, &self.member, Time::NEVER);
     }
 
     // ---- State.
@@ -420,9 +412,8 @@ impl Replica {
     /// The connections that have a pending request. The commands that this replica has proposed are left out, because a
     /// proposed command outlives its connection.
     pub(crate) fn waiting_connections(&self) -> impl Iterator<Item = ConnectionId> {
-        let reads = self.reads.iter().chain(self.quorum_reads.iter()).chain(self.index_requests.reads.iter());
-        reads
-            .map(|read| read.connection)
+        self.reads
+            .connections()
             .chain(self.requests.backlog.connections())
             .chain(self.forwards.backlog.connections())
             .chain(self.forwards.waiters().filter_map(|waiter| waiter.connection()))
@@ -443,7 +434,7 @@ impl Replica {
     pub fn is_pending(&self, connection: ConnectionId, request: RequestKey) -> bool {
         // Anybody may ask, so the search is short.
         const READS_SEARCHED: usize = 256;
-        let mut reads = self.reads.iter().chain(self.index_requests.reads.iter()).take(READS_SEARCHED);
+        let mut reads = self.reads.waiting_for_leader().take(READS_SEARCHED);
         [&self.requests.backlog, &self.forwards.backlog].iter().any(|backlog| backlog.is_pending(connection, request))
             || self.member.timeout() > self.member.options.election_timeout
                 && reads.any(|read| (read.connection, read.key()) == (connection, request))
@@ -454,10 +445,6 @@ impl Replica {
         self.catch_up.lacks_state(&self.member)
             || self.member.paxos.is_incomplete()
             || self.member.log().unknown_count() > 0
-    }
-
-    pub fn leader_time(&self) -> Time {
-        self.leader_time
     }
 
     /// Whether no message or acceptance is waiting for the disk.
@@ -495,9 +482,8 @@ impl Replica {
         self.election.note_view(self.member.paxos.promised());
         self.delegations.clear();
         self.member.followed_leader = None;
-        self.leader_time = Time::ZERO;
         self.forwards.refuse_all(turn, &self.member.options, None);
-        self.index_requests.refuse_all(turn, None);
+        self.reads.view_changed(turn);
     }
 
     pub(crate) fn become_follower(&mut self, turn: &mut Turn, why: StepDown) {
@@ -531,10 +517,8 @@ impl Replica {
     pub(crate) fn refuse_waiting(&mut self, turn: &mut Turn) {
         let leader = self.member.other_leader();
         self.requests.refuse_all(turn, &self.member.options, leader);
-        self.reads.refuse_all(turn, leader);
         self.forwards.refuse_all(turn, &self.member.options, leader);
-        self.index_requests.refuse_all(turn, leader);
-        self.index_requests.refuse_followers(turn);
+        self.reads.refuse_all(turn, leader);
     }
 
     pub(crate) fn stop_with_fault(&mut self, fault: Fault) {

@@ -98,8 +98,8 @@ impl Replica {
             self.catch_up.retry_snapshot(turn, &self.member);
             self.catch_up.retry_fetch(turn, &self.member);
             self.set_own_repair_target(turn);
-            self.retry_quorum_reads(turn);
-            self.retry_read_index(turn);
+            self.reads.retry_quorum_reads(turn, &self.member);
+            self.reads.retry_read_index(turn, &self.member);
             self.report_status(turn);
             self.exchange_progress(turn);
             self.leave_if_removed(turn);

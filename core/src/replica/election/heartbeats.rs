@@ -57,12 +57,12 @@ impl Replica {
             leader.latency.heartbeat_sent(others, number, turn.now);
         }
 
-        self.confirm_by_heartbeat(turn, number);
+        self.reads.confirm_by_heartbeat(turn, &self.member, number);
         turn.send(
             others.union(self.member.links.learner_ids()),
             PeerMessage::Heartbeat { view, number, commit_index, prefix: self.member.log().prefix() },
         );
-        self.confirm_acknowledged(turn);
+        self.reads.confirm_acknowledged(turn, &self.member);
     }
 
     pub(crate) fn heartbeat_received(
@@ -87,7 +87,7 @@ impl Replica {
         if self.has_given_up_leader(turn) {
             return self.learn_commit_index(turn, view, commit_index);
         }
-        self.grants.grant(from, turn.now);
+        self.reads.grant(from, turn.now);
         self.learn_commit_index(turn, view, commit_index);
         let incomplete_until = if self.catch_up.lacks_state(&self.member) {
             Some(Index::ZERO)
@@ -136,6 +136,6 @@ impl Replica {
         leader.latency.heartbeat_acked(from, number, turn.now);
         leader.fill_until(incomplete_until.map(|until| until.min(window_end)));
         self.compare_state(turn, from, checkpoint);
-        self.confirm_acknowledged(turn);
+        self.reads.confirm_acknowledged(turn, &self.member);
     }
 }

@@ -99,7 +99,7 @@ impl Replica {
         self.election.observe(turn, Evidence::WaitBegan);
         // Clients must not be referred to a leader that has gone silent.
         self.member.followed_leader = None;
-        let blocked_until = self.promise_blocked_until(self.member.id);
+        let blocked_until = self.reads.promise_blocked_until(&self.member, self.member.id);
         if turn.now < blocked_until {
             return self.election.observe(turn, Evidence::LeasedUntil(blocked_until));
         }
@@ -138,7 +138,8 @@ impl Replica {
         if self.member.followed_leader == Some(from) {
             self.election.observe(turn, Evidence::LeaderResigned);
         }
-        let missing_leader = self.misses_leader(turn.now) && turn.now >= self.promise_blocked_until(from);
+        let missing_leader =
+            self.misses_leader(turn.now) && turn.now >= self.reads.promise_blocked_until(&self.member, from);
         let is_far_ahead = missing_leader && self.can_lead(turn) && self.is_far_ahead_of(commit_index);
         if is_far_ahead
             && self
@@ -152,7 +153,7 @@ impl Replica {
         let reply =
             PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised: self.member.paxos.promised() };
         turn.send(NodeSet::only(from), reply);
-        let is_blocked_by_lease = turn.now < self.promise_blocked_until(from);
+        let is_blocked_by_lease = turn.now < self.reads.promise_blocked_until(&self.member, from);
         self.election.progress.has_stopped_renewing |=
             is_blocked_by_lease && matches!(self.member.role, Role::Follower) && self.is_leader_stalled(turn.now);
     }

@@ -41,13 +41,11 @@ impl Replica {
     /// Promises `view`, which this node owns, and asks peers for promises once its own promise is durable.
     pub(crate) fn campaign(&mut self, turn: &mut Turn, view: View) {
         assert!(
-            turn.now >= self.promise_blocked_until(self.member.id),
+            turn.now >= self.reads.promise_blocked_until(&self.member, self.member.id),
             "no candidacy begins while another leader may hold a lease"
         );
         let campaign = self.member.paxos.campaign(turn, view);
         self.view_changed(turn);
-        self.reads.confirm_again();
-        self.index_requests.confirm_again();
         self.member.role = Role::Candidate(Candidate { view, since: turn.now });
         self.election.observe(turn, Evidence::CandidacyAdvanced);
         self.withheld.push(turn.journal, campaign.map(Effect::Candidacy));
@@ -176,7 +174,7 @@ impl Replica {
             let promised = self.member.paxos.promised();
             return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
         }
-        if view > self.member.paxos.promised() && turn.now < self.promise_blocked_until(from) {
+        if view > self.member.paxos.promised() && turn.now < self.reads.promise_blocked_until(&self.member, from) {
             return turn.ignore(Ignored::Leased);
         }
         if let Role::Leader(leader) = &self.member.role

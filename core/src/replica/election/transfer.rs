@@ -206,8 +206,8 @@ impl Replica {
         if view != self.member.paxos.promised() || !eligible {
             return turn.ignore(Ignored::OldView);
         }
-        self.grants.release(from);
-        if turn.now < self.promise_blocked_until(self.member.id) {
+        self.reads.release(from);
+        if turn.now < self.reads.promise_blocked_until(&self.member, self.member.id) {
             return turn.ignore(Ignored::Leased);
         }
         self.member.followed_leader = None;
@@ -222,7 +222,7 @@ impl Replica {
             // The sender may lead a later view by now, with a new lease.
             return turn.ignore(Ignored::OldView);
         }
-        self.grants.release(from);
+        self.reads.release(from);
     }
 }
 

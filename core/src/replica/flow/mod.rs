@@ -77,8 +77,6 @@ impl Replica {
     /// client's retry on another connection must not queue behind them.
     pub fn forget(&mut self, connection: ConnectionId) {
         self.reads.forget(connection);
-        self.quorum_reads.forget(connection);
-        self.index_requests.forget(connection);
         self.requests.forget(connection);
         self.forwards.forget(connection);
         self.forget_transfer_client(connection);

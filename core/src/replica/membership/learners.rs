@@ -148,7 +148,7 @@ impl Replica {
         self.member.followed_leader = Some(view.node);
         if core::mem::replace(&mut self.forwards.observed_view, view) != view {
             self.forwards.refuse_all(turn, &self.member.options, self.member.followed_leader);
-            self.index_requests.refuse_all(turn, self.member.followed_leader);
+            self.reads.refuse_unanswered(turn, self.member.followed_leader);
         }
     }
 

@@ -72,7 +72,6 @@ use super::{
     Replica,
     election::timer::Evidence,
     member::{Member, Role},
-    reads::lease::Grants,
     turn::{Effect, Turn},
 };
 use crate::{
@@ -153,9 +152,7 @@ impl Replica {
         if self.member.epochs.recording_end.is_some() || !self.member.epoch_is_over() || !self.member.is_running() {
             return false;
         }
-        self.reads.confirm_again();
-        self.index_requests.end_epoch();
-        self.quorum_reads.ask_again();
+        self.reads.end_epoch();
         if self.member.paxos.is_leader() {
             self.send_heartbeat(turn);
         }
@@ -186,7 +183,7 @@ impl Replica {
         let view = if campaigns { View { round: initial_view.round + 1, node: self.member.id } } else { initial_view };
         self.member.paxos.enter(turn, view, is_removed);
         self.member.epochs.is_entering = true;
-        self.grants = Grants::none();
+        self.reads.enter_epoch();
         self.withheld.push(turn.journal, AfterSync::new(Effect::EpochEntered));
         if let Role::Leader(leader) = &self.member.role
             && campaigns
@@ -208,8 +205,7 @@ impl Replica {
     pub(crate) fn rebase_request_numbers(&mut self) {
         let first = u64::from(self.member.paxos.epoch().0) << REQUEST_NUMBER_BITS;
         self.catch_up.raise_counter_to(first);
-        self.quorum_reads.raise_counter_to(first);
-        self.index_requests.raise_counter_to(first);
+        self.reads.raise_counter_to(first);
         self.forwards.raise_counter_to(first);
     }
 
@@ -221,7 +217,7 @@ impl Replica {
         turn.note(Note::Entered { epoch, first });
         if !self.member.links.votes() {
             // No peer answers the quorum reads of a learner. Clients are referred to the leader.
-            self.give_up_quorum_reads(turn, Time::NEVER);
+            self.reads.give_up_quorum_reads(turn, &self.member, Time::NEVER);
         }
         if let Some((from, view, first)) =
             self.member.epochs.deferred_prepare.take_if(|(_, view, _)| view.epoch() <= epoch)

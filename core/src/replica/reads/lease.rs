@@ -67,16 +67,17 @@
 //! additional cost, because the leader releases its leases. A member that misses the release answers the successor's
 //! repeated `Prepare` once its own grant is over.
 
+use super::{Reads, note_read_index};
 use crate::{
     ids::{Index, NodeId},
     interface::Note,
-    replica::{Replica, member::Role, turn::Turn},
+    replica::{member::Member, turn::Turn},
     time::Time,
 };
 use alloc::collections::VecDeque;
 
 /// The lease that this member has granted.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Grants {
     /// When this incarnation started. The grants of earlier incarnations are unknown. `None` once the member has
     /// entered a new epoch, because no earlier incarnation has granted anything in that epoch.
@@ -88,21 +89,6 @@ pub(crate) struct Grants {
 impl Grants {
     pub(crate) fn new(started_at: Time) -> Self {
         Self { started_at: Some(started_at), last: None }
-    }
-
-    /// No grants. Leases end with their epoch.
-    pub(crate) fn none() -> Self {
-        Self { started_at: None, last: None }
-    }
-
-    /// Ends the grant to `leader`, because that leader has released its lease.
-    pub(crate) fn release(&mut self, leader: NodeId) {
-        self.last = self.last.filter(|(grantee, _)| *grantee != leader);
-    }
-
-    /// Grants a lease to `leader`, whose heartbeat is about to be acknowledged.
-    pub(crate) fn grant(&mut self, leader: NodeId, now: Time) {
-        self.last = Some((leader, now));
     }
 }
 
@@ -134,25 +120,38 @@ impl LeaderLease {
     }
 }
 
-impl Replica {
+impl Reads {
+    /// Grants a lease to `leader`, whose heartbeat is about to be acknowledged.
+    pub(crate) fn grant(&mut self, leader: NodeId, now: Time) {
+        self.grants.last = Some((leader, now));
+    }
+
+    /// Ends the grant to `leader`, because that leader has released its lease.
+    pub(crate) fn release(&mut self, leader: NodeId) {
+        self.grants.last.take_if(|(grantee, _)| *grantee == leader);
+    }
+
+    /// Leases end with their epoch.
+    pub(crate) fn enter_epoch(&mut self) {
+        self.grants = Grants::default();
+    }
+
     /// The time before which this node must not promise a view of `candidate`, because another leader may hold a lease.
-    pub(crate) fn promise_blocked_until(&self, candidate: NodeId) -> Time {
-        let Some(lease) = self.member.paxos.configuration().lease() else { return Time::ZERO };
+    pub(crate) fn promise_blocked_until(&self, member: &Member, candidate: NodeId) -> Time {
+        let Some(lease) = member.paxos.configuration().lease() else { return Time::ZERO };
         let granted = self.grants.last.filter(|(leader, _)| *leader != candidate).map(|(_, at)| at);
         granted.max(self.grants.started_at).map_or(Time::ZERO, |at| at + lease.duration)
     }
 
     /// The index that a read arriving now must see, if this leader holds a lease and may answer without asking peers.
-    pub(crate) fn lease_read_index(&self, turn: &mut Turn) -> Option<Index> {
-        let (Role::Leader(leader), Some(lease)) = (&self.member.role, self.member.paxos.configuration().lease()) else {
-            return None;
-        };
-        let expiry = leader.lease.since.filter(|_| self.member.paxos.has_recovered() && self.member.may_vote())?
-            + lease.safe_duration();
+    pub(crate) fn lease_read_index(&self, turn: &mut Turn, member: &Member) -> Option<Index> {
+        let lease = member.paxos.configuration().lease()?;
+        let expiry =
+            self.lease.since.filter(|_| member.paxos.has_recovered() && member.may_vote())? + lease.safe_duration();
         if turn.now >= expiry {
             turn.note(Note::LeaseExpired { at: expiry });
             return None;
         }
-        Some(self.read_index())
+        Some(note_read_index(member))
     }
 }

@@ -1,5 +1,9 @@
-//! Heartbeats, and linearizable reads at the leader (Raft's ReadIndex), which the heartbeats confirm.
+//! Linearizable reads: at the leader, at a follower ([`read_index`]), by a quorum ([`quorum_read`]) or by a [`lease`].
 //!
+//! [`Reads`] owns the waiting reads and both ends of a lease. It changes nothing else. Its rules are part of the proved
+//! model, and the table in [`crate::paxos`] names them.
+//!
+//! # Reads at the leader (Raft's ReadIndex)
 //! A leader picks an index when a read arrives. Then it waits until a heartbeat *started after the read arrived*
 //! is acknowledged by a phase 2 quorum, and until everything up to that index is applied. Then the read is evaluated
 //! once. Without delegates, the read's index is the commit index. With delegates, it is the highest proposed index,
@@ -20,7 +24,7 @@ pub(crate) mod pending_reads;
 pub(crate) mod quorum_read;
 pub(crate) mod read_index;
 
-use super::{Replica, leader::Leader, member::Role, turn::Turn};
+use super::{leader::Leader, member::Member, turn::Turn};
 use crate::{
     caller::{Caller, fair::Tenant},
     ids::{ConnectionId, Index, NodeId, NodeSet},
@@ -32,6 +36,23 @@ use crate::{
 };
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
+use lease::{Grants, LeaderLease};
+use pending_reads::PendingReads;
+use quorum_read::QuorumReads;
+use read_index::ReadIndexRequests;
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Reads {
+    at_leader: LeaderReads,
+    /// The reads for which this follower asks the leader. The `NodeId` is the leader that was asked.
+    at_follower: PendingReads<NodeId>,
+    quorum_reads: QuorumReads,
+    index_requests: ReadIndexRequests,
+    lease: LeaderLease,
+    grants: Grants,
+    /// The leader's log time at the last linearizable read. An idle leader rarely writes it to the log.
+    leader_time: Time,
+}
 
 /// A client's read request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +90,7 @@ impl Read {
 
 /// Reads in progress at the leader.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Reads {
+pub(crate) struct LeaderReads {
     /// Reads that wait for the next heartbeat.
     unsent: Vec<Read>,
     /// When the first read in `unsent` arrived.
@@ -93,7 +114,7 @@ struct SentReads {
     reads: Vec<Read>,
 }
 
-impl Reads {
+impl LeaderReads {
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Read> {
         let sent = self.sent.iter().flat_map(|sent| &sent.reads);
         self.confirmed.iter().flat_map(|(_, reads)| reads).chain(sent).chain(&self.unsent)
@@ -114,15 +135,6 @@ impl Reads {
         self.unsent.extend(sent.chain(confirmed));
     }
 
-    /// Refuses every read, because this node no longer leads. That includes confirmed reads: they no longer need a
-    /// leader, but the index they wait for may never be committed.
-    pub(crate) fn refuse_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
-        self.confirm_again();
-        for read in self.unsent.drain(..) {
-            refuse_read(turn, &read, Refusal::NotLeader { leader });
-        }
-    }
-
     /// Drops the reads of a closed connection.
     pub(crate) fn forget(&mut self, connection: ConnectionId) {
         let sent = self.sent.iter_mut().map(|sent| &mut sent.reads);
@@ -138,112 +150,150 @@ pub(crate) fn refuse_read(turn: &mut Turn, read: &Read, refusal: Refusal) {
     turn.out.push(Output::Reply { connection: read.connection, response });
 }
 
-impl Replica {
-    // ---- Reads.
+impl Reads {
+    pub(crate) fn new(now: Time) -> Self {
+        Self { grants: Grants::new(now), ..Self::default() }
+    }
+
+    /// Heartbeats and leases of the old view count for nothing in the new one.
+    pub(crate) fn view_changed(&mut self, turn: &mut Turn) {
+        (self.lease, self.leader_time) = Default::default();
+        self.at_leader.confirm_again();
+        self.index_requests.confirm_again();
+        self.refuse_unanswered(turn, None);
+    }
+
+    /// Discards all read indexes, because the epoch is over.
+    pub(crate) fn end_epoch(&mut self) {
+        self.at_leader.confirm_again();
+        self.index_requests.confirm_again();
+        self.at_follower.ask_again();
+        self.quorum_reads.ask_again();
+    }
+
+    /// Refuses the reads that depend on a leader. Even a confirmed one waits for an index that may never be committed.
+    pub(crate) fn refuse_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
+        self.at_leader.confirm_again();
+        self.at_leader.unsent.drain(..).for_each(|read| refuse_read(turn, &read, Refusal::NotLeader { leader }));
+        self.refuse_unanswered(turn, leader);
+        self.index_requests.refuse_followers(turn);
+    }
+
+    /// Drops the reads of a closed connection.
+    pub(crate) fn forget(&mut self, connection: ConnectionId) {
+        self.at_leader.forget(connection);
+        self.at_follower.forget(connection);
+        self.quorum_reads.forget(connection);
+    }
+
+    /// Raises the request counters to at least `number`.
+    pub(crate) fn raise_counter_to(&mut self, number: u64) {
+        self.at_follower.raise_counter_to(number);
+        self.quorum_reads.raise_counter_to(number);
+    }
+
+    pub(crate) fn waiting_for_leader(&self) -> impl Iterator<Item = &Read> {
+        self.at_leader.iter().chain(self.at_follower.iter())
+    }
+
+    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnectionId> {
+        self.waiting_for_leader().chain(self.quorum_reads.iter()).map(|read| read.connection)
+    }
 
     /// Accepts a read request. It is answered or refused later.
-    pub fn read(&mut self, turn: &mut Turn, read: Read) {
-        if !self.member.paxos.is_leader() {
-            let refusal = if self.member.is_running() { self.member.not_leader() } else { Refusal::NotReady };
-            return if let Some(read) = self.read_at_follower(turn, read) {
+    pub fn read(&mut self, turn: &mut Turn, member: &Member, read: Read) {
+        if !member.paxos.is_leader() {
+            let refusal = if member.is_running() { member.not_leader() } else { Refusal::NotReady };
+            return if let Some(read) = self.read_at_follower(turn, member, read) {
                 refuse_read(turn, &read, refusal)
             };
         }
-        if self.is_read_queue_full(&read, self.reads.len()) {
+        if is_read_queue_full(member, &read, self.at_leader.len()) {
             return refuse_read(turn, &read, Refusal::OVERLOADED);
         }
-        self.leader_time = self.member.role.leader().clock.read(turn.now);
-        match self.lease_read_index(turn) {
+        self.leader_time = member.role.leader().clock.read(turn.now);
+        match self.lease_read_index(turn, member) {
             Some(index) => {
                 turn.note(Note::LeaseRead { index });
-                self.reads.confirmed.push_back((index, Vec::from([read])));
+                self.at_leader.confirmed.push_back((index, Vec::from([read])));
             }
             None => {
-                if self.reads.unsent.is_empty() {
-                    self.reads.since = turn.now;
+                if self.at_leader.unsent.is_empty() {
+                    self.at_leader.since = turn.now;
                 }
-                self.reads.unsent.push(read);
+                self.at_leader.unsent.push(read);
             }
         }
-    }
-
-    /// Whether a queue that holds `waiting` reads has no room for `read`. The longer the query of `read`, the lower
-    /// the limit on the number of waiting reads. This bounds the queue's memory, to 160 MiB with the default
-    /// `reads_max`.
-    pub(crate) fn is_read_queue_full(&self, read: &Read, waiting: usize) -> bool {
-        waiting >= (self.member.options.reads_max / (1 + read.payload.len() / 256)).max(1)
     }
 
     /// The next reads that can be evaluated: they are confirmed, and their index is at most `applied`.
     pub fn take_confirmed(&mut self, applied: Index) -> Option<Vec<Read>> {
-        let confirmed = self.reads.confirmed.pop_front_if(|(index, _)| *index <= applied);
+        let confirmed = self.at_leader.confirmed.pop_front_if(|(index, _)| *index <= applied);
         let reads = confirmed.map(|(_, reads)| reads).or_else(|| self.quorum_reads.take_ready(applied));
-        reads.or_else(|| self.index_requests.take_ready(applied))
-    }
-
-    /// The index that a read arriving now must see.
-    pub(crate) fn read_index(&self) -> Index {
-        match self.member.options.delegate {
-            Delegate::None => self.member.log().commit_index(),
-            Delegate::Rotate(_) | Delegate::Forwarder => self.member.paxos.next_index().minus(1),
-        }
+        reads.or_else(|| self.at_follower.take_ready(applied))
     }
 
     /// Whether the leader should start a heartbeat now, to confirm waiting reads.
-    pub(crate) fn wants_confirm(&self) -> bool {
+    pub(crate) fn wants_confirm(&self, member: &Member) -> bool {
         // Reads that arrive during a heartbeat share the next one.
-        let has_recovered = self.member.paxos.has_recovered();
-        let has_waiting_reads = !self.reads.unsent.is_empty() && self.reads.sent.is_empty();
-        has_recovered && (has_waiting_reads || self.index_requests.wants_heartbeat()) && self.member.may_vote()
+        let has_recovered = member.paxos.has_recovered();
+        let has_waiting_reads = !self.at_leader.unsent.is_empty() && self.at_leader.sent.is_empty();
+        has_recovered && (has_waiting_reads || self.index_requests.wants_heartbeat()) && member.may_vote()
     }
-
-    pub(crate) fn confirm_reads(&mut self, turn: &mut Turn) {
-        if self.wants_confirm() {
-            self.send_heartbeat(turn);
-        }
-    }
-
-    // ---- Heartbeats.
 
     /// Completes the heartbeats that a phase 2 quorum has acknowledged, and confirms their reads.
-    pub(crate) fn confirm_acknowledged(&mut self, turn: &mut Turn) {
-        let quorums = self.member.paxos.configuration().quorums();
-        let Role::Leader(leader) = &mut self.member.role else { return };
-        let Leader { lease, acks, clock, .. } = &mut **leader;
+    pub(crate) fn confirm_acknowledged(&mut self, turn: &mut Turn, member: &Member) {
+        let Leader { acks, clock, .. } = member.role.leader();
         let by_quorum = |number| {
             let acked: NodeSet = acks.iter().filter(|(_, ack)| ack.number >= number).map(|(node, _)| *node).collect();
-            quorums.has_phase2_quorum(acked.with(self.member.id))
+            member.quorums().has_phase2_quorum(acked.with(member.id))
         };
-        lease.renew(by_quorum);
-        while let Some(sent) = self.reads.sent.pop_front_if(|sent| by_quorum(sent.number)) {
+        self.lease.renew(by_quorum);
+        while let Some(sent) = self.at_leader.sent.pop_front_if(|sent| by_quorum(sent.number)) {
             let SentReads { index, since, at, reads, .. } = sent;
-            if self.member.options.is_slow(turn.now.since(since)) {
+            if member.options.is_slow(turn.now.since(since)) {
                 let (requests, queue, consensus) = (reads.len() as u32, at.since(since), turn.now.since(at));
                 let first = reads.first().map(|it| (it.caller.clone(), it.payload.to_vec())).unwrap_or_default().into();
                 turn.note(Note::Slow { index, requests, first, queue, sync: Span::ZERO, consensus });
             }
-            self.reads.confirmed.push_back((index, reads));
+            self.at_leader.confirmed.push_back((index, reads));
         }
-        self.index_requests.confirm(turn, clock.read(turn.now), self.member.paxos.log().prefix(), by_quorum);
+        self.index_requests.confirm(turn, clock.read(turn.now), member.log().prefix(), by_quorum);
     }
 
     /// The heartbeat that leaves now will confirm all waiting reads, and renew the lease.
-    pub(crate) fn confirm_by_heartbeat(&mut self, turn: &mut Turn, number: u64) {
-        let (index, confirms_reads) = (self.read_index(), self.member.paxos.has_recovered() && self.member.may_vote());
-        let leader = self.member.role.leader_mut();
-        if !turn.at_limit(
-            Limit::LeaseHeartbeats,
-            leader.lease.unacknowledged() >= self.member.options.limits.lease_heartbeats,
-        ) {
-            leader.lease.heartbeat_sent(number, turn.now);
+    pub(crate) fn confirm_by_heartbeat(&mut self, turn: &mut Turn, member: &Member, number: u64) {
+        let (index, confirms_reads) = (note_read_index(member), member.paxos.has_recovered() && member.may_vote());
+        if !turn.at_limit(Limit::LeaseHeartbeats, self.lease.unacknowledged() >= member.options.limits.lease_heartbeats)
+        {
+            self.lease.heartbeat_sent(number, turn.now);
         }
-        if confirms_reads && !self.reads.unsent.is_empty() {
+        if confirms_reads && !self.at_leader.unsent.is_empty() {
             turn.note(Note::ReadQueued { index });
-            let (since, reads) = (self.reads.since, core::mem::take(&mut self.reads.unsent));
-            self.reads.sent.push_back(SentReads { number, index, since, at: turn.now, reads });
+            let (since, reads) = (self.at_leader.since, core::mem::take(&mut self.at_leader.unsent));
+            self.at_leader.sent.push_back(SentReads { number, index, since, at: turn.now, reads });
         }
         if confirms_reads {
             self.index_requests.heartbeat_sent(number, index);
         }
+    }
+
+    pub fn leader_time(&self) -> Time {
+        self.leader_time
+    }
+}
+
+/// Whether a queue that holds `waiting` reads has no room for `read`. The longer the query of `read`, the lower
+/// the limit on the number of waiting reads. This bounds the queue's memory, to 160 MiB with the default
+/// `reads_max`.
+pub(crate) fn is_read_queue_full(member: &Member, read: &Read, waiting: usize) -> bool {
+    waiting >= (member.options.reads_max / (1 + read.payload.len() / 256)).max(1)
+}
+
+/// The index that a read arriving now must see.
+pub(crate) fn note_read_index(member: &Member) -> Index {
+    match member.options.delegate {
+        Delegate::None => member.log().commit_index(),
+        Delegate::Rotate(_) | Delegate::Forwarder => member.paxos.next_index().minus(1),
     }
 }

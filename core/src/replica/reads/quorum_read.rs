@@ -29,15 +29,16 @@
 //! leader read that arrives here.
 
 use super::{
-    Read,
+    Read, Reads, is_read_queue_full,
     pending_reads::{InFlight, PendingReads},
+    read_index::reads_late_before,
     refuse_read,
 };
 use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note},
     message::{PeerMessage, ReadMode, Refusal},
-    replica::{Replica, turn::Turn},
+    replica::{Replica, member::Member, turn::Turn},
     time::Time,
 };
 
@@ -61,16 +62,16 @@ pub(crate) struct HighWaterReply {
     pub(crate) view: View,
 }
 
-impl Replica {
+impl Reads {
     /// Accepts a quorum read ([`ReadMode::Participant`]). It is answered or refused later.
-    pub fn participant_read(&mut self, turn: &mut Turn, read: Read) {
-        if !self.member.options.participant_read {
+    pub fn participant_read(&mut self, turn: &mut Turn, member: &Member, read: Read) {
+        if !member.options.participant_read {
             return refuse_read(turn, &read, Refusal::NotServed { mode: ReadMode::Participant });
         }
-        if !self.member.is_running() || !self.member.links.votes() {
+        if !member.is_running() || !member.links.votes() {
             return refuse_read(turn, &read, Refusal::NotReady);
         }
-        if self.is_read_queue_full(&read, self.quorum_reads.len()) {
+        if is_read_queue_full(member, &read, self.quorum_reads.len()) {
             return refuse_read(turn, &read, Refusal::OVERLOADED);
         }
         self.quorum_reads.push(read);
@@ -78,38 +79,74 @@ impl Replica {
 
     /// Whether reads are waiting for a new request to be sent. No request is sent while this replica is between two
     /// epochs.
-    pub(crate) fn wants_high_water(&self) -> bool {
-        self.quorum_reads.wants_request() && self.member.may_vote()
+    pub(crate) fn wants_high_water(&self, member: &Member) -> bool {
+        self.quorum_reads.wants_request() && member.may_vote()
     }
 
     /// Asks all members for their highest index, in one request for all reads that have arrived.
-    pub(crate) fn begin_quorum_reads(&mut self, turn: &mut Turn) {
-        let answered = if self.member.paxos.is_incomplete() { NodeSet::EMPTY } else { NodeSet::only(self.member.id) };
-        let number = self.quorum_reads.ask(Answers { answered, high: self.high_index() }, turn.now);
+    pub(crate) fn begin_quorum_reads(&mut self, turn: &mut Turn, member: &Member) {
+        let answered = if member.paxos.is_incomplete() { NodeSet::EMPTY } else { NodeSet::only(member.id) };
+        let number = self.quorum_reads.ask(Answers { answered, high: high_index(member) }, turn.now);
         turn.send(
-            self.member.others(),
-            PeerMessage::HighWaterAsk { nonce: (self.member.incarnation, number), prefix: self.member.log().prefix() },
+            member.others(),
+            PeerMessage::HighWaterAsk { nonce: (member.incarnation, number), prefix: member.log().prefix() },
         );
-        self.conclude_quorum_reads(turn);
+        self.conclude_quorum_reads(turn, member);
     }
 
-    /// The highest index that this replica has accepted or knows to be chosen.
-    pub(crate) fn high_index(&self) -> Index {
-        self.member.log().last().max(self.member.paxos.known_commit_index())
+    /// Counts an answer. Returns whether it belongs to the request in flight.
+    fn raise_high_water(
+        &mut self,
+        member: &Member,
+        from: NodeId,
+        nonce: (Incarnation, u64),
+        reply: HighWaterReply,
+    ) -> bool {
+        let (incarnation, epoch) = (member.incarnation, member.paxos.epoch());
+        let Some(in_flight) = self
+            .quorum_reads
+            .in_flight_mut()
+            .filter(|in_flight| nonce == (incarnation, in_flight.number) && reply.view.epoch() == epoch)
+        else {
+            return false;
+        };
+        let answers = &mut in_flight.request;
+        answers.answered.insert(from);
+        answers.high = answers.high.max(reply.high);
+        true
     }
 
-    pub(crate) fn high_water_requested(&mut self, turn: &mut Turn, from: NodeId, nonce: (Incarnation, u64)) {
-        if self.member.paxos.is_incomplete() {
-            return turn.ignore(Ignored::Incomplete);
+    pub(crate) fn conclude_quorum_reads(&mut self, turn: &mut Turn, member: &Member) {
+        let Some(&InFlight { request: Answers { answered, high }, .. }) = self.quorum_reads.in_flight() else {
+            return;
+        };
+        if member.quorums().has_phase1_quorum(answered) {
+            turn.note(Note::QuorumReadConfirmed { high, commit_index: member.log().commit_index() });
+            self.quorum_reads.answer(high);
         }
-        let (high, commit_index, view) =
-            (self.high_index(), self.member.paxos.known_commit_index(), self.member.paxos.promised());
-        turn.send(
-            NodeSet::only(from),
-            PeerMessage::HighWater { nonce, high, commit_index, view, prefix: self.member.log().prefix() },
-        );
     }
 
+    /// Retries the request to members that have not answered, and falls back to leader reads after a timeout.
+    pub(crate) fn retry_quorum_reads(&mut self, turn: &mut Turn, member: &Member) {
+        self.give_up_quorum_reads(turn, member, reads_late_before(member, turn.now));
+        if let Some(InFlight { number, request, .. }) = self.quorum_reads.in_flight() {
+            let silent = member.others().difference(request.answered);
+            turn.send(
+                silent,
+                PeerMessage::HighWaterAsk { nonce: (member.incarnation, *number), prefix: member.log().prefix() },
+            );
+        }
+    }
+
+    /// Falls back to leader reads for all reads that have waited since before `time`.
+    pub(crate) fn give_up_quorum_reads(&mut self, turn: &mut Turn, member: &Member, time: Time) {
+        for read in self.quorum_reads.take_older_than(time) {
+            self.read(turn, member, read);
+        }
+    }
+}
+
+impl Replica {
     pub(crate) fn high_water_received(
         &mut self,
         turn: &mut Turn,
@@ -117,54 +154,31 @@ impl Replica {
         nonce: (Incarnation, u64),
         reply: HighWaterReply,
     ) {
-        let (incarnation, epoch) = (self.member.incarnation, self.member.paxos.epoch());
-        let Some(in_flight) = self
-            .quorum_reads
-            .in_flight_mut()
-            .filter(|in_flight| nonce == (incarnation, in_flight.number) && reply.view.epoch() == epoch)
-        else {
+        if !self.reads.raise_high_water(&self.member, from, nonce, reply) {
             return turn.ignore(Ignored::Unasked);
-        };
-        let answers = &mut in_flight.request;
-        answers.answered.insert(from);
-        answers.high = answers.high.max(reply.high);
+        }
         self.election.note_view(reply.view);
-        // A leader must learn about commits of other views only through the `commit` module, because those commits may
-        // be at indexes where the leader has proposals of its own.
+        // A leader has proposals of its own at the indexes that it would fetch.
         if !self.member.paxos.is_leader() {
             self.member.paxos.note_chosen(reply.commit_index);
             self.catch_up.fetch_if_missing(turn, &self.member, from);
         }
-        self.conclude_quorum_reads(turn);
+        self.reads.conclude_quorum_reads(turn, &self.member);
     }
+}
 
-    pub(crate) fn conclude_quorum_reads(&mut self, turn: &mut Turn) {
-        let Some(&InFlight { request: Answers { answered, high }, .. }) = self.quorum_reads.in_flight() else { return };
-        if self.member.quorums().has_phase1_quorum(answered) {
-            turn.note(Note::QuorumReadConfirmed { high, commit_index: self.member.log().commit_index() });
-            self.quorum_reads.answer(high);
-        }
-    }
+/// The highest index that this replica has accepted or knows to be chosen.
+pub(crate) fn high_index(member: &Member) -> Index {
+    member.log().last().max(member.paxos.known_commit_index())
+}
 
-    /// Retries the request to members that have not answered, and falls back to leader reads after a timeout.
-    pub(crate) fn retry_quorum_reads(&mut self, turn: &mut Turn) {
-        self.give_up_quorum_reads(turn, self.reads_late_before(turn.now));
-        if let Some(InFlight { number, request, .. }) = self.quorum_reads.in_flight() {
-            let silent = self.member.others().difference(request.answered);
-            turn.send(
-                silent,
-                PeerMessage::HighWaterAsk {
-                    nonce: (self.member.incarnation, *number),
-                    prefix: self.member.log().prefix(),
-                },
-            );
-        }
+pub(crate) fn high_water_requested(turn: &mut Turn, member: &Member, from: NodeId, nonce: (Incarnation, u64)) {
+    if member.paxos.is_incomplete() {
+        return turn.ignore(Ignored::Incomplete);
     }
-
-    /// Falls back to leader reads for all reads that have waited since before `time`.
-    pub(crate) fn give_up_quorum_reads(&mut self, turn: &mut Turn, time: Time) {
-        for read in self.quorum_reads.take_older_than(time) {
-            self.read(turn, read);
-        }
-    }
+    let (high, commit_index, view) = (high_index(member), member.paxos.known_commit_index(), member.paxos.promised());
+    turn.send(
+        NodeSet::only(from),
+        PeerMessage::HighWater { nonce, high, commit_index, view, prefix: member.log().prefix() },
+    );
 }

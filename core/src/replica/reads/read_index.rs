@@ -40,26 +40,19 @@
 //! Without `explicit_commit`, a read that needs no heartbeat still waits at the follower until the next batch or
 //! heartbeat tells the follower what is committed.
 
-use super::{
-    Read,
-    pending_reads::{InFlight, PendingReads},
-    refuse_read,
-};
+use super::{Read, Reads, is_read_queue_full, note_read_index, pending_reads::InFlight, refuse_read};
 use crate::{
-    ids::{ConnectionId, Incarnation, Index, NodeId, NodeSet, View},
+    ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note},
     message::{PeerMessage, Prefix, Refusal},
-    replica::{Replica, turn::Turn},
+    replica::{member::Member, turn::Turn},
     time::Time,
 };
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::collections::BTreeMap;
 
-/// Read index requests: the ones that this replica sends as a follower, and the ones that it receives as the leader.
+/// The newest request of each follower of this leader.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ReadIndexRequests {
-    /// This replica's pending reads. The `NodeId` is the leader that was asked for their read index.
-    pub(crate) reads: PendingReads<NodeId>,
-    /// At a leader: the newest request of each follower.
     follower_requests: BTreeMap<NodeId, FollowerRequest>,
 }
 
@@ -72,37 +65,6 @@ struct FollowerRequest {
 }
 
 impl ReadIndexRequests {
-    /// Removes and returns the reads of one answered request whose index has been applied.
-    pub(crate) fn take_ready(&mut self, applied: Index) -> Option<Vec<Read>> {
-        self.reads.take_ready(applied)
-    }
-
-    /// Drops the reads of a closed connection.
-    pub(crate) fn forget(&mut self, connection: ConnectionId) {
-        self.reads.forget(connection);
-    }
-
-    /// Refuses the reads that have no index yet, because the node that was asked no longer leads.
-    pub(crate) fn refuse_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
-        for read in self.reads.take_unanswered() {
-            refuse_read(turn, &read, Refusal::NotLeader { leader });
-        }
-    }
-
-    /// Raises the request counter to at least `number`.
-    pub(crate) fn raise_counter_to(&mut self, number: u64) {
-        self.reads.raise_counter_to(number);
-    }
-
-    /// Discards all read indexes, because the epoch is over. Both this replica's own reads and its followers' requests
-    /// need a new index.
-    pub(crate) fn end_epoch(&mut self) {
-        self.reads.ask_again();
-        self.confirm_again();
-    }
-
-    // ---- The leader's side.
-
     /// Tells every waiting follower that this node does not lead.
     pub(crate) fn refuse_followers(&mut self, turn: &mut Turn) {
         for (node, request) in core::mem::take(&mut self.follower_requests) {
@@ -151,109 +113,98 @@ fn answer(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), index: Index, 
     turn.send(NodeSet::only(to), PeerMessage::ReadIndex { nonce, index: Some(index), time, prefix });
 }
 
-impl Replica {
-    // ---- The follower.
+impl Reads {
+    /// Refuses the reads that have no index yet, because the node that was asked no longer leads.
+    pub(crate) fn refuse_unanswered(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
+        self.at_follower
+            .take_unanswered()
+            .iter()
+            .for_each(|read| refuse_read(turn, read, Refusal::NotLeader { leader }));
+    }
 
     /// Accepts, on a follower, a read that is meant for the leader. Gives the read back if this replica does not
     /// serve such reads.
-    pub(crate) fn read_at_follower(&mut self, turn: &mut Turn, read: Read) -> Option<Read> {
-        if !self.member.forwards_for(read.connection) || self.member.forwards_to().is_none() {
+    pub(crate) fn read_at_follower(&mut self, turn: &mut Turn, member: &Member, read: Read) -> Option<Read> {
+        if !member.forwards_for(read.connection) || member.forwards_to().is_none() {
             return Some(read);
         }
-        if self.is_read_queue_full(&read, self.index_requests.reads.len()) {
+        if is_read_queue_full(member, &read, self.at_follower.len()) {
             refuse_read(turn, &read, Refusal::OVERLOADED);
         } else {
-            self.index_requests.reads.push(read);
+            self.at_follower.push(read);
         }
         None
     }
 
-    pub(crate) fn wants_read_index(&self) -> bool {
-        self.index_requests.reads.wants_request() && !self.member.is_between_epochs()
+    pub(crate) fn wants_read_index(&self, member: &Member) -> bool {
+        self.at_follower.wants_request() && !member.is_between_epochs()
     }
 
     /// Asks the leader for one read index for all reads that have arrived.
-    pub(crate) fn request_read_index(&mut self, turn: &mut Turn) {
-        if !self.index_requests.reads.has_unanswered() {
+    pub(crate) fn request_read_index(&mut self, turn: &mut Turn, member: &Member) {
+        if !self.at_follower.has_unanswered() {
             return;
         }
-        let Some(leader) = self.member.forwards_to() else {
-            return self.index_requests.refuse_all(turn, self.member.other_leader());
+        let Some(leader) = member.forwards_to() else {
+            return self.refuse_unanswered(turn, member.other_leader());
         };
-        if self.wants_read_index() {
-            let number = self.index_requests.reads.ask(leader, turn.now);
-            turn.send(NodeSet::only(leader), self.read_index_request(number));
-        }
-    }
-
-    /// A learner acknowledges nothing, because it may have the member id of a voter.
-    pub(crate) fn read_index_request(&self, number: u64) -> PeerMessage {
-        let promised = if self.member.links.votes() { self.member.paxos.promised() } else { View::ZERO };
-        PeerMessage::ReadIndexAsk {
-            nonce: (self.member.sender_incarnation(), number),
-            promised,
-            prefix: self.member.log().prefix(),
+        if self.wants_read_index(member) {
+            let number = self.at_follower.ask(leader, turn.now);
+            turn.send(NodeSet::only(leader), read_index_request(member, number));
         }
     }
 
     pub(crate) fn read_index_received(
         &mut self,
         turn: &mut Turn,
+        member: &Member,
         from: NodeId,
         nonce: (Incarnation, u64),
         index: Option<Index>,
         time: Time,
     ) {
-        let incarnation = self.member.sender_incarnation();
+        let incarnation = member.sender_incarnation();
         let matches_request =
             |in_flight: &InFlight<NodeId>| nonce == (incarnation, in_flight.number) && in_flight.request == from;
-        if !self.index_requests.reads.in_flight().is_some_and(matches_request) {
+        if !self.at_follower.in_flight().is_some_and(matches_request) {
             return turn.ignore(Ignored::Unasked);
         }
         self.leader_time = time;
         match index {
-            Some(index) => self.index_requests.reads.answer(index),
+            Some(index) => self.at_follower.answer(index),
             // The sender does not lead, and may not know the new leader. Clients are not referred back to the sender.
             None => {
-                let leader = self.member.followed_leader.filter(|leader| *leader != self.member.id && *leader != from);
-                let reads = self.index_requests.reads.cancel_request();
+                let leader = member.followed_leader.filter(|leader| *leader != member.id && *leader != from);
+                let reads = self.at_follower.cancel_request();
                 reads.iter().for_each(|read| refuse_read(turn, read, Refusal::NotLeader { leader }));
             }
         }
     }
 
-    /// The cut-off for timeouts: reads whose request was sent before the returned time have timed out. Between two
-    /// epochs all reads time out at once, because no request is sent then, and a slow disk may delay the next epoch for
-    /// a long time.
-    pub(crate) fn reads_late_before(&self, now: Time) -> Time {
-        if self.member.is_between_epochs() { Time::NEVER } else { now - self.member.timeout() }
-    }
-
     /// Retries an unanswered request, and refuses reads that have timed out.
-    pub(crate) fn retry_read_index(&mut self, turn: &mut Turn) {
-        self.give_up_read_index(turn, self.reads_late_before(turn.now));
-        if let Some(InFlight { number, request: leader, .. }) = self.index_requests.reads.in_flight() {
-            turn.send(NodeSet::only(*leader), self.read_index_request(*number));
+    pub(crate) fn retry_read_index(&mut self, turn: &mut Turn, member: &Member) {
+        self.give_up_read_index(turn, member, reads_late_before(member, turn.now));
+        if let Some(InFlight { number, request: leader, .. }) = self.at_follower.in_flight() {
+            turn.send(NodeSet::only(*leader), read_index_request(member, *number));
         }
     }
 
     /// Refuses the reads that have waited since before `time`; [`Time::NEVER`] refuses all.
-    pub(crate) fn give_up_read_index(&mut self, turn: &mut Turn, time: Time) {
-        let late = self.index_requests.reads.take_older_than(time);
-        let leader = self.member.other_leader();
+    pub(crate) fn give_up_read_index(&mut self, turn: &mut Turn, member: &Member, time: Time) {
+        let late = self.at_follower.take_older_than(time);
+        let leader = member.other_leader();
         late.iter().for_each(|read| refuse_read(turn, read, Refusal::NotLeader { leader }));
     }
-
-    // ---- The leader.
 
     pub(crate) fn read_index_requested(
         &mut self,
         turn: &mut Turn,
+        member: &Member,
         from: NodeId,
         nonce: (Incarnation, u64),
         promised: View,
     ) {
-        if !self.member.paxos.is_leader() {
+        if !member.paxos.is_leader() {
             return turn.send(
                 NodeSet::only(from),
                 PeerMessage::ReadIndex { nonce, index: None, time: Time::ZERO, prefix: Default::default() },
@@ -264,22 +215,35 @@ impl Replica {
         if is_duplicate {
             return turn.ignore(Ignored::Duplicate);
         }
-        let leader = self.member.role.leader();
-        let is_quorum = self.member.links.is_verified(from)
-            && self.member.quorums().has_phase2_quorum(NodeSet::only(from).with(self.member.id));
-        let confirmed =
-            match is_quorum && promised == leader.view && self.member.paxos.has_recovered() && self.member.may_vote() {
-                true => Some(self.read_index()),
-                false => self.lease_read_index(turn).inspect(|&index| turn.note(Note::LeaseRead { index })),
-            };
+        let leader = member.role.leader();
+        let is_quorum =
+            member.links.is_verified(from) && member.quorums().has_phase2_quorum(NodeSet::only(from).with(member.id));
+        let confirmed = match is_quorum && promised == leader.view && member.paxos.has_recovered() && member.may_vote()
+        {
+            true => Some(note_read_index(member)),
+            false => self.lease_read_index(turn, member).inspect(|&index| turn.note(Note::LeaseRead { index })),
+        };
         match confirmed {
             Some(index) => {
                 self.index_requests.follower_requests.remove(&from);
-                answer(turn, from, nonce, index, leader.clock.read(turn.now), self.member.log().prefix());
+                answer(turn, from, nonce, index, leader.clock.read(turn.now), member.log().prefix());
             }
             None => {
                 _ = self.index_requests.follower_requests.insert(from, FollowerRequest { nonce, confirmation: None })
             }
         }
     }
+}
+
+/// A learner acknowledges nothing, because it may have the member id of a voter.
+pub(crate) fn read_index_request(member: &Member, number: u64) -> PeerMessage {
+    let promised = if member.links.votes() { member.paxos.promised() } else { View::ZERO };
+    PeerMessage::ReadIndexAsk { nonce: (member.sender_incarnation(), number), promised, prefix: member.log().prefix() }
+}
+
+/// The cut-off for timeouts: reads whose request was sent before the returned time have timed out. Between two
+/// epochs all reads time out at once, because no request is sent then, and a slow disk may delay the next epoch for
+/// a long time.
+pub(crate) fn reads_late_before(member: &Member, now: Time) -> Time {
+    if member.is_between_epochs() { Time::NEVER } else { now - member.timeout() }
 }
