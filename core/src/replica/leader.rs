@@ -1,43 +1,33 @@
 //! The state of a leader in its view.
 
-use super::{
-    flow::log_clock::LogClock,
-    replication::{Inflights, latency::PeerLatency, proposals::Proposals},
-};
+use super::flow::log_clock::LogClock;
 use crate::{
     batch::{Batch, Stamp},
     configuration::capacity::Capacities,
-    ids::{Digest, Incarnation, Index, NodeId, View},
+    ids::{Incarnation, Index, NodeId, View},
     time::{
         Span, Time,
         unix_time::{ClusterTime, UnixTime},
     },
 };
-use alloc::{collections::BTreeMap, vec::Vec};
+use alloc::collections::BTreeMap;
 
 /// State that only a leader has.
 #[derive(Clone, Debug)]
 pub(crate) struct Leader {
     pub(crate) view: View,
-    pub(crate) proposals: Proposals,
-    /// The batches chosen in this turn that no proposal has announced. Empty without `explicit_commit`.
-    pub(crate) unannounced: Vec<(Index, Digest)>,
     /// When this node became the leader.
     pub(crate) elected_at: Time,
     /// Whether the members that had promised by `elected_at` contain a phase 2 quorum.
     pub(crate) was_elected_by_phase2_quorum: bool,
     /// The number of the last heartbeat sent.
     pub(crate) last_heartbeat: u64,
+    pub(crate) next_heartbeat_at: Time,
     pub(crate) acks: BTreeMap<NodeId, Ack>,
-    pub(crate) inflights: BTreeMap<NodeId, Inflights>,
     /// The nonce of each follower's latest forwarded message. Two kinds of message are tracked separately: the `bool`
     /// in the key is false for ordinary commands, and true for urgent commands and configuration changes.
     /// Each process of a learner is tracked separately too: see [`super::membership::learners::as_learner`].
     pub(crate) last_forward_nonces: BTreeMap<(NodeId, Option<Incarnation>, bool), (Incarnation, u64)>,
-    /// Latency of the peers. Tracked only if the options let the leader choose which peers to ask.
-    pub(crate) latency: PeerLatency,
-    /// How many proposals were meant for a delegate. This count selects the next delegate in rotation.
-    pub(crate) delegation_count: u64,
     /// The leader fills the log up to this index, with empty batches if no requests wait. For example, a replica may
     /// need these indexes to be committed before it can complete the repair of its log.
     pub(crate) fill_until: Index,
@@ -86,16 +76,12 @@ impl Leader {
     pub(crate) fn new(view: View, was_elected_by_phase2_quorum: bool, now: Time) -> Self {
         Self {
             view,
-            proposals: Proposals::default(),
-            unannounced: Vec::new(),
             elected_at: now,
             was_elected_by_phase2_quorum,
             last_heartbeat: 0,
+            next_heartbeat_at: now,
             acks: BTreeMap::new(),
-            inflights: BTreeMap::new(),
             last_forward_nonces: BTreeMap::new(),
-            latency: PeerLatency::default(),
-            delegation_count: 0,
             fill_until: Index::ZERO,
             is_disk_stalled: false,
             start_batch: None,
@@ -117,14 +103,6 @@ impl Leader {
         let [_, last] = self.samples;
         if last.is_none_or(|(_, at)| now.since(at) >= interval) {
             self.samples = [last, Some((commit_index, now))];
-        }
-    }
-
-    /// Records that `peer` has answered the proposal at `index`, so no earlier batch is still in flight to `peer`.
-    #[inline]
-    pub(crate) fn acknowledge(&mut self, now: Time, peer: NodeId, index: Index) {
-        if let Some(Inflights { send_window, .. }) = self.inflights.get_mut(&peer) {
-            send_window.acknowledge(now, index.0, now);
         }
     }
 

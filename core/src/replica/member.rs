@@ -10,7 +10,7 @@ use super::{
     retry_interval,
 };
 use crate::{
-    ids::{ClusterId, Incarnation, NodeId, NodeSet},
+    ids::{ClusterId, Incarnation, NodeId, NodeSet, View},
     log::Log,
     message::{self, Launch, Refusal},
     options::Options,
@@ -161,5 +161,9 @@ impl Member {
 
     pub(crate) fn not_leader(&self) -> Refusal {
         Refusal::NotLeader { leader: self.followed_leader }
+    }
+
+    pub(super) fn leads(&self, view: View) -> bool {
+        self.paxos.is_leader() && view == self.paxos.promised()
     }
 }

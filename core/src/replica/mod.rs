@@ -90,11 +90,7 @@ use reads::{
     Reads,
     quorum_read::{HighWaterReply, high_water_requested},
 };
-use replication::{
-    Accept,
-    delegation::{Delegated, Delegations},
-};
-use timers::{Timer, Timers};
+use replication::{Accept, Replication, delegation::Delegated};
 use turn::{Effect, Turn, WithheldEffects};
 
 /// The protocol state of one replica, in memory. The replica hands everything that must be durable to the journal.
@@ -103,7 +99,6 @@ pub struct Replica {
     pub member: Member,
     withheld: WithheldEffects,
     copies: Copies,
-    delegations: Delegations,
     forwards: Forwards,
     requests: RequestQueue,
     checkpoints: Checkpoints,
@@ -113,10 +108,11 @@ pub struct Replica {
     unverified_forks: BTreeMap<NodeId, Index>,
     /// When bulk data last moved on any link, or a large batch was executed.
     bulk_activity_at: Option<Time>,
-    timers: Timers,
     election: Election,
     pub(crate) catch_up: CatchUp,
     pub(crate) reads: Reads,
+    replication: Replication,
+    retry_at: Time,
     fault: Option<Fault>,
 }
 
@@ -138,8 +134,6 @@ impl Replica {
         let paxos = Paxos::restart(recovered, history, epoch_config, ticket);
         let votes = RecoveredVotes { promised: paxos.promised(), last: paxos.log().last().max(lost_through) };
         let options = &config.options;
-        let mut timers = Timers::default();
-        timers[Timer::Retry] = now;
         let member = Member {
             id: config.node,
             incarnation,
@@ -155,17 +149,17 @@ impl Replica {
             member,
             copies: Copies::new(votes),
             withheld: WithheldEffects::default(),
-            delegations: Delegations::default(),
             forwards: Forwards::new(options),
             requests: RequestQueue::new(options),
             checkpoints: Checkpoints::default(),
             forks: BTreeMap::new(),
             unverified_forks: BTreeMap::new(),
             bulk_activity_at: None,
-            timers,
             election: Election::new(options, votes.promised, now, rng),
             catch_up: CatchUp::default(),
             reads: Reads::new(now),
+            replication: Replication::default(),
+            retry_at: now,
             fault: None,
         };
         replica.rebase_request_numbers();
@@ -238,7 +232,9 @@ impl Replica {
                 self.accept_received(turn, from, Accept { view, index, batch, commit_index, coordinator });
             }
             PeerMessage::AcceptDigest(accept) => self.accept_digest_received(turn, from, *accept),
-            PeerMessage::Missing { view, index, attempt } => self.missing_received(turn, from, view, index, attempt),
+            PeerMessage::Missing { view, index, attempt } => {
+                self.replication.missing_received(turn, &self.member, from, view, index, attempt)
+            }
             PeerMessage::Accepted { view, index, digest, incarnation } => {
                 if self.member.links.incarnation(from).is_some_and(|known| incarnation > known) {
                     self.member.links.unverify(from);
@@ -355,8 +351,8 @@ impl Replica {
         self.forward_queued(turn, has_executed);
         self.reads.request_read_index(turn, &self.member);
         self.propose_ready(turn, expiries, has_executed, execution_time);
-        if self.wants_to_announce() {
-            self.announce_chosen(turn);
+        if self.replication.wants_to_announce() {
+            self.replication.announce_chosen(turn, &self.member);
         }
         if self.reads.wants_confirm(&self.member) {
             self.send_heartbeat(turn);
@@ -372,7 +368,7 @@ impl Replica {
     /// Whether [`Replica::end_turn`] has something to do now.
     pub fn wants_turn(&self, now: Time, expiries: &Expiries) -> bool {
         self.wants_proposal(now, expiries)
-            || self.wants_to_announce()
+            || self.replication.wants_to_announce()
             || self.reads.wants_confirm(&self.member)
             || self.forwards.wants_to_send(now)
             || self.reads.wants_high_water(&self.member)
@@ -421,9 +417,7 @@ impl Replica {
     }
 
     pub(crate) fn audit(&self) -> AuditResult {
-        if let Role::Leader(leader) = &self.member.role {
-            leader.inflights.values().try_for_each(|inflights| inflights.send_window.audit())?;
-        }
+        self.replication.audit()?;
         self.member.log().audit()?;
         self.requests.audit()?;
         self.forwards.audit()
@@ -480,7 +474,7 @@ impl Replica {
     /// Ends what belonged to the previous view. Called after each promise.
     pub(crate) fn view_changed(&mut self, turn: &mut Turn) {
         self.election.note_view(self.member.paxos.promised());
-        self.delegations.clear();
+        self.replication.end_view();
         self.member.followed_leader = None;
         self.forwards.refuse_all(turn, &self.member.options, None);
         self.reads.view_changed(turn);
@@ -500,6 +494,7 @@ impl Replica {
         }
         // A follower or pre-candidate keeps its forwarded commands pending, because its leader may answer after all.
         if was_leader_or_candidate {
+            self.replication.end_view();
             self.refuse_waiting(turn);
         }
         self.election.observe(turn, Evidence::WaitBegan);

@@ -1,12 +1,10 @@
-//! The replica's timers: a table of deadlines, indexed by [`Timer`].
+//! The replica's timers. Each deadline belongs to the part that sets it.
 //!
-//! [`Replica::wake`] and [`Replica::deadline`] read the same table, so no expired timer is missed. To add a timer, add
-//! a variant to [`Timer`], and set its deadline in the module that uses it. The deadline of the next proposal is not
-//! in the table, because it also depends on conditions other than time. [`Replica::proposal_at`] computes it.
+//! [`Replica::wake`] and [`Replica::deadline`] read the same list, so no expired timer is missed. The next proposal is
+//! not in the list, because it also depends on conditions other than time. [`Replica::proposal_at`] computes it.
 
-use super::{Replica, turn::Turn};
+use super::{Replica, member::Role, turn::Turn};
 use crate::time::{Expiries, Time};
-use core::ops::{Index, IndexMut};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Timer {
@@ -26,45 +24,17 @@ impl Timer {
     const ALL: [Timer; 4] = [Timer::Retry, Timer::Overdue, Timer::Heartbeat, Timer::Election];
 }
 
-/// The deadline of each timer; [`Time::NEVER`] if it is not set. [`super::election::timer`] owns that of elections.
-#[derive(Clone, Debug)]
-pub(crate) struct Timers([Time; Timer::Election as usize]);
-
-impl Default for Timers {
-    fn default() -> Self {
-        Self([Time::NEVER; Timer::Election as usize])
-    }
-}
-
-impl Index<Timer> for Timers {
-    type Output = Time;
-
-    fn index(&self, timer: Timer) -> &Time {
-        &self.0[timer as usize]
-    }
-}
-
-impl IndexMut<Timer> for Timers {
-    fn index_mut(&mut self, timer: Timer) -> &mut Time {
-        &mut self.0[timer as usize]
-    }
-}
-
 impl Replica {
     /// The deadline of a timer; [`Time::NEVER`] if it does not apply to the current role.
     #[inline(always)]
     pub(crate) fn due(&self, timer: Timer) -> Time {
-        let leads = self.member.paxos.is_leader();
-        let applies = match timer {
-            Timer::Retry => true,
-            Timer::Overdue => self.member.is_running(),
-            Timer::Heartbeat => self.member.is_running() && leads,
-            Timer::Election => self.member.is_running() && !leads,
-        };
-        match timer {
-            _ if !applies => Time::NEVER,
-            Timer::Election => self.election.deadline(&self.member),
-            _ => self.timers[timer],
+        match (timer, &self.member.role) {
+            (Timer::Retry, _) => self.retry_at,
+            (Timer::Overdue, _) => self.replication.deadline(),
+            (Timer::Heartbeat, Role::Leader(leader)) => leader.next_heartbeat_at,
+            (Timer::Heartbeat, _) | (Timer::Election, Role::Leader(_)) => Time::NEVER,
+            (Timer::Election, _) if self.member.is_running() => self.election.deadline(&self.member),
+            (Timer::Election, _) => Time::NEVER,
         }
     }
 
@@ -84,8 +54,8 @@ impl Replica {
 
     /// Retries every kind of unanswered request.
     pub(crate) fn retry(&mut self, turn: &mut Turn) {
-        let late = turn.now.since(self.timers[Timer::Retry]);
-        self.timers[Timer::Retry] = turn.now + self.member.retry_interval();
+        let late = turn.now.since(self.retry_at);
+        self.retry_at = turn.now + self.member.retry_interval();
         self.retry_hello(turn);
         self.retry_challenges(turn);
         self.report_forks(turn);

@@ -1,5 +1,6 @@
 //! The context of one step of the node (a [`Turn`]), and the actions that wait until the disk has synced.
 
+use super::member::Member;
 use crate::{
     ids::{Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, Output},
@@ -110,4 +111,15 @@ impl WithheldEffects {
             _ => false,
         })
     }
+
+    #[inline]
+    pub(crate) fn is_full(&self, turn: &mut Turn, member: &Member) -> bool {
+        turn.at_limit(Limit::WithheldEffects, self.len() >= member.options.limits.withheld_effects)
+    }
+}
+
+/// Whether too many bytes are waiting for the disk.
+#[inline]
+pub(crate) fn is_backlogged(turn: &mut Turn, member: &Member) -> bool {
+    turn.at_limit(Limit::DiskBacklogBytes, turn.journal.backlog() > member.options.limits.disk_backlog_bytes)
 }

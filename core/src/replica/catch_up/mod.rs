@@ -18,8 +18,7 @@ pub mod snapshot;
 use super::{
     Replica,
     member::{Member, Role},
-    replication::is_backlogged,
-    turn::Turn,
+    turn::{Turn, is_backlogged},
 };
 use crate::{
     batch::{Batch, LARGE_PAYLOAD_BYTES},

@@ -258,13 +258,7 @@ impl Replica {
         }
         self.member.paxos.note_commit_index(meta.index);
         self.catch_up.fetch_answered(&self.member, turn.now, from);
-        let overtaken = match &self.member.role {
-            Role::Leader(leader) => {
-                meta.index > self.member.log().commit_index() && leader.proposals.is_stalled_up_to(meta.index)
-            }
-            _ => false,
-        };
-        if overtaken {
+        if meta.index > self.member.log().commit_index() && self.replication.proposals().is_stalled_up_to(meta.index) {
             self.become_follower(turn, StepDown::Overtaken);
         } else if self.member.paxos.is_leader() && meta.index > self.member.log().commit_index() {
             return turn.ignore(Ignored::Duplicate);
@@ -367,7 +361,7 @@ impl Replica {
             self.catch_up.request_snapshot(above);
         }
         offer_snapshot(turn, &self.member, from);
-        if matches!(&self.member.role, Role::Leader(leader) if leader.proposals.is_stalled_up_to(above)) {
+        if self.replication.proposals().is_stalled_up_to(above) {
             // The asking peer can no longer vote at indexes up to `above`, nor say which batches are committed there.
             // After a new phase 1 this leader knows that those indexes are chosen, and needs no votes there.
             let promised = self.member.paxos.promised();

@@ -9,7 +9,6 @@ use crate::{
     replica::{
         Replica,
         member::Role,
-        timers::Timer,
         turn::{Effect, Turn},
     },
 };
@@ -26,7 +25,7 @@ impl Replica {
         }
         let (is_alone, vote_timeout) = (self.member.others().is_empty(), self.member.vote_timeout());
         let Role::Leader(leader) = &mut self.member.role else { return };
-        self.timers[Timer::Heartbeat] = turn.now + self.member.options.heartbeat_for(self.member.paxos.configuration());
+        leader.next_heartbeat_at = turn.now + self.member.options.heartbeat_for(self.member.paxos.configuration());
         leader.sample(commit_index, turn.now, vote_timeout);
         leader.is_disk_stalled = is_stalled;
         let is_idle = self.member.paxos.has_recovered() && self.member.paxos.next_index() <= commit_index.next();
@@ -54,7 +53,7 @@ impl Replica {
         leader.last_heartbeat += 1;
         let (view, number) = (leader.view, leader.last_heartbeat);
         if self.member.options.selects_members_by_latency() {
-            leader.latency.heartbeat_sent(others, number, turn.now);
+            self.replication.latency.heartbeat_sent(others, number, turn.now);
         }
 
         self.reads.confirm_by_heartbeat(turn, &self.member, number);
@@ -104,7 +103,7 @@ impl Replica {
         };
         if self.member.paxos.is_promise_durable(turn.journal) {
             turn.send(NodeSet::only(from), message);
-        } else if !self.is_withheld_queue_full(turn) {
+        } else if !self.withheld.is_full(turn, &self.member) {
             self.withheld.push(turn.journal, AfterSync::new(Effect::Send { to: from, message: Box::new(message) }));
         }
     }
@@ -133,7 +132,7 @@ impl Replica {
         ack.number = ack.number.max(number);
         ack.received_at = turn.now;
         (ack.heard_at, ack.lacks_state) = (turn.now, incomplete_until == Some(Index::ZERO));
-        leader.latency.heartbeat_acked(from, number, turn.now);
+        self.replication.latency.heartbeat_acked(from, number, turn.now);
         leader.fill_until(incomplete_until.map(|until| until.min(window_end)));
         self.compare_state(turn, from, checkpoint);
         self.reads.confirm_acknowledged(turn, &self.member);

@@ -10,23 +10,19 @@
 use super::timer::Evidence;
 use crate::{
     ids::{Index, NodeId, NodeSet, View},
-    interface::{Fault, Ignored, Note, StepDown},
+    interface::{Ignored, Note, StepDown},
     limits::{Limit, Limits},
     message::{PeerMessage, Promise},
-    paxos::{Campaign, Diverged, Outcome, Paxos, RecoveredBatch},
+    paxos::{Campaign, Outcome, Paxos},
     replica::{
         Replica,
         leader::Leader,
         member::Role,
-        replication::proposals::Flight,
         turn::{Effect, Turn},
     },
     time::Time,
 };
 use alloc::{boxed::Box, vec::Vec};
-
-/// Maximum number of recovered batches in flight while the leader does not yet know that a phase 2 quorum follows it.
-const UNFOLLOWED_BATCHES_MAX: u64 = 16;
 
 /// Phase 1 in progress: the node collects promises for its own view.
 #[derive(Clone, Debug)]
@@ -116,43 +112,6 @@ impl Replica {
         }
     }
 
-    /// Proposes more of the recovered range, within the window of W indexes. So a leader that proposes index j knows
-    /// every batch up to j - W (H9).
-    pub(crate) fn propose_recovered_range(&mut self, turn: &mut Turn) {
-        while let Some(RecoveredBatch { batch, is_chosen }) = self.member.paxos.next_recovered()
-            && self.member.paxos.may_propose()
-            && !self.awaits_followers(turn.now)
-        {
-            if !is_chosen {
-                self.propose(turn, batch.clone(), None);
-                continue;
-            }
-            // Followers that lack the batch fetch it once the commit index has passed its index.
-            match self.member.paxos.commit_recovered(turn) {
-                Ok(tally) => {
-                    self.member.role.leader_mut().proposals.push(Flight::new(tally, turn.now, self.member.id, None))
-                }
-                Err(Diverged(index)) => {
-                    self.become_follower(turn, StepDown::Overtaken);
-                    return self.stop_with_fault(Fault::Divergence { index });
-                }
-            }
-        }
-    }
-
-    /// Whether the leader must delay the rest of the recovered range, because [`UNFOLLOWED_BATCHES_MAX`] batches are in
-    /// flight and no phase 2 quorum is known to follow it.
-    ///
-    /// If the phase 1 quorum that elected a leader contains no phase 2 quorum, the leader may step down before the
-    /// promises of a phase 2 quorum are durable. Without this limit, the promise to the next leader would then queue
-    /// behind this leader's proposals on every disk. That could repeat forever (livelock).
-    pub(crate) fn awaits_followers(&self, now: Time) -> bool {
-        let leader = self.member.role.leader();
-        self.member.paxos.next_index() > self.member.log().commit_index().plus(UNFOLLOWED_BATCHES_MAX)
-            && !leader.was_elected_by_phase2_quorum
-            && !self.is_acknowledged(leader, now)
-    }
-
     /// Called when this node's candidacy, if it has one, times out or is preempted.
     pub(crate) fn count_failed_candidacy(&mut self, turn: &mut Turn) {
         // A quick failure is no sign of slow links or disks, and jitter resolves it.
@@ -186,7 +145,7 @@ impl Replica {
             return self.higher_promise_seen(turn, view);
         }
         self.adopt_view(turn, view, None);
-        if self.is_withheld_queue_full(turn) {
+        if self.withheld.is_full(turn, &self.member) {
             return turn.ignore(Ignored::NotRunning);
         }
         let (Limits { promise_entries, promise_bytes, .. }, mut bytes) = (self.member.options.limits, 0);

@@ -89,7 +89,11 @@ impl Replica {
     /// The members that could lead at once, the fastest first.
     pub(crate) fn successors(&self, now: Time) -> impl Iterator<Item = NodeId> {
         let eligible = |node: &NodeId| !self.member.role.leader().acks.get(node).is_some_and(|ack| ack.lacks_state);
-        self.peers_by_latency(now).map(|(_, node)| node).filter(eligible).filter(|node| !self.is_far_behind(*node))
+        self.replication
+            .peers_by_latency(&self.member, now)
+            .map(|(_, node)| node)
+            .filter(eligible)
+            .filter(|node| !self.is_far_behind(*node))
     }
 
     /// Whether the cluster would have no leader for long, while `node` fetches what it lacks.
@@ -112,7 +116,7 @@ impl Replica {
             return refuse("the configuration is changing".to_string());
         }
         let mut eligible = self.successors(turn.now);
-        let responds = |to| self.peers_by_latency(turn.now).any(|(_, node)| node == to);
+        let responds = |to| self.replication.peers_by_latency(&self.member, turn.now).any(|(_, node)| node == to);
         match to {
             Some(to) if to == self.member.id => refuse(format!("{to} leads already")),
             Some(to) if !self.member.members().contains(to) => refuse(format!("{to} is not a member")),

@@ -10,7 +10,7 @@ pub(crate) mod forwarding;
 pub mod log_clock;
 pub mod request_queue;
 
-use super::{Replica, leader::Leader, member::Role, turn::Turn};
+use super::{Replica, member::Role, turn::Turn};
 use crate::{
     batch::{Batch, BatchBuilder, LARGE_PAYLOAD_BYTES},
     ids::{ConnectionId, Index},
@@ -117,7 +117,7 @@ impl Replica {
             Some(Next::Capacities)
         } else if leader.pending_change.is_some() {
             Some(Next::Change)
-        } else if self.batch_ready_at(leader, now).is_some_and(|at| at <= now) {
+        } else if self.batch_ready_at(now).is_some_and(|at| at <= now) {
             Some(Next::Queued)
         } else if !tick_due() {
             None
@@ -131,8 +131,12 @@ impl Replica {
 
     /// When the next batch of commands becomes ready; `None` if it waits for something other than a timer.
     #[inline]
-    pub(crate) fn batch_ready_at(&self, leader: &Leader, now: Time) -> Option<Time> {
-        self.requests.ready_at(&self.member.options, now, leader.proposals.waits_for_own_sync(self.member.id))
+    pub(crate) fn batch_ready_at(&self, now: Time) -> Option<Time> {
+        self.requests.ready_at(
+            &self.member.options,
+            now,
+            self.replication.proposals().waits_for_own_sync(self.member.id),
+        )
     }
 
     /// When the next proposal becomes ready; `None` if it waits for something other than a timer. While the window is
@@ -142,7 +146,7 @@ impl Replica {
         if !self.member.paxos.has_recovered() || !self.window_has_room() {
             return None;
         }
-        Time::earlier(leader.clock.tick_at(expiries), self.batch_ready_at(leader, now))
+        Time::earlier(leader.clock.tick_at(expiries), self.batch_ready_at(now))
     }
 
     /// Proposes everything that is ready, as far as the window allows.

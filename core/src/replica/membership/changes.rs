@@ -22,7 +22,14 @@ use crate::{
     ids::{ConnectionId, DiskNonce, Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note},
     message::{Admin, ForwardedChange, PeerMessage, Refusal},
-    replica::{Replica, election::transfer::respond, leader::Leader, member::Role, turn::Turn},
+    replica::{
+        Replica,
+        election::transfer::respond,
+        leader::Leader,
+        member::Role,
+        replication::delegation::{acked_recently, is_healthy},
+        turn::Turn,
+    },
     time::Time,
 };
 use alloc::{
@@ -187,7 +194,7 @@ impl Replica {
             new_voters.insert(id);
         }
         let is_responsive =
-            |id: &NodeId| *id == self.member.id || new_voters.contains(*id) || self.is_healthy(now, *id);
+            |id: &NodeId| *id == self.member.id || new_voters.contains(*id) || is_healthy(&self.member, now, *id);
         let live: NodeSet = members.iter().filter(is_responsive).collect();
         let quorums = changed.quorums();
         let has_quorums = |nodes| quorums.has_phase1_quorum(nodes) && quorums.has_phase2_quorum(nodes);
@@ -212,7 +219,12 @@ impl Replica {
         if !self.is_up_to_date(now, leader, id) {
             return Err(format!("disk {disk} is not up to date yet"));
         }
-        match self.member.links.voter(id).filter(|_| id == self.member.id || self.acked_recently(leader, now, id)) {
+        match self
+            .member
+            .links
+            .voter(id)
+            .filter(|_| id == self.member.id || acked_recently(&self.member, leader, now, id))
+        {
             Some(old_disk) => Err(format!("{id} is still running with disk {old_disk}; stop that process first")),
             None => Ok(()),
         }

@@ -5,7 +5,7 @@ use crate::{
     ids::{Index, NodeId, View},
     interface::{Ignored, Learned},
     paxos::Proposal,
-    replica::{Replica, member::Role, turn::Turn},
+    replica::{Replica, turn::Turn},
     time::Time,
 };
 
@@ -21,11 +21,10 @@ impl Replica {
             Err(Ignored::OldView) => {}
             Err(why) => return turn.ignore(why),
         }
-        if let Role::Leader(leader) = &mut self.member.role
-            && let Some(flight) = leader.proposals.get_mut(index)
+        if let Some(flight) = self.replication.proposals.get_mut(index)
             && flight.tally.close(chosen)
         {
-            flight.measure(turn.now, &mut leader.latency);
+            flight.measure(turn.now, &mut self.replication.latency);
         }
         if self.member.log().at(index).committed || index <= self.member.log().base() {
             return turn.ignore(Ignored::Duplicate);
@@ -70,10 +69,8 @@ impl Replica {
 
     #[inline]
     pub(crate) fn retire_proposals(&mut self, now: Time) {
-        if let Role::Leader(leader) = &mut self.member.role
-            && let Some(proposed_at) = leader.proposals.retire(self.member.paxos.log().commit_index())
-        {
-            leader.clock.committed(now, proposed_at);
+        if let Some(proposed_at) = self.replication.proposals.retire(self.member.log().commit_index()) {
+            self.member.role.leader_mut().clock.committed(now, proposed_at);
         }
     }
 }

@@ -1,0 +1,168 @@
+//! Whether a member has room for a proposal, and what it does with one that it cannot accept.
+
+use super::Accept;
+use crate::{
+    batch::Batch,
+    ids::{Index, NodeId, NodeSet, View},
+    interface::{Fault, Ignored},
+    limits::Limit,
+    message::{AcceptDigest, PeerMessage},
+    paxos::{AfterSync, Diverged},
+    replica::{
+        Replica,
+        catch_up::{compaction::is_gap_too_large, snapshot::offer_snapshot},
+        member::Member,
+        turn::{Effect, Turn, WithheldEffects, is_backlogged},
+    },
+};
+use alloc::boxed::Box;
+
+impl Replica {
+    pub(crate) fn accept_received(&mut self, turn: &mut Turn, from: NodeId, accept: Accept) {
+        let Accept { view, index, batch, commit_index, coordinator } = accept;
+        if coordinator != from {
+            return turn.ignore(Ignored::Impostor);
+        }
+        if self.admit_proposal(turn, from, view, index, commit_index) {
+            self.detect_unheard_acceptance(turn, from, view, index);
+            self.store(turn, view, index, batch, coordinator);
+            self.learn_commit_index(turn, view, commit_index);
+        }
+    }
+
+    pub(crate) fn accept_digest_received(&mut self, turn: &mut Turn, from: NodeId, accept: AcceptDigest) {
+        let AcceptDigest { view, index, digest, commit_index, attempt } = accept;
+        if !self.admit_proposal(turn, from, view, index, commit_index) {
+            return;
+        }
+        self.detect_unheard_acceptance(turn, from, view, index);
+        match self.member.log().find(index, digest) {
+            Some(batch) => self.store(turn, view, index, batch.clone(), from),
+            None => {
+                // The answer is queued behind the earlier acceptances, which wait for the disk. So the answer also
+                // tells the sender how far this node's disk has progressed.
+                let message = Box::new(PeerMessage::Missing { view, index, attempt });
+                self.withheld.push(turn.journal, AfterSync::new(Effect::Send { to: from, message }));
+            }
+        }
+        self.learn_commit_index(turn, view, commit_index);
+    }
+
+    /// Whether a proposal of `view`, sent by `from`, may be accepted now.
+    #[inline]
+    pub(crate) fn admit_proposal(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        view: View,
+        index: Index,
+        commit_index: Index,
+    ) -> bool {
+        let is_within_gap = self.member.log().is_within_gap(index, self.catch_up.gap_max(&self.member));
+        let is_in_range = is_within_gap
+            && index > self.member.log().base()
+            && !self.catch_up.is_too_far_behind(turn, &self.member, index);
+        if self.member.paxos.check_view(view).is_err()
+            || !is_in_range
+            || is_disk_behind(turn, &self.member, &self.withheld, view, index, commit_index)
+        {
+            self.decline_proposal(turn, from, view, index, commit_index);
+            return false;
+        }
+        self.observe_view(turn, from, view);
+        self.start_stall_timer(turn.now, view, index);
+        true
+    }
+
+    /// Answers a proposal that is not admitted, and learns from it whatever is safe to learn.
+    #[cold]
+    pub(crate) fn decline_proposal(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        view: View,
+        index: Index,
+        commit_index: Index,
+    ) {
+        if view < self.member.paxos.promised() {
+            let promised = self.member.paxos.promised();
+            return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
+        }
+        if let Err(why) = self.member.paxos.check_view(view) {
+            return turn.ignore(why);
+        }
+        let gap = self.catch_up.gap_max(&self.member);
+        let is_too_far_behind =
+            index > self.member.log().base() && self.catch_up.is_too_far_behind(turn, &self.member, index);
+        if turn.at_limit(Limit::LogGapEntries, !self.member.log().is_within_gap(index, gap)) || is_too_far_behind {
+            self.observe_view(turn, from, view);
+            self.learn_commit_index(turn, view, commit_index);
+            // A new leader advertises no commit index, and may need this vote to commit its recovered range. No window
+            // is wider than `gap`, so every index up to `index - gap` is chosen.
+            let window = if is_too_far_behind { self.member.paxos.configuration().window() } else { gap as u64 };
+            self.member.paxos.note_chosen(index.minus(window));
+            let needed = if is_gap_too_large(&self.member, index) { index.minus(1) } else { Index::ZERO };
+            self.catch_up.fetch_up_to(turn, &self.member, view.node, needed.max(self.member.paxos.highest_chosen()));
+            return turn.ignore(Ignored::OutOfRange);
+        }
+        if index <= self.member.log().base() {
+            // The index is already committed. This replica may be the only one from which the leader can still learn
+            // that, so offer the leader a snapshot.
+            self.observe_view(turn, from, view);
+            offer_snapshot(turn, &self.member, view.node);
+            return turn.ignore(Ignored::Duplicate);
+        }
+        turn.ignore(Ignored::NotRunning);
+    }
+
+    /// Joins `view`, which is not below the promise. Only messages from the leader itself show that the leader is
+    /// alive; messages from its delegates do not.
+    pub(crate) fn observe_view(&mut self, turn: &mut Turn, from: NodeId, view: View) {
+        if from == view.node && !self.ignores_leader(view, turn.now) || view > self.member.paxos.promised() {
+            self.adopt_view(turn, view, Some(view.node));
+        }
+    }
+
+    /// Accepts a batch in memory and journals it. The acceptance is reported once it is durable.
+    pub(crate) fn store(&mut self, turn: &mut Turn, view: View, index: Index, batch: Batch, coordinator: NodeId) {
+        let acceptance = match self.member.paxos.accept(turn, view, index, batch) {
+            Ok(acceptance) => acceptance,
+            // A node's own proposal must not contradict its own log.
+            Err(Diverged(index)) if coordinator == self.member.id && view.node == self.member.id => {
+                return self.stop_with_fault(Fault::Divergence { index });
+            }
+            // A peer's proposal may contradict the log: the peer's view is outdated, and this replica has already
+            // fetched the batch that a later view has committed. That is no divergence, because a proposal is not a
+            // commit. The same holds if this replica is the peer's delegate.
+            Err(_) => return turn.ignore(Ignored::OldView),
+        };
+        // Even a repeated proposal may bring back a spilled batch.
+        self.commit_if_covered(turn, index);
+        self.retire_proposals(turn.now);
+        self.member.paxos.finish_repair(turn);
+        self.withheld.push(turn.journal, acceptance.map(|proposal| Effect::Accepted { proposal, coordinator }));
+    }
+}
+
+/// Whether the disk is so far behind that the proposal at `index` may not be accepted.
+///
+/// A backlog of unwritten bytes is a reason to drop the proposal only if the cluster has moved on without this
+/// node's votes. If the cluster has not moved on, the leader may be waiting for this vote. The leader would repeat
+/// a dropped proposal only after a timeout, and the disk would be idle meanwhile. The backlog stays bounded,
+/// because one leader has at most a window of uncommitted proposals.
+#[inline]
+pub(crate) fn is_disk_behind(
+    turn: &mut Turn,
+    member: &Member,
+    withheld: &WithheldEffects,
+    view: View,
+    index: Index,
+    commit_index: Index,
+) -> bool {
+    let is_left_behind = || {
+        let committed =
+            commit_index.max(member.log().commit_index()).max(index.minus(member.paxos.configuration().window()));
+        withheld.holds_outdated_acceptance(view, committed)
+    };
+    withheld.is_full(turn, member) || is_backlogged(turn, member) && is_left_behind()
+}
