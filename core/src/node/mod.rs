@@ -329,7 +329,7 @@ impl<S: Service> Node<S> {
                 self.with_turn(out, |replica, turn| replica.transferring(turn, peer));
             }
             Input::Newcomer { peer, start } if self.participates() => {
-                self.with_turn(out, |replica, turn| replica.newcomer(turn, peer, start));
+                self.with_turn(out, |replica, turn| replica.witness.newcomer(turn, &replica.member, peer, start));
             }
             Input::Transferring { .. } | Input::Newcomer { .. } => {
                 out.push(Output::Note(Note::Ignored(Ignored::NotRunning)))
@@ -846,7 +846,7 @@ impl<S: Service> Node<S> {
             self.memory.state_hash = state_hash;
             self.batch_work += self.watches.observe_changes(self.machine.service());
             self.batch_work += self.machine.service().work() - work_before;
-            self.replica.record_state_hash(index, state_hash);
+            self.replica.witness.record_state_hash(index, state_hash);
             let Self { now, rng, journal, replica, answers, latencies, .. } = self;
             let turn = &mut Turn { now: *now, rng, journal, out };
             for (position, waiter) in replica.take_forwarded_waiters(turn, index) {

@@ -66,15 +66,14 @@ pub mod turn;
 use crate::{
     audit::AuditResult,
     history::{ConfigurationHistory, EpochConfiguration},
-    ids::{ConnectionId, Index, NodeId, NodeSet, View},
+    ids::{ConnectionId, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, StepDown},
     journal::{Recovered, Ticket},
-    message::{PeerMessage, Prefix, RequestKey, lineage::RecoveredVotes},
+    message::{PeerMessage, RequestKey, lineage::RecoveredVotes},
     options::{NodeConfig, Options},
     paxos::{Paxos, Proposal},
     time::{Expiries, Span, Time},
 };
-use alloc::collections::BTreeMap;
 use catch_up::CatchUp;
 use election::{Election, pace::Paces, timer::Evidence};
 use flow::{
@@ -82,7 +81,7 @@ use flow::{
     forwarding::Forwards,
     request_queue::{HasExecuted, RequestQueue},
 };
-use identity::{copies::Copies, divergence::Checkpoints, links::Links};
+use identity::{Witness, copies::challenge_received, links::Links};
 use member::{Member, Role};
 use membership::Epochs;
 use rand_chacha::ChaCha8Rng;
@@ -98,14 +97,8 @@ use turn::{Effect, Turn, WithheldEffects};
 pub struct Replica {
     pub member: Member,
     withheld: WithheldEffects,
-    copies: Copies,
     forwards: Forwards,
     requests: RequestQueue,
-    checkpoints: Checkpoints,
-    /// The links to peers with another log, each with a prefix of this log that the peer contradicts.
-    forks: BTreeMap<NodeId, Prefix>,
-    /// The same for peers that are not admitted, with the index at which the logs differ.
-    unverified_forks: BTreeMap<NodeId, Index>,
     /// When bulk data last moved on any link, or a large batch was executed.
     bulk_activity_at: Option<Time>,
     election: Election,
@@ -113,6 +106,7 @@ pub struct Replica {
     pub(crate) reads: Reads,
     replication: Replication,
     retry_at: Time,
+    pub(crate) witness: Witness,
     fault: Option<Fault>,
 }
 
@@ -147,19 +141,16 @@ impl Replica {
         };
         let mut replica = Self {
             member,
-            copies: Copies::new(votes),
             withheld: WithheldEffects::default(),
             forwards: Forwards::new(options),
             requests: RequestQueue::new(options),
-            checkpoints: Checkpoints::default(),
-            forks: BTreeMap::new(),
-            unverified_forks: BTreeMap::new(),
             bulk_activity_at: None,
             election: Election::new(options, votes.promised, now, rng),
             catch_up: CatchUp::default(),
             reads: Reads::new(now),
             replication: Replication::default(),
             retry_at: now,
+            witness: Witness::new(votes),
             fault: None,
         };
         replica.rebase_request_numbers();
@@ -174,7 +165,7 @@ impl Replica {
         if !self.member.is_peer(from) {
             return turn.ignore(Ignored::Stranger);
         }
-        if let Some(&fork) = self.forks.get(&from) {
+        if let Some(fork) = self.witness.fork_with(from) {
             return self.receive_across_fork(turn, from, &message, fork);
         }
         match message {
@@ -182,8 +173,8 @@ impl Replica {
             PeerMessage::Refused { nonce, incarnation, why } => {
                 return self.link_refusal_received(turn, from, nonce, incarnation, why);
             }
-            PeerMessage::Challenge(start) => return self.challenge_received(turn, from, start),
-            PeerMessage::ChallengeAck(start) => return self.challenge_acked(turn, from, start),
+            PeerMessage::Challenge(start) => return challenge_received(turn, &self.member, from, start),
+            PeerMessage::ChallengeAck(start) => return self.witness.challenge_acked(turn, &self.member, from, start),
             _ => {}
         }
         if let Some(why) = self.reason_to_ignore(from, &message) {
@@ -214,7 +205,7 @@ impl Replica {
             | PeerMessage::Refused { .. }
             | PeerMessage::Challenge(_)
             | PeerMessage::ChallengeAck(_) => unreachable!("the caller handles these"),
-            PeerMessage::Progress(seen) => self.progress_received(turn, from, *seen),
+            PeerMessage::Progress(seen) => self.witness.progress_received(turn, &self.member, from, *seen),
             PeerMessage::Launched(launch) => self.launch_received(turn, from, launch),
             PeerMessage::Standing(status) => self.status_received(turn, from, status),
             PeerMessage::Ping(ping) => self.ping_received(turn, from, ping),
@@ -240,7 +231,7 @@ impl Replica {
                     self.member.links.unverify(from);
                     return turn.ignore(Ignored::Unverified);
                 }
-                self.witness_acceptance(turn, (from, incarnation), view, index);
+                self.witness.observe_acceptance(turn, &self.member, (from, incarnation), view, index);
                 self.accepted_received(turn, from, Proposal { view, index, digest });
             }
             PeerMessage::Chosen { view, index, digest } => {
@@ -321,7 +312,7 @@ impl Replica {
                 Effect::Send { to, message } => turn.send(NodeSet::only(to), *message),
                 Effect::Accepted { proposal: proposal @ Proposal { view, index, digest }, coordinator } => {
                     turn.note(Note::Accepted { view, index, digest });
-                    self.copies.accepted = self.copies.accepted.max(index);
+                    self.witness.note_own_acceptance(index);
                     self.requests.note_durable(index, turn.now);
                     if coordinator == self.member.id {
                         self.accepted_received(turn, self.member.id, proposal);

@@ -56,9 +56,9 @@ impl Replica {
     pub(crate) fn retry(&mut self, turn: &mut Turn) {
         let late = turn.now.since(self.retry_at);
         self.retry_at = turn.now + self.member.retry_interval();
-        self.retry_hello(turn);
-        self.retry_challenges(turn);
-        self.report_forks(turn);
+        self.witness.retry_hello(turn, &self.member);
+        self.witness.retry_challenges(turn, &self.member);
+        self.witness.report_forks(turn);
         if self.member.is_running() {
             self.measure_pace(turn, late);
             self.retry_promises(turn);
@@ -71,7 +71,7 @@ impl Replica {
             self.reads.retry_quorum_reads(turn, &self.member);
             self.reads.retry_read_index(turn, &self.member);
             self.report_status(turn);
-            self.exchange_progress(turn);
+            self.witness.exchange_progress(turn, &self.member);
             self.leave_if_removed(turn);
             if self.member.paxos.is_leader() && !self.member.reservations().is_empty() {
                 self.promote_reserved(turn);

@@ -93,7 +93,7 @@ impl Replica {
         } else {
             self.member.paxos.incomplete_until()
         };
-        let checkpoint = self.checkpoint().map(Box::new);
+        let checkpoint = self.witness.checkpoint().map(Box::new);
         let message = PeerMessage::HeartbeatAck {
             view,
             number,

@@ -105,7 +105,7 @@ impl Replica {
                 self.member.followed_leader = Some(self.member.id);
                 self.catch_up.candidacy_ended();
                 self.end_election(turn);
-                self.reset_comparisons();
+                self.witness.reset_comparisons();
                 self.propose_recovered_range(turn);
                 self.heartbeat_due(turn);
             }

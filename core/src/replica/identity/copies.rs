@@ -22,6 +22,7 @@
 //! echo it gets the link, and is judged like any start. If it is admitted, the earlier process is superseded, so this
 //! witness never counts the votes of both.
 
+use super::Witness;
 use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, Output},
@@ -29,7 +30,7 @@ use crate::{
         Hello, LinkRefusal, PeerMessage,
         lineage::{Conflict, RecoveredVotes, Sighting, Start},
     },
-    replica::{Replica, turn::Turn},
+    replica::{Replica, member::Member, turn::Turn},
     time::{Span, Time},
 };
 use alloc::{boxed::Box, collections::BTreeMap};
@@ -69,98 +70,65 @@ impl From<Conflict> for LinkRefusal {
     }
 }
 
-impl Replica {
-    pub(crate) fn own_start(&self, turn: &Turn) -> Start {
-        turn.journal.identity().lineage.start(self.member.incarnation)
+impl Witness {
+    pub(crate) fn judge_self(&self, turn: &Turn, member: &Member, hello: &Hello) -> Option<LinkRefusal> {
+        let seen = hello.lineage.sighting(member.id, member.links.nonce())?;
+        turn.journal.identity().lineage.conflict(member.incarnation, self.copies.recovered, seen).map(Into::into)
     }
 
-    // ---- Judging.
-
-    pub(crate) fn judge_sender(turn: &Turn, hello: &Hello) -> Option<LinkRefusal> {
-        let seen = turn.journal.identity().lineage.sighting(hello.node, hello.nonce)?;
-        hello.lineage.conflict(hello.incarnation, hello.recovered, seen).map(Into::into)
-    }
-
-    pub(crate) fn judge_self(&self, turn: &Turn, hello: &Hello) -> Option<LinkRefusal> {
-        let seen = hello.lineage.sighting(self.member.id, self.member.links.nonce())?;
-        turn.journal.identity().lineage.conflict(self.member.incarnation, self.copies.recovered, seen).map(Into::into)
-    }
-
-    pub(crate) fn accused(&mut self, turn: &mut Turn, hello: &Hello, why: LinkRefusal) {
-        // If another start of the accuser had no objection, the accuser may be a clone that has met a clone of this
-        // disk, in a copy of the whole cluster.
-        let may_be_clone =
-            self.member.links.latest_start(hello.node, hello.nonce).is_some_and(|it| it != hello.start());
-        if may_be_clone || self.member.links.voter(hello.node) != Some(hello.nonce) {
-            return turn.note(Note::RefusedLink { peer: hello.node, why });
-        }
-        let (with_loss, lineage) =
-            (RecoveredVotes { last: Index::MAX, ..self.copies.recovered }, &turn.journal.identity().lineage);
-        let seen = hello.lineage.sighting(self.member.id, self.member.links.nonce());
-        let lacks_more = seen.is_none_or(|seen| lineage.conflict(self.member.incarnation, with_loss, seen).is_some());
-        if lacks_more || !turn.journal.was_torn || self.member.is_leader_or_candidate() {
-            self.stop_with_fault(Fault::Refused { by: hello.node, why });
-        } else if turn.journal.lose_tail(turn.now, turn.out) {
-            // The next `Hello` reports the loss.
-            self.copies.recovered = with_loss;
-            self.member.paxos.restart_incomplete();
-        }
-    }
-
-    // ---- Witnessing.
-
-    pub(crate) fn witness_hello(&mut self, turn: &mut Turn, hello: &Hello) {
+    pub(crate) fn observe_hello(&mut self, turn: &mut Turn, member: &Member, hello: &Hello) {
         if hello.has_syncs {
             let (node, disk, start) = (hello.node, hello.nonce, hello.start());
-            self.witness(turn, Sighting { node, disk, start, promised: View::ZERO, accepted: Index::ZERO });
+            self.observe(turn, member, Sighting { node, disk, start, promised: View::ZERO, accepted: Index::ZERO });
         }
     }
 
     #[inline]
-    pub(crate) fn witness_acceptance(
+    pub(crate) fn observe_acceptance(
         &mut self,
         turn: &mut Turn,
+        member: &Member,
         from: (NodeId, Incarnation),
         view: View,
         index: Index,
     ) {
         // In an earlier epoch, another disk may have had the same id and incarnation.
-        let disk = self.member.links.voter(from.0).filter(|_| view.epoch() == self.member.paxos.epoch());
+        let disk = member.links.voter(from.0).filter(|_| view.epoch() == member.paxos.epoch());
         let seen = disk.and_then(|disk| turn.journal.identity().lineage.sighting(from.0, disk));
         if let Some(&seen) = seen.filter(|seen| seen.start.incarnation == from.1) {
-            self.record_sighting(turn, Sighting { promised: view, accepted: index, ..seen });
+            self.record_sighting(turn, member, Sighting { promised: view, accepted: index, ..seen });
         }
     }
 
-    pub(crate) fn progress_received(&mut self, turn: &mut Turn, from: NodeId, seen: Sighting) {
-        if seen.node != from || self.member.links.latest_start(from, seen.disk) != Some(seen.start) {
+    pub(crate) fn progress_received(&mut self, turn: &mut Turn, member: &Member, from: NodeId, seen: Sighting) {
+        if seen.node != from || member.links.latest_start(from, seen.disk) != Some(seen.start) {
             return turn.ignore(Ignored::OtherIncarnation);
         }
-        self.witness(turn, seen);
+        self.observe(turn, member, seen);
     }
 
     /// Records a sighting of an admitted start. A disk that has never voted has nothing to forget.
-    pub(crate) fn witness(&mut self, turn: &mut Turn, seen: Sighting) {
+    pub(crate) fn observe(&mut self, turn: &mut Turn, member: &Member, seen: Sighting) {
         let known = turn.journal.identity().lineage.sighting(seen.node, seen.disk).map(|known| known.start);
-        if known.is_some() || self.member.links.voter(seen.node) == Some(seen.disk) {
-            self.record_sighting(turn, seen);
+        if known.is_some() || member.links.voter(seen.node) == Some(seen.disk) {
+            self.record_sighting(turn, member, seen);
             // A new cluster stores its sightings with the bootstrap.
-            if known != Some(seen.start) && self.member.is_running() {
+            if known != Some(seen.start) && member.is_running() {
                 self.store_sightings(turn);
             }
         }
     }
 
-    pub(crate) fn record_sighting(&mut self, turn: &mut Turn, seen: Sighting) {
+    pub(crate) fn record_sighting(&mut self, turn: &mut Turn, member: &Member, seen: Sighting) {
         // The rare ticks of an idle cluster are not worth a write.
-        let is_tick = self.member.log().at(seen.accepted).accepted.as_ref().is_some_and(|(_, batch)| batch.is_empty())
+        let is_tick = member.log().at(seen.accepted).accepted.as_ref().is_some_and(|(_, batch)| batch.is_empty())
             && turn
                 .journal
                 .identity()
                 .lineage
                 .sightings
                 .contains(&Sighting { accepted: seen.accepted.minus(1), ..seen });
-        if turn.journal.lineage_mut().record_sighting(seen, |it| self.member.links.voter(it.node) == Some(it.disk))
+        if turn.journal.lineage_mut().record_sighting(seen, |it| member.links.voter(it.node) == Some(it.disk))
             && !is_tick
         {
             self.copies.unstored_since.get_or_insert(turn.now);
@@ -175,65 +143,55 @@ impl Replica {
     }
 
     /// Called when the link to `peer` goes up or down.
-    pub(crate) fn reset_witness(&mut self, turn: &mut Turn, peer: NodeId) {
+    pub(crate) fn link_reset(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
         self.copies.challenges.remove(&peer);
         self.copies.reported.1.remove(peer);
+        self.forks.remove(&peer);
+        self.unverified_forks.remove(&peer);
         // The peer may come back with a copy of its disk. If it leads, the write would delay the next promise, which
         // stores the sightings too.
-        if self.member.links.is_verified(peer) && self.member.followed_leader != Some(peer) {
+        if member.links.is_verified(peer) && member.followed_leader != Some(peer) {
             self.store_sightings(turn);
         }
     }
 
     /// Reports new votes to the witnesses, and stores theirs when that is due. An idle member does neither.
-    pub(crate) fn exchange_progress(&mut self, turn: &mut Turn) {
+    pub(crate) fn exchange_progress(&mut self, turn: &mut Turn, member: &Member) {
         // A slow disk needs its time for the log.
-        let delay = || self.member.options.election_timeout.times(STORE_TIMEOUTS).max(self.member.timeout().times(4));
+        let delay = || member.options.election_timeout.times(STORE_TIMEOUTS).max(member.timeout().times(4));
         if self.copies.unstored_since.is_some_and(|since| since + delay() <= turn.now) {
             self.store_sightings(turn);
         }
-        if self.member.options.has_syncs && self.member.may_vote() && self.member.paxos.is_promise_durable(turn.journal)
-        {
+        if member.options.has_syncs && member.may_vote() && member.paxos.is_promise_durable(turn.journal) {
             let (promised, accepted, witnesses) =
-                (self.member.paxos.promised(), self.copies.accepted, self.member.links.verified());
+                (member.paxos.promised(), self.copies.accepted, member.links.verified());
             let (votes, informed) = core::mem::replace(&mut self.copies.reported, ((promised, accepted), witnesses));
             let to = if votes == (promised, accepted) { witnesses.difference(informed) } else { witnesses };
-            let (node, disk, start) = (self.member.id, self.member.links.nonce(), self.own_start(turn));
+            let (node, disk, start) = (member.id, member.links.nonce(), own_start(turn, member));
             turn.send_with(to, || PeerMessage::Progress(Box::new(Sighting { node, disk, start, promised, accepted })));
         }
     }
 
-    // ---- Newcomers.
-
     /// Handles each `Hello` of a newcomer, which repeats it until it gets an answer.
-    pub fn newcomer(&mut self, turn: &mut Turn, peer: NodeId, start: Start) {
+    pub fn newcomer(&mut self, turn: &mut Turn, member: &Member, peer: NodeId, start: Start) {
         let silence = self.copies.challenges.get(&peer).map_or(Span::ZERO, |(_, silence)| *silence);
-        if !self.member.links.is_known(peer)
-            || silence >= self.member.options.election_timeout.times(CHALLENGE_TIMEOUTS)
-        {
+        if !member.links.is_known(peer) || silence >= member.options.election_timeout.times(CHALLENGE_TIMEOUTS) {
             return turn.out.push(Output::Newcomer { peer, start, refusal: None });
         }
         self.copies.challenges.insert(peer, (start, silence));
         turn.send(NodeSet::only(peer), PeerMessage::Challenge(start));
     }
 
-    pub(crate) fn retry_challenges(&mut self, turn: &mut Turn) {
-        let interval = self.member.retry_interval();
+    pub(crate) fn retry_challenges(&mut self, turn: &mut Turn, member: &Member) {
+        let interval = member.retry_interval();
         for (peer, (start, silence)) in &mut self.copies.challenges {
             *silence = *silence + interval;
             turn.send(NodeSet::only(*peer), PeerMessage::Challenge(*start));
         }
     }
 
-    pub(crate) fn challenge_received(&mut self, turn: &mut Turn, from: NodeId, newcomer: Start) {
-        if newcomer != self.own_start(turn) {
-            turn.send(NodeSet::only(from), PeerMessage::ChallengeAck(newcomer));
-        }
-    }
-
-    pub(crate) fn challenge_acked(&mut self, turn: &mut Turn, peer: NodeId, start: Start) {
-        let Some((nonce, incumbent)) = self.member.links.linked_start(peer).filter(|(_, linked)| *linked != start)
-        else {
+    pub(crate) fn challenge_acked(&mut self, turn: &mut Turn, member: &Member, peer: NodeId, start: Start) {
+        let Some((nonce, incumbent)) = member.links.linked_start(peer).filter(|(_, linked)| *linked != start) else {
             return turn.ignore(Ignored::Unverified);
         };
         self.copies.challenges.remove(&peer);
@@ -242,5 +200,45 @@ impl Replica {
         turn.note(Note::RefusedLink { peer, why });
         let refusal = PeerMessage::Refused { nonce, incarnation: start.incarnation, why };
         turn.out.push(Output::Newcomer { peer, start, refusal: Some(Box::new(refusal)) });
+    }
+}
+
+impl Replica {
+    // ---- Judging.
+
+    pub(crate) fn accused(&mut self, turn: &mut Turn, hello: &Hello, why: LinkRefusal) {
+        // If another start of the accuser had no objection, the accuser may be a clone that has met a clone of this
+        // disk, in a copy of the whole cluster.
+        let may_be_clone =
+            self.member.links.latest_start(hello.node, hello.nonce).is_some_and(|it| it != hello.start());
+        if may_be_clone || self.member.links.voter(hello.node) != Some(hello.nonce) {
+            return turn.note(Note::RefusedLink { peer: hello.node, why });
+        }
+        let (with_loss, lineage) =
+            (RecoveredVotes { last: Index::MAX, ..self.witness.copies.recovered }, &turn.journal.identity().lineage);
+        let seen = hello.lineage.sighting(self.member.id, self.member.links.nonce());
+        let lacks_more = seen.is_none_or(|seen| lineage.conflict(self.member.incarnation, with_loss, seen).is_some());
+        if lacks_more || !turn.journal.was_torn || self.member.is_leader_or_candidate() {
+            self.stop_with_fault(Fault::Refused { by: hello.node, why });
+        } else if turn.journal.lose_tail(turn.now, turn.out) {
+            // The next `Hello` reports the loss.
+            self.witness.copies.recovered = with_loss;
+            self.member.paxos.restart_incomplete();
+        }
+    }
+}
+
+pub(crate) fn own_start(turn: &Turn, member: &Member) -> Start {
+    turn.journal.identity().lineage.start(member.incarnation)
+}
+
+pub(crate) fn judge_sender(turn: &Turn, hello: &Hello) -> Option<LinkRefusal> {
+    let seen = turn.journal.identity().lineage.sighting(hello.node, hello.nonce)?;
+    hello.lineage.conflict(hello.incarnation, hello.recovered, seen).map(Into::into)
+}
+
+pub(crate) fn challenge_received(turn: &mut Turn, member: &Member, from: NodeId, newcomer: Start) {
+    if newcomer != own_start(turn, member) {
+        turn.send(NodeSet::only(from), PeerMessage::ChallengeAck(newcomer));
     }
 }

@@ -18,6 +18,7 @@
 //! The comparison has no other effect, and each heartbeat triggers a new report. So late, lost and repeated reports do
 //! no harm.
 
+use super::Witness;
 use crate::{
     ids::{Index, NodeId, NodeSet},
     interface::{Fault, Ignored, Note},
@@ -49,7 +50,7 @@ impl Checkpoints {
     }
 }
 
-impl Replica {
+impl Witness {
     /// Records the hash of the state after `index`.
     pub fn record_state_hash(&mut self, index: Index, state_hash: u64) {
         if index.0.is_multiple_of(CHECKPOINT_EVERY) {
@@ -74,19 +75,21 @@ impl Replica {
     pub(crate) fn reset_comparisons(&mut self) {
         self.checkpoints.compared.clear();
     }
+}
 
+impl Replica {
     /// Compares a follower's checkpoint with this leader's.
     pub(crate) fn compare_state(&mut self, turn: &mut Turn, from: NodeId, checkpoint: Option<(Index, u64)>) {
         let Some((index, follower_hash)) = checkpoint else { return };
-        let Some(state_hash) = self.checkpoints.at(index) else { return };
+        let Some(state_hash) = self.witness.checkpoints.at(index) else { return };
         let member_count = self.member.members().len();
         let majority = member_count / 2 + 1;
-        self.checkpoints.compared.insert(from, (index, follower_hash == state_hash));
+        self.witness.checkpoints.compared.insert(from, (index, follower_hash == state_hash));
         if follower_hash == state_hash {
             return;
         }
         turn.note(Note::StateDiffers { from, index });
-        let compared = self.checkpoints.compared.values();
+        let compared = self.witness.checkpoints.compared.values();
         let differing_count = compared.clone().filter(|(_, agrees)| !agrees).count();
         let agreeing_count = 1 + compared.filter(|(at, agrees)| *agrees && *at >= index).count();
         if member_count - differing_count < majority {
@@ -102,7 +105,7 @@ impl Replica {
         if self.member.followed_leader != Some(from) || self.member.paxos.is_leader() {
             return turn.ignore(Ignored::OldView);
         }
-        match self.checkpoints.at(index) {
+        match self.witness.checkpoints.at(index) {
             Some(own) if own != state_hash => self.stop_with_fault(Fault::State { index }),
             _ => turn.ignore(Ignored::Unasked),
         }

@@ -16,6 +16,7 @@
 //!
 //! A committed prefix never changes. So without a fork no comparison fails, however late a message is.
 
+use super::Witness;
 use crate::{
     ids::{NodeId, NodeSet},
     interface::{Fault, Ignored, Note},
@@ -24,22 +25,24 @@ use crate::{
     replica::{Replica, turn::Turn},
 };
 
-impl Replica {
-    /// Whether the log of `peer` contradicts this one. If so, the link is given up until it reconnects.
-    #[inline]
-    pub(crate) fn detect_fork(&mut self, turn: &mut Turn, peer: NodeId, Prefix { index, hash }: Prefix) -> bool {
-        let Some(hash) = self.member.log().hash_at(index).filter(|own| *own != hash) else { return false };
-        self.forks.insert(peer, Prefix { index, hash });
-        self.member.links.unverify(peer);
-        self.report_forks(turn);
-        true
-    }
-
+impl Witness {
     pub(crate) fn report_forks(&self, turn: &mut Turn) {
         for (peer, prefix) in &self.forks {
             turn.note(Note::StateDiffers { from: *peer, index: prefix.index });
             turn.send(NodeSet::only(*peer), PeerMessage::Forked(*prefix));
         }
+    }
+}
+
+impl Replica {
+    /// Whether the log of `peer` contradicts this one. If so, the link is given up until it reconnects.
+    #[inline]
+    pub(crate) fn detect_fork(&mut self, turn: &mut Turn, peer: NodeId, Prefix { index, hash }: Prefix) -> bool {
+        let Some(hash) = self.member.log().hash_at(index).filter(|own| *own != hash) else { return false };
+        self.witness.forks.insert(peer, Prefix { index, hash });
+        self.member.links.unverify(peer);
+        self.witness.report_forks(turn);
+        true
     }
 
     #[cold]
@@ -61,10 +64,10 @@ impl Replica {
             PeerMessage::Forked(Prefix { index, hash })
                 if self.member.log().hash_at(*index).is_some_and(|own| own != *hash) =>
             {
-                self.unverified_forks.insert(from, *index);
+                self.witness.unverified_forks.insert(from, *index);
             }
             PeerMessage::Heartbeat { .. } => {
-                if let Some(&index) = self.unverified_forks.get(&from).filter(|_| self.is_outvoted(turn)) {
+                if let Some(&index) = self.witness.unverified_forks.get(&from).filter(|_| self.is_outvoted(turn)) {
                     self.stop_with_fault(Fault::Divergence { index });
                 }
             }
@@ -73,7 +76,8 @@ impl Replica {
     }
 
     pub(crate) fn is_outvoted(&self, turn: &Turn) -> bool {
-        let (admitted, unverified) = (self.forks.keys().copied(), self.unverified_forks.keys().copied());
+        let (admitted, unverified) =
+            (self.witness.forks.keys().copied(), self.witness.unverified_forks.keys().copied());
         self.misses_leader(turn.now)
             && prevents_election(self.member.quorums(), admitted.collect(), unverified.collect())
     }

@@ -35,6 +35,7 @@
 //! - *A late `Hello`* of the old disk may make a link appear to belong to that disk. Then votes of the new disk are
 //!   ignored until the next handshake, but every vote that is counted was really sent.
 
+use super::{Witness, copies::judge_sender};
 use crate::{
     configuration::{capacity::Capacity, level, roster::Addresses},
     history::EpochConfiguration,
@@ -47,6 +48,7 @@ use crate::{
     replica::{
         Replica,
         election::timer::Evidence,
+        member::Member,
         turn::{Effect, Turn},
     },
     time::Time,
@@ -408,12 +410,45 @@ impl Links {
     }
 }
 
+impl Witness {
+    /// Repeats `Hello` on links whose peer has not answered.
+    pub(crate) fn retry_hello(&mut self, turn: &mut Turn, member: &Member) {
+        let silent = member.links.connected.difference(member.links.known());
+        // A peer may have mistaken a delayed `Hello` of the old disk for a current one. If this disk votes, its votes
+        // reveal that mistake to the peer. A learner sends no votes, so it repeats its `Hello` on every link.
+        let targets = if member.is_running() && member.links.votes() { silent } else { member.links.connected };
+        if !targets.is_empty() {
+            self.send_hello(turn, member, targets, true);
+        }
+    }
+
+    pub(crate) fn send_hello(&mut self, turn: &mut Turn, member: &Member, to: NodeSet, wants_answer: bool) {
+        let hello = Hello {
+            levels: (level::FIRST_LEVEL, member.links.level),
+            node: member.id,
+            nonce: member.links.nonce,
+            incarnation: member.incarnation,
+            bootstrapped: member.links.bootstrap.clone().filter(|_| member.links.is_bootstrap_durable),
+            complete: member.links.is_bootstrap_complete,
+            genesis: member.links.genesis,
+            answer: wants_answer,
+            capacity: member.options.capacity,
+            lineage: turn.journal.identity().lineage.clone(),
+            recovered: self.copies.recovered,
+            has_syncs: member.options.has_syncs,
+            prefix: member.log().prefix(),
+            addresses: member.named_addresses().cloned().map(Box::new),
+        };
+        turn.send(to, PeerMessage::Hello(Box::new(hello)));
+    }
+}
+
 impl Replica {
     /// Starts the protocol. Called once the journal has made this incarnation durable.
     pub fn start(&mut self, turn: &mut Turn) {
         self.bootstrap(turn, None);
         self.complete_bootstrap(turn, false);
-        self.send_hello(turn, self.member.links.connected, true);
+        self.witness.send_hello(turn, &self.member, self.member.links.connected, true);
         self.await_leader(turn);
     }
 
@@ -436,16 +471,15 @@ impl Replica {
             return turn.ignore(Ignored::Stranger);
         }
         // The peer may have restarted.
-        self.reset_witness(turn, peer);
+        self.witness.link_reset(turn, &self.member, peer);
         self.member.links.unlink(peer, turn.now);
         self.member.paces.forget(peer);
         self.catch_up.link_reset(peer);
-        self.forks.remove(&peer);
-        self.unverified_forks.remove(&peer);
+
         if up {
             self.member.links.connected.insert(peer);
             if sends_hello {
-                self.send_hello(turn, NodeSet::only(peer), true);
+                self.witness.send_hello(turn, &self.member, NodeSet::only(peer), true);
             }
         } else {
             self.member.links.connected.remove(peer);
@@ -455,44 +489,12 @@ impl Replica {
         }
     }
 
-    /// Repeats `Hello` on links whose peer has not answered.
-    pub(crate) fn retry_hello(&mut self, turn: &mut Turn) {
-        let silent = self.member.links.connected.difference(self.member.links.known());
-        // A peer may have mistaken a delayed `Hello` of the old disk for a current one. If this disk votes, its votes
-        // reveal that mistake to the peer. A learner sends no votes, so it repeats its `Hello` on every link.
-        let targets =
-            if self.member.is_running() && self.member.links.votes() { silent } else { self.member.links.connected };
-        if !targets.is_empty() {
-            self.send_hello(turn, targets, true);
-        }
-    }
-
-    pub(crate) fn send_hello(&mut self, turn: &mut Turn, to: NodeSet, wants_answer: bool) {
-        let hello = Hello {
-            levels: (level::FIRST_LEVEL, self.member.links.level),
-            node: self.member.id,
-            nonce: self.member.links.nonce,
-            incarnation: self.member.incarnation,
-            bootstrapped: self.member.links.bootstrap.clone().filter(|_| self.member.links.is_bootstrap_durable),
-            complete: self.member.links.is_bootstrap_complete,
-            genesis: self.member.links.genesis,
-            answer: wants_answer,
-            capacity: self.member.options.capacity,
-            lineage: turn.journal.identity().lineage.clone(),
-            recovered: self.copies.recovered,
-            has_syncs: self.member.options.has_syncs,
-            prefix: self.member.log().prefix(),
-            addresses: self.member.named_addresses().cloned().map(Box::new),
-        };
-        turn.send(to, PeerMessage::Hello(Box::new(hello)));
-    }
-
     pub(crate) fn hello_received(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
         // The journal has the level of a change as soon as this member accepts that change.
         let level_min = turn.journal.level().max(self.member.log().history().level());
         let requirements = (level_min, self.member.paxos.epoch(), turn.now - self.member.options.heartbeat);
         if let Some(why) =
-            self.member.links.link_refusal(from, &hello, requirements).or_else(|| Self::judge_sender(turn, &hello))
+            self.member.links.link_refusal(from, &hello, requirements).or_else(|| judge_sender(turn, &hello))
         {
             turn.note(Note::RefusedLink { peer: from, why });
             let (nonce, incarnation) = (hello.nonce, hello.incarnation);
@@ -512,7 +514,7 @@ impl Replica {
         if self.detect_fork(turn, from, hello.prefix) {
             return;
         }
-        if let Some(why) = self.judge_self(turn, &hello) {
+        if let Some(why) = self.witness.judge_self(turn, &self.member, &hello) {
             return self.accused(turn, &hello, why);
         }
         let is_learner = self.member.links.is_learner(from, &hello);
@@ -528,13 +530,13 @@ impl Replica {
         } else {
             self.bootstrap(turn, None);
         }
-        self.witness_hello(turn, &hello);
+        self.witness.observe_hello(turn, &self.member, &hello);
         self.complete_bootstrap(turn, hello.complete);
         if self.member.paxos.has_recovered() {
             self.update_capacities();
         }
         if hello.answer {
-            self.send_hello(turn, NodeSet::only(from), false);
+            self.witness.send_hello(turn, &self.member, NodeSet::only(from), false);
         }
         // The start-up settings must follow this node's `Hello`. That `Hello` has been sent by now: either before the
         // peer's `Hello` arrived, or just now in reply.
@@ -579,7 +581,7 @@ impl Replica {
         self.member.links.is_bootstrap_durable = true;
         self.member.links.bootstrapped_members.insert(self.member.id);
         self.complete_bootstrap(turn, false);
-        self.send_hello(turn, self.member.links.connected, true);
+        self.witness.send_hello(turn, &self.member, self.member.links.connected, true);
     }
 
     /// Step 2 of the bootstrap.
@@ -595,7 +597,7 @@ impl Replica {
             let cluster = self.member.links.cluster().expect("the bootstrap is durable here");
             turn.note(Note::Bootstrapped { cluster });
             self.await_leader(turn);
-            self.send_hello(turn, self.member.links.connected, false);
+            self.witness.send_hello(turn, &self.member, self.member.links.connected, false);
         }
     }
 
