@@ -47,7 +47,7 @@ use crate::{
     message::{Body, Host, InForce, PeerMessage, Report, Role, Status, Utilization},
     node::{backup::Origin, histogram::Latencies},
     options::{NodeConfig, OptionError},
-    replica::{Replica, turn::Turn},
+    replica::{Replica, election::failures::is_disk_stalled, turn::Turn},
     service::{
         CommandResult, Machine, Service, hash_words,
         snapshot::{Restorer, Snapshotter},
@@ -849,10 +849,10 @@ impl<S: Service> Node<S> {
             self.replica.witness.record_state_hash(index, state_hash);
             let Self { now, rng, journal, replica, answers, latencies, .. } = self;
             let turn = &mut Turn { now: *now, rng, journal, out };
-            for (position, waiter) in replica.take_forwarded_waiters(turn, index) {
+            for (position, waiter) in replica.forwards.take_forwarded_waiters(turn, &replica.member, index) {
                 reply(turn, latencies, waiter, answers[position].clone());
             }
-            replica.keep_early_results(index, answers);
+            replica.forwards.keep_early_results(&replica.member, index, answers);
             let waiters = replica.take_waiters(turn, index);
             assert!(waiters.len() == 0 || waiters.len() == answers.len(), "one answer per command");
             for (waiter, answer) in waiters.zip(answers.drain(..)) {
@@ -875,7 +875,7 @@ impl<S: Service> Node<S> {
             && !self.journal.is_writing()
             && self.journal.close(self.now, out)
             || self.journal.waiting_since().is_some_and(|since| self.now.since(since) >= timeout)
-            || self.with_turn(out, |replica, turn| replica.is_disk_stalled(turn))
+            || self.with_turn(out, |replica, turn| is_disk_stalled(turn, &replica.member, &replica.catch_up))
     }
 
     /// Stops the node once its disk is durably retired. Otherwise a supervisor would restart an old copy until it met

@@ -382,7 +382,7 @@ impl<S: Service> Node<S> {
     pub(super) fn reply_with_reported_results(&mut self, out: &mut Vec<Output>) {
         let Self { now, rng, journal, replica, latencies, .. } = self;
         let turn = &mut Turn { now: *now, rng, journal, out };
-        for (waiter, result) in replica.take_reported_results() {
+        for (waiter, result) in replica.forwards.take_reported_results() {
             reply(turn, latencies, waiter, result);
         }
     }

@@ -83,7 +83,7 @@ use flow::{
 };
 use identity::{Witness, copies::challenge_received, links::Links};
 use member::{Member, Role};
-use membership::Epochs;
+use membership::{Epochs, is_from_later_epoch, may_process};
 use rand_chacha::ChaCha8Rng;
 use reads::{
     Reads,
@@ -97,10 +97,8 @@ use turn::{Effect, Turn, WithheldEffects};
 pub struct Replica {
     pub member: Member,
     withheld: WithheldEffects,
-    forwards: Forwards,
+    pub(crate) forwards: Forwards,
     requests: RequestQueue,
-    /// When bulk data last moved on any link, or a large batch was executed.
-    bulk_activity_at: Option<Time>,
     election: Election,
     pub(crate) catch_up: CatchUp,
     pub(crate) reads: Reads,
@@ -144,7 +142,6 @@ impl Replica {
             withheld: WithheldEffects::default(),
             forwards: Forwards::new(options),
             requests: RequestQueue::new(options),
-            bulk_activity_at: None,
             election: Election::new(options, votes.promised, now, rng),
             catch_up: CatchUp::default(),
             reads: Reads::new(now),
@@ -177,7 +174,7 @@ impl Replica {
             PeerMessage::ChallengeAck(start) => return self.witness.challenge_acked(turn, &self.member, from, start),
             _ => {}
         }
-        if let Some(why) = self.reason_to_ignore(from, &message) {
+        if let Some(why) = reason_to_ignore(&self.member, from, &message) {
             if why == Ignored::Unverified {
                 self.observe_unverified(turn, from, &message);
             }
@@ -191,7 +188,7 @@ impl Replica {
         if message.take_prefix().is_some_and(|prefix| self.detect_fork(turn, from, prefix)) {
             return;
         }
-        if self.is_from_later_epoch(&message) || !self.may_process(from, &message) {
+        if is_from_later_epoch(&self.member, &message) || !may_process(&self.member, from, &message) {
             return self.handle_non_voting(turn, from, &message);
         }
         self.dispatch(turn, from, message);
@@ -258,9 +255,11 @@ impl Replica {
             PeerMessage::Forward { nonce, batch, forward_options } => {
                 self.forward_received(turn, from, nonce, &batch, &forward_options)
             }
-            PeerMessage::Forwarded { nonce, outcome } => self.forward_outcome_received(turn, from, nonce, outcome),
+            PeerMessage::Forwarded { nonce, outcome } => {
+                self.forwards.forward_outcome_received(turn, &self.member, from, nonce, outcome)
+            }
             PeerMessage::ForwardChange(request) => self.change_forwarded(turn, from, *request),
-            PeerMessage::ChangeAnswer { nonce, refusal } => self.change_answered(turn, from, nonce, refusal),
+            PeerMessage::ChangeAnswer { nonce, refusal } => self.forwards.change_answered(turn, from, nonce, refusal),
             PeerMessage::Survey(_) | PeerMessage::Forked(_) | PeerMessage::Clock(_) => turn.ignore(Ignored::Unasked),
             PeerMessage::HighWaterAsk { nonce, .. } => high_water_requested(turn, &self.member, from, nonce),
             PeerMessage::HighWater { nonce, high, commit_index, view, .. } => {
@@ -280,19 +279,6 @@ impl Replica {
             PeerMessage::SnapshotChunk { meta, number, data } => {
                 self.snapshot_chunk_received(turn, from, *meta, number, data);
             }
-        }
-    }
-
-    pub(crate) fn reason_to_ignore(&self, from: NodeId, message: &PeerMessage) -> Option<Ignored> {
-        // Members exchange their start-up settings even before the cluster is bootstrapped.
-        if !self.member.is_running() && !matches!(message, PeerMessage::Launched(_)) {
-            Some(Ignored::NotRunning)
-        } else if !self.member.links.is_known(from) {
-            Some(Ignored::Unverified)
-        } else {
-            let is_too_new = message.level() > self.member.options.level;
-            let is_out_of_range = message.latest_view().round_in_epoch() > View::ROUND_MAX;
-            (is_out_of_range || is_too_new).then_some(Ignored::OutOfRange)
         }
     }
 
@@ -339,7 +325,7 @@ impl Replica {
         has_executed: HasExecuted,
         execution_time: ExecutionTime,
     ) {
-        self.forward_queued(turn, has_executed);
+        self.forwards.forward_queued(turn, &self.member, has_executed);
         self.reads.request_read_index(turn, &self.member);
         self.propose_ready(turn, expiries, has_executed, execution_time);
         if self.replication.wants_to_announce() {
@@ -358,7 +344,7 @@ impl Replica {
 
     /// Whether [`Replica::end_turn`] has something to do now.
     pub fn wants_turn(&self, now: Time, expiries: &Expiries) -> bool {
-        self.wants_proposal(now, expiries)
+        self.next_proposal(now, expiries).is_some()
             || self.replication.wants_to_announce()
             || self.reads.wants_confirm(&self.member)
             || self.forwards.wants_to_send(now)
@@ -452,7 +438,7 @@ impl Replica {
             self.member.followed_leader = leader;
             self.end_election(turn);
         } else if is_higher {
-            self.count_failed_candidacy(turn);
+            self.election.count_failed_candidacy(turn, &self.member);
         } else {
             return;
         }
@@ -515,4 +501,17 @@ impl Replica {
 /// How long a request to a peer may stay unanswered before it is retried.
 fn retry_interval(options: &Options) -> Span {
     options.heartbeat.times(2)
+}
+
+pub(crate) fn reason_to_ignore(member: &Member, from: NodeId, message: &PeerMessage) -> Option<Ignored> {
+    // Members exchange their start-up settings even before the cluster is bootstrapped.
+    if !member.is_running() && !matches!(message, PeerMessage::Launched(_)) {
+        Some(Ignored::NotRunning)
+    } else if !member.links.is_known(from) {
+        Some(Ignored::Unverified)
+    } else {
+        let is_too_new = message.level() > member.options.level;
+        let is_out_of_range = message.latest_view().round_in_epoch() > View::ROUND_MAX;
+        (is_out_of_range || is_too_new).then_some(Ignored::OutOfRange)
+    }
 }

@@ -3,7 +3,7 @@
 //! [`Replica::wake`] and [`Replica::deadline`] read the same list, so no expired timer is missed. The next proposal is
 //! not in the list, because it also depends on conditions other than time. [`Replica::proposal_at`] computes it.
 
-use super::{Replica, member::Role, turn::Turn};
+use super::{Replica, member::Role, membership::learners::report_status, turn::Turn};
 use crate::time::{Expiries, Time};
 
 #[derive(Clone, Copy, Debug)]
@@ -64,13 +64,13 @@ impl Replica {
             self.retry_promises(turn);
             self.retry_late(turn);
             self.requests.backlog.expire(turn);
-            self.time_out_forwards(turn);
+            self.forwards.time_out(turn, &self.member);
             self.catch_up.retry_snapshot(turn, &self.member);
             self.catch_up.retry_fetch(turn, &self.member);
             self.set_own_repair_target(turn);
             self.reads.retry_quorum_reads(turn, &self.member);
             self.reads.retry_read_index(turn, &self.member);
-            self.report_status(turn);
+            report_status(turn, &self.member);
             self.witness.exchange_progress(turn, &self.member);
             self.leave_if_removed(turn);
             if self.member.paxos.is_leader() && !self.member.reservations().is_empty() {

@@ -42,11 +42,18 @@
 //! no read. A member is also silent while it executes a batch that touches millions of keys. All members have that
 //! batch, so each estimates the time itself, and tolerates the silence of the others for that long.
 
-use super::timer::Evidence;
+use super::{Election, timer::Evidence};
 use crate::{
     ids::{Index, NodeId, NodeSet, View},
     interface::Ignored,
-    replica::{Replica, leader::Leader, member::Role, turn::Turn},
+    replica::{
+        Replica,
+        catch_up::CatchUp,
+        flow::request_queue::RequestQueue,
+        leader::Leader,
+        member::{Member, Role},
+        turn::{Turn, WithheldEffects},
+    },
     time::{Span, Time},
 };
 use core::mem;
@@ -80,52 +87,46 @@ impl LeaderProgress {
     }
 }
 
-impl Replica {
+impl Election {
     /// Whether this node counts the leader as missing. A leader counts itself as missing when no phase 2 quorum
     /// answers it.
-    pub(crate) fn misses_leader(&self, now: Time) -> bool {
-        match &self.member.role {
-            Role::Leader(leader) => !self.has_followers(leader, now),
+    pub(crate) fn misses_leader(&self, member: &Member, now: Time) -> bool {
+        match &member.role {
+            Role::Leader(leader) => !self.has_followers(member, leader, now),
             Role::Candidate(_) | Role::PreCandidate(_) => true,
             Role::Follower => {
-                self.member.followed_leader.is_none()
-                    || self.election.timer.is_leader_silent(now, self.member.answer_timeout())
-                    || self.is_leader_stalled(now)
+                member.followed_leader.is_none()
+                    || self.timer.is_leader_silent(now, member.answer_timeout())
+                    || self.is_leader_stalled(member, now)
             }
         }
     }
 
     /// Whether the leader's next batch has stayed uncommitted for too long.
-    pub(crate) fn is_leader_stalled(&self, now: Time) -> bool {
-        now.since(self.election.progress.since.max(self.election.timer.busy_until()))
-            >= self.member.vote_timeout().times(2)
+    pub(crate) fn is_leader_stalled(&self, member: &Member, now: Time) -> bool {
+        now.since(self.progress.since.max(self.timer.busy_until())) >= member.vote_timeout().times(2)
     }
 
     /// Called for each heartbeat: records whether the leader makes progress. Returns whether this follower has stopped
     /// acknowledging that leader's heartbeats.
-    pub(crate) fn has_given_up_leader(&mut self, turn: &Turn) -> bool {
-        let next = (self.member.paxos.promised(), self.member.log().commit_index().next());
-        let is_uncommitted = self
-            .member
-            .log()
-            .at(next.1)
-            .accepted
-            .as_ref()
-            .is_some_and(|(view, _)| *view == self.member.paxos.promised());
+    pub(crate) fn has_given_up_leader(&mut self, turn: &Turn, member: &Member, catch_up: &CatchUp) -> bool {
+        let next = (member.paxos.promised(), member.log().commit_index().next());
+        let is_uncommitted =
+            member.log().at(next.1).accepted.as_ref().is_some_and(|(view, _)| *view == member.paxos.promised());
         // A member whose own disk stalls never gives up its leader, because it cannot support another one.
-        if next != self.election.progress.next || !is_uncommitted || self.is_disk_stalled(turn) {
-            self.election.progress = LeaderProgress { next, ..LeaderProgress::new(turn.now) };
+        if next != self.progress.next || !is_uncommitted || is_disk_stalled(turn, member, catch_up) {
+            self.progress = LeaderProgress { next, ..LeaderProgress::new(turn.now) };
         }
-        self.election.progress.has_stopped_renewing
+        self.progress.has_stopped_renewing
     }
 
     /// Called before a proposal is stored. The wait for the next commit begins when the batch first arrives, which may
     /// be long after the last heartbeat.
     #[inline]
-    pub(crate) fn start_stall_timer(&mut self, now: Time, view: View, index: Index) {
-        let is_new = || self.member.log().at(index).accepted.as_ref().is_none_or(|(accepted, _)| *accepted != view);
-        if (view, index) == self.election.progress.next && is_new() {
-            self.election.progress.since = now;
+    pub(crate) fn start_stall_timer(&mut self, member: &Member, now: Time, view: View, index: Index) {
+        let is_new = || member.log().at(index).accepted.as_ref().is_none_or(|(accepted, _)| *accepted != view);
+        if (view, index) == self.progress.next && is_new() {
+            self.progress.since = now;
         }
     }
 
@@ -134,76 +135,44 @@ impl Replica {
     /// crossed the acceptance in transit. A repeated `Delegate` is no evidence: the acceptance went to another
     /// delegate, not to the leader.
     #[inline]
-    pub(crate) fn detect_unheard_acceptance(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index) {
-        let is_stalled = (view, index) == self.election.progress.next && self.is_leader_stalled(turn.now);
+    pub(crate) fn detect_unheard_acceptance(
+        &mut self,
+        turn: &mut Turn,
+        member: &Member,
+        withheld: &WithheldEffects,
+        from: NodeId,
+        view: View,
+        index: Index,
+    ) {
+        let is_stalled = (view, index) == self.progress.next && self.is_leader_stalled(member, turn.now);
         if is_stalled
             && from == view.node
-            && index > self.member.log().commit_index()
-            && !self.withheld.holds_acceptance(index)
-            && mem::replace(&mut self.election.progress.was_retransmitted, true)
+            && index > member.log().commit_index()
+            && !withheld.holds_acceptance(index)
+            && mem::replace(&mut self.progress.was_retransmitted, true)
         {
             // Retransmissions are about one election timeout apart. So each one extends this deadline before it passes,
             // and the leader stays ignored until the retransmissions stop.
-            self.election.progress.ignores_leader_until = turn.now + self.member.options.election_timeout.times(2);
-            self.election.observe(turn, Evidence::NoLeader);
+            self.progress.ignores_leader_until = turn.now + member.options.election_timeout.times(2);
+            self.observe(turn, Evidence::NoLeader);
         }
     }
 
     /// Whether the leader of `view` is ignored: its messages do not count as contact, and its heartbeats get no answer.
     #[inline]
-    pub(crate) fn ignores_leader(&self, view: View, now: Time) -> bool {
-        now < self.election.progress.ignores_leader_until
-            && self.election.progress.next == (view, self.member.log().commit_index().next())
+    pub(crate) fn ignores_leader(&self, member: &Member, view: View, now: Time) -> bool {
+        now < self.progress.ignores_leader_until && self.progress.next == (view, member.log().commit_index().next())
     }
 
     /// Whether a phase 2 quorum follows this leader, as far as it can tell.
-    pub(crate) fn has_followers(&self, leader: &Leader, now: Time) -> bool {
+    pub(crate) fn has_followers(&self, member: &Member, leader: &Leader, now: Time) -> bool {
         // The followers may still sync their promises, and on a slow disk those wait behind the promises to a rival.
-        let is_new =
-            now.since(leader.elected_at) + self.member.options.election_timeout < self.member.vote_timeout().times(2);
-        is_new || now < self.election.timer.busy_until() || self.is_acknowledged(leader, now)
+        let is_new = now.since(leader.elected_at) + member.options.election_timeout < member.vote_timeout().times(2);
+        is_new || now < self.timer.busy_until() || is_acknowledged(member, leader, now)
     }
+}
 
-    /// Whether a phase 2 quorum has acknowledged a heartbeat of this leader within the answer timeout.
-    pub(crate) fn is_acknowledged(&self, leader: &Leader, now: Time) -> bool {
-        let recent = leader.acks.iter().filter(|(_, ack)| now.since(ack.heard_at) < self.member.answer_timeout());
-        let acked: NodeSet = recent.map(|(node, _)| *node).collect();
-        self.member.quorums().has_phase2_quorum(acked.with(self.member.id))
-    }
-
-    /// Whether the disk is stalled, which means one of the following:
-    /// - It accepts no writes.
-    /// - A write has taken a vote timeout longer than expected for its size.
-    /// - The log is full, and for a vote timeout the disk has had no room for a snapshot.
-    pub fn is_disk_stalled(&self, turn: &Turn) -> bool {
-        if turn.journal.is_blocked() {
-            return true;
-        }
-        let full_since = turn.journal.full_since().filter(|_| self.catch_up.is_log_full(&self.member));
-        let write_expected_at = turn
-            .journal
-            .waiting_since()
-            .map(|since| since + turn.journal.transfer_time().min(self.member.bulk_grace_period()));
-        Time::earlier(write_expected_at, full_since)
-            .is_some_and(|since| turn.now.since(since) >= self.member.vote_timeout())
-    }
-
-    /// Whether this leader's disk has not answered for a vote timeout, and every entry of the pending disk write
-    /// (group commit) was already committed a vote timeout ago. Then the other members'
-    /// disks are faster, whatever the size of the write. It is not enough that some of those entries were committed,
-    /// because members group their records into writes differently.
-    pub(crate) fn is_disk_lagging(&self, turn: &Turn) -> bool {
-        let Role::Leader(leader) = &self.member.role else { return false };
-        // A withheld acceptance alone does not prove that the index is unsynced. A proposal that was reassigned from
-        // its delegate is accepted a second time, and that acceptance waits for the disk although the proposal is
-        // already durable.
-        let is_unsynced = |index| index > self.requests.durable() && self.withheld.holds_acceptance(index);
-        turn.journal.waiting_since().is_some_and(|since| turn.now.since(since) >= self.member.vote_timeout())
-            && leader
-                .earlier_commit_index()
-                .is_some_and(|index| is_unsynced(index) && index >= turn.journal.last_index_in_group_commit())
-    }
-
+impl Replica {
     /// Records that bulk data is moving on the link to `peer`.
     pub fn transferring(&mut self, turn: &mut Turn, peer: NodeId) {
         if !self.member.is_peer(peer) || !self.member.links.is_known(peer) {
@@ -211,7 +180,7 @@ impl Replica {
         }
         let (now, grace) = (turn.now, self.member.bulk_grace_period());
         self.catch_up.bulk_data_moved(now, peer);
-        self.bulk_activity_at = Some(now);
+        self.forwards.bulk_activity_at = now;
         match &mut self.member.role {
             Role::Leader(leader) => {
                 if let Some(ack) = leader.acks.get_mut(&peer).filter(|ack| now.since(ack.received_at) < grace) {
@@ -237,4 +206,46 @@ impl Replica {
     pub fn expect_pause(&mut self, now: Time, time: Span) {
         self.election.timer.expect_pause(now, time);
     }
+}
+
+/// Whether a phase 2 quorum has acknowledged a heartbeat of this leader within the answer timeout.
+pub(crate) fn is_acknowledged(member: &Member, leader: &Leader, now: Time) -> bool {
+    let recent = leader.acks.iter().filter(|(_, ack)| now.since(ack.heard_at) < member.answer_timeout());
+    let acked: NodeSet = recent.map(|(node, _)| *node).collect();
+    member.quorums().has_phase2_quorum(acked.with(member.id))
+}
+
+/// Whether the disk is stalled, which means one of the following:
+/// - It accepts no writes.
+/// - A write has taken a vote timeout longer than expected for its size.
+/// - The log is full, and for a vote timeout the disk has had no room for a snapshot.
+pub fn is_disk_stalled(turn: &Turn, member: &Member, catch_up: &CatchUp) -> bool {
+    if turn.journal.is_blocked() {
+        return true;
+    }
+    let full_since = turn.journal.full_since().filter(|_| catch_up.is_log_full(member));
+    let write_expected_at =
+        turn.journal.waiting_since().map(|since| since + turn.journal.transfer_time().min(member.bulk_grace_period()));
+    Time::earlier(write_expected_at, full_since).is_some_and(|since| turn.now.since(since) >= member.vote_timeout())
+}
+
+/// Whether this leader's disk has not answered for a vote timeout, and every entry of the pending disk write
+/// (group commit) was already committed a vote timeout ago. Then the other members'
+/// disks are faster, whatever the size of the write. It is not enough that some of those entries were committed,
+/// because members group their records into writes differently.
+pub(crate) fn is_disk_lagging(
+    turn: &Turn,
+    member: &Member,
+    requests: &RequestQueue,
+    withheld: &WithheldEffects,
+) -> bool {
+    let Role::Leader(leader) = &member.role else { return false };
+    // A withheld acceptance alone does not prove that the index is unsynced. A proposal that was reassigned from
+    // its delegate is accepted a second time, and that acceptance waits for the disk although the proposal is
+    // already durable.
+    let is_unsynced = |index| index > requests.durable() && withheld.holds_acceptance(index);
+    turn.journal.waiting_since().is_some_and(|since| turn.now.since(since) >= member.vote_timeout())
+        && leader
+            .earlier_commit_index()
+            .is_some_and(|index| is_unsynced(index) && index >= turn.journal.last_index_in_group_commit())
 }

@@ -1,6 +1,7 @@
 //! Heartbeats (`Heartbeat`, `HeartbeatAck`). They show followers that the leader is alive, and the leader that a
 //! quorum follows. They also carry the commit index, confirm [reads](crate::replica::reads) and renew leases.
 
+use super::failures::{is_disk_lagging, is_disk_stalled};
 use crate::{
     ids::{Index, NodeId, NodeSet, View},
     interface::{Ignored, StepDown},
@@ -19,8 +20,11 @@ impl Replica {
     /// instead. Heartbeats that are started for reads do not postpone the regular heartbeat. Otherwise a steady
     /// stream of reads would prevent these checks. Also called when the disk stops or resumes accepting writes.
     pub(crate) fn heartbeat_due(&mut self, turn: &mut Turn) {
-        let (is_stalled, commit_index) = (self.is_disk_stalled(turn), self.member.log().commit_index());
-        if is_stalled && self.withheld.holds_acceptance(commit_index) || self.is_disk_lagging(turn) {
+        let (is_stalled, commit_index) =
+            (is_disk_stalled(turn, &self.member, &self.catch_up), self.member.log().commit_index());
+        if is_stalled && self.withheld.holds_acceptance(commit_index)
+            || is_disk_lagging(turn, &self.member, &self.requests, &self.withheld)
+        {
             return self.become_follower(turn, StepDown::DiskStalled);
         }
         let (is_alone, vote_timeout) = (self.member.others().is_empty(), self.member.vote_timeout());
@@ -39,7 +43,7 @@ impl Replica {
         // until it has applied an entry.
         leader.fill_until((!self.member.links.learner_ids().is_empty()).then_some(Index(1)));
         let Role::Leader(leader) = &self.member.role else { return };
-        if !self.has_followers(leader, turn.now) {
+        if !self.election.has_followers(&self.member, leader, turn.now) {
             return self.become_follower(turn, StepDown::NoQuorum);
         }
         self.send_heartbeat(turn);
@@ -79,11 +83,11 @@ impl Replica {
             let promised = self.member.paxos.promised();
             return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
         }
-        if self.ignores_leader(view, turn.now) {
+        if self.election.ignores_leader(&self.member, view, turn.now) {
             return self.learn_commit_index(turn, view, commit_index);
         }
         self.adopt_view(turn, view, Some(view.node));
-        if self.has_given_up_leader(turn) {
+        if self.election.has_given_up_leader(turn, &self.member, &self.catch_up) {
             return self.learn_commit_index(turn, view, commit_index);
         }
         self.reads.grant(from, turn.now);

@@ -23,6 +23,7 @@ pub(crate) mod transfer;
 
 use super::{
     Replica,
+    catch_up::CatchUp,
     member::{Member, Role},
     turn::Turn,
 };
@@ -35,7 +36,7 @@ use crate::{
     time::Time,
 };
 use core::mem;
-use failures::LeaderProgress;
+use failures::{LeaderProgress, is_disk_stalled};
 use rand_chacha::ChaCha8Rng;
 use timer::{ElectionTimer, Evidence};
 use transfer::Handover;
@@ -93,7 +94,7 @@ impl Replica {
     /// Handles the election timer: the leader seems to be gone, or the last attempt has failed.
     pub(crate) fn election_due(&mut self, turn: &mut Turn) {
         if let Role::Candidate(_) = self.member.role {
-            self.count_failed_candidacy(turn);
+            self.election.count_failed_candidacy(turn, &self.member);
             self.become_follower(turn, StepDown::TimedOut);
         }
         self.election.observe(turn, Evidence::WaitBegan);
@@ -103,23 +104,9 @@ impl Replica {
         if turn.now < blocked_until {
             return self.election.observe(turn, Evidence::LeasedUntil(blocked_until));
         }
-        if self.can_lead(turn) {
+        if can_lead(turn, &self.member, &self.catch_up) {
             self.start_pre_vote(turn);
         }
-    }
-
-    /// A candidate needs a working disk to make its view durable, and the state to execute batches.
-    pub(crate) fn can_lead(&self, turn: &Turn) -> bool {
-        !self.is_disk_stalled(turn) && self.member.paxos.may_campaign() && self.member.may_vote()
-    }
-
-    /// Whether a member with this commit index needs a snapshot, or more than one promise carries, to catch up.
-    pub(crate) fn is_far_ahead_of(&self, commit_index: Index) -> bool {
-        let (Limits { promise_entries, promise_bytes, .. }, own) =
-            (self.member.options.limits, self.member.log().commit_index());
-        let bytes = |index| Some(self.member.log().committed(Index(index).next())?.bytes().len());
-        commit_index < own.minus(promise_entries as u64).max(self.member.log().base())
-            || (commit_index.0..own.0).map(bytes).sum::<Option<usize>>().is_none_or(|bytes| bytes > promise_bytes)
     }
 
     pub(crate) fn start_pre_vote(&mut self, turn: &mut Turn) {
@@ -138,9 +125,11 @@ impl Replica {
         if self.member.followed_leader == Some(from) {
             self.election.observe(turn, Evidence::LeaderResigned);
         }
-        let missing_leader =
-            self.misses_leader(turn.now) && turn.now >= self.reads.promise_blocked_until(&self.member, from);
-        let is_far_ahead = missing_leader && self.can_lead(turn) && self.is_far_ahead_of(commit_index);
+        let missing_leader = self.election.misses_leader(&self.member, turn.now)
+            && turn.now >= self.reads.promise_blocked_until(&self.member, from);
+        let is_far_ahead = missing_leader
+            && can_lead(turn, &self.member, &self.catch_up)
+            && is_far_ahead_of(&self.member, commit_index);
         if is_far_ahead
             && self
                 .member
@@ -154,8 +143,9 @@ impl Replica {
             PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised: self.member.paxos.promised() };
         turn.send(NodeSet::only(from), reply);
         let is_blocked_by_lease = turn.now < self.reads.promise_blocked_until(&self.member, from);
-        self.election.progress.has_stopped_renewing |=
-            is_blocked_by_lease && matches!(self.member.role, Role::Follower) && self.is_leader_stalled(turn.now);
+        self.election.progress.has_stopped_renewing |= is_blocked_by_lease
+            && matches!(self.member.role, Role::Follower)
+            && self.election.is_leader_stalled(&self.member, turn.now);
     }
 
     pub(crate) fn pre_vote_reply_received(
@@ -195,4 +185,17 @@ impl Replica {
             self.campaign(turn, pre_vote.view);
         }
     }
+}
+
+/// A candidate needs a working disk to make its view durable, and the state to execute batches.
+pub(crate) fn can_lead(turn: &Turn, member: &Member, catch_up: &CatchUp) -> bool {
+    !is_disk_stalled(turn, member, catch_up) && member.paxos.may_campaign() && member.may_vote()
+}
+
+/// Whether a member with this commit index needs a snapshot, or more than one promise carries, to catch up.
+pub(crate) fn is_far_ahead_of(member: &Member, commit_index: Index) -> bool {
+    let (Limits { promise_entries, promise_bytes, .. }, own) = (member.options.limits, member.log().commit_index());
+    let bytes = |index| Some(member.log().committed(Index(index).next())?.bytes().len());
+    commit_index < own.minus(promise_entries as u64).max(member.log().base())
+        || (commit_index.0..own.0).map(bytes).sum::<Option<usize>>().is_none_or(|bytes| bytes > promise_bytes)
 }

@@ -7,7 +7,11 @@
 //! on a high promise can rejoin (H16). If a member also rejects the new view, the leader stops counting that member as
 //! a follower. So if two leaders keep deposing each other, one of them soon lacks its quorum and steps down.
 
-use super::timer::Evidence;
+use super::{
+    Election,
+    failures::{is_acknowledged, is_disk_stalled},
+    timer::Evidence,
+};
 use crate::{
     ids::{Index, NodeId, NodeSet, View},
     interface::{Ignored, Note, StepDown},
@@ -17,7 +21,7 @@ use crate::{
     replica::{
         Replica,
         leader::Leader,
-        member::Role,
+        member::{Member, Role},
         turn::{Effect, Turn},
     },
     time::Time,
@@ -29,6 +33,16 @@ use alloc::{boxed::Box, vec::Vec};
 pub(crate) struct Candidate {
     pub(crate) view: View,
     pub(crate) since: Time,
+}
+
+impl Election {
+    /// Called when this node's candidacy, if it has one, times out or is preempted.
+    pub(crate) fn count_failed_candidacy(&mut self, turn: &mut Turn, member: &Member) {
+        // A quick failure is no sign of slow links or disks, and jitter resolves it.
+        if matches!(&member.role, Role::Candidate(it) if turn.now.since(it.since) >= member.vote_timeout()) {
+            self.observe(turn, Evidence::CandidacyTooSlow);
+        }
+    }
 }
 
 impl Replica {
@@ -112,14 +126,6 @@ impl Replica {
         }
     }
 
-    /// Called when this node's candidacy, if it has one, times out or is preempted.
-    pub(crate) fn count_failed_candidacy(&mut self, turn: &mut Turn) {
-        // A quick failure is no sign of slow links or disks, and jitter resolves it.
-        if matches!(&self.member.role, Role::Candidate(it) if turn.now.since(it.since) >= self.member.vote_timeout()) {
-            self.election.observe(turn, Evidence::CandidacyTooSlow);
-        }
-    }
-
     // ---- The acceptor.
 
     pub(crate) fn prepare_received(&mut self, turn: &mut Turn, from: NodeId, view: View, first: Index) {
@@ -138,7 +144,7 @@ impl Replica {
         }
         if let Role::Leader(leader) = &self.member.role
             && view > self.member.paxos.promised()
-            && self.has_followers(leader, turn.now)
+            && self.election.has_followers(&self.member, leader, turn.now)
         {
             // The sender's pre-vote is outdated: it ran long ago, or before the members had heard from this leader. If
             // this leader promised, it would depose itself although it is healthy.
@@ -179,7 +185,7 @@ impl Replica {
                 }
             }
             Role::Candidate(_) => {
-                self.count_failed_candidacy(turn);
+                self.election.count_failed_candidacy(turn, &self.member);
                 self.become_follower(turn, StepDown::HigherPromise);
                 // The holder of the higher promise may be about to lead.
                 self.election.observe(turn, Evidence::CandidacyAdvanced);
@@ -198,15 +204,15 @@ impl Replica {
         let renewed_recently = self.election.renewed_at.is_some_and(|at| turn.now.since(at) < self.member.timeout());
         // With a stalled disk the leader cannot make a new view durable. If it tried, it would only stop leading.
         if renewed_recently
-            || !self.is_acknowledged(leader, turn.now)
-            || self.is_disk_stalled(turn)
+            || !is_acknowledged(&self.member, leader, turn.now)
+            || is_disk_stalled(turn, &self.member, &self.catch_up)
             || !self.member.may_vote()
         {
             return turn.ignore(Ignored::Duplicate);
         }
         self.election.renewed_at = Some(turn.now);
         turn.note(Note::SteppedDown { view: leader.view, why: StepDown::Renewed });
-        self.abort_requested_transfer(turn);
+        self.election.abort_requested_transfer(turn);
         let view = self.election.next_view(&self.member);
         // Requests already proposed keep their indexes and their clients: recovery proposes them again.
         self.campaign(turn, view);

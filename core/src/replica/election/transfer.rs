@@ -24,11 +24,17 @@
 //! releases the lease: `Transfer` tells the successor, `Released` tells all others. A member that misses the message
 //! waits until its grant expires.
 
+use super::{Election, can_lead, is_far_ahead_of};
 use crate::{
     ids::{ConnectionId, NodeId, NodeSet, View},
     interface::{Ignored, Output, StepDown},
     message::{ClientResponse, PeerMessage, Refusal, RequestKey},
-    replica::{Replica, member::Role, turn::Turn},
+    replica::{
+        Replica,
+        member::{Member, Role},
+        replication::Replication,
+        turn::Turn,
+    },
     time::Time,
 };
 use alloc::{
@@ -46,6 +52,29 @@ pub(crate) struct Handover {
     waiter: Option<(ConnectionId, u64)>,
 }
 
+impl Election {
+    /// Aborts a requested transfer, because the leader moves to a higher view, in which it proposes again.
+    pub(crate) fn abort_requested_transfer(&mut self, turn: &mut Turn) {
+        if self.handover.is_some_and(|handover| handover.waiter.is_some()) {
+            let why = "the leader had to move to a higher view".to_string();
+            self.end_requested_transfer(turn, Err(Refusal::NoTransfer(why)));
+        }
+    }
+
+    /// Forgets the client of a closed connection. The transfer continues.
+    pub(crate) fn forget_transfer_client(&mut self, connection: ConnectionId) {
+        if let Some(handover) = &mut self.handover {
+            handover.waiter.take_if(|(client, _)| *client == connection);
+        }
+    }
+
+    pub(crate) fn end_requested_transfer(&mut self, turn: &mut Turn, result: Result<(), Refusal>) {
+        if let Some(client) = self.handover.take().and_then(|handover| handover.waiter) {
+            respond(turn, client, result);
+        }
+    }
+}
+
 impl Replica {
     /// Starts a transfer because this node is shutting down. Returns false if this node does not lead, has only just
     /// been elected, or has no healthy member that can take over.
@@ -53,7 +82,7 @@ impl Replica {
         if !self.member.paxos.has_recovered() {
             return false;
         }
-        let Some(to) = self.successors(turn.now).next() else { return false };
+        let Some(to) = successors(&self.member, &self.replication, turn.now).next() else { return false };
         self.hand_over(turn, to, None);
         true
     }
@@ -61,7 +90,7 @@ impl Replica {
     pub(crate) fn hand_over(&mut self, turn: &mut Turn, to: NodeId, waiter: Option<(ConnectionId, u64)>) {
         // End any earlier transfer first. This node may still be waiting to hear from the successor of that transfer,
         // even though the successor has since handed the leadership back.
-        self.end_requested_transfer(turn, Err(Refusal::Deposed { leader: None }));
+        self.election.end_requested_transfer(turn, Err(Refusal::Deposed { leader: None }));
         let leader = self.member.role.leader_mut();
         leader.successor = Some(to);
         self.election.handover = Some(Handover { view: leader.view, since: turn.now, waiter });
@@ -71,7 +100,7 @@ impl Replica {
     /// Starts a transfer to the fastest member in `staying`, because a configuration change removes this leader.
     /// Returns the successor.
     pub(crate) fn transfer_before_removal(&mut self, turn: &mut Turn, staying: NodeSet) -> Option<NodeId> {
-        let to = self.successors(turn.now).find(|id| staying.contains(*id))?;
+        let to = successors(&self.member, &self.replication, turn.now).find(|id| staying.contains(*id))?;
         self.hand_over(turn, to, None);
         Some(to)
     }
@@ -80,53 +109,9 @@ impl Replica {
 
     /// Handles a client's request for a transfer. The client is answered when the transfer has succeeded or failed.
     pub fn transfer_requested(&mut self, turn: &mut Turn, client: (ConnectionId, u64), to: Option<NodeId>) {
-        match self.choose_successor(turn, to) {
+        match choose_successor(turn, &self.member, &self.replication, to) {
             Ok(to) => self.hand_over(turn, to, Some(client)),
             Err(refusal) => respond(turn, client, Err(refusal)),
-        }
-    }
-
-    /// The members that could lead at once, the fastest first.
-    pub(crate) fn successors(&self, now: Time) -> impl Iterator<Item = NodeId> {
-        let eligible = |node: &NodeId| !self.member.role.leader().acks.get(node).is_some_and(|ack| ack.lacks_state);
-        self.replication
-            .peers_by_latency(&self.member, now)
-            .map(|(_, node)| node)
-            .filter(eligible)
-            .filter(|node| !self.is_far_behind(*node))
-    }
-
-    /// Whether the cluster would have no leader for long, while `node` fetches what it lacks.
-    pub(crate) fn is_far_behind(&self, node: NodeId) -> bool {
-        let leader = self.member.role.leader();
-        let index = leader.acks.get(&node).filter(|ack| !ack.lacks_state).map(|ack| ack.reported_commit_index);
-        index.is_some_and(|index| leader.earlier_commit_index() > Some(index) && self.is_far_ahead_of(index))
-    }
-
-    pub(crate) fn choose_successor(&self, turn: &Turn, to: Option<NodeId>) -> Result<NodeId, Refusal> {
-        let Role::Leader(leader) = &self.member.role else { return Err(self.member.not_leader()) };
-        let refuse = |why: String| Err(Refusal::NoTransfer(why));
-        if let Some(next) = leader.successor {
-            return refuse(format!("a transfer to {next} is under way"));
-        }
-        if !self.member.paxos.has_recovered() {
-            return refuse("the leader has only just been elected".to_string());
-        }
-        if self.member.paxos.epoch_boundary().is_some() {
-            return refuse("the configuration is changing".to_string());
-        }
-        let mut eligible = self.successors(turn.now);
-        let responds = |to| self.replication.peers_by_latency(&self.member, turn.now).any(|(_, node)| node == to);
-        match to {
-            Some(to) if to == self.member.id => refuse(format!("{to} leads already")),
-            Some(to) if !self.member.members().contains(to) => refuse(format!("{to} is not a member")),
-            Some(to) if !responds(to) => refuse(format!("{to} does not respond to the leader")),
-            Some(to) if self.is_far_behind(to) => refuse(format!("{to} is catching up; try again when it is ready")),
-            Some(to) if !eligible.any(|node| node == to) => refuse(format!("{to} waits for a snapshot of the state")),
-            Some(to) => Ok(to),
-            None => eligible
-                .next()
-                .map_or_else(|| refuse("every other member is unresponsive or far behind".to_string()), Ok),
         }
     }
 
@@ -154,28 +139,7 @@ impl Replica {
             Role::Follower if self.member.paxos.promised() > view && new_leader.is_some() => Ok(()),
             _ => Err(Refusal::Deposed { leader: new_leader }),
         };
-        self.end_requested_transfer(turn, result);
-    }
-
-    /// Aborts a requested transfer, because the leader moves to a higher view, in which it proposes again.
-    pub(crate) fn abort_requested_transfer(&mut self, turn: &mut Turn) {
-        if self.election.handover.is_some_and(|handover| handover.waiter.is_some()) {
-            let why = "the leader had to move to a higher view".to_string();
-            self.end_requested_transfer(turn, Err(Refusal::NoTransfer(why)));
-        }
-    }
-
-    /// Forgets the client of a closed connection. The transfer continues.
-    pub(crate) fn forget_transfer_client(&mut self, connection: ConnectionId) {
-        if let Some(handover) = &mut self.election.handover {
-            handover.waiter.take_if(|(client, _)| *client == connection);
-        }
-    }
-
-    pub(crate) fn end_requested_transfer(&mut self, turn: &mut Turn, result: Result<(), Refusal>) {
-        if let Some(client) = self.election.handover.take().and_then(|handover| handover.waiter) {
-            respond(turn, client, result);
-        }
+        self.election.end_requested_transfer(turn, result);
     }
 
     /// Stops leading and sends `Transfer` to the successor, once every proposal is executed and answered. Returns
@@ -206,7 +170,7 @@ impl Replica {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
-        let eligible = matches!(self.member.role, Role::Follower) && self.can_lead(turn);
+        let eligible = matches!(self.member.role, Role::Follower) && can_lead(turn, &self.member, &self.catch_up);
         if view != self.member.paxos.promised() || !eligible {
             return turn.ignore(Ignored::OldView);
         }
@@ -237,4 +201,53 @@ pub(crate) fn respond(turn: &mut Turn, (connection, tag): (ConnectionId, u64), r
         Err(refusal) => ClientResponse::Refused { request: RequestKey::Tag(tag), refusal },
     };
     turn.out.push(Output::Reply { connection, response });
+}
+
+/// The members that could lead at once, the fastest first.
+pub(crate) fn successors(member: &Member, replication: &Replication, now: Time) -> impl Iterator<Item = NodeId> {
+    let eligible = |node: &NodeId| !member.role.leader().acks.get(node).is_some_and(|ack| ack.lacks_state);
+    replication
+        .peers_by_latency(member, now)
+        .map(|(_, node)| node)
+        .filter(eligible)
+        .filter(|node| !is_far_behind(member, *node))
+}
+
+/// Whether the cluster would have no leader for long, while `node` fetches what it lacks.
+pub(crate) fn is_far_behind(member: &Member, node: NodeId) -> bool {
+    let leader = member.role.leader();
+    let index = leader.acks.get(&node).filter(|ack| !ack.lacks_state).map(|ack| ack.reported_commit_index);
+    index.is_some_and(|index| leader.earlier_commit_index() > Some(index) && is_far_ahead_of(member, index))
+}
+
+pub(crate) fn choose_successor(
+    turn: &Turn,
+    member: &Member,
+    replication: &Replication,
+    to: Option<NodeId>,
+) -> Result<NodeId, Refusal> {
+    let Role::Leader(leader) = &member.role else { return Err(member.not_leader()) };
+    let refuse = |why: String| Err(Refusal::NoTransfer(why));
+    if let Some(next) = leader.successor {
+        return refuse(format!("a transfer to {next} is under way"));
+    }
+    if !member.paxos.has_recovered() {
+        return refuse("the leader has only just been elected".to_string());
+    }
+    if member.paxos.epoch_boundary().is_some() {
+        return refuse("the configuration is changing".to_string());
+    }
+    let mut eligible = successors(member, replication, turn.now);
+    let responds = |to| replication.peers_by_latency(member, turn.now).any(|(_, node)| node == to);
+    match to {
+        Some(to) if to == member.id => refuse(format!("{to} leads already")),
+        Some(to) if !member.members().contains(to) => refuse(format!("{to} is not a member")),
+        Some(to) if !responds(to) => refuse(format!("{to} does not respond to the leader")),
+        Some(to) if is_far_behind(member, to) => refuse(format!("{to} is catching up; try again when it is ready")),
+        Some(to) if !eligible.any(|node| node == to) => refuse(format!("{to} waits for a snapshot of the state")),
+        Some(to) => Ok(to),
+        None => {
+            eligible.next().map_or_else(|| refuse("every other member is unresponsive or far behind".to_string()), Ok)
+        }
+    }
 }

@@ -85,6 +85,8 @@ pub(crate) struct Forwards {
     pub(crate) change: Option<SentChange>,
     /// At a learner, which promises no view: the view of the leader that it has last heard.
     pub(crate) observed_view: View,
+    /// When bulk data last moved on any link, or a large batch was executed.
+    pub(crate) bulk_activity_at: Time,
 }
 
 #[derive(Clone, Debug)]
@@ -147,6 +149,7 @@ impl Forwards {
             applied: Index::ZERO,
             change: None,
             observed_view: View::ZERO,
+            bulk_activity_at: Time::ZERO,
         }
     }
 
@@ -268,6 +271,210 @@ impl Forwards {
     fn acknowledge(&mut self, now: Time, number: u64, is_urgent: bool) {
         if is_urgent { self.backlog.acknowledge_urgent(number) } else { self.backlog.acknowledge(now, number) }
     }
+
+    /// Queues a command for the leader. Hands the request back if this replica does not forward it.
+    pub(crate) fn forward(&mut self, turn: &mut Turn, member: &Member, request: Request) -> Option<Request> {
+        let is_forwarded = request.waiter.connection().is_some_and(|connection| member.forwards_for(connection));
+        if !is_forwarded || member.forwards_to().is_none() {
+            return Some(request);
+        }
+        // This replica answers only after it has executed the command itself, so its own lag counts as queueing delay.
+        // A slow commit is no lag.
+        let first = self.proposed.range(..=member.paxos.known_commit_index()).next();
+        let lag = first.map_or(Span::ZERO, |(_, first)| turn.now.since(first.at));
+        if request.is_urgent
+            && redirects_while_lagging(member)
+            && request.waiter.can_change_member()
+            && lag > member.timeout()
+        {
+            // This replica lags, so its answer might come too late to keep a session or a lease alive. The client is
+            // referred to the leader, which answers sooner.
+            return Some(request);
+        }
+        if !request.is_urgent && lag > request.delay_max(turn.now, member.timeout()) {
+            shed(turn, request.waiter, member.options.election_timeout);
+        } else {
+            self.backlog.admit(turn, &member.options, self.waiting, request);
+        }
+        None
+    }
+
+    /// Sends the commands that have arrived, as far as the send window permits.
+    pub(crate) fn forward_queued(&mut self, turn: &mut Turn, member: &Member, has_executed: HasExecuted) {
+        if self.is_idle() {
+            return;
+        }
+        let Some(leader) = member.forwards_to() else {
+            return self.refuse_all(turn, &member.options, member.other_leader());
+        };
+        self.backlog.expire_front(turn);
+        while self.wants_to_send(turn.now) {
+            self.send_forward(turn, member, leader, has_executed);
+        }
+    }
+
+    pub(crate) fn send_forward(&mut self, turn: &mut Turn, member: &Member, leader: NodeId, has_executed: HasExecuted) {
+        let (options, backlog, counter) = (&member.options, &mut self.backlog, &mut self.counter);
+        *counter += 1;
+        let (now, number, is_urgent) = (turn.now, *counter, backlog.may_send_urgent());
+        let (mut batch, mut waiters, mut timeouts) = (BatchBuilder::default(), Vec::new(), Vec::new());
+        let take = |Queued { mut request, .. }| {
+            omit_executed_payload(&mut request.command, has_executed);
+            batch.push_with_caller(request.caller.borrowed(), &request.command);
+            waiters.push(Some(request.waiter));
+            timeouts.push(u32::try_from(request.deadline.since(now).0 / Span::millis(1).0).unwrap_or(u32::MAX));
+        };
+        let mut room = BatchCapacity::new(options.max_batch.min(COMMANDS_MAX), options.max_batch_bytes);
+        if is_urgent {
+            backlog.take_urgent(options, number, &mut room, take);
+        } else {
+            backlog.take_ordinary(turn, options, number, &mut room, &|_, _| Span::ZERO, take);
+        }
+        self.waiting += waiters.len();
+        self.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
+        let (nonce, batch) = ((member.sender_incarnation(), number), batch.finish(Stamp::without_leader(Time::ZERO)));
+        let view = if member.links.votes() { member.paxos.promised() } else { self.observed_view };
+        let forward_options = Box::new(ForwardOptions { view, is_urgent, timeouts });
+        turn.send(NodeSet::only(leader), PeerMessage::Forward { nonce, batch, forward_options });
+    }
+
+    /// Times out a command if the leader has not reported its index in time, or if its batch was not executed here in
+    /// time. The second case occurs when this replica hears the leader but cannot fetch that batch.
+    ///
+    /// The timeout is extended while bulk data moves: the commands probably wait behind that data, and a client's retry
+    /// would only add load.
+    pub(crate) fn time_out(&mut self, turn: &mut Turn, member: &Member) {
+        if self.is_idle() {
+            return;
+        }
+        let (now, timeout, grace) = (turn.now, member.timeout().times(2), member.bulk_grace_period());
+        let last_bulk_activity = self.bulk_activity_at;
+        let is_late =
+            |at: Time| now.since(at.max(last_bulk_activity)) >= timeout || now.since(at) >= grace.max(timeout);
+        let leader = member.other_leader();
+        // A committed urgent command waits only because this replica lags in executing the log. Its client gets an
+        // answer sooner by retrying at the leader.
+        let (commit_index, lag_max) = (member.paxos.known_commit_index(), member.timeout());
+        let redirects = redirects_while_lagging(member);
+        let should_redirect = |command: &InFlight| {
+            redirects
+                && command.is_urgent
+                && command.waiter.can_change_member()
+                && command.index.is_some_and(|index| index <= commit_index)
+                && now.since(command.since) > lag_max
+        };
+        self.backlog.expire(turn);
+        if let Some(change) = self.change.take_if(|change| now.since(change.at) >= timeout) {
+            respond(turn, change.client, Err(Refusal::Deposed { leader }));
+        }
+        for waiter in self.remove(|command| is_late(command.since) || should_redirect(&command)) {
+            refuse(turn, waiter, Refusal::Deposed { leader });
+        }
+        while let Some(first) = self.sent.first_entry().filter(|first| is_late(first.get().at)) {
+            let (number, sent) = first.remove_entry();
+            self.acknowledge(now, number, sent.is_urgent);
+            // The leader is not answering. Refuse the queued commands too. Otherwise they would be sent one send window
+            // at a time, and each such group would wait for the same timeout.
+            self.backlog.refuse_all(turn, leader);
+        }
+        self.drop_old_results();
+    }
+
+    pub(crate) fn forward_outcome_received(
+        &mut self,
+        turn: &mut Turn,
+        member: &Member,
+        from: NodeId,
+        nonce: (Incarnation, u64),
+        outcome: ForwardOutcome,
+    ) {
+        let leader = member.other_leader();
+        let incarnation = member.sender_incarnation();
+        let sent = self.sent.get_mut(&nonce.1).filter(|sent| nonce.0 == incarnation && sent.to == from);
+        let Some(sent) = sent else { return turn.ignore(Ignored::Unasked) };
+        let (first, count) = outcome.range();
+        let Some(waiters) = sent.waiters.get_mut(first..first.saturating_add(count)) else {
+            return turn.ignore(Ignored::OutOfRange);
+        };
+        let waiters = waiters.iter_mut().enumerate().filter_map(|(position, waiter)| Some((position, waiter.take()?)));
+        let (waiters, is_urgent): (Vec<_>, _) = (waiters.collect(), sent.is_urgent);
+        if sent.waiters.iter().all(Option::is_none) {
+            self.sent.remove(&nonce.1);
+        }
+        self.acknowledge(turn.now, nonce.1, is_urgent);
+        if let ForwardOutcome::Proposed { index, digest, at, .. } = outcome
+            && index > self.applied
+        {
+            turn.note(Note::ForwardProposed { index });
+            let proposed =
+                self.proposed.entry(index).or_insert(ProposedForward { digest, at: turn.now, commands: Vec::new() });
+            if proposed.digest == digest {
+                let command = |(offset, waiter)| ProposedCommand { position: at as usize + offset, waiter, is_urgent };
+                proposed.commands.extend(waiters.into_iter().map(command));
+                return self.drop_old_results();
+            }
+        }
+        // Three cases remain: the leader refused the commands, another batch was already reported for their index, or
+        // this replica executed that index before the report arrived.
+        let refusal = match outcome {
+            ForwardOutcome::Overloaded { retry_after, .. } => Refusal::Overloaded { retry_after },
+            _ => Refusal::Deposed { leader },
+        };
+        for (offset, waiter) in waiters {
+            self.finish(&waiter);
+            match self.early_result(&outcome, offset, &waiter) {
+                Some(result) => self.reported_results.push((waiter, result)),
+                None => refuse(turn, waiter, refusal.clone()),
+            }
+        }
+        self.drop_old_results();
+    }
+
+    /// Keeps those results of the batch at `index` that may belong to commands without a report.
+    pub fn keep_early_results(&mut self, member: &Member, index: Index, results: &[CommandResult]) {
+        let Forwards { sent, backlog, early_results, counter, .. } = self;
+        if sent.is_empty() {
+            return;
+        }
+        let batch = member.log().committed(index).expect("executed entries are committed");
+        for (position, (command, result)) in batch.commands().zip(results).enumerate() {
+            let write = command.write_key();
+            if write.is_none_or(|write| backlog.has(write)) {
+                let early =
+                    EarlyResult { digest: batch.digest(), write, last_message: *counter, result: result.clone() };
+                early_results.insert((index, position), early);
+            }
+        }
+    }
+
+    /// Removes and returns the clients whose commands were executed before their report arrived, each with its result.
+    pub fn take_reported_results(&mut self) -> Vec<(Waiter, CommandResult)> {
+        core::mem::take(&mut self.reported_results)
+    }
+
+    /// Removes and returns the clients that wait for the batch that was executed at `index`, each with the position of
+    /// its command. A client whose command is not at the reported position is refused, and its outcome is unknown.
+    pub fn take_forwarded_waiters(&mut self, turn: &mut Turn, member: &Member, index: Index) -> Vec<(usize, Waiter)> {
+        self.applied = index;
+        if member.log().committed(index).is_some_and(Batch::is_large) {
+            self.bulk_activity_at = turn.now;
+        }
+        if self.proposed.is_empty() {
+            return Vec::new();
+        }
+        let Some(proposed) = self.proposed.remove(&index) else { return Vec::new() };
+        proposed.commands.iter().for_each(|command| self.finish(&command.waiter));
+        let batch = member.log().committed(index).expect("executed entries are committed");
+        let leader = member.other_leader();
+        let commands: Vec<_> = batch.commands().collect();
+        let is_at_position = |(position, waiter): &(usize, Waiter)| {
+            proposed.digest == batch.digest() && commands.get(*position).is_some_and(|it| waiter.matches_command(it))
+        };
+        let waiters = proposed.commands.iter().map(|command| (command.position, command.waiter));
+        let (matching, mismatched): (Vec<_>, Vec<_>) = waiters.partition(is_at_position);
+        mismatched.into_iter().for_each(|(_, waiter)| refuse(turn, waiter, Refusal::Deposed { leader }));
+        matching
+    }
 }
 
 impl Member {
@@ -286,223 +493,6 @@ impl Member {
 }
 
 impl Replica {
-    // ---- The follower.
-
-    /// Whether a lagging replica refuses urgent commands, so that their clients go to the leader. With
-    /// [`Participant::Refer`], the clients that are still here probably cannot.
-    pub(crate) fn redirects_while_lagging(&self) -> bool {
-        self.member.options.participant == Participant::Forward
-    }
-
-    /// Queues a command for the leader. Hands the request back if this replica does not forward it.
-    pub(crate) fn forward(&mut self, turn: &mut Turn, request: Request) -> Option<Request> {
-        let is_forwarded = request.waiter.connection().is_some_and(|connection| self.member.forwards_for(connection));
-        if !is_forwarded || self.member.forwards_to().is_none() {
-            return Some(request);
-        }
-        // This replica answers only after it has executed the command itself, so its own lag counts as queueing delay.
-        // A slow commit is no lag.
-        let first = self.forwards.proposed.range(..=self.member.paxos.known_commit_index()).next();
-        let lag = first.map_or(Span::ZERO, |(_, first)| turn.now.since(first.at));
-        if request.is_urgent
-            && self.redirects_while_lagging()
-            && request.waiter.can_change_member()
-            && lag > self.member.timeout()
-        {
-            // This replica lags, so its answer might come too late to keep a session or a lease alive. The client is
-            // referred to the leader, which answers sooner.
-            return Some(request);
-        }
-        if !request.is_urgent && lag > request.delay_max(turn.now, self.member.timeout()) {
-            shed(turn, request.waiter, self.member.options.election_timeout);
-        } else {
-            self.forwards.backlog.admit(turn, &self.member.options, self.forwards.waiting, request);
-        }
-        None
-    }
-
-    /// Sends the commands that have arrived, as far as the send window permits.
-    pub(crate) fn forward_queued(&mut self, turn: &mut Turn, has_executed: HasExecuted) {
-        if self.forwards.is_idle() {
-            return;
-        }
-        let Some(leader) = self.member.forwards_to() else {
-            return self.forwards.refuse_all(turn, &self.member.options, self.member.other_leader());
-        };
-        self.forwards.backlog.expire_front(turn);
-        while self.forwards.wants_to_send(turn.now) {
-            self.send_forward(turn, leader, has_executed);
-        }
-    }
-
-    pub(crate) fn send_forward(&mut self, turn: &mut Turn, leader: NodeId, has_executed: HasExecuted) {
-        let (options, backlog, counter) =
-            (&self.member.options, &mut self.forwards.backlog, &mut self.forwards.counter);
-        *counter += 1;
-        let (now, number, is_urgent) = (turn.now, *counter, backlog.may_send_urgent());
-        let (mut batch, mut waiters, mut timeouts) = (BatchBuilder::default(), Vec::new(), Vec::new());
-        let take = |Queued { mut request, .. }| {
-            omit_executed_payload(&mut request.command, has_executed);
-            batch.push_with_caller(request.caller.borrowed(), &request.command);
-            waiters.push(Some(request.waiter));
-            timeouts.push(u32::try_from(request.deadline.since(now).0 / Span::millis(1).0).unwrap_or(u32::MAX));
-        };
-        let mut room = BatchCapacity::new(options.max_batch.min(COMMANDS_MAX), options.max_batch_bytes);
-        if is_urgent {
-            backlog.take_urgent(options, number, &mut room, take);
-        } else {
-            backlog.take_ordinary(turn, options, number, &mut room, &|_, _| Span::ZERO, take);
-        }
-        self.forwards.waiting += waiters.len();
-        self.forwards.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
-        let (nonce, batch) =
-            ((self.member.sender_incarnation(), number), batch.finish(Stamp::without_leader(Time::ZERO)));
-        let view = if self.member.links.votes() { self.member.paxos.promised() } else { self.forwards.observed_view };
-        let forward_options = Box::new(ForwardOptions { view, is_urgent, timeouts });
-        turn.send(NodeSet::only(leader), PeerMessage::Forward { nonce, batch, forward_options });
-    }
-
-    /// Times out a command if the leader has not reported its index in time, or if its batch was not executed here in
-    /// time. The second case occurs when this replica hears the leader but cannot fetch that batch.
-    ///
-    /// The timeout is extended while bulk data moves: the commands probably wait behind that data, and a client's retry
-    /// would only add load.
-    pub(crate) fn time_out_forwards(&mut self, turn: &mut Turn) {
-        if self.forwards.is_idle() {
-            return;
-        }
-        let (now, timeout, grace) = (turn.now, self.member.timeout().times(2), self.member.bulk_grace_period());
-        let last_bulk_activity = self.bulk_activity_at.unwrap_or(Time::ZERO);
-        let is_late =
-            |at: Time| now.since(at.max(last_bulk_activity)) >= timeout || now.since(at) >= grace.max(timeout);
-        let leader = self.member.other_leader();
-        // A committed urgent command waits only because this replica lags in executing the log. Its client gets an
-        // answer sooner by retrying at the leader.
-        let (commit_index, lag_max) = (self.member.paxos.known_commit_index(), self.member.timeout());
-        let redirects = self.redirects_while_lagging();
-        let should_redirect = |command: &InFlight| {
-            redirects
-                && command.is_urgent
-                && command.waiter.can_change_member()
-                && command.index.is_some_and(|index| index <= commit_index)
-                && now.since(command.since) > lag_max
-        };
-        let forwards = &mut self.forwards;
-        forwards.backlog.expire(turn);
-        if let Some(change) = forwards.change.take_if(|change| now.since(change.at) >= timeout) {
-            respond(turn, change.client, Err(Refusal::Deposed { leader }));
-        }
-        for waiter in forwards.remove(|command| is_late(command.since) || should_redirect(&command)) {
-            refuse(turn, waiter, Refusal::Deposed { leader });
-        }
-        while let Some(first) = forwards.sent.first_entry().filter(|first| is_late(first.get().at)) {
-            let (number, sent) = first.remove_entry();
-            forwards.acknowledge(now, number, sent.is_urgent);
-            // The leader is not answering. Refuse the queued commands too. Otherwise they would be sent one send window
-            // at a time, and each such group would wait for the same timeout.
-            forwards.backlog.refuse_all(turn, leader);
-        }
-        forwards.drop_old_results();
-    }
-
-    pub(crate) fn forward_outcome_received(
-        &mut self,
-        turn: &mut Turn,
-        from: NodeId,
-        nonce: (Incarnation, u64),
-        outcome: ForwardOutcome,
-    ) {
-        let leader = self.member.other_leader();
-        let (incarnation, forwards) = (self.member.sender_incarnation(), &mut self.forwards);
-        let sent = forwards.sent.get_mut(&nonce.1).filter(|sent| nonce.0 == incarnation && sent.to == from);
-        let Some(sent) = sent else { return turn.ignore(Ignored::Unasked) };
-        let (first, count) = outcome.range();
-        let Some(waiters) = sent.waiters.get_mut(first..first.saturating_add(count)) else {
-            return turn.ignore(Ignored::OutOfRange);
-        };
-        let waiters = waiters.iter_mut().enumerate().filter_map(|(position, waiter)| Some((position, waiter.take()?)));
-        let (waiters, is_urgent): (Vec<_>, _) = (waiters.collect(), sent.is_urgent);
-        if sent.waiters.iter().all(Option::is_none) {
-            forwards.sent.remove(&nonce.1);
-        }
-        forwards.acknowledge(turn.now, nonce.1, is_urgent);
-        if let ForwardOutcome::Proposed { index, digest, at, .. } = outcome
-            && index > forwards.applied
-        {
-            turn.note(Note::ForwardProposed { index });
-            let proposed = forwards.proposed.entry(index).or_insert(ProposedForward {
-                digest,
-                at: turn.now,
-                commands: Vec::new(),
-            });
-            if proposed.digest == digest {
-                let command = |(offset, waiter)| ProposedCommand { position: at as usize + offset, waiter, is_urgent };
-                proposed.commands.extend(waiters.into_iter().map(command));
-                return forwards.drop_old_results();
-            }
-        }
-        // Three cases remain: the leader refused the commands, another batch was already reported for their index, or
-        // this replica executed that index before the report arrived.
-        let refusal = match outcome {
-            ForwardOutcome::Overloaded { retry_after, .. } => Refusal::Overloaded { retry_after },
-            _ => Refusal::Deposed { leader },
-        };
-        for (offset, waiter) in waiters {
-            forwards.finish(&waiter);
-            match forwards.early_result(&outcome, offset, &waiter) {
-                Some(result) => forwards.reported_results.push((waiter, result)),
-                None => refuse(turn, waiter, refusal.clone()),
-            }
-        }
-        forwards.drop_old_results();
-    }
-
-    /// Keeps those results of the batch at `index` that may belong to commands without a report.
-    pub fn keep_early_results(&mut self, index: Index, results: &[CommandResult]) {
-        let Forwards { sent, backlog, early_results, counter, .. } = &mut self.forwards;
-        if sent.is_empty() {
-            return;
-        }
-        let batch = self.member.log().committed(index).expect("executed entries are committed");
-        for (position, (command, result)) in batch.commands().zip(results).enumerate() {
-            let write = command.write_key();
-            if write.is_none_or(|write| backlog.has(write)) {
-                let early =
-                    EarlyResult { digest: batch.digest(), write, last_message: *counter, result: result.clone() };
-                early_results.insert((index, position), early);
-            }
-        }
-    }
-
-    /// Removes and returns the clients whose commands were executed before their report arrived, each with its result.
-    pub fn take_reported_results(&mut self) -> Vec<(Waiter, CommandResult)> {
-        core::mem::take(&mut self.forwards.reported_results)
-    }
-
-    /// Removes and returns the clients that wait for the batch that was executed at `index`, each with the position of
-    /// its command. A client whose command is not at the reported position is refused, and its outcome is unknown.
-    pub fn take_forwarded_waiters(&mut self, turn: &mut Turn, index: Index) -> Vec<(usize, Waiter)> {
-        self.forwards.applied = index;
-        if self.member.log().committed(index).is_some_and(Batch::is_large) {
-            self.bulk_activity_at = Some(turn.now);
-        }
-        if self.forwards.proposed.is_empty() {
-            return Vec::new();
-        }
-        let Some(proposed) = self.forwards.proposed.remove(&index) else { return Vec::new() };
-        proposed.commands.iter().for_each(|command| self.forwards.finish(&command.waiter));
-        let batch = self.member.log().committed(index).expect("executed entries are committed");
-        let leader = self.member.other_leader();
-        let commands: Vec<_> = batch.commands().collect();
-        let is_at_position = |(position, waiter): &(usize, Waiter)| {
-            proposed.digest == batch.digest() && commands.get(*position).is_some_and(|it| waiter.matches_command(it))
-        };
-        let waiters = proposed.commands.iter().map(|command| (command.position, command.waiter));
-        let (matching, mismatched): (Vec<_>, Vec<_>) = waiters.partition(is_at_position);
-        mismatched.into_iter().for_each(|(_, waiter)| refuse(turn, waiter, Refusal::Deposed { leader }));
-        matching
-    }
-
     // ---- The leader.
 
     /// Submits the commands that a follower has forwarded. They are refused if this node does not lead the message's
@@ -600,4 +590,10 @@ pub(crate) fn origin_of(options: &Options, waiter: Waiter) -> Option<NodeId> {
         Delegate::Forwarder => waiter.forwarded_as().map(|(node, ..)| node),
         Delegate::None | Delegate::Rotate(_) => None,
     }
+}
+
+/// Whether a lagging replica refuses urgent commands, so that their clients go to the leader. With
+/// [`Participant::Refer`], the clients that are still here probably cannot.
+pub(crate) fn redirects_while_lagging(member: &Member) -> bool {
+    member.options.participant == Participant::Forward
 }

@@ -1,8 +1,8 @@
-//! Proposing: the leader gives each batch the next index.
+//! The flow of commands: which are admitted, how they reach the leader, and when they become a batch.
 //!
-//! The leader proposes exactly once per (view, index), and only within the window: with a window of W, it proposes
-//! index j only when everything up to j - W is committed (H9). The *recovered range* is the indexes that a new leader
-//! proposes again after phase 1.
+//! [`RequestQueue`](request_queue::RequestQueue) owns the commands at the leader, and
+//! [`Forwards`](forwarding::Forwards) those of a follower's clients. The handlers hand each batch to
+//! [`super::replication`], when [`crate::paxos`] allows another proposal.
 
 pub mod admission;
 pub(crate) mod batch_delay;
@@ -10,7 +10,12 @@ pub(crate) mod forwarding;
 pub mod log_clock;
 pub mod request_queue;
 
-use super::{Replica, member::Role, turn::Turn};
+use super::{
+    Replica,
+    member::{Member, Role},
+    membership::learners::has_lagging_learner,
+    turn::Turn,
+};
 use crate::{
     batch::{Batch, BatchBuilder, LARGE_PAYLOAD_BYTES},
     ids::{ConnectionId, Index},
@@ -47,7 +52,7 @@ impl Replica {
     pub fn submit(&mut self, turn: &mut Turn, request: Request) {
         let waiter = request.waiter;
         let Role::Leader(leader) = &self.member.role else {
-            if let Some(request) = self.forward(turn, request) {
+            if let Some(request) = self.forwards.forward(turn, &self.member, request) {
                 let refusal = if self.member.is_running() { self.member.not_leader() } else { Refusal::NotReady };
                 refuse(turn, request.waiter, refusal);
             }
@@ -79,7 +84,7 @@ impl Replica {
         self.reads.forget(connection);
         self.requests.forget(connection);
         self.forwards.forget(connection);
-        self.forget_transfer_client(connection);
+        self.election.forget_transfer_client(connection);
     }
 
     // ---- Proposing.
@@ -97,10 +102,6 @@ impl Replica {
         }
     }
 
-    pub(crate) fn wants_proposal(&self, now: Time, expiries: &Expiries) -> bool {
-        self.next_proposal(now, expiries).is_some()
-    }
-
     /// The next proposal, if one is ready. Client requests come before empty batches ([`Next::Tick`]).
     pub(crate) fn next_proposal(&self, now: Time, expiries: &Expiries) -> Option<Next> {
         let Role::Leader(leader) = &self.member.role else { return None };
@@ -110,8 +111,8 @@ impl Replica {
             must_fill_index() || leader.has_stepped || leader.clock.tick_at(expiries).is_some_and(|tick| now >= tick)
         };
         if !self.member.paxos.has_recovered() {
-            (leader.start_batch.is_some() && self.window_has_room()).then_some(Next::Start)
-        } else if !self.window_has_room() {
+            (leader.start_batch.is_some() && window_has_room(&self.member)).then_some(Next::Start)
+        } else if !window_has_room(&self.member) {
             None
         } else if leader.pending_capacities.is_some() {
             Some(Next::Capacities)
@@ -143,7 +144,7 @@ impl Replica {
     /// full, for example, the proposal waits for an acceptance.
     pub(crate) fn proposal_at(&self, now: Time, expiries: &Expiries) -> Option<Time> {
         let Role::Leader(leader) = &self.member.role else { return None };
-        if !self.member.paxos.has_recovered() || !self.window_has_room() {
+        if !self.member.paxos.has_recovered() || !window_has_room(&self.member) {
             return None;
         }
         Time::earlier(leader.clock.tick_at(expiries), self.batch_ready_at(now))
@@ -186,7 +187,7 @@ impl Replica {
     }
 
     pub(crate) fn propose_queued(&mut self, turn: &mut Turn, has_executed: HasExecuted, execution_time: ExecutionTime) {
-        let has_lagging_learner = self.has_lagging_learner(turn.now);
+        let has_lagging_learner = has_lagging_learner(&self.member, turn.now);
         let leader = self.member.role.leader_mut();
         let inputs = BatchInputs {
             index: self.member.paxos.next_index(),
@@ -197,11 +198,6 @@ impl Replica {
         };
         let (batch, origin) = self.requests.cut(turn, &self.member.options, &inputs);
         self.propose(turn, batch, origin);
-    }
-
-    /// Whether the window has room for another proposal, and that proposal's index belongs to this epoch.
-    pub(crate) fn window_has_room(&self) -> bool {
-        self.member.paxos.may_propose() && self.member.role.leader().successor.is_none()
     }
 
     // ---- Opening the window.
@@ -239,4 +235,9 @@ impl Replica {
         let batch = self.member.log().committed(index).expect("executed entries are committed");
         self.requests.take_waiters(turn, &self.member.options, (index, batch), self.member.followed_leader)
     }
+}
+
+/// Whether the window has room for another proposal, and that proposal's index belongs to this epoch.
+pub(crate) fn window_has_room(member: &Member) -> bool {
+    member.paxos.may_propose() && member.role.leader().successor.is_none()
 }

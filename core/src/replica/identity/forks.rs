@@ -50,7 +50,8 @@ impl Replica {
         if let PeerMessage::Heartbeat { view, .. } = message
             && (self.is_outvoted(turn)
                 || *view >= self.member.paxos.promised()
-                    && (self.member.followed_leader == Some(from) || self.misses_leader(turn.now)))
+                    && (self.member.followed_leader == Some(from)
+                        || self.election.misses_leader(&self.member, turn.now)))
         {
             self.stop_with_fault(Fault::Divergence { index: fork.index });
         }
@@ -78,7 +79,7 @@ impl Replica {
     pub(crate) fn is_outvoted(&self, turn: &Turn) -> bool {
         let (admitted, unverified) =
             (self.witness.forks.keys().copied(), self.witness.unverified_forks.keys().copied());
-        self.misses_leader(turn.now)
+        self.election.misses_leader(&self.member, turn.now)
             && prevents_election(self.member.quorums(), admitted.collect(), unverified.collect())
     }
 }

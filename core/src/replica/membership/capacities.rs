@@ -7,7 +7,11 @@
 use crate::{
     configuration::capacity::Capacities,
     ids::{DiskNonce, NodeId},
-    replica::{Replica, leader::Leader, member::Role},
+    replica::{
+        Replica,
+        leader::Leader,
+        member::{Member, Role},
+    },
 };
 use alloc::{format, string::String};
 
@@ -42,18 +46,18 @@ impl Replica {
             leader.state_bytes = bytes;
         }
     }
+}
 
-    /// Checks that a learner has room for the state. One that is as large as the smallest voter always passes, so
-    /// that a cluster above its quota can still replace its members.
-    pub(crate) fn check_capacity(&self, leader: &Leader, id: NodeId, disk: DiskNonce) -> Result<(), String> {
-        let size = leader.state_bytes;
-        let needed = leader.capacities.lowest().map_or(size, |cluster| cluster.quota_bytes.min(size));
-        match self.member.links.capacity(id, disk).map(|capacity| capacity.quota_bytes) {
-            Some(quota) if quota < needed => Err(format!(
-                "{id} is too small: it has room for {quota} bytes of data, and the cluster holds {size}; raise its \
-                 `memory`, `disk` or `max_state_bytes` and restart it, or delete keys"
-            )),
-            _ => Ok(()),
-        }
+/// Checks that a learner has room for the state. One that is as large as the smallest voter always passes, so
+/// that a cluster above its quota can still replace its members.
+pub(crate) fn check_capacity(member: &Member, leader: &Leader, id: NodeId, disk: DiskNonce) -> Result<(), String> {
+    let size = leader.state_bytes;
+    let needed = leader.capacities.lowest().map_or(size, |cluster| cluster.quota_bytes.min(size));
+    match member.links.capacity(id, disk).map(|capacity| capacity.quota_bytes) {
+        Some(quota) if quota < needed => Err(format!(
+            "{id} is too small: it has room for {quota} bytes of data, and the cluster holds {size}; raise its \
+             `memory`, `disk` or `max_state_bytes` and restart it, or delete keys"
+        )),
+        _ => Ok(()),
     }
 }

@@ -15,6 +15,7 @@
 //! - *Delay.* A change carries the number of the epoch that it is meant to start. So a delayed change has no effect if
 //!   another change has already started that epoch.
 
+use super::capacities::check_capacity;
 use crate::{
     batch::Batch,
     caller::Caller,
@@ -25,8 +26,9 @@ use crate::{
     replica::{
         Replica,
         election::transfer::respond,
+        flow::forwarding::Forwards,
         leader::Leader,
-        member::Role,
+        member::{Member, Role},
         replication::delegation::{acked_recently, is_healthy},
         turn::Turn,
     },
@@ -48,6 +50,21 @@ pub(crate) struct SentChange {
     pub(crate) at: Time,
     /// The connection and the tag of the request.
     pub(crate) client: (ConnectionId, u64),
+}
+
+impl Forwards {
+    pub(crate) fn change_answered(
+        &mut self,
+        turn: &mut Turn,
+        from: NodeId,
+        nonce: (Incarnation, u64),
+        refusal: Option<Box<str>>,
+    ) {
+        match self.change.take_if(|sent| (sent.to, sent.nonce) == (from, nonce)) {
+            Some(sent) => respond(turn, sent.client, refusal.map_or(Ok(()), |why| Err(Refusal::NoChange(why.into())))),
+            None => turn.ignore(Ignored::Unasked),
+        }
+    }
 }
 
 impl Replica {
@@ -97,19 +114,6 @@ impl Replica {
         turn.send(NodeSet::only(from), PeerMessage::ChangeAnswer { nonce, refusal });
     }
 
-    pub(crate) fn change_answered(
-        &mut self,
-        turn: &mut Turn,
-        from: NodeId,
-        nonce: (Incarnation, u64),
-        refusal: Option<Box<str>>,
-    ) {
-        match self.forwards.change.take_if(|sent| (sent.to, sent.nonce) == (from, nonce)) {
-            Some(sent) => respond(turn, sent.client, refusal.map_or(Ok(()), |why| Err(Refusal::NoChange(why.into())))),
-            None => turn.ignore(Ignored::Unasked),
-        }
-    }
-
     /// Validates a change and queues it as the next proposal. The error is the reason for the refusal.
     pub(crate) fn queue_change(&mut self, turn: &mut Turn, change: &Change, force: bool) -> Result<(), String> {
         let epoch_config = self.member.log().history().epoch_after(self.member.log().commit_index());
@@ -117,8 +121,8 @@ impl Replica {
             // A repeated request: this change is committed already.
             return Ok(());
         }
-        let changed = self.check_change(self.member.role.leader(), change)?;
-        self.check_versions(&changed, change.level)?;
+        let changed = check_change(&self.member, self.member.role.leader(), change)?;
+        check_versions(&self.member, &changed, change.level)?;
         let members = changed.quorums().members();
         if !members.contains(self.member.id) {
             return Err(match self.transfer_before_removal(turn, members) {
@@ -126,121 +130,111 @@ impl Replica {
                 None => format!("{} is the leader, and none of the remaining members responds", self.member.id),
             });
         }
-        self.check_voters(turn.now, self.member.role.leader(), &changed, &change.disks, force)?;
+        check_voters(&self.member, turn.now, self.member.role.leader(), &changed, &change.disks, force)?;
         self.member.role.leader_mut().pending_change = Some(Batch::change(change));
         Ok(())
     }
+}
 
-    /// The configuration after the change, provided that the change is valid and no other change is in progress.
-    pub(crate) fn check_change(&self, leader: &Leader, change: &Change) -> Result<Configuration, String> {
-        let in_flight =
-            (self.member.log().commit_index().next().0..=self.member.paxos.next_index().minus(1).0).map(Index);
-        let is_changing = || in_flight.clone().any(|index| self.member.log().accepted_batch(index).is_change());
-        if !self.member.paxos.has_recovered() || leader.successor.is_some() {
-            return Err("the leader is changing".to_string());
-        }
-        if leader.pending_change.is_some() || self.member.paxos.epoch_boundary().is_some() || is_changing() {
-            return Err(CHANGE_IN_PROGRESS.to_string());
-        }
-        if change.epoch != self.member.paxos.epoch().next() {
-            return Err(format!(
-                "epoch {} is in force, so {} cannot be the next one",
-                self.member.paxos.epoch(),
-                change.epoch
-            ));
-        }
-        if change.epoch > View::EPOCH_MAX {
-            return Err(format!("a configuration can change at most {} times", View::EPOCH_MAX));
-        }
-        let changed = self.member.paxos.configuration().with_change(change).map_err(|error| error.to_string())?;
-        if changed.lease() != self.member.paxos.configuration().lease() {
-            self.member.options.check_for(&changed).map_err(|error| format!("{}: {error}", self.member.id))?;
-        }
-        Ok(changed)
+/// The configuration after the change, provided that the change is valid and no other change is in progress.
+pub(crate) fn check_change(member: &Member, leader: &Leader, change: &Change) -> Result<Configuration, String> {
+    let in_flight = (member.log().commit_index().next().0..=member.paxos.next_index().minus(1).0).map(Index);
+    let is_changing = || in_flight.clone().any(|index| member.log().accepted_batch(index).is_change());
+    if !member.paxos.has_recovered() || leader.successor.is_some() {
+        return Err("the leader is changing".to_string());
     }
+    if leader.pending_change.is_some() || member.paxos.epoch_boundary().is_some() || is_changing() {
+        return Err(CHANGE_IN_PROGRESS.to_string());
+    }
+    if change.epoch != member.paxos.epoch().next() {
+        return Err(format!("epoch {} is in force, so {} cannot be the next one", member.paxos.epoch(), change.epoch));
+    }
+    if change.epoch > View::EPOCH_MAX {
+        return Err(format!("a configuration can change at most {} times", View::EPOCH_MAX));
+    }
+    let changed = member.paxos.configuration().with_change(change).map_err(|error| error.to_string())?;
+    if changed.lease() != member.paxos.configuration().lease() {
+        member.options.check_for(&changed).map_err(|error| format!("{}: {error}", member.id))?;
+    }
+    Ok(changed)
+}
 
-    /// Checks that the members can read an entry of this level. A member that the change removes is checked only if it
-    /// is connected.
-    pub(crate) fn check_versions(&self, configuration: &Configuration, level: u32) -> Result<(), String> {
-        let is_older = |id: &NodeId| {
-            if *id == self.member.id {
-                self.member.options.level < level
-            } else {
-                self.member.links.is_older_than(*id, level)
-            }
-        };
-        let affected =
-            configuration.quorums().members().union(self.member.links.verified()).union(NodeSet::only(self.member.id));
-        match affected.iter().find(is_older) {
-            Some(old) => Err(format!("{old} runs a version that is too old for this change; upgrade it first")),
-            None => Ok(()),
-        }
+/// Checks that the members can read an entry of this level. A member that the change removes is checked only if it
+/// is connected.
+pub(crate) fn check_versions(member: &Member, configuration: &Configuration, level: u32) -> Result<(), String> {
+    let is_older = |id: &NodeId| {
+        if *id == member.id { member.options.level < level } else { member.links.is_older_than(*id, level) }
+    };
+    let affected = configuration.quorums().members().union(member.links.verified()).union(NodeSet::only(member.id));
+    match affected.iter().find(is_older) {
+        Some(old) => Err(format!("{old} runs a version that is too old for this change; upgrade it first")),
+        None => Ok(()),
     }
+}
 
-    /// Checks that the responsive voters of the new configuration form both a phase 1 and a phase 2 quorum. Without
-    /// `force`, this must hold even if one new disk fails.
-    pub(crate) fn check_voters(
-        &self,
-        now: Time,
-        leader: &Leader,
-        changed: &Configuration,
-        disks: &[DiskNonce],
-        force: bool,
-    ) -> Result<(), String> {
-        let members = changed.quorums().members();
-        let mut new_voters = NodeSet::EMPTY;
-        for (id, disk) in members.iter().zip(disks).filter(|(id, disk)| self.member.links.voter(*id) != Some(**disk)) {
-            self.check_new_disk(now, leader, id, *disk)?;
-            new_voters.insert(id);
-        }
-        let is_responsive =
-            |id: &NodeId| *id == self.member.id || new_voters.contains(*id) || is_healthy(&self.member, now, *id);
-        let live: NodeSet = members.iter().filter(is_responsive).collect();
-        let quorums = changed.quorums();
-        let has_quorums = |nodes| quorums.has_phase1_quorum(nodes) && quorums.has_phase2_quorum(nodes);
-        if !has_quorums(live) {
-            return Err(format!("only {live} answer, and the new quorums would need more members"));
-        }
-        match new_voters.iter().find(|id| !force && !has_quorums(live.without(*id))) {
-            Some(id) => Err(format!(
-                "only {live} answer, so the cluster would stop if the new disk of {id} failed; --force accepts that"
-            )),
-            None => Ok(()),
-        }
+/// Checks that the responsive voters of the new configuration form both a phase 1 and a phase 2 quorum. Without
+/// `force`, this must hold even if one new disk fails.
+pub(crate) fn check_voters(
+    member: &Member,
+    now: Time,
+    leader: &Leader,
+    changed: &Configuration,
+    disks: &[DiskNonce],
+    force: bool,
+) -> Result<(), String> {
+    let members = changed.quorums().members();
+    let mut new_voters = NodeSet::EMPTY;
+    for (id, disk) in members.iter().zip(disks).filter(|(id, disk)| member.links.voter(*id) != Some(**disk)) {
+        check_new_disk(member, now, leader, id, *disk)?;
+        new_voters.insert(id);
     }
+    let is_responsive = |id: &NodeId| *id == member.id || new_voters.contains(*id) || is_healthy(member, now, *id);
+    let live: NodeSet = members.iter().filter(is_responsive).collect();
+    let quorums = changed.quorums();
+    let has_quorums = |nodes| quorums.has_phase1_quorum(nodes) && quorums.has_phase2_quorum(nodes);
+    if !has_quorums(live) {
+        return Err(format!("only {live} answer, and the new quorums would need more members"));
+    }
+    match new_voters.iter().find(|id| !force && !has_quorums(live.without(*id))) {
+        Some(id) => Err(format!(
+            "only {live} answer, so the cluster would stop if the new disk of {id} failed; --force accepts that"
+        )),
+        None => Ok(()),
+    }
+}
 
-    /// Checks that the learner with a new disk is connected and up to date, and that the voter which it replaces no
-    /// longer responds.
-    pub(crate) fn check_new_disk(&self, now: Time, leader: &Leader, id: NodeId, disk: DiskNonce) -> Result<(), String> {
-        if self.member.links.learners().all(|learner| learner != (id, disk)) {
-            return Err(format!("disk {disk} is not connected as {id}"));
-        }
-        self.check_capacity(leader, id, disk)?;
-        if !self.is_up_to_date(now, leader, id) {
-            return Err(format!("disk {disk} is not up to date yet"));
-        }
-        match self
-            .member
-            .links
-            .voter(id)
-            .filter(|_| id == self.member.id || acked_recently(&self.member, leader, now, id))
-        {
-            Some(old_disk) => Err(format!("{id} is still running with disk {old_disk}; stop that process first")),
-            None => Ok(()),
-        }
+/// Checks that the learner with a new disk is connected and up to date, and that the voter which it replaces no
+/// longer responds.
+pub(crate) fn check_new_disk(
+    member: &Member,
+    now: Time,
+    leader: &Leader,
+    id: NodeId,
+    disk: DiskNonce,
+) -> Result<(), String> {
+    if member.links.learners().all(|learner| learner != (id, disk)) {
+        return Err(format!("disk {disk} is not connected as {id}"));
     }
+    check_capacity(member, leader, id, disk)?;
+    if !is_up_to_date(member, now, leader, id) {
+        return Err(format!("disk {disk} is not up to date yet"));
+    }
+    match member.links.voter(id).filter(|_| id == member.id || acked_recently(member, leader, now, id)) {
+        Some(old_disk) => Err(format!("{id} is still running with disk {old_disk}; stop that process first")),
+        None => Ok(()),
+    }
+}
 
-    /// Whether a learner is waiting to become a voter, and has every entry that was committed one to two election
-    /// timeouts ago. The leader samples its commit index regularly, and this check uses the older of its two samples.
-    pub(crate) fn is_up_to_date(&self, now: Time, leader: &Leader, id: NodeId) -> bool {
-        let recent_since = now - self.member.timeout();
-        self.member.links.status(id).is_some_and(|(status, at)| {
-            let is_nearly_current = leader.has_samples() && !leader.committed_a_timeout_ago(status.commit_index.next());
-            let has_all_entries = status.commit_index >= self.member.log().commit_index();
-            status.wants_vote
-                && status.epoch == self.member.paxos.epoch()
-                && at >= recent_since
-                && (is_nearly_current || has_all_entries)
-        })
-    }
+/// Whether a learner is waiting to become a voter, and has every entry that was committed one to two election
+/// timeouts ago. The leader samples its commit index regularly, and this check uses the older of its two samples.
+pub(crate) fn is_up_to_date(member: &Member, now: Time, leader: &Leader, id: NodeId) -> bool {
+    let recent_since = now - member.timeout();
+    member.links.status(id).is_some_and(|(status, at)| {
+        let is_nearly_current = leader.has_samples() && !leader.committed_a_timeout_ago(status.commit_index.next());
+        let has_all_entries = status.commit_index >= member.log().commit_index();
+        status.wants_vote
+            && status.epoch == member.paxos.epoch()
+            && at >= recent_since
+            && (is_nearly_current || has_all_entries)
+    })
 }

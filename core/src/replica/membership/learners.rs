@@ -46,6 +46,7 @@ use crate::{
     message::{PeerMessage, PeerStatus},
     replica::{
         Replica,
+        flow::forwarding::Forwards,
         member::{Member, Role},
         turn::Turn,
     },
@@ -152,26 +153,6 @@ impl Replica {
         }
     }
 
-    /// Reports this replica's status on all links at which one end has no vote.
-    pub(crate) fn report_status(&mut self, turn: &mut Turn) {
-        let to = if self.member.links.votes() { self.member.links.learner_ids() } else { self.member.links.known() };
-        if to.is_empty() {
-            return;
-        }
-        let status = PeerStatus {
-            disk: self.member.links.nonce(),
-            epoch: self.member.paxos.epoch(),
-            commit_index: if self.member.paxos.has_lost_state() {
-                Index::ZERO
-            } else {
-                self.member.log().commit_index()
-            },
-            wants_vote: !self.member.links.votes() && !self.member.epochs.is_removed,
-            addresses: self.member.options.addresses.get(&self.member.id).cloned().unwrap_or_default(),
-        };
-        turn.send(to, PeerMessage::Standing(Box::new(status)));
-    }
-
     /// Handles the status report of a peer. The peer is in this replica's epoch or in an earlier one.
     pub(crate) fn status_received(&mut self, turn: &mut Turn, from: NodeId, status: Box<PeerStatus>) {
         if !status.addresses.are_valid() || status.commit_index.0 >= u64::MAX / 2 {
@@ -198,34 +179,16 @@ impl Replica {
         self.member.links.record_status(from, status, turn.now);
     }
 
-    /// Whether a learner has recently fetched old entries or a snapshot.
-    #[inline]
-    pub(crate) fn has_lagging_learner(&self, now: Time) -> bool {
-        let recent = now - self.member.options.election_timeout.times(LAG_MEMORY_TIMEOUTS);
-        self.member.links.learner_ids().iter().any(|id| self.member.links.lagged_at(id) > recent)
-    }
-
     /// If this member was removed, stops it one election timeout after the new voters no longer need it. During that
     /// delay the member refers its clients to the leader, and answers the client that asked for the removal.
     pub(crate) fn leave_if_removed(&mut self, turn: &Turn) {
-        let must_leave = self.member.epochs.is_removed || self.has_lost_reservation();
+        let must_leave = self.member.epochs.is_removed || has_lost_reservation(&self.member, &self.forwards);
         if must_leave && self.member.paxos.known_commit_index() >= self.member.paxos.epoch_start() {
             let at = *self.member.epochs.leaves_at.get_or_insert(turn.now + self.member.answer_timeout());
             if turn.now >= at && !self.member.epochs.is_entering {
                 self.stop_with_fault(Fault::Removed { epoch: self.member.paxos.epoch() });
             }
         }
-    }
-
-    /// Only the leader's epoch counts, because a new learner passes through the epochs before its reservation.
-    pub(crate) fn has_lost_reservation(&self) -> bool {
-        let leader_view = self.forwards.observed_view;
-        !self.member.is_member_or_reserved(self.member.id)
-            && self.member.named_addresses().is_some()
-            && (leader_view > View::ZERO && leader_view.epoch() == self.member.paxos.epoch())
-            && self.member.log().commit_index() >= self.member.paxos.epoch_start()
-            && self.member.paxos.epoch_boundary().is_none()
-            && !self.member.paxos.has_lost_state()
     }
 
     /// At the leader, promotes a learner whose reservation asks for that, if one is ready.
@@ -242,4 +205,38 @@ impl Replica {
             }
         }
     }
+}
+
+/// Reports this replica's status on all links at which one end has no vote.
+pub(crate) fn report_status(turn: &mut Turn, member: &Member) {
+    let to = if member.links.votes() { member.links.learner_ids() } else { member.links.known() };
+    if to.is_empty() {
+        return;
+    }
+    let status = PeerStatus {
+        disk: member.links.nonce(),
+        epoch: member.paxos.epoch(),
+        commit_index: if member.paxos.has_lost_state() { Index::ZERO } else { member.log().commit_index() },
+        wants_vote: !member.links.votes() && !member.epochs.is_removed,
+        addresses: member.options.addresses.get(&member.id).cloned().unwrap_or_default(),
+    };
+    turn.send(to, PeerMessage::Standing(Box::new(status)));
+}
+
+/// Whether a learner has recently fetched old entries or a snapshot.
+#[inline]
+pub(crate) fn has_lagging_learner(member: &Member, now: Time) -> bool {
+    let recent = now - member.options.election_timeout.times(LAG_MEMORY_TIMEOUTS);
+    member.links.learner_ids().iter().any(|id| member.links.lagged_at(id) > recent)
+}
+
+/// Only the leader's epoch counts, because a new learner passes through the epochs before its reservation.
+pub(crate) fn has_lost_reservation(member: &Member, forwards: &Forwards) -> bool {
+    let leader_view = forwards.observed_view;
+    !member.is_member_or_reserved(member.id)
+        && member.named_addresses().is_some()
+        && (leader_view > View::ZERO && leader_view.epoch() == member.paxos.epoch())
+        && member.log().commit_index() >= member.paxos.epoch_start()
+        && member.paxos.epoch_boundary().is_none()
+        && !member.paxos.has_lost_state()
 }

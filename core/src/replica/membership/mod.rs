@@ -1,5 +1,8 @@
 //! Changes of the configuration: how an epoch ends, and how a replica enters the next one.
 //!
+//! [`Epochs`] owns the progress from one epoch to the next. The handlers ask [`crate::paxos`] to enter an epoch, and
+//! tell every part that it has ended. The checks of a change only read.
+//!
 //! A change is an entry of the log that holds the next configuration
 //! ([`ConfigurationHistory`](crate::history::ConfigurationHistory)). The old configuration governs one more
 //! window of entries. The index of the last of these entries is the *boundary* b. Then a new epoch begins. It has views
@@ -189,7 +192,7 @@ impl Replica {
             && campaigns
         {
             turn.note(Note::SteppedDown { view: leader.view, why: StepDown::Renewed });
-            self.abort_requested_transfer(turn);
+            self.election.abort_requested_transfer(turn);
             // Waiting requests stay queued; their clients are not refused.
             self.campaign(turn, view);
         } else {
@@ -231,27 +234,11 @@ impl Replica {
 
     // ---- Messages of later epochs.
 
-    /// Whether a message must wait, because this replica has not entered the message's epoch yet.
-    #[inline]
-    pub(crate) fn is_from_later_epoch(&self, message: &PeerMessage) -> bool {
-        // Committed entries are valid in every epoch.
-        let latest = || message.latest_view();
-        !matches!(message, PeerMessage::Entries { .. })
-            && (latest().epoch() > self.member.paxos.epoch() || self.member.epochs.is_entering && latest() > View::ZERO)
-    }
-
-    /// Whether a message may be processed: either both ends of the link vote in this epoch, or the message is one that
-    /// disks without a vote may exchange.
-    #[inline]
-    pub(crate) fn may_process(&self, from: NodeId, message: &PeerMessage) -> bool {
-        self.member.links.votes() && self.member.links.is_verified(from) || message.is_allowed_for_learners()
-    }
-
     /// Handles a message of a later epoch, or a message whose sender or receiver has no vote. Either kind may raise the
     /// commit index.
     #[cold]
     pub(crate) fn handle_non_voting(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
-        if self.is_from_later_epoch(message) {
+        if is_from_later_epoch(&self.member, message) {
             self.observe_later_epoch(turn, from, message);
         } else {
             self.observe_without_vote(turn, from, message);
@@ -310,4 +297,20 @@ impl Replica {
         self.member.paxos.note_commit_index(commit_index);
         self.catch_up.fetch_if_missing(turn, &self.member, from);
     }
+}
+
+/// Whether a message must wait, because this replica has not entered the message's epoch yet.
+#[inline]
+pub(crate) fn is_from_later_epoch(member: &Member, message: &PeerMessage) -> bool {
+    // Committed entries are valid in every epoch.
+    let latest = || message.latest_view();
+    !matches!(message, PeerMessage::Entries { .. })
+        && (latest().epoch() > member.paxos.epoch() || member.epochs.is_entering && latest() > View::ZERO)
+}
+
+/// Whether a message may be processed: either both ends of the link vote in this epoch, or the message is one that
+/// disks without a vote may exchange.
+#[inline]
+pub(crate) fn may_process(member: &Member, from: NodeId, message: &PeerMessage) -> bool {
+    member.links.votes() && member.links.is_verified(from) || message.is_allowed_for_learners()
 }

@@ -24,7 +24,7 @@ impl Replica {
             return turn.ignore(Ignored::Impostor);
         }
         if self.admit_proposal(turn, from, view, index, commit_index) {
-            self.detect_unheard_acceptance(turn, from, view, index);
+            self.election.detect_unheard_acceptance(turn, &self.member, &self.withheld, from, view, index);
             self.store(turn, view, index, batch, coordinator);
             self.learn_commit_index(turn, view, commit_index);
         }
@@ -35,7 +35,7 @@ impl Replica {
         if !self.admit_proposal(turn, from, view, index, commit_index) {
             return;
         }
-        self.detect_unheard_acceptance(turn, from, view, index);
+        self.election.detect_unheard_acceptance(turn, &self.member, &self.withheld, from, view, index);
         match self.member.log().find(index, digest) {
             Some(batch) => self.store(turn, view, index, batch.clone(), from),
             None => {
@@ -70,7 +70,7 @@ impl Replica {
             return false;
         }
         self.observe_view(turn, from, view);
-        self.start_stall_timer(turn.now, view, index);
+        self.election.start_stall_timer(&self.member, turn.now, view, index);
         true
     }
 
@@ -118,7 +118,9 @@ impl Replica {
     /// Joins `view`, which is not below the promise. Only messages from the leader itself show that the leader is
     /// alive; messages from its delegates do not.
     pub(crate) fn observe_view(&mut self, turn: &mut Turn, from: NodeId, view: View) {
-        if from == view.node && !self.ignores_leader(view, turn.now) || view > self.member.paxos.promised() {
+        if from == view.node && !self.election.ignores_leader(&self.member, view, turn.now)
+            || view > self.member.paxos.promised()
+        {
             self.adopt_view(turn, view, Some(view.node));
         }
     }

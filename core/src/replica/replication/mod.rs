@@ -26,7 +26,9 @@ pub(crate) mod delegation;
 pub(crate) mod latency;
 pub(crate) mod proposals;
 
-use super::{Replica, flow::request_queue::RequestQueue, member::Member, turn::Turn};
+use super::{
+    Replica, election::failures::is_acknowledged, flow::request_queue::RequestQueue, member::Member, turn::Turn,
+};
 use crate::{
     audit::AuditResult,
     batch::Batch,
@@ -325,7 +327,7 @@ impl Replica {
     pub(crate) fn propose_recovered_range(&mut self, turn: &mut Turn) {
         while let Some(RecoveredBatch { batch, is_chosen }) = self.member.paxos.next_recovered()
             && self.member.paxos.may_propose()
-            && !self.awaits_followers(turn.now)
+            && !awaits_followers(&self.member, turn.now)
         {
             if !is_chosen {
                 self.propose(turn, batch.clone(), None);
@@ -341,17 +343,17 @@ impl Replica {
             }
         }
     }
+}
 
-    /// Whether the leader must delay the rest of the recovered range, because [`UNFOLLOWED_BATCHES_MAX`] batches are in
-    /// flight and no phase 2 quorum is known to follow it.
-    ///
-    /// If the phase 1 quorum that elected a leader contains no phase 2 quorum, the leader may step down before the
-    /// promises of a phase 2 quorum are durable. Without this limit, the promise to the next leader would then queue
-    /// behind this leader's proposals on every disk. That could repeat forever (livelock).
-    pub(crate) fn awaits_followers(&self, now: Time) -> bool {
-        let leader = self.member.role.leader();
-        self.member.paxos.next_index() > self.member.log().commit_index().plus(UNFOLLOWED_BATCHES_MAX)
-            && !leader.was_elected_by_phase2_quorum
-            && !self.is_acknowledged(leader, now)
-    }
+/// Whether the leader must delay the rest of the recovered range, because [`UNFOLLOWED_BATCHES_MAX`] batches are in
+/// flight and no phase 2 quorum is known to follow it.
+///
+/// If the phase 1 quorum that elected a leader contains no phase 2 quorum, the leader may step down before the
+/// promises of a phase 2 quorum are durable. Without this limit, the promise to the next leader would then queue
+/// behind this leader's proposals on every disk. That could repeat forever (livelock).
+pub(crate) fn awaits_followers(member: &Member, now: Time) -> bool {
+    let leader = member.role.leader();
+    member.paxos.next_index() > member.log().commit_index().plus(UNFOLLOWED_BATCHES_MAX)
+        && !leader.was_elected_by_phase2_quorum
+        && !is_acknowledged(member, leader, now)
 }
