@@ -35,8 +35,7 @@
 //!
 //! # Omitted batches
 //! A promise may carry only a batch's digest. The rule needs only views and digests, so the decision is the same. The
-//! candidate then fetches the one batch that was decided, if it lacks that batch
-//! ([`crate::replica::catch_up::omitted`]).
+//! candidate then fetches the one batch that was decided, if it lacks that batch.
 //!
 //! # Disks that ignore syncs
 //! A disk that acknowledges syncs without performing them may lose an acceptance without a trace. The cluster survives

@@ -290,22 +290,17 @@ impl Paxos {
 
     /// Counts the durable acceptance of `from`. Returns whether it chooses the batch.
     #[inline]
-    pub fn count(
-        &self,
-        recorder: &mut impl Recorder,
-        tally: &mut Tally,
-        from: NodeId,
-        accepted: Proposal,
-    ) -> Result<bool, Ignored> {
+    pub fn count(&self, recorder: &mut impl Recorder, tally: &mut Tally, from: NodeId, accepted: Proposal) -> bool {
         if accepted != tally.proposal || !tally.accepted.insert(from) || tally.is_chosen {
-            return Err(Ignored::Duplicate);
+            recorder.note(Note::Ignored(Ignored::Duplicate));
+            return false;
         }
         tally.is_chosen = self.configuration.quorums().has_phase2_quorum(tally.accepted);
         if tally.is_chosen {
             let Proposal { view, index, digest } = tally.proposal;
             recorder.note(Note::Chosen { view, index, digest });
         }
-        Ok(tally.is_chosen)
+        tally.is_chosen
     }
 
     // ---- The commit index of the view.

@@ -13,47 +13,47 @@ use crate::{
 use alloc::collections::BTreeMap;
 
 /// State that only a leader has.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Leader {
-    pub(crate) view: View,
+    pub(super) view: View,
     /// When this node became the leader.
-    pub(crate) elected_at: Time,
+    pub(super) elected_at: Time,
     /// Whether the members that had promised by `elected_at` contain a phase 2 quorum.
-    pub(crate) was_elected_by_phase2_quorum: bool,
+    pub(super) was_elected_by_phase2_quorum: bool,
     /// The number of the last heartbeat sent.
-    pub(crate) last_heartbeat: u64,
-    pub(crate) next_heartbeat_at: Time,
-    pub(crate) acks: BTreeMap<NodeId, Ack>,
+    pub(super) last_heartbeat: u64,
+    pub(super) next_heartbeat_at: Time,
+    pub(super) acks: BTreeMap<NodeId, Ack>,
     /// The nonce of each follower's latest forwarded message. Two kinds of message are tracked separately: the `bool`
     /// in the key is false for ordinary commands, and true for urgent commands and configuration changes.
     /// Each process of a learner is tracked separately too: see [`super::membership::learners::as_learner`].
-    pub(crate) last_forward_nonces: BTreeMap<(NodeId, Option<Incarnation>, bool), (Incarnation, u64)>,
+    pub(super) last_forward_nonces: BTreeMap<(NodeId, Option<Incarnation>, bool), (Incarnation, u64)>,
     /// The leader fills the log up to this index, with empty batches if no requests wait. For example, a replica may
     /// need these indexes to be committed before it can complete the repair of its log.
-    pub(crate) fill_until: Index,
+    pub(super) fill_until: Index,
     /// Set while this leader's disk is stalled and the others cannot commit without it. The leader then refuses
     /// commands.
-    pub(crate) is_disk_stalled: bool,
+    pub(super) is_disk_stalled: bool,
     /// The batch that starts a restored cluster, to be proposed before the window opens.
-    pub(crate) start_batch: Option<Batch>,
+    pub(super) start_batch: Option<Batch>,
     /// A change of the configuration, to be proposed next.
-    pub(crate) pending_change: Option<Batch>,
+    pub(super) pending_change: Option<Batch>,
     /// The capacities in force at the end of this leader's log. Known once the window is open.
-    pub(crate) capacities: Capacities,
+    pub(super) capacities: Capacities,
     /// Other capacities, to be proposed before any request.
-    pub(crate) pending_capacities: Option<Capacities>,
+    pub(super) pending_capacities: Option<Capacities>,
     /// The size of the service's state, which a new voter must have memory for.
-    pub(crate) state_bytes: u64,
+    pub(super) state_bytes: u64,
     /// The member that takes over the leadership. While it is set, nothing new is proposed.
-    pub(crate) successor: Option<NodeId>,
+    pub(super) successor: Option<NodeId>,
     /// Runs once the window is open.
-    pub(crate) clock: LogClock,
+    pub(super) clock: LogClock,
     /// The commit index when this leader began to issue log time.
-    pub(crate) stamp_base_index: Index,
+    pub(super) stamp_base_index: Index,
     /// The time of day for the next batches.
-    pub(crate) time_of_day: Option<ClusterTime>,
+    pub(super) time_of_day: Option<ClusterTime>,
     /// Whether the next batch must report a step of that time.
-    pub(crate) has_stepped: bool,
+    pub(super) has_stepped: bool,
     /// Two earlier values of the commit index with their times, sampled at least an election timeout apart.
     samples: [Option<(Index, Time)>; 2],
 }
@@ -62,44 +62,23 @@ pub(crate) struct Leader {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Ack {
     /// The number of the acknowledged heartbeat.
-    pub(crate) number: u64,
+    pub(super) number: u64,
     /// When the acknowledgement arrived.
-    pub(crate) received_at: Time,
+    pub(super) received_at: Time,
     /// When the leader last heard from the follower: the arrival of this acknowledgement, or of later bulk data.
-    pub(crate) heard_at: Time,
+    pub(super) heard_at: Time,
     /// Whether the follower waits for a snapshot, and so cannot lead.
-    pub(crate) lacks_state: bool,
-    pub(crate) reported_commit_index: Index,
+    pub(super) lacks_state: bool,
+    pub(super) reported_commit_index: Index,
 }
 
 impl Leader {
-    pub(crate) fn new(view: View, was_elected_by_phase2_quorum: bool, now: Time) -> Self {
-        Self {
-            view,
-            elected_at: now,
-            was_elected_by_phase2_quorum,
-            last_heartbeat: 0,
-            next_heartbeat_at: now,
-            acks: BTreeMap::new(),
-            last_forward_nonces: BTreeMap::new(),
-            fill_until: Index::ZERO,
-            is_disk_stalled: false,
-            start_batch: None,
-            pending_change: None,
-            capacities: Capacities::default(),
-            pending_capacities: None,
-            state_bytes: 0,
-            successor: None,
-            clock: LogClock::default(),
-            stamp_base_index: Index::ZERO,
-            time_of_day: None,
-            has_stepped: false,
-            samples: [None; 2],
-        }
+    pub(super) fn new(view: View, was_elected_by_phase2_quorum: bool, now: Time) -> Self {
+        Self { view, elected_at: now, was_elected_by_phase2_quorum, ..Self::default() }
     }
 
     /// Samples the commit index, unless the last sample is more recent than `interval`.
-    pub(crate) fn sample(&mut self, commit_index: Index, now: Time, interval: Span) {
+    pub(super) fn sample(&mut self, commit_index: Index, now: Time, interval: Span) {
         let [_, last] = self.samples;
         if last.is_none_or(|(_, at)| now.since(at) >= interval) {
             self.samples = [last, Some((commit_index, now))];
@@ -107,27 +86,27 @@ impl Leader {
     }
 
     /// Whether there is a sample of the commit index that is at least an election timeout old.
-    pub(crate) fn has_samples(&self) -> bool {
+    pub(super) fn has_samples(&self) -> bool {
         self.samples[0].is_some()
     }
 
     /// The commit index as it was at least an election timeout ago.
-    pub(crate) fn earlier_commit_index(&self) -> Option<Index> {
+    pub(super) fn earlier_commit_index(&self) -> Option<Index> {
         self.samples[0].map(|(committed, _)| committed)
     }
 
     /// Whether `index` was committed at least an election timeout ago.
-    pub(crate) fn committed_a_timeout_ago(&self, index: Index) -> bool {
+    pub(super) fn committed_a_timeout_ago(&self, index: Index) -> bool {
         self.earlier_commit_index().is_some_and(|committed| index <= committed)
     }
 
     /// Raises the field `fill_until` to `until`, if that is higher.
-    pub(crate) fn fill_until(&mut self, until: Option<Index>) {
+    pub(super) fn fill_until(&mut self, until: Option<Index>) {
         self.fill_until = self.fill_until.max(until.unwrap_or(Index::ZERO));
     }
 
     /// Issues log time for a batch proposed now.
-    pub(crate) fn stamp(&mut self, now: Time) -> Stamp {
+    pub(super) fn stamp(&mut self, now: Time) -> Stamp {
         Stamp {
             time: self.clock.stamp(now),
             view: self.view,

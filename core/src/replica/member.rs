@@ -10,7 +10,7 @@ use super::{
     retry_interval,
 };
 use crate::{
-    ids::{ClusterId, Incarnation, NodeId, NodeSet, View},
+    ids::{ClusterId, Incarnation, Index, NodeId, NodeSet, View},
     log::Log,
     message::{self, Launch, Refusal},
     options::Options,
@@ -44,12 +44,12 @@ pub(crate) enum Role {
 
 impl Role {
     /// The state of this leader. Only called where the replica is known to lead.
-    pub(crate) fn leader(&self) -> &Leader {
+    pub(super) fn leader(&self) -> &Leader {
         if let Role::Leader(leader) = self { leader } else { unreachable!("this replica is the leader") }
     }
 
     /// Like [`Role::leader`].
-    pub(crate) fn leader_mut(&mut self) -> &mut Leader {
+    pub(super) fn leader_mut(&mut self) -> &mut Leader {
         if let Role::Leader(leader) = self { leader } else { unreachable!("this replica is the leader") }
     }
 }
@@ -134,11 +134,11 @@ impl Member {
     }
 
     /// Whether the bootstrap of the cluster is complete at this replica.
-    pub(crate) fn is_running(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.links.is_bootstrap_complete()
     }
 
-    pub(crate) fn is_leader_or_candidate(&self) -> bool {
+    pub(super) fn is_leader_or_candidate(&self) -> bool {
         self.paxos.is_leader() || self.paxos.is_candidate()
     }
 
@@ -147,23 +147,31 @@ impl Member {
     }
 
     /// Whether `id` could belong to a peer (another member or a learner): it is in range, and is not this node's id.
-    pub(crate) fn is_peer(&self, id: NodeId) -> bool {
+    pub(super) fn is_peer(&self, id: NodeId) -> bool {
         id != self.id && id.0 < NodeId::LIMIT
     }
 
-    pub(crate) fn others(&self) -> NodeSet {
+    pub(super) fn others(&self) -> NodeSet {
         self.members().without(self.id)
     }
 
-    pub(crate) fn retry_interval(&self) -> Span {
+    pub(super) fn retry_interval(&self) -> Span {
         retry_interval(&self.options)
     }
 
-    pub(crate) fn not_leader(&self) -> Refusal {
+    pub(super) fn not_leader(&self) -> Refusal {
         Refusal::NotLeader { leader: self.followed_leader }
     }
 
     pub(super) fn leads(&self, view: View) -> bool {
         self.paxos.is_leader() && view == self.paxos.promised()
+    }
+
+    pub(super) fn promised(&self) -> View {
+        self.paxos.promised()
+    }
+
+    pub(super) fn commit_index(&self) -> Index {
+        self.log().commit_index()
     }
 }

@@ -1,41 +1,18 @@
-//! The replication protocol: one replica of a replicated log, as a state machine.
+//! One replica of a replicated log, as a state machine. [`crate::paxos`] says what may happen, so read it first. This
+//! folder decides when it happens, and to whom it is sent. `docs/internals/protocol.md` describes both.
 //!
-//! Ios is Multi-Paxos with numbered views (terms, in Raft), flexible quorums, and a window within which indexes are
-//! decided in any order. Phase 1 elects a leader, phase 2 stores a batch. `docs/internals/protocol.md` describes the
-//! whole protocol, and explains marks such as (H4), by which comments refer to known ways to lose data. Each file
-//! implements both sides of one exchange of messages:
-//!
-//! | file | messages | purpose |
+//! | folder | state | purpose |
 //! | --- | --- | --- |
-//! | `links` | `Hello`, `Refused`, `Launched` | identify the peer and its disk; bootstrap the cluster |
-//! | `copies` | `Progress`, `Challenge`, `ChallengeAck` | tell a restart from an old copy or a clone of a disk |
-//! | `view_change` | `PreVote`, `Prepare`, `Promise`, `Reject` | leader election: pre-vote and phase 1 |
-//! | `pace` | `Ping`, `Pong` | measure round trips and syncs for `election_timer` |
-//! | `omitted` | `BatchesAsk`, `Batches` | a candidate fetches the batches for which promises carry only a digest |
-//! | `admission`, `request_queue`, `proposing` | client requests | admit and batch commands, propose them within the window |
-//! | `forwarding` | `Forward`, `Forwarded` | pass commands from a follower's clients to the leader |
-//! | `replication` | `Accept`, `AcceptDigest`, `Missing`, `Accepted` | phase 2: store a batch at a phase 2 quorum |
-//! | `delegation` | `Delegate` | let a delegate run phase 2 for the leader; choose which peers to ask |
-//! | `commit` | `Chosen`, `Fetch`, `Entries` | advance the commit index and fetch missing batches |
-//! | `eviction` | `Entries`, `Batches` | keep old batches on the disk only, and read them for peers |
-//! | `congestion` | `Probe`, `ProbeAck` | tell a slow link from a lost message |
-//! | `snapshot` | `SnapshotAsk`, `SnapshotOffer`, `SnapshotAck`, `SnapshotChunk` | send a snapshot to a replica that needs compacted entries |
-//! | `transfer` | `Transfer`, `Released` | leadership transfer |
-//! | `reads` | `Heartbeat`, `HeartbeatAck` | heartbeats, and linearizable reads at the leader |
-//! | `quorum_read` | `HighWaterAsk`, `HighWater` | quorum reads: linearizable reads without a leader |
-//! | `read_index` | `ReadIndexAsk`, `ReadIndex` | read index: linearizable reads at a follower |
-//! | `divergence` | `Diverged` | compare state hashes between replicas |
-//! | `forks` | `Forked` | compare the hashes of the committed logs |
-//! | `lease` | heartbeat acknowledgements | leader leases for reads |
-//! | `epochs` | the first message of a later epoch | changes of the configuration |
-//! | `changes` | an operator's request | the leader's checks before a change |
-//! | `capacities` | `Hello` | put the memory limits of the voters into the log |
-//! | `learners` | `Standing` | disks without a vote: new disks that wait to become voters, and removed disks |
+//! | [`election`] | [`Election`] | failure detection, heartbeats, pre-vote, phase 1, leadership transfer |
+//! | [`replication`] | [`Replication`] | phase 2: whom to ask, retransmissions, delegates |
+//! | [`flow`] | [`RequestQueue`], [`Forwards`] | admission, forwarding and batching of commands |
+//! | [`reads`] | [`Reads`] | linearizable reads, and leases |
+//! | [`catch_up`] | [`CatchUp`] | fetching batches, snapshots, eviction and compaction |
+//! | [`membership`] | [`Epochs`] | changes of the configuration, and learners |
+//! | [`identity`] | [`Links`], [`Witness`] | the handshake and the bootstrap; copied disks, forks and diverged states |
 //!
-//! The other files send nothing: `leader` (a leader's state), `log_clock`, `timers`, `choice` (what a new leader must
-//! propose), `log` (the log in memory), `window` (proposals in flight), `latency` (latency estimates for peers),
-//! `batch_delay` (adaptive batching delay), `pending_reads` (reads that wait for an answer from peers), `turn` (the
-//! context of one step, and messages held back until the disk has synced), `retention` (what is kept for peers).
+//! A part changes only its own state, and reads the [`Member`]. The methods of [`Replica`] are the *handlers*: they
+//! connect the parts, and they alone change the member, and so Paxos. Each is in the folder of its message.
 //!
 //! ```text
 //!              leader silent                  no leader is heard by a      phase 1 quorum promised,
@@ -48,16 +25,15 @@
 //! ```
 //!
 //! This module has no clock, thread, socket or file, and does not know what it replicates: batches are bytes that
-//! [`crate::service`] executes in log order. The replica says which records must be durable before a message leaves
-//! ([`turn`]); the journal reports when those records are durable.
+//! [`crate::service`] executes in log order.
 
-pub(crate) mod catch_up;
-pub(crate) mod election;
-pub(crate) mod flow;
+pub(super) mod catch_up;
+pub(super) mod election;
+pub(super) mod flow;
 mod identity;
 mod leader;
-pub(crate) mod member;
-pub(crate) mod membership;
+mod member;
+mod membership;
 pub mod reads;
 mod replication;
 mod timers;
@@ -89,7 +65,7 @@ use reads::{
     Reads,
     quorum_read::{HighWaterReply, high_water_requested},
 };
-use replication::{Accept, Replication, delegation::Delegated};
+use replication::{Accept, Replication};
 use turn::{Effect, Turn, WithheldEffects};
 
 /// The protocol state of one replica, in memory. The replica hands everything that must be durable to the journal.
@@ -103,8 +79,9 @@ pub struct Replica {
     pub(crate) catch_up: CatchUp,
     pub(crate) reads: Reads,
     replication: Replication,
-    retry_at: Time,
     pub(crate) witness: Witness,
+    /// When unanswered requests are repeated next.
+    retry_at: Time,
     fault: Option<Fault>,
 }
 
@@ -196,7 +173,7 @@ impl Replica {
 
     #[inline(always)]
     #[expect(clippy::too_many_lines, reason = "one short arm for each message")]
-    pub(crate) fn dispatch(&mut self, turn: &mut Turn, from: NodeId, message: PeerMessage) {
+    fn dispatch(&mut self, turn: &mut Turn, from: NodeId, message: PeerMessage) {
         match message {
             PeerMessage::Hello(_)
             | PeerMessage::Refused { .. }
@@ -248,7 +225,8 @@ impl Replica {
                 self.entries_received(turn, from, nonce, leading, entries);
             }
             PeerMessage::Delegate { view, index, batch, commit_index } => {
-                self.delegation_received(turn, from, Delegated { view, index, batch, commit_index });
+                let coordinator = self.member.id;
+                self.delegation_received(turn, from, Accept { view, index, batch, commit_index, coordinator });
             }
             PeerMessage::Probe(probe) => self.catch_up.probe_received(turn, from, probe),
             PeerMessage::ProbeAck(probe) => self.catch_up.probe_acked(turn, &self.member, from, probe),
@@ -292,10 +270,10 @@ impl Replica {
         }
     }
 
-    pub(crate) fn release_durable(&mut self, turn: &mut Turn) {
+    fn release_durable(&mut self, turn: &mut Turn) {
         while let Some(effect) = self.withheld.pop(turn.journal) {
             match effect {
-                Effect::Send { to, message } => turn.send(NodeSet::only(to), *message),
+                Effect::Send { to, message } => turn.send_to(to, *message),
                 Effect::Accepted { proposal: proposal @ Proposal { view, index, digest }, coordinator } => {
                     turn.note(Note::Accepted { view, index, digest });
                     self.witness.note_own_acceptance(index);
@@ -316,8 +294,8 @@ impl Replica {
         }
     }
 
-    /// Ends one iteration of the driver's loop: proposes queued requests, starts a round that confirms waiting reads,
-    /// and records the commit index if the journal is about to sync anyway.
+    /// Ends one iteration of the driver's loop: proposes queued requests, sends a heartbeat that confirms waiting
+    /// reads, and records the commit index if the journal is about to sync anyway.
     pub fn end_turn(
         &mut self,
         turn: &mut Turn,
@@ -384,7 +362,7 @@ impl Replica {
 
     /// The connections that have a pending request. The commands that this replica has proposed are left out, because a
     /// proposed command outlives its connection.
-    pub(crate) fn waiting_connections(&self) -> impl Iterator<Item = ConnectionId> {
+    pub(super) fn waiting_connections(&self) -> impl Iterator<Item = ConnectionId> {
         self.reads
             .connections()
             .chain(self.requests.backlog.connections())
@@ -393,7 +371,7 @@ impl Replica {
             .chain(self.forwards.change.iter().map(|change| change.client.0))
     }
 
-    pub(crate) fn audit(&self) -> AuditResult {
+    pub(super) fn audit(&self) -> AuditResult {
         self.replication.audit()?;
         self.member.log().audit()?;
         self.requests.audit()?;
@@ -425,11 +403,10 @@ impl Replica {
 
     // ---- Role changes.
 
-    /// Promises `view` if it is higher than the current promise. `leader` is set if the view was learned from its own
-    /// leader; this replica then follows that leader.
-    pub(crate) fn adopt_view(&mut self, turn: &mut Turn, view: View, leader: Option<NodeId>) {
-        assert!(view >= self.member.paxos.promised(), "the promised view never decreases");
-        let is_higher = view > self.member.paxos.promised();
+    /// Promises `view` if it is higher than the current promise; it must not be lower. `leader` is set if the view was
+    /// learned from its own leader; this replica then follows that leader.
+    fn adopt_view(&mut self, turn: &mut Turn, view: View, leader: Option<NodeId>) {
+        let is_higher = view != self.member.promised();
         if is_higher {
             self.member.paxos.promise(turn, view);
             self.view_changed(turn);
@@ -449,15 +426,15 @@ impl Replica {
     }
 
     /// Ends what belonged to the previous view. Called after each promise.
-    pub(crate) fn view_changed(&mut self, turn: &mut Turn) {
-        self.election.note_view(self.member.paxos.promised());
+    fn view_changed(&mut self, turn: &mut Turn) {
+        self.election.note_view(self.member.promised());
         self.replication.end_view();
         self.member.followed_leader = None;
         self.forwards.refuse_all(turn, &self.member.options, None);
         self.reads.view_changed(turn);
     }
 
-    pub(crate) fn become_follower(&mut self, turn: &mut Turn, why: StepDown) {
+    fn become_follower(&mut self, turn: &mut Turn, why: StepDown) {
         let was_leader_or_candidate = matches!(self.member.role, Role::Leader(_) | Role::Candidate(_));
         self.member.paxos.resign();
         self.catch_up.candidacy_ended();
@@ -479,21 +456,21 @@ impl Replica {
 
     /// Clears the election state, because there is a leader.
     #[inline]
-    pub(crate) fn end_election(&mut self, turn: &mut Turn) {
+    fn end_election(&mut self, turn: &mut Turn) {
         self.election.observe(turn, Evidence::ElectionEnded);
         self.catch_up.election_ended();
     }
 
     /// Refuses all waiting requests of clients and peers: those that this node would answer as the leader, and those
     /// for which it would relay the leader's answer.
-    pub(crate) fn refuse_waiting(&mut self, turn: &mut Turn) {
+    fn refuse_waiting(&mut self, turn: &mut Turn) {
         let leader = self.member.other_leader();
         self.requests.refuse_all(turn, &self.member.options, leader);
         self.forwards.refuse_all(turn, &self.member.options, leader);
         self.reads.refuse_all(turn, leader);
     }
 
-    pub(crate) fn stop_with_fault(&mut self, fault: Fault) {
+    fn stop_with_fault(&mut self, fault: Fault) {
         self.fault.get_or_insert(fault);
     }
 }
@@ -503,7 +480,7 @@ fn retry_interval(options: &Options) -> Span {
     options.heartbeat.times(2)
 }
 
-pub(crate) fn reason_to_ignore(member: &Member, from: NodeId, message: &PeerMessage) -> Option<Ignored> {
+fn reason_to_ignore(member: &Member, from: NodeId, message: &PeerMessage) -> Option<Ignored> {
     // Members exchange their start-up settings even before the cluster is bootstrapped.
     if !member.is_running() && !matches!(message, PeerMessage::Launched(_)) {
         Some(Ignored::NotRunning)

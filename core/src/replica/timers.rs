@@ -27,7 +27,7 @@ impl Timer {
 impl Replica {
     /// The deadline of a timer; [`Time::NEVER`] if it does not apply to the current role.
     #[inline(always)]
-    pub(crate) fn due(&self, timer: Timer) -> Time {
+    fn due(&self, timer: Timer) -> Time {
         match (timer, &self.member.role) {
             (Timer::Retry, _) => self.retry_at,
             (Timer::Overdue, _) => self.replication.deadline(),
@@ -53,7 +53,7 @@ impl Replica {
     }
 
     /// Retries every kind of unanswered request.
-    pub(crate) fn retry(&mut self, turn: &mut Turn) {
+    fn retry(&mut self, turn: &mut Turn) {
         let late = turn.now.since(self.retry_at);
         self.retry_at = turn.now + self.member.retry_interval();
         self.witness.retry_hello(turn, &self.member);

@@ -38,7 +38,7 @@ impl Turn<'_> {
 
     /// If `is_reached` is true, reports that `limit` was reached. Returns `is_reached`.
     #[inline(always)]
-    pub(crate) fn at_limit(&mut self, limit: Limit, is_reached: bool) -> bool {
+    pub(super) fn at_limit(&mut self, limit: Limit, is_reached: bool) -> bool {
         if is_reached {
             Output::put_limit(self.out, limit);
         }
@@ -48,6 +48,10 @@ impl Turn<'_> {
     /// Sends a message at once. Use it only for messages that do not depend on unsynced state.
     pub fn send(&mut self, to: NodeSet, message: PeerMessage) {
         self.send_with(to, || message);
+    }
+
+    pub fn send_to(&mut self, to: NodeId, message: PeerMessage) {
+        self.send(NodeSet::only(to), message);
     }
 
     /// Like [`Turn::send`], for frequent messages: `message` is built directly in the output.
@@ -113,13 +117,13 @@ impl WithheldEffects {
     }
 
     #[inline]
-    pub(crate) fn is_full(&self, turn: &mut Turn, member: &Member) -> bool {
+    pub(super) fn is_full(&self, turn: &mut Turn, member: &Member) -> bool {
         turn.at_limit(Limit::WithheldEffects, self.len() >= member.options.limits.withheld_effects)
     }
 }
 
 /// Whether too many bytes are waiting for the disk.
 #[inline]
-pub(crate) fn is_backlogged(turn: &mut Turn, member: &Member) -> bool {
+pub(super) fn is_backlogged(turn: &mut Turn, member: &Member) -> bool {
     turn.at_limit(Limit::DiskBacklogBytes, turn.journal.backlog() > member.options.limits.disk_backlog_bytes)
 }

@@ -19,7 +19,7 @@ pub(super) struct Compaction {
     /// The copies that clients have begun and not finished. A miscount only delays a backup, or restarts one.
     client_copies: u32,
     /// When a peer last asked for an evicted batch.
-    pub(crate) evicted_served_at: Option<Time>,
+    pub(super) evicted_served_at: Option<Time>,
     /// A peer or a client needs a snapshot of at least this index.
     requested_index: Index,
     /// The value of `Log::bytes_added` when the latest snapshot began, whether or not that snapshot is durable yet.
@@ -65,19 +65,19 @@ impl CatchUp {
     }
 
     /// Whether the log has used half of its disk space, or all of it while the current snapshot is being copied.
-    pub(crate) fn needs_disk_space(&self, turn: &Turn, member: &Member, applied: Index) -> bool {
+    fn needs_disk_space(&self, turn: &Turn, member: &Member, applied: Index) -> bool {
         let Some(limit) = member.options.journal.log_bytes else { return false };
         let is_copied = self.is_pinned(member) || self.is_client_copying(member, turn.now);
         turn.journal.log_bytes() >= if is_copied { limit } else { limit / 2 } && turn.journal.can_shorten_log(applied)
     }
 
     /// Whether the snapshot and the log are kept for a peer.
-    pub(crate) fn is_pinned(&self, member: &Member) -> bool {
+    fn is_pinned(&self, member: &Member) -> bool {
         self.retention.has_pin()
             && member.log().len().saturating_sub(member.options.length) < spare_bytes(member) / ENTRY_BYTES
     }
 
-    pub(crate) fn is_client_copying(&self, member: &Member, now: Time) -> bool {
+    fn is_client_copying(&self, member: &Member, now: Time) -> bool {
         self.compaction.client_copies > 0 && is_recent(member, self.compaction.client_served_at, now)
     }
 
@@ -86,7 +86,7 @@ impl CatchUp {
         self.compaction.bytes_added_at_latest = member.log().bytes_added();
     }
 
-    pub(crate) fn wants_snapshot(
+    fn wants_snapshot(
         &self,
         member: &Member,
         now: Time,
@@ -125,7 +125,7 @@ impl CatchUp {
     /// The snapshot is deferred longest while a peer is down or catching up. Taking a snapshot deletes the evicted
     /// batches from the disk, so that peer would have to fetch the whole state instead of those batches. If no peer is
     /// behind, each member has a different threshold, so that the members do not all write at once.
-    pub(crate) fn deferred_growth(&self, member: &Member, now: Time, length: u64) -> u64 {
+    fn deferred_growth(&self, member: &Member, now: Time, length: u64) -> u64 {
         let is_peer_behind = member.others().difference(member.reachable()) != NodeSet::EMPTY
             || is_recent(member, self.compaction.evicted_served_at, now);
         let rank = member.members().iter().position(|id| id == member.id).unwrap_or(0) as u64;
@@ -161,7 +161,7 @@ impl CatchUp {
 
     /// If the durable snapshot covers `index`, schedules the compaction of the log up to that snapshot and returns
     /// true.
-    pub(crate) fn compact_if_in_snapshot(&mut self, index: Index) -> bool {
+    pub(super) fn compact_if_in_snapshot(&mut self, index: Index) -> bool {
         let Compaction { durable_index, compact_to, .. } = &mut self.compaction;
         if index <= *durable_index {
             *compact_to = *durable_index;
@@ -203,30 +203,30 @@ impl Replica {
 /// That is live: the leader repeats its lowest unchosen proposal, and all batches below it can be fetched.
 #[inline]
 pub(crate) fn is_gap_too_large(member: &Member, index: Index) -> bool {
-    let has_gap = member.paxos.known_commit_index() > member.log().commit_index();
-    let present = if has_gap { member.log().commit_index() } else { member.log().last() };
+    let has_gap = member.paxos.known_commit_index() > member.commit_index();
+    let present = if has_gap { member.commit_index() } else { member.log().last() };
     let bytes = index.0.saturating_sub(present.next().0).saturating_mul(member.options.max_batch_bytes as u64);
     member.options.journal.log_bytes.is_some_and(|limit| bytes > limit / 2)
 }
 
 /// How many fetched bytes fit on the disk. Votes beyond a large gap keep all later segments until the gap is
 /// closed. If no room is left, only a peer's snapshot can free the disk.
-pub(crate) fn room_for_gap(turn: &Turn, member: &Member) -> usize {
+pub(super) fn room_for_gap(turn: &Turn, member: &Member) -> usize {
     let room = if is_gap_too_large(member, member.log().last()) { turn.journal.log_room() } else { u64::MAX };
-    let can_make_room = turn.journal.can_shorten_log(member.log().commit_index());
+    let can_make_room = turn.journal.can_shorten_log(member.commit_index());
     usize::try_from(room).unwrap_or(usize::MAX).max(can_make_room.into())
 }
 
 /// The memory for a second copy of the state. It is free while no snapshot is taken or received.
-pub(crate) fn spare_bytes(member: &Member) -> u64 {
+pub(super) fn spare_bytes(member: &Member) -> u64 {
     member.options.capacity.map_or(u64::MAX, |capacity| capacity.service_bytes)
 }
 
 /// Whether a transfer still counts as in progress. `at` is the time of its latest request for a block.
-pub(crate) fn is_recent(member: &Member, at: Option<Time>, now: Time) -> bool {
+pub(super) fn is_recent(member: &Member, at: Option<Time>, now: Time) -> bool {
     at.is_some_and(|at| now.since(at) < member.timeout().times(SILENCE_TIMEOUTS))
 }
 
-pub(crate) fn is_log_half_full(member: &Member) -> bool {
+fn is_log_half_full(member: &Member) -> bool {
     member.log().len() * 2 >= member.options.length || member.log().bytes() * 2 >= member.options.length_bytes
 }

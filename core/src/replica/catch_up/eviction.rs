@@ -39,7 +39,7 @@ use super::{
 };
 use crate::{
     batch::Batch,
-    ids::{Incarnation, Index, NodeId, NodeSet, OpId},
+    ids::{Incarnation, Index, NodeId, OpId},
     interface::{Ignored, Note},
     limits::Limit,
     log::GAP_MAX,
@@ -74,12 +74,12 @@ impl CatchUp {
         member.paxos.has_lost_state()
             && self.is_snapshot_arriving()
             && is_log_memory_full(member)
-            && index == member.log().commit_index().next()
+            && index == member.commit_index().next()
     }
 
     /// Whether the batch after the commit index comes from this replica's own disk.
-    pub(crate) fn can_reload(&self, member: &Member) -> bool {
-        is_committed_on_disk(member, member.log().commit_index().next())
+    pub(super) fn can_reload(&self, member: &Member) -> bool {
+        is_committed_on_disk(member, member.commit_index().next())
             && !member.paxos.has_lost_state()
             && !self.fetches.has_reload_failed
             && !member.paxos.is_leader()
@@ -88,8 +88,7 @@ impl CatchUp {
     /// Starts to read the next spilled batches, once all earlier batches are executed.
     #[inline]
     pub fn reload(&mut self, turn: &mut Turn, member: &Member, applied: Index) {
-        if applied == member.log().commit_index() && self.can_reload(member) && !self.is_reading_batches_for(member.id)
-        {
+        if applied == member.commit_index() && self.can_reload(member) && !self.is_reading_batches_for(member.id) {
             self.read_evicted(turn, member, member.id, (applied.next(), member.log().last()), BatchRequest::Reload);
         }
     }
@@ -110,16 +109,16 @@ impl CatchUp {
     pub(crate) fn is_too_far_behind(&self, turn: &Turn, member: &Member, index: Index) -> bool {
         let excess = member.log().memory_bytes().saturating_sub(2 * member.options.limits.log_memory_bytes as u64);
         let is_full = member.log().spilled_bytes() + excess >= spare_bytes(member);
-        is_full && index > member.log().commit_index().plus(2 * member.paxos.configuration().window())
+        is_full && index > member.commit_index().plus(2 * member.paxos.configuration().window())
             || is_gap_too_large(member, index) && (!self.is_catching_up_by_snapshot() || turn.journal.log_room() == 0)
     }
 
-    pub(crate) fn is_reading_batches_for(&self, peer: NodeId) -> bool {
+    pub(super) fn is_reading_batches_for(&self, peer: NodeId) -> bool {
         self.evicted_reads.iter().any(|read| read.peer == peer)
     }
 
     /// Starts to read evicted batches from `first` to at most `last`, to answer a request of `peer`.
-    pub(crate) fn read_evicted(
+    pub(super) fn read_evicted(
         &mut self,
         turn: &mut Turn,
         member: &Member,
@@ -175,7 +174,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn reloaded(&mut self, turn: &mut Turn, batches: &[(Index, Batch)]) {
+    fn reloaded(&mut self, turn: &mut Turn, batches: &[(Index, Batch)]) {
         self.catch_up.fetches.has_reload_failed = batches.is_empty();
         if self.member.paxos.is_leader() {
             return;
@@ -211,18 +210,18 @@ impl Replica {
                 BatchRequest::Reload => self.reloaded(turn, &batches),
                 BatchRequest::Omitted if batches.is_empty() => {}
                 BatchRequest::Omitted if peer == self.member.id => self.batches_received(turn, peer, batches),
-                BatchRequest::Omitted => turn.send(NodeSet::only(peer), PeerMessage::Batches { batches }),
+                BatchRequest::Omitted => turn.send_to(peer, PeerMessage::Batches { batches }),
             }
         }
     }
 }
 
-pub(crate) fn is_log_memory_full(member: &Member) -> bool {
+fn is_log_memory_full(member: &Member) -> bool {
     member.log().memory_bytes() > member.options.limits.log_memory_bytes as u64
 }
 
 /// Whether the batch at `index` is on the disk only, and known to be the committed one.
-pub(crate) fn is_committed_on_disk(member: &Member, index: Index) -> bool {
+pub(super) fn is_committed_on_disk(member: &Member, index: Index) -> bool {
     let stored = member.log().on_disk(index);
     stored.is_some_and(|it| member.log().at(index).committed || index <= member.paxos.commit_index_of(it.view))
 }

@@ -8,11 +8,11 @@
 //! peer, and takes whichever answer comes. Committed batches are valid however late they arrive. The same peer is asked
 //! again only once a [probe](probes) has shown that its answer is lost, so no link carries an answer twice.
 
-pub(crate) mod compaction;
+pub(super) mod compaction;
 pub mod eviction;
-pub(crate) mod omitted;
-pub(crate) mod probes;
-pub(crate) mod retention;
+mod omitted;
+mod probes;
+mod retention;
 pub mod snapshot;
 
 use super::{
@@ -67,18 +67,18 @@ pub(crate) struct Fetches {
     /// The pieces of the next request; `None` unless the last answer had at least one full piece.
     pieces: Option<usize>,
     /// Whether a spilled batch was unreadable since the last retry.
-    pub(crate) has_reload_failed: bool,
+    has_reload_failed: bool,
     /// The sequence number of the last `Fetch` sent.
     counter: u64,
     /// The [`ring_step`] of the last member that returned no entries. Reset to zero when a fetch advances the commit
-    /// index. See [`Replica::next_in_ring`].
+    /// index. See [`CatchUp::next_in_ring`].
     ring_position: u8,
     /// Until when the ring skips each slow member. Otherwise the missing batches pile up during each wait for it, and
     /// the member that finally sends them all at once overloads its link.
     skipped: BTreeMap<NodeId, Time>,
     /// An answer is overdue after this time or after the retry interval, whichever is longer. The value is twice the
     /// time that the last answer took.
-    pub(crate) fetch_timeout: Span,
+    fetch_timeout: Span,
 }
 
 #[derive(Clone, Debug)]
@@ -92,46 +92,46 @@ struct Fetch {
 
 impl Fetches {
     /// Records the echo of a probe that was sent to `peer` at `sent`.
-    pub(crate) fn note_latency(&mut self, peer: NodeId, sent: Time, now: Time) {
+    fn note_latency(&mut self, peer: NodeId, sent: Time, now: Time) {
         if let Some(fetch) = self.unanswered.get_mut(&peer).filter(|fetch| fetch.at == sent) {
             fetch.latency.get_or_insert(now.since(sent));
         }
     }
 
     /// Ends the pending fetch from `peer`. Returns when it was sent.
-    pub(crate) fn forget_fetch_from(&mut self, peer: NodeId) -> Option<Time> {
+    fn forget_fetch_from(&mut self, peer: NodeId) -> Option<Time> {
         self.awaited.take_if(|awaited| *awaited == peer);
         self.unanswered.remove(&peer).map(|fetch| fetch.at)
     }
 }
 
 /// The next member of `peers` after `last`, wrapping around at the end.
-pub(crate) fn next_after(peers: NodeSet, last: Option<NodeId>) -> Option<NodeId> {
+fn next_after(peers: NodeSet, last: Option<NodeId>) -> Option<NodeId> {
     peers.iter().find(|node| last.is_none_or(|last| *node > last)).or_else(|| peers.iter().next())
 }
 
 impl CatchUp {
     /// Raises the request counter to at least `number`.
-    pub(crate) fn raise_counter_to(&mut self, number: u64) {
+    pub(super) fn raise_counter_to(&mut self, number: u64) {
         self.fetches.counter = self.fetches.counter.max(number);
     }
 
     /// Whatever was in flight from `peer` is lost.
-    pub(crate) fn link_reset(&mut self, peer: NodeId) {
+    pub(super) fn link_reset(&mut self, peer: NodeId) {
         self.bulk_transfers.remove(&peer);
         self.fetches.forget_fetch_from(peer);
     }
 
     /// Asks `peer` for chosen batches that are missing here, unless a request is in progress. In thrifty mode, where
-    /// the leader sends each proposal to only one quorum, another member may be asked: see [`Replica::next_in_ring`].
-    pub(crate) fn fetch_if_missing(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
+    /// the leader sends each proposal to only one quorum, another member may be asked: see [`CatchUp::next_in_ring`].
+    pub(super) fn fetch_if_missing(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
         self.fetch_up_to(turn, member, peer, member.paxos.highest_chosen());
     }
 
     /// `last` need not be chosen, because a peer sends only committed batches.
-    pub(crate) fn fetch_up_to(&mut self, turn: &mut Turn, member: &Member, peer: NodeId, last: Index) {
+    pub(super) fn fetch_up_to(&mut self, turn: &mut Turn, member: &Member, peer: NodeId, last: Index) {
         let needs_repair_target = member.paxos.needs_repair_target();
-        let needs_fetch = last > member.log().commit_index() || needs_repair_target;
+        let needs_fetch = last > member.commit_index() || needs_repair_target;
         // Fetched batches are journalled, so a replica postpones the fetch while its disk has a backlog.
         if self.fetches.awaited.is_some() || !needs_fetch || self.is_snapshot_arriving() || is_backlogged(turn, member)
         {
@@ -140,7 +140,7 @@ impl CatchUp {
         if self.lacks_omitted() || self.can_reload(member) {
             return;
         }
-        let from = member.log().commit_index().next();
+        let from = member.commit_index().next();
         let to = self.last_fetchable(turn, member, last.max(from));
         if to < from {
             return;
@@ -161,7 +161,7 @@ impl CatchUp {
             (from.0..=to.0).take(answer_limits(member, pieces).0).find(has_large_batch).map_or(to, |at| Index(at - 1));
         // A learner does not use the ring, because the leader judges from the learner's fetch requests whether the
         // learner is up to date.
-        let uses_ring = member.options.thrifty && !needs_repair_target && member.links.votes();
+        let uses_ring = member.options.thrifty && !needs_repair_target && member.votes();
         let peer = if uses_ring { self.next_in_ring(member, turn.now).unwrap_or(peer) } else { peer };
         if peer == member.id || self.fetches.unanswered.contains_key(&peer) {
             return;
@@ -175,11 +175,11 @@ impl CatchUp {
         self.fetches.awaited = Some(peer);
         turn.note(Note::Fetching { from, to });
         let nonce = (member.incarnation, self.fetches.counter);
-        turn.send(NodeSet::only(peer), PeerMessage::Fetch { nonce, from, to, pieces, prefix: member.log().prefix() });
+        turn.send_to(peer, PeerMessage::Fetch { nonce, from, to, pieces, prefix: member.log().prefix() });
     }
 
     /// The peers to ask that owe no answer.
-    pub(crate) fn idle_sources(&self, member: &Member) -> NodeSet {
+    fn idle_sources(&self, member: &Member) -> NodeSet {
         fetch_sources(member).difference(self.fetches.unanswered.keys().copied().collect())
     }
 
@@ -190,7 +190,7 @@ impl CatchUp {
     /// leader, the leader would send every batch as often as without thrifty mode. Instead they ask each other: the
     /// leader sends a batch to one of them, and the batch travels on around the ring. A member that gets nothing from
     /// the others eventually asks the leader.
-    pub(crate) fn next_in_ring(&mut self, member: &Member, now: Time) -> Option<NodeId> {
+    fn next_in_ring(&mut self, member: &Member, now: Time) -> Option<NodeId> {
         let (sources, step) = (self.idle_sources(member), |node: &NodeId| ring_step(member.id, *node));
         let Fetches { skipped, ring_position, .. } = &mut self.fetches;
         skipped.retain(|_, until| now < *until);
@@ -202,25 +202,25 @@ impl CatchUp {
     }
 
     /// Called when `node` returned no entries, or did not answer. The next request goes to the next member in the ring.
-    pub(crate) fn advance_ring(&mut self, member: &Member, node: NodeId) {
+    fn advance_ring(&mut self, member: &Member, node: NodeId) {
         self.fetches.ring_position = ring_step(member.id, node);
     }
 
     /// Ends the fetch from `peer` if a probe has shown that its answer is lost. Returns whether it did.
-    pub(crate) fn forget_lost_fetch(&mut self, peer: NodeId) -> bool {
+    fn forget_lost_fetch(&mut self, peer: NodeId) -> bool {
         let is_lost = self.fetches.unanswered.get(&peer).is_some_and(|fetch| fetch.at < self.drained_before(peer));
         is_lost && self.fetches.awaited != Some(peer) && self.fetches.forget_fetch_from(peer).is_some()
     }
 
     /// Ends the fetch that `peer` has answered. Returns how long that took.
-    pub(crate) fn fetch_answered(&mut self, member: &Member, now: Time, peer: NodeId) -> Option<Span> {
+    fn fetch_answered(&mut self, member: &Member, now: Time, peer: NodeId) -> Option<Span> {
         let round_trip = now.since(self.fetches.forget_fetch_from(peer)?);
         self.fetches.fetch_timeout = round_trip.times(2).min(member.timeout().times(FETCH_TIMEOUT_MAX));
         Some(round_trip)
     }
 
     /// Asks another member if an answer is overdue, and probes the members that owe one.
-    pub(crate) fn retry_fetch(&mut self, turn: &mut Turn, member: &Member) {
+    pub(super) fn retry_fetch(&mut self, turn: &mut Turn, member: &Member) {
         if let Some(peer) = self.fetches.awaited
             && let at = self.fetches.unanswered[&peer].at
             && turn.now.since(at) >= self.fetches.fetch_timeout.max(member.retry_interval())
@@ -247,13 +247,7 @@ impl CatchUp {
         self.fetches.has_reload_failed = false;
     }
 
-    pub(crate) fn adapt_fetch_size(
-        &mut self,
-        member: &Member,
-        entries: &[(Index, Batch)],
-        round_trip: Span,
-        latency: Span,
-    ) {
+    fn adapt_fetch_size(&mut self, member: &Member, entries: &[(Index, Batch)], round_trip: Span, latency: Span) {
         let bytes: usize = entries.iter().map(|(_, batch)| batch.bytes().len()).sum();
         let pieces =
             (entries.len() / member.options.limits.fetch_entries).max(bytes / member.options.limits.fetch_bytes);
@@ -263,9 +257,7 @@ impl CatchUp {
 }
 
 impl Replica {
-    // ---- Fetching.
-
-    pub(crate) fn fetch_received(
+    pub(super) fn fetch_received(
         &mut self,
         turn: &mut Turn,
         from: NodeId,
@@ -285,7 +277,7 @@ impl Replica {
             return offer_snapshot(turn, &self.member, from);
         }
         if pieces == 0
-            && first <= self.member.log().commit_index()
+            && first <= self.member.commit_index()
             && !turn.journal.lacks_storage()
             && !self.member.paxos.has_lost_state()
         {
@@ -319,7 +311,7 @@ impl Replica {
         send_entries(turn, &self.member, from, nonce, entries);
     }
 
-    pub(crate) fn entries_received(
+    pub(super) fn entries_received(
         &mut self,
         turn: &mut Turn,
         from: NodeId,
@@ -327,23 +319,18 @@ impl Replica {
         leading: Option<Box<(View, Index)>>,
         entries: Vec<(Index, Batch)>,
     ) {
-        if self
-            .catch_up
-            .fetches
-            .unanswered
-            .get(&from)
-            .is_none_or(|fetch| nonce != (self.member.incarnation, fetch.counter))
-        {
+        let Fetches { unanswered, awaited, fetch_timeout, .. } = &self.catch_up.fetches;
+        let Some(fetch) = unanswered.get(&from).filter(|fetch| nonce == (self.member.incarnation, fetch.counter))
+        else {
             return turn.ignore(Ignored::Unasked);
-        }
-        let (was_awaited, expected) =
-            (self.catch_up.fetches.awaited == Some(from), self.catch_up.fetches.fetch_timeout);
-        let latency = self.catch_up.fetches.unanswered[&from].latency.unwrap_or(Span::ZERO);
+        };
+        let (was_awaited, expected, latency) =
+            (*awaited == Some(from), *fetch_timeout, fetch.latency.unwrap_or(Span::ZERO));
         let round_trip = self.catch_up.fetch_answered(&self.member, turn.now, from).expect("checked above");
         if entries.iter().any(|(index, batch)| self.member.paxos.is_overtaken_by(*index, batch.digest())) {
             self.become_follower(turn, StepDown::Overtaken);
         }
-        let old_commit_index = self.member.log().commit_index();
+        let old_commit_index = self.member.commit_index();
         for (index, batch) in &entries {
             if self.member.log().is_within_gap(*index, self.member.options.limits.log_gap_entries)
                 && let Err(Diverged(index)) = self.member.paxos.fetch(turn, *index, batch)
@@ -357,7 +344,7 @@ impl Replica {
             self.member.paxos.set_repair_target(view, commit_index);
         }
         self.after_commit(turn);
-        if self.member.log().commit_index() > old_commit_index {
+        if self.member.commit_index() > old_commit_index {
             (self.catch_up.fetches.awaited, self.catch_up.fetches.ring_position) = (None, 0);
             self.catch_up.adapt_fetch_size(&self.member, &entries, round_trip, latency);
             self.fetch_rest_of_epoch(turn, from);
@@ -373,10 +360,8 @@ impl Replica {
         }
     }
 
-    // ---- Incomplete logs.
-
     /// A leader has no other leader to ask, so it derives its repair target from its own commit index.
-    pub(crate) fn set_own_repair_target(&mut self, turn: &mut Turn) {
+    pub(super) fn set_own_repair_target(&mut self, turn: &mut Turn) {
         if let Some((view, commit_index)) = self.member.paxos.answer_repair() {
             self.member.paxos.set_repair_target(view, commit_index);
             self.member.role.leader_mut().fill_until(self.member.paxos.incomplete_until());
@@ -386,43 +371,36 @@ impl Replica {
 }
 
 /// The number of steps from `node` forward to `me` in the ring of ids.
-pub(crate) fn ring_step(me: NodeId, node: NodeId) -> u8 {
+pub(super) fn ring_step(me: NodeId, node: NodeId) -> u8 {
     (me.0 + NodeId::LIMIT - node.0) % NodeId::LIMIT
 }
 
 /// The most bytes of a transfer that are in flight. Proposals may need the other half of the link's queue.
-pub(crate) fn transfer_bytes_max(member: &Member) -> usize {
+fn transfer_bytes_max(member: &Member) -> usize {
     member.options.link_bytes / 2
 }
 
 /// The entries and the bytes at which an answer ends.
-pub(crate) fn answer_limits(member: &Member, pieces: u8) -> (usize, usize) {
+fn answer_limits(member: &Member, pieces: u8) -> (usize, usize) {
     let (pieces, limits) = (usize::from(pieces).clamp(1, PIECES_MAX), &member.options.limits);
     (pieces * limits.fetch_entries, (pieces * limits.fetch_bytes).min(transfer_bytes_max(member)))
 }
 
-pub(crate) fn send_entries(
-    turn: &mut Turn,
-    member: &Member,
-    to: NodeId,
-    nonce: (Incarnation, u64),
-    entries: Vec<(Index, Batch)>,
-) {
+fn send_entries(turn: &mut Turn, member: &Member, to: NodeId, nonce: (Incarnation, u64), entries: Vec<(Index, Batch)>) {
     let leading = member.paxos.answer_repair().map(Box::new);
-    turn.send(NodeSet::only(to), PeerMessage::Entries { nonce, leading, entries });
+    turn.send_to(to, PeerMessage::Entries { nonce, leading, entries });
 }
 
 /// The peers to ask for committed entries or a snapshot.
-pub(crate) fn fetch_sources(member: &Member) -> NodeSet {
+fn fetch_sources(member: &Member) -> NodeSet {
     // If this replica is behind, all voters that it knows may have been replaced. It then mistakes the current
     // voters for learners, so it must ask learners too.
-    let may_be_behind = !member.links.votes() || member.epochs.latest_view.epoch() > member.paxos.epoch();
+    let may_be_behind = !member.votes() || member.epochs.latest_view.epoch() > member.paxos.epoch();
     let voters = member.links.verified();
     if may_be_behind || voters.is_empty() {
         return member.links.known();
     }
-    let needed =
-        if member.paxos.has_lost_state() { member.log().last_evicted() } else { member.log().commit_index().next() };
+    let needed = if member.paxos.has_lost_state() { member.log().last_evicted() } else { member.commit_index().next() };
     let has_needed = |id: &NodeId| member.links.status(*id).is_some_and(|(status, _)| status.commit_index >= needed);
     voters.union(member.links.learner_ids().iter().filter(has_needed).collect())
 }

@@ -19,7 +19,7 @@
 use super::{CatchUp, eviction::BatchRequest, next_after};
 use crate::{
     batch::Batch,
-    ids::{Digest, Index, NodeId, NodeSet, View},
+    ids::{Digest, Index, NodeId, View},
     interface::Ignored,
     limits::Limit,
     message::PeerMessage,
@@ -89,8 +89,8 @@ impl CatchUp {
 
     /// Asks the fastest holder of the first missing batch, or the next holder if a request has timed out. Of the first
     /// `promise_entries` missing batches, the request lists those that this peer holds.
-    pub(crate) fn ask_for_omitted(&mut self, turn: &mut Turn, member: &Member) {
-        let (view, omitted) = (member.paxos.promised(), &mut self.omitted);
+    fn ask_for_omitted(&mut self, turn: &mut Turn, member: &Member) {
+        let (view, omitted) = (member.promised(), &mut self.omitted);
         let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| match omitted.pending {
             Some((silent, _)) => next_after(*holders, Some(silent)),
             None => holders.iter().min_by_key(|peer| omitted.expected_latency(*peer)),
@@ -112,7 +112,7 @@ impl CatchUp {
                 BatchRequest::Omitted,
             );
         }
-        turn.send(NodeSet::only(peer), PeerMessage::BatchesAsk { view, wanted });
+        turn.send_to(peer, PeerMessage::BatchesAsk { view, wanted });
     }
 
     /// Retries a request whose answer is lost. Until the retry is due, the candidate sends all members an empty
@@ -122,7 +122,7 @@ impl CatchUp {
         if turn.now.since(at) >= member.retry_interval() && !self.may_be_in_flight(turn, member, peer, at) {
             return self.ask_for_omitted(turn, member);
         }
-        turn.send(member.others(), PeerMessage::BatchesAsk { view: member.paxos.promised(), wanted: Vec::new() });
+        turn.send(member.others(), PeerMessage::BatchesAsk { view: member.promised(), wanted: Vec::new() });
     }
 }
 
@@ -164,7 +164,7 @@ impl Replica {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
-        if view != self.member.paxos.promised() {
+        if view != self.member.promised() {
             return turn.ignore(Ignored::OldView);
         }
         self.election.observe(turn, Evidence::CandidacyAdvanced);
@@ -184,7 +184,7 @@ impl Replica {
             }
         }
         if !batches.is_empty() {
-            turn.send(NodeSet::only(from), PeerMessage::Batches { batches });
+            turn.send_to(from, PeerMessage::Batches { batches });
         }
     }
 }

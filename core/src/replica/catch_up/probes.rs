@@ -13,7 +13,7 @@
 
 use super::CatchUp;
 use crate::{
-    ids::{Index, NodeId, NodeSet},
+    ids::{Index, NodeId},
     interface::Ignored,
     message::{PeerMessage, Probe},
     replica::{member::Member, turn::Turn},
@@ -38,14 +38,14 @@ pub(crate) struct BulkTransfer {
 
 impl CatchUp {
     /// The state of the link to `peer`, if bulk data has moved on it within the answer timeout.
-    pub(crate) fn active_transfer(&self, member: &Member, now: Time, peer: NodeId) -> Option<&BulkTransfer> {
+    fn active_transfer(&self, member: &Member, now: Time, peer: NodeId) -> Option<&BulkTransfer> {
         self.bulk_transfers
             .get(&peer)
             .filter(|transfer| transfer.last_activity_at.is_some_and(|at| now.since(at) < member.answer_timeout()))
     }
 
     /// Whether the answer to a request sent at `requested_at` may be in flight. If so, sends a probe to find out.
-    pub(crate) fn may_be_in_flight(
+    pub(super) fn may_be_in_flight(
         &mut self,
         turn: &mut Turn,
         member: &Member,
@@ -65,8 +65,8 @@ impl CatchUp {
     /// missing batch may still be in flight, and fetching it would transfer it twice. So the result is then also
     /// limited to [`BulkTransfer::drained_until`]. If this replica has every batch up to that limit, and a later
     /// batch is chosen, this function sends a probe. The probe's answer raises the limit.
-    pub(crate) fn last_fetchable(&mut self, turn: &mut Turn, member: &Member, chosen: Index) -> Index {
-        let leader = member.followed_leader.filter(|_| member.links.votes());
+    pub(super) fn last_fetchable(&mut self, turn: &mut Turn, member: &Member, chosen: Index) -> Index {
+        let leader = member.followed_leader.filter(|_| member.votes());
         let Some((leader, transfer)) =
             leader.and_then(|leader| Some((leader, self.active_transfer(member, turn.now, leader)?)))
         else {
@@ -75,18 +75,18 @@ impl CatchUp {
         let drained_until = transfer.drained_until.min(chosen);
         // Each `ProbeAck` calls this function again. To avoid an endless exchange, a probe is sent only if there is a
         // later index to ask about.
-        if drained_until <= member.log().commit_index() && transfer.drained_until < member.paxos.highest_chosen() {
+        if drained_until <= member.commit_index() && transfer.drained_until < member.paxos.highest_chosen() {
             self.probe(turn, member, leader);
         }
         drained_until
     }
 
     /// The answers of `peer` to requests from before this time have either arrived or been lost.
-    pub(crate) fn drained_before(&self, peer: NodeId) -> Time {
+    pub(super) fn drained_before(&self, peer: NodeId) -> Time {
         self.bulk_transfers.get(&peer).map_or(Time::ZERO, |transfer| transfer.drained_before)
     }
 
-    pub(crate) fn probe(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
+    pub(super) fn probe(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
         let interval = member.retry_interval();
         let transfer = self.bulk_transfers.entry(peer).or_default();
         if transfer.probed_at.is_none_or(|at| turn.now.since(at) >= interval) {
@@ -94,17 +94,17 @@ impl CatchUp {
         }
     }
 
-    pub(crate) fn send_probe(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
+    pub(super) fn send_probe(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
         self.bulk_transfers.entry(peer).or_default().probed_at = Some(turn.now);
         let probe = Probe { incarnation: member.incarnation, sent: turn.now, chosen: member.paxos.highest_chosen() };
-        turn.send(NodeSet::only(peer), PeerMessage::Probe(probe));
+        turn.send_to(peer, PeerMessage::Probe(probe));
     }
 
     pub(crate) fn probe_received(&mut self, turn: &mut Turn, from: NodeId, probe: Probe) {
         self.retention.probed(turn.now, from);
         // The echo must not overtake an answer that the disk is still reading. The peer probes again.
         if !self.is_reading_blocks_for(from) && !self.is_reading_batches_for(from) {
-            turn.send(NodeSet::only(from), PeerMessage::ProbeAck(probe));
+            turn.send_to(from, PeerMessage::ProbeAck(probe));
         }
     }
 

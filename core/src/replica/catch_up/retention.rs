@@ -25,7 +25,7 @@ pub(crate) struct Retention {
     /// The first index and the time of each peer's last fetch.
     fetches: BTreeMap<NodeId, (Index, Time)>,
     /// The entries and bytes of the log that were kept for a pin. Until they are compacted, they fill no limit.
-    pub(crate) exempt: (u64, u64),
+    pub(super) exempt: (u64, u64),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -39,14 +39,14 @@ struct Pin {
 }
 
 impl Retention {
-    pub(crate) fn block_requested(&mut self, now: Time, peer: NodeId, snapshot: Index, number: u64) {
+    pub(super) fn block_requested(&mut self, now: Time, peer: NodeId, snapshot: Index, number: u64) {
         let position = (snapshot, number);
         if self.pins.get(&peer).is_none_or(|pin| pin.position < position || pin.lap.is_some()) {
             self.pins.insert(peer, Pin { position, lap: None, advanced_at: now, heard_at: now });
         }
     }
 
-    pub(crate) fn batches_requested(&mut self, now: Time, peer: NodeId, first: Index, log: &Log) {
+    pub(super) fn batches_requested(&mut self, now: Time, peer: NodeId, first: Index, log: &Log) {
         self.fetches.insert(peer, (first, now));
         let Some(pin) = self.pins.get_mut(&peer).filter(|pin| pin.position.0 < first) else { return };
         (pin.position, pin.advanced_at, pin.heard_at) = ((first, 0), now, now);
@@ -58,12 +58,12 @@ impl Retention {
         }
     }
 
-    pub(crate) fn probed(&mut self, now: Time, peer: NodeId) {
+    pub(super) fn probed(&mut self, now: Time, peer: NodeId) {
         self.pins.entry(peer).and_modify(|pin| pin.heard_at = now);
     }
 
     /// Forgets the peers that have fallen silent or stand still.
-    pub(crate) fn expire(&mut self, now: Time, timeout: Span) {
+    pub(super) fn expire(&mut self, now: Time, timeout: Span) {
         let is_recent = |at, timeouts| now.since(at) < timeout.times(timeouts);
         self.fetches.retain(|_, (_, at)| is_recent(*at, SILENCE_TIMEOUTS));
         self.pins.retain(|_, pin| {
@@ -71,17 +71,17 @@ impl Retention {
         });
     }
 
-    pub(crate) fn has_pin(&self) -> bool {
+    pub(super) fn has_pin(&self) -> bool {
         !self.pins.is_empty()
     }
 
     /// Whether a peer with a pin has not reached the log yet.
-    pub(crate) fn is_sending_blocks(&self) -> bool {
+    pub(super) fn is_sending_blocks(&self) -> bool {
         self.pins.values().any(|pin| pin.lap.is_none())
     }
 
     /// The peers that fetch here have all batches up to this index.
-    pub(crate) fn fetched_through(&self) -> Index {
+    pub(super) fn fetched_through(&self) -> Index {
         self.fetches.values().map(|(first, _)| first.minus(1)).min().unwrap_or(Index::MAX)
     }
 }

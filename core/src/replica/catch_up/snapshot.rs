@@ -43,7 +43,7 @@ use super::{CatchUp, fetch_sources, next_after, transfer_bytes_max};
 use crate::{
     flow_control::pipeline::{PIECES_MAX, Pipeline},
     history::ConfigurationHistory,
-    ids::{Index, NodeId, NodeSet},
+    ids::{Index, NodeId},
     interface::{Ignored, Note, StepDown},
     journal::{BlockRead, SnapshotMeta},
     message::PeerMessage,
@@ -120,7 +120,7 @@ impl CatchUp {
     }
 
     /// Whether a snapshot is arriving and its transfer has not stalled. If so, the missing entries need not be fetched.
-    pub(crate) fn is_snapshot_arriving(&self) -> bool {
+    pub(super) fn is_snapshot_arriving(&self) -> bool {
         self.snapshots.receiving.as_ref().is_some_and(|receiving| !receiving.is_stalled)
     }
 
@@ -144,7 +144,7 @@ impl CatchUp {
             let last = self.snapshots.last_source.or(member.followed_leader);
             self.snapshots.last_source = next_after(fetch_sources(member), last);
             if let Some(peer) = self.snapshots.last_source {
-                turn.send(NodeSet::only(peer), PeerMessage::SnapshotAsk { above: member.log().last_evicted() });
+                turn.send_to(peer, PeerMessage::SnapshotAsk { above: member.log().last_evicted() });
             }
         }
     }
@@ -164,7 +164,7 @@ impl CatchUp {
 
     /// Requests the lost blocks again, and as many new ones as the pipeline and the memory allow. The blocks that wait
     /// for the disk use the memory of one link's queue, which a member that is so far behind does not fill.
-    pub(crate) fn request_blocks(&mut self, turn: &mut Turn, member: &Member, from: NodeId, meta: SnapshotMeta) {
+    fn request_blocks(&mut self, turn: &mut Turn, member: &Member, from: NodeId, meta: SnapshotMeta) {
         let (lost_before, blocks_max) = (self.drained_before(from), transfer_bytes_max(member) / meta.block as usize);
         let Some(Receiving { next, requested, pipeline, waiting_since, .. }) = &mut self.snapshots.receiving else {
             return;
@@ -174,7 +174,7 @@ impl CatchUp {
                 && *at < lost_before
             {
                 *at = turn.now;
-                turn.send(NodeSet::only(from), PeerMessage::SnapshotAck { meta, next: number });
+                turn.send_to(from, PeerMessage::SnapshotAck { meta, next: number });
             }
         }
         if requested.is_empty() {
@@ -183,7 +183,7 @@ impl CatchUp {
         let room = (2 * blocks_max).saturating_sub(turn.journal.pending_blocks()).min(blocks_max);
         for number in *next + requested.len() as u64..meta.blocks().min(*next + pipeline.pieces().min(room) as u64) {
             requested.push_back(Block::InFlight(turn.now, requested.len() + 1));
-            turn.send(NodeSet::only(from), PeerMessage::SnapshotAck { meta, next: number });
+            turn.send_to(from, PeerMessage::SnapshotAck { meta, next: number });
         }
     }
 
@@ -214,12 +214,12 @@ impl CatchUp {
         turn.note(Note::TransferAborted { index: receiving.meta.index });
     }
 
-    pub(crate) fn is_reading_blocks_for(&self, peer: NodeId) -> bool {
+    pub(super) fn is_reading_blocks_for(&self, peer: NodeId) -> bool {
         self.snapshots.block_requests.contains_key(&peer)
     }
 
     /// Starts to read the next block for `peer`. If that is impossible, its requests are lost.
-    pub(crate) fn read_requested_block(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
+    fn read_requested_block(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
         let requests = self.snapshots.block_requests.entry(peer).or_default();
         requests.retain(|(meta, _)| turn.journal.snapshot() == Some(meta));
         let reads_max = member.options.limits.snapshot_reads;
@@ -234,12 +234,12 @@ impl CatchUp {
         let Some((&to, requests)) = requests.find(|(_, it)| it.front() == Some(&(meta, number))) else { return };
         requests.pop_front();
         if let BlockRead::Done(data) = read {
-            turn.send(NodeSet::only(to), PeerMessage::SnapshotChunk { meta: Box::new(meta), number, data });
+            turn.send_to(to, PeerMessage::SnapshotChunk { meta: Box::new(meta), number, data });
         }
         self.read_requested_block(turn, member, to);
     }
 
-    pub(crate) fn is_catching_up_by_snapshot(&self) -> bool {
+    pub(super) fn is_catching_up_by_snapshot(&self) -> bool {
         self.is_snapshot_arriving() || self.snapshots.installed_from.is_some()
     }
 
@@ -258,9 +258,9 @@ impl Replica {
         }
         self.member.paxos.note_commit_index(meta.index);
         self.catch_up.fetch_answered(&self.member, turn.now, from);
-        if meta.index > self.member.log().commit_index() && self.replication.proposals().is_stalled_up_to(meta.index) {
+        if meta.index > self.member.commit_index() && self.replication.proposals().is_stalled_up_to(meta.index) {
             self.become_follower(turn, StepDown::Overtaken);
-        } else if self.member.paxos.is_leader() && meta.index > self.member.log().commit_index() {
+        } else if self.member.paxos.is_leader() && meta.index > self.member.commit_index() {
             return turn.ignore(Ignored::Duplicate);
         }
         // These checks come after the step-down, so that a leader without disk space for the snapshot still yields to
@@ -324,13 +324,13 @@ impl Replica {
     /// to the snapshot's index.
     pub fn install(&mut self, turn: &mut Turn, meta: &SnapshotMeta, history: ConfigurationHistory) {
         let (index, state_hash) = (meta.index, meta.state_hash);
-        if self.member.paxos.is_leader() && index > self.member.log().commit_index() {
+        if self.member.paxos.is_leader() && index > self.member.commit_index() {
             self.become_follower(turn, StepDown::Overtaken);
         }
         let from = self.catch_up.snapshots.receiving.take().map(|receiving| receiving.from);
         self.catch_up.snapshots.installed_from = from;
         turn.note(Note::Installed { index, state_hash });
-        if index > self.member.log().commit_index() {
+        if index > self.member.commit_index() {
             self.catch_up.retention.exempt = (0, 0);
         }
         self.member.paxos.install(meta, history);
@@ -364,7 +364,7 @@ impl Replica {
         if self.replication.proposals().is_stalled_up_to(above) {
             // The asking peer can no longer vote at indexes up to `above`, nor say which batches are committed there.
             // After a new phase 1 this leader knows that those indexes are chosen, and needs no votes there.
-            let promised = self.member.paxos.promised();
+            let promised = self.member.promised();
             self.higher_promise_seen(turn, promised);
         }
         if self.member.paxos.peer_has_lost_state(from) {
@@ -398,17 +398,17 @@ impl Replica {
 }
 
 /// Whether a snapshot is newer than the state here, or can replace a lost state.
-pub(crate) fn can_use(member: &Member, meta: &SnapshotMeta) -> bool {
+fn can_use(member: &Member, meta: &SnapshotMeta) -> bool {
     if member.paxos.has_lost_state() {
         meta.index >= member.log().last_evicted()
     } else {
-        meta.index > member.log().commit_index()
+        meta.index > member.commit_index()
     }
 }
 
 /// Offers the newest snapshot to a peer that needs compacted entries.
 pub(crate) fn offer_snapshot(turn: &mut Turn, member: &Member, to: NodeId) {
     if let Some(meta) = turn.journal.snapshot().copied().filter(|_| to != member.id) {
-        turn.send(NodeSet::only(to), PeerMessage::SnapshotOffer { meta });
+        turn.send_to(to, PeerMessage::SnapshotOffer { meta });
     }
 }

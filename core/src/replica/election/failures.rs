@@ -1,13 +1,11 @@
 //! Failure detection: when a follower counts its leader as gone, and when a leader must step down.
 //!
-//!
 //! # When a link breaks
 //! A process that dies closes its links, and every peer notices at once. So a follower whose link to the leader breaks
 //! waits only for the reconnect timeout: two heartbeats or a quarter of the election timeout, whichever is longer. That
 //! is enough for a reconnect if only the link failed. Then the follower counts the leader as missing and starts a
 //! pre-vote. Like an election timeout, a broken link does not prove that the leader has failed: the leader remains
 //! in place until a phase 1 quorum counts it as missing. If the leader is heard again, the follower resumes following.
-//!
 //!
 //! # When a leader cannot commit
 //! A leader keeps leading while a phase 2 quorum answers its heartbeats, even if some disks of that quorum accept no
@@ -23,7 +21,6 @@
 //! end. With leases, such a pre-vote makes the other followers stop renewing as well. So the pre-vote can stop a leader
 //! from answering reads even if no other member can be elected.
 //!
-//!
 //! # A leader whose disk stalls
 //! The leader steps down if the others can commit without it. A committed entry that is not yet durable here proves
 //! that they can. If nothing is in flight, the leader proposes an empty batch to find out. If the others cannot commit,
@@ -33,7 +30,7 @@
 //! phase 1 quorum still includes a member that remembers its promise.
 //!
 //! A slow disk must not count as stalled. So the time allowed for a write grows with its size, and with the
-//! [pace](super::election::pace) of the quickest quorum. Within that time, the leader steps down only if its own disk
+//! [pace](super::pace) of the quickest quorum. Within that time, the leader steps down only if its own disk
 //! lags a vote timeout behind the disks of the other members.
 //!
 //! # Harmless silence
@@ -59,7 +56,7 @@ use crate::{
 use core::mem;
 
 /// Tracks whether the batches of this follower's leader become committed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LeaderProgress {
     /// The leader's view, and the first index that is not committed.
     next: (View, Index),
@@ -76,14 +73,8 @@ pub(crate) struct LeaderProgress {
 }
 
 impl LeaderProgress {
-    pub(crate) fn new(now: Time) -> Self {
-        Self {
-            next: (View::ZERO, Index::ZERO),
-            since: now,
-            has_stopped_renewing: false,
-            was_retransmitted: false,
-            ignores_leader_until: Time::ZERO,
-        }
+    pub(super) fn new(since: Time) -> Self {
+        Self { since, ..Self::default() }
     }
 }
 
@@ -103,16 +94,16 @@ impl Election {
     }
 
     /// Whether the leader's next batch has stayed uncommitted for too long.
-    pub(crate) fn is_leader_stalled(&self, member: &Member, now: Time) -> bool {
+    pub(super) fn is_leader_stalled(&self, member: &Member, now: Time) -> bool {
         now.since(self.progress.since.max(self.timer.busy_until())) >= member.vote_timeout().times(2)
     }
 
     /// Called for each heartbeat: records whether the leader makes progress. Returns whether this follower has stopped
     /// acknowledging that leader's heartbeats.
-    pub(crate) fn has_given_up_leader(&mut self, turn: &Turn, member: &Member, catch_up: &CatchUp) -> bool {
-        let next = (member.paxos.promised(), member.log().commit_index().next());
+    pub(super) fn has_given_up_leader(&mut self, turn: &Turn, member: &Member, catch_up: &CatchUp) -> bool {
+        let next = (member.promised(), member.commit_index().next());
         let is_uncommitted =
-            member.log().at(next.1).accepted.as_ref().is_some_and(|(view, _)| *view == member.paxos.promised());
+            member.log().at(next.1).accepted.as_ref().is_some_and(|(view, _)| *view == member.promised());
         // A member whose own disk stalls never gives up its leader, because it cannot support another one.
         if next != self.progress.next || !is_uncommitted || is_disk_stalled(turn, member, catch_up) {
             self.progress = LeaderProgress { next, ..LeaderProgress::new(turn.now) };
@@ -147,7 +138,7 @@ impl Election {
         let is_stalled = (view, index) == self.progress.next && self.is_leader_stalled(member, turn.now);
         if is_stalled
             && from == view.node
-            && index > member.log().commit_index()
+            && index > member.commit_index()
             && !withheld.holds_acceptance(index)
             && mem::replace(&mut self.progress.was_retransmitted, true)
         {
@@ -161,11 +152,11 @@ impl Election {
     /// Whether the leader of `view` is ignored: its messages do not count as contact, and its heartbeats get no answer.
     #[inline]
     pub(crate) fn ignores_leader(&self, member: &Member, view: View, now: Time) -> bool {
-        now < self.progress.ignores_leader_until && self.progress.next == (view, member.log().commit_index().next())
+        now < self.progress.ignores_leader_until && self.progress.next == (view, member.commit_index().next())
     }
 
     /// Whether a phase 2 quorum follows this leader, as far as it can tell.
-    pub(crate) fn has_followers(&self, member: &Member, leader: &Leader, now: Time) -> bool {
+    pub(super) fn has_followers(&self, member: &Member, leader: &Leader, now: Time) -> bool {
         // The followers may still sync their promises, and on a slow disk those wait behind the promises to a rival.
         let is_new = now.since(leader.elected_at) + member.options.election_timeout < member.vote_timeout().times(2);
         is_new || now < self.timer.busy_until() || is_acknowledged(member, leader, now)
@@ -175,7 +166,7 @@ impl Election {
 impl Replica {
     /// Records that bulk data is moving on the link to `peer`.
     pub fn transferring(&mut self, turn: &mut Turn, peer: NodeId) {
-        if !self.member.is_peer(peer) || !self.member.links.is_known(peer) {
+        if !self.member.is_linked(peer) {
             return turn.ignore(Ignored::Unverified);
         }
         let (now, grace) = (turn.now, self.member.bulk_grace_period());
@@ -233,7 +224,7 @@ pub fn is_disk_stalled(turn: &Turn, member: &Member, catch_up: &CatchUp) -> bool
 /// (group commit) was already committed a vote timeout ago. Then the other members'
 /// disks are faster, whatever the size of the write. It is not enough that some of those entries were committed,
 /// because members group their records into writes differently.
-pub(crate) fn is_disk_lagging(
+pub(super) fn is_disk_lagging(
     turn: &Turn,
     member: &Member,
     requests: &RequestQueue,

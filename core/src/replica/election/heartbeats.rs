@@ -3,7 +3,7 @@
 
 use super::failures::{is_disk_lagging, is_disk_stalled};
 use crate::{
-    ids::{Index, NodeId, NodeSet, View},
+    ids::{Index, NodeId, View},
     interface::{Ignored, StepDown},
     message::PeerMessage,
     paxos::AfterSync,
@@ -21,7 +21,7 @@ impl Replica {
     /// stream of reads would prevent these checks. Also called when the disk stops or resumes accepting writes.
     pub(crate) fn heartbeat_due(&mut self, turn: &mut Turn) {
         let (is_stalled, commit_index) =
-            (is_disk_stalled(turn, &self.member, &self.catch_up), self.member.log().commit_index());
+            (is_disk_stalled(turn, &self.member, &self.catch_up), self.member.commit_index());
         if is_stalled && self.withheld.holds_acceptance(commit_index)
             || is_disk_lagging(turn, &self.member, &self.requests, &self.withheld)
         {
@@ -59,7 +59,6 @@ impl Replica {
         if self.member.options.selects_members_by_latency() {
             self.replication.latency.heartbeat_sent(others, number, turn.now);
         }
-
         self.reads.confirm_by_heartbeat(turn, &self.member, number);
         turn.send(
             others.union(self.member.links.learner_ids()),
@@ -79,9 +78,8 @@ impl Replica {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
-        if view < self.member.paxos.promised() {
-            let promised = self.member.paxos.promised();
-            return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
+        if view < self.member.promised() {
+            return turn.send_to(from, PeerMessage::Reject { view, promised: self.member.promised() });
         }
         if self.election.ignores_leader(&self.member, view, turn.now) {
             return self.learn_commit_index(turn, view, commit_index);
@@ -92,21 +90,12 @@ impl Replica {
         }
         self.reads.grant(from, turn.now);
         self.learn_commit_index(turn, view, commit_index);
-        let incomplete_until = if self.catch_up.lacks_state(&self.member) {
-            Some(Index::ZERO)
-        } else {
-            self.member.paxos.incomplete_until()
-        };
+        let (lacks_state, prefix) = (self.catch_up.lacks_state(&self.member), self.member.log().prefix());
+        let incomplete_until = if lacks_state { Some(Index::ZERO) } else { self.member.paxos.incomplete_until() };
         let checkpoint = self.witness.checkpoint().map(Box::new);
-        let message = PeerMessage::HeartbeatAck {
-            view,
-            number,
-            incomplete_until,
-            checkpoint,
-            prefix: self.member.log().prefix(),
-        };
+        let message = PeerMessage::HeartbeatAck { view, number, incomplete_until, checkpoint, prefix };
         if self.member.paxos.is_promise_durable(turn.journal) {
-            turn.send(NodeSet::only(from), message);
+            turn.send_to(from, message);
         } else if !self.withheld.is_full(turn, &self.member) {
             self.withheld.push(turn.journal, AfterSync::new(Effect::Send { to: from, message: Box::new(message) }));
         }
@@ -121,14 +110,12 @@ impl Replica {
         incomplete_until: Option<Index>,
         checkpoint: Option<(Index, u64)>,
     ) {
-        let commit_index = self.member.log().commit_index();
+        let commit_index = self.member.commit_index();
         let window_end = commit_index.plus(self.member.paxos.configuration().window());
-        let Role::Leader(leader) = &mut self.member.role else {
-            return turn.ignore(Ignored::OldView);
-        };
-        if leader.view != view {
+        if !self.member.leads(view) {
             return turn.ignore(Ignored::OldView);
         }
+        let leader = self.member.role.leader_mut();
         if number > leader.last_heartbeat {
             return turn.ignore(Ignored::Unasked);
         }

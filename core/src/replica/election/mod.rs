@@ -1,7 +1,8 @@
 //! Elections: when a leader counts as gone, who campaigns next, and when a leader steps down.
 //!
-//! [`Election`] owns the timer, the evidence against the leader, and a transfer in progress. Nothing here is needed for
-//! safety: the handlers can only ask [`crate::paxos`] to campaign, to promise, to lead or to resign.
+//! [`Election`] owns the timer, the evidence against the leader, and a transfer in progress. The handlers ask
+//! [`crate::paxos`] to campaign, to promise, to lead or to resign. That is safe at any time, except while a
+//! [lease](super::reads::lease) forbids it.
 //!
 //! # The pre-vote (`PreVote`)
 //! A member counts its leader as *missing* if it believes that the leader has failed. A pre-vote changes no state. It
@@ -15,11 +16,11 @@
 //! starts its own pre-vote. The asker yields, but only once until there is a leader, because the other may fail.
 
 pub(crate) mod failures;
-pub(crate) mod heartbeats;
-pub(crate) mod pace;
-pub(crate) mod phase1;
-pub(crate) mod timer;
-pub(crate) mod transfer;
+mod heartbeats;
+pub(super) mod pace;
+pub(super) mod phase1;
+pub(super) mod timer;
+pub(super) mod transfer;
 
 use super::{
     Replica,
@@ -65,23 +66,23 @@ pub(crate) struct PreCandidate {
 }
 
 impl Election {
-    pub(crate) fn new(options: &Options, promised: View, now: Time, rng: &mut ChaCha8Rng) -> Self {
+    pub(super) fn new(options: &Options, promised: View, now: Time, rng: &mut ChaCha8Rng) -> Self {
         let (timer, progress) = (ElectionTimer::new(options, now, rng), LeaderProgress::new(now));
         Self { timer, progress, highest_round: promised.round, has_yielded: false, renewed_at: None, handover: None }
     }
 
     #[inline]
-    pub(crate) fn observe(&mut self, turn: &mut Turn, evidence: Evidence) {
+    pub(super) fn observe(&mut self, turn: &mut Turn, evidence: Evidence) {
         self.has_yielded &= evidence != Evidence::ElectionEnded;
         self.timer.observe(turn.now, turn.rng, evidence);
     }
 
     #[inline(always)]
-    pub(crate) fn deadline(&self, member: &Member) -> Time {
+    pub(super) fn deadline(&self, member: &Member) -> Time {
         self.timer.deadline(member.answer_timeout(), member.vote_timeout(), member.followed_leader.is_some())
     }
 
-    pub(crate) fn note_view(&mut self, view: View) {
+    pub(super) fn note_view(&mut self, view: View) {
         self.highest_round = self.highest_round.max(view.round);
     }
 
@@ -92,7 +93,7 @@ impl Election {
 
 impl Replica {
     /// Handles the election timer: the leader seems to be gone, or the last attempt has failed.
-    pub(crate) fn election_due(&mut self, turn: &mut Turn) {
+    pub(super) fn election_due(&mut self, turn: &mut Turn) {
         if let Role::Candidate(_) = self.member.role {
             self.election.count_failed_candidacy(turn, &self.member);
             self.become_follower(turn, StepDown::TimedOut);
@@ -109,46 +110,37 @@ impl Replica {
         }
     }
 
-    pub(crate) fn start_pre_vote(&mut self, turn: &mut Turn) {
+    fn start_pre_vote(&mut self, turn: &mut Turn) {
         let view = self.election.next_view(&self.member);
         let me = NodeSet::only(self.member.id);
         self.member.role = Role::PreCandidate(PreCandidate { view, missing: me, replied: me });
         turn.note(Note::PreVoteStarted { view });
-        turn.send(self.member.others(), PeerMessage::PreVote { view, commit_index: self.member.log().commit_index() });
+        turn.send(self.member.others(), PeerMessage::PreVote { view, commit_index: self.member.commit_index() });
         self.conclude_pre_vote(turn);
     }
 
-    pub(crate) fn pre_vote_received(&mut self, turn: &mut Turn, from: NodeId, view: View, commit_index: Index) {
+    pub(super) fn pre_vote_received(&mut self, turn: &mut Turn, from: NodeId, view: View, commit_index: Index) {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
         if self.member.followed_leader == Some(from) {
             self.election.observe(turn, Evidence::LeaderResigned);
         }
-        let missing_leader = self.election.misses_leader(&self.member, turn.now)
-            && turn.now >= self.reads.promise_blocked_until(&self.member, from);
-        let is_far_ahead = missing_leader
-            && can_lead(turn, &self.member, &self.catch_up)
-            && is_far_ahead_of(&self.member, commit_index);
-        if is_far_ahead
-            && self
-                .member
-                .followed_leader
-                .is_none_or(|_| self.election.timer.is_leader_silent(turn.now, self.member.answer_timeout()))
-            && !self.member.is_leader_or_candidate()
-        {
-            self.election.observe(turn, Evidence::NoLeader);
+        let Self { member, election, catch_up, reads, .. } = self;
+        let is_leased = turn.now < reads.promise_blocked_until(member, from);
+        let missing_leader = election.misses_leader(member, turn.now) && !is_leased;
+        let is_far_ahead = missing_leader && can_lead(turn, member, catch_up) && is_far_ahead_of(member, commit_index);
+        let is_silent = election.timer.is_leader_silent(turn.now, member.answer_timeout());
+        if is_far_ahead && (member.followed_leader.is_none() || is_silent) && !member.is_leader_or_candidate() {
+            election.observe(turn, Evidence::NoLeader);
         }
-        let reply =
-            PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised: self.member.paxos.promised() };
-        turn.send(NodeSet::only(from), reply);
-        let is_blocked_by_lease = turn.now < self.reads.promise_blocked_until(&self.member, from);
-        self.election.progress.has_stopped_renewing |= is_blocked_by_lease
-            && matches!(self.member.role, Role::Follower)
-            && self.election.is_leader_stalled(&self.member, turn.now);
+        let promised = member.promised();
+        turn.send_to(from, PeerMessage::PreVoteReply { view, missing_leader, is_far_ahead, promised });
+        election.progress.has_stopped_renewing |=
+            is_leased && matches!(member.role, Role::Follower) && election.is_leader_stalled(member, turn.now);
     }
 
-    pub(crate) fn pre_vote_reply_received(
+    pub(super) fn pre_vote_reply_received(
         &mut self,
         turn: &mut Turn,
         from: NodeId,
@@ -178,7 +170,7 @@ impl Replica {
         self.conclude_pre_vote(turn);
     }
 
-    pub(crate) fn conclude_pre_vote(&mut self, turn: &mut Turn) {
+    fn conclude_pre_vote(&mut self, turn: &mut Turn) {
         let Role::PreCandidate(pre_vote) = &self.member.role else { return };
         let quorums = self.member.quorums();
         if quorums.has_phase1_quorum(pre_vote.missing) && quorums.has_phase2_quorum(pre_vote.replied) {
@@ -188,13 +180,13 @@ impl Replica {
 }
 
 /// A candidate needs a working disk to make its view durable, and the state to execute batches.
-pub(crate) fn can_lead(turn: &Turn, member: &Member, catch_up: &CatchUp) -> bool {
+fn can_lead(turn: &Turn, member: &Member, catch_up: &CatchUp) -> bool {
     !is_disk_stalled(turn, member, catch_up) && member.paxos.may_campaign() && member.may_vote()
 }
 
 /// Whether a member with this commit index needs a snapshot, or more than one promise carries, to catch up.
-pub(crate) fn is_far_ahead_of(member: &Member, commit_index: Index) -> bool {
-    let (Limits { promise_entries, promise_bytes, .. }, own) = (member.options.limits, member.log().commit_index());
+fn is_far_ahead_of(member: &Member, commit_index: Index) -> bool {
+    let (Limits { promise_entries, promise_bytes, .. }, own) = (member.options.limits, member.commit_index());
     let bytes = |index| Some(member.log().committed(Index(index).next())?.bytes().len());
     commit_index < own.minus(promise_entries as u64).max(member.log().base())
         || (commit_index.0..own.0).map(bytes).sum::<Option<usize>>().is_none_or(|bytes| bytes > promise_bytes)

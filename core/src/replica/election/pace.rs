@@ -35,18 +35,18 @@ const PING_FACTOR: u64 = 4;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pace {
-    pub(crate) round_trip: Span,
-    pub(crate) sync: Span,
+    pub(super) round_trip: Span,
+    pub(super) sync: Span,
 }
 
 impl Pace {
     /// Twice the time of a plain answer.
-    pub(crate) fn answer_timeout(self) -> Span {
+    pub(super) fn answer_timeout(self) -> Span {
         self.round_trip.times(2)
     }
 
     /// Twice the time of a vote, which takes a round trip and two syncs.
-    pub(crate) fn vote_timeout(self) -> Span {
+    pub(super) fn vote_timeout(self) -> Span {
         (self.round_trip + self.sync.times(2)).times(2)
     }
 }
@@ -139,7 +139,7 @@ impl Member {
     }
 
     /// How long a quorum may take to make a vote durable.
-    pub(crate) fn vote_timeout(&self) -> Span {
+    pub(super) fn vote_timeout(&self) -> Span {
         self.options.election_timeout.max(self.paces.quorum.vote_timeout())
     }
 
@@ -166,8 +166,7 @@ impl Replica {
         self.member.paces.own_pause.record(turn.now, timeout.times(2), pause);
         self.measure_own_sync(turn);
         let is_slow = self.update_timeouts(turn.now);
-        let uncommitted =
-            Some(self.member.log().commit_index().next()).filter(|index| *index <= self.member.log().last());
+        let uncommitted = Some(self.member.commit_index().next()).filter(|index| *index <= self.member.log().last());
         let is_unchanged = core::mem::replace(&mut self.member.paces.uncommitted, uncommitted) == uncommitted;
         let is_stuck = self.member.followed_leader.is_none() || uncommitted.is_some() && is_unchanged;
         let interval = turn.now.since(self.member.paces.pinged_at);
@@ -181,7 +180,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn measure_own_sync(&mut self, turn: &Turn) {
+    fn measure_own_sync(&mut self, turn: &Turn) {
         let timeout = self.member.options.election_timeout;
         match turn.journal.sync_time(turn.now, timeout.times(SLOWNESS_MAX)) {
             Some(sample) => self.member.paces.own_sync.get_or_insert_default().record(turn.now, timeout, sample),
@@ -190,9 +189,9 @@ impl Replica {
     }
 
     /// Returns whether any member is too slow for `election_timeout`.
-    pub(crate) fn update_timeouts(&mut self, now: Time) -> bool {
+    fn update_timeouts(&mut self, now: Time) -> bool {
         self.member.paces.peers.retain(|_, peer| now < peer.expires_at);
-        let voters = if self.member.links.votes() { self.member.reachable() } else { self.member.links.verified() };
+        let voters = if self.member.votes() { self.member.reachable() } else { self.member.links.verified() };
         let working = || self.member.paces.working(self.member.id).filter(|(id, _)| voters.contains(*id));
         let is_slow = working().any(|(_, pace)| pace.vote_timeout() > self.member.options.election_timeout);
         let pace = is_slow.then(|| quorum_pace(working().collect(), self.member.quorums()));
@@ -205,8 +204,8 @@ impl Replica {
             self.election.observe(turn, Evidence::CandidateHeard);
         }
         self.measure_own_sync(turn);
-        turn.send(
-            NodeSet::only(from),
+        turn.send_to(
+            from,
             PeerMessage::Pong {
                 ping,
                 pause: self.member.paces.own_pause.get(),

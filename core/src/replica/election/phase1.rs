@@ -1,7 +1,6 @@
 //! The messages of phase 1 (`Prepare`, `Promise`), and the reaction to a higher promise elsewhere (`Reject`).
 //! [`crate::paxos`] has the rules, and [`crate::replica::catch_up`] gets what a candidate lacks.
 //!
-//!
 //! If a leader learns of a higher promise while a phase 2 quorum still follows it, it moves to a view above that
 //! promise, at most once per election timeout. So a stale `Prepare` never deposes a leader, and a replica that is stuck
 //! on a high promise can rejoin (H16). If a member also rejects the new view, the leader stops counting that member as
@@ -13,7 +12,7 @@ use super::{
     timer::Evidence,
 };
 use crate::{
-    ids::{Index, NodeId, NodeSet, View},
+    ids::{Index, NodeId, View},
     interface::{Ignored, Note, StepDown},
     limits::{Limit, Limits},
     message::{PeerMessage, Promise},
@@ -32,7 +31,7 @@ use alloc::{boxed::Box, vec::Vec};
 #[derive(Clone, Debug)]
 pub(crate) struct Candidate {
     pub(crate) view: View,
-    pub(crate) since: Time,
+    pub(super) since: Time,
 }
 
 impl Election {
@@ -72,7 +71,7 @@ impl Replica {
     pub(crate) fn retry_promises(&mut self, turn: &mut Turn) {
         for peer in self.member.others().iter() {
             if let Some(from) = self.member.paxos.unreported(peer) {
-                turn.send(NodeSet::only(peer), prepare(&self.member.paxos, from));
+                turn.send_to(peer, prepare(&self.member.paxos, from));
             }
         }
         self.catch_up.retry_omitted(turn, &self.member);
@@ -87,7 +86,7 @@ impl Replica {
         if turn.at_limit(Limit::LogGapEntries, promise.end > storable_until) {
             // This node is too far behind to lead. If it stayed a candidate, each repeated `Prepare` would keep the
             // others from campaigning.
-            if promise.commit_index > self.member.log().commit_index() {
+            if promise.commit_index > self.member.commit_index() {
                 self.member.paxos.note_chosen(promise.commit_index);
                 self.become_follower(turn, StepDown::Overtaken);
                 self.catch_up.fetch_if_missing(turn, &self.member, from);
@@ -98,7 +97,7 @@ impl Replica {
             return turn.ignore(why);
         }
         let Some(next) = self.member.paxos.unreported(from) else { return self.conclude_promises(turn) };
-        turn.send(NodeSet::only(from), prepare(&self.member.paxos, next));
+        turn.send_to(from, prepare(&self.member.paxos, next));
         // A long promise may take more round trips than fit into an election timeout. Send an empty request as a
         // keep-alive to the members whose promises are complete, so that they do not start an election.
         let finished = self.member.others().iter().filter(|peer| self.member.paxos.unreported(*peer).is_none());
@@ -114,8 +113,7 @@ impl Replica {
             Outcome::Fetch(wanted) => self.catch_up.fetch_omitted(turn, &self.member, wanted),
             Outcome::Elected(voters) => {
                 let is_followed = self.member.quorums().has_phase2_quorum(voters);
-                self.member.role =
-                    Role::Leader(Box::new(Leader::new(self.member.paxos.promised(), is_followed, turn.now)));
+                self.member.role = Role::Leader(Box::new(Leader::new(self.member.promised(), is_followed, turn.now)));
                 self.member.followed_leader = Some(self.member.id);
                 self.catch_up.candidacy_ended();
                 self.end_election(turn);
@@ -135,15 +133,14 @@ impl Replica {
         if first == Index::ZERO {
             return turn.ignore(Ignored::OutOfRange);
         }
-        if view < self.member.paxos.promised() {
-            let promised = self.member.paxos.promised();
-            return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
+        if view < self.member.promised() {
+            return turn.send_to(from, PeerMessage::Reject { view, promised: self.member.promised() });
         }
-        if view > self.member.paxos.promised() && turn.now < self.reads.promise_blocked_until(&self.member, from) {
+        if view > self.member.promised() && turn.now < self.reads.promise_blocked_until(&self.member, from) {
             return turn.ignore(Ignored::Leased);
         }
         if let Role::Leader(leader) = &self.member.role
-            && view > self.member.paxos.promised()
+            && view > self.member.promised()
             && self.election.has_followers(&self.member, leader, turn.now)
         {
             // The sender's pre-vote is outdated: it ran long ago, or before the members had heard from this leader. If
@@ -173,7 +170,7 @@ impl Replica {
 
     pub(crate) fn reject_received(&mut self, turn: &mut Turn, from: NodeId, view: View, promised: View) {
         self.election.note_view(promised);
-        if view != self.member.paxos.promised() || promised <= view {
+        if view != self.member.promised() || promised <= view {
             return turn.ignore(Ignored::OldView);
         }
         match &self.member.role {

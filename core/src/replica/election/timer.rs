@@ -76,7 +76,7 @@ pub(crate) struct ElectionTimer {
 }
 
 impl ElectionTimer {
-    pub(crate) fn new(options: &Options, now: Time, rng: &mut ChaCha8Rng) -> Self {
+    pub(super) fn new(options: &Options, now: Time, rng: &mut ChaCha8Rng) -> Self {
         let mut timer =
             Self { heartbeat: options.heartbeat, election_timeout: options.election_timeout, ..Self::default() };
         timer.restart(now, rng, Awaited::Answer);
@@ -84,7 +84,7 @@ impl ElectionTimer {
     }
 
     #[inline]
-    pub(crate) fn observe(&mut self, now: Time, rng: &mut ChaCha8Rng, evidence: Evidence) {
+    pub(super) fn observe(&mut self, now: Time, rng: &mut ChaCha8Rng, evidence: Evidence) {
         match evidence {
             Evidence::WaitBegan => self.restart(now, rng, Awaited::Answer),
             Evidence::LeaderHeard => {
@@ -119,13 +119,13 @@ impl ElectionTimer {
     }
 
     /// All members execute a batch that takes `time`.
-    pub(crate) fn expect_pause(&mut self, now: Time, time: Span) {
+    pub(super) fn expect_pause(&mut self, now: Time, time: Span) {
         self.busy_until = now + time.min(EXECUTION_TIME_MAX);
     }
 
     /// When to start a pre-vote, or to end a candidacy. Neither timeout is below `election_timeout`.
     #[inline(always)]
-    pub(crate) fn deadline(&self, answer_timeout: Span, vote_timeout: Span, has_leader: bool) -> Time {
+    pub(super) fn deadline(&self, answer_timeout: Span, vote_timeout: Span, has_leader: bool) -> Time {
         let timeout = match self.waits_for {
             Awaited::Nothing => self.election_timeout,
             Awaited::Answer => answer_timeout,
@@ -136,13 +136,13 @@ impl ElectionTimer {
     }
 
     /// Whether a follower counts its leader as failed.
-    pub(crate) fn is_leader_silent(&self, now: Time, answer_timeout: Span) -> bool {
+    pub(super) fn is_leader_silent(&self, now: Time, answer_timeout: Span) -> bool {
         let is_silent = now.since(self.last_contact) >= answer_timeout;
         self.reconnect_by.map_or(is_silent && now >= self.busy_until, |reconnect_by| is_silent || now >= reconnect_by)
     }
 
     /// Until this time, members may be silent because they execute a long batch.
-    pub(crate) fn busy_until(&self) -> Time {
+    pub(super) fn busy_until(&self) -> Time {
         self.busy_until
     }
 

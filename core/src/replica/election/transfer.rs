@@ -68,7 +68,7 @@ impl Election {
         }
     }
 
-    pub(crate) fn end_requested_transfer(&mut self, turn: &mut Turn, result: Result<(), Refusal>) {
+    fn end_requested_transfer(&mut self, turn: &mut Turn, result: Result<(), Refusal>) {
         if let Some(client) = self.handover.take().and_then(|handover| handover.waiter) {
             respond(turn, client, result);
         }
@@ -87,7 +87,7 @@ impl Replica {
         true
     }
 
-    pub(crate) fn hand_over(&mut self, turn: &mut Turn, to: NodeId, waiter: Option<(ConnectionId, u64)>) {
+    fn hand_over(&mut self, turn: &mut Turn, to: NodeId, waiter: Option<(ConnectionId, u64)>) {
         // End any earlier transfer first. This node may still be waiting to hear from the successor of that transfer,
         // even though the successor has since handed the leadership back.
         self.election.end_requested_transfer(turn, Err(Refusal::Deposed { leader: None }));
@@ -124,7 +124,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn conclude_requested_transfer(&mut self, turn: &mut Turn, view: View) {
+    fn conclude_requested_transfer(&mut self, turn: &mut Turn, view: View) {
         let is_elected_again = matches!(&self.member.role, Role::Leader(leader) if leader.view > view);
         if !is_elected_again && !self.proceed_with_transfer(turn) {
             return;
@@ -149,17 +149,17 @@ impl Replica {
         let Some(Handover { view, since, .. }) = self.election.handover else { return true };
         if let Role::Leader(leader) = &self.member.role
             && let Some(to) = leader.successor
-            && self.member.log().commit_index() >= self.member.paxos.next_index().minus(1)
+            && self.member.commit_index() >= self.member.paxos.next_index().minus(1)
             && self.requests.is_drained()
         {
             self.become_follower(turn, StepDown::Transferred);
             if self.member.paxos.configuration().lease().is_some() {
                 turn.send(self.member.others().without(to), PeerMessage::Released { view });
             }
-            turn.send(NodeSet::only(to), PeerMessage::Transfer { view });
+            turn.send_to(to, PeerMessage::Transfer { view });
         }
-        let succeeded = self.member.paxos.promised() > view
-            && self.member.followed_leader.is_some_and(|leader| leader != self.member.id);
+        let succeeded =
+            self.member.promised() > view && self.member.followed_leader.is_some_and(|leader| leader != self.member.id);
         // The last commit, the promise of the successor and those of the others may each be slow.
         succeeded
             || turn.now.since(since) + self.member.options.election_timeout.times(2)
@@ -171,7 +171,7 @@ impl Replica {
             return turn.ignore(Ignored::Impostor);
         }
         let eligible = matches!(self.member.role, Role::Follower) && can_lead(turn, &self.member, &self.catch_up);
-        if view != self.member.paxos.promised() || !eligible {
+        if view != self.member.promised() || !eligible {
             return turn.ignore(Ignored::OldView);
         }
         self.reads.release(from);
@@ -186,7 +186,7 @@ impl Replica {
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
-        if view != self.member.paxos.promised() {
+        if view != self.member.promised() {
             // The sender may lead a later view by now, with a new lease.
             return turn.ignore(Ignored::OldView);
         }
@@ -204,7 +204,7 @@ pub(crate) fn respond(turn: &mut Turn, (connection, tag): (ConnectionId, u64), r
 }
 
 /// The members that could lead at once, the fastest first.
-pub(crate) fn successors(member: &Member, replication: &Replication, now: Time) -> impl Iterator<Item = NodeId> {
+fn successors(member: &Member, replication: &Replication, now: Time) -> impl Iterator<Item = NodeId> {
     let eligible = |node: &NodeId| !member.role.leader().acks.get(node).is_some_and(|ack| ack.lacks_state);
     replication
         .peers_by_latency(member, now)
@@ -214,13 +214,13 @@ pub(crate) fn successors(member: &Member, replication: &Replication, now: Time) 
 }
 
 /// Whether the cluster would have no leader for long, while `node` fetches what it lacks.
-pub(crate) fn is_far_behind(member: &Member, node: NodeId) -> bool {
+fn is_far_behind(member: &Member, node: NodeId) -> bool {
     let leader = member.role.leader();
     let index = leader.acks.get(&node).filter(|ack| !ack.lacks_state).map(|ack| ack.reported_commit_index);
     index.is_some_and(|index| leader.earlier_commit_index() > Some(index) && is_far_ahead_of(member, index))
 }
 
-pub(crate) fn choose_successor(
+fn choose_successor(
     turn: &Turn,
     member: &Member,
     replication: &Replication,

@@ -91,13 +91,13 @@ pub enum Waiter {
 impl Waiter {
     /// Whether this waiter is a client that might be waiting for `command`. Only writes have an id that can be
     /// compared, so a client that waits for another kind of command matches every command that is not a write.
-    pub(crate) fn matches_command(&self, command: &Command<&[u8]>) -> bool {
+    pub(super) fn matches_command(&self, command: &Command<&[u8]>) -> bool {
         self.connection().is_some() && self.write() == command.write_key()
     }
 
     /// The session and sequence number, if the command is a write.
     #[inline]
-    pub(crate) fn write(&self) -> Option<RequestKey> {
+    pub(super) fn write(&self) -> Option<RequestKey> {
         match *self {
             Waiter::Client { request: request @ RequestKey::Write(..), .. } => Some(request),
             Waiter::Client { .. } => None,
@@ -106,7 +106,7 @@ impl Waiter {
     }
 
     /// For a forwarded command: the follower, its `Forward` message, and the command's position in that message.
-    pub(crate) fn forwarded_as(&self) -> Option<(NodeId, (Incarnation, u64), u32)> {
+    pub(super) fn forwarded_as(&self) -> Option<(NodeId, (Incarnation, u64), u32)> {
         match *self {
             Waiter::Forwarder { node, nonce, position, .. } => Some((node, nonce, position)),
             Waiter::Client { .. } => None,
@@ -141,19 +141,19 @@ pub struct Request {
 impl Request {
     /// The maximum size of the command in a batch, in bytes.
     #[inline]
-    pub(crate) fn size(&self) -> usize {
+    pub(super) fn size(&self) -> usize {
         self.command.size_with_caller(self.caller.borrowed())
     }
 
     /// The longest expected queueing delay at which this request is still admitted.
-    pub(crate) fn delay_max(&self, now: Time, unit: Span) -> Span {
+    pub(super) fn delay_max(&self, now: Time, unit: Span) -> Span {
         Span(self.deadline.since(now).0 / 2).min(unit.times(DELAY_MAX))
     }
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Queued {
-    pub(crate) request: Request,
+    pub(super) request: Request,
     arrived: Time,
     /// The command's *queue number*, assigned on arrival. Each tenant's commands are queued in the order of these
     /// numbers.
@@ -178,11 +178,11 @@ pub(crate) struct BatchCapacity {
     commands: usize,
     bytes: usize,
     /// The [`origin_of`] that all commands of the batch share. The outer `None` means that the batch is still empty.
-    pub(crate) origin: Option<Option<NodeId>>,
+    pub(super) origin: Option<Option<NodeId>>,
 }
 
 impl BatchCapacity {
-    pub(crate) fn new(commands: usize, bytes: usize) -> Self {
+    pub(super) fn new(commands: usize, bytes: usize) -> Self {
         Self { commands, bytes, origin: None }
     }
 
@@ -270,7 +270,7 @@ pub(crate) struct Backlog {
 }
 
 impl Backlog {
-    pub(crate) fn new(options: &Options) -> Self {
+    pub(super) fn new(options: &Options) -> Self {
         let target = Span(options.election_timeout.0 / 4).min(TARGET_DELAY_MAX);
         Self {
             urgent: FairQueue::default(),
@@ -309,7 +309,7 @@ impl Backlog {
 
     /// The arrival time of the oldest command.
     #[inline]
-    pub(crate) fn since(&self) -> Option<Time> {
+    pub(super) fn since(&self) -> Option<Time> {
         Time::earlier(self.urgent_since, self.ordinary_since)
     }
 
@@ -323,7 +323,7 @@ impl Backlog {
 
     /// Whether a write is queued here, or has left the queue and is not finished yet.
     #[inline]
-    pub(crate) fn has(&self, write: RequestKey) -> bool {
+    pub(super) fn has(&self, write: RequestKey) -> bool {
         self.writes.get(write).is_some()
     }
 
@@ -334,7 +334,7 @@ impl Backlog {
 
     /// Lets the retry of a write take the queue position of the earlier attempt. Returns the waiter of the earlier
     /// attempt, or `None` if that attempt is no longer queued, or came from another user.
-    pub(crate) fn replace_with_retry(&mut self, write: RequestKey, request: &Request) -> Option<Waiter> {
+    pub(super) fn replace_with_retry(&mut self, write: RequestKey, request: &Request) -> Option<Waiter> {
         let number = self.writes.get(write)?;
         let queues = [&mut self.urgent, &mut self.ordinary];
         let queued = queues.into_iter().find_map(|queue| queue.find_mut(&number, |queued| queued.number))?;
@@ -348,7 +348,7 @@ impl Backlog {
     /// Queues a request, or refuses it. `other_commands` is the number of commands outside this queue that also count
     /// against [`Options::queue_max`].
     #[inline]
-    pub(crate) fn admit(&mut self, turn: &mut Turn, options: &Options, other_commands: usize, mut request: Request) {
+    pub(super) fn admit(&mut self, turn: &mut Turn, options: &Options, other_commands: usize, mut request: Request) {
         let (size, connection, tenant) =
             (request.size(), request.waiter.connection(), request.caller.borrowed().tenant());
         if !request.is_urgent
@@ -450,7 +450,7 @@ impl Backlog {
     // ---- Departure.
 
     #[inline]
-    pub(crate) fn may_send_urgent(&self) -> bool {
+    pub(super) fn may_send_urgent(&self) -> bool {
         !self.urgent.is_empty() && self.urgent_bytes_in_flight < self.urgent_limit()
     }
 
@@ -460,7 +460,7 @@ impl Backlog {
 
     /// Whether the send window has room for the next ordinary command.
     #[inline]
-    pub(crate) fn may_send_ordinary(&self, now: Time) -> bool {
+    pub(super) fn may_send_ordinary(&self, now: Time) -> bool {
         let fits = |size| self.send_window.fits(now, size as u64);
         self.costly_send.is_none() && self.ordinary.front().is_some_and(|first| fits(first.request.size()))
     }
@@ -474,7 +474,7 @@ impl Backlog {
 
     /// Whether a batch would gain nothing by waiting for more commands.
     #[inline]
-    pub(crate) fn fills_a_batch(&self, options: &Options) -> bool {
+    pub(super) fn fills_a_batch(&self, options: &Options) -> bool {
         let origin = |queued: Option<&Queued>| queued.map(|queued| origin_of(options, queued.request.waiter));
         self.len() >= options.max_batch
             || self.len() > 1 && self.bytes() > self.batch_bytes(options)
@@ -484,7 +484,7 @@ impl Backlog {
     /// Passes urgent commands to `take`, as far as `room` and the limit on urgent bytes in flight permit. The commands
     /// are recorded as in flight under `number`, the *send number*, which is unrelated to queue numbers. At a leader,
     /// the send number is the index of their batch. At a follower, it is the number of their `Forward` message.
-    pub(crate) fn take_urgent(
+    pub(super) fn take_urgent(
         &mut self,
         options: &Options,
         number: u64,
@@ -507,7 +507,7 @@ impl Backlog {
 
     /// Passes ordinary commands to `take`, as far as `room` and the send window permit. They are recorded as in flight
     /// under the send number `number`. Returns their total size in bytes.
-    pub(crate) fn take_ordinary(
+    pub(super) fn take_ordinary(
         &mut self,
         turn: &mut Turn,
         options: &Options,
@@ -546,7 +546,7 @@ impl Backlog {
 
     /// Records that the commands with send numbers up to `number` are no longer in flight.
     #[inline]
-    pub(crate) fn acknowledge(&mut self, now: Time, number: u64) {
+    pub(super) fn acknowledge(&mut self, now: Time, number: u64) {
         self.send_window.acknowledge(now, number, now);
         self.costly_send.take_if(|costly| *costly <= number);
         self.acknowledge_urgent(number);
@@ -554,7 +554,7 @@ impl Backlog {
 
     /// Records that the urgent commands with send numbers up to `number` are no longer in flight.
     #[inline]
-    pub(crate) fn acknowledge_urgent(&mut self, number: u64) {
+    pub(super) fn acknowledge_urgent(&mut self, number: u64) {
         while let Some((_, bytes)) = self.urgent_sends.pop_front_if(|(sent, _)| *sent <= number) {
             self.urgent_bytes_in_flight -= bytes;
         }
@@ -562,7 +562,7 @@ impl Backlog {
 
     /// Forgets a command that has left the queue, once its client is answered or has disconnected.
     #[inline]
-    pub(crate) fn finish(&mut self, waiter: &Waiter) {
+    pub(super) fn finish(&mut self, waiter: &Waiter) {
         if let Some(write) = waiter.write() {
             self.writes.remove(write);
         } else if let Waiter::Client { connection, request, .. } = *waiter {
@@ -574,7 +574,7 @@ impl Backlog {
 
     /// Refuses the expired commands at the front of the ordinary queue.
     #[inline]
-    pub(crate) fn expire_front(&mut self, turn: &mut Turn) {
+    pub(super) fn expire_front(&mut self, turn: &mut Turn) {
         let before = self.ordinary.len();
         while let Some(queued) = self.ordinary.pop_front_if(|first| first.is_expired(turn.now)) {
             self.finish(&queued.request.waiter);
@@ -592,12 +592,12 @@ impl Backlog {
     }
 
     /// Drops the commands of a closed connection.
-    pub(crate) fn forget(&mut self, connection: ConnectionId) {
+    pub(super) fn forget(&mut self, connection: ConnectionId) {
         self.remove(|queued| queued.request.waiter.connection() == Some(connection), drop);
     }
 
     /// Like [`Backlog::forget`], but a session is still closed. Its client does not wait for the result.
-    pub(crate) fn forget_all_but_closes(&mut self, connection: ConnectionId) {
+    pub(super) fn forget_all_but_closes(&mut self, connection: ConnectionId) {
         self.remove(|queued| queued.waiting_connection() == Some(connection), drop);
     }
 
@@ -631,13 +631,13 @@ impl Backlog {
     }
 
     /// The lowest send number under which commands are in flight.
-    pub(crate) fn oldest_in_flight(&self) -> Option<u64> {
+    pub(super) fn oldest_in_flight(&self) -> Option<u64> {
         self.send_window.oldest().into_iter().chain(self.urgent_sends.front().map(|(number, _)| *number)).min()
     }
 
     /// Checks the byte counts and the sets of pending requests. `in_flight` yields the waiters of the commands that
     /// have left the queue and are not finished.
-    pub(crate) fn audit<'w>(&'w self, in_flight: impl Iterator<Item = &'w Waiter>) -> AuditResult {
+    pub(super) fn audit<'w>(&'w self, in_flight: impl Iterator<Item = &'w Waiter>) -> AuditResult {
         let queued = || self.urgent.iter().chain(self.ordinary.iter());
         for (queue, since) in [(&self.urgent, self.urgent_since), (&self.ordinary, self.ordinary_since)] {
             queue.audit(|queued| queued.request.size())?;
@@ -684,13 +684,13 @@ fn oldest_arrival(queue: &FairQueue<Queued>) -> Option<Time> {
 
 /// Refuses a command because this node is overloaded.
 #[cold]
-pub(crate) fn shed(turn: &mut Turn, waiter: Waiter, retry_after: Span) {
+pub(super) fn shed(turn: &mut Turn, waiter: Waiter, retry_after: Span) {
     refuse(turn, waiter, Refusal::Overloaded { retry_after });
     turn.note(Note::Shed);
 }
 
 /// Sends a refusal to the command's client, or to the follower that forwarded the command.
-pub(crate) fn refuse(turn: &mut Turn, waiter: Waiter, refusal: Refusal) {
+pub(super) fn refuse(turn: &mut Turn, waiter: Waiter, refusal: Refusal) {
     match waiter {
         Waiter::Client { connection, request, .. } => {
             turn.out.push(Output::Reply { connection, response: ClientResponse::Refused { request, refusal } });

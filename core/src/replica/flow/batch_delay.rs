@@ -54,7 +54,7 @@ pub(crate) struct BatchDelay {
 
 impl BatchDelay {
     /// A request has arrived; `in_flight` requests are now in progress.
-    pub(crate) fn record_arrival(&mut self, now: Time, in_flight: usize) {
+    pub(super) fn record_arrival(&mut self, now: Time, in_flight: usize) {
         if in_flight == 1 && now.since(self.last_executed) > THINK_TIME_MAX {
             self.peaks = [0; 2];
         }
@@ -62,7 +62,7 @@ impl BatchDelay {
     }
 
     /// A batch is proposed.
-    pub(crate) fn record_proposal(&mut self) {
+    pub(super) fn record_proposal(&mut self) {
         self.batches += 1;
         if self.batches == BATCHES_PER_PERIOD {
             (self.peaks, self.batches) = ([self.peaks[1], 0], 0);
@@ -70,7 +70,7 @@ impl BatchDelay {
     }
 
     /// A batch of `requests` was executed `latency` after its proposal. It had waited `sync` for this disk.
-    pub(crate) fn record_execution(&mut self, now: Time, requests: usize, sync: Span, latency: Span) {
+    pub(super) fn record_execution(&mut self, now: Time, requests: usize, sync: Span, latency: Span) {
         let add = |average: &mut u64, value: u64| {
             *average = average.saturating_mul(AVERAGE_WEIGHT).saturating_add(value) / (AVERAGE_WEIGHT + 1);
         };
@@ -81,7 +81,7 @@ impl BatchDelay {
     }
 
     /// Until when a batch waits, if its first request arrived at `since` and `in_flight` requests are in progress.
-    pub(crate) fn end(&self, since: Time, in_flight: usize) -> Time {
+    pub(super) fn end(&self, since: Time, in_flight: usize) -> Time {
         let half = |span: Span| DELAY_MAX.min(Span(span.0 / 2));
         if in_flight >= self.peaks[0].max(self.peaks[1]) {
             since

@@ -192,7 +192,7 @@ impl Forwards {
     }
 
     /// Drops the commands of a closed connection.
-    pub(crate) fn forget(&mut self, connection: ConnectionId) {
+    pub(super) fn forget(&mut self, connection: ConnectionId) {
         if !self.is_idle() {
             self.backlog.forget(connection);
             self.change.take_if(|change| change.client.0 == connection);
@@ -273,7 +273,7 @@ impl Forwards {
     }
 
     /// Queues a command for the leader. Hands the request back if this replica does not forward it.
-    pub(crate) fn forward(&mut self, turn: &mut Turn, member: &Member, request: Request) -> Option<Request> {
+    pub(super) fn forward(&mut self, turn: &mut Turn, member: &Member, request: Request) -> Option<Request> {
         let is_forwarded = request.waiter.connection().is_some_and(|connection| member.forwards_for(connection));
         if !is_forwarded || member.forwards_to().is_none() {
             return Some(request);
@@ -313,7 +313,7 @@ impl Forwards {
         }
     }
 
-    pub(crate) fn send_forward(&mut self, turn: &mut Turn, member: &Member, leader: NodeId, has_executed: HasExecuted) {
+    fn send_forward(&mut self, turn: &mut Turn, member: &Member, leader: NodeId, has_executed: HasExecuted) {
         let (options, backlog, counter) = (&member.options, &mut self.backlog, &mut self.counter);
         *counter += 1;
         let (now, number, is_urgent) = (turn.now, *counter, backlog.may_send_urgent());
@@ -333,9 +333,9 @@ impl Forwards {
         self.waiting += waiters.len();
         self.sent.insert(number, SentForward { to: leader, at: now, is_urgent, waiters });
         let (nonce, batch) = ((member.sender_incarnation(), number), batch.finish(Stamp::without_leader(Time::ZERO)));
-        let view = if member.links.votes() { member.paxos.promised() } else { self.observed_view };
+        let view = if member.votes() { member.promised() } else { self.observed_view };
         let forward_options = Box::new(ForwardOptions { view, is_urgent, timeouts });
-        turn.send(NodeSet::only(leader), PeerMessage::Forward { nonce, batch, forward_options });
+        turn.send_to(leader, PeerMessage::Forward { nonce, batch, forward_options });
     }
 
     /// Times out a command if the leader has not reported its index in time, or if its batch was not executed here in
@@ -505,8 +505,7 @@ impl Replica {
         batch: &Batch,
         forward_options: &ForwardOptions,
     ) {
-        let reply =
-            |turn: &mut Turn, outcome| turn.send(NodeSet::only(from), PeerMessage::Forwarded { nonce, outcome });
+        let reply = |turn: &mut Turn, outcome| turn.send_to(from, PeerMessage::Forwarded { nonce, outcome });
         let latest_nonce = match &mut self.member.role {
             Role::Leader(leader)
                 if leader.view == forward_options.view && forward_options.timeouts.len() == batch.len() =>
@@ -539,7 +538,7 @@ impl Replica {
 /// Tells the followers at which index and position their forwarded commands are proposed. `waiters` has one entry for
 /// each command of the batch at `index`, starting at position `at`.
 #[inline]
-pub(crate) fn report_positions<'a>(
+pub(super) fn report_positions<'a>(
     turn: &mut Turn,
     (index, digest): (Index, Digest),
     mut at: u32,
@@ -553,14 +552,14 @@ pub(crate) fn report_positions<'a>(
                 count += 1;
             }
             let outcome = ForwardOutcome::Proposed { index, digest, at, first, count };
-            turn.send(NodeSet::only(node), PeerMessage::Forwarded { nonce, outcome });
+            turn.send_to(node, PeerMessage::Forwarded { nonce, outcome });
         }
         at += count;
     }
 }
 
 /// Reports to a follower that the command at `position` of its message is refused. Adjacent commands share one answer.
-pub(crate) fn report_refusal(
+pub(super) fn report_refusal(
     turn: &mut Turn,
     node: NodeId,
     nonce: (Incarnation, u64),
@@ -585,7 +584,7 @@ pub(crate) fn report_refusal(
 }
 
 /// The follower that forwarded the command, if commands from different followers must go into separate batches.
-pub(crate) fn origin_of(options: &Options, waiter: Waiter) -> Option<NodeId> {
+pub(super) fn origin_of(options: &Options, waiter: Waiter) -> Option<NodeId> {
     match options.delegate {
         Delegate::Forwarder => waiter.forwarded_as().map(|(node, ..)| node),
         Delegate::None | Delegate::Rotate(_) => None,
@@ -594,6 +593,6 @@ pub(crate) fn origin_of(options: &Options, waiter: Waiter) -> Option<NodeId> {
 
 /// Whether a lagging replica refuses urgent commands, so that their clients go to the leader. With
 /// [`Participant::Refer`], the clients that are still here probably cannot.
-pub(crate) fn redirects_while_lagging(member: &Member) -> bool {
+fn redirects_while_lagging(member: &Member) -> bool {
     member.options.participant == Participant::Forward
 }

@@ -66,7 +66,7 @@ pub(crate) struct LogClock {
 }
 
 impl LogClock {
-    pub(crate) fn new(start: Time, now: Time, options: &Options) -> Self {
+    pub(super) fn new(start: Time, now: Time, options: &Options) -> Self {
         let quick_step_max = STAMP_STEP_MAX.max(options.heartbeat.times(2));
         Self { start, reading: (start, now), last_stamp: start, quick_step_max, ..Self::default() }
     }
@@ -103,7 +103,7 @@ impl LogClock {
 
     /// The local time of the next tick; `None` if none is needed in this step, or if a batch in flight does its job.
     #[inline]
-    pub(crate) fn tick_at(&self, &Expiries { log_time, session, service }: &Expiries) -> Option<Time> {
+    pub(super) fn tick_at(&self, &Expiries { log_time, session, service }: &Expiries) -> Option<Time> {
         let time_in_office = log_time.since(self.start).max(FIRST_INTERVAL);
         let service = service.map(|end| log_time + tick_interval(end.since(log_time)).min(time_in_office));
         let target = Time::earlier(session, service)?.max(log_time + TICK_MIN);

@@ -5,8 +5,8 @@
 //! [`super::replication`], when [`crate::paxos`] allows another proposal.
 
 pub mod admission;
-pub(crate) mod batch_delay;
-pub(crate) mod forwarding;
+mod batch_delay;
+pub(super) mod forwarding;
 pub mod log_clock;
 pub mod request_queue;
 
@@ -103,7 +103,7 @@ impl Replica {
     }
 
     /// The next proposal, if one is ready. Client requests come before empty batches ([`Next::Tick`]).
-    pub(crate) fn next_proposal(&self, now: Time, expiries: &Expiries) -> Option<Next> {
+    pub(super) fn next_proposal(&self, now: Time, expiries: &Expiries) -> Option<Next> {
         let Role::Leader(leader) = &self.member.role else { return None };
         let next = self.member.paxos.next_index();
         let must_fill_index = || leader.fill_until >= next || self.member.paxos.epoch_boundary().is_some();
@@ -132,7 +132,7 @@ impl Replica {
 
     /// When the next batch of commands becomes ready; `None` if it waits for something other than a timer.
     #[inline]
-    pub(crate) fn batch_ready_at(&self, now: Time) -> Option<Time> {
+    fn batch_ready_at(&self, now: Time) -> Option<Time> {
         self.requests.ready_at(
             &self.member.options,
             now,
@@ -142,7 +142,7 @@ impl Replica {
 
     /// When the next proposal becomes ready; `None` if it waits for something other than a timer. While the window is
     /// full, for example, the proposal waits for an acceptance.
-    pub(crate) fn proposal_at(&self, now: Time, expiries: &Expiries) -> Option<Time> {
+    pub(super) fn proposal_at(&self, now: Time, expiries: &Expiries) -> Option<Time> {
         let Role::Leader(leader) = &self.member.role else { return None };
         if !self.member.paxos.has_recovered() || !window_has_room(&self.member) {
             return None;
@@ -151,7 +151,7 @@ impl Replica {
     }
 
     /// Proposes everything that is ready, as far as the window allows.
-    pub(crate) fn propose_ready(
+    pub(super) fn propose_ready(
         &mut self,
         turn: &mut Turn,
         expiries: &Expiries,
@@ -186,7 +186,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn propose_queued(&mut self, turn: &mut Turn, has_executed: HasExecuted, execution_time: ExecutionTime) {
+    fn propose_queued(&mut self, turn: &mut Turn, has_executed: HasExecuted, execution_time: ExecutionTime) {
         let has_lagging_learner = has_lagging_learner(&self.member, turn.now);
         let leader = self.member.role.leader_mut();
         let inputs = BatchInputs {
@@ -216,7 +216,7 @@ impl Replica {
     /// Starts proposing client requests. The recovered range must be committed and applied; `log_time` is the log time
     /// at that point.
     pub fn open_window(&mut self, turn: &mut Turn, log_time: Time) {
-        let commit_index = self.member.log().commit_index();
+        let commit_index = self.member.commit_index();
         let leader = self.member.role.leader_mut();
         self.member.paxos.finish_recovery();
         leader.clock = LogClock::new(log_time, turn.now, &self.member.options);
@@ -238,6 +238,6 @@ impl Replica {
 }
 
 /// Whether the window has room for another proposal, and that proposal's index belongs to this epoch.
-pub(crate) fn window_has_room(member: &Member) -> bool {
+fn window_has_room(member: &Member) -> bool {
     member.paxos.may_propose() && member.role.leader().successor.is_none()
 }

@@ -111,12 +111,12 @@ impl ProposedBatch {
 
 /// The inputs with which a leader cuts its next batch.
 pub(crate) struct BatchInputs<'a> {
-    pub(crate) index: Index,
-    pub(crate) stamp: Stamp,
-    pub(crate) has_executed: HasExecuted<'a>,
-    pub(crate) execution_time: ExecutionTime<'a>,
+    pub(super) index: Index,
+    pub(super) stamp: Stamp,
+    pub(super) has_executed: HasExecuted<'a>,
+    pub(super) execution_time: ExecutionTime<'a>,
     /// Whether a learner is lagging: see [`Throttle`].
-    pub(crate) has_lagging_learner: bool,
+    pub(super) has_lagging_learner: bool,
 }
 
 impl RequestQueue {
@@ -160,14 +160,14 @@ impl RequestQueue {
 
     /// Queues a request, or refuses it because of overload.
     #[inline]
-    pub(crate) fn enqueue(&mut self, turn: &mut Turn, options: &Options, request: Request) {
+    pub(super) fn enqueue(&mut self, turn: &mut Turn, options: &Options, request: Request) {
         self.backlog.admit(turn, options, 0, request);
         self.batch_delay.record_arrival(turn.now, self.commands_in_progress());
     }
 
     /// Replaces an earlier attempt of the same write with this request. Returns false if there is no earlier attempt.
     #[inline]
-    pub(crate) fn take_over(&mut self, turn: &mut Turn, me: NodeId, request: &Request) -> bool {
+    pub(super) fn take_over(&mut self, turn: &mut Turn, me: NodeId, request: &Request) -> bool {
         let Some(write) = request.waiter.write().filter(|write| self.backlog.has(*write)) else { return false };
         let queued = self.backlog.replace_with_retry(write, request);
         let Some(old_waiter) = queued.or_else(|| self.take_over_proposal(turn, write, request)) else { return false };
@@ -204,7 +204,7 @@ impl RequestQueue {
     ///   follower that forwarded the commands of this batch.
     /// - Otherwise the origin is a follower that must get the `Accept` from the leader, even with delegates or in
     ///   thrifty mode: see [`needs_index_first`].
-    pub(crate) fn cut(&mut self, turn: &mut Turn, options: &Options, inputs: &BatchInputs) -> (Batch, Option<NodeId>) {
+    pub(super) fn cut(&mut self, turn: &mut Turn, options: &Options, inputs: &BatchInputs) -> (Batch, Option<NodeId>) {
         let is_ordinary_permitted = self.ordinary_permitted_at(turn.now).is_some_and(|at| at <= turn.now);
         let Self { backlog, builder, waiters, .. } = self;
         let (now, index, first_waiter) = (turn.now, inputs.index, waiters.len());
@@ -315,13 +315,13 @@ impl RequestQueue {
     }
 
     /// Removes the queued commands of a closed connection.
-    pub(crate) fn forget(&mut self, connection: ConnectionId) {
+    pub(super) fn forget(&mut self, connection: ConnectionId) {
         self.backlog.forget_all_but_closes(connection);
     }
 
     /// The recipients of the results of the batch executed at `index`. If this leader proposed a different batch there,
     /// another leader's proposal won, and the waiters of this leader's batch are refused.
-    pub(crate) fn take_waiters(
+    pub(super) fn take_waiters(
         &mut self,
         turn: &mut Turn,
         options: &Options,
@@ -350,7 +350,7 @@ impl RequestQueue {
     /// When the next batch is ready to be proposed; `None` if it waits for an event other than a timer. A batch that is
     /// not full waits while `waits_for_sync` is true, and then for the batching delay.
     #[inline]
-    pub(crate) fn ready_at(&self, options: &Options, now: Time, waits_for_sync: bool) -> Option<Time> {
+    pub(super) fn ready_at(&self, options: &Options, now: Time, waits_for_sync: bool) -> Option<Time> {
         let since = self.backlog.since()?;
         let permitted_at = match self.backlog.may_send_urgent() {
             true => Time::ZERO,
@@ -366,7 +366,7 @@ impl RequestQueue {
 
 /// Removes the payload of a large write that has been executed here.
 #[inline]
-pub(crate) fn omit_executed_payload(command: &mut Command, has_executed: HasExecuted) {
+pub(super) fn omit_executed_payload(command: &mut Command, has_executed: HasExecuted) {
     if let Command::Request { session, sequence, payload, .. } = command
         && payload.len() >= LARGE_PAYLOAD_BYTES
         && has_executed(*session, *sequence)

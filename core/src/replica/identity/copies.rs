@@ -42,9 +42,9 @@ const STORE_TIMEOUTS: u64 = 10;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Copies {
-    pub(crate) recovered: RecoveredVotes,
+    pub(super) recovered: RecoveredVotes,
     /// The highest index of a durable acceptance in this incarnation.
-    pub(crate) accepted: Index,
+    pub(super) accepted: Index,
     /// The votes in the latest `Progress`, and the peers that it was sent to.
     reported: ((View, Index), NodeSet),
     /// Since when the sightings have differed from the stored ones.
@@ -55,7 +55,7 @@ pub(crate) struct Copies {
 }
 
 impl Copies {
-    pub(crate) fn new(recovered: RecoveredVotes) -> Self {
+    pub(super) fn new(recovered: RecoveredVotes) -> Self {
         let reported = ((View::ZERO, Index::ZERO), NodeSet::EMPTY);
         Self { recovered, accepted: Index::ZERO, reported, unstored_since: None, challenges: BTreeMap::new() }
     }
@@ -71,12 +71,12 @@ impl From<Conflict> for LinkRefusal {
 }
 
 impl Witness {
-    pub(crate) fn judge_self(&self, turn: &Turn, member: &Member, hello: &Hello) -> Option<LinkRefusal> {
+    pub(super) fn judge_self(&self, turn: &Turn, member: &Member, hello: &Hello) -> Option<LinkRefusal> {
         let seen = hello.lineage.sighting(member.id, member.links.nonce())?;
         turn.journal.identity().lineage.conflict(member.incarnation, self.copies.recovered, seen).map(Into::into)
     }
 
-    pub(crate) fn observe_hello(&mut self, turn: &mut Turn, member: &Member, hello: &Hello) {
+    pub(super) fn observe_hello(&mut self, turn: &mut Turn, member: &Member, hello: &Hello) {
         if hello.has_syncs {
             let (node, disk, start) = (hello.node, hello.nonce, hello.start());
             self.observe(turn, member, Sighting { node, disk, start, promised: View::ZERO, accepted: Index::ZERO });
@@ -108,7 +108,7 @@ impl Witness {
     }
 
     /// Records a sighting of an admitted start. A disk that has never voted has nothing to forget.
-    pub(crate) fn observe(&mut self, turn: &mut Turn, member: &Member, seen: Sighting) {
+    pub(super) fn observe(&mut self, turn: &mut Turn, member: &Member, seen: Sighting) {
         let known = turn.journal.identity().lineage.sighting(seen.node, seen.disk).map(|known| known.start);
         if known.is_some() || member.links.voter(seen.node) == Some(seen.disk) {
             self.record_sighting(turn, member, seen);
@@ -119,7 +119,7 @@ impl Witness {
         }
     }
 
-    pub(crate) fn record_sighting(&mut self, turn: &mut Turn, member: &Member, seen: Sighting) {
+    fn record_sighting(&mut self, turn: &mut Turn, member: &Member, seen: Sighting) {
         // The rare ticks of an idle cluster are not worth a write.
         let is_tick = member.log().at(seen.accepted).accepted.as_ref().is_some_and(|(_, batch)| batch.is_empty())
             && turn
@@ -135,7 +135,7 @@ impl Witness {
         }
     }
 
-    pub(crate) fn store_sightings(&mut self, turn: &mut Turn) {
+    fn store_sightings(&mut self, turn: &mut Turn) {
         // On a copy-on-write file system that is full, the write would fail and stop the node.
         if turn.journal.full_since().is_none() && self.copies.unstored_since.take().is_some() {
             turn.journal.store_lineage(turn.now, turn.out);
@@ -143,7 +143,7 @@ impl Witness {
     }
 
     /// Called when the link to `peer` goes up or down.
-    pub(crate) fn link_reset(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
+    pub(super) fn link_reset(&mut self, turn: &mut Turn, member: &Member, peer: NodeId) {
         self.copies.challenges.remove(&peer);
         self.copies.reported.1.remove(peer);
         self.forks.remove(&peer);
@@ -163,8 +163,7 @@ impl Witness {
             self.store_sightings(turn);
         }
         if member.options.has_syncs && member.may_vote() && member.paxos.is_promise_durable(turn.journal) {
-            let (promised, accepted, witnesses) =
-                (member.paxos.promised(), self.copies.accepted, member.links.verified());
+            let (promised, accepted, witnesses) = (member.promised(), self.copies.accepted, member.links.verified());
             let (votes, informed) = core::mem::replace(&mut self.copies.reported, ((promised, accepted), witnesses));
             let to = if votes == (promised, accepted) { witnesses.difference(informed) } else { witnesses };
             let (node, disk, start) = (member.id, member.links.nonce(), own_start(turn, member));
@@ -179,14 +178,14 @@ impl Witness {
             return turn.out.push(Output::Newcomer { peer, start, refusal: None });
         }
         self.copies.challenges.insert(peer, (start, silence));
-        turn.send(NodeSet::only(peer), PeerMessage::Challenge(start));
+        turn.send_to(peer, PeerMessage::Challenge(start));
     }
 
     pub(crate) fn retry_challenges(&mut self, turn: &mut Turn, member: &Member) {
         let interval = member.retry_interval();
         for (peer, (start, silence)) in &mut self.copies.challenges {
             *silence = *silence + interval;
-            turn.send(NodeSet::only(*peer), PeerMessage::Challenge(*start));
+            turn.send_to(*peer, PeerMessage::Challenge(*start));
         }
     }
 
@@ -204,9 +203,7 @@ impl Witness {
 }
 
 impl Replica {
-    // ---- Judging.
-
-    pub(crate) fn accused(&mut self, turn: &mut Turn, hello: &Hello, why: LinkRefusal) {
+    pub(super) fn accused(&mut self, turn: &mut Turn, hello: &Hello, why: LinkRefusal) {
         // If another start of the accuser had no objection, the accuser may be a clone that has met a clone of this
         // disk, in a copy of the whole cluster.
         let may_be_clone =
@@ -228,17 +225,17 @@ impl Replica {
     }
 }
 
-pub(crate) fn own_start(turn: &Turn, member: &Member) -> Start {
+fn own_start(turn: &Turn, member: &Member) -> Start {
     turn.journal.identity().lineage.start(member.incarnation)
 }
 
-pub(crate) fn judge_sender(turn: &Turn, hello: &Hello) -> Option<LinkRefusal> {
+pub(super) fn judge_sender(turn: &Turn, hello: &Hello) -> Option<LinkRefusal> {
     let seen = turn.journal.identity().lineage.sighting(hello.node, hello.nonce)?;
     hello.lineage.conflict(hello.incarnation, hello.recovered, seen).map(Into::into)
 }
 
 pub(crate) fn challenge_received(turn: &mut Turn, member: &Member, from: NodeId, newcomer: Start) {
     if newcomer != own_start(turn, member) {
-        turn.send(NodeSet::only(from), PeerMessage::ChallengeAck(newcomer));
+        turn.send_to(from, PeerMessage::ChallengeAck(newcomer));
     }
 }

@@ -20,7 +20,7 @@
 
 use super::Witness;
 use crate::{
-    ids::{Index, NodeId, NodeSet},
+    ids::{Index, NodeId},
     interface::{Fault, Ignored, Note},
     message::PeerMessage,
     replica::{Replica, turn::Turn},
@@ -95,7 +95,7 @@ impl Replica {
         if member_count - differing_count < majority {
             self.stop_with_fault(Fault::State { index });
         } else if agreeing_count >= majority {
-            turn.send(NodeSet::only(from), PeerMessage::Diverged { index, state_hash });
+            turn.send_to(from, PeerMessage::Diverged { index, state_hash });
         }
     }
 

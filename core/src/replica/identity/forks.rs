@@ -29,7 +29,7 @@ impl Witness {
     pub(crate) fn report_forks(&self, turn: &mut Turn) {
         for (peer, prefix) in &self.forks {
             turn.note(Note::StateDiffers { from: *peer, index: prefix.index });
-            turn.send(NodeSet::only(*peer), PeerMessage::Forked(*prefix));
+            turn.send_to(*peer, PeerMessage::Forked(*prefix));
         }
     }
 }
@@ -49,7 +49,7 @@ impl Replica {
     pub(crate) fn receive_across_fork(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage, fork: Prefix) {
         if let PeerMessage::Heartbeat { view, .. } = message
             && (self.is_outvoted(turn)
-                || *view >= self.member.paxos.promised()
+                || *view >= self.member.promised()
                     && (self.member.followed_leader == Some(from)
                         || self.election.misses_leader(&self.member, turn.now)))
         {
@@ -76,7 +76,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn is_outvoted(&self, turn: &Turn) -> bool {
+    fn is_outvoted(&self, turn: &Turn) -> bool {
         let (admitted, unverified) =
             (self.witness.forks.keys().copied(), self.witness.unverified_forks.keys().copied());
         self.election.misses_leader(&self.member, turn.now)

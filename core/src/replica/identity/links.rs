@@ -346,12 +346,12 @@ impl Links {
         Some(self.latest_start(peer, self.voter(peer)?)?.incarnation)
     }
 
-    pub(crate) fn latest_start(&self, peer: NodeId, disk: DiskNonce) -> Option<Start> {
+    pub(super) fn latest_start(&self, peer: NodeId, disk: DiskNonce) -> Option<Start> {
         self.peer(peer).incarnations.get(&disk).copied()
     }
 
     /// The process at the other end of the link, once it is admitted.
-    pub(crate) fn linked_start(&self, peer: NodeId) -> Option<(DiskNonce, Start)> {
+    pub(super) fn linked_start(&self, peer: NodeId) -> Option<(DiskNonce, Start)> {
         let disk = self.peer(peer).linked_disk?;
         Some((disk, self.latest_start(peer, disk)?))
     }
@@ -416,13 +416,13 @@ impl Witness {
         let silent = member.links.connected.difference(member.links.known());
         // A peer may have mistaken a delayed `Hello` of the old disk for a current one. If this disk votes, its votes
         // reveal that mistake to the peer. A learner sends no votes, so it repeats its `Hello` on every link.
-        let targets = if member.is_running() && member.links.votes() { silent } else { member.links.connected };
+        let targets = if member.is_running() && member.votes() { silent } else { member.links.connected };
         if !targets.is_empty() {
             self.send_hello(turn, member, targets, true);
         }
     }
 
-    pub(crate) fn send_hello(&mut self, turn: &mut Turn, member: &Member, to: NodeSet, wants_answer: bool) {
+    fn send_hello(&mut self, turn: &mut Turn, member: &Member, to: NodeSet, wants_answer: bool) {
         let hello = Hello {
             levels: (level::FIRST_LEVEL, member.links.level),
             node: member.id,
@@ -455,10 +455,10 @@ impl Replica {
     /// Sets the election timer, so that an existing leader or candidate has time to make contact. In a cluster of one,
     /// the member campaigns at once. So does the first member of a new cluster. If there is a leader after all, the
     /// pre-vote fails.
-    pub(crate) fn await_leader(&mut self, turn: &mut Turn) {
+    fn await_leader(&mut self, turn: &mut Turn) {
         self.election.observe(turn, Evidence::WaitBegan);
         let is_first =
-            self.member.paxos.promised() == View::ZERO && self.member.members().iter().next() == Some(self.member.id);
+            self.member.promised() == View::ZERO && self.member.members().iter().next() == Some(self.member.id);
         if self.member.others().is_empty() || is_first && self.member.options.elect_at_bootstrap {
             self.election.observe(turn, Evidence::NoLeader);
         }
@@ -498,7 +498,7 @@ impl Replica {
         {
             turn.note(Note::RefusedLink { peer: from, why });
             let (nonce, incarnation) = (hello.nonce, hello.incarnation);
-            return turn.send(NodeSet::only(from), PeerMessage::Refused { nonce, incarnation, why });
+            return turn.send_to(from, PeerMessage::Refused { nonce, incarnation, why });
         }
         if self.member.links.bootstrap.is_none() && !self.member.members().contains(from) {
             // Only the first members take part in the bootstrap. The sender is a learner, and will repeat its `Hello`.
@@ -541,7 +541,7 @@ impl Replica {
         // The start-up settings must follow this node's `Hello`. That `Hello` has been sent by now: either before the
         // peer's `Hello` arrived, or just now in reply.
         if is_newly_bound && let Some(launch) = &self.member.options.launch {
-            turn.send(NodeSet::only(from), PeerMessage::Launched(launch.clone()));
+            turn.send_to(from, PeerMessage::Launched(launch.clone()));
         }
     }
 
@@ -556,7 +556,7 @@ impl Replica {
 
     /// Step 1 of the bootstrap: persists the list of nonces and the cluster id. Does nothing unless every nonce is
     /// known, or a bootstrapped member has sent the list (`received`).
-    pub(crate) fn bootstrap(&mut self, turn: &mut Turn, received: Option<(ClusterId, Vec<DiskNonce>)>) {
+    fn bootstrap(&mut self, turn: &mut Turn, received: Option<(ClusterId, Vec<DiskNonce>)>) {
         if self.member.links.bootstrap.is_some() {
             return;
         }
@@ -585,7 +585,7 @@ impl Replica {
     }
 
     /// Step 2 of the bootstrap.
-    pub(crate) fn complete_bootstrap(&mut self, turn: &mut Turn, peer_is_complete: bool) {
+    fn complete_bootstrap(&mut self, turn: &mut Turn, peer_is_complete: bool) {
         if self.member.links.is_bootstrap_complete || !self.member.links.is_bootstrap_durable {
             return;
         }

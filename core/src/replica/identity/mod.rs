@@ -4,10 +4,10 @@
 //! [`Witness`] keeps the evidence against the others. The handlers may refuse a peer, put this member's own log in
 //! doubt, or stop the member.
 
-pub(crate) mod copies;
-pub(crate) mod divergence;
-pub(crate) mod forks;
-pub(crate) mod links;
+pub(super) mod copies;
+mod divergence;
+mod forks;
+pub(super) mod links;
 
 use crate::{
     ids::{Index, NodeId},
@@ -28,16 +28,16 @@ pub(crate) struct Witness {
 }
 
 impl Witness {
-    pub(crate) fn new(recovered: RecoveredVotes) -> Self {
+    pub(super) fn new(recovered: RecoveredVotes) -> Self {
         let (forks, unverified_forks, checkpoints) = Default::default();
         Self { copies: Copies::new(recovered), checkpoints, forks, unverified_forks }
     }
 
-    pub(crate) fn fork_with(&self, peer: NodeId) -> Option<Prefix> {
+    pub(super) fn fork_with(&self, peer: NodeId) -> Option<Prefix> {
         self.forks.get(&peer).copied()
     }
 
-    pub(crate) fn note_own_acceptance(&mut self, index: Index) {
+    pub(super) fn note_own_acceptance(&mut self, index: Index) {
         self.copies.accepted = self.copies.accepted.max(index);
     }
 }

@@ -50,7 +50,7 @@ impl Replica {
 
 /// Checks that a learner has room for the state. One that is as large as the smallest voter always passes, so
 /// that a cluster above its quota can still replace its members.
-pub(crate) fn check_capacity(member: &Member, leader: &Leader, id: NodeId, disk: DiskNonce) -> Result<(), String> {
+pub(super) fn check_capacity(member: &Member, leader: &Leader, id: NodeId, disk: DiskNonce) -> Result<(), String> {
     let size = leader.state_bytes;
     let needed = leader.capacities.lowest().map_or(size, |cluster| cluster.quota_bytes.min(size));
     match member.links.capacity(id, disk).map(|capacity| capacity.quota_bytes) {

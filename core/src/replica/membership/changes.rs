@@ -82,13 +82,13 @@ impl Replica {
         let result = match self.member.forwards_to().filter(|_| self.member.forwards_for(client.0)) {
             _ if self.member.paxos.is_leader() => self.queue_change(turn, &change, force).map_err(Refusal::NoChange),
             None => Err(self.member.not_leader()),
-            Some(_) if !self.member.links.votes() => Err(self.member.not_leader()),
+            Some(_) if !self.member.votes() => Err(self.member.not_leader()),
             Some(_) if self.forwards.change.is_some() => Err(Refusal::NoChange(CHANGE_IN_PROGRESS.to_string())),
             Some(to) => {
                 let nonce = (self.member.incarnation, self.forwards.next_number());
                 self.forwards.change = Some(SentChange { to, nonce, at: turn.now, client });
-                let request = ForwardedChange { nonce, view: self.member.paxos.promised(), caller, change, force };
-                return turn.send(NodeSet::only(to), PeerMessage::ForwardChange(Box::new(request)));
+                let request = ForwardedChange { nonce, view: self.member.promised(), caller, change, force };
+                return turn.send_to(to, PeerMessage::ForwardChange(Box::new(request)));
             }
         };
         respond(turn, client, result);
@@ -111,12 +111,12 @@ impl Replica {
         *latest_nonce = nonce;
         let refusal = self.queue_change(turn, &change, force).err().map(String::into_boxed_str);
         turn.note(Note::Admin { caller, request: Box::new(Admin::ChangeMembers { change, force }), client: None });
-        turn.send(NodeSet::only(from), PeerMessage::ChangeAnswer { nonce, refusal });
+        turn.send_to(from, PeerMessage::ChangeAnswer { nonce, refusal });
     }
 
     /// Validates a change and queues it as the next proposal. The error is the reason for the refusal.
-    pub(crate) fn queue_change(&mut self, turn: &mut Turn, change: &Change, force: bool) -> Result<(), String> {
-        let epoch_config = self.member.log().history().epoch_after(self.member.log().commit_index());
+    pub(super) fn queue_change(&mut self, turn: &mut Turn, change: &Change, force: bool) -> Result<(), String> {
+        let epoch_config = self.member.log().history().epoch_after(self.member.commit_index());
         if change.epoch == self.member.paxos.epoch() && epoch_config.is_result_of(change) {
             // A repeated request: this change is committed already.
             return Ok(());
@@ -137,8 +137,8 @@ impl Replica {
 }
 
 /// The configuration after the change, provided that the change is valid and no other change is in progress.
-pub(crate) fn check_change(member: &Member, leader: &Leader, change: &Change) -> Result<Configuration, String> {
-    let in_flight = (member.log().commit_index().next().0..=member.paxos.next_index().minus(1).0).map(Index);
+fn check_change(member: &Member, leader: &Leader, change: &Change) -> Result<Configuration, String> {
+    let in_flight = (member.commit_index().next().0..=member.paxos.next_index().minus(1).0).map(Index);
     let is_changing = || in_flight.clone().any(|index| member.log().accepted_batch(index).is_change());
     if !member.paxos.has_recovered() || leader.successor.is_some() {
         return Err("the leader is changing".to_string());
@@ -161,7 +161,7 @@ pub(crate) fn check_change(member: &Member, leader: &Leader, change: &Change) ->
 
 /// Checks that the members can read an entry of this level. A member that the change removes is checked only if it
 /// is connected.
-pub(crate) fn check_versions(member: &Member, configuration: &Configuration, level: u32) -> Result<(), String> {
+fn check_versions(member: &Member, configuration: &Configuration, level: u32) -> Result<(), String> {
     let is_older = |id: &NodeId| {
         if *id == member.id { member.options.level < level } else { member.links.is_older_than(*id, level) }
     };
@@ -174,7 +174,7 @@ pub(crate) fn check_versions(member: &Member, configuration: &Configuration, lev
 
 /// Checks that the responsive voters of the new configuration form both a phase 1 and a phase 2 quorum. Without
 /// `force`, this must hold even if one new disk fails.
-pub(crate) fn check_voters(
+fn check_voters(
     member: &Member,
     now: Time,
     leader: &Leader,
@@ -205,13 +205,7 @@ pub(crate) fn check_voters(
 
 /// Checks that the learner with a new disk is connected and up to date, and that the voter which it replaces no
 /// longer responds.
-pub(crate) fn check_new_disk(
-    member: &Member,
-    now: Time,
-    leader: &Leader,
-    id: NodeId,
-    disk: DiskNonce,
-) -> Result<(), String> {
+fn check_new_disk(member: &Member, now: Time, leader: &Leader, id: NodeId, disk: DiskNonce) -> Result<(), String> {
     if member.links.learners().all(|learner| learner != (id, disk)) {
         return Err(format!("disk {disk} is not connected as {id}"));
     }
@@ -227,11 +221,11 @@ pub(crate) fn check_new_disk(
 
 /// Whether a learner is waiting to become a voter, and has every entry that was committed one to two election
 /// timeouts ago. The leader samples its commit index regularly, and this check uses the older of its two samples.
-pub(crate) fn is_up_to_date(member: &Member, now: Time, leader: &Leader, id: NodeId) -> bool {
+fn is_up_to_date(member: &Member, now: Time, leader: &Leader, id: NodeId) -> bool {
     let recent_since = now - member.timeout();
     member.links.status(id).is_some_and(|(status, at)| {
         let is_nearly_current = leader.has_samples() && !leader.committed_a_timeout_ago(status.commit_index.next());
-        let has_all_entries = status.commit_index >= member.log().commit_index();
+        let has_all_entries = status.commit_index >= member.commit_index();
         status.wants_vote
             && status.epoch == member.paxos.epoch()
             && at >= recent_since

@@ -86,7 +86,7 @@ impl Member {
         self.log().history().reservations_in(self.paxos.epoch())
     }
 
-    pub(crate) fn is_member_or_reserved(&self, id: NodeId) -> bool {
+    fn is_member_or_reserved(&self, id: NodeId) -> bool {
         self.members().contains(id) || self.reservations().contains_key(&id)
     }
 
@@ -136,7 +136,7 @@ impl Member {
 
     /// The time since the last contact with the disk that votes for `id`. The last contact is known from that disk's
     /// heartbeat acknowledgements or, if there are none, from the state of the link to the disk.
-    pub(crate) fn silence_of(&self, now: Time, id: NodeId) -> Option<Span> {
+    fn silence_of(&self, now: Time, id: NodeId) -> Option<Span> {
         let last_ack = if let Role::Leader(leader) = &self.role { leader.acks.get(&id) } else { None };
         let last_linked_at = || if self.reachable().contains(id) { Some(now) } else { self.links.went_down_at(id) };
         last_ack.map(|ack| ack.heard_at).or_else(last_linked_at).map(|at| now.since(at))
@@ -145,7 +145,7 @@ impl Member {
 
 impl Replica {
     /// Follows the leader of `view` without a promise. Requests that wait for another leader are refused.
-    pub(crate) fn follow_as_learner(&mut self, turn: &mut Turn, view: View) {
+    pub(super) fn follow_as_learner(&mut self, turn: &mut Turn, view: View) {
         self.member.followed_leader = Some(view.node);
         if core::mem::replace(&mut self.forwards.observed_view, view) != view {
             self.forwards.refuse_all(turn, &self.member.options, self.member.followed_leader);
@@ -158,13 +158,13 @@ impl Replica {
         if !status.addresses.are_valid() || status.commit_index.0 >= u64::MAX / 2 {
             return turn.ignore(Ignored::OutOfRange);
         }
-        if !self.member.links.votes() {
+        if !self.member.votes() {
             self.member.paxos.note_commit_index(status.commit_index);
             // Only one fetch is in flight, so fetches from a peer that lags too could displace all useful ones.
-            if status.commit_index > self.member.log().commit_index() {
+            if status.commit_index > self.member.commit_index() {
                 self.catch_up.fetch_if_missing(turn, &self.member, from);
             }
-        } else if self.member.leader().is_none() && status.commit_index > self.member.log().commit_index() {
+        } else if self.member.leader().is_none() && status.commit_index > self.member.commit_index() {
             // The election may wait for a batch that no reachable voter has.
             self.catch_up.fetch_up_to(turn, &self.member, from, status.commit_index);
         }
@@ -209,15 +209,15 @@ impl Replica {
 
 /// Reports this replica's status on all links at which one end has no vote.
 pub(crate) fn report_status(turn: &mut Turn, member: &Member) {
-    let to = if member.links.votes() { member.links.learner_ids() } else { member.links.known() };
+    let to = if member.votes() { member.links.learner_ids() } else { member.links.known() };
     if to.is_empty() {
         return;
     }
     let status = PeerStatus {
         disk: member.links.nonce(),
         epoch: member.paxos.epoch(),
-        commit_index: if member.paxos.has_lost_state() { Index::ZERO } else { member.log().commit_index() },
-        wants_vote: !member.links.votes() && !member.epochs.is_removed,
+        commit_index: if member.paxos.has_lost_state() { Index::ZERO } else { member.commit_index() },
+        wants_vote: !member.votes() && !member.epochs.is_removed,
         addresses: member.options.addresses.get(&member.id).cloned().unwrap_or_default(),
     };
     turn.send(to, PeerMessage::Standing(Box::new(status)));
@@ -231,12 +231,12 @@ pub(crate) fn has_lagging_learner(member: &Member, now: Time) -> bool {
 }
 
 /// Only the leader's epoch counts, because a new learner passes through the epochs before its reservation.
-pub(crate) fn has_lost_reservation(member: &Member, forwards: &Forwards) -> bool {
+fn has_lost_reservation(member: &Member, forwards: &Forwards) -> bool {
     let leader_view = forwards.observed_view;
     !member.is_member_or_reserved(member.id)
         && member.named_addresses().is_some()
         && (leader_view > View::ZERO && leader_view.epoch() == member.paxos.epoch())
-        && member.log().commit_index() >= member.paxos.epoch_start()
+        && member.commit_index() >= member.paxos.epoch_start()
         && member.paxos.epoch_boundary().is_none()
         && !member.paxos.has_lost_state()
 }

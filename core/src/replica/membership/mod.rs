@@ -67,9 +67,9 @@
 //! every member. So one damaged member is enough to cause this, if that member fails before it has told the others that
 //! the epoch is over. The cluster serves no wrong data, but it is unavailable.
 
-pub(crate) mod capacities;
-pub(crate) mod changes;
-pub(crate) mod learners;
+mod capacities;
+pub(super) mod changes;
+pub(super) mod learners;
 
 use super::{
     Replica,
@@ -94,19 +94,19 @@ pub(crate) struct Epochs {
     /// The commit index in the journal record that ends this epoch. Set only while that record is being written.
     recording_end: Option<Index>,
     /// Whether the identity that records the new epoch is still waiting to become durable.
-    pub(crate) is_entering: bool,
+    is_entering: bool,
     /// Whether this disk had a vote in an earlier epoch and has none now.
-    pub(crate) is_removed: bool,
+    pub(super) is_removed: bool,
     /// The time at which this member will stop, if it has been removed.
-    pub(crate) leaves_at: Option<Time>,
+    leaves_at: Option<Time>,
     /// The latest view of a later epoch seen in a peer's message.
-    pub(crate) latest_view: View,
+    pub(super) latest_view: View,
     /// The latest `Prepare` of a later epoch: its sender, its view, and the first index it asks for.
     deferred_prepare: Option<(NodeId, View, Index)>,
 }
 
 impl Epochs {
-    pub(crate) fn new(is_removed: bool) -> Self {
+    pub(super) fn new(is_removed: bool) -> Self {
         Self {
             recording_end: None,
             is_entering: false,
@@ -130,18 +130,18 @@ impl Member {
 
     /// Whether everything that this epoch decides is committed here, so that the replica can leave the epoch.
     #[inline]
-    pub(crate) fn epoch_is_over(&self) -> bool {
+    fn epoch_is_over(&self) -> bool {
         self.paxos.epoch_boundary().is_some_and(|boundary| self.log().commit_index() >= boundary)
             && !self.paxos.has_lost_state()
     }
 
     /// Whether this replica may vote and ask for votes: its disk has a vote, and it is not between two epochs.
     #[inline]
-    pub(crate) fn may_vote(&self) -> bool {
-        self.links.votes() && !self.epochs.is_entering && !self.epoch_is_over()
+    pub(super) fn may_vote(&self) -> bool {
+        self.votes() && !self.epochs.is_entering && !self.epoch_is_over()
     }
 
-    pub(crate) fn is_between_epochs(&self) -> bool {
+    pub(super) fn is_between_epochs(&self) -> bool {
         self.epochs.is_entering || self.epoch_is_over()
     }
 }
@@ -151,7 +151,7 @@ impl Replica {
 
     /// Starts to record the end of the epoch, once everything in it is committed. Returns whether it started. Called
     /// whenever the commit index may have risen, before any read is answered.
-    pub(crate) fn end_epoch(&mut self, turn: &mut Turn) -> bool {
+    pub(super) fn end_epoch(&mut self, turn: &mut Turn) -> bool {
         if self.member.epochs.recording_end.is_some() || !self.member.epoch_is_over() || !self.member.is_running() {
             return false;
         }
@@ -159,30 +159,29 @@ impl Replica {
         if self.member.paxos.is_leader() {
             self.send_heartbeat(turn);
         }
-        self.member.epochs.recording_end = Some(self.member.log().commit_index());
+        self.member.epochs.recording_end = Some(self.member.commit_index());
         self.member.paxos.sync_commit_index(turn.journal);
         self.withheld.push(turn.journal, AfterSync::new(Effect::EpochEnded));
         true
     }
 
     /// Enters the epoch that governs the next index. Called once the end of the old epoch is durably recorded.
-    pub(crate) fn enter_epoch(&mut self, turn: &mut Turn) {
+    pub(super) fn enter_epoch(&mut self, turn: &mut Turn) {
         let recorded_end = self.member.epochs.recording_end.take().expect("the end was being recorded");
-        let next = self.member.paxos.log().history().epoch_after(self.member.log().commit_index());
+        let next = self.member.paxos.log().history().epoch_after(self.member.commit_index());
         if next.first > recorded_end.next() {
             // A further epoch has ended during the write. The end of that epoch must be recorded before entering.
             return;
         }
-        let had_vote = self.member.links.votes() || self.member.epochs.is_removed;
+        let had_vote = self.member.votes() || self.member.epochs.is_removed;
         self.member.links.enter(next.configuration.quorums().members(), &next.disks);
-        let is_removed = had_vote && !self.member.links.votes();
+        let is_removed = had_vote && !self.member.votes();
         (self.member.epochs.is_removed, self.member.epochs.leaves_at) = (is_removed, None);
         let initial_view = View::first_of(next.epoch);
         // The last leader of the old epoch campaigns at once. If another member has already campaigned in the new
         // epoch, this member was not that last leader, even if it still believes that it leads.
-        let campaigns = self.member.paxos.is_leader()
-            && self.member.links.votes()
-            && self.member.epochs.latest_view <= initial_view;
+        let campaigns =
+            self.member.paxos.is_leader() && self.member.votes() && self.member.epochs.latest_view <= initial_view;
         let view = if campaigns { View { round: initial_view.round + 1, node: self.member.id } } else { initial_view };
         self.member.paxos.enter(turn, view, is_removed);
         self.member.epochs.is_entering = true;
@@ -205,7 +204,7 @@ impl Replica {
     /// Puts the epoch into the high bits of this replica's request numbers. In an earlier epoch another disk may have
     /// sent requests under the same member id and incarnation, and a late answer must not be mistaken for an answer to
     /// this disk.
-    pub(crate) fn rebase_request_numbers(&mut self) {
+    pub(super) fn rebase_request_numbers(&mut self) {
         let first = u64::from(self.member.paxos.epoch().0) << REQUEST_NUMBER_BITS;
         self.catch_up.raise_counter_to(first);
         self.reads.raise_counter_to(first);
@@ -213,19 +212,19 @@ impl Replica {
     }
 
     /// The new epoch is durable: this replica votes in it from now on.
-    pub(crate) fn epoch_entered(&mut self, turn: &mut Turn) {
+    pub(super) fn epoch_entered(&mut self, turn: &mut Turn) {
         self.member.epochs.is_entering = false;
         self.rebase_request_numbers();
         let (epoch, first) = (self.member.paxos.epoch(), self.member.paxos.epoch_start());
         turn.note(Note::Entered { epoch, first });
-        if !self.member.links.votes() {
+        if !self.member.votes() {
             // No peer answers the quorum reads of a learner. Clients are referred to the leader.
             self.reads.give_up_quorum_reads(turn, &self.member, Time::NEVER);
         }
         if let Some((from, view, first)) =
             self.member.epochs.deferred_prepare.take_if(|(_, view, _)| view.epoch() <= epoch)
             && view.epoch() == epoch
-            && self.member.links.votes()
+            && self.member.votes()
             && self.member.links.is_verified(from)
         {
             self.prepare_received(turn, from, view, first);
@@ -237,7 +236,7 @@ impl Replica {
     /// Handles a message of a later epoch, or a message whose sender or receiver has no vote. Either kind may raise the
     /// commit index.
     #[cold]
-    pub(crate) fn handle_non_voting(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
+    pub(super) fn handle_non_voting(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         if is_from_later_epoch(&self.member, message) {
             self.observe_later_epoch(turn, from, message);
         } else {
@@ -245,7 +244,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn observe_later_epoch(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
+    fn observe_later_epoch(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         if let PeerMessage::Prepare { view, from: first, .. } = message
             && self.member.epochs.deferred_prepare.is_none_or(|(_, deferred_view, _)| deferred_view < *view)
         {
@@ -257,7 +256,7 @@ impl Replica {
     }
 
     /// Fetches the rest of this epoch from `peer`, if a later epoch is known to exist.
-    pub(crate) fn fetch_rest_of_epoch(&mut self, turn: &mut Turn, peer: NodeId) {
+    pub(super) fn fetch_rest_of_epoch(&mut self, turn: &mut Turn, peer: NodeId) {
         if self.member.epochs.latest_view.epoch() <= self.member.paxos.epoch()
             || self.member.epoch_is_over()
             || self.member.paxos.has_lost_state()
@@ -266,27 +265,27 @@ impl Replica {
         }
         // If the change is not committed here yet, it lies above the commit index. So the epoch ends at least one
         // window above the commit index.
-        let earliest_boundary = self.member.log().commit_index().plus(self.member.paxos.configuration().window());
+        let earliest_boundary = self.member.commit_index().plus(self.member.paxos.configuration().window());
         self.member.paxos.note_commit_index(self.member.paxos.epoch_boundary().unwrap_or(earliest_boundary));
         self.catch_up.fetch_if_missing(turn, &self.member, peer);
     }
 
     /// Handles a message whose sender or receiver has no vote. A replica without a vote learns the commit index from
     /// the leader's messages.
-    pub(crate) fn observe_without_vote(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
+    fn observe_without_vote(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         let view = message.latest_view();
-        if self.member.links.votes() && view > View::ZERO && view.epoch() == self.member.paxos.epoch() {
+        if self.member.votes() && view > View::ZERO && view.epoch() == self.member.paxos.epoch() {
             // Only a disk with a vote sends a message with a view of this epoch, so this replica is wrong about which
             // disk is at the other end of the link.
             self.member.links.unverify(from);
         }
         let commit_index = match message {
             PeerMessage::Heartbeat { view, commit_index, .. } | PeerMessage::Accept { view, commit_index, .. }
-                if view.node == from && self.member.links.is_verified(from) && !self.member.links.votes() =>
+                if view.node == from && self.member.links.is_verified(from) && !self.member.votes() =>
             {
                 *commit_index
             }
-            PeerMessage::Chosen { index, .. } if self.member.links.is_verified(from) && !self.member.links.votes() => {
+            PeerMessage::Chosen { index, .. } if self.member.links.is_verified(from) && !self.member.votes() => {
                 self.member.paxos.note_chosen(*index);
                 return self.catch_up.fetch_if_missing(turn, &self.member, from);
             }
@@ -301,7 +300,7 @@ impl Replica {
 
 /// Whether a message must wait, because this replica has not entered the message's epoch yet.
 #[inline]
-pub(crate) fn is_from_later_epoch(member: &Member, message: &PeerMessage) -> bool {
+pub(super) fn is_from_later_epoch(member: &Member, message: &PeerMessage) -> bool {
     // Committed entries are valid in every epoch.
     let latest = || message.latest_view();
     !matches!(message, PeerMessage::Entries { .. })
@@ -311,6 +310,6 @@ pub(crate) fn is_from_later_epoch(member: &Member, message: &PeerMessage) -> boo
 /// Whether a message may be processed: either both ends of the link vote in this epoch, or the message is one that
 /// disks without a vote may exchange.
 #[inline]
-pub(crate) fn may_process(member: &Member, from: NodeId, message: &PeerMessage) -> bool {
-    member.links.votes() && member.links.is_verified(from) || message.is_allowed_for_learners()
+pub(super) fn may_process(member: &Member, from: NodeId, message: &PeerMessage) -> bool {
+    member.votes() && member.links.is_verified(from) || message.is_allowed_for_learners()
 }

@@ -87,7 +87,7 @@ pub(crate) struct Grants {
 }
 
 impl Grants {
-    pub(crate) fn new(started_at: Time) -> Self {
+    pub(super) fn new(started_at: Time) -> Self {
         Self { started_at: Some(started_at), last: None }
     }
 }
@@ -103,17 +103,17 @@ pub(crate) struct LeaderLease {
 
 impl LeaderLease {
     /// Records that a heartbeat is being sent.
-    pub(crate) fn heartbeat_sent(&mut self, number: u64, now: Time) {
+    pub(super) fn heartbeat_sent(&mut self, number: u64, now: Time) {
         self.heartbeats.push_back((number, now));
     }
 
-    pub(crate) fn unacknowledged(&self) -> usize {
+    pub(super) fn unacknowledged(&self) -> usize {
         self.heartbeats.len()
     }
 
     /// Renews the lease from the latest heartbeat that a quorum has acknowledged by now. A member that acknowledged one
     /// heartbeat counts for all earlier ones. `by_quorum` tells whether a phase 2 quorum has acknowledged a heartbeat.
-    pub(crate) fn renew(&mut self, by_quorum: impl Fn(u64) -> bool) {
+    pub(super) fn renew(&mut self, by_quorum: impl Fn(u64) -> bool) {
         while let Some((_, sent)) = self.heartbeats.pop_front_if(|(number, _)| by_quorum(*number)) {
             self.since = Some(sent);
         }
@@ -144,7 +144,7 @@ impl Reads {
     }
 
     /// The index that a read arriving now must see, if this leader holds a lease and may answer without asking peers.
-    pub(crate) fn lease_read_index(&self, turn: &mut Turn, member: &Member) -> Option<Index> {
+    pub(super) fn lease_read_index(&self, turn: &mut Turn, member: &Member) -> Option<Index> {
         let lease = member.paxos.configuration().lease()?;
         let expiry =
             self.lease.since.filter(|_| member.paxos.has_recovered() && member.may_vote())? + lease.safe_duration();

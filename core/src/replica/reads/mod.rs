@@ -19,10 +19,10 @@
 //! Heartbeats are numbered within a view, and a leader never leads the same view again after a restart. So an
 //! acknowledgement meant for an earlier incarnation never counts.
 
-pub(crate) mod lease;
-pub(crate) mod pending_reads;
-pub(crate) mod quorum_read;
-pub(crate) mod read_index;
+pub(super) mod lease;
+mod pending_reads;
+pub(super) mod quorum_read;
+pub(super) mod read_index;
 
 use super::{leader::Leader, member::Member, turn::Turn};
 use crate::{
@@ -115,7 +115,7 @@ struct SentReads {
 }
 
 impl LeaderReads {
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Read> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Read> {
         let sent = self.sent.iter().flat_map(|sent| &sent.reads);
         self.confirmed.iter().flat_map(|(_, reads)| reads).chain(sent).chain(&self.unsent)
     }
@@ -128,7 +128,7 @@ impl LeaderReads {
 
     /// Defers all reads to the next heartbeat, because the leader moves to a new view. That includes confirmed reads:
     /// the proposal that they wait for may never be committed.
-    pub(crate) fn confirm_again(&mut self) {
+    fn confirm_again(&mut self) {
         self.since = self.sent.front().map_or(self.since, |first| first.since);
         let sent = self.sent.drain(..).flat_map(|sent| sent.reads);
         let confirmed = self.confirmed.drain(..).flat_map(|(_, reads)| reads);
@@ -136,7 +136,7 @@ impl LeaderReads {
     }
 
     /// Drops the reads of a closed connection.
-    pub(crate) fn forget(&mut self, connection: ConnectionId) {
+    pub(super) fn forget(&mut self, connection: ConnectionId) {
         let sent = self.sent.iter_mut().map(|sent| &mut sent.reads);
         let confirmed = self.confirmed.iter_mut().map(|(_, reads)| reads);
         for reads in sent.chain(confirmed).chain([&mut self.unsent]) {
@@ -145,18 +145,18 @@ impl LeaderReads {
     }
 }
 
-pub(crate) fn refuse_read(turn: &mut Turn, read: &Read, refusal: Refusal) {
+pub(super) fn refuse_read(turn: &mut Turn, read: &Read, refusal: Refusal) {
     let response = ClientResponse::Refused { request: read.key(), refusal };
     turn.out.push(Output::Reply { connection: read.connection, response });
 }
 
 impl Reads {
-    pub(crate) fn new(now: Time) -> Self {
+    pub(super) fn new(now: Time) -> Self {
         Self { grants: Grants::new(now), ..Self::default() }
     }
 
     /// Heartbeats and leases of the old view count for nothing in the new one.
-    pub(crate) fn view_changed(&mut self, turn: &mut Turn) {
+    pub(super) fn view_changed(&mut self, turn: &mut Turn) {
         (self.lease, self.leader_time) = Default::default();
         self.at_leader.confirm_again();
         self.index_requests.confirm_again();
@@ -164,7 +164,7 @@ impl Reads {
     }
 
     /// Discards all read indexes, because the epoch is over.
-    pub(crate) fn end_epoch(&mut self) {
+    pub(super) fn end_epoch(&mut self) {
         self.at_leader.confirm_again();
         self.index_requests.confirm_again();
         self.at_follower.ask_again();
@@ -172,7 +172,7 @@ impl Reads {
     }
 
     /// Refuses the reads that depend on a leader. Even a confirmed one waits for an index that may never be committed.
-    pub(crate) fn refuse_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
+    pub(super) fn refuse_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
         self.at_leader.confirm_again();
         self.at_leader.unsent.drain(..).for_each(|read| refuse_read(turn, &read, Refusal::NotLeader { leader }));
         self.refuse_unanswered(turn, leader);
@@ -180,23 +180,23 @@ impl Reads {
     }
 
     /// Drops the reads of a closed connection.
-    pub(crate) fn forget(&mut self, connection: ConnectionId) {
+    pub(super) fn forget(&mut self, connection: ConnectionId) {
         self.at_leader.forget(connection);
         self.at_follower.forget(connection);
         self.quorum_reads.forget(connection);
     }
 
     /// Raises the request counters to at least `number`.
-    pub(crate) fn raise_counter_to(&mut self, number: u64) {
+    pub(super) fn raise_counter_to(&mut self, number: u64) {
         self.at_follower.raise_counter_to(number);
         self.quorum_reads.raise_counter_to(number);
     }
 
-    pub(crate) fn waiting_for_leader(&self) -> impl Iterator<Item = &Read> {
+    pub(super) fn waiting_for_leader(&self) -> impl Iterator<Item = &Read> {
         self.at_leader.iter().chain(self.at_follower.iter())
     }
 
-    pub(crate) fn connections(&self) -> impl Iterator<Item = ConnectionId> {
+    pub(super) fn connections(&self) -> impl Iterator<Item = ConnectionId> {
         self.waiting_for_leader().chain(self.quorum_reads.iter()).map(|read| read.connection)
     }
 
@@ -234,7 +234,7 @@ impl Reads {
     }
 
     /// Whether the leader should start a heartbeat now, to confirm waiting reads.
-    pub(crate) fn wants_confirm(&self, member: &Member) -> bool {
+    pub(super) fn wants_confirm(&self, member: &Member) -> bool {
         // Reads that arrive during a heartbeat share the next one.
         let has_recovered = member.paxos.has_recovered();
         let has_waiting_reads = !self.at_leader.unsent.is_empty() && self.at_leader.sent.is_empty();
@@ -242,7 +242,7 @@ impl Reads {
     }
 
     /// Completes the heartbeats that a phase 2 quorum has acknowledged, and confirms their reads.
-    pub(crate) fn confirm_acknowledged(&mut self, turn: &mut Turn, member: &Member) {
+    pub(super) fn confirm_acknowledged(&mut self, turn: &mut Turn, member: &Member) {
         let Leader { acks, clock, .. } = member.role.leader();
         let by_quorum = |number| {
             let acked: NodeSet = acks.iter().filter(|(_, ack)| ack.number >= number).map(|(node, _)| *node).collect();
@@ -262,7 +262,7 @@ impl Reads {
     }
 
     /// The heartbeat that leaves now will confirm all waiting reads, and renew the lease.
-    pub(crate) fn confirm_by_heartbeat(&mut self, turn: &mut Turn, member: &Member, number: u64) {
+    pub(super) fn confirm_by_heartbeat(&mut self, turn: &mut Turn, member: &Member, number: u64) {
         let (index, confirms_reads) = (note_read_index(member), member.paxos.has_recovered() && member.may_vote());
         if !turn.at_limit(Limit::LeaseHeartbeats, self.lease.unacknowledged() >= member.options.limits.lease_heartbeats)
         {
@@ -286,14 +286,14 @@ impl Reads {
 /// Whether a queue that holds `waiting` reads has no room for `read`. The longer the query of `read`, the lower
 /// the limit on the number of waiting reads. This bounds the queue's memory, to 160 MiB with the default
 /// `reads_max`.
-pub(crate) fn is_read_queue_full(member: &Member, read: &Read, waiting: usize) -> bool {
+fn is_read_queue_full(member: &Member, read: &Read, waiting: usize) -> bool {
     waiting >= (member.options.reads_max / (1 + read.payload.len() / 256)).max(1)
 }
 
 /// The index that a read arriving now must see.
-pub(crate) fn note_read_index(member: &Member) -> Index {
+fn note_read_index(member: &Member) -> Index {
     match member.options.delegate {
-        Delegate::None => member.log().commit_index(),
+        Delegate::None => member.commit_index(),
         Delegate::Rotate(_) | Delegate::Forwarder => member.paxos.next_index().minus(1),
     }
 }

@@ -30,8 +30,8 @@ pub(crate) struct PendingReads<Q> {
 /// The current request, and the reads that share it.
 #[derive(Clone, Debug)]
 pub(crate) struct InFlight<Q> {
-    pub(crate) number: u64,
-    pub(crate) request: Q,
+    pub(super) number: u64,
+    pub(super) request: Q,
     /// When the request was first sent.
     since: Time,
     reads: Vec<Read>,
@@ -54,33 +54,33 @@ impl<Q> Default for PendingReads<Q> {
 
 impl<Q> PendingReads<Q> {
     /// How many reads are in progress.
-    pub(crate) fn len(&self) -> usize {
+    pub(super) fn len(&self) -> usize {
         let in_flight = self.in_flight.as_ref().map_or(0, |in_flight| in_flight.reads.len());
         self.arrived.len() + in_flight + self.answered.iter().map(|answered| answered.reads.len()).sum::<usize>()
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Read> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Read> {
         let in_flight = self.in_flight.iter().flat_map(|in_flight| &in_flight.reads);
         self.answered.iter().flat_map(|answered| &answered.reads).chain(in_flight).chain(&self.arrived)
     }
 
     /// Adds a read. The next request to peers will cover it.
-    pub(crate) fn push(&mut self, read: Read) {
+    pub(super) fn push(&mut self, read: Read) {
         self.arrived.push(read);
     }
 
     /// Whether the next request should be sent now.
-    pub(crate) fn wants_request(&self) -> bool {
+    pub(super) fn wants_request(&self) -> bool {
         !self.arrived.is_empty() && self.in_flight.is_none()
     }
 
     /// Whether any read still lacks an answer.
-    pub(crate) fn has_unanswered(&self) -> bool {
+    pub(super) fn has_unanswered(&self) -> bool {
         !self.arrived.is_empty() || self.in_flight.is_some()
     }
 
     /// Starts a request for all reads that have arrived. Returns the request's number.
-    pub(crate) fn ask(&mut self, request: Q, now: Time) -> u64 {
+    pub(super) fn ask(&mut self, request: Q, now: Time) -> u64 {
         assert!(self.in_flight.is_none(), "only one request is in flight");
         self.counter += 1;
         let reads = core::mem::take(&mut self.arrived);
@@ -88,39 +88,39 @@ impl<Q> PendingReads<Q> {
         self.counter
     }
 
-    pub(crate) fn in_flight(&self) -> Option<&InFlight<Q>> {
+    pub(super) fn in_flight(&self) -> Option<&InFlight<Q>> {
         self.in_flight.as_ref()
     }
 
-    pub(crate) fn in_flight_mut(&mut self) -> Option<&mut InFlight<Q>> {
+    pub(super) fn in_flight_mut(&mut self) -> Option<&mut InFlight<Q>> {
         self.in_flight.as_mut()
     }
 
     /// Records the answer to the current request: its reads must see everything up to `index`.
-    pub(crate) fn answer(&mut self, index: Index) {
+    pub(super) fn answer(&mut self, index: Index) {
         let InFlight { since, reads, .. } = self.in_flight.take().expect("a request is in flight");
         self.answered.push_back(AnsweredReads { index, since, reads });
     }
 
     /// Ends the current request without an answer, and returns its reads.
-    pub(crate) fn cancel_request(&mut self) -> Vec<Read> {
+    pub(super) fn cancel_request(&mut self) -> Vec<Read> {
         self.in_flight.take().map_or_else(Vec::new, |in_flight| in_flight.reads)
     }
 
     /// Raises the request counter to at least `number`.
-    pub(crate) fn raise_counter_to(&mut self, number: u64) {
+    pub(super) fn raise_counter_to(&mut self, number: u64) {
         self.counter = self.counter.max(number);
     }
 
     /// Moves every read to the next request, because the answers received so far are no longer valid.
-    pub(crate) fn ask_again(&mut self) {
+    pub(super) fn ask_again(&mut self) {
         let answered = self.answered.drain(..).flat_map(|answered| answered.reads);
         let in_flight = self.in_flight.take().into_iter().flat_map(|in_flight| in_flight.reads);
         self.arrived = answered.chain(in_flight).chain(core::mem::take(&mut self.arrived)).collect();
     }
 
     /// Removes the reads that have no answer yet.
-    pub(crate) fn take_unanswered(&mut self) -> Vec<Read> {
+    pub(super) fn take_unanswered(&mut self) -> Vec<Read> {
         let mut taken = self.cancel_request();
         taken.append(&mut self.arrived);
         taken
@@ -128,7 +128,7 @@ impl<Q> PendingReads<Q> {
 
     /// Removes the reads whose request was sent before `cutoff`. If `cutoff` is [`Time::NEVER`], removes all reads,
     /// including those that still wait for a request.
-    pub(crate) fn take_older_than(&mut self, cutoff: Time) -> Vec<Read> {
+    pub(super) fn take_older_than(&mut self, cutoff: Time) -> Vec<Read> {
         let mut taken = self
             .in_flight
             .take_if(|in_flight| in_flight.since < cutoff)
@@ -144,7 +144,7 @@ impl<Q> PendingReads<Q> {
     }
 
     /// Removes and returns the reads of one answered request, once the index in its answer has been applied.
-    pub(crate) fn take_ready(&mut self, applied: Index) -> Option<Vec<Read>> {
+    pub(super) fn take_ready(&mut self, applied: Index) -> Option<Vec<Read>> {
         // Called after every step, and usually there is nothing to do.
         if self.answered.is_empty() {
             return None;
@@ -154,7 +154,7 @@ impl<Q> PendingReads<Q> {
     }
 
     /// Drops the reads of a closed connection.
-    pub(crate) fn forget(&mut self, connection: ConnectionId) {
+    pub(super) fn forget(&mut self, connection: ConnectionId) {
         let in_flight = self.in_flight.iter_mut().map(|in_flight| &mut in_flight.reads);
         let answered = self.answered.iter_mut().map(|answered| &mut answered.reads);
         for reads in in_flight.chain(answered).chain([&mut self.arrived]) {

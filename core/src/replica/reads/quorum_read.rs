@@ -68,7 +68,7 @@ impl Reads {
         if !member.options.participant_read {
             return refuse_read(turn, &read, Refusal::NotServed { mode: ReadMode::Participant });
         }
-        if !member.is_running() || !member.links.votes() {
+        if !member.is_running() || !member.votes() {
             return refuse_read(turn, &read, Refusal::NotReady);
         }
         if is_read_queue_full(member, &read, self.quorum_reads.len()) {
@@ -116,12 +116,12 @@ impl Reads {
         true
     }
 
-    pub(crate) fn conclude_quorum_reads(&mut self, turn: &mut Turn, member: &Member) {
+    fn conclude_quorum_reads(&mut self, turn: &mut Turn, member: &Member) {
         let Some(&InFlight { request: Answers { answered, high }, .. }) = self.quorum_reads.in_flight() else {
             return;
         };
         if member.quorums().has_phase1_quorum(answered) {
-            turn.note(Note::QuorumReadConfirmed { high, commit_index: member.log().commit_index() });
+            turn.note(Note::QuorumReadConfirmed { high, commit_index: member.commit_index() });
             self.quorum_reads.answer(high);
         }
     }
@@ -168,7 +168,7 @@ impl Replica {
 }
 
 /// The highest index that this replica has accepted or knows to be chosen.
-pub(crate) fn high_index(member: &Member) -> Index {
+fn high_index(member: &Member) -> Index {
     member.log().last().max(member.paxos.known_commit_index())
 }
 
@@ -176,9 +176,6 @@ pub(crate) fn high_water_requested(turn: &mut Turn, member: &Member, from: NodeI
     if member.paxos.is_incomplete() {
         return turn.ignore(Ignored::Incomplete);
     }
-    let (high, commit_index, view) = (high_index(member), member.paxos.known_commit_index(), member.paxos.promised());
-    turn.send(
-        NodeSet::only(from),
-        PeerMessage::HighWater { nonce, high, commit_index, view, prefix: member.log().prefix() },
-    );
+    let (high, commit_index, view) = (high_index(member), member.paxos.known_commit_index(), member.promised());
+    turn.send_to(from, PeerMessage::HighWater { nonce, high, commit_index, view, prefix: member.log().prefix() });
 }

@@ -1,7 +1,7 @@
 //! Read index at a follower: the follower serves linearizable reads by asking the leader for an index (`ReadIndexAsk`,
 //! `ReadIndex`).
 //!
-//! Unless it redirects them, and always for local clients ([`ConnectionId::is_local`]), a follower also accepts
+//! Unless it redirects them, and always for local clients ([`crate::ConnectionId::is_local`]), a follower also accepts
 //! reads that are meant for the leader. The follower asks the leader which index these reads must see, executes
 //! the log up to that index, and evaluates the reads on its own state. So a client that can reach only one member
 //! is served, and the leader sends an index instead of an evaluated answer.
@@ -66,10 +66,10 @@ struct FollowerRequest {
 
 impl ReadIndexRequests {
     /// Tells every waiting follower that this node does not lead.
-    pub(crate) fn refuse_followers(&mut self, turn: &mut Turn) {
+    pub(super) fn refuse_followers(&mut self, turn: &mut Turn) {
         for (node, request) in core::mem::take(&mut self.follower_requests) {
-            turn.send(
-                NodeSet::only(node),
+            turn.send_to(
+                node,
                 PeerMessage::ReadIndex {
                     nonce: request.nonce,
                     index: None,
@@ -81,25 +81,25 @@ impl ReadIndexRequests {
     }
 
     /// Moves all followers' requests to the next heartbeat, because the leader moves to a new view.
-    pub(crate) fn confirm_again(&mut self) {
+    pub(super) fn confirm_again(&mut self) {
         self.follower_requests.values_mut().for_each(|request| request.confirmation = None);
     }
 
     /// Whether a new heartbeat is needed: there are requests, and no heartbeat has started for any of them.
-    pub(crate) fn wants_heartbeat(&self) -> bool {
+    pub(super) fn wants_heartbeat(&self) -> bool {
         !self.follower_requests.is_empty()
             && self.follower_requests.values().all(|request| request.confirmation.is_none())
     }
 
     /// Assigns a heartbeat that is starting, and its read index, to every request that has no heartbeat yet.
-    pub(crate) fn heartbeat_sent(&mut self, number: u64, index: Index) {
+    pub(super) fn heartbeat_sent(&mut self, number: u64, index: Index) {
         for request in self.follower_requests.values_mut() {
             request.confirmation.get_or_insert((number, index));
         }
     }
 
     /// Answers the requests whose heartbeat a phase 2 quorum has acknowledged.
-    pub(crate) fn confirm(&mut self, turn: &mut Turn, time: Time, prefix: Prefix, by_quorum: impl Fn(u64) -> bool) {
+    pub(super) fn confirm(&mut self, turn: &mut Turn, time: Time, prefix: Prefix, by_quorum: impl Fn(u64) -> bool) {
         self.follower_requests.retain(|node, request| {
             let Some((_, index)) = request.confirmation.filter(|(number, _)| by_quorum(*number)) else { return true };
             answer(turn, *node, request.nonce, index, time, prefix);
@@ -110,7 +110,7 @@ impl ReadIndexRequests {
 
 fn answer(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), index: Index, time: Time, prefix: Prefix) {
     turn.note(Note::ReadIndexAnswered { to, index });
-    turn.send(NodeSet::only(to), PeerMessage::ReadIndex { nonce, index: Some(index), time, prefix });
+    turn.send_to(to, PeerMessage::ReadIndex { nonce, index: Some(index), time, prefix });
 }
 
 impl Reads {
@@ -124,7 +124,7 @@ impl Reads {
 
     /// Accepts, on a follower, a read that is meant for the leader. Gives the read back if this replica does not
     /// serve such reads.
-    pub(crate) fn read_at_follower(&mut self, turn: &mut Turn, member: &Member, read: Read) -> Option<Read> {
+    pub(super) fn read_at_follower(&mut self, turn: &mut Turn, member: &Member, read: Read) -> Option<Read> {
         if !member.forwards_for(read.connection) || member.forwards_to().is_none() {
             return Some(read);
         }
@@ -150,7 +150,7 @@ impl Reads {
         };
         if self.wants_read_index(member) {
             let number = self.at_follower.ask(leader, turn.now);
-            turn.send(NodeSet::only(leader), read_index_request(member, number));
+            turn.send_to(leader, read_index_request(member, number));
         }
     }
 
@@ -185,7 +185,7 @@ impl Reads {
     pub(crate) fn retry_read_index(&mut self, turn: &mut Turn, member: &Member) {
         self.give_up_read_index(turn, member, reads_late_before(member, turn.now));
         if let Some(InFlight { number, request: leader, .. }) = self.at_follower.in_flight() {
-            turn.send(NodeSet::only(*leader), read_index_request(member, *number));
+            turn.send_to(*leader, read_index_request(member, *number));
         }
     }
 
@@ -205,8 +205,8 @@ impl Reads {
         promised: View,
     ) {
         if !member.paxos.is_leader() {
-            return turn.send(
-                NodeSet::only(from),
+            return turn.send_to(
+                from,
                 PeerMessage::ReadIndex { nonce, index: None, time: Time::ZERO, prefix: Default::default() },
             );
         }
@@ -236,14 +236,14 @@ impl Reads {
 }
 
 /// A learner acknowledges nothing, because it may have the member id of a voter.
-pub(crate) fn read_index_request(member: &Member, number: u64) -> PeerMessage {
-    let promised = if member.links.votes() { member.paxos.promised() } else { View::ZERO };
+fn read_index_request(member: &Member, number: u64) -> PeerMessage {
+    let promised = if member.votes() { member.promised() } else { View::ZERO };
     PeerMessage::ReadIndexAsk { nonce: (member.sender_incarnation(), number), promised, prefix: member.log().prefix() }
 }
 
 /// The cut-off for timeouts: reads whose request was sent before the returned time have timed out. Between two
 /// epochs all reads time out at once, because no request is sent then, and a slow disk may delay the next epoch for
 /// a long time.
-pub(crate) fn reads_late_before(member: &Member, now: Time) -> Time {
+pub(super) fn reads_late_before(member: &Member, now: Time) -> Time {
     if member.is_between_epochs() { Time::NEVER } else { now - member.timeout() }
 }

@@ -3,7 +3,7 @@
 use super::Accept;
 use crate::{
     batch::Batch,
-    ids::{Index, NodeId, NodeSet, View},
+    ids::{Index, NodeId, View},
     interface::{Fault, Ignored},
     limits::Limit,
     message::{AcceptDigest, PeerMessage},
@@ -50,7 +50,7 @@ impl Replica {
 
     /// Whether a proposal of `view`, sent by `from`, may be accepted now.
     #[inline]
-    pub(crate) fn admit_proposal(
+    pub(super) fn admit_proposal(
         &mut self,
         turn: &mut Turn,
         from: NodeId,
@@ -76,17 +76,9 @@ impl Replica {
 
     /// Answers a proposal that is not admitted, and learns from it whatever is safe to learn.
     #[cold]
-    pub(crate) fn decline_proposal(
-        &mut self,
-        turn: &mut Turn,
-        from: NodeId,
-        view: View,
-        index: Index,
-        commit_index: Index,
-    ) {
-        if view < self.member.paxos.promised() {
-            let promised = self.member.paxos.promised();
-            return turn.send(NodeSet::only(from), PeerMessage::Reject { view, promised });
+    fn decline_proposal(&mut self, turn: &mut Turn, from: NodeId, view: View, index: Index, commit_index: Index) {
+        if view < self.member.promised() {
+            return turn.send_to(from, PeerMessage::Reject { view, promised: self.member.promised() });
         }
         if let Err(why) = self.member.paxos.check_view(view) {
             return turn.ignore(why);
@@ -117,16 +109,16 @@ impl Replica {
 
     /// Joins `view`, which is not below the promise. Only messages from the leader itself show that the leader is
     /// alive; messages from its delegates do not.
-    pub(crate) fn observe_view(&mut self, turn: &mut Turn, from: NodeId, view: View) {
+    pub(super) fn observe_view(&mut self, turn: &mut Turn, from: NodeId, view: View) {
         if from == view.node && !self.election.ignores_leader(&self.member, view, turn.now)
-            || view > self.member.paxos.promised()
+            || view > self.member.promised()
         {
             self.adopt_view(turn, view, Some(view.node));
         }
     }
 
     /// Accepts a batch in memory and journals it. The acceptance is reported once it is durable.
-    pub(crate) fn store(&mut self, turn: &mut Turn, view: View, index: Index, batch: Batch, coordinator: NodeId) {
+    pub(super) fn store(&mut self, turn: &mut Turn, view: View, index: Index, batch: Batch, coordinator: NodeId) {
         let acceptance = match self.member.paxos.accept(turn, view, index, batch) {
             Ok(acceptance) => acceptance,
             // A node's own proposal must not contradict its own log.
@@ -153,7 +145,7 @@ impl Replica {
 /// a dropped proposal only after a timeout, and the disk would be idle meanwhile. The backlog stays bounded,
 /// because one leader has at most a window of uncommitted proposals.
 #[inline]
-pub(crate) fn is_disk_behind(
+fn is_disk_behind(
     turn: &mut Turn,
     member: &Member,
     withheld: &WithheldEffects,
@@ -162,8 +154,7 @@ pub(crate) fn is_disk_behind(
     commit_index: Index,
 ) -> bool {
     let is_left_behind = || {
-        let committed =
-            commit_index.max(member.log().commit_index()).max(index.minus(member.paxos.configuration().window()));
+        let committed = commit_index.max(member.commit_index()).max(index.minus(member.paxos.configuration().window()));
         withheld.holds_outdated_acceptance(view, committed)
     };
     withheld.is_full(turn, member) || is_backlogged(turn, member) && is_left_behind()

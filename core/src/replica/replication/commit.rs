@@ -37,7 +37,7 @@ impl Replica {
         }
     }
 
-    pub(crate) fn commit_chosen(&mut self, turn: &mut Turn, chosen: Proposal, how: Learned) {
+    pub(super) fn commit_chosen(&mut self, turn: &mut Turn, chosen: Proposal, how: Learned) {
         if !self.catch_up.defers_commit(&self.member, chosen.index) {
             self.member.paxos.commit_chosen(turn, chosen, how);
         }
@@ -68,8 +68,8 @@ impl Replica {
     }
 
     #[inline]
-    pub(crate) fn retire_proposals(&mut self, now: Time) {
-        if let Some(proposed_at) = self.replication.proposals.retire(self.member.log().commit_index()) {
+    pub(super) fn retire_proposals(&mut self, now: Time) {
+        if let Some(proposed_at) = self.replication.proposals.retire(self.member.commit_index()) {
             self.member.role.leader_mut().clock.committed(now, proposed_at);
         }
     }

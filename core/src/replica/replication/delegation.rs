@@ -16,11 +16,11 @@
 //! ([`super::latency`]). From the first retry on, every member is asked. A member that was left out learns from the
 //! commit index that it lacks an entry, and fetches that entry.
 
-use super::{Replication, latency::SUSPECTED, proposals::Flight};
+use super::{Accept, Replication, latency::SUSPECTED, proposals::Flight};
 use crate::{
     batch::Batch,
     configuration::WINDOW_MAX,
-    ids::{Index, NodeId, NodeSet, View},
+    ids::{Index, NodeId, NodeSet},
     interface::{Ignored, Learned, Note},
     message::PeerMessage,
     options::{Delegate, Participant},
@@ -41,24 +41,16 @@ use crate::{
 /// members out when it chooses a delegate, or the acceptors to ask first.
 const UNHEALTHY_HEARTBEATS: u64 = 4;
 
-/// The content of a `Delegate` message.
-pub(crate) struct Delegated {
-    pub(crate) view: View,
-    pub(crate) index: Index,
-    pub(crate) batch: Batch,
-    pub(crate) commit_index: Index,
-}
-
 #[derive(Clone, Debug)]
 pub(super) struct Delegation {
-    flight: Flight,
+    pub(super) flight: Flight,
     /// The leader's commit index when it sent the proposal.
-    commit_index: Index,
+    pub(super) commit_index: Index,
 }
 
 impl Replication {
     /// The replica that runs phase 2 for the next batch. `origin` is the follower that forwarded its commands.
-    pub(crate) fn next_coordinator(
+    pub(super) fn next_coordinator(
         &mut self,
         member: &Member,
         requests: &RequestQueue,
@@ -84,7 +76,7 @@ impl Replication {
     }
 
     /// If the late proposal at `index` is with a delegate, gives it to another one or to the leader, and returns whom.
-    pub(crate) fn reassign(&mut self, turn: &mut Turn, member: &Member, index: Index, batch: &Batch) -> Option<NodeId> {
+    pub(super) fn reassign(&mut self, turn: &mut Turn, member: &Member, index: Index, batch: &Batch) -> Option<NodeId> {
         let flight = self.proposals.get_mut(index).filter(|flight| flight.coordinator != member.id)?;
         let (late, tried) = (flight.coordinator, flight.late_delegates.with(flight.coordinator));
         self.latency.late_after(turn.now.since(flight.sent));
@@ -99,7 +91,7 @@ impl Replication {
 
     /// The replica that takes over a proposal. The delegates in `tried` have failed to finish it. The leader itself is
     /// the last resort.
-    pub(crate) fn replacement_coordinator(&self, member: &Member, now: Time, tried: NodeSet) -> NodeId {
+    fn replacement_coordinator(&self, member: &Member, now: Time, tried: NodeSet) -> NodeId {
         let Delegate::Rotate(delegates_max) = member.options.delegate else { return member.id };
         let mut others = self.delegates(member, now).take(usize::from(delegates_max));
         others.find(|node| !tried.contains(*node)).unwrap_or(member.id)
@@ -107,15 +99,15 @@ impl Replication {
 
     /// Members that may run phase 2 for this leader, the fastest first. Suspected members are left out, and so is every
     /// member slower than the median: batches are executed in order, so a slow delegate delays all later batches.
-    pub(crate) fn delegates(&self, member: &Member, now: Time) -> impl Iterator<Item = NodeId> {
+    fn delegates(&self, member: &Member, now: Time) -> impl Iterator<Item = NodeId> {
         let unsuspected = self.peers_by_latency(member, now).filter(|(lag, _)| *lag < SUSPECTED);
         let middle = unsuspected.clone().count().saturating_sub(1) / 2;
         let median_lag = unsuspected.clone().nth(middle).map_or(0, |(lag, _)| lag);
         unsuspected.take_while(move |(lag, _)| *lag <= median_lag).map(|(_, node)| node)
     }
 
-    /// Healthy members with their [lag](PeerLatency::lag), the fastest first. Ties are ordered by id, starting after
-    /// this node's id, so that different nodes prefer different members.
+    /// Healthy members with their [lag](super::PeerLatency::lag), the fastest first. Ties are ordered by id, starting
+    /// after this node's id, so that different nodes prefer different members.
     pub(crate) fn peers_by_latency(&self, member: &Member, now: Time) -> impl Iterator<Item = (u32, NodeId)> + Clone {
         let mut ranked = [(u32::MAX, u8::MAX, member.id); MEMBERS_MAX];
         let mut count = 0;
@@ -128,7 +120,7 @@ impl Replication {
     }
 
     /// Schedules a check for the moment at which a proposal sent now becomes overdue.
-    pub(crate) fn arm_overdue_timer(&mut self, member: &Member, now: Time) {
+    pub(super) fn arm_overdue_timer(&mut self, member: &Member, now: Time) {
         let due = now + self.latency.retry_timeout(&member.options);
         self.overdue_at = Time::earlier(self.overdue_at, Some(due));
     }
@@ -136,7 +128,7 @@ impl Replication {
     /// The members to send an `Accept` to first; `None` means all. Members in `holders` already have the batch, and
     /// accept it without an `Accept`.
     #[inline]
-    pub(crate) fn initial_acceptors(
+    pub(super) fn initial_acceptors(
         &self,
         member: &Member,
         requests: &RequestQueue,
@@ -152,7 +144,7 @@ impl Replication {
 
     /// The fastest members that form a phase 2 quorum together with `holders`. If too few members are healthy, the
     /// result is all other members except `holders`.
-    pub(crate) fn sufficient_acceptors(&self, member: &Member, now: Time, holders: NodeSet) -> NodeSet {
+    fn sufficient_acceptors(&self, member: &Member, now: Time, holders: NodeSet) -> NodeSet {
         let quorums = member.quorums();
         let mut quorum = holders;
         for (_, node) in self.peers_by_latency(member, now) {
@@ -174,59 +166,29 @@ impl Replication {
         quorum.difference(holders)
     }
 
-    /// Sends the batch to `from`, which has answered `Missing` to a proposal that this replica runs as a delegate.
-    pub(crate) fn delegated_missing(
-        &mut self,
-        turn: &mut Turn,
-        member: &Member,
-        from: NodeId,
-        view: View,
-        index: Index,
-        attempt: u32,
-    ) {
-        let running = self.delegations.get_mut(&index).filter(|_| view == member.paxos.promised());
-        let Some(running) = running else { return turn.ignore(Ignored::NotProposed) };
-        match member.log().find(index, running.flight.tally.proposal().digest) {
-            Some(batch) if running.flight.grant_copy(from, attempt) => {
-                let (batch, commit_index, coordinator) = (batch.clone(), running.commit_index, member.id);
-                turn.send(NodeSet::only(from), PeerMessage::Accept { view, index, batch, commit_index, coordinator });
-            }
-            _ => turn.ignore(Ignored::Duplicate),
-        }
-    }
-
     /// Retransmits each late proposal to every member that has not accepted it.
-    pub(crate) fn retry_delegations(&mut self, turn: &mut Turn, member: &Member) {
+    fn retry_delegations(&mut self, turn: &mut Turn, member: &Member) {
         // Drop finished proposals. The leader already knows every batch up to its own commit index. If a batch is
         // committed here, the leader can learn that without this delegate's help.
-        let finished = member.paxos.commit_index_of(member.paxos.promised()).max(member.log().commit_index());
+        let finished = member.paxos.commit_index_of(member.promised()).max(member.commit_index());
         self.delegations.retain(|index, running| {
             *index > finished && member.log().find(*index, running.flight.tally.proposal().digest).is_some()
         });
         let (now, retry_timeout) = (turn.now, self.latency.retry_timeout(&member.options));
-        let late = self
-            .delegations
-            .values_mut()
-            .filter(|running| running.flight.is_late(now, member.id, retry_timeout, &member.options));
+        let late = self.delegations.values_mut().filter(|running| running.flight.is_late(member, now, retry_timeout));
         for Delegation { flight, commit_index } in late.take(member.options.limits.resend_proposals) {
-            flight.retransmit(turn, &member.paxos, &member.options, &mut self.latency, *commit_index);
+            flight.retransmit(turn, member, &mut self.latency, *commit_index);
         }
     }
 }
 
 impl Replica {
-    // ---- Leader and delegate: late proposals.
-
     /// Retransmits late proposals, and schedules the next check.
     pub(crate) fn retry_late(&mut self, turn: &mut Turn) {
         self.retry_proposals(turn);
         self.replication.retry_delegations(turn, &self.member);
-        let flights = self
-            .replication
-            .delegations
-            .values()
-            .map(|running| &running.flight)
-            .chain(self.replication.proposals.unchosen());
+        let Replication { delegations, proposals, .. } = &self.replication;
+        let flights = delegations.values().map(|running| &running.flight).chain(proposals.unchosen());
         let send_times = flights.filter(|flight| flight.can_widen(self.member.id)).map(|flight| flight.sent);
         // This timer covers only deadlines in the future. If a proposal's deadline has already passed, the regular
         // retry timer retransmits the proposal.
@@ -234,10 +196,8 @@ impl Replica {
         self.replication.overdue_at = send_times.map(|sent| sent + retry_timeout).filter(|due| *due > turn.now).min();
     }
 
-    // ---- The delegate.
-
-    pub(crate) fn delegation_received(&mut self, turn: &mut Turn, from: NodeId, delegated: Delegated) {
-        let Delegated { view, index, batch, commit_index } = delegated;
+    pub(crate) fn delegation_received(&mut self, turn: &mut Turn, from: NodeId, accept: Accept) {
+        let Accept { view, index, batch, commit_index, .. } = accept;
         if view.node != from {
             return turn.ignore(Ignored::Impostor);
         }
@@ -267,18 +227,16 @@ impl Replica {
     }
 
     /// Counts an acceptance of a proposal that this replica runs as a delegate.
-    pub(crate) fn delegated_accepted(&mut self, turn: &mut Turn, from: NodeId, proposal: Proposal) {
+    pub(super) fn delegated_accepted(&mut self, turn: &mut Turn, from: NodeId, proposal: Proposal) {
         let Proposal { view, index, digest } = proposal;
-        if view != self.member.paxos.promised() {
+        if view != self.member.promised() {
             return turn.ignore(Ignored::OldView);
         }
         let flight = self.replication.delegations.get_mut(&index).map(|running| &mut running.flight);
         let Some(flight) = flight.filter(|flight| flight.tally.proposal().digest == digest) else {
             return turn.ignore(Ignored::NotProposed);
         };
-        if self.member.paxos.count(turn, &mut flight.tally, from, proposal).inspect_err(|why| turn.ignore(*why))
-            != Ok(true)
-        {
+        if !self.member.paxos.count(turn, &mut flight.tally, from, proposal) {
             return;
         }
         flight.measure(turn.now, &mut self.replication.latency);
@@ -308,6 +266,6 @@ pub(crate) fn acked_recently(member: &Member, leader: &Leader, now: Time, node: 
 
 /// Whether followers forward more than this leader can commit. Their acceptances then seem late, so most batches
 /// would be sent to the other members anyway.
-pub(crate) fn is_overloaded_by_forwards(member: &Member, requests: &RequestQueue, now: Time) -> bool {
+fn is_overloaded_by_forwards(member: &Member, requests: &RequestQueue, now: Time) -> bool {
     member.options.participant == Participant::Forward && requests.backlog.is_congested(now)
 }

@@ -80,7 +80,7 @@ impl PeerLatency {
 
     /// The base-2 logarithm of how many times slower `node` is than the fastest member; [`SUSPECTED`] if it is
     /// suspected.
-    pub(crate) fn lag(&self, node: NodeId, now: Time, options: &Options) -> u32 {
+    pub(super) fn lag(&self, node: NodeId, now: Time, options: &Options) -> u32 {
         let Some(member) = self.members.get(&node) else { return 0 };
         if now < member.suspected_until {
             return SUSPECTED;
@@ -95,7 +95,7 @@ impl PeerLatency {
     // ---- Suspicion.
 
     /// Suspects `node`, because it has not answered a request in time.
-    pub(crate) fn suspect(&mut self, node: NodeId, now: Time, options: &Options) {
+    pub(super) fn suspect(&mut self, node: NodeId, now: Time, options: &Options) {
         self.members.entry(node).or_default().suspected_until =
             now + options.election_timeout.times(SUSPICION_TIMEOUTS);
     }
@@ -103,17 +103,17 @@ impl PeerLatency {
     // ---- Retry timeout.
 
     /// Records that a batch was chosen `span` after it was first sent.
-    pub(crate) fn chosen_within(&mut self, span: Span) {
+    pub(super) fn chosen_within(&mut self, span: Span) {
         self.batch_latency = Some(updated_estimate(self.batch_latency, span));
     }
 
     /// Records that a batch was not chosen within `span`.
-    pub(crate) fn late_after(&mut self, span: Span) {
+    pub(super) fn late_after(&mut self, span: Span) {
         self.batch_latency = self.batch_latency.max(Some(span));
     }
 
     /// How long a batch may take before other members are asked.
-    pub(crate) fn retry_timeout(&self, options: &Options) -> Span {
+    pub(super) fn retry_timeout(&self, options: &Options) -> Span {
         let timeout_max = retry_interval(options);
         self.batch_latency.map_or(timeout_max, |latency| latency.times(2).clamp(options.heartbeat, timeout_max))
     }

@@ -12,19 +12,19 @@
 //! the batch, so the batch is sent again only if it was lost.
 //!
 //! # Slow followers
-//! The leader skips a follower that is behind the quorum and has a full [send
-//! window](crate::flow_control::send_window). Such a follower gets only one retransmission per heartbeat interval, and
-//! the follower's answer opens the send window again. So the leader's queue for this follower stays short, and the
-//! follower can vote soon if its vote is needed. The follower fetches the batches that were chosen without it.
+//! The leader skips a follower that is behind the quorum and has a full [`SendWindow`]. Such a follower gets only one
+//! retransmission per heartbeat interval, and the follower's answer opens the send window again. So the leader's queue
+//! for this follower stays short, and the follower can vote soon if its vote is needed. The follower fetches the
+//! batches that were chosen without it.
 //!
 //! The *coordinator* of an index is the member that runs phase 2 for it: the leader or a delegate. This file covers the
 //! case in which the leader is the coordinator. [`delegation`] covers delegates, and how the leader picks one.
 
-pub(crate) mod accepting;
+mod accepting;
 mod commit;
-pub(crate) mod delegation;
-pub(crate) mod latency;
-pub(crate) mod proposals;
+pub(super) mod delegation;
+mod latency;
+mod proposals;
 
 use super::{
     Replica, election::failures::is_acknowledged, flow::request_queue::RequestQueue, member::Member, turn::Turn,
@@ -68,20 +68,20 @@ pub(crate) struct Replication {
 
 /// The batches in flight to one follower.
 #[derive(Clone, Debug)]
-pub(crate) struct Inflights {
+struct Inflights {
     /// The follower's send window, in which each batch is identified by its log index.
-    pub(crate) send_window: SendWindow,
+    send_window: SendWindow,
     /// When the leader last sent a retransmission to this follower while skipping it.
     retransmitted: Time,
 }
 
 /// The content of an `Accept` message.
 pub(crate) struct Accept {
-    pub(crate) view: View,
-    pub(crate) index: Index,
-    pub(crate) batch: Batch,
-    pub(crate) commit_index: Index,
-    pub(crate) coordinator: NodeId,
+    pub(super) view: View,
+    pub(super) index: Index,
+    pub(super) batch: Batch,
+    pub(super) commit_index: Index,
+    pub(super) coordinator: NodeId,
 }
 
 impl Accept {
@@ -92,7 +92,7 @@ impl Accept {
 
     /// The message to retransmit to receivers that may already have the batch. `attempt` is how often the proposal
     /// has been retransmitted; 0 if this message takes the place of the first `Accept`.
-    pub(crate) fn retransmission(self, attempt: u32) -> PeerMessage {
+    fn retransmission(self, attempt: u32) -> PeerMessage {
         if !self.batch.is_large() {
             return self.message();
         }
@@ -102,19 +102,19 @@ impl Accept {
 }
 
 impl Replication {
-    pub(crate) fn end_view(&mut self) {
+    pub(super) fn end_view(&mut self) {
         *self = Self { overdue_at: self.overdue_at, ..Self::default() };
     }
 
-    pub(crate) fn proposals(&self) -> &Proposals {
+    pub(super) fn proposals(&self) -> &Proposals {
         &self.proposals
     }
 
-    pub(crate) fn deadline(&self) -> Time {
+    pub(super) fn deadline(&self) -> Time {
         self.overdue_at.unwrap_or(Time::NEVER)
     }
 
-    pub(crate) fn audit(&self) -> AuditResult {
+    pub(super) fn audit(&self) -> AuditResult {
         self.inflights.values().try_for_each(|inflights| inflights.send_window.audit())
     }
 
@@ -126,7 +126,7 @@ impl Replication {
         }
     }
 
-    pub(crate) fn wants_to_announce(&self) -> bool {
+    pub(super) fn wants_to_announce(&self) -> bool {
         !self.unannounced.is_empty()
     }
 
@@ -134,7 +134,7 @@ impl Replication {
     /// batch now counts as in flight to them. Members of the second would be skipped, but are due for their one
     /// retransmission per heartbeat interval.
     #[inline]
-    pub(crate) fn reserve_inflight(
+    fn reserve_inflight(
         &mut self,
         member: &Member,
         requests: &RequestQueue,
@@ -146,7 +146,7 @@ impl Replication {
         let Options { heartbeat, election_timeout: timeout, link_bytes, .. } = member.options;
         // A follower that has merely missed the sync which the quorum caught is not behind.
         let lag_min = requests.backlog.send_window().base().times(3);
-        let (commit_index, acks) = (member.log().commit_index(), &member.role.leader().acks);
+        let (commit_index, acks) = (member.commit_index(), &member.role.leader().acks);
         let (mut with_batch, mut with_digest) = (NodeSet::EMPTY, NodeSet::EMPTY);
         for peer in acceptors.iter() {
             let Inflights { send_window, retransmitted } = self.inflights.entry(peer).or_insert_with(|| Inflights {
@@ -172,7 +172,7 @@ impl Replication {
     }
 
     /// Handles the answer of a member that lacks the batch of a proposal.
-    pub(crate) fn missing_received(
+    pub(super) fn missing_received(
         &mut self,
         turn: &mut Turn,
         member: &Member,
@@ -181,31 +181,31 @@ impl Replication {
         index: Index,
         attempt: u32,
     ) {
-        let commit_index = member.paxos.advertised_commit_index();
-        if !member.leads(view) {
-            return self.delegated_missing(turn, member, from, view, index, attempt);
-        }
-        self.acknowledge(turn.now, from, index);
-        let needs_vote = |flight: &&mut Flight| !flight.tally.is_chosen() && !flight.tally.accepted().contains(from);
-        if !self.proposals.get_mut(index).filter(needs_vote).is_some_and(|flight| flight.grant_copy(from, attempt)) {
-            return turn.ignore(Ignored::Duplicate);
-        }
-        let accept = Accept {
-            view,
-            index,
-            batch: member.log().accepted_batch(index).clone(),
-            commit_index,
-            coordinator: member.id,
+        let (flight, commit_index) = if member.leads(view) {
+            self.acknowledge(turn.now, from, index);
+            let needs_vote = |it: &&mut Flight| !it.tally.is_chosen() && !it.tally.accepted().contains(from);
+            (self.proposals.get_mut(index).filter(needs_vote), member.paxos.advertised_commit_index())
+        } else if let Some(running) = self.delegations.get_mut(&index).filter(|_| view == member.promised()) {
+            (Some(&mut running.flight), running.commit_index)
+        } else {
+            return turn.ignore(Ignored::NotProposed);
         };
-        turn.send(NodeSet::only(from), accept.message());
+        if let Some(flight) = flight
+            && let Some(batch) = member.log().find(index, flight.tally.proposal().digest).cloned()
+            && flight.grant_copy(from, attempt)
+        {
+            return turn
+                .send_to(from, PeerMessage::Accept { view, index, batch, commit_index, coordinator: member.id });
+        }
+        turn.ignore(Ignored::Duplicate);
     }
 
     /// Tells the others what was chosen in this turn. A chosen batch stays chosen in every later view, so the
     /// message is safe however late or often it arrives. If it is lost, the next heartbeat has the commit index.
-    pub(crate) fn announce_chosen(&mut self, turn: &mut Turn, member: &Member) {
+    pub(super) fn announce_chosen(&mut self, turn: &mut Turn, member: &Member) {
         let others = member.others().union(member.links.learner_ids());
         for (index, digest) in self.unannounced.drain(..) {
-            turn.send_with(others, || PeerMessage::Chosen { view: member.paxos.promised(), index, digest });
+            turn.send_with(others, || PeerMessage::Chosen { view: member.promised(), index, digest });
         }
     }
 }
@@ -213,54 +213,42 @@ impl Replication {
 impl Replica {
     /// Proposes `batch` at the next index: stores it here, and sends it to the acceptors or to a delegate. `origin` is
     /// the follower that forwarded the batch's commands.
-    pub(crate) fn propose(&mut self, turn: &mut Turn, batch: Batch, origin: Option<NodeId>) {
-        let recovered = self.member.paxos.next_recovered().is_some();
-        let commit_index = self.member.paxos.advertised_commit_index();
-        let coordinator = if recovered {
-            self.member.id
-        } else {
-            self.replication.next_coordinator(&self.member, &self.requests, turn.now, origin)
-        };
-        let is_coordinator = coordinator == self.member.id;
-        let targets = if is_coordinator {
-            self.replication.initial_acceptors(&self.member, &self.requests, turn.now, NodeSet::only(self.member.id))
-        } else {
-            None
-        };
-        // If the origin had to fetch the batch, it might get a snapshot instead, and could not answer its client.
-        let targets =
-            targets.map(|targets| targets.union(self.member.others().intersection(origin.into_iter().collect())));
-        let tally = self.member.paxos.propose(turn, batch.digest());
+    pub(super) fn propose(&mut self, turn: &mut Turn, batch: Batch, origin: Option<NodeId>) {
+        let Self { member, replication, requests, .. } = self;
+        let (me, now, recovered) = (member.id, turn.now, member.paxos.next_recovered().is_some());
+        let commit_index = member.paxos.advertised_commit_index();
+        let coordinator = if recovered { me } else { replication.next_coordinator(member, requests, now, origin) };
+        let tally = member.paxos.propose(turn, batch.digest());
         let Proposal { view, index, .. } = tally.proposal();
-        self.replication.proposals.push(Flight::new(tally, turn.now, coordinator, targets));
-        if is_coordinator {
-            let acceptors = targets.unwrap_or(self.member.others());
+        let mut targets = None;
+        if coordinator == me {
+            // If the origin had to fetch the batch, it might get a snapshot instead, and could not answer its client.
+            let origin = member.others().intersection(origin.into_iter().collect());
+            targets =
+                replication.initial_acceptors(member, requests, now, NodeSet::only(me)).map(|it| it.union(origin));
+            let acceptors = targets.unwrap_or(member.others());
             let (with_batch, with_digest) = match recovered {
                 true if batch.is_large() => (NodeSet::EMPTY, acceptors),
                 true => (acceptors, NodeSet::EMPTY),
-                false => {
-                    self.replication.reserve_inflight(&self.member, &self.requests, turn.now, acceptors, index, &batch)
-                }
+                false => replication.reserve_inflight(member, requests, now, acceptors, index, &batch),
             };
             let accept = || Accept { view, index, batch: batch.clone(), commit_index, coordinator };
             turn.send_with(with_batch, || accept().message());
             turn.send_with(with_digest, || accept().retransmission(0));
             if targets.is_none() {
-                self.replication.unannounced.retain(|(chosen, _)| *chosen > commit_index);
+                replication.unannounced.retain(|(chosen, _)| *chosen > commit_index);
             }
         } else {
-            turn.send(
-                NodeSet::only(coordinator),
-                PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index },
-            );
+            turn.send_to(coordinator, PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index });
         }
-        if targets.is_some() || !is_coordinator {
-            self.replication.arm_overdue_timer(&self.member, turn.now);
+        if targets.is_some() || coordinator != me {
+            replication.arm_overdue_timer(member, now);
         }
+        replication.proposals.push(Flight::new(tally, now, coordinator, targets));
         self.store(turn, view, index, batch, coordinator);
     }
 
-    pub(crate) fn accepted_received(&mut self, turn: &mut Turn, from: NodeId, proposal: Proposal) {
+    pub(super) fn accepted_received(&mut self, turn: &mut Turn, from: NodeId, proposal: Proposal) {
         if !self.member.leads(proposal.view) {
             return self.delegated_accepted(turn, from, proposal);
         }
@@ -268,9 +256,7 @@ impl Replica {
         let Some(flight) = self.replication.proposals.get_mut(proposal.index) else {
             return turn.ignore(Ignored::NotProposed);
         };
-        if self.member.paxos.count(turn, &mut flight.tally, from, proposal).inspect_err(|why| turn.ignore(*why))
-            != Ok(true)
-        {
+        if !self.member.paxos.count(turn, &mut flight.tally, from, proposal) {
             return;
         }
         if self.member.options.selects_members_by_latency() {
@@ -284,14 +270,10 @@ impl Replica {
 
     /// Retransmits late proposals. A delegated proposal goes to another delegate; a proposal that the leader runs
     /// itself goes to every member that has not answered.
-    pub(crate) fn retry_proposals(&mut self, turn: &mut Turn) {
-        let (retry_timeout, count_max) =
-            (self.replication.latency.retry_timeout(&self.member.options), self.member.options.limits.resend_proposals);
-        let late = self
-            .replication
-            .proposals
-            .unchosen()
-            .filter(|flight| flight.is_late(turn.now, self.member.id, retry_timeout, &self.member.options));
+    fn retry_proposals(&mut self, turn: &mut Turn) {
+        let Self { member, replication: Replication { proposals, latency, .. }, .. } = &*self;
+        let (timeout, count_max) = (latency.retry_timeout(&member.options), member.options.limits.resend_proposals);
+        let late = proposals.unchosen().filter(|flight| flight.is_late(member, turn.now, timeout));
         let late: Vec<Proposal> = late.map(|flight| flight.tally.proposal()).take(count_max).collect();
         turn.at_limit(Limit::ResendProposals, late.len() == count_max);
         for Proposal { view, index, .. } in late {
@@ -299,19 +281,10 @@ impl Replica {
                 (self.member.log().accepted_batch(index).clone(), self.member.paxos.advertised_commit_index());
             let reassigned = self.replication.reassign(turn, &self.member, index, &batch);
             if let Some(delegate) = reassigned.filter(|next| *next != self.member.id) {
-                turn.send(
-                    NodeSet::only(delegate),
-                    PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index },
-                );
+                turn.send_to(delegate, PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index });
             } else {
                 let flight = self.replication.proposals.get_mut(index).expect("a late batch is in flight");
-                flight.retransmit(
-                    turn,
-                    &self.member.paxos,
-                    &self.member.options,
-                    &mut self.replication.latency,
-                    commit_index,
-                );
+                flight.retransmit(turn, &self.member, &mut self.replication.latency, commit_index);
             }
             if let Some(coordinator) = reassigned {
                 // From now on the leader's own acceptance is counted by the new coordinator.
@@ -320,11 +293,9 @@ impl Replica {
         }
     }
 
-    // ---- The acceptor.
-
     /// Proposes more of the recovered range, within the window of W indexes. So a leader that proposes index j knows
     /// every batch up to j - W (H9).
-    pub(crate) fn propose_recovered_range(&mut self, turn: &mut Turn) {
+    pub(super) fn propose_recovered_range(&mut self, turn: &mut Turn) {
         while let Some(RecoveredBatch { batch, is_chosen }) = self.member.paxos.next_recovered()
             && self.member.paxos.may_propose()
             && !awaits_followers(&self.member, turn.now)
@@ -351,9 +322,9 @@ impl Replica {
 /// If the phase 1 quorum that elected a leader contains no phase 2 quorum, the leader may step down before the
 /// promises of a phase 2 quorum are durable. Without this limit, the promise to the next leader would then queue
 /// behind this leader's proposals on every disk. That could repeat forever (livelock).
-pub(crate) fn awaits_followers(member: &Member, now: Time) -> bool {
+fn awaits_followers(member: &Member, now: Time) -> bool {
     let leader = member.role.leader();
-    member.paxos.next_index() > member.log().commit_index().plus(UNFOLLOWED_BATCHES_MAX)
+    member.paxos.next_index() > member.commit_index().plus(UNFOLLOWED_BATCHES_MAX)
         && !leader.was_elected_by_phase2_quorum
         && !is_acknowledged(member, leader, now)
 }

@@ -4,9 +4,8 @@ use super::{Accept, latency::PeerLatency};
 use crate::{
     ids::{Index, NodeId, NodeSet},
     interface::Note,
-    options::Options,
-    paxos::{Paxos, Proposal, Tally},
-    replica::{retry_interval, turn::Turn},
+    paxos::{Proposal, Tally},
+    replica::{member::Member, turn::Turn},
     time::{Span, Time},
 };
 use alloc::{collections::VecDeque, vec::Vec};
@@ -18,7 +17,7 @@ const BACKOFF_DOUBLINGS_MAX: u32 = 4;
 /// One proposal in flight. Its batch is in the log, because this member has accepted it.
 #[derive(Clone, Debug)]
 pub(crate) struct Flight {
-    pub(crate) tally: Tally,
+    pub(super) tally: Tally,
     /// The replica that runs phase 2 now: the leader or a delegate.
     pub(super) coordinator: NodeId,
     /// The delegates that did not finish phase 2 for this proposal in time.
@@ -35,7 +34,7 @@ pub(crate) struct Flight {
 }
 
 impl Flight {
-    pub(crate) fn new(tally: Tally, now: Time, coordinator: NodeId, targets: Option<NodeSet>) -> Self {
+    pub(super) fn new(tally: Tally, now: Time, coordinator: NodeId, targets: Option<NodeSet>) -> Self {
         let (late_delegates, copies) = (NodeSet::EMPTY, Vec::new());
         Self { tally, coordinator, late_delegates, targets, proposed_at: now, sent: now, resent: 0, copies }
     }
@@ -49,7 +48,7 @@ impl Flight {
     }
 
     /// Records the latency of a proposal that is chosen now, unless it is unclear which attempt has succeeded.
-    pub(crate) fn measure(&self, now: Time, latency: &mut PeerLatency) {
+    pub(super) fn measure(&self, now: Time, latency: &mut PeerLatency) {
         if self.is_first_try() {
             latency.chosen_within(now.since(self.sent));
         }
@@ -61,11 +60,11 @@ impl Flight {
     }
 
     /// Whether it is time to send the proposal again. `retry_timeout` applies if there are members left to ask.
-    pub(super) fn is_late(&self, now: Time, me: NodeId, retry_timeout: Span, options: &Options) -> bool {
-        let interval = retry_interval(options);
+    pub(super) fn is_late(&self, member: &Member, now: Time, retry_timeout: Span) -> bool {
+        let interval = member.retry_interval();
         let backoff = interval.times(1 << self.resent.min(BACKOFF_DOUBLINGS_MAX));
-        let wait = if self.can_widen(me) { retry_timeout } else { backoff.min(options.election_timeout.max(interval)) };
-        now.since(self.sent) >= wait
+        let backoff = backoff.min(member.options.election_timeout.max(interval));
+        now.since(self.sent) >= if self.can_widen(member.id) { retry_timeout } else { backoff }
     }
 
     /// Whether to send the batch to `peer`, which answered the `attempt`-th retransmission with `Missing`. A copy that
@@ -83,25 +82,21 @@ impl Flight {
     pub(super) fn retransmit(
         &mut self,
         turn: &mut Turn,
-        paxos: &Paxos,
-        options: &Options,
+        member: &Member,
         latency: &mut PeerLatency,
         commit_index: Index,
     ) {
         let (Proposal { view, index, digest }, accepted) = (self.tally.proposal(), self.tally.accepted());
-        let batch = paxos.log().find(index, digest).expect("a proposal in flight stays in the log").clone();
+        let batch = member.log().find(index, digest).expect("a proposal in flight stays in the log").clone();
         if let Some(targets) = self.targets.filter(|_| self.resent == 0) {
             turn.note(Note::Widened { index });
             latency.late_after(turn.now.since(self.sent));
-            targets.difference(accepted).iter().for_each(|late| latency.suspect(late, turn.now, options));
+            targets.difference(accepted).iter().for_each(|late| latency.suspect(late, turn.now, &member.options));
         }
         (self.sent, self.resent) = (turn.now, self.resent + 1);
         turn.note(Note::Retransmitted { index });
         let accept = Accept { view, index, batch, commit_index, coordinator: self.coordinator };
-        turn.send(
-            paxos.configuration().quorums().members().without(self.coordinator).difference(accepted),
-            accept.retransmission(self.resent),
-        );
+        turn.send(member.others().difference(accepted), accept.retransmission(self.resent));
     }
 }
 
@@ -110,13 +105,13 @@ impl Flight {
 pub(crate) struct Proposals(VecDeque<Flight>);
 
 impl Proposals {
-    pub(crate) fn push(&mut self, flight: Flight) {
+    pub(super) fn push(&mut self, flight: Flight) {
         self.0.push_back(flight);
     }
 
     /// Removes everything up to the commit index. If that includes the commit index, returns when it was proposed.
     #[inline]
-    pub(crate) fn retire(&mut self, commit_index: Index) -> Option<Time> {
+    pub(super) fn retire(&mut self, commit_index: Index) -> Option<Time> {
         let mut proposed_at = None;
         while let Some(flight) = self.0.pop_front_if(|flight| flight.index() <= commit_index) {
             proposed_at = (flight.index() == commit_index).then_some(flight.proposed_at);
@@ -124,7 +119,7 @@ impl Proposals {
         proposed_at
     }
 
-    pub(crate) fn get_mut(&mut self, index: Index) -> Option<&mut Flight> {
+    pub(super) fn get_mut(&mut self, index: Index) -> Option<&mut Flight> {
         self.0.get_mut(usize::try_from(index.0.checked_sub(self.0.front()?.index().0)?).ok()?)
     }
 

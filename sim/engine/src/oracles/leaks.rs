@@ -21,11 +21,11 @@ fn allowance(name: &str, cluster: &Cluster) -> u64 {
     let is_in = |fields: &[&str]| fields.iter().any(|field| name.starts_with(field));
     match name {
         // Rings that take more than an hour to fill.
-        "replica.checkpoints.own" => 128,
+        "replica.witness.checkpoints.own" => 128,
         "machine.sessions.ended.ids" => 1024,
-        "replica.log.compacted_digests" => 4096,
+        "replica.member.paxos.log.compacted_digests" => 4096,
         // The send window to a dead follower fills up to its limit in bytes.
-        "replica.role.inflights.window.flights" => u64::MAX,
+        "replica.replication.inflights.send_window.flights" => u64::MAX,
         // A change counts for at least 160 bytes. As many again stay for a while after their compaction.
         "machine.service.history.chunks.changes" => cluster.history_bytes / 80 + 256,
         // The clients' data. The oracles `model` and `audit` check its size.
@@ -38,7 +38,7 @@ fn allowance(name: &str, cluster: &Cluster) -> u64 {
         {
             u64::MAX
         }
-        _ if is_in(&["replica.log", "journal.locations"]) => match cluster.options.snapshot_interval {
+        _ if is_in(&["replica.member.paxos.log", "journal.locations"]) => match cluster.options.snapshot_interval {
             0 => cluster.options.length,
             interval => interval.saturating_mul(3),
         },
