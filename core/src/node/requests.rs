@@ -400,7 +400,7 @@ impl<S: Service> Node<S> {
 
     /// Queues the reads that may be answered now.
     pub(super) fn collect_reads(&mut self, out: &mut Vec<Output>) {
-        while let Some(reads) = self.replica.reads.take_confirmed(self.applied) {
+        while let Some(reads) = self.replica.reads.take_confirmed(&self.replica.member, self.applied) {
             reads.into_iter().for_each(|read| self.queue_read(out, read));
         }
     }

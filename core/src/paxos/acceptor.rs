@@ -62,6 +62,7 @@ impl Paxos {
     /// Promises `view`: nothing below it is accepted or proposed from now on.
     pub fn promise(&mut self, recorder: &mut impl Recorder, view: View) {
         assert!(view > self.promised, "no_higher_promise: a promise only rises");
+        assert!(view.epoch() == self.epoch, "a member promises only in the epoch that it has entered");
         self.promised = view;
         self.resign();
         recorder.journal().promise(view);
@@ -91,6 +92,7 @@ impl Paxos {
     }
 
     pub(super) fn chunk(&self, view: View, from: Index, entries_max: usize) -> Promise {
+        assert!(view == self.promised, "has_promised: a report follows its promise");
         let end = self.log.last().next().max(from);
         // Older indexes are covered by `compacted_through`.
         let (mut to, mut entries) = (from.max(self.log.first_remembered()).min(end), Vec::new());
@@ -132,8 +134,13 @@ impl Paxos {
         index: Index,
         batch: Batch,
     ) -> Result<AfterSync<Proposal>, Diverged> {
+        assert!(view == self.promised, "is_promised: a member accepts only in the view that it has promised");
+        assert!(index > self.log.base(), "a compacted index cannot show whether the batch is the committed one");
         let digest = batch.digest();
         self.check_commit(index, digest)?;
+        if self.has_not_proposed(index, digest) {
+            return Err(Diverged(index));
+        }
         self.log.storage().unspill(index, &batch);
         let (old, acceptance) = (self.log.at(index), self.log.acceptance(index));
         // An entry in doubt is written again, so that its record is newer than every lost one.
@@ -152,6 +159,11 @@ impl Paxos {
             recorder.journal().append(Record::Accepted { view, index, batch });
         }
         Ok(AfterSync::new(Proposal { view, index, digest }))
+    }
+
+    /// For a quorum read: this member has accepted nothing above the result. An incomplete log cannot tell.
+    pub fn report_high_water(&self) -> Option<Index> {
+        self.loss.is_none().then(|| self.log.last().max(self.known_commit_index()))
     }
 
     // ---- Damage and repair.

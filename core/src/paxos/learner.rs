@@ -32,7 +32,7 @@ pub(super) struct Learner {
     /// A view, and the highest commit index in its messages.
     advertised: (View, Index),
     /// The commit index that the journal has got last.
-    recorded: Index,
+    pub(super) recorded: Index,
 }
 
 impl Learner {
@@ -117,6 +117,7 @@ impl Paxos {
 
     /// Stores a batch that a peer has committed. A leader that it [overtakes](Paxos::is_overtaken_by) resigns first.
     pub fn fetch(&mut self, recorder: &mut impl Recorder, index: Index, batch: &Batch) -> Result<(), Diverged> {
+        assert!(!self.is_overtaken_by(index, batch.digest()), "not_overtaken: the leader resigns first");
         self.commit_batch(recorder, index, batch, Learned::Fetched)
     }
 
@@ -179,6 +180,7 @@ impl Paxos {
     /// A snapshot does not show its batches, so a leader cannot tell whether it is overtaken, and resigns first (H1).
     pub fn install(&mut self, meta: &SnapshotMeta, history: ConfigurationHistory) {
         if meta.index > self.log.commit_index() {
+            assert!(!self.is_leader(), "not_overtaken: the leader resigns first");
             self.log.install(meta.index, meta.log_hash, history);
         } else {
             self.log.restore_history(meta.index, history);

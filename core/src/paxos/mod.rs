@@ -95,7 +95,7 @@ pub struct Proposal {
     pub digest: Digest,
 }
 
-/// A batch contradicts the one that is committed at this index.
+/// A batch contradicts the one that is committed at this index, or that this leader has proposed there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Diverged(pub Index);
 
@@ -169,6 +169,8 @@ impl Paxos {
     pub fn enter(&mut self, recorder: &mut impl Recorder, view: View, is_removed: bool) {
         let EpochConfiguration { epoch, first, configuration, disks, .. } =
             self.log.history().epoch_after(self.log.commit_index()).clone();
+        assert!(view.epoch() == epoch, "earlier_epochs_over: the view belongs to the next epoch");
+        assert!(self.learner.recorded.next() >= first, "a restart in the new epoch must find the old one committed");
         recorder.journal().enter(view, EnteredEpoch { first, draft: configuration.draft().clone(), disks, is_removed });
         (self.epoch, self.epoch_start, self.configuration) = (epoch, first, configuration);
         self.resign();

@@ -58,7 +58,7 @@ pub enum Outcome {
     Elected(NodeSet),
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Leadership {
     /// The index of the next proposal.
     next: Index,
@@ -68,6 +68,8 @@ pub(super) struct Leadership {
     plan: VecDeque<RecoveredBatch>,
     /// Whether the recovered range is committed.
     has_recovered: bool,
+    /// Whether other members count too, and so may know before the leader that a batch is chosen.
+    has_delegated: bool,
 }
 
 /// What phase 1 has picked for one index.
@@ -130,6 +132,7 @@ impl Paxos {
     /// Promises a new view of this member.
     pub fn campaign(&mut self, recorder: &mut impl Recorder, view: View) -> AfterSync<Campaign> {
         assert!(view.node == self.me, "new_view: a candidate owns its view");
+        assert!(self.may_campaign(), "after_earlier_epochs: a candidate has their entries, and the state");
         self.promise(recorder, view);
         self.proposer = Proposer::Syncing;
         AfterSync::new(Campaign { view, from: self.log.commit_index().next(), known_chosen: self.known_commit_index() })
@@ -212,8 +215,7 @@ impl Paxos {
             return Outcome::Wait;
         }
         recorder.note(Note::Leading { view, recovered: first.plus(plan.len() as u64).minus(1) });
-        self.proposer =
-            Proposer::Leader(Leadership { next: first, proposed: VecDeque::new(), plan, has_recovered: false });
+        self.proposer = Proposer::Leader(Leadership { next: first, plan, ..Leadership::default() });
         Outcome::Elected(voters)
     }
 
@@ -226,6 +228,10 @@ impl Paxos {
 
     fn leadership(&self) -> Option<&Leadership> {
         if let Proposer::Leader(leadership) = &self.proposer { Some(leadership) } else { None }
+    }
+
+    fn leadership_mut(&mut self) -> &mut Leadership {
+        if let Proposer::Leader(leadership) = &mut self.proposer { leadership } else { panic!("is_leader") }
     }
 
     pub fn is_leader(&self) -> bool {
@@ -271,20 +277,33 @@ impl Paxos {
     }
 
     fn take_index(&mut self, digest: Digest) -> Proposal {
-        let Proposer::Leader(leadership) = &mut self.proposer else { panic!("is_leader: only a leader proposes") };
-        leadership.plan.pop_front();
+        assert!(self.may_propose(), "within_window, within_boundary: only a leader proposes, and not too far");
+        let (commit_index, leadership) = (self.log.commit_index(), self.leadership_mut());
+        let picked = leadership.plan.pop_front();
+        assert!(picked.is_none_or(|it| it.batch.digest() == digest), "follows_phase1: the picked batch is proposed");
         let index = leadership.next;
         leadership.next = index.next();
         leadership.proposed.push_back(digest);
-        while leadership.proposed.len() as u64 > index.0.saturating_sub(self.log.commit_index().0) {
+        while leadership.proposed.len() as u64 > index.0.saturating_sub(commit_index.0) {
             leadership.proposed.pop_front();
         }
         Proposal { view: self.promised, index, digest }
     }
 
-    /// Begins to count for the leader, as its *delegate*. A delegate decides nothing: whether a quorum has accepted is
-    /// a fact about the acceptors. So several members may count one proposal, and each may crash.
-    pub fn delegate(&self, proposal: Proposal) -> Tally {
+    /// Whether the promised view is this member's own, and has not proposed this batch. A copy of its disk may have.
+    pub(super) fn has_not_proposed(&self, index: Index, digest: Digest) -> bool {
+        self.is_candidate() || self.is_overtaken_by(index, digest)
+    }
+
+    /// Lets another member, a *delegate*, send a proposal and count for it. A delegate decides nothing: whether a
+    /// quorum has accepted is a fact about the acceptors. So several members may count one proposal, and each may
+    /// crash.
+    pub fn delegate(&mut self) {
+        self.leadership_mut().has_delegated = true;
+    }
+
+    pub fn count_as_delegate(&self, proposal: Proposal) -> Tally {
+        assert!(proposal.view == self.promised, "a delegate counts with the quorums of the promised view");
         Tally::new(proposal)
     }
 
@@ -317,9 +336,7 @@ impl Paxos {
     /// From now on the commit index covers everything that an earlier view has chosen, or ever will.
     pub fn finish_recovery(&mut self) {
         assert!(self.may_finish_recovery(), "has_recovered: the recovered range is committed");
-        if let Proposer::Leader(leadership) = &mut self.proposer {
-            leadership.has_recovered = true;
-        }
+        self.leadership_mut().has_recovered = true;
     }
 
     /// Whether this member leads, and has committed its recovered range.
@@ -332,6 +349,13 @@ impl Paxos {
     /// has proposed is chosen. That stays true because an [overtaken](Paxos::is_overtaken_by) leader resigns.
     pub fn advertised_commit_index(&self) -> Index {
         if self.has_recovered() { self.log.commit_index() } else { Index::ZERO }
+    }
+
+    /// Whether a read that waits for `index` sees every batch that any member has executed, unless a later view exists.
+    pub fn covers_commits(&self, index: Index) -> bool {
+        self.leadership().is_some_and(|it| {
+            it.has_recovered && (index.next() == it.next || !it.has_delegated && index == self.log.commit_index())
+        })
     }
 
     /// The arguments of [`Paxos::set_repair_target`], if this member can give them.

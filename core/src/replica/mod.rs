@@ -43,7 +43,7 @@ use crate::{
     audit::AuditResult,
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{ConnectionId, NodeId, NodeSet, View},
-    interface::{Fault, Ignored, Note, StepDown},
+    interface::{Fault, Ignored, Note, Output, StepDown},
     journal::{Recovered, Ticket},
     message::{PeerMessage, RequestKey, lineage::RecoveredVotes},
     options::{NodeConfig, Options},
@@ -273,7 +273,9 @@ impl Replica {
     fn release_durable(&mut self, turn: &mut Turn) {
         while let Some(effect) = self.withheld.pop(turn.journal) {
             match effect {
-                Effect::Send { to, message } => turn.send_to(to, *message),
+                Effect::Send { to, message } => {
+                    turn.out.push(Output::Send { to: NodeSet::only(to), message: *message })
+                }
                 Effect::Accepted { proposal: proposal @ Proposal { view, index, digest }, coordinator } => {
                     turn.note(Note::Accepted { view, index, digest });
                     self.witness.note_own_acceptance(index);
@@ -283,7 +285,8 @@ impl Replica {
                     } else {
                         let incarnation = self.member.incarnation;
                         let to = NodeSet::only(coordinator);
-                        turn.send_with(to, || PeerMessage::Accepted { view, index, digest, incarnation });
+                        let message = || PeerMessage::Accepted { view, index, digest, incarnation };
+                        Output::put(turn.out, || Output::Send { to, message: message() });
                     }
                 }
                 Effect::Candidacy(campaign) => self.candidacy_durable(turn, campaign),

@@ -58,7 +58,12 @@ impl Turn<'_> {
     #[inline(always)]
     pub fn send_with(&mut self, to: NodeSet, message: impl FnOnce() -> PeerMessage) {
         if !to.is_empty() {
-            Output::put(self.out, || Output::Send { to, message: message() });
+            Output::put(self.out, || {
+                let message = message();
+                let is_vote = matches!(message, PeerMessage::Promise(_) | PeerMessage::Accepted { .. });
+                assert!(!is_vote, "a vote waits for the disk");
+                Output::Send { to, message }
+            });
         }
     }
 }

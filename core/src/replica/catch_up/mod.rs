@@ -387,6 +387,8 @@ fn answer_limits(member: &Member, pieces: u8) -> (usize, usize) {
 }
 
 fn send_entries(turn: &mut Turn, member: &Member, to: NodeId, nonce: (Incarnation, u64), entries: Vec<(Index, Batch)>) {
+    let is_committed = |index| index <= member.commit_index() || member.log().at(index).committed;
+    assert!(entries.iter().all(|(index, _)| is_committed(*index)), "sender_committed: the receiver commits these");
     let leading = member.paxos.answer_repair().map(Box::new);
     turn.send_to(to, PeerMessage::Entries { nonce, leading, entries });
 }

@@ -144,7 +144,7 @@ impl Reads {
     }
 
     /// The index that a read arriving now must see, if this leader holds a lease and may answer without asking peers.
-    pub(super) fn lease_read_index(&self, turn: &mut Turn, member: &Member) -> Option<Index> {
+    pub(super) fn confirm_lease_read(&self, turn: &mut Turn, member: &Member) -> Option<Index> {
         let lease = member.paxos.configuration().lease()?;
         let expiry =
             self.lease.since.filter(|_| member.paxos.has_recovered() && member.may_vote())? + lease.safe_duration();

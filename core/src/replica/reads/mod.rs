@@ -212,7 +212,7 @@ impl Reads {
             return refuse_read(turn, &read, Refusal::OVERLOADED);
         }
         self.leader_time = member.role.leader().clock.read(turn.now);
-        match self.lease_read_index(turn, member) {
+        match self.confirm_lease_read(turn, member) {
             Some(index) => {
                 turn.note(Note::LeaseRead { index });
                 self.at_leader.confirmed.push_back((index, Vec::from([read])));
@@ -227,10 +227,12 @@ impl Reads {
     }
 
     /// The next reads that can be evaluated: they are confirmed, and their index is at most `applied`.
-    pub fn take_confirmed(&mut self, applied: Index) -> Option<Vec<Read>> {
+    pub fn take_confirmed(&mut self, member: &Member, applied: Index) -> Option<Vec<Read>> {
         let confirmed = self.at_leader.confirmed.pop_front_if(|(index, _)| *index <= applied);
         let reads = confirmed.map(|(_, reads)| reads).or_else(|| self.quorum_reads.take_ready(applied));
-        reads.or_else(|| self.at_follower.take_ready(applied))
+        let reads = reads.or_else(|| self.at_follower.take_ready(applied))?;
+        assert!(!member.is_between_epochs(), "epoch_not_over: the next epoch may have chosen more");
+        Some(reads)
     }
 
     /// Whether the leader should start a heartbeat now, to confirm waiting reads.
@@ -242,7 +244,7 @@ impl Reads {
     }
 
     /// Completes the heartbeats that a phase 2 quorum has acknowledged, and confirms their reads.
-    pub(super) fn confirm_acknowledged(&mut self, turn: &mut Turn, member: &Member) {
+    pub(super) fn confirm_leader_read(&mut self, turn: &mut Turn, member: &Member) {
         let Leader { acks, clock, .. } = member.role.leader();
         let by_quorum = |number| {
             let acked: NodeSet = acks.iter().filter(|(_, ack)| ack.number >= number).map(|(node, _)| *node).collect();
@@ -251,6 +253,7 @@ impl Reads {
         self.lease.renew(by_quorum);
         while let Some(sent) = self.at_leader.sent.pop_front_if(|sent| by_quorum(sent.number)) {
             let SentReads { index, since, at, reads, .. } = sent;
+            assert!(reads.last().is_none_or(|read| read.at <= at), "after_arrival: the heartbeat follows the read");
             if member.options.is_slow(turn.now.since(since)) {
                 let (requests, queue, consensus) = (reads.len() as u32, at.since(since), turn.now.since(at));
                 let first = reads.first().map(|it| (it.caller.clone(), it.payload.to_vec())).unwrap_or_default().into();
@@ -263,19 +266,20 @@ impl Reads {
 
     /// The heartbeat that leaves now will confirm all waiting reads, and renew the lease.
     pub(super) fn confirm_by_heartbeat(&mut self, turn: &mut Turn, member: &Member, number: u64) {
-        let (index, confirms_reads) = (note_read_index(member), member.paxos.has_recovered() && member.may_vote());
         if !turn.at_limit(Limit::LeaseHeartbeats, self.lease.unacknowledged() >= member.options.limits.lease_heartbeats)
         {
             self.lease.heartbeat_sent(number, turn.now);
         }
-        if confirms_reads && !self.at_leader.unsent.is_empty() {
+        if !member.paxos.has_recovered() || !member.may_vote() {
+            return;
+        }
+        let index = note_read_index(member);
+        if !self.at_leader.unsent.is_empty() {
             turn.note(Note::ReadQueued { index });
             let (since, reads) = (self.at_leader.since, core::mem::take(&mut self.at_leader.unsent));
             self.at_leader.sent.push_back(SentReads { number, index, since, at: turn.now, reads });
         }
-        if confirms_reads {
-            self.index_requests.heartbeat_sent(number, index);
-        }
+        self.index_requests.heartbeat_sent(number, index);
     }
 
     pub fn leader_time(&self) -> Time {
@@ -292,8 +296,11 @@ fn is_read_queue_full(member: &Member, read: &Read, waiting: usize) -> bool {
 
 /// The index that a read arriving now must see.
 fn note_read_index(member: &Member) -> Index {
-    match member.options.delegate {
+    let index = match member.options.delegate {
         Delegate::None => member.commit_index(),
         Delegate::Rotate(_) | Delegate::Forwarder => member.paxos.next_index().minus(1),
-    }
+    };
+    assert!(member.paxos.covers_commits(index), "covers_recovered, next_not_delegated: a read misses no commit");
+    assert!(member.may_vote(), "epoch_not_over: a read is confirmed in its epoch");
+    index
 }

@@ -85,13 +85,16 @@ impl Reads {
 
     /// Asks all members for their highest index, in one request for all reads that have arrived.
     pub(crate) fn begin_quorum_reads(&mut self, turn: &mut Turn, member: &Member) {
-        let answered = if member.paxos.is_incomplete() { NodeSet::EMPTY } else { NodeSet::only(member.id) };
-        let number = self.quorum_reads.ask(Answers { answered, high: high_index(member) }, turn.now);
+        let answers = match member.paxos.report_high_water() {
+            Some(high) => Answers { answered: NodeSet::only(member.id), high },
+            None => Answers { answered: NodeSet::EMPTY, high: member.paxos.known_commit_index() },
+        };
+        let number = self.quorum_reads.ask(answers, turn.now);
         turn.send(
             member.others(),
             PeerMessage::HighWaterAsk { nonce: (member.incarnation, number), prefix: member.log().prefix() },
         );
-        self.conclude_quorum_reads(turn, member);
+        self.confirm_quorum_read(turn, member);
     }
 
     /// Counts an answer. Returns whether it belongs to the request in flight.
@@ -116,7 +119,7 @@ impl Reads {
         true
     }
 
-    fn conclude_quorum_reads(&mut self, turn: &mut Turn, member: &Member) {
+    fn confirm_quorum_read(&mut self, turn: &mut Turn, member: &Member) {
         let Some(&InFlight { request: Answers { answered, high }, .. }) = self.quorum_reads.in_flight() else {
             return;
         };
@@ -163,19 +166,12 @@ impl Replica {
             self.member.paxos.note_chosen(reply.commit_index);
             self.catch_up.fetch_if_missing(turn, &self.member, from);
         }
-        self.reads.conclude_quorum_reads(turn, &self.member);
+        self.reads.confirm_quorum_read(turn, &self.member);
     }
-}
-
-/// The highest index that this replica has accepted or knows to be chosen.
-fn high_index(member: &Member) -> Index {
-    member.log().last().max(member.paxos.known_commit_index())
 }
 
 pub(crate) fn high_water_requested(turn: &mut Turn, member: &Member, from: NodeId, nonce: (Incarnation, u64)) {
-    if member.paxos.is_incomplete() {
-        return turn.ignore(Ignored::Incomplete);
-    }
-    let (high, commit_index, view) = (high_index(member), member.paxos.known_commit_index(), member.promised());
+    let Some(high) = member.paxos.report_high_water() else { return turn.ignore(Ignored::Incomplete) };
+    let (commit_index, view) = (member.paxos.known_commit_index(), member.promised());
     turn.send_to(from, PeerMessage::HighWater { nonce, high, commit_index, view, prefix: member.log().prefix() });
 }

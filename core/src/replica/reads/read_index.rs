@@ -221,7 +221,7 @@ impl Reads {
         let confirmed = match is_quorum && promised == leader.view && member.paxos.has_recovered() && member.may_vote()
         {
             true => Some(note_read_index(member)),
-            false => self.lease_read_index(turn, member).inspect(|&index| turn.note(Note::LeaseRead { index })),
+            false => self.confirm_lease_read(turn, member).inspect(|&index| turn.note(Note::LeaseRead { index })),
         };
         match confirmed {
             Some(index) => {

@@ -212,7 +212,7 @@ impl Replica {
         // If the leader has sent this proposal before, some acceptances may have been counted already.
         let earlier =
             running.get(&index).map(|running| &running.flight.tally).filter(|tally| tally.proposal() == proposal);
-        let tally = earlier.cloned().unwrap_or_else(|| self.member.paxos.delegate(proposal));
+        let tally = earlier.cloned().unwrap_or_else(|| self.member.paxos.count_as_delegate(proposal));
         let holders = tally.accepted().with(me).with(from);
         let targets = self.replication.initial_acceptors(&self.member, &self.requests, turn.now, holders);
         let flight = Flight::new(tally, turn.now, me, targets);

@@ -239,6 +239,7 @@ impl Replica {
                 replication.unannounced.retain(|(chosen, _)| *chosen > commit_index);
             }
         } else {
+            member.paxos.delegate();
             turn.send_to(coordinator, PeerMessage::Delegate { view, index, batch: batch.clone(), commit_index });
         }
         if targets.is_some() || coordinator != me {
