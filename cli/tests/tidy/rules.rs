@@ -149,8 +149,8 @@ pub fn std_in_core(tree: &Tree) -> Vec<String> {
 
 /// The protocol treats batches as opaque bytes: only `Node` is generic over a service.
 pub fn service_in_the_protocol(tree: &Tree) -> Vec<String> {
-    const PROTOCOL_FOLDERS: [&str; 4] =
-        ["core/src/replica/", "core/src/journal/", "core/src/wire/", "core/src/client/"];
+    const PROTOCOL_FOLDERS: [&str; 5] =
+        ["core/src/paxos/", "core/src/replica/", "core/src/journal/", "core/src/wire/", "core/src/client/"];
     const PATTERNS: [&str; 5] = [": Service", "+ Service", "<S>", "<S:", "dyn Service"];
     let mut problems = Vec::new();
     for (path, text) in

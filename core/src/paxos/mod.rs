@@ -43,7 +43,34 @@
 //! # The model
 //! `sim/proof/protocol.model` states these rules as actions with guards, and proves them safe. A function checks the
 //! guards that one member can know. If a message or a disk can break a guard, the function returns an error. If only a
-//! bug of the caller can, it asserts the guard, also in release builds.
+//! bug of the caller can, it asserts the guard, also in release builds. A test keeps this table complete.
+//!
+//! | action | file in `core/src` | function |
+//! | --- | --- | --- |
+//! | `campaign` | `paxos/proposer.rs` | `campaign`, `prepare` |
+//! | `promise` | `paxos/acceptor.rs` | the same name |
+//! | `report`, `report_newest`, `report_empty`, `report_end` | `paxos/acceptor.rs` | `report` |
+//! | `lead` | `paxos/proposer.rs` | the same name |
+//! | `pick`, `pick_nothing` | `paxos/choice.rs` | `pick` |
+//! | `propose`, `delegate`, `count` | `paxos/proposer.rs` | the same name |
+//! | `accept` | `paxos/acceptor.rs` | the same name |
+//! | `commit_chosen`, `commit_by_index`, `fetch` | `paxos/learner.rs` | the same name |
+//! | `commit_recovered` | `paxos/proposer.rs` | the same name |
+//! | `extend_prefix` | `log.rs` | the same name |
+//! | `raise_commit_index` | `paxos/proposer.rs` | `advertised_commit_index`, `is_overtaken_by` |
+//! | `install`, `compact` | `paxos/learner.rs` | the same name |
+//! | `lose_record` | the environment | a disk is damaged |
+//! | `restart_incomplete`, `doubt`, `set_repair_target`, `finish_repair` | `paxos/acceptor.rs` | the same name |
+//! | `answer_repair`, `resign` | `paxos/proposer.rs` | the same name |
+//! | `enter` | `paxos/mod.rs` | the same name |
+//! | `begin_read` | the environment | a client sends a read |
+//! | `note_read_index`, `confirm_leader_read` | `replica/reads/mod.rs` | the same name |
+//! | `acknowledge` | `replica/election/heartbeats.rs` | `heartbeat_received` |
+//! | `report_high_water` | `paxos/acceptor.rs` | the same name |
+//! | `raise_high_water`, `confirm_quorum_read` | `replica/reads/quorum_read.rs` | the same name |
+//! | `answer_read` | `replica/reads/mod.rs` | `take_confirmed` |
+//! | `grant`, `release`, `confirm_lease_read` | `replica/reads/lease.rs` | the same name |
+//! | `expire_at_leader`, `expire_at_member` | the environment | time passes |
 
 mod acceptor;
 pub mod choice;
