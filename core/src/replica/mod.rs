@@ -35,6 +35,7 @@ mod leader;
 mod member;
 mod membership;
 pub mod reads;
+mod recent_max;
 mod replication;
 mod timers;
 pub mod turn;

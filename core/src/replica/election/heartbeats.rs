@@ -123,7 +123,7 @@ impl Replica {
         ack.number = ack.number.max(number);
         ack.received_at = turn.now;
         (ack.heard_at, ack.lacks_state) = (turn.now, incomplete_until == Some(Index::ZERO));
-        self.replication.latency.heartbeat_acked(from, number, turn.now);
+        self.replication.latency.heartbeat_acked(from, number, turn.now, &self.member.options);
         leader.fill_until(incomplete_until.map(|until| until.min(window_end)));
         self.compare_state(turn, from, checkpoint);
         self.reads.confirm_leader_read(turn, &self.member);

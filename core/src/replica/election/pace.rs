@@ -21,6 +21,7 @@ use crate::{
     replica::{
         Replica,
         member::{Member, Role},
+        recent_max::RecentMax,
         turn::Turn,
     },
     time::{Span, Time},
@@ -48,26 +49,6 @@ impl Pace {
     /// Twice the time of a vote, which takes a round trip and two syncs.
     pub(super) fn vote_timeout(self) -> Span {
         (self.round_trip + self.sync.times(2)).times(2)
-    }
-}
-
-/// The longest sample of the current period and of the period before.
-#[derive(Clone, Copy, Debug, Default)]
-struct RecentMax {
-    spans: [Span; 2],
-    period_end: Time,
-}
-
-impl RecentMax {
-    fn record(&mut self, now: Time, period: Span, sample: Span) {
-        if now >= self.period_end {
-            (self.spans, self.period_end) = ([Span::ZERO, self.spans[0]], now + period);
-        }
-        self.spans[0] = self.spans[0].max(sample);
-    }
-
-    fn get(&self) -> Span {
-        self.spans[0].max(self.spans[1])
     }
 }
 

@@ -24,7 +24,7 @@ impl Replica {
         if let Some(flight) = self.replication.proposals.get_mut(index)
             && flight.tally.close(chosen)
         {
-            flight.measure(turn.now, &mut self.replication.latency);
+            flight.measure(turn.now, &mut self.replication.latency, &self.member.options);
         }
         if self.member.log().at(index).committed || index <= self.member.log().base() {
             return turn.ignore(Ignored::Duplicate);

@@ -79,7 +79,7 @@ impl Replication {
     pub(super) fn reassign(&mut self, turn: &mut Turn, member: &Member, index: Index, batch: &Batch) -> Option<NodeId> {
         let flight = self.proposals.get_mut(index).filter(|flight| flight.coordinator != member.id)?;
         let (late, tried) = (flight.coordinator, flight.late_delegates.with(flight.coordinator));
-        self.latency.late_after(turn.now.since(flight.sent));
+        self.latency.batch_took(flight.sent, turn.now, &member.options);
         self.latency.suspect(late, turn.now, &member.options);
         (flight.late_delegates, flight.sent) = (tried, turn.now);
         // Another delegate would need another copy of a large batch, and the first delegate may only be slow.
@@ -239,7 +239,7 @@ impl Replica {
         if !self.member.paxos.count(turn, &mut flight.tally, from, proposal) {
             return;
         }
-        flight.measure(turn.now, &mut self.replication.latency);
+        flight.measure(turn.now, &mut self.replication.latency, &self.member.options);
         self.replication.delegations.remove(&index);
         let recipients =
             if self.member.options.explicit_commit { self.member.others() } else { NodeSet::only(view.node) };

@@ -4,10 +4,8 @@
 //! all members alike at no extra cost: they go to every member, and each acknowledgement identifies its heartbeat. So a
 //! slow member that is left out is still measured, and is used again once it has recovered.
 //!
-//! - *Round trip*: a measurement above the estimate replaces it at once, but a lower measurement reduces the estimate
-//!   by at most an eighth. So a member that was slow a moment ago is not trusted after one good answer, and the choice
-//!   of members does not flap. For an unanswered heartbeat, the time since it was sent counts as the round trip, so a
-//!   silent member is known to be slow.
+//! - *Round trip*: the [longest recent](RecentMax) one counts. For an unanswered heartbeat, the time since it was sent
+//!   counts as the round trip, so a silent member is known to be slow.
 //! - *Lag*: the base-2 logarithm of how many times slower a member is than the fastest one. Differences below a factor
 //!   of two, or below a small fraction of the heartbeat interval, are ignored. A delay that hits all members alike,
 //!   such as a pause of the leader, favours none of them.
@@ -26,15 +24,13 @@
 use crate::{
     ids::{NodeId, NodeSet},
     options::Options,
-    replica::retry_interval,
+    replica::{recent_max::RecentMax, retry_interval},
     time::{Span, Time},
 };
 use alloc::collections::BTreeMap;
 
 /// The lag of a suspected member. It exceeds every measured lag.
 pub(crate) const SUSPECTED: u32 = u32::MAX;
-/// One measurement reduces an estimate by at most `1 / DECAY_DIVISOR` of its value.
-const DECAY_DIVISOR: u64 = 8;
 /// Round trips that differ by less than `1 / NOISE_DIVISOR` of a heartbeat interval count as equal.
 const NOISE_DIVISOR: u64 = 32;
 /// Duration of a suspicion, in election timeouts.
@@ -45,7 +41,7 @@ const SUSPICION_TIMEOUTS: u64 = 2;
 pub(crate) struct PeerLatency {
     members: BTreeMap<NodeId, PeerStats>,
     /// Recent latency of batches, from when a batch is first sent until it is chosen.
-    batch_latency: Option<Span>,
+    batch_latency: Option<RecentMax>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -53,7 +49,7 @@ struct PeerStats {
     /// The number of the earliest heartbeat that is still unanswered, and when it was sent.
     unacked: Option<(u64, Time)>,
     /// Estimated round trip of a heartbeat.
-    round_trip: Option<Span>,
+    round_trip: Option<RecentMax>,
     suspected_until: Time,
 }
 
@@ -69,12 +65,12 @@ impl PeerLatency {
 
     /// Records that `node` acknowledged heartbeat `number`. If an earlier heartbeat is still unanswered, no round trip
     /// is measured, because only the sending time of the earliest unanswered heartbeat is kept.
-    pub(crate) fn heartbeat_acked(&mut self, node: NodeId, number: u64, now: Time) {
+    pub(crate) fn heartbeat_acked(&mut self, node: NodeId, number: u64, now: Time, options: &Options) {
         let Some(member) = self.members.get_mut(&node) else { return };
         if let Some((oldest, sent_at)) = member.unacked.take_if(|(oldest, _)| *oldest <= number)
             && oldest == number
         {
-            member.round_trip = Some(updated_estimate(member.round_trip, now.since(sent_at)));
+            member.round_trip.get_or_insert_default().record(now, options.election_timeout, now.since(sent_at));
         }
     }
 
@@ -85,10 +81,10 @@ impl PeerLatency {
         if now < member.suspected_until {
             return SUSPECTED;
         }
-        let Some(fastest) = self.members.values().filter_map(|member| member.round_trip).min() else { return 0 };
+        let Some(fastest) = self.members.values().filter_map(|it| Some(it.round_trip?.get())).min() else { return 0 };
         let unacked_for = member.unacked.map_or(Span::ZERO, |(_, sent_at)| now.since(sent_at));
         let noise = (options.heartbeat.0 / NOISE_DIVISOR).max(1);
-        let round_trip = member.round_trip.unwrap_or(Span::ZERO).max(unacked_for).0.saturating_add(noise);
+        let round_trip = member.round_trip.unwrap_or_default().get().max(unacked_for).0.saturating_add(noise);
         (round_trip / fastest.0.saturating_add(noise)).checked_ilog2().unwrap_or(0)
     }
 
@@ -102,26 +98,16 @@ impl PeerLatency {
 
     // ---- Retry timeout.
 
-    /// Records that a batch was chosen `span` after it was first sent.
-    pub(super) fn chosen_within(&mut self, span: Span) {
-        self.batch_latency = Some(updated_estimate(self.batch_latency, span));
-    }
-
-    /// Records that a batch was not chosen within `span`.
-    pub(super) fn late_after(&mut self, span: Span) {
-        self.batch_latency = self.batch_latency.max(Some(span));
+    /// Records that a batch which was `sent` then is chosen now, or is still not chosen.
+    pub(super) fn batch_took(&mut self, sent: Time, now: Time, options: &Options) {
+        self.batch_latency.get_or_insert_default().record(now, options.election_timeout, now.since(sent));
     }
 
     /// How long a batch may take before other members are asked.
     pub(super) fn retry_timeout(&self, options: &Options) -> Span {
         let timeout_max = retry_interval(options);
-        self.batch_latency.map_or(timeout_max, |latency| latency.times(2).clamp(options.heartbeat, timeout_max))
+        self.batch_latency.map_or(timeout_max, |it| it.get().times(2).clamp(options.heartbeat, timeout_max))
     }
-}
-
-/// The new estimate, given the `previous` estimate and one more measurement.
-fn updated_estimate(previous: Option<Span>, measured: Span) -> Span {
-    previous.map_or(measured, |previous| measured.max(Span(previous.0 - previous.0 / DECAY_DIVISOR)))
 }
 
 #[cfg(test)]
@@ -140,8 +126,8 @@ mod tests {
         for number in first..first + heartbeats {
             let others = [N1, N2].into_iter().collect();
             latency.heartbeat_sent(others, number, at(200 * number));
-            latency.heartbeat_acked(N1, number, at(200 * number + 20));
-            latency.heartbeat_acked(N2, number, at(200 * number + n2_millis));
+            latency.heartbeat_acked(N1, number, at(200 * number + 20), &Options::default());
+            latency.heartbeat_acked(N2, number, at(200 * number + n2_millis), &Options::default());
         }
     }
 
@@ -150,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn lag_decays_slowly_after_slow_ack() {
+    fn slow_ack_is_remembered_for_a_while() {
         let mut latency = PeerLatency::default();
         assert_eq!(lags(&latency, 0), [0, 0]);
         run_heartbeats(&mut latency, 1, 3, 25);
@@ -158,7 +144,7 @@ mod tests {
         run_heartbeats(&mut latency, 4, 1, 180);
         assert_eq!(lags(&latency, 980), [0, 3]);
         run_heartbeats(&mut latency, 5, 4, 20);
-        assert_eq!(lags(&latency, 1780), [0, 2]);
+        assert_eq!(lags(&latency, 1780), [0, 3]);
         run_heartbeats(&mut latency, 9, 9, 20);
         assert_eq!(lags(&latency, 3580), [0, 0]);
     }
@@ -170,10 +156,10 @@ mod tests {
         latency.heartbeat_sent([N1, N2].into_iter().collect(), 3, at(600));
         assert_eq!(lags(&latency, 640), [0, 0]);
         assert_eq!(lags(&latency, 660), [1, 1]);
-        latency.heartbeat_acked(N1, 3, at(661));
+        latency.heartbeat_acked(N1, 3, at(661), &Options::default());
         assert_eq!(lags(&latency, 750), [1, 2]);
         // The answer to a later heartbeat ends the wait, but does not measure a round trip.
-        latency.heartbeat_acked(N2, 4, at(800));
+        latency.heartbeat_acked(N2, 4, at(800), &Options::default());
         assert_eq!(lags(&latency, 2000), [1, 0]);
     }
 
@@ -181,13 +167,9 @@ mod tests {
     fn retry_timeout_is_twice_the_latency_within_bounds() {
         let (mut latency, options) = (PeerLatency::default(), Options::default());
         assert_eq!(latency.retry_timeout(&options), Span::millis(100));
-        latency.chosen_within(Span::millis(3));
-        assert_eq!(latency.retry_timeout(&options), Span::millis(50));
-        latency.chosen_within(Span::millis(40));
-        assert_eq!(latency.retry_timeout(&options), Span::millis(80));
-        latency.chosen_within(Span::millis(3));
-        assert_eq!(latency.retry_timeout(&options), Span::millis(70));
-        latency.late_after(Span::millis(70));
-        assert_eq!(latency.retry_timeout(&options), Span::millis(100));
+        for (sent, took, timeout) in [(0, 3, 50), (10, 40, 80), (600, 3, 80), (1200, 3, 50), (1300, 70, 100)] {
+            latency.batch_took(at(sent), at(sent + took), &options);
+            assert_eq!(latency.retry_timeout(&options), Span::millis(timeout));
+        }
     }
 }

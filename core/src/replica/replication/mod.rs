@@ -261,7 +261,7 @@ impl Replica {
             return;
         }
         if self.member.options.selects_members_by_latency() {
-            flight.measure(turn.now, &mut self.replication.latency);
+            flight.measure(turn.now, &mut self.replication.latency, &self.member.options);
         }
         if self.member.options.explicit_commit {
             self.replication.unannounced.push((proposal.index, proposal.digest));

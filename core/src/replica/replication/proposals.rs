@@ -4,6 +4,7 @@ use super::{Accept, latency::PeerLatency};
 use crate::{
     ids::{Index, NodeId, NodeSet},
     interface::Note,
+    options::Options,
     paxos::{Proposal, Tally},
     replica::{member::Member, turn::Turn},
     time::{Span, Time},
@@ -48,9 +49,9 @@ impl Flight {
     }
 
     /// Records the latency of a proposal that is chosen now, unless it is unclear which attempt has succeeded.
-    pub(super) fn measure(&self, now: Time, latency: &mut PeerLatency) {
+    pub(super) fn measure(&self, now: Time, latency: &mut PeerLatency, options: &Options) {
         if self.is_first_try() {
-            latency.chosen_within(now.since(self.sent));
+            latency.batch_took(self.sent, now, options);
         }
     }
 
@@ -90,7 +91,7 @@ impl Flight {
         let batch = member.log().find(index, digest).expect("a proposal in flight stays in the log").clone();
         if let Some(targets) = self.targets.filter(|_| self.resent == 0) {
             turn.note(Note::Widened { index });
-            latency.late_after(turn.now.since(self.sent));
+            latency.batch_took(self.sent, turn.now, &member.options);
             targets.difference(accepted).iter().for_each(|late| latency.suspect(late, turn.now, &member.options));
         }
         (self.sent, self.resent) = (turn.now, self.resent + 1);
