@@ -203,3 +203,6 @@ impl Paxos {
         self.resign();
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

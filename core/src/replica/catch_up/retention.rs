@@ -85,3 +85,24 @@ impl Retention {
         self.fetches.values().map(|(first, _)| first.minus(1)).min().unwrap_or(Index::MAX)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn probes_keep_a_pin_but_not_for_ever() {
+        let pinned_for = |probes| {
+            let mut retention = Retention::default();
+            retention.block_requested(Time(0), NodeId(1), Index(9), 0);
+            (1..100).find(|now| {
+                if probes {
+                    retention.probed(Time(*now), NodeId(1));
+                }
+                retention.expire(Time(*now), Span(1));
+                !retention.has_pin()
+            })
+        };
+        assert_eq!([false, true].map(pinned_for), [Some(SILENCE_TIMEOUTS), Some(STANDSTILL_TIMEOUTS)]);
+    }
+}

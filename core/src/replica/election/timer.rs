@@ -160,3 +160,52 @@ impl ElectionTimer {
 fn jitter(rng: &mut ChaCha8Rng, limit: Span) -> Span {
     Span(((u128::from(rng.next_u64()) * u128::from(limit.0)) >> 64) as u64)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rand_chacha::rand_core::SeedableRng;
+
+    fn at(millis: u64) -> Time {
+        Time::ZERO + Span::millis(millis)
+    }
+
+    /// A timer with a heartbeat of 50 ms and a timeout of 500 ms, after this evidence at these milliseconds.
+    fn after(events: &[(u64, Evidence)]) -> ElectionTimer {
+        let rng = &mut ChaCha8Rng::seed_from_u64(0);
+        let mut timer = ElectionTimer::new(&Options::default(), Time::ZERO, rng);
+        events.iter().for_each(|(millis, evidence)| timer.observe(at(*millis), rng, *evidence));
+        timer
+    }
+
+    /// In milliseconds, if a vote may take two seconds.
+    fn deadline(timer: &ElectionTimer) -> u64 {
+        timer.deadline(Span::millis(500), Span::secs(2), true).0 / Span::millis(1).0
+    }
+
+    #[test]
+    fn broken_link_shortens_the_wait_even_during_a_long_batch() {
+        let events = [(0, Evidence::LeaderHeard), (100, Evidence::LinkBroke), (150, Evidence::LeaderHeard)];
+        let [mut broken, mut restored] = [after(&events[..2]), after(&events)];
+        assert!((650..1150).contains(&deadline(&restored)));
+        for timer in [&mut broken, &mut restored] {
+            timer.expect_pause(at(0), Span::secs(9));
+        }
+        assert!((225..275).contains(&deadline(&broken)) && deadline(&restored) == 9000);
+        assert_eq!([224, 225].map(|now| broken.is_leader_silent(at(now), Span::millis(500))), [false, true]);
+    }
+
+    #[test]
+    fn bulk_data_counts_as_contact_only_for_a_while() {
+        let with_data_at = |millis| deadline(&after(&[(0, Evidence::LeaderHeard), (millis, Evidence::BulkDataMoved)]));
+        assert!(with_data_at(7999) > 8000 && with_data_at(8000) < 1000);
+    }
+
+    #[test]
+    fn slow_candidacies_double_the_timeout_up_to_a_bound() {
+        let seconds = |count| {
+            deadline(&after(&[(0, Evidence::CandidacyTooSlow), (0, Evidence::CandidacyAdvanced)].repeat(count))) / 1000
+        };
+        assert_eq!([1, 2, 3, 4].map(seconds), [4, 8, 16, 16]);
+    }
+}

@@ -313,3 +313,41 @@ pub(super) fn is_from_later_epoch(member: &Member, message: &PeerMessage) -> boo
 pub(super) fn may_process(member: &Member, from: NodeId, message: &PeerMessage) -> bool {
     member.votes() && member.links.is_verified(from) || message.is_allowed_for_learners()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        history::EpochConfiguration,
+        ids::Epoch,
+        options::{NodeConfig, Options},
+        paxos::tests::{Voter, view},
+        replica::Links,
+    };
+
+    fn member() -> Member {
+        let Voter { paxos, journal, .. } = Voter::new(0);
+        let (id, configuration, identity) = (NodeId(0), paxos.configuration().clone(), journal.identity());
+        let config = NodeConfig { node: id, configuration: configuration.clone(), options: Options::default() };
+        let links = Links::new(&config, identity, &EpochConfiguration::genesis(configuration));
+        let (incarnation, options, epochs, paces) =
+            (identity.incarnation, config.options, Epochs::new(false), Default::default());
+        Member { id, incarnation, options, paxos, role: Role::Follower, followed_leader: None, links, epochs, paces }
+    }
+
+    #[test]
+    fn only_committed_entries_pass_before_their_epoch_is_entered() {
+        let (mut member, later) = (member(), View::first_of(Epoch(1)));
+        let entries = PeerMessage::Entries {
+            nonce: (member.incarnation, 1),
+            leading: Some((later, Index(1)).into()),
+            entries: [].into(),
+        };
+        let messages = [PeerMessage::Transfer { view: view(1, 1) }, PeerMessage::Transfer { view: later }, entries];
+        for (is_entering, must_wait) in [(false, [false, true, false]), (true, [true, true, false])] {
+            member.epochs.is_entering = is_entering;
+            assert_eq!(messages.each_ref().map(|message| is_from_later_epoch(&member, message)), must_wait);
+            assert_eq!(member.may_vote(), !is_entering);
+        }
+    }
+}

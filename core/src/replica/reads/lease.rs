@@ -155,3 +155,18 @@ impl Reads {
         Some(note_read_index(member))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lease_runs_from_the_sending_of_the_last_heartbeat_that_a_quorum_has_acknowledged() {
+        let mut lease = LeaderLease::default();
+        (1..=3).for_each(|number| lease.heartbeat_sent(number, Time(10 * number)));
+        lease.renew(|_| false);
+        assert_eq!(lease.since, None);
+        lease.renew(|number| number <= 2);
+        assert_eq!((lease.since, lease.unacknowledged()), (Some(Time(20)), 1));
+    }
+}

@@ -162,3 +162,27 @@ impl<Q> PendingReads<Q> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{caller::Caller, replica::reads::Purpose};
+
+    fn read(tag: u64) -> Read {
+        let (purpose, payload) = (Purpose::Query(tag), Default::default());
+        Read { connection: ConnectionId(1), purpose, caller: Caller::ANONYMOUS, payload, at: Time::ZERO }
+    }
+
+    #[test]
+    fn answer_serves_only_the_reads_before_its_request_once_its_index_is_applied() {
+        let mut reads = PendingReads::default();
+        reads.push(read(1));
+        reads.ask((), Time::ZERO);
+        reads.push(read(2));
+        reads.answer(Index(5));
+        let mut in_next_epoch = reads.clone();
+        assert_eq!([4, 5, 6].map(|applied| reads.take_ready(Index(applied))), [None, Some([read(1)].into()), None]);
+        in_next_epoch.ask_again();
+        assert_eq!(in_next_epoch.take_unanswered(), [read(1), read(2)]);
+    }
+}
