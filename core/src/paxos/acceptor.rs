@@ -2,9 +2,16 @@
 //!
 //! A promise binds in memory at once. So an `Accept` of a lower view is either in the report, or refused.
 //!
+//! # The log
+//! A [`LogEntry`] has the newest readable batch of its index with its view (`accepted`), and whether that is
+//! `committed`. To save memory, a batch may be on the disk only; `unspill` brings it back. Everything up to the *base*
+//! is compacted into a snapshot.
+//!
 //! # What is in doubt after damage
 //! The journal drops a *torn* record, which was being written at a crash and so was never acknowledged. Any other
 //! unreadable record may have helped to choose a batch. The model assumes that a restart notices each such loss (H8).
+//! One case escapes, unless `seal` is `eager`: a record that rots before the second copy of its header is written
+//! looks torn. That is an unnoticed loss, until a peer shows it ([`Paxos::restart_incomplete`]).
 //!
 //! | what is lost | how the acceptor knows | what it reports | what repairs it |
 //! | --- | --- | --- | --- |
@@ -13,8 +20,9 @@
 //! | records newer than that list | their file is damaged | `lost_through` without a bound | [`Paxos::set_repair_target`] finds a bound |
 //! | the snapshot | its checksum | `compacted_through`, as before | [`Paxos::install`] |
 //!
-//! A log with a `lost_through` is *incomplete*. An entry is `certain` if its record was written after the loss. The
-//! promise has six copies, and a disk that has lost them never votes again (H11, H12).
+//! A log with a `lost_through` is *incomplete*. An entry is `certain` if its record was written after the loss, and
+//! *intact* if it has no `unknown` either. The promise has six copies, and a disk that has lost them never votes again
+//! (H11, H12).
 
 use super::{Diverged, Paxos, Proposal, Recorder, durable::AfterSync};
 use crate::{
@@ -73,8 +81,9 @@ impl Paxos {
     /// Answers `Prepare` of `view` with at most `entries_max` entries from `from` on. Of a batch that `omits` selects,
     /// only the digest is sent. Also returns whether the candidate has to ask for more.
     ///
-    /// Each chunk states its range and what is compacted. So an index without an entry means *nothing accepted*, never
-    /// *removed meanwhile* (H6). Chunks may be of different ages, because nothing of a lower view is accepted any more.
+    /// Each chunk states its range and what is compacted. So above `compacted_through` and `lost_through`, an index
+    /// without an entry means *nothing accepted*, never *removed meanwhile* (H6). Chunks may be of different ages,
+    /// because nothing of a lower view is accepted any more.
     pub fn report(
         &self,
         view: View,
@@ -116,7 +125,7 @@ impl Paxos {
     fn report_entry(&self, index: Index) -> Option<PromiseEntry> {
         let LogEntry { accepted, committed, unknown, certain } = self.log.at(index).clone();
         let omitted = self.log.on_disk(index).map(|stored| (stored.view, stored.location.digest()));
-        // Of a batch that was compacted recently, the digest is still known.
+        // Of a batch that was compacted recently, only the digest is known, as of a damaged one.
         let compacted =
             self.log.compacted_digest(index).map(|digest| Unknown { view: View::ZERO, digest, committed: true });
         let (unknown, certain) = (unknown.map(|unknown| *unknown).or(compacted), certain || compacted.is_some());
@@ -186,7 +195,8 @@ impl Paxos {
         self.loss = (through > Index::ZERO).then_some(Loss { through, repair_target });
     }
 
-    /// A peer has shown that a record which seemed torn was acknowledged. So every index is in doubt.
+    /// A peer has shown that a record which seemed torn was acknowledged. So every index is in doubt. The caller has
+    /// told the journal, which remembers that across restarts.
     pub fn restart_incomplete(&mut self) {
         self.doubt(Index::MAX);
         self.log.set_certain(false);
@@ -196,11 +206,14 @@ impl Paxos {
         self.loss.is_some_and(|loss| loss.repair_target.is_none())
     }
 
-    /// Bounds a loss by a leader's [`Paxos::answer_repair`]. The request must be from this run of the process.
+    /// Bounds a loss by a leader's [`Paxos::answer_repair`]. The caller checks by the request's nonce that the answer
+    /// is newer than the loss.
     ///
     /// One window above that commit index is enough, because each lost record was proposed in one of two ways:
     /// - By that leader. Its proposals are at most one window above its commit index.
     /// - In an earlier view. No earlier view chooses a batch above that leader's recovered range, which is committed.
+    ///
+    /// No vote of a later view is lost, because `view` is not below the promise.
     pub fn set_repair_target(&mut self, view: View, commit_index: Index) {
         if let Some(loss) = self.loss.as_mut().filter(|_| view >= self.promised) {
             loss.repair_target.get_or_insert(commit_index.plus(self.configuration.window()));

@@ -16,6 +16,8 @@
 //!      answer has an acceptance and no member has compacted k away.
 //!    - If a member has compacted k away, then k is committed. In that case the candidate needs a snapshot if the other
 //!      members report no acceptance, or if M contains a phase 2 quorum.
+//! 4. An answer may know only the digest of the *committed* batch, from a header or a recent compaction. Then no other
+//!    batch may be picked. If no answer holds that one, the candidate waits or installs a snapshot.
 //!
 //! If k was known to be chosen when the candidacy began, then the batch accepted in u is the chosen batch.
 //! Proof: when the candidacy began, some phase 2 quorum A had durably accepted a batch b at k in one view v.
@@ -42,14 +44,11 @@
 //! such a loss if each pair of a phase 1 quorum and a phase 2 quorum shares a member with an honest disk. But the
 //! candidate must learn what that member has accepted at k, so the member must be outside M. Therefore a second
 //! condition is added: the members outside M must contain a phase 1 quorum. Until they do, the candidate waits or
-//! installs a snapshot. This condition applies only if some voter is never the only member that such a pair of quorums
-//! shares. That is true of every member if the quorums are majorities of an even number of members.
+//! installs a snapshot. This condition applies only where it can help. Two majorities of four members share two of
+//! them, so one honest disk remains. Two majorities of three may share only one.
 //!
 //! There is one exception. If all members have answered and none can send a snapshot of k, then waiting reveals nothing
 //! more, and rule 3 alone applies. Otherwise one damaged disk would stop a cluster of two members permanently.
-//!
-//! Each member also reports the digests of its most recently compacted batches; it forgets these digests when it
-//! restarts. If an answer has such a digest for k, only a batch with that digest can be the decision.
 
 use crate::{
     batch::Batch,
@@ -209,7 +208,7 @@ pub fn pick(
     // An index that any member reports as committed is chosen. It is never filled with a no-op.
     let is_chosen = complete_answers().any(|(_, answer)| k <= answer.commit_index);
     let compacted_by = complete_answers().find(|(_, answer)| k <= answer.compacted_through).map(|(node, _)| *node);
-    // If a member knows the digest of the committed batch, and nobody holds that batch, no other batch may be proposed.
+    // Rule 4.
     let is_lost = entries.iter().any(|(_, entry)| entry.unknown.is_some_and(|unknown| unknown.committed));
     let can_install = complete_answers().any(|(_, answer)| k <= answer.compacted_through && !answer.has_lost_state);
     let may_be_hidden = is_lost || !required.are_present(quorums, hiding, can_install || !silent.is_empty());

@@ -1,9 +1,12 @@
 //! Nothing that vouches for the disk leaves before the disk has synced.
 //!
-//! A step changes memory and appends to the journal at once. It returns its message as [`AfterSync`], which only
-//! [`SyncQueue`] can unwrap. The message waits for *everything* that the journal has got so far. That is stricter than
-//! necessary, but simple. So a report waits for its promise and for each acceptance in it (H4), and an acceptance waits
-//! for its record and for the promise of its view. A member's own acceptance takes the same way.
+//! A step changes memory and appends to the journal at once. It returns its vote as [`AfterSync`]. The caller pushes
+//! that into the [`SyncQueue`], and sends or counts only what it pops there. A member's own acceptance takes that way
+//! too.
+//!
+//! A [`Ticket`] stands for *all* promises and batches that the journal has got so far. That is stricter than necessary,
+//! but simple. So a report waits for its promise and for each acceptance in it (H4), and an acceptance waits for its
+//! record and for the promise of its view.
 
 use crate::journal::{Journal, Ticket};
 use alloc::collections::VecDeque;

@@ -109,7 +109,7 @@ impl Paxos {
         let LogEntry { accepted: Some((_, batch)), committed: false, certain, .. } = self.log.at(index) else { return };
         recorder.note(Note::Committed { index, digest: batch.digest(), how });
         if !certain {
-            // A lost record of this index could become readable again, and hide this one.
+            // Damage may go away, and a restart takes the last record of an index. That must not be a lost one.
             recorder.journal().append(Record::Committed { index, batch: batch.clone() });
         }
         self.log.mark_committed(index);
@@ -121,8 +121,8 @@ impl Paxos {
         self.commit_batch(recorder, index, batch, Learned::Fetched)
     }
 
-    /// Replaces whatever was accepted at `index` by the chosen batch. Reports show it as committed, so its view no
-    /// longer matters (H5).
+    /// Replaces whatever was accepted at `index` by the chosen batch. Reports show it as committed, so it wins every
+    /// election (H5). The entry keeps its old view, which then says nothing about the batch.
     pub(super) fn commit_batch(
         &mut self,
         recorder: &mut impl Recorder,
@@ -162,7 +162,7 @@ impl Paxos {
         self.learner.recorded >= self.log.commit_index()
     }
 
-    /// Writes the commit index along with the next sync, so that a restart has less to learn.
+    /// Writes the commit index along with the next sync, so that a restart has less to learn. Nothing waits for it.
     pub fn record_commit_index(&mut self, journal: &mut Journal) {
         self.learner.recorded = self.log.commit_index();
         journal.append(Record::CommitIndex { index: self.learner.recorded, hash: self.log.commit_hash() });

@@ -4,6 +4,9 @@
 //! decides *when* something happens and to whom it is sent, and can change this state only by these functions.
 //! Read this page, then [`acceptor`], [`durable`], [`proposer`], [`choice`] and [`learner`].
 //!
+//! Members may crash. Messages may be lost, late or repeated, but are never false. Disks may damage what they have
+//! synced. A disk that forgets *unnoticed* is outside the proof: [`choice`] says when the cluster survives that too.
+//!
 //! # Terms
 //! | here | meaning |
 //! | --- | --- |
@@ -13,6 +16,7 @@
 //! | phase 1 quorum, phase 2 quorum | enough promises to lead; enough acceptances to choose. Each of one kind shares a member with each of the other. Both are majorities by default |
 //! | chosen | a phase 2 quorum has durably accepted the batch in one view. Raft calls that committed |
 //! | committed | this member knows that the batch is chosen. Everything up to its *commit index* is committed |
+//! | known commit index | the highest commit index of *any* member that this one has heard of. Reports carry it |
 //! | window | how many indexes above the leader's commit index may be in progress |
 //! | epoch | the stretch of the log that one configuration governs. Its views are above all views of earlier epochs |
 //! | (H4) | a known way to lose data, which the rule beside it prevents. `docs/internals/protocol.md` lists them |
@@ -39,6 +43,9 @@
 //! - *A damaged record.* The journal notices each loss, and the member reports that it is in doubt, never that the
 //!   index is empty ([`acceptor`]). At that index, the candidate treats it like a member that has not answered
 //!   ([`choice`]). So the candidate finds another copy, or waits.
+//! - *A change of members.* Only the voters of one epoch decide an index, so quorums of different epochs need not meet.
+//!   An old leader proposes nothing above its epoch ([`Paxos::may_propose`]). A new one has committed everything below
+//!   its own ([`Paxos::enter`], [`Paxos::may_campaign`]).
 //!
 //! # The model
 //! `sim/proof/protocol.model` states these rules as actions with guards, and proves them safe. A function checks the

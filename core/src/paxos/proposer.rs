@@ -51,7 +51,7 @@ pub type Wanted = BTreeMap<Index, (Digest, NodeSet)>;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
     Wait,
-    /// It needs the snapshot of this member.
+    /// It needs a snapshot. This member has compacted its log; if it sends none, the caller asks the others.
     Install(NodeId),
     Fetch(Wanted),
     /// It leads, by the promises of these members.
@@ -188,10 +188,11 @@ impl Paxos {
         let (view, first, quorums) = (campaign.view, self.log.commit_index().next(), self.configuration.quorums());
         let mut answers = answers.clone();
         answers.retain(|_, answer| answer.complete);
+        // The own report is durable: `Campaign` has waited for all acceptances, and a candidate accepts nothing.
         let own = answers.entry(self.me).insert_entry(Answer { covered: first, ..Answer::default() });
         own.into_mut().add(self.chunk(view, first, usize::MAX)).expect("the own report is well-formed");
-        let voters: NodeSet = answers.keys().copied().collect();
-        if !quorums.has_phase1_quorum(voters) {
+        let promisers: NodeSet = answers.keys().copied().collect();
+        if !quorums.has_phase1_quorum(promisers) {
             return Outcome::Wait;
         }
         let end = answers.values().map(|answer| answer.end).fold(first, Index::max);
@@ -216,7 +217,7 @@ impl Paxos {
         }
         recorder.note(Note::Leading { view, recovered: first.plus(plan.len() as u64).minus(1) });
         self.proposer = Proposer::Leader(Leadership { next: first, plan, ..Leadership::default() });
-        Outcome::Elected(voters)
+        Outcome::Elected(promisers)
     }
 
     /// Gives up the candidacy or the leadership. That is safe at any time, and there is no way back into the view.
@@ -290,7 +291,7 @@ impl Paxos {
         Proposal { view: self.promised, index, digest }
     }
 
-    /// Whether the promised view is this member's own, and has not proposed this batch. A copy of its disk may have.
+    /// Whether this member campaigns or leads, and has not proposed this batch. Then a clone of it uses the same view.
     pub(super) fn has_not_proposed(&self, index: Index, digest: Digest) -> bool {
         self.is_candidate() || self.is_overtaken_by(index, digest)
     }
