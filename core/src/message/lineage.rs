@@ -1,4 +1,4 @@
-//! The evidence that tells a restart of a disk from a copy of it. `replica/copies.rs` has the protocol.
+//! The evidence that tells a restart of a disk from a copy of it. `replica/identity/copies.rs` has the protocol.
 
 use crate::{
     ids::{DiskNonce, Incarnation, Index, NodeId, View},

@@ -1,4 +1,4 @@
-//! When a member may become a candidate, and a candidate the leader (`view_change.rs` and `epochs.rs` of the replica).
+//! When a member may become a candidate, and a candidate the leader.
 
 use super::{EpochRange, Finding, Process};
 use crate::oracle::Oracle::{Epoch, Leadership};

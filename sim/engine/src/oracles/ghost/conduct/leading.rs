@@ -1,5 +1,4 @@
-//! What a leader needs to propose, to confirm reads and to hand over (`proposing.rs`, `read_index.rs`, `lease.rs` and
-//! `transfer.rs` of the replica).
+//! What a leader needs to propose, to confirm reads and to hand over.
 
 use super::{EpochRange, Finding, Process};
 use crate::oracle::Oracle::{self, Leadership, Read, Recovery, Window};

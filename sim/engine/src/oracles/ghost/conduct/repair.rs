@@ -1,5 +1,4 @@
-//! A member with an incomplete log admits its loss until it has committed all that it may have lost (`commit.rs` of
-//! the replica).
+//! A member with an incomplete log admits its loss until it has committed all that it may have lost.
 
 use super::{EpochRange, Epochs, Finding, Process};
 use crate::oracle::Oracle::Recovery;
