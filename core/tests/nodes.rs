@@ -5,4 +5,5 @@ mod capacities;
 mod forwarding;
 mod golden;
 mod levels;
+mod rare_orders;
 mod users;

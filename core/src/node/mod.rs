@@ -719,6 +719,8 @@ impl<S: Service> Node<S> {
         if self.phase == Phase::Running {
             self.advance_snapshots(out);
             self.with_turn(out, Replica::send_evicted);
+            // Either may have committed the rest of the epoch, which voids the confirmed reads.
+            self.with_turn(out, Replica::end_epoch);
         }
         self.estimate_execution();
         let defers_execution =

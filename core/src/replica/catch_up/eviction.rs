@@ -190,8 +190,6 @@ impl Replica {
         if let Some(leader) = self.member.followed_leader {
             self.catch_up.fetch_if_missing(turn, &self.member, leader);
         }
-        // Reads that were confirmed in an epoch must not be answered after its end.
-        self.end_epoch(turn);
     }
 
     /// Answers the requests whose batches the disk has read.

@@ -344,8 +344,6 @@ impl Replica {
         if let Some(from) = from {
             self.catch_up.fetch_if_missing(turn, &self.member, from);
         }
-        // The snapshot may extend into another epoch. Then reads that were confirmed earlier must not be answered.
-        self.end_epoch(turn);
     }
 
     // ---- Sending.

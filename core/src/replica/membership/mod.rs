@@ -151,7 +151,7 @@ impl Replica {
 
     /// Starts to record the end of the epoch, once everything in it is committed. Returns whether it started. Called
     /// whenever the commit index may have risen, before any read is answered.
-    pub(super) fn end_epoch(&mut self, turn: &mut Turn) -> bool {
+    pub(crate) fn end_epoch(&mut self, turn: &mut Turn) -> bool {
         if self.member.epochs.recording_end.is_some() || !self.member.epoch_is_over() || !self.member.is_running() {
             return false;
         }

@@ -1,0 +1,49 @@
+//! Orders of events that are too rare for random runs.
+
+use iosdb_core::{message::*, *};
+use iosdb_store::{Operation, Store, encode};
+
+const IDS: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
+
+/// Three members with a window of two. The first one leads.
+fn start(options: Options) -> RamCluster<Store> {
+    let draft = ConfigurationDraft { members: IDS.to_vec(), window: 2, ..Default::default() };
+    let mut cluster = RamCluster::formatted(Configuration::new(draft).unwrap(), options, Store::default(), ());
+    cluster.start_all();
+    assert!(cluster.elect(IDS[0]));
+    cluster.register(IDS[0]);
+    cluster.run_for(Span::secs(1));
+    cluster
+}
+
+fn ask(cluster: &mut RamCluster<Store>, id: NodeId, body: Body) {
+    cluster.step(id, Input::Client { connection: ConnectionId(1), request: ClientRequest::new(1, body) });
+}
+
+fn change_window(cluster: &mut RamCluster<Store>) {
+    let edit = Edit { settings: vec![Setting::Window(3)], ..Edit::default() };
+    let change = Box::new(cluster.node(IDS[0]).unwrap().roster().edited(&edit).unwrap().unwrap());
+    ask(cluster, IDS[0], Admin::ChangeMembers { change, force: true }.into());
+}
+
+#[test]
+fn a_candidate_ends_the_epoch_with_its_own_spilled_batch_while_a_read_waits() {
+    let ([old, new, other], limits) = (IDS, Limits { log_memory_bytes: 1, ..Limits::DEFAULT });
+    let mut cluster = start(Options { participant_read: true, limits, ..Options::default() });
+    change_window(&mut cluster);
+    // Only the `Prepare` of the next epoch tells `new` that its last batch is chosen.
+    while let Some(it) = cluster.network.pop_front() {
+        use PeerMessage::{Accept, Accepted, Prepare};
+        if it.to != other && matches!(it.message, Accept { .. } | Accepted { .. } | Prepare { .. }) {
+            cluster.deliver(it);
+        }
+    }
+    cluster.stop(old);
+    for _ in 0..100 {
+        let payload = encode(&[Operation::get(b"k")]).unwrap();
+        ask(&mut cluster, new, Body::Read { mode: ReadMode::Participant, payload });
+        cluster.fire_timers(cluster.now + Span::millis(50), NodeSet::only(new));
+        cluster.settle();
+    }
+    assert_eq!(cluster.node(new).unwrap().epoch(), Epoch(1));
+}
