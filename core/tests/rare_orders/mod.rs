@@ -47,3 +47,29 @@ fn a_candidate_ends_the_epoch_with_its_own_spilled_batch_while_a_read_waits() {
     }
     assert_eq!(cluster.node(new).unwrap().epoch(), Epoch(1));
 }
+
+#[test]
+fn a_forked_snapshot_undoes_the_end_of_an_epoch() {
+    let ([leader, to, from], mut before) =
+        (IDS, start(Options { snapshot_interval: 2, snapshot_growth: 1, ..Options::default() }));
+    let mut fork = before.clone();
+    (0..20).for_each(|_| _ = fork.register(leader));
+    let mut answer = |message| {
+        fork.deliver(Envelope { from: to, to: from, message });
+        fork.network.pop_back().unwrap()
+    };
+    before.deliver(answer(PeerMessage::SnapshotAsk { above: Index(1) }));
+    let chunk = answer(before.network.pop_back().unwrap().message);
+    before.member(to).is_disk_paused = true;
+    before.deliver(chunk);
+    // The epoch ends after each disk operation of the snapshot in turn.
+    while let Some(input) = before.perform_disk(to) {
+        let mut cluster = before.clone();
+        change_window(&mut cluster);
+        cluster.settle();
+        cluster.member(to).is_disk_paused = false;
+        cluster.step(to, input.clone());
+        before.step(to, input);
+    }
+    assert!(before.node(to).unwrap().applied() > Index(5), "the snapshot is installed");
+}

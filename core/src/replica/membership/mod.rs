@@ -79,7 +79,7 @@ use super::{
 };
 use crate::{
     ids::{Index, NodeId, View},
-    interface::{Ignored, Note, StepDown},
+    interface::{Fault, Ignored, Note, StepDown},
     message::{InForce, PeerMessage},
     paxos::AfterSync,
     time::Time,
@@ -172,6 +172,10 @@ impl Replica {
         if next.first > recorded_end.next() {
             // A further epoch has ended during the write. The end of that epoch must be recorded before entering.
             return;
+        }
+        if next.epoch <= self.member.paxos.epoch() {
+            // A snapshot was installed during the write, and its log lacks the change that is committed here.
+            return self.stop_with_fault(Fault::Divergence { index: recorded_end });
         }
         let had_vote = self.member.votes() || self.member.epochs.is_removed;
         self.member.links.enter(next.configuration.quorums().members(), &next.disks);
