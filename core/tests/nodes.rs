@@ -2,6 +2,7 @@
 
 mod callers;
 mod capacities;
+mod false_peers;
 mod forwarding;
 mod golden;
 mod levels;
