@@ -193,12 +193,12 @@ pub enum Note {
         /// The states were compared after applying this index.
         index: Index,
     },
-    /// A leader answers a read without a heartbeat round, because it holds a lease.
+    /// A leader answers a read without a heartbeat, because it holds a lease.
     LeaseRead {
         /// The index that must be applied first.
         index: Index,
     },
-    /// A read arrived after the leader's lease had expired, so it needs a heartbeat round.
+    /// A read arrived after the leader's lease had expired, so it needs a heartbeat.
     LeaseExpired {
         /// When the lease expired, by the leader's clock.
         at: Time,
@@ -221,7 +221,7 @@ pub enum Note {
         requests: u32,
         /// The caller and the payload of the first request. A request that only manages a session has no payload.
         first: Box<(Caller, Vec<u8>)>,
-        /// Time until the batch was proposed, or the heartbeat round for the reads started.
+        /// Time until the batch was proposed, or the heartbeat for the reads started.
         queue: Span,
         /// Time from then until the batch was durable on this disk. Zero for reads.
         sync: Span,

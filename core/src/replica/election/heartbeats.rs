@@ -64,7 +64,7 @@ impl Replica {
             others.union(self.member.links.learner_ids()),
             PeerMessage::Heartbeat { view, number, commit_index, prefix: self.member.log().prefix() },
         );
-        self.reads.confirm_leader_read(turn, &self.member);
+        self.reads.confirm_acknowledged(turn, &self.member);
     }
 
     pub(crate) fn heartbeat_received(
@@ -126,6 +126,6 @@ impl Replica {
         self.replication.latency.heartbeat_acked(from, number, turn.now, &self.member.options);
         leader.fill_until(incomplete_until.map(|until| until.min(window_end)));
         self.compare_state(turn, from, checkpoint);
-        self.reads.confirm_leader_read(turn, &self.member);
+        self.reads.confirm_acknowledged(turn, &self.member);
     }
 }

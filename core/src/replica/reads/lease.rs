@@ -67,13 +67,8 @@
 //! additional cost, because the leader releases its leases. A member that misses the release answers the successor's
 //! repeated `Prepare` once its own grant is over.
 
-use super::{Reads, note_read_index};
-use crate::{
-    ids::{Index, NodeId},
-    interface::Note,
-    replica::{member::Member, turn::Turn},
-    time::Time,
-};
+use super::Reads;
+use crate::{ids::NodeId, replica::member::Member, time::Time};
 use alloc::collections::VecDeque;
 
 /// The lease that this member has granted.
@@ -118,6 +113,10 @@ impl LeaderLease {
             self.since = Some(sent);
         }
     }
+
+    pub(super) fn since(&self) -> Option<Time> {
+        self.since
+    }
 }
 
 impl Reads {
@@ -141,18 +140,6 @@ impl Reads {
         let Some(lease) = member.paxos.configuration().lease() else { return Time::ZERO };
         let granted = self.grants.last.filter(|(leader, _)| *leader != candidate).map(|(_, at)| at);
         granted.max(self.grants.started_at).map_or(Time::ZERO, |at| at + lease.duration)
-    }
-
-    /// The index that a read arriving now must see, if this leader holds a lease and may answer without asking peers.
-    pub(super) fn confirm_lease_read(&self, turn: &mut Turn, member: &Member) -> Option<Index> {
-        let lease = member.paxos.configuration().lease()?;
-        let expiry =
-            self.lease.since.filter(|_| member.paxos.has_recovered() && member.may_vote())? + lease.safe_duration();
-        if turn.now >= expiry {
-            turn.note(Note::LeaseExpired { at: expiry });
-            return None;
-        }
-        Some(note_read_index(member))
     }
 }
 

@@ -19,6 +19,7 @@
 //! Heartbeats are numbered within a view, and a leader never leads the same view again after a restart. So an
 //! acknowledgement meant for an earlier incarnation never counts.
 
+mod confirmation;
 pub(super) mod lease;
 mod pending_reads;
 pub(super) mod quorum_read;
@@ -27,15 +28,15 @@ pub(super) mod read_index;
 use super::{leader::Leader, member::Member, turn::Turn};
 use crate::{
     caller::{Caller, fair::Tenant},
-    ids::{ConnectionId, Index, NodeId, NodeSet},
+    ids::{ConnectionId, Index, NodeId},
     interface::{Note, Output},
     limits::Limit,
     message::{ClientResponse, Refusal, RequestKey},
-    options::Delegate,
     time::{Span, Time},
 };
 use alloc::{collections::VecDeque, vec::Vec};
 use bytes::Bytes;
+use confirmation::{Confirmed, confirm_leader_read, confirm_lease_read, note_read_index};
 use lease::{Grants, LeaderLease};
 use pending_reads::PendingReads;
 use quorum_read::QuorumReads;
@@ -98,7 +99,7 @@ pub(crate) struct LeaderReads {
     /// Reads whose heartbeat is in progress.
     sent: VecDeque<SentReads>,
     /// Confirmed reads, each group with the index that must be applied first.
-    confirmed: VecDeque<(Index, Vec<Read>)>,
+    confirmed: VecDeque<(Confirmed, Vec<Read>)>,
 }
 
 /// Reads that share a heartbeat.
@@ -212,11 +213,8 @@ impl Reads {
             return refuse_read(turn, &read, Refusal::OVERLOADED);
         }
         self.leader_time = member.role.leader().clock.read(turn.now);
-        match self.confirm_lease_read(turn, member) {
-            Some(index) => {
-                turn.note(Note::LeaseRead { index });
-                self.at_leader.confirmed.push_back((index, Vec::from([read])));
-            }
+        match confirm_lease_read(turn, member, &self.lease) {
+            Some(confirmed) => self.at_leader.confirmed.push_back((confirmed, Vec::from([read]))),
             None => {
                 if self.at_leader.unsent.is_empty() {
                     self.at_leader.since = turn.now;
@@ -228,7 +226,7 @@ impl Reads {
 
     /// The next reads that can be evaluated: they are confirmed, and their index is at most `applied`.
     pub fn take_confirmed(&mut self, member: &Member, applied: Index) -> Option<Vec<Read>> {
-        let confirmed = self.at_leader.confirmed.pop_front_if(|(index, _)| *index <= applied);
+        let confirmed = self.at_leader.confirmed.pop_front_if(|(it, _)| it.index() <= applied);
         let reads = confirmed.map(|(_, reads)| reads).or_else(|| self.quorum_reads.take_ready(applied));
         let reads = reads.or_else(|| self.at_follower.take_ready(applied))?;
         assert!(!member.is_between_epochs(), "epoch_not_over: the next epoch may have chosen more");
@@ -244,14 +242,16 @@ impl Reads {
     }
 
     /// Completes the heartbeats that a phase 2 quorum has acknowledged, and confirms their reads.
-    pub(super) fn confirm_leader_read(&mut self, turn: &mut Turn, member: &Member) {
+    pub(super) fn confirm_acknowledged(&mut self, turn: &mut Turn, member: &Member) {
         let Leader { acks, clock, .. } = member.role.leader();
-        let by_quorum = |number| {
-            let acked: NodeSet = acks.iter().filter(|(_, ack)| ack.number >= number).map(|(node, _)| *node).collect();
-            member.quorums().has_phase2_quorum(acked.with(member.id))
+        let confirm = |number, index| {
+            let followers = acks.iter().filter(|(_, ack)| ack.number >= number).map(|(node, _)| *node);
+            confirm_leader_read(member, index, followers.collect())
         };
-        self.lease.renew(by_quorum);
-        while let Some(sent) = self.at_leader.sent.pop_front_if(|sent| by_quorum(sent.number)) {
+        self.lease.renew(|number| confirm(number, Index::ZERO).is_some());
+        while let Some(confirmed) = self.at_leader.sent.front().and_then(|sent| confirm(sent.number, sent.index))
+            && let Some(sent) = self.at_leader.sent.pop_front()
+        {
             let SentReads { index, since, at, reads, .. } = sent;
             assert!(reads.last().is_none_or(|read| read.at <= at), "after_arrival: the heartbeat follows the read");
             if member.options.is_slow(turn.now.since(since)) {
@@ -259,9 +259,9 @@ impl Reads {
                 let first = reads.first().map(|it| (it.caller.clone(), it.payload.to_vec())).unwrap_or_default().into();
                 turn.note(Note::Slow { index, requests, first, queue, sync: Span::ZERO, consensus });
             }
-            self.at_leader.confirmed.push_back((index, reads));
+            self.at_leader.confirmed.push_back((confirmed, reads));
         }
-        self.index_requests.confirm(turn, clock.read(turn.now), member.log().prefix(), by_quorum);
+        self.index_requests.confirm(turn, clock.read(turn.now), member.log().prefix(), confirm);
     }
 
     /// The heartbeat that leaves now will confirm all waiting reads, and renew the lease.
@@ -292,15 +292,4 @@ impl Reads {
 /// `reads_max`.
 fn is_read_queue_full(member: &Member, read: &Read, waiting: usize) -> bool {
     waiting >= (member.options.reads_max / (1 + read.payload.len() / 256)).max(1)
-}
-
-/// The index that a read arriving now must see.
-fn note_read_index(member: &Member) -> Index {
-    let index = match member.options.delegate {
-        Delegate::None => member.commit_index(),
-        Delegate::Rotate(_) | Delegate::Forwarder => member.paxos.next_index().minus(1),
-    };
-    assert!(member.paxos.covers_commits(index), "covers_recovered, next_not_delegated: a read misses no commit");
-    assert!(member.may_vote(), "epoch_not_over: a read is confirmed in its epoch");
-    index
 }

@@ -40,7 +40,13 @@
 //! Without `explicit_commit`, a read that needs no heartbeat still waits at the follower until the next batch or
 //! heartbeat tells the follower what is committed.
 
-use super::{Read, Reads, is_read_queue_full, note_read_index, pending_reads::InFlight, refuse_read};
+use super::{
+    Read, Reads,
+    confirmation::{Confirmed, confirm_leader_read, confirm_lease_read, note_read_index},
+    is_read_queue_full,
+    pending_reads::InFlight,
+    refuse_read,
+};
 use crate::{
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Ignored, Note},
@@ -99,16 +105,22 @@ impl ReadIndexRequests {
     }
 
     /// Answers the requests whose heartbeat a phase 2 quorum has acknowledged.
-    pub(super) fn confirm(&mut self, turn: &mut Turn, time: Time, prefix: Prefix, by_quorum: impl Fn(u64) -> bool) {
+    pub(super) fn confirm(
+        &mut self,
+        turn: &mut Turn,
+        time: Time,
+        prefix: Prefix,
+        confirm: impl Fn(u64, Index) -> Option<Confirmed>,
+    ) {
         self.follower_requests.retain(|node, request| {
-            let Some((_, index)) = request.confirmation.filter(|(number, _)| by_quorum(*number)) else { return true };
-            answer(turn, *node, request.nonce, index, time, prefix);
-            false
+            let confirmed = request.confirmation.and_then(|(number, index)| confirm(number, index));
+            confirmed.inspect(|it| answer(turn, *node, request.nonce, *it, time, prefix)).is_none()
         });
     }
 }
 
-fn answer(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), index: Index, time: Time, prefix: Prefix) {
+fn answer(turn: &mut Turn, to: NodeId, nonce: (Incarnation, u64), confirmed: Confirmed, time: Time, prefix: Prefix) {
+    let index = confirmed.index();
     turn.note(Note::ReadIndexAnswered { to, index });
     turn.send_to(to, PeerMessage::ReadIndex { nonce, index: Some(index), time, prefix });
 }
@@ -216,17 +228,13 @@ impl Reads {
             return turn.ignore(Ignored::Duplicate);
         }
         let leader = member.role.leader();
-        let is_quorum =
-            member.links.is_verified(from) && member.quorums().has_phase2_quorum(NodeSet::only(from).with(member.id));
-        let confirmed = match is_quorum && promised == leader.view && member.paxos.has_recovered() && member.may_vote()
-        {
-            true => Some(note_read_index(member)),
-            false => self.confirm_lease_read(turn, member).inspect(|&index| turn.note(Note::LeaseRead { index })),
-        };
-        match confirmed {
-            Some(index) => {
+        let follows = member.links.is_verified(from) && promised == leader.view;
+        let index = (follows && member.paxos.has_recovered() && member.may_vote()).then(|| note_read_index(member));
+        let confirmed = index.and_then(|index| confirm_leader_read(member, index, NodeSet::only(from)));
+        match confirmed.or_else(|| confirm_lease_read(turn, member, &self.lease)) {
+            Some(confirmed) => {
                 self.index_requests.follower_requests.remove(&from);
-                answer(turn, from, nonce, index, leader.clock.read(turn.now), member.log().prefix());
+                answer(turn, from, nonce, confirmed, leader.clock.read(turn.now), member.log().prefix());
             }
             None => {
                 _ = self.index_requests.follower_requests.insert(from, FollowerRequest { nonce, confirmation: None })

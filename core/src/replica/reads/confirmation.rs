@@ -1,0 +1,49 @@
+//! The rules by which a leader confirms a read index. Only this file can make a [`Confirmed`], and the leader answers
+//! neither a client nor a follower without one.
+
+use super::lease::LeaderLease;
+use crate::{
+    ids::{Index, NodeSet},
+    interface::Note,
+    options::Delegate,
+    replica::{member::Member, turn::Turn},
+};
+
+/// A read index that misses no commit from before the read's arrival.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Confirmed(Index);
+
+impl Confirmed {
+    pub(super) fn index(self) -> Index {
+        self.0
+    }
+}
+
+/// The index that a read arriving now must see.
+pub(super) fn note_read_index(member: &Member) -> Index {
+    let index = match member.options.delegate {
+        Delegate::None => member.commit_index(),
+        Delegate::Rotate(_) | Delegate::Forwarder => member.paxos.next_index().minus(1),
+    };
+    assert!(member.paxos.covers_commits(index), "covers_recovered, next_not_delegated: a read misses no commit");
+    assert!(member.may_vote(), "epoch_not_over: a read is confirmed in its epoch");
+    index
+}
+
+/// The `followers` have shown that they had promised no higher view at some time after the read's arrival.
+pub(super) fn confirm_leader_read(member: &Member, index: Index, followers: NodeSet) -> Option<Confirmed> {
+    member.quorums().has_phase2_quorum(followers.with(member.id)).then_some(Confirmed(index))
+}
+
+/// Confirms a read that arrives now, if the leader holds a [lease](super::lease).
+pub(super) fn confirm_lease_read(turn: &mut Turn, member: &Member, held: &LeaderLease) -> Option<Confirmed> {
+    let lease = member.paxos.configuration().lease()?;
+    let expiry = held.since().filter(|_| member.paxos.has_recovered() && member.may_vote())? + lease.safe_duration();
+    if turn.now >= expiry {
+        turn.note(Note::LeaseExpired { at: expiry });
+        return None;
+    }
+    let index = note_read_index(member);
+    turn.note(Note::LeaseRead { index });
+    Some(Confirmed(index))
+}
