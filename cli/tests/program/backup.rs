@@ -627,3 +627,16 @@ fn after_an_interrupted_restore_the_member_advises_to_repeat_it() {
     new.start_member(0);
     assert_eq!(new.ios(&["get", "large"]), old.ios(&["get", "large"]));
 }
+
+#[test]
+fn a_crashed_survivor_backs_up_the_last_write_of_a_quiet_cluster() {
+    let mut cluster = Cluster::start(3, "");
+    let survivor = (cluster.leader() + 1) % 3;
+    cluster.ios(&["put", "a", "1"]);
+    let written = std::time::Instant::now();
+    eventually("the log is quiet", || written.elapsed().as_secs() >= 5);
+    (0..3).for_each(|id| cluster.kill(id));
+    cluster.start_member(survivor);
+    eventually("the survivor has the write", || cluster.status(survivor).is_some_and(|it| it.revision.0 == 2));
+    assert_eq!(restored(1, &back_up(&cluster, &["--stale"]), &[]).ios(&["get", "a"]), "1\n");
+}

@@ -841,9 +841,13 @@ impl<S: Service> Node<S> {
                 return;
             }
             let work_before = self.machine.service().work();
+            let revision_before = self.machine.revision();
             let batch = self.replica.member.log().committed(index).expect("everything up to the commit index is here");
             let state_hash =
                 execute_batch((&mut self.machine, &mut self.history), index, batch, out, &mut self.answers);
+            if !batch.is_empty() || self.machine.revision() != revision_before {
+                self.replica.last_write = (index, self.now);
+            }
             self.applied = index;
             self.memory.state_hash = state_hash;
             self.batch_work += self.watches.observe_changes(self.machine.service());

@@ -162,6 +162,10 @@ impl Paxos {
         self.learner.recorded >= self.log.commit_index()
     }
 
+    pub fn recorded_commit_index(&self) -> Index {
+        self.learner.recorded
+    }
+
     /// Writes the commit index along with the next sync, so that a restart has less to learn. Nothing waits for it.
     pub fn record_commit_index(&mut self, journal: &mut Journal) {
         self.learner.recorded = self.log.commit_index();

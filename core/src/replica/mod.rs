@@ -43,7 +43,7 @@ pub mod turn;
 use crate::{
     audit::AuditResult,
     history::{ConfigurationHistory, EpochConfiguration},
-    ids::{ConnectionId, NodeId, NodeSet, View},
+    ids::{ConnectionId, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, Output, StepDown},
     journal::{Recovered, Ticket},
     message::{PeerMessage, RequestKey, lineage::RecoveredVotes},
@@ -83,6 +83,8 @@ pub struct Replica {
     pub(crate) witness: Witness,
     /// When unanswered requests are repeated next.
     retry_at: Time,
+    /// The last batch that had commands or changed the revision, and when it was executed.
+    pub(crate) last_write: (Index, Time),
     fault: Option<Fault>,
 }
 
@@ -125,6 +127,7 @@ impl Replica {
             reads: Reads::new(now),
             replication: Replication::default(),
             retry_at: now,
+            last_write: (Index::ZERO, now),
             witness: Witness::new(votes),
             fault: None,
         };

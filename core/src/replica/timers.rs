@@ -4,7 +4,10 @@
 //! not in the list, because it also depends on conditions other than time. [`Replica::proposal_at`] computes it.
 
 use super::{Replica, member::Role, membership::learners::report_status, turn::Turn};
-use crate::time::{Expiries, Time};
+use crate::time::{Expiries, Span, Time};
+
+/// The log is quiet after this long without a write, or after the member's timeout if that is longer.
+const QUIET_MIN: Span = Span::secs(1);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Timer {
@@ -61,6 +64,7 @@ impl Replica {
         self.witness.report_forks(turn);
         if self.member.is_running() {
             self.measure_pace(turn, late);
+            self.record_last_write(turn);
             self.retry_promises(turn);
             self.retry_late(turn);
             self.requests.backlog.expire(turn);
@@ -76,6 +80,18 @@ impl Replica {
             if self.member.paxos.is_leader() && !self.member.reservations().is_empty() {
                 self.promote_reserved(turn);
             }
+        }
+    }
+
+    /// Records the commit index of a quiet log. Otherwise a member that crashes, and then finds no leader, would leave
+    /// the last write out of its backups. A busy log needs no extra sync for this, and an idle tick is not worth one.
+    fn record_last_write(&mut self, turn: &mut Turn) {
+        let (index, executed_at) = self.last_write;
+        if index > self.member.paxos.recorded_commit_index()
+            && turn.now.since(executed_at) >= QUIET_MIN.max(self.member.timeout())
+            && !turn.journal.lacks_storage()
+        {
+            self.member.paxos.record_commit_index(turn.journal);
         }
     }
 
