@@ -352,8 +352,6 @@ fn stale_backup_works_without_a_quorum() {
 fn a_series_of_backups_keeps_the_newest_ones() {
     let cluster = Cluster::start(1, "");
     cluster.leader();
-    let (_, errors, exit) = ios(&cluster, &["backup", utf8(&cluster.root.path().join("nothing.ios"))]);
-    assert!(exit == 6 && errors.contains("nothing was ever written"), "{errors}");
     cluster.ios(&["put", "a", "1"]);
     let folder = cluster.root.path().join("backups");
     fs::create_dir(&folder).unwrap();
@@ -639,4 +637,13 @@ fn a_crashed_survivor_backs_up_the_last_write_of_a_quiet_cluster() {
     cluster.start_member(survivor);
     eventually("the survivor has the write", || cluster.status(survivor).is_some_and(|it| it.revision.0 == 2));
     assert_eq!(restored(1, &back_up(&cluster, &["--stale"]), &[]).ios(&["get", "a"]), "1\n");
+}
+
+#[test]
+fn the_backup_of_an_empty_cluster_is_restored() {
+    let old = Cluster::start(3, "");
+    old.leader();
+    let new = restored(1, &back_up(&old, &[]), &[]);
+    new.ios(&["put", "a", "1"]);
+    assert_eq!(new.ios(&["count"]), "1\n");
 }

@@ -29,7 +29,7 @@ use alloc::{boxed::Box, string::ToString, vec::Vec};
 /// Maximum number of concurrent block reads on behalf of clients. The rest of the journal's read capacity is left
 /// for peers.
 const BLOCK_REQUESTS_MAX: usize = 4;
-const NO_STATE: &str = "there is nothing to back up, because nothing was ever written";
+const NO_STATE: &str = "this member has no state to back up, because it has applied no log entry yet";
 
 /// A client's pending request for a block of a snapshot.
 #[derive(Clone, Debug)]
@@ -269,8 +269,9 @@ impl<S: Service> Node<S> {
         if newest.is_some() {
             return Ok(newest);
         }
-        // If the members have capacities, those are the first entry.
-        if self.applied <= Index(u64::from(self.machine.capacities().lowest().is_some())) {
+        // A snapshot needs an entry. Even in an empty cluster, a leader proposes one with the capacities.
+        let expects_entry = self.leader().is_some() && self.config.options.capacity.is_some();
+        if self.applied == Index::ZERO && !(expects_entry && index_min > Index::ZERO) {
             return Err(Refusal::Invalid(NO_STATE.to_string()));
         }
         // Request the snapshot only once `index_min` is applied. An earlier snapshot would not cover that index.

@@ -1,7 +1,7 @@
 //! What a member can put into a backup, and the syncs that this costs.
 
 use iosdb_core::{
-    Capacity, Configuration, ConfigurationDraft, NodeId, NodeStep, Options, Output, RamCluster, Revision, Span,
+    Capacity, Configuration, ConfigurationDraft, FileId, NodeId, NodeStep, Options, Output, RamCluster, Revision, Span,
     StepObserver,
     message::{Admin, ClientRequest, ClientResponse},
 };
@@ -11,12 +11,16 @@ const N0: NodeId = NodeId(0);
 
 type Cluster = RamCluster<Store, Syncs>;
 
-/// The disk operations of `N0`.
+/// The writes to the log of `N0`.
 struct Syncs(usize);
 
 impl StepObserver for Syncs {
     fn observe(&mut self, step: &NodeStep<'_>) {
-        self.0 += step.outputs.iter().filter(|output| step.node == N0 && matches!(output, Output::Disk { .. })).count();
+        for output in step.outputs {
+            if let Output::Disk { action, .. } = output {
+                self.0 += usize::from(step.node == N0 && matches!(action.file(), FileId::Segment(_)));
+            }
+        }
     }
 }
 
@@ -72,4 +76,9 @@ fn only_the_last_of_many_writes_costs_extra_syncs() {
     let before = last(cluster);
     let syncs = syncs_in(cluster, Span::secs(100));
     assert!(syncs > 0 && syncs == 2 * (last(cluster) - before), "{syncs}: each tick and its seal");
+}
+
+#[test]
+fn an_empty_cluster_gives_a_backup() {
+    assert_eq!(revision_of_backup(&mut cluster(), NodeId(2)), Revision(1));
 }

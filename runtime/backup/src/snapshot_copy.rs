@@ -37,7 +37,7 @@ impl SnapshotCopy {
         let mut last_written = None;
         loop {
             match connection
-                .ask(&ClientRequest::new(0, Admin::Snapshot { above: min_index }))
+                .ask(&ClientRequest::new(0, Admin::Snapshot { above: min_index.max(Index(1)) }))
                 .map_err(io::Error::other)?
             {
                 ClientResponse::Snapshot { snapshot: Some(snapshot), .. } => {

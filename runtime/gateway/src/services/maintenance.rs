@@ -198,7 +198,6 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
     let (mut last_written, mut deadline) = (None, call.now() + call.limits().wait_timeout);
     while call.now() < deadline {
         let (member_revision, applied) = call.with_member(|member| (member.status.revision, member.status.applied));
-        let sessions = call.with_member(|member| member.status.sessions);
         if member_revision >= revision && applied > Index(0) {
             let above = *index_min.get_or_insert(applied);
             match call.ask_node(|tag| ClientRequest::new(tag, Admin::Snapshot { above })).await? {
@@ -207,8 +206,6 @@ async fn durable_snapshot(call: &Call, revision: Revision) -> Result<DurableSnap
                     deadline = call.now() + call.limits().wait_timeout;
                 }
                 ClientResponse::Snapshot { .. } => {}
-                // The log has only the voters' capacities, so the write of this call has found no leader.
-                ClientResponse::Refused { .. } if applied == Index(1) && sessions == 0 => return Err(error::NO_LEADER),
                 ClientResponse::Refused { refusal, .. } => return Err(refusal.into()),
                 _ => return Err(error::UNEXPECTED_REPLY),
             }
