@@ -106,6 +106,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the store is full, so writes that add data are refused"
           runbook: docs/operations/runbook.md#quota-exceeded
+      - alert: IosTooSmall
+        expr: ios_condition{name="too-small"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: this member is too small for the data, and will stop if that keeps growing"
+          runbook: docs/operations/runbook.md#too-small
       - alert: IosAlarm
         expr: ios_condition{name="alarm"} == 1
         labels: { severity: critical }

@@ -8,6 +8,10 @@
 //! 3. From that entry on, the state obeys the lowest value of each limit.
 //!
 //! A voter that is down keeps its row, because it has to hold the state when it returns. A removed one loses it.
+//!
+//! A voter that cannot hold the present state is *left out*, while the others contain a phase 1 and a phase 2 quorum.
+//! Its size then limits neither state nor history, and it stops before they outgrow it. The quota keeps the state
+//! within each voter that counts, so growth alone leaves nobody out.
 
 use crate::ids::NodeId;
 use alloc::{collections::BTreeMap, vec::Vec};
@@ -15,6 +19,7 @@ use serde::{Deserialize, Serialize};
 
 /// The limits of the replicated state that fit into one member's memory and [disk](crate::Options::fit_disk).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(from = "Encoded", into = "Encoded")]
 pub struct Capacity {
     /// Above this [size](crate::service::Costs::size), the service refuses to grow.
     pub quota_bytes: u64,
@@ -25,11 +30,50 @@ pub struct Capacity {
     /// Lowers both [`Limits::cached_reply_bytes`](crate::Limits::cached_reply_bytes) and
     /// [`Limits::batch_reply_bytes`](crate::Limits::batch_reply_bytes).
     pub reply_bytes: u32,
+    /// The quota that an operator has set, or `u64::MAX`. It counts even if the member is left out.
+    pub quota_setting: u64,
+    /// Whether the cluster may outgrow this member. Only the leader sets it.
+    pub is_left_out: bool,
 }
 
 impl Capacity {
-    pub const UNLIMITED: Self =
-        Self { quota_bytes: u64::MAX, service_bytes: u64::MAX, sessions: u32::MAX, reply_bytes: u32::MAX };
+    pub const UNLIMITED: Self = Self {
+        quota_bytes: u64::MAX,
+        service_bytes: u64::MAX,
+        sessions: u32::MAX,
+        reply_bytes: u32::MAX,
+        quota_setting: u64::MAX,
+        is_left_out: false,
+    };
+
+    /// A member that is left out stays too small until the state is within its quota, so its return stops no writes.
+    pub(crate) fn is_too_small_for(&self, state_bytes: u64) -> bool {
+        state_bytes > self.quota_bytes && (self.is_left_out || state_bytes > self.service_bytes)
+    }
+
+    /// The limits that this member puts on the cluster.
+    fn binding(self) -> Self {
+        if self.is_left_out { Self { quota_bytes: self.quota_setting, service_bytes: u64::MAX, ..self } } else { self }
+    }
+}
+
+/// Four varints. The last two fields of a [`Capacity`] take upper halves, which are zero by default. So logs and
+/// snapshots from before those fields keep their meaning and their hashes.
+type Encoded = (u128, u64, u64, u32);
+
+impl From<Capacity> for Encoded {
+    fn from(it: Capacity) -> Self {
+        let quotas = u128::from(!it.quota_setting) << 64 | u128::from(it.quota_bytes);
+        (quotas, it.service_bytes, u64::from(it.is_left_out) << 32 | u64::from(it.sessions), it.reply_bytes)
+    }
+}
+
+impl From<Encoded> for Capacity {
+    fn from((quotas, service_bytes, sessions, reply_bytes): Encoded) -> Self {
+        let (quota_setting, quota_bytes) = (!(quotas >> 64) as u64, quotas as u64);
+        let (is_left_out, sessions) = (sessions >> 32 != 0, sessions as u32);
+        Self { quota_bytes, service_bytes, sessions, reply_bytes, quota_setting, is_left_out }
+    }
 }
 
 /// The capacity of each voter that has announced one.
@@ -39,12 +83,23 @@ pub struct Capacities(pub BTreeMap<NodeId, Capacity>);
 impl Capacities {
     /// The capacity of the cluster: the lowest value of each limit.
     pub fn lowest(&self) -> Option<Capacity> {
-        self.0.values().copied().reduce(|one, other| Capacity {
+        self.0.values().copied().map(Capacity::binding).reduce(|one, other| Capacity {
             quota_bytes: one.quota_bytes.min(other.quota_bytes),
             service_bytes: one.service_bytes.min(other.service_bytes),
             sessions: one.sessions.min(other.sessions),
             reply_bytes: one.reply_bytes.min(other.reply_bytes),
+            ..Capacity::UNLIMITED
         })
+    }
+
+    pub(crate) fn leaves_out(&self, id: NodeId) -> bool {
+        self.0.get(&id).is_some_and(|capacity| capacity.is_left_out)
+    }
+
+    /// The quotas that count, by voter.
+    pub(crate) fn quotas(&self) -> BTreeMap<NodeId, u64> {
+        let counted = self.0.iter().filter(|(_, it)| !it.is_left_out || it.quota_setting < u64::MAX);
+        counted.map(|(id, capacity)| (*id, capacity.binding().quota_bytes)).collect()
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

@@ -25,7 +25,7 @@ pub enum Fault {
     /// A configuration change has removed this member's disk from the cluster, and the voters of `epoch` no longer need
     /// its data.
     Removed { epoch: Epoch },
-    /// This learner has no memory for the cluster's state and history.
+    /// This member has no room for the cluster's state and history.
     TooSmall,
     /// Data in memory does not match its checksum.
     Memory,
@@ -71,7 +71,8 @@ impl fmt::Display for Fault {
             ),
             Fault::TooSmall => f.write_str(
                 "this member is too small for the data and the history of its cluster, so it stops before it runs out \
-                 of memory. Raise `memory`, or the limit of its container, then start it again",
+                 of memory or disk space. Raise `memory` or the limit of its container, or `disk` or the size of its \
+                 volume, then start it again",
             ),
             Fault::Removed { epoch } => write!(
                 f,

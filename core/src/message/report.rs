@@ -122,8 +122,10 @@ pub struct Report {
     pub usage: Usage,
     /// How members were started: this member, and every peer to which this member has connected during its current run.
     pub launches: BTreeMap<NodeId, Launch>,
-    /// The quota in bytes that each voter has room for. The lowest is the quota of the cluster.
+    /// The quota in bytes of each voter that counts. The lowest is the quota of the cluster.
     pub quotas: BTreeMap<NodeId, u64>,
+    /// Whether this voter is too small for the state, and is left out of the quota.
+    pub is_left_out: bool,
     pub scrub: ScrubStatus,
     /// Filled in by the driver.
     pub host: Host,
@@ -131,7 +133,7 @@ pub struct Report {
 
 tagged!(Report {
     1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 launches, 9 host, 10 quotas,
-    15 scrub, 16 behind_for,
+    15 scrub, 16 behind_for, 30 is_left_out,
 });
 
 /// The results of the scrubber since the node started.

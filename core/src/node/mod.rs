@@ -563,7 +563,8 @@ impl<S: Service> Node<S> {
             behind_for: self.freshness.lag.behind_for(self.now),
             usage: self.machine.service().usage(),
             launches: self.replica.member.launches(),
-            quotas: self.machine.capacities().0.iter().map(|(id, capacity)| (*id, capacity.quota_bytes)).collect(),
+            quotas: self.machine.capacities().quotas(),
+            is_left_out: self.machine.capacities().leaves_out(self.id()),
             scrub: self.scrub_status(),
             host: Host::default(),
         }
@@ -749,7 +750,7 @@ impl<S: Service> Node<S> {
                 let ticket = self.journal.retire(mark);
                 return self.retire(out, fault, ticket);
             }
-            None if !self.votes() && self.service_bytes() > self.config.options.learner_bytes_max => {
+            None if self.is_outgrown() => {
                 return self.stop(out, Output::Fence(Fault::TooSmall));
             }
             None => {}
@@ -813,6 +814,7 @@ impl<S: Service> Node<S> {
     fn execute_all(&mut self, out: &mut Vec<Output>) {
         loop {
             self.execute(out);
+            self.replica.set_state_bytes(self.machine.service().size());
             if !self.replica.wants_to_open_window() || self.wants_to_execute() {
                 break;
             }
@@ -823,7 +825,6 @@ impl<S: Service> Node<S> {
             self.replica.adopt_capacities(self.machine.capacities().clone());
             self.with_turn(out, |replica, turn| replica.open_window(turn, log_time));
         }
-        self.replica.set_state_bytes(self.machine.service().size());
     }
 
     /// Executes committed batches in order, and sends the results to clients of this node.

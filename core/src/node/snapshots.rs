@@ -96,10 +96,16 @@ impl<S: Service> Node<S> {
         out.push(Output::Note(Note::SnapshotBegun { index }));
     }
 
-    /// Bytes of the state and the history, including the copy that is being received.
-    pub(super) fn service_bytes(&self) -> u64 {
-        let copies = self.restorer.iter().map(Restorer::service).chain([self.machine.service()]);
-        copies.map(|service| service.size() + service.history_size()).sum()
+    /// Whether the cluster does not adapt to this member, and is about to exhaust its memory or its disk.
+    pub(super) fn is_outgrown(&self) -> bool {
+        let (options, received) = (&self.config.options, self.restorer.as_ref().map(Restorer::service));
+        let bytes = |service: &S| service.size() + service.history_size();
+        let (own, other) = (bytes(self.machine.service()), received.map_or(0, bytes));
+        // A voter that was down may have missed the entry that has left it out.
+        let receives_too_much =
+            || options.capacity.zip(received).is_some_and(|(it, copy)| it.is_too_small_for(copy.size()));
+        (own + other > options.memory_bytes_max || own.max(other) > options.snapshot_bytes_max)
+            && (!self.votes() || self.machine.capacities().leaves_out(self.id()) || receives_too_much())
     }
 
     pub(super) fn cancel_snapshot(&mut self) {

@@ -23,6 +23,8 @@ impl Options {
         capacity.quota_bytes = capacity.quota_bytes.min(8 * share / 5 * 4);
         capacity.sessions = lower(capacity.sessions, (share >> 12).max(256));
         capacity.reply_bytes = lower(capacity.reply_bytes, (share / 4).max(1 << 20));
+        // A member to which the cluster does not adapt uses a part of the last row before it stops.
+        self.snapshot_bytes_max = 10 * share;
         let journal = &mut self.journal;
         journal.log_bytes = Some(8 * share);
         if journal.segment_bytes > share {

@@ -106,9 +106,11 @@ pub struct Options {
     pub durations: Durations,
     /// How much replicated state this member has room for. `None` puts no limit on the cluster.
     pub capacity: Option<Capacity>,
-    /// The cluster does not adapt to a learner. So a learner stops once its copies of the state and the history take
-    /// more than this many bytes.
-    pub learner_bytes_max: u64,
+    /// The cluster does not adapt to a learner, nor to a voter that is [left out](Capacity::is_left_out). So they stop
+    /// once their copies of the state and the history take more than this many bytes.
+    pub memory_bytes_max: u64,
+    /// They also stop once a single copy takes more than this, because their disk has to hold two snapshots.
+    pub snapshot_bytes_max: u64,
     /// The addresses of the members, this one included. Addresses that a configuration change specifies take
     /// precedence over these. The node does not use addresses itself: it only reports them to others.
     pub addresses: BTreeMap<NodeId, Addresses>,
@@ -225,7 +227,8 @@ impl Default for Options {
             limits: Limits::DEFAULT,
             durations: Durations::default(),
             capacity: None,
-            learner_bytes_max: u64::MAX,
+            memory_bytes_max: u64::MAX,
+            snapshot_bytes_max: u64::MAX,
             addresses: BTreeMap::new(),
             has_syncs: true,
             launch: None,

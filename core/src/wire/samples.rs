@@ -88,7 +88,13 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         complete: true,
         genesis: u64::MAX,
         answer: true,
-        capacity: Some(crate::Capacity { quota_bytes: 1, service_bytes: 2, sessions: 3, reply_bytes: 4 }),
+        capacity: Some(crate::Capacity {
+            quota_bytes: 1,
+            service_bytes: 2,
+            sessions: 3,
+            reply_bytes: 4,
+            ..crate::Capacity::UNLIMITED
+        }),
         lineage: crate::Lineage { tokens: vec![7, u32::MAX], sightings: vec![sighting()] },
         recovered: crate::RecoveredVotes { promised: VIEW, last: Index(6) },
         has_syncs: true,
@@ -380,6 +386,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         usage: Usage { alarms: [Alarm { member: 1, kind: AlarmKind::NoSpace }].into(), ..Usage::default() },
         launches: [(NodeId(2), Launch::default())].into(),
         quotas: [(NodeId(2), 1000)].into(),
+        is_left_out: true,
         scrub: Default::default(),
         host: Host { version: "0.1.0".into(), uptime: Span::secs(7), ..Host::default() },
     };

@@ -9,6 +9,7 @@ use iosdb_core::{
 use iosdb_store::{Operation, Store, encode_list};
 
 const N0: NodeId = NodeId(0);
+const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
 
@@ -109,11 +110,11 @@ fn a_full_cluster_promotes_only_a_learner_that_is_large_enough() {
     put(cluster, 10_000);
     let bootstrap = cluster.node(N0).unwrap().roster().bootstrapped.unwrap();
     cluster.replace_disk(N3, journal::format_to_join(N3, 100, &cluster.configuration, bootstrap).unwrap());
-    cluster.options.learner_bytes_max = 5000;
+    cluster.options.memory_bytes_max = 5000;
     restart(cluster, N3, 1000);
     assert_eq!(cluster.observer.fault, Some(Fault::TooSmall));
 
-    cluster.options.learner_bytes_max = u64::MAX;
+    cluster.options.memory_bytes_max = u64::MAX;
     restart(cluster, N3, 8999);
     let add = Edit { add: NodeSet::only(N3), ..Edit::default() };
     assert!(edit(cluster, &add).unwrap_err().contains("n3 is too small"));
@@ -121,4 +122,66 @@ fn a_full_cluster_promotes_only_a_learner_that_is_large_enough() {
     restart(cluster, N3, 9000);
     edit(cluster, &add).unwrap();
     assert!(cluster.node(N3).unwrap().votes());
+}
+
+/// A cluster with 5000 bytes of data, in which `N2` has restarted with room for 2000.
+fn with_small_member(snapshot_interval: u64, configure: fn(&mut Options)) -> Cluster {
+    let mut cluster = cluster(snapshot_interval);
+    put(&mut cluster, 5000);
+    let options = cluster.options.clone();
+    cluster.stop(N2);
+    cluster.options.capacity = capacity(1000);
+    configure(&mut cluster.options);
+    cluster.start(N2).unwrap();
+    cluster.run_for(Span::secs(3));
+    cluster.options = options;
+    cluster
+}
+
+fn left_out(cluster: &Cluster) -> Vec<NodeId> {
+    cluster.nodes().map(|node| node.report()).filter(|it| it.is_left_out).map(|it| it.status.node).collect()
+}
+
+#[test]
+fn a_small_member_is_left_out_only_while_the_others_hold_quorums_even_if_it_is_down() {
+    for snapshot_interval in [0, 2] {
+        let cluster = &mut with_small_member(snapshot_interval, |_| {});
+        assert_eq!((quotas(cluster), left_out(cluster)), (vec![9000; 3], vec![N2]));
+        cluster.stop(N2);
+        for (id, own, lowest) in [(N0, 9000, 9000), (N1, 9000, 9000), (N1, 1500, 1000), (N1, 9000, 9000)] {
+            restart(cluster, id, own);
+            assert_eq!(quotas(cluster), [lowest; 2]);
+        }
+    }
+}
+
+#[test]
+fn a_small_member_counts_again_below_its_quota_and_growth_does_not_leave_it_out() {
+    let cluster = &mut with_small_member(0, |_| {});
+    for (bytes, quota) in [(1500, 9000), (500, 1000), (1500, 1000)] {
+        put(cluster, bytes);
+        cluster.run_for(Span::secs(1));
+        assert_eq!(quotas(cluster), [quota; 3]);
+    }
+}
+
+#[test]
+fn the_setting_of_a_small_member_counts() {
+    let cluster = &mut with_small_member(0, |options| options.capacity.as_mut().unwrap().quota_setting = 7000);
+    assert_eq!((quotas(cluster), left_out(cluster)), (vec![7000; 3], vec![N2]));
+}
+
+#[test]
+fn a_small_member_stops_in_time_and_returns_with_its_disk() {
+    let limits: [fn(&mut Options); 2] = [|it| it.memory_bytes_max = 12_000, |it| it.snapshot_bytes_max = 12_000];
+    for limit in limits {
+        let cluster = &mut with_small_member(0, limit);
+        assert_eq!(cluster.observer.fault, None);
+        put(cluster, 10_000);
+        cluster.run_for(Span::secs(1));
+        assert_eq!(cluster.observer.fault.take(), Some(Fault::TooSmall));
+        restart(cluster, N2, 9000);
+        assert_eq!((quotas(cluster), left_out(cluster)), (vec![9000; 3], vec![]));
+        assert!(cluster.node(N2).unwrap().votes() && cluster.observer.fault.is_none());
+    }
 }

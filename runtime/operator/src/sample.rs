@@ -60,6 +60,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
     let client_addresses = nodes.iter().map(|node| (*node, endpoint(node.0))).collect();
     let mut report = Report {
         quotas: Default::default(),
+        is_left_out: false,
         scrub: Default::default(),
         status,
         client_addresses,

@@ -78,6 +78,7 @@ conditions! {
     COMMITS_STALLED = error("commits-stalled", commits_stalled);
     LOG_FULL = error("log-full", log_full);
     QUOTA_EXCEEDED = error("quota-exceeded", quota_exceeded);
+    TOO_SMALL = error("too-small", too_small);
     ALARM = error("alarm", alarm);
     CONNECTIONS_REFUSED = error("connections-refused", connections_refused);
     CERTIFICATE_INVALID = error("certificate-invalid", certificate_invalid);
@@ -319,6 +320,10 @@ fn smallest_member(report: &Report) -> Option<String> {
     (own == lowest && own < highest / 100 * WARN_PERCENT).then(|| {
         format!("the size of {id} limits the quota of the cluster to {own} bytes; another member could hold {highest}")
     })
+}
+
+fn too_small(report: &Report) -> Option<String> {
+    describe_if(report.is_left_out, "it is too small for the data of its cluster, and will stop if that keeps growing")
 }
 
 fn alarm(report: &Report) -> Option<String> {

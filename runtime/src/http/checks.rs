@@ -20,20 +20,22 @@ pub(super) fn readiness(report: &Report) -> [Check; 6] {
     let is_recovering = *leader == Some(*node) && *role == Role::Recovering;
     let check = |name, passes: bool, why: String| Check { name, failure: (!passes).then_some(why) };
     let no_link = leader.map_or("no leader is known".to_owned(), |leader| format!("no link to {leader}"));
-    let disk_conditions = [
+    let storage_conditions = [
         conditions::DATA_DIRECTORY_GONE,
         conditions::DISK_FULL,
         conditions::DISK_READ_ONLY,
         conditions::DISK_PERMISSION_DENIED,
         conditions::DISK_STALLED,
         conditions::OUT_OF_RESOURCES,
+        // A rolling restart must not go on to shrink the next member.
+        conditions::TOO_SMALL,
     ];
     [
         check("running", is_running && !is_recovering, format!("the node is {role}")),
         check("leader-known", leader.is_some(), format!("no leader is known; the node is {role}")),
         check("leader-heard", reaches_leader && leader.is_some(), no_link),
         none_of(report, "caught-up", &[conditions::REPAIRING, conditions::BEHIND]),
-        none_of(report, "writable", &disk_conditions),
+        none_of(report, "writable", &storage_conditions),
         none_of(report, "committing", &[conditions::COMMITS_STALLED]),
     ]
 }

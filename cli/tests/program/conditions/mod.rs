@@ -409,3 +409,23 @@ fn a_backup_is_overdue_until_the_next_one() {
     cluster.ios(&["backup", "/dev/null", "--warn-after", "0"]);
     await_metric(&cluster, 0, "backup-overdue", 0);
 }
+
+#[test]
+fn a_member_that_is_too_small_stops_no_writes() {
+    let mut cluster = Cluster::start(3, "");
+    let small = (cluster.leader() + 1) % 3;
+    let client = iosdb_client::Store::new(cluster.client_addresses(), Duration::from_secs(15)).unwrap();
+    let write =
+        |keys: std::ops::Range<u32>| keys.for_each(|key| _ = client.put(format!("{key}"), vec![0; 1 << 20]).unwrap());
+    write(0..38);
+    cluster.kill(small);
+    cluster.start_member_with_setup(small, "export IOS_NODE_MEMORY=224MiB");
+    eventually("the member is left out", || cluster.log(small).contains(&runbook_text("too-small")));
+    assert_reported(&cluster, small, "too-small");
+    assert_eq!(get(cluster.http_address(small), "/health").0, 503);
+    write(38..80);
+    assert_eq!(cluster.wait(small), Some(2));
+    cluster.start_member(small);
+    eventually("the member has caught up", || cluster.status(small).is_some_and(|it| it.revision.0 == 81));
+    assert_clears(&cluster, small, "too-small");
+}

@@ -5,8 +5,8 @@
 //! call repeats a proposal that was lost with its leader.
 
 use crate::{
-    configuration::capacity::Capacities,
-    ids::{DiskNonce, NodeId},
+    configuration::capacity::{Capacities, Capacity},
+    ids::{DiskNonce, NodeId, NodeSet},
     replica::{
         Replica,
         leader::Leader,
@@ -36,16 +36,39 @@ impl Replica {
                 logged.0.get(&id).copied().or(announced)
             }
         };
-        let current = Capacities(self.member.members().iter().filter_map(|id| Some((id, capacity_of(id)?))).collect());
+        let rows = self.member.members().iter().filter_map(|id| Some((id, capacity_of(id)?)));
+        let current = leave_out_small_voters(&self.member, Capacities(rows.collect()));
         self.member.role.leader_mut().pending_capacities = (current != *logged).then_some(current);
     }
 
     #[inline]
     pub(crate) fn set_state_bytes(&mut self, bytes: u64) {
-        if let Role::Leader(leader) = &mut self.member.role {
-            leader.state_bytes = bytes;
+        let Role::Leader(leader) = &mut self.member.role else { return };
+        let is_outdated = |row: &Capacity| row.is_too_small_for(bytes) != row.is_left_out;
+        if core::mem::replace(&mut leader.state_bytes, bytes) != bytes
+            && leader.pending_capacities.as_ref().unwrap_or(&leader.capacities).0.values().any(is_outdated)
+            && self.member.paxos.has_recovered()
+        {
+            self.update_capacities();
         }
     }
+}
+
+/// Leaves out all voters that are too small, or none: a single one that counts already stops all growth.
+fn leave_out_small_voters(member: &Member, mut capacities: Capacities) -> Capacities {
+    let (leader, mut small) = (member.role.leader(), NodeSet::EMPTY);
+    for (id, row) in &capacities.0 {
+        // A member that has grown to the size of the others counts again, even if the cluster is above its quota.
+        let has_cluster_size = leader.capacities.lowest().is_some_and(|it| row.service_bytes >= it.service_bytes);
+        let is_left_out = leader.capacities.leaves_out(*id) && !has_cluster_size;
+        if (Capacity { is_left_out, ..*row }).is_too_small_for(leader.state_bytes) {
+            small.insert(*id);
+        }
+    }
+    let others = member.members().difference(small);
+    let others_suffice = member.quorums().has_phase1_quorum(others) && member.quorums().has_phase2_quorum(others);
+    capacities.0.iter_mut().for_each(|(id, row)| row.is_left_out = others_suffice && small.contains(*id));
+    capacities
 }
 
 /// Checks that a learner has room for the state. One that is as large as the smallest voter always passes, so

@@ -124,6 +124,8 @@ impl ClusterFile {
             service_bytes: service_bytes_for_quota(largest_quota),
             sessions: granted.sessions as u32,
             reply_bytes: granted.reply_bytes as u32,
+            quota_setting: self.max_state_bytes.unwrap_or(u64::MAX),
+            is_left_out: false,
         };
         let mut options = Options {
             queue_max: granted.commands,
@@ -139,7 +141,7 @@ impl ClusterFile {
                 ..self.options.limits
             },
             capacity: Some(capacity),
-            learner_bytes_max: 2 * memory_for_quota(largest_quota),
+            memory_bytes_max: 2 * memory_for_quota(largest_quota),
             ..self.options.clone()
         };
         if let Some(bytes) = self.disk {

@@ -114,6 +114,7 @@ const INDEPENDENT_CHECKS: &[Check] = &[
     Local(&conditions::REPAIRING, remedies::repairing),
     Local(&conditions::LOG_FULL, remedies::long_log),
     Local(&conditions::QUOTA_EXCEEDED, remedies::quota),
+    Local(&conditions::TOO_SMALL, remedies::smallest_member),
     Local(&conditions::ALARM, remedies::alarm),
     Local(&conditions::CONNECTIONS_REFUSED, remedies::connections),
     Local(&conditions::CERTIFICATE_INVALID, remedies::invalid_certificate),

@@ -165,6 +165,7 @@ impl Fixture {
         let ClientUsage { connections, memory, refusals, .. } = self.clients.usage();
         let report = Report {
             quotas: Default::default(),
+            is_left_out: false,
             scrub: Default::default(),
             status: self.status.clone(),
             client_addresses: BTreeMap::new(),

@@ -274,16 +274,24 @@ impl ModelCheck {
         &mut self,
         event: &Event<'_>,
         index: Index,
-        capacities: BTreeMap<NodeId, Capacity>,
+        mut capacities: BTreeMap<NodeId, Capacity>,
     ) -> Result<(), String> {
         let voters = event.ghost.epochs().range_at_index(index).draft.members.clone();
         for (id, capacity) in &capacities {
-            if !voters.contains(id) || !self.announced.contains(&(*id, *capacity)) {
+            if !voters.contains(id) || !self.announced.contains(&(*id, Capacity { is_left_out: false, ..*capacity })) {
                 return Err(format!(
                     "executes {} for {id} at {index}, which no such voter has announced",
                     cited(&capacity)
                 ));
             }
+        }
+        let counted = voters.into_iter().filter(|id| capacities.get(id).is_none_or(|it| !it.is_left_out)).collect();
+        let quorums = &event.ghost.epochs().range_at_index(index).quorums;
+        if !quorums.phase1(counted) || !quorums.phase2(counted) {
+            return Err(format!("leaves so many voters out of the quota at {index} that the others lack a quorum"));
+        }
+        for capacity in capacities.values_mut().filter(|capacity| capacity.is_left_out) {
+            (capacity.quota_bytes, capacity.service_bytes) = (capacity.quota_setting, u64::MAX);
         }
         self.model.set_capacities(capacities);
         Ok(())
