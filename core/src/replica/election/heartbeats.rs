@@ -6,6 +6,7 @@ use crate::{
     ids::{Index, NodeId, View},
     interface::{Ignored, StepDown},
     message::PeerMessage,
+    options::Delegate,
     paxos::AfterSync,
     replica::{
         Replica,
@@ -115,11 +116,18 @@ impl Replica {
         if !self.member.leads(view) {
             return turn.ignore(Ignored::OldView);
         }
+        // Only another leader can have committed more. If that was an earlier one, an old copy of a disk has hidden its
+        // entries from this election. The follower would then confirm stale reads, and accept nothing, for ever.
+        let has_delegates = self.member.options.delegate != Delegate::None;
+        let committable = if has_delegates { self.member.paxos.next_index().minus(1) } else { commit_index };
         let leader = self.member.role.leader_mut();
         if number > leader.last_heartbeat {
             return turn.ignore(Ignored::Unasked);
         }
         let ack = leader.acks.entry(from).or_default();
+        if ack.reported_commit_index > committable && self.member.paxos.has_recovered() {
+            return self.become_follower(turn, StepDown::Overtaken);
+        }
         ack.number = ack.number.max(number);
         ack.received_at = turn.now;
         (ack.heard_at, ack.lacks_state) = (turn.now, incomplete_until == Some(Index::ZERO));
