@@ -42,6 +42,25 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the system lacks memory or file descriptors"
           runbook: docs/operations/runbook.md#out-of-resources
+      - alert: IosQuarantined
+        expr: ios_condition{name="quarantined"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: the member is in quarantine, and needs an operator"
+          runbook: docs/operations/runbook.md#quarantined
+      - alert: IosLogForked
+        expr: ios_condition{name="log-forked"} == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: the log has forked, and this side has no leader"
+          runbook: docs/operations/runbook.md#log-forked
+      - alert: IosRefused
+        expr: ios_condition{name="refused"} == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }}: another member refuses this one"
+          runbook: docs/operations/runbook.md#refused
       - alert: IosBootstrapping
         expr: ios_condition{name="bootstrapping"} == 1
         for: 5m
@@ -149,6 +168,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: the cluster knows the member by another address"
           runbook: docs/operations/runbook.md#address-changed
+      - alert: IosForeignMember
+        expr: ios_condition{name="foreign-member"} == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the member has met a member of another cluster"
+          runbook: docs/operations/runbook.md#foreign-member
       - alert: IosQuotaNearlyFull
         expr: ios_condition{name="quota-nearly-full"} == 1
         labels: { severity: warning }

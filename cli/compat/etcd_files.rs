@@ -7,7 +7,7 @@ use crate::{
     fixture::{
         Cluster, Process, assert_success,
         backups::{blank, start_restored},
-        eventually,
+        code_and_text, eventually,
         import::{Import, PAGE, cluster},
         unique_loopback_address,
     },
@@ -169,6 +169,17 @@ fn ios_etcd(name: &str, host: Ipv4Addr) -> String {
     )
 }
 
+/// etcd must not take a directory of Ios for empty, and must leave it as it is.
+fn assert_etcd_fails(place: &Cluster, host: Ipv4Addr) {
+    let files = run(place, "find etcd -type f");
+    for flags in ["", "--wal-dir elsewhere"] {
+        let line = format!("{} {flags}", ios_etcd("etcd", host).replacen("ios", "timeout 20", 1));
+        let (code, text) = code_and_text(&mut shell(place, &line));
+        assert!(code != 0 && text.contains("is a directory"), "{line}: {text}");
+    }
+    assert_eq!(run(place, "find etcd -type f"), files);
+}
+
 #[test]
 fn ios_etcd_starts_on_a_converted_or_restored_directory() {
     let (place, [host, other]) = (blank(1), [(); 2].map(|()| unique_loopback_address()));
@@ -186,13 +197,14 @@ fn ios_etcd_starts_on_a_converted_or_restored_directory() {
     assert!(String::from_utf8_lossy(&refused.stderr).contains("--for-etcd"), "{refused:?}");
 
     run(&place, &page_line("--for-etcd", host));
-    assert!(place.root.path().join("etcd/member").is_file(), "etcd would start empty");
+    assert_etcd_fails(&place, host);
     let ios = start("etcd", host);
     await_keys(&address);
     let new_password = etcdctl_at(&address, &["--user=root:r", "user", "passwd", "root", "--interactive=false"]);
     assert!(output_of(new_password, "r\n").contains("Password updated"));
     ask(&address, &format!("snapshot save {}/ios.db", place.root.path().display()));
     drop(ios);
+    assert_etcd_fails(&place, host);
 
     let members = [("a", host), ("b", other)].map(|(name, own)| {
         let urls =

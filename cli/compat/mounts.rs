@@ -183,7 +183,7 @@ fn cluster_with_moved_data() -> (Cluster, PathBuf) {
 
 #[test]
 fn member_notices_a_data_directory_hidden_by_a_mount() {
-    for (hidden_path, cause) in [(".", "nothing is at"), ("n0", "another directory is at")] {
+    for (hidden_path, cause) in [(".", "nothing is at"), ("n0/member/ios", "another directory is at")] {
         let (mut cluster, parent) = cluster_with_moved_data();
         start_with_data_in(&mut cluster, &parent);
         let mount =

@@ -85,7 +85,7 @@ fn root_leaves_no_root_owned_files_in_the_directory_of_a_service() {
     let (code, text) = as_root("dev --base-port 19310 --data .");
     assert!(code == 2 && text.contains("belongs to user 61234"), "{text}");
     let (code, text) = as_root("serve --id 0 --data .");
-    assert!(code == 2 && text.contains("does not belong to a member") && !text.contains("chown"), "{text}");
+    assert!(code == 2 && text.contains("is empty") && !text.contains("chown"), "{text}");
     assert_eq!(as_root("backup a.backup").0, 0);
 
     // Kill a member. The restart command that `ios doctor` prints must work when root runs it.
@@ -114,7 +114,7 @@ fn error_reports_a_root_owned_file_and_the_repair_command() {
     require_root();
     let (cluster, program) = unprivileged(1);
     let serve = ["serve", "--config", "ios.toml", "--data", "n0"];
-    chown(cluster.data(0).join("identity"), Some(0), Some(0)).unwrap();
+    chown(cluster.disk(0).join("identity"), Some(0), Some(0)).unwrap();
     let (_, text) = code_and_text(&mut as_service(&program, &serve));
     assert!(text.contains("identity belongs to user root") && text.contains("runs as user 61234"), "{text}");
     assert!(shell(text.lines().last().unwrap()).wait_for_success(), "{text}");
@@ -145,11 +145,11 @@ fn a_member_of_root_survives_a_chown_and_hands_over_only_new_files() {
         run(&cluster, "rm -r n0; mkdir n0");
         let member = start(&cluster, serve);
         run(&cluster, &format!("{chown} 61234:61234 n0; ./ios backup a.backup --config ios.toml"));
-        assert_ne!(run(&cluster, "find n0/snap -type f -user 61234"), "");
+        assert_ne!(run(&cluster, "find n0/member/ios/snap -type f -user 61234"), "");
         drop(member);
         drop(start(&cluster, serve));
         if chown == "chown" {
-            assert_eq!(run(&cluster, "stat -c %u n0/identity n0/log"), "0\n0\n");
+            assert_eq!(run(&cluster, "stat -c %u n0/member/ios/identity n0/member/ios/log"), "0\n0\n");
             let error = assert_refused(&cluster, &format!("{AS_OWNER} {serve}"), "belongs to user root");
             run(&cluster, error.lines().last().unwrap());
         }
@@ -176,21 +176,30 @@ fn root_opens_nothing_that_the_owner_has_planted_in_a_data_directory() {
     let cluster = site();
     drop(start(&cluster, &format!("{AS_OWNER} {SERVE}")));
     run(&cluster, &format!("{MAKE_VAULT}; mv n0 intact"));
-    let names = "LOCK identity identity.new genesis initial-cluster space events JOINING log snap member \
-                 restored.backup log/00000001.seg snap/000000000009.snap";
-    for name in names.split(' ') {
+    let of_disk =
+        "identity genesis metadata metadata.copy space events log snap log/00000001.seg snap/000000000009.snap";
+    let around = "member member/LOCK member/ios member/ios.next member/snap member/wal".split(' ').map(str::to_owned);
+    for name in around.chain(of_disk.split(' ').map(|name| format!("member/ios/{name}"))) {
         for (plant, why) in TRAPS {
             run(&cluster, &format!("rm -rf n0; cp -al intact n0; rm -rf n0/{name}; {plant} n0/{name}"));
-            for line in [SERVE, &as_etcd(&cluster), "./ios fsck n0", "./ios recover seal n0", "./ios init --data n0"] {
+            for line in [SERVE, &as_etcd(&cluster), "./ios fsck n0", "./ios recover seal n0"] {
                 assert_refused(&cluster, line, why);
             }
+            // This may stop earlier, because the directory has data.
+            assert_refused(&cluster, "./ios init --data n0", "");
         }
     }
     // Hard links to the owner's own files do no harm.
     run(&cluster, "rm -r n0; cp -al intact n0");
     drop(start(&cluster, SERVE));
-    run(&cluster, "ln -s ../vault/secret n0/DISPLACED");
-    assert_refused(&cluster, SERVE, "is a symbolic link");
+    run(
+        &cluster,
+        "cd n0/member/ios; rm metadata genesis; for f in metadata genesis; do ln -s $OLDPWD/vault/secret $f.new; done",
+    );
+    drop(start(&cluster, SERVE));
+    run(&cluster, "rm -r n0/member/*; ln -s $PWD/vault/secret n0/member/restored.backup");
+    assert_refused(&cluster, &as_etcd(&cluster), "is a symbolic link");
+    run(&cluster, "rm -r n0/member/*; ln -s $PWD/vault n0/member/ios.tmp; ./ios init --data n0");
     assert_vault_is_untouched(&cluster);
 }
 
@@ -200,7 +209,10 @@ fn root_follows_no_link_in_its_own_directory_if_others_may_write_there() {
     let cluster = site();
     run(&cluster, MAKE_VAULT);
     for mode in [777, 775] {
-        run(&cluster, &format!("rm -rf n0; mkdir -m {mode} n0; ln -s ../vault/secret n0/LOCK"));
+        run(
+            &cluster,
+            &format!("rm -rf n0; mkdir -m {mode} n0; mkdir n0/member; ln -s $PWD/vault/secret n0/member/LOCK"),
+        );
         assert_refused(&cluster, SERVE, "is a symbolic link");
     }
     assert_vault_is_untouched(&cluster);
@@ -210,14 +222,14 @@ fn root_follows_no_link_in_its_own_directory_if_others_may_write_there() {
 fn root_follows_no_link_that_is_planted_while_its_member_runs() {
     let cluster = site();
     let _member = start(&cluster, SERVE);
-    run(&cluster, &format!("{MAKE_VAULT}; rmdir n0/snap; ln -s ../vault n0/snap"));
+    run(&cluster, &format!("{MAKE_VAULT}; rmdir n0/member/ios/snap; ln -s $PWD/vault n0/member/ios/snap"));
     // A backup needs a new file.
     let mut backup = Process::start(&mut sh(&cluster, "exec ./ios backup a.backup --config ios.toml --timeout 60s"));
     eventually("the doctor reports the refusal", || {
         code_and_text(&mut cluster.command(&["doctor"])).1.contains("link")
     });
     run(&cluster, "mkdir new; for n in $(seq -f %012g 0 99); do ln vault/secret new/$n.snap; done");
-    run(&cluster, "rm n0/snap; mv new n0/snap");
+    run(&cluster, "rm n0/member/ios/snap; mv new n0/member/ios/snap");
     assert_eq!(backup.end().0, Some(0));
     assert_vault_is_untouched(&cluster);
 }

@@ -54,7 +54,7 @@ fn starting_member_is_live_but_not_ready() {
     let mut strace = tool("strace");
     clean(&mut strace);
     strace.args(["-f", "-o", "/dev/null", "-e", "trace=pread64", "-e", "inject=pread64:delay_enter=500000", "-P"]);
-    strace.arg(cluster.data(0).join("identity")).arg(serve.get_program()).args(serve.get_args());
+    strace.arg(cluster.disk(0).join("identity")).arg(serve.get_program()).args(serve.get_args());
     strace
         .arg("--data")
         .arg(cluster.data(0))

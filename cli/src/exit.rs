@@ -4,8 +4,7 @@ use iosdb_client::{BriefReply, ExecutionError, MemberError, MemberErrors, StoreE
 use iosdb_core::{
     Fault, OpenError,
     client::{WhyNotDone, WhyUnknown},
-    journal::JournalError,
-    message::{LinkRefusal, Refusal},
+    message::Refusal,
 };
 use iosdb_harness::LaunchError;
 use iosdb_operator::access::access_advice;
@@ -135,7 +134,7 @@ impl CommandError {
     pub fn server(error: ServerError) -> Self {
         let exit = match &error {
             ServerError::Directory(_) | ServerError::NoAddress(_) | ServerError::Tls(_) => Exit::Usage,
-            ServerError::Open { error: OpenError::Journal(JournalError::Forked), .. } => Exit::Divergence,
+
             ServerError::Open { error: OpenError::Journal(_), .. } => Exit::Disk,
             ServerError::Open { error: OpenError::Diverged(_), .. } => Exit::Divergence,
             ServerError::Open { .. } | ServerError::Insecure { .. } | ServerError::Configuration(_) => Exit::Usage,
@@ -149,13 +148,10 @@ impl CommandError {
     pub fn from_fault(fault: &Fault) -> Self {
         let exit = match fault {
             Fault::Disk { .. } => Exit::Disk,
-            Fault::Divergence { .. } | Fault::State { .. } | Fault::Memory => Exit::Divergence,
-            // The mistake is in the configuration file.
-            Fault::Refused { why: LinkRefusal::Version | LinkRefusal::Genesis | LinkRefusal::Stranger, .. } => {
-                Exit::Usage
-            }
+            Fault::State { .. } | Fault::Memory => Exit::Divergence,
+
             Fault::TooSmall => Exit::Usage,
-            Fault::Refused { .. } => Exit::Disk,
+            Fault::Superseded { .. } => Exit::Disk,
             // The exit code is 0, so that service managers do not restart a removed member.
             Fault::Removed { .. } => Exit::Ok,
         };
@@ -236,7 +232,7 @@ impl From<LaunchError> for CommandError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use iosdb_core::{NodeId, rights::Denial};
+    use iosdb_core::rights::Denial;
 
     #[test]
     fn no_answer_and_a_refusal_have_different_exit_codes() {
@@ -252,13 +248,5 @@ mod tests {
         let error = |refusal| CommandError::not_done(&WhyNotDone::Refused(refusal));
         assert!(error(Refusal::Denied(Denial::Forbidden)).is_denial());
         assert!(!error(Refusal::Invalid(Denial::Forbidden.to_string())).is_denial());
-    }
-
-    #[test]
-    fn refused_disk_and_wrong_config_have_different_exit_codes() {
-        let exit = |why| CommandError::from_fault(&Fault::Refused { by: NodeId(1), why }).exit;
-        assert_eq!(exit(LinkRefusal::Disk), Exit::Disk);
-        assert_eq!(exit(LinkRefusal::Incarnation), Exit::Disk);
-        assert_eq!(exit(LinkRefusal::Genesis), Exit::Usage);
     }
 }

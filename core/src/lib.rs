@@ -39,6 +39,7 @@ mod history;
 mod ids;
 mod interface;
 pub mod journal;
+pub mod lifecycle;
 mod limits;
 mod log;
 pub mod message;
@@ -56,7 +57,6 @@ pub mod wire;
 
 pub use batch::{Batch, BatchBuilder, BatchError, Command, LARGE_PAYLOAD_BYTES, REQUEST_OVERHEAD, Stamp};
 pub use caller::{Caller, CallerRef, Credentials, Principal, UserNameError, fair, rights};
-pub use client::silence;
 pub use configuration::{
     Change, Configuration, ConfigurationDraft, ConfigurationError, DEFAULT_HISTORY_BYTES, Lease, LeaseConfigError,
     Reservation, WINDOW_MAX,

@@ -397,6 +397,18 @@ impl<S: Service> Recovery<S> {
         self.epoch = None;
     }
 
+    /// Executes all that the disks hold, and returns the members that it has declared lost for that. Each epoch may
+    /// lack other disks.
+    pub fn execute_without_missing(&mut self) -> NodeSet {
+        loop {
+            self.declare_lost(self.missing());
+            while self.execute_next().is_some() {}
+            if self.missing().is_empty() {
+                return self.declared_lost.unwrap_or_default();
+            }
+        }
+    }
+
     /// The state after the last executed index.
     pub fn state(&self) -> Option<&Machine<S>> {
         self.state.as_ref().map(|(machine, _)| machine)

@@ -98,6 +98,7 @@ impl Display for Note {
             Note::Installed { index, state_hash } => write!(f, "Installed {index} state={state_hash:016x}"),
             Note::TransferAborted { index } => write!(f, "TransferAborted {index}"),
             Note::StateDiffers { from, index } => write!(f, "StateDiffers {index} from={from}"),
+            Note::Quarantined(why) => write!(f, "Quarantined: {why}"),
             Note::Resized { batch } => write!(f, "Resized {batch}"),
             Note::Timed { batch } => write!(f, "Timed {batch}"),
             Note::Audit { index, caller, what } => write!(f, "Audit {index} {what} by {caller}"),
@@ -225,7 +226,7 @@ impl Display for ForwardOutcome {
 impl Display for PeerStatus {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         write!(f, "Standing epoch={} commit={}", self.epoch, self.commit_index)?;
-        flag(f, "wants_vote", self.wants_vote)
+        flag(f, "wants_vote", self.wants_vote())
     }
 }
 
@@ -496,7 +497,9 @@ impl Display for Input {
             Input::Wake => f.write_str("wake"),
             Input::FileMissing { file } => write!(f, "{file} is missing"),
             Input::Shutdown => f.write_str("shutdown"),
-            Input::Newcomer { peer, start } => write!(f, "newcomer {peer} incarnation={}", start.incarnation),
+            Input::Newcomer(hello) => write!(f, "newcomer {} incarnation={}", hello.node, hello.incarnation),
+            Input::Quarantine(Some(why)) => write!(f, "quarantine: {why}"),
+            Input::Quarantine(None) => f.write_str("end of quarantine"),
             Input::Transferring { peer } => write!(f, "transferring {peer}"),
             Input::TimeOfDay { unix_ns } => write!(f, "time of day {unix_ns}"),
             Input::DiskBlocked { blocked } => {

@@ -7,5 +7,6 @@ mod false_peers;
 mod forwarding;
 mod golden;
 mod levels;
+mod lifecycle;
 mod rare_orders;
 mod users;

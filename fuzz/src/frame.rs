@@ -4,9 +4,10 @@ use bytes::Bytes;
 use iosdb_core::{
     Batch, BatchBuilder, ClusterId, Command, Digest, DiskNonce, Incarnation, Index, NodeId, Revision, Sequence,
     SessionId, Span, Stamp, Time, View,
+    lifecycle::Metadata,
     message::{
-        Body, ClientRequest, ClientResponse, ClusterInfo, Hello, PeerMessage, Promise, PromiseEntry, ReadMode, Refusal,
-        RequestKey, Role, Status, Unknown,
+        Ancestry, Body, ClientRequest, ClientResponse, ClusterInfo, Hello, Introduction, PeerMessage, Promise,
+        PromiseEntry, Quarantine, ReadMode, Refusal, RequestKey, Role, Status, SurveyMessage, Unknown,
     },
     wire::{
         Encoder, FrameError, FrameReader, Framed, HEAD_LEN, LinkReader, MAGIC, Piece, Received, SmallPayloads, VERSION,
@@ -18,6 +19,7 @@ use std::fmt::Debug;
 /// Checks bytes received from a peer.
 pub fn peer_frame(bytes: &[u8]) {
     check::<PeerMessage>(bytes);
+    check_metadata(bytes);
     // A link between peers carries plain frames, and bulk data that is cut into pieces. So the link reader gets two
     // streams: the raw input, and a piece header followed by two repaired copies of the input's first frame.
     let frame = with_checksums::<PeerMessage>(bytes);
@@ -25,6 +27,13 @@ pub fn peer_frame(bytes: &[u8]) {
     for stream in [bytes, &[&piece.head()[..], &frame, &frame].concat()] {
         let part_len = 1 + stream.last().map_or(0, |byte| usize::from(*byte));
         assert_eq!(read_link([stream]), read_link(stream.chunks(part_len)), "cut into parts of {part_len} bytes");
+    }
+}
+
+/// A member stores in its metadata what peers have sent. The bytes get a valid checksum.
+fn check_metadata(bytes: &[u8]) {
+    if let Some(metadata) = Metadata::decode(&[&crc32fast::hash(bytes).to_le_bytes(), bytes].concat()) {
+        assert_eq!(Metadata::decode(&metadata.encode()), Some(metadata));
     }
 }
 
@@ -117,6 +126,18 @@ fn batch() -> Batch {
     builder.finish(Stamp::without_leader(Time(7)))
 }
 
+fn introduction() -> Box<Introduction> {
+    let ancestry = Ancestry { token: Some("token".into()), ancestors: vec![(ClusterId(8), DiskNonce(1))] };
+    let expected = Some((NodeId(2), DiskNonce(2), Default::default()));
+    Box::new(Introduction { cluster: Some(ClusterId(9)), ancestry, expected, ..Introduction::default() })
+}
+
+fn metadata() -> Metadata {
+    let (quarantine, former_members) =
+        (Some(Quarantine::TakenOver(introduction())), [(NodeId(1), Default::default())].into());
+    Metadata { quarantine, former_members, ..Metadata::default() }
+}
+
 /// Sample inputs from peers: single frames with messages of different shapes, and one input with two frames.
 pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
     let nonces = vec![DiskNonce(1), DiskNonce(u128::MAX)];
@@ -165,6 +186,8 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
     let entries = PeerMessage::Entries { nonce, leading: Some(Box::new((VIEW, Index(3)))), entries };
     vec![
         ("hello", encode(&[PeerMessage::Hello(Box::new(hello))])),
+        ("introduction", encode(&[PeerMessage::Survey(SurveyMessage::Introduction(introduction()).into())])),
+        ("metadata", metadata().encode().split_off(4)),
         ("promise", encode(&[PeerMessage::Promise(Box::new(promise))])),
         ("accept", encode(std::slice::from_ref(&accept))),
         ("entries", encode(&[entries])),

@@ -1,29 +1,22 @@
-//! The data directory of a node: its lock, its layout, and the checks before it is used.
+//! The *disk* of a member: the folder `member/ios/` of its data directory. [`member`] has the folder around it.
 //!
 //! ```text
-//! LOCK                      locked (flock) by the process that uses the directory; holds its pid
 //! identity                  which node, disk and cluster this is, in several copies
-//! identity.new              the identity's temporary name while the directory is being formatted
 //! genesis                   the configuration that the cluster was bootstrapped with; its hash is in the identity
-//! initial-cluster           the members that `ios etcd` was given at its first start, and a checksum
+//! metadata, metadata.copy   the token, the addresses of the members, and a quarantine
 //! space                     the most disk space that the member has found at a start
 //! events                    what has happened to the member, for `ios events`
-//! JOINING                   marker: this directory has joined a running cluster, and has not voted yet
-//! DISPLACED                 marker: an older cluster has a member at this address; holds the commands to rejoin
 //! log/00000001.seg          segments of the journal
 //! snap/000000000001.snap    snapshots
 //! ```
-//! A directory is *blank* (it holds no data), *formatted* (it has an `identity`), or *foreign* (it holds other
-//! files). Only a directory that is blank, or was formatted but never used, can be formatted ([`formatting`]). Only a
-//! formatted directory can be opened. All other cases are refused with advice on what to do. The journal defines the
-//! content of the files. A *disk* is one formatted directory, with its own random id.
 //!
 //! Directories and files are created with permissions for their owner only. If other users can read an existing
 //! directory, the member uses it but logs a warning. Root may work in the directory of another user:
 //! see [`GuardedPath`].
 
 mod folder;
-mod formatting;
+mod member;
+mod metadata;
 mod guarded;
 mod owner;
 mod space;
@@ -32,12 +25,15 @@ mod tests;
 
 pub(crate) use folder::Folder;
 pub use guarded::GuardedPath;
+pub use member::{Found, MemberFolder};
+pub(crate) use metadata::MetadataWriter;
 pub use owner::Owner;
 
-use formatting::Step;
 use iosdb_core::{
-    Configuration, DiskError, FileId, NodeId, ReadDisk, Span, UnixTime,
-    journal::{Identity, identity_of, is_unfinished},
+    Configuration, DiskError, FileId, ReadDisk, UnixTime,
+    journal::{Identity, identity_of},
+    lifecycle::Metadata,
+    message::Quarantine,
     recover::identity_in,
 };
 use rustix::{
@@ -46,7 +42,7 @@ use rustix::{
 };
 use std::{
     fs::{self, File},
-    io::{self, Read, Write},
+    io::{self, Read},
     os::unix::fs::{FileExt, MetadataExt},
     path::{Path, PathBuf},
     thread,
@@ -56,16 +52,10 @@ use std::{
 const LOCK: &str = "LOCK";
 const IDENTITY: &str = "identity";
 const GENESIS: &str = "genesis";
-const INITIAL_CLUSTER: &str = "initial-cluster";
 const SPACE: &str = "space";
 pub(crate) const EVENTS: &str = "events";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snap";
-const DISPLACED: &str = "DISPLACED";
-const JOINING: &str = "JOINING";
-/// What a member may create before the directory is formatted.
-const NAMES_WHILE_BLANK: [&str; 9] =
-    [LOCK, GENESIS, INITIAL_CLUSTER, SPACE, EVENTS, LOG, SNAPSHOTS, JOINING, formatting::TEMPORARY_IDENTITY];
 /// How long to wait for a lock that another process holds. That process might be about to exit, as in
 /// `kill PID && ios serve ...`.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -76,36 +66,26 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// A data directory that this process has locked. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct Directory {
-    path: PathBuf,
+    pub(crate) member: MemberFolder,
     folder: Folder,
-    /// The locked file. `None` if the directory was opened read-only and has no lock file.
-    _lock: Option<File>,
     /// The file that was read last. It stays open because the kernel tracks read-ahead for each open file.
     last_read: Option<(FileId, File)>,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
-    #[error("data directory {0} does not exist. {NO_DATA_ADVICE}")]
+    #[error("data directory {0} does not exist")]
     Missing(PathBuf),
-    /// The directory exists, but was never formatted.
-    #[error("data directory {0} is empty. {NO_DATA_ADVICE}")]
+    #[error("data directory {0} is empty")]
     Blank(PathBuf),
-    /// The directory already belongs to a node.
-    #[error(
-        "data directory {0} holds a member's data already. Formatting would destroy that data; start the \
-         member without formatting"
-    )]
+    #[error("data directory {0} holds a member's data already. Formatting would destroy that data")]
     Formatted(PathBuf),
-    /// The directory holds files that do not belong to a node.
-    #[error(
-        "directory {path} holds \"{found}\", which does not belong to a member; choose an empty or a new directory"
-    )]
-    Foreign {
-        path: PathBuf,
-        /// One of these files.
-        found: String,
-    },
+    #[error("data directory {0} holds the data of etcd, or a state that was restored for `ios etcd`")]
+    OfEtcd(PathBuf),
+    #[error("{0} holds the data of Ios in `ios`, and beside it that of etcd or a backup. Move one of them away")]
+    Mixed(PathBuf),
+    #[error("data directory {0} has the layout of an earlier version of Ios. {advice}", advice = migration(.0))]
+    OldLayout(PathBuf),
     #[error(
         "data directory {path} is in use by another process{}, and two processes on one directory would corrupt it. \
          Stop the other process first{}",
@@ -117,15 +97,7 @@ pub enum DirectoryError {
         /// The process id from the lock file, if it has one.
         pid: Option<u32>,
     },
-    #[error(
-        "an older cluster has a member at this peer URL, but {path} began empty, and would serve a separate cluster. \
-         Check --data-dir, and whether its disk is mounted. If the data is lost, run:\n{commands}\
-         Then set the --initial-cluster that this prints and --initial-cluster-state=existing, move {path} away, and \
-         start.\nIf their quorum is lost for good, run `etcdctl snapshot save` at one of the others, stop them, and \
-         use `etcdutl snapshot restore`. That may lack the last writes: see `ios recover --help`.\n\
-         To use the separate cluster after all, stop the old members, and delete {path}/{DISPLACED}"
-    )]
-    Displaced { path: PathBuf, commands: String },
+
     /// A system call failed.
     #[error(
         "cannot {operation} {path}: {error}{}",
@@ -140,9 +112,21 @@ pub enum DirectoryError {
     },
 }
 
-/// Advice for a directory without data. A cluster refuses a member that returns with a newly formatted directory.
-const NO_DATA_ADVICE: &str = "If this member has served before, check the path and whether the disk is mounted: a \
-    cluster refuses a member that returns with an empty directory. Only a member of a new cluster starts with --init";
+fn migration(data: &Path) -> String {
+    if data.join("DISPLACED").exists() || !fs::read(data.join(IDENTITY)).is_ok_and(|image| identity_of(&image).is_ok())
+    {
+        return "Save its keys with `ios export` of that version. Then move the directory away, and use `ios import`"
+            .to_owned();
+    }
+    let names = [GENESIS, SPACE, EVENTS, LOG, SNAPSHOTS, IDENTITY].into_iter().filter(|name| data.join(name).exists());
+    let unblock = if data.join(member::MEMBER).is_file() { "rm member && " } else { "" };
+    format!(
+        "With that version stopped, move its files:\n  (cd '{}' && {unblock}mkdir -p member/ios && \
+         chown -R --reference=identity member && mv {} member/ios/)",
+        data.display().to_string().replace('\'', r"'\''"),
+        Vec::from_iter(names).join(" ")
+    )
+}
 
 /// Advice for an error at `path`, if there is any.
 fn advice_for(path: &Path, error: &io::Error) -> Option<String> {
@@ -157,52 +141,63 @@ fn advice_for(path: &Path, error: &io::Error) -> Option<String> {
 }
 
 impl Directory {
-    /// Opens and locks a formatted directory.
-    pub fn open(path: &Path) -> Result<Self, DirectoryError> {
-        check_formatted(path)?;
-        // Directories created by the first version of Ios have no subdirectory for snapshots. The sync also makes the
-        // name of the identity file durable, in case the process that wrote the file was killed before its own sync.
-        perform(formatting::subdirectories(path).into_iter().chain([Step::Sync(path.to_owned())]))?;
-        let directory = Self::lock(path)?;
-        directory.check_access(Access::READ_OK | Access::WRITE_OK)?;
-        Ok(directory)
+    /// The folder with the files of the member, in the data directory `data`.
+    pub fn disk_path(data: &Path) -> PathBuf {
+        data.join(member::MEMBER).join(member::DISK)
     }
 
-    /// Checks the permissions of all files up front, because the journal would treat an unreadable file as damaged.
-    /// Other errors are left to the journal: a member can start on a read-only file system, for example.
-    fn check_access(&self, access: Access) -> Result<(), DirectoryError> {
-        let mut paths = vec![self.path.clone(), self.path.join(IDENTITY)];
+    /// Where `ios restore --for-etcd` leaves its backup.
+    pub fn backup_path(data: &Path) -> PathBuf {
+        data.join(member::MEMBER).join(member::BACKUP)
+    }
+
+    /// Takes no lock, so the member may be running.
+    pub fn inspect(data: &Path) -> Result<Found, DirectoryError> {
+        MemberFolder::find(data)?.map_or(Ok(Found::Nothing), |member| member.contents())
+    }
+
+    /// Opens and locks the disk in `data`.
+    pub fn open(data: &Path) -> Result<Self, DirectoryError> {
+        let directory = Self::of(data, with_disk(data)?.lock(LOCK_TIMEOUT)?, Access::READ_OK | Access::WRITE_OK)?;
+        // A copy may lack empty folders. This also syncs what a process has renamed just before it was killed.
+        directory.member.keep_etcd_out()?;
+        directory.folder.create_child(LOG).and(directory.folder.create_child(SNAPSHOTS)).and(Ok(directory))
+    }
+
+    /// Opens a disk without changing it, even on a read-only file system. Its member cannot run meanwhile.
+    pub fn open_to_read(data: &Path) -> Result<Self, DirectoryError> {
+        Self::of(data, with_disk(data)?.lock_to_read()?, Access::READ_OK)
+    }
+
+    /// Checks permissions and links up front, because the journal would treat a file that it may not open as damaged.
+    fn of(data: &Path, member: MemberFolder, access: Access) -> Result<Self, DirectoryError> {
+        let folder = member.disk()?.ok_or_else(|| DirectoryError::Blank(data.to_owned()))?;
+        let check = |name: &str, access| {
+            folder.attempt("open", name, |place| {
+                match accessat(CWD, folder.path.join(name), access, AtFlags::EACCESS) {
+                    Err(error @ Errno::ACCESS) => Err(error.into()),
+                    _ => place.check(),
+                }
+            })
+        };
+        [".", IDENTITY, LOG, SNAPSHOTS].iter().try_for_each(|name| check(name, access))?;
+        metadata::COPIES.iter().chain(&[GENESIS]).try_for_each(|name| check(name, Access::READ_OK))?;
+        [SPACE, EVENTS].iter().try_for_each(|name| check(name, Access::EXISTS))?;
         for directory in [LOG, SNAPSHOTS] {
-            let names = names_in(&self.folder, directory).unwrap_or_default();
-            let files = names.iter().filter_map(|name| parse_file_name(directory, name));
-            paths.push(self.path.join(directory));
-            paths.extend(files.map(|file| self.path.join(file.to_string())));
+            let mut files =
+                folder.names_in(directory)?.into_iter().filter_map(|name| parse_file_name(directory, &name));
+            files.try_for_each(|file| check(&file.to_string(), access))?;
         }
-        let check = |path: &Path, access| match accessat(CWD, path, access, AtFlags::EACCESS) {
-            Err(error @ Errno::ACCESS) => Err(unusable(path, "open")(error.into())),
-            _ => Ok(()),
-        };
-        [GENESIS, INITIAL_CLUSTER].iter().try_for_each(|name| check(&self.path.join(name), Access::READ_OK))?;
-        paths.iter().try_for_each(|path| check(path, access))
+        Ok(Self { member, folder, last_read: None })
     }
 
-    /// Opens a formatted directory without changing it, even on a read-only file system. Its member cannot run
-    /// meanwhile.
-    pub fn open_to_read(path: &Path) -> Result<Self, DirectoryError> {
-        check_formatted(path)?;
-        let folder = open_folder(path)?;
-        let lock = match folder.named_file(LOCK, OFlags::RDONLY) {
-            Ok(lock) => Some(lock),
-            // Without a lock file there is no writer, because every writer creates that file first.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(unusable(&path.join(LOCK), "open")(error)),
-        };
-        if let Some(lock) = &lock {
-            lock_file(path, lock, FlockOperation::NonBlockingLockShared, LOCK_TIMEOUT)?;
-        }
-        let directory = Self::with_lock(path, folder, lock);
-        directory.check_access(Access::READ_OK)?;
-        Ok(directory)
+    pub fn metadata(&self) -> Metadata {
+        self.folder.metadata()
+    }
+
+    /// Lifts a quarantine that is stored in the metadata, and returns it. The member may be running.
+    pub fn resume(data: &Path) -> Result<Option<Quarantine>, DirectoryError> {
+        Self::of(data, with_disk(data)?, Access::READ_OK)?.folder.ask_to_resume()
     }
 
     /// The genesis configuration of this directory's cluster. `configured` is the configuration that the member was
@@ -210,181 +205,62 @@ impl Directory {
     /// list the current members and settings instead of the initial ones. Only the field `application` must be the
     /// same in both. If that field differs, `configured` is returned.
     pub fn genesis(&mut self, configured: &Configuration) -> Configuration {
-        let identity = identity_in(self);
+        let (identity, metadata) = (identity_in(self), self.metadata());
+        let is_successor = !metadata.ancestry.ancestors.is_empty();
         let is_usable = |recorded: &Configuration| {
-            let hash_matches = match identity {
-                Ok(identity) => identity.bootstrapped.is_some() && identity.has_genesis(recorded.genesis_hash()),
+            let hash_matches = match &identity {
+                Ok(identity) => {
+                    (is_successor || identity.bootstrapped.is_some()) && identity.has_genesis(recorded.genesis_hash())
+                }
                 Err(error) => error.is_identity_lost(),
             };
             hash_matches && recorded.draft().application == configured.draft().application
         };
-        self.recorded_genesis().filter(is_usable).unwrap_or_else(|| configured.clone())
+        let copies = [self.recorded_genesis(), Configuration::decode(&metadata.genesis)];
+        copies.into_iter().flatten().find(is_usable).unwrap_or_else(|| configured.clone())
     }
 
-    /// Records the genesis configuration, unless the directory already has it. A file left by a torn write counts as
-    /// absent.
-    pub fn record_genesis(&self, genesis: &Configuration) -> Result<(), DirectoryError> {
+    /// Writes the file `genesis` anew, if it is missing or damaged.
+    pub(crate) fn record_genesis(&self, genesis: &Configuration) -> Result<(), DirectoryError> {
         if self.recorded_genesis().as_ref() == Some(genesis) {
-            // The process that wrote the file may have been killed before its sync. The directory needs no sync here,
-            // because it is synced when it is opened or formatted.
-            let synced = retry_on_shortage(|| self.folder.named_file(GENESIS, OFlags::RDONLY)?.sync_all());
-            return synced.map_err(unusable(&self.path.join(GENESIS), "sync"));
-        }
-        perform([Step::Write(self.path.join(GENESIS), genesis.encode()), Step::Sync(self.path.clone())])
-    }
-
-    /// Stores etcd's `--initial-cluster` in a blank directory, which stays blank.
-    pub fn record_initial_cluster(path: &Path, text: &str) -> Result<(), DirectoryError> {
-        perform(formatting::directories(path))?;
-        let _locked = Self::lock(path)?;
-        if !Self::has_only_sources(path)? {
-            return Err(DirectoryError::Formatted(path.to_owned()));
-        }
-        let content = format!("{text}\n{}\n", crc32fast::hash(text.as_bytes()));
-        perform([Step::Write(path.join(INITIAL_CLUSTER), content.into()), Step::Sync(path.to_owned())])
-    }
-
-    /// The text of [`Directory::record_initial_cluster`]. `None` if it is missing or damaged.
-    pub fn initial_cluster(&self) -> Option<String> {
-        let content = retry_on_shortage(|| self.folder.read_text(INITIAL_CLUSTER)).ok()?;
-        let (text, checksum) = content.trim_end().rsplit_once('\n')?;
-        (checksum.parse() == Ok(crc32fast::hash(text.as_bytes()))).then(|| text.to_owned())
-    }
-
-    /// The time since [`Directory::record_initial_cluster`].
-    pub(crate) fn initial_cluster_age(&self) -> Option<Span> {
-        let written = u64::try_from(self.folder.locate(INITIAL_CLUSTER).ok()?.stat().ok()?.st_mtime).ok()?;
-        Some(Span::secs(iosdb_net::clock::unix_seconds().saturating_sub(written)))
-    }
-
-    pub(crate) fn mark_displaced(&self, commands: &str) -> Result<(), DirectoryError> {
-        perform([Step::Write(self.path.join(DISPLACED), commands.into()), Step::Sync(self.path.clone())])
-    }
-
-    /// Fails if the member has given way to an older cluster.
-    pub fn check_not_displaced(path: &Path) -> Result<(), DirectoryError> {
-        match retry_on_shortage(|| Folder::open(path)?.read_text(DISPLACED)) {
-            Ok(commands) => Err(DirectoryError::Displaced { path: path.to_owned(), commands }),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            Err(error) => Err(unusable(&path.join(DISPLACED), "read")(error)),
+            Ok(())
+        } else {
+            self.folder.replace(GENESIS, &genesis.encode())
         }
     }
 
-    /// Whether the `genesis` file is unreadable, or does not match the hash in the identity. A missing file is not
-    /// damage, because the file is written at the first start.
-    pub fn has_damaged_genesis(&self, identity: &Identity) -> bool {
-        let is_intact = self.recorded_genesis().is_some_and(|recorded| identity.has_genesis(recorded.genesis_hash()));
-        !is_intact && self.path.join(GENESIS).exists()
+    /// The damaged files beside the journal. The next start rewrites them, as it does missing ones.
+    pub fn damaged_files(&self, identity: &Identity) -> Vec<&'static str> {
+        let has_genesis = self.recorded_genesis().is_some_and(|recorded| identity.has_genesis(recorded.genesis_hash()));
+        let copies = metadata::COPIES.into_iter().zip(self.folder.metadata_copies().map(|copy| copy.is_some()));
+        let damaged = copies
+            .chain([(GENESIS, has_genesis)])
+            .filter(|(name, is_intact)| !is_intact && self.path().join(name).exists());
+        damaged.map(|(name, _)| name).collect()
     }
 
     fn recorded_genesis(&self) -> Option<Configuration> {
         Configuration::decode(&retry_on_shortage(|| self.folder.read(GENESIS)).ok()?)
     }
 
-    /// Creates the directory if necessary and locks it. Call [`Directory::format`] next. The directory must be
-    /// blank, or formatted but never used. In the second case, it must have been formatted for the same `node` and
-    /// `genesis_hash`.
-    pub fn create(path: &Path, node: NodeId, genesis_hash: u64) -> Result<Self, DirectoryError> {
-        // No other member knows the disk id of a directory that was never used, so it is safe to format it again. The
-        // process that formatted it might have died before it could report success.
-        let may_format = |contents: &Contents| match contents {
-            Contents::Missing | Contents::Blank => true,
-            Contents::Unused(identity) => (identity.node, identity.genesis) == (node, genesis_hash),
-            Contents::Used | Contents::Foreign(_) => false,
-        };
-        match contents(path)? {
-            Contents::Foreign(found) => return Err(DirectoryError::Foreign { path: path.to_owned(), found }),
-            contents if !may_format(&contents) => return Err(DirectoryError::Formatted(path.to_owned())),
-            _ => {}
-        }
-        perform(formatting::directories(path))?;
-        let locked = Self::lock(path)?;
-        // Another process may have formatted it between the check and the lock.
-        if may_format(&contents(path)?) { Ok(locked) } else { Err(DirectoryError::Formatted(path.to_owned())) }
-    }
-
-    /// Marks a directory returned by [`Directory::create`] as being formatted. If formatting is interrupted, the
-    /// directory then still counts as blank, even if it already holds a snapshot.
-    pub fn begin_format(&self) -> Result<(), DirectoryError> {
-        perform(formatting::mark(&self.path))
-    }
-
-    /// Marks a directory returned by [`Directory::create`] as a disk that has not voted yet. The mark is written
-    /// before the identity, so a crash cannot leave such a disk unmarked.
-    pub fn begin_joining(&self) -> Result<(), DirectoryError> {
-        perform([Step::Write(self.path.join(JOINING), Vec::new()), Step::Sync(self.path.clone())])
-    }
-
-    /// Whether the directory has the mark set by [`Directory::begin_joining`].
-    pub fn is_joining(path: &Path) -> bool {
-        path.join(JOINING).exists()
-    }
-
-    /// Durably removes the mark set by [`Directory::begin_joining`]. This is safe while the member runs.
-    pub fn end_joining(path: &Path) -> Result<(), DirectoryError> {
-        let mark = path.join(JOINING);
-        fs::remove_file(&mark).map_err(unusable(&mark, "remove"))?;
-        perform([Step::Sync(path.to_owned())])
-    }
-
-    /// Formats a directory returned by [`Directory::create`]. `content` is the content of the identity file.
-    pub fn format(&self, content: Vec<u8>) -> Result<(), DirectoryError> {
-        perform(formatting::identity(&self.path, content))
-    }
-
-    /// What a directory may hold before `ios etcd` restores it: the folder of etcd, that folder after it was set aside,
-    /// and a backup. These are foreign files until [`Directory::record_initial_cluster`].
-    pub const RESTORE_SOURCES: [&str; 3] = ["member", "member.etcd", "restored.backup"];
-
-    /// Creates the directory for [`Directory::RESTORE_SOURCES`], unless it exists.
-    pub fn create_for_sources(path: &Path) -> Result<(), DirectoryError> {
-        perform(formatting::top_directory(path))
-    }
-
     /// Reads the identity without the lock, so the member may be running.
-    pub fn peek_identity(path: &Path) -> Option<Identity> {
-        identity_of(&Folder::open(path).ok()?.read(IDENTITY).ok()?).ok()
+    pub fn peek_identity(data: &Path) -> Option<Identity> {
+        identity_of(&MemberFolder::find(data).ok()??.disk().ok()??.read(IDENTITY).ok()?).ok()
     }
 
-    /// Whether the directory is blank, apart from [`Directory::RESTORE_SOURCES`].
-    pub fn has_only_sources(path: &Path) -> Result<bool, DirectoryError> {
-        Ok(matches!(contents_except(path, &Self::RESTORE_SOURCES)?, Contents::Missing | Contents::Blank))
+    /// Whether the disk has joined a running cluster, and has had no vote yet.
+    pub fn is_joining(data: &Path) -> bool {
+        Self::peek_identity(data).is_some_and(|identity| identity.awaits_vote())
     }
 
     /// Whether the path does not exist, or holds no data.
-    pub fn is_blank(path: &Path) -> Result<bool, DirectoryError> {
-        Ok(matches!(contents(path)?, Contents::Missing | Contents::Blank))
+    pub fn is_blank(data: &Path) -> Result<bool, DirectoryError> {
+        Ok(Self::inspect(data)? == Found::Nothing)
     }
 
-    /// Locks the directory for removal, regardless of its contents. Fails at once if another process uses the
-    /// directory.
-    pub fn lock_for_removal(path: &Path) -> Result<Self, DirectoryError> {
-        Self::lock_within(path, Duration::ZERO)
-    }
-
-    fn with_lock(path: &Path, folder: Folder, lock: Option<File>) -> Self {
-        Self { path: path.to_owned(), folder, _lock: lock, last_read: None }
-    }
-
-    fn lock(path: &Path) -> Result<Self, DirectoryError> {
-        Self::lock_within(path, LOCK_TIMEOUT)
-    }
-
-    fn lock_within(path: &Path, timeout: Duration) -> Result<Self, DirectoryError> {
-        let lock_path = path.join(LOCK);
-        let folder = open_folder(path)?;
-        let lock = retry_on_shortage(|| match folder.named_file(LOCK, OFlags::RDWR | OFlags::CREATE) {
-            // On a read-only file system a member can still start, and waits until it can write.
-            Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => folder.named_file(LOCK, OFlags::RDONLY),
-            result => result,
-        });
-        let lock = lock.map_err(unusable(&lock_path, "open"))?;
-        lock_file(path, &lock, FlockOperation::NonBlockingLockExclusive, timeout)?;
-        // The pid is purely informational. The file is emptied first, so that a failed write leaves no stale pid.
-        if lock.set_len(0).and_then(|()| writeln!(&lock, "{}", std::process::id())).is_err() {
-            tracing::debug!(path = %lock_path.display(), "cannot write the pid to the lock file");
-        }
-        Ok(Self::with_lock(path, folder, Some(lock)))
+    /// Locks the directory regardless of its contents. Fails at once if another process uses it.
+    pub fn lock_for_removal(data: &Path) -> Result<Option<MemberFolder>, DirectoryError> {
+        MemberFolder::find(data)?.map(|member| member.lock(Duration::ZERO)).transpose()
     }
 
     /// Whether all users may access the directory. Group permissions do not count, because container orchestrators
@@ -394,7 +270,7 @@ impl Directory {
     }
 
     pub fn path(&self) -> &Path {
-        &self.path
+        &self.folder.path
     }
 
     /// When the journal was last written, as far as the file system tells.
@@ -411,38 +287,14 @@ impl Directory {
     }
 }
 
-fn open_folder(path: &Path) -> Result<Folder, DirectoryError> {
-    retry_on_shortage(|| Folder::open(path)).map_err(unusable(path, "open"))
-}
-
-/// Fails if a member's name leads to something that root must not open. Each later access checks again, but the journal
-/// would take that refusal for damage.
-fn check_links(path: &Path, folder: &Folder) -> Result<(), DirectoryError> {
-    let names = NAMES_WHILE_BLANK.into_iter().chain([IDENTITY]).chain(Directory::RESTORE_SOURCES).map(str::to_owned);
-    let files = [LOG, SNAPSHOTS].into_iter().flat_map(|directory| {
-        let names = names_in(folder, directory).unwrap_or_default();
-        names.into_iter().filter_map(|name| Some(parse_file_name(directory, &name)?.to_string()))
-    });
-    names.chain(files).try_for_each(|name| {
-        retry_on_shortage(|| folder.locate(&name)?.check()).map_err(unusable(&path.join(&name), "open"))
-    })
-}
-
-fn check_formatted(path: &Path) -> Result<(), DirectoryError> {
-    match contents(path)? {
-        Contents::Missing => Err(DirectoryError::Missing(path.to_owned())),
-        Contents::Blank => Err(DirectoryError::Blank(path.to_owned())),
-        Contents::Foreign(found) => Err(DirectoryError::Foreign { path: path.to_owned(), found }),
-        Contents::Unused(_) | Contents::Used => Ok(()),
+fn with_disk(data: &Path) -> Result<MemberFolder, DirectoryError> {
+    let (path, member) = (data.to_owned(), MemberFolder::find(data)?);
+    match (member.as_ref().map(MemberFolder::contents).transpose()?, member) {
+        (Some(Found::Disk), Some(member)) => Ok(member),
+        (Some(Found::Backup | Found::Etcd), _) => Err(DirectoryError::OfEtcd(path)),
+        _ if data.exists() => Err(DirectoryError::Blank(path)),
+        _ => Err(DirectoryError::Missing(path)),
     }
-}
-
-fn perform(steps: impl IntoIterator<Item = Step>) -> Result<(), DirectoryError> {
-    for step in steps {
-        let (operation, path) = step.describe();
-        retry_on_shortage(|| step.perform()).map_err(unusable(path, operation))?;
-    }
-    Ok(())
 }
 
 /// Retries an action while the system lacks memory or file handles. Such errors do not indicate a disk fault.
@@ -481,7 +333,7 @@ fn lock_file(path: &Path, mut lock: &File, mode: FlockOperation, timeout: Durati
                 remaining = remaining.saturating_sub(LOCK_POLL_INTERVAL);
             }
             Err(Errno::WOULDBLOCK) => break,
-            result => return result.map_err(|error| unusable(&path.join(LOCK), "lock")(error.into())),
+            result => return result.map_err(|error| unusable(path, "lock")(error.into())),
         }
     }
     let mut text = String::new();
@@ -495,74 +347,8 @@ fn unusable(path: &Path, operation: &'static str) -> impl FnOnce(io::Error) -> D
     move |error| DirectoryError::Unusable { path, operation, error }
 }
 
-enum Contents {
-    Missing,
-    /// An empty directory, or the remains of an interrupted attempt to format one.
-    Blank,
-    /// A formatted directory without a journal segment. No node has sent a message from this directory, because a node
-    /// creates a segment before its first message.
-    Unused(Identity),
-    /// A directory that a node has used. It may be damaged.
-    Used,
-    /// Unrelated files, with the name of one of them.
-    Foreign(String),
-}
-
-fn contents(path: &Path) -> Result<Contents, DirectoryError> {
-    contents_except(path, if path.join(INITIAL_CLUSTER).exists() { &Directory::RESTORE_SOURCES } else { &[] })
-}
-
-fn contents_except(path: &Path, ignored: &[&str]) -> Result<Contents, DirectoryError> {
-    let folder = match retry_on_shortage(|| Folder::open(path)) {
-        Ok(folder) => folder,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Contents::Missing),
-        Err(error) => return Err(unusable(path, "read data directory")(error)),
-    };
-    let names = names_in(&folder, ".").map_err(unusable(path, "read data directory"))?;
-    check_links(path, &folder)?;
-    let mut data_file = None;
-    for directory in [LOG, SNAPSHOTS] {
-        match names_in(&folder, directory) {
-            Ok(names) => data_file = data_file.or(names.into_iter().next().map(|name| format!("{directory}/{name}"))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(unusable(&path.join(directory), "read")(error)),
-        }
-    }
-    if names.iter().any(|name| name == IDENTITY) {
-        if data_file.is_some() {
-            return Ok(Contents::Used);
-        }
-        // If the identity cannot be read, the directory counts as used, so that it is not formatted.
-        let Ok(content) = retry_on_shortage(|| folder.read(IDENTITY)) else { return Ok(Contents::Used) };
-        return Ok(match identity_of(&content) {
-            Ok(identity) => Contents::Unused(identity),
-            Err(_) if is_unfinished(&content) => Contents::Blank,
-            Err(_) => Contents::Used,
-        });
-    }
-    // An interrupted attempt to restore a backup leaves a snapshot, and nothing in the log.
-    let was_interrupted = names.iter().any(|name| name == formatting::TEMPORARY_IDENTITY);
-    data_file.take_if(|file| was_interrupted && file.starts_with(SNAPSHOTS));
-    if data_file
-        .as_ref()
-        .and_then(|file| file.split_once('/'))
-        .is_some_and(|(folder, name)| parse_file_name(folder, name).is_some())
-    {
-        // A member has lost its identity file.
-        return Ok(Contents::Used);
-    }
-    // The root of a file system contains `lost+found`.
-    let known_names = [&NAMES_WHILE_BLANK[..], &["lost+found"], ignored].concat();
-    let foreign = names.into_iter().find(|name| !known_names.contains(&name.as_str()));
-    Ok(foreign.or(data_file).map_or(Contents::Blank, Contents::Foreign))
-}
-
-/// The names of a directory's entries, sorted. Hidden ones are left out: the home of a service's user has files such as
-/// `.profile`, and a crash of root may leave a file that it was about to hand over.
 fn names_in(folder: &Folder, directory: &str) -> io::Result<Vec<String>> {
-    let mut names = retry_on_shortage(|| folder.locate(directory)?.list())?;
-    names.retain(|name| !name.starts_with('.'));
-    Ok(names)
+    retry_on_shortage(|| folder.locate(directory)?.list())
 }
 
 impl Directory {

@@ -14,6 +14,7 @@
 //! The loop does not know which protocols clients speak. It exchanges only the values listed in [`crate::seam`] with
 //! the client side, which runs on this thread or on [workers](crate::clients::Workers).
 
+pub(crate) mod gate;
 mod relays;
 mod surveys;
 
@@ -36,7 +37,7 @@ use crate::{
 };
 use iosdb_core::{
     DiskAction, Epoch, Fault, Input, Node, Note, OpId, Output, Roster, Span, Time,
-    message::{ClientResponse, Host, LinkRefusal, PeerMessage, Refusal, Report},
+    message::{ClientResponse, Host, PeerMessage, Refusal, Report},
     service::Service,
     wire::Encoder,
 };
@@ -94,6 +95,7 @@ pub(crate) struct EventLoop<S> {
     pub(crate) peers: Peers,
     pub(crate) clients: Clients,
     workers: Workers,
+    gate: gate::GateDriver,
     pub(crate) disk: Disk,
     pub(crate) stop: Arc<AtomicBool>,
     pub(crate) note_log: NoteLog,
@@ -128,6 +130,7 @@ pub(crate) struct Resources {
     pub(crate) slow_log: SlowLog,
     pub(crate) host_info: HostInfo,
     pub(crate) overview: Collector,
+    pub(crate) gate: gate::GateDriver,
 }
 
 /// State of one loop iteration. The buffers are kept to reuse their memory.
@@ -173,7 +176,7 @@ impl<S: Service> EventLoop<S> {
             shutdown_due: None,
             is_disk_blocked: false,
         };
-        let Resources { mut clock, poll, timer, disk, stop, note_log, event_log, slow_log, host_info, overview } =
+        let Resources { mut clock, poll, timer, disk, stop, note_log, event_log, slow_log, host_info, overview, gate } =
             resources;
         let audit_log = AuditLog::new(node.status().last);
         let meter = Meter::new(clock.now(), unix_ns());
@@ -186,6 +189,7 @@ impl<S: Service> EventLoop<S> {
             clients,
             workers,
             disk,
+            gate,
             stop,
             note_log,
             event_log,
@@ -208,6 +212,8 @@ impl<S: Service> EventLoop<S> {
     pub(crate) fn run(&mut self) -> End {
         let mut events = Events::with_capacity(EVENTS_PER_POLL);
         self.update_members();
+        let now = self.clock.now();
+        self.update_gate(now);
         loop {
             if let Err(error) = self.wait(&mut events) {
                 return End::Poll(error);
@@ -215,9 +221,7 @@ impl<S: Service> EventLoop<S> {
             let end = timed_step(|| {
                 self.mark_readiness(&events);
                 self.collect_inputs();
-                if let Some(displacement) = &self.peers.displacement {
-                    return Some(End::Fenced(Fault::Refused { by: displacement.by, why: LinkRefusal::Disk }));
-                }
+
                 self.step_all();
                 self.perform_outputs()
             });
@@ -293,6 +297,7 @@ impl<S: Service> EventLoop<S> {
         self.state.has_skipped_clients = self.state.has_backlog;
         let LoopState { inputs, has_backlog, read_buffer, shutdown_due, is_disk_blocked, .. } = &mut self.state;
         self.peers.connect_and_receive(now, self.poll.registry(), read_buffer, inputs);
+        let has_introductions = self.peers.introduce(now, &mut (&mut self.gate.gate, &self.node), inputs);
         if self.peers.needs_roster() {
             self.peers.send_roster(&self.node.roster());
         }
@@ -315,6 +320,9 @@ impl<S: Service> EventLoop<S> {
         if self.stop.load(Ordering::Acquire) && shutdown_due.is_none_or(|due| now >= due) {
             *shutdown_due = Some(now + HANDOVER_TIMEOUT);
             inputs.push_back(Input::Shutdown);
+        }
+        if has_introductions {
+            self.publish_metadata();
         }
         if workers_need_diagnostics {
             self.workers.send_diagnostics(&self.clients, &self.diagnostics(now));
@@ -400,6 +408,7 @@ impl<S: Service> EventLoop<S> {
         }
         self.publish_status(now);
         self.peers.flush(now, &mut self.state.inputs);
+        self.follow_quarantine(now);
         if self.clients.unsent_count() > DISK_FIRST_CONNECTIONS {
             self.submit_operations(now);
         }
@@ -411,6 +420,7 @@ impl<S: Service> EventLoop<S> {
         if self.monitor.deadline() <= now {
             self.disk.expire_latency_samples(now);
             self.check_links(now);
+            self.update_gate(now);
             self.audit_log.expire(now);
             let report = self.report(now);
             self.monitor.check(now, &report, self.usage().refusals);
@@ -439,7 +449,7 @@ impl<S: Service> EventLoop<S> {
             root_on_loopback: self.clients.root_on_loopback,
             ..self.host_info.report(now, self.disk.times(), self.disk.storage(now))
         };
-        Report { host, ..report }
+        Report { host, foreigners: self.gate.gate.foreigners(), ..report }
     }
 
     /// The resource usage of the client side, with the node's own refusals added.
@@ -506,6 +516,7 @@ impl<S: Service> EventLoop<S> {
         }
         self.slow_log.log_step(*step_started_at, now, self.meter.take_heaviest().as_deref());
         if members_changed {
+            self.update_gate(now);
             self.update_members();
         }
         None

@@ -29,6 +29,7 @@ mod events;
 mod host_info;
 mod http;
 mod leaders;
+pub mod lifecycle;
 mod links;
 mod metrics;
 mod notes;
@@ -44,21 +45,19 @@ mod survey;
 mod usage;
 
 pub use clients::{ClientLimits, THREADS_MAX};
-pub use directory::{Directory, DirectoryError, GuardedPath, Owner};
+pub use directory::{Directory, DirectoryError, Found, GuardedPath, MemberFolder, Owner};
 pub use disk::{Files, Persistence};
 pub use event_loop::End;
 pub use host_info::memory_limit;
 pub use http::console_file;
-pub use iosdb_gateway::Retention;
+pub use iosdb_gateway::{Retention, member_id};
 pub use iosdb_net::Port;
 pub use leaders::Leaders;
-pub use links::joining::{ReservationError, find_reservation};
+pub use lifecycle::install::{format, restore, seal};
+pub use links::joining::ask_for_rosters;
 pub use open_files::raise_file_limit;
 pub use passwords::hash_password;
-pub use server::{
-    ClientPorts, Server, ServerConfig, ServerError, Stopper, answer_probes_during, clock_warning, format,
-    format_to_join, restore, seal,
-};
+pub use server::{ClientPorts, Server, ServerConfig, ServerError, Stopper, clock_warning};
 pub use survey::Silence;
 
 /// The version of this build.

@@ -4,16 +4,13 @@ use crate::{
     certificates::PortCertificates,
     clients::{ClientLimits, ClientMetrics, Clients, Workers},
     directory::{Directory, DirectoryError},
-    disk::{Disk, Files, Persistence},
-    event_loop::{End, EventLoop, Resources, member_status},
+    disk::{Disk, Persistence},
+    event_loop::{End, EventLoop, Resources, gate::GateDriver, member_status},
     events::EventLog,
     host_info::{self, ElectionCounter, HostInfo, UsageSampler},
     http::Router,
     leaders::Leaders,
-    links::{
-        founder::{Displacement, Founder},
-        peers::Peers,
-    },
+    links::peers::Peers,
     metrics::{GatewayMetrics, Registry, declare_etcd_version},
     notes::NoteLog,
     open_files,
@@ -23,11 +20,11 @@ use crate::{
     source::Source,
 };
 use iosdb_core::{
-    Addresses, Configuration, ConfigurationDraft, DiskAction, DiskNonce, FileId, Node, NodeConfig, NodeId, OpenError,
-    Options, Roster, Time,
-    backup::{Origin, Restoration, RestoredLeases, clock_number},
-    journal,
-    service::{self, Service},
+    Addresses, Configuration, ConfigurationDraft, Node, NodeConfig, NodeId, OpenError, Options, Time,
+    backup::{Origin, clock_number},
+    lifecycle::Metadata,
+    recover::identity_in,
+    service::Service,
 };
 use iosdb_gateway::{Gateway, Scope, browsers::AllowedHosts};
 use iosdb_net::{
@@ -41,7 +38,7 @@ use std::{
     collections::BTreeMap,
     io,
     net::SocketAddr,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -141,7 +138,7 @@ pub enum ServerError {
     Configuration(iosdb_core::ConfigurationError),
     /// The data directory cannot be used.
     #[error(transparent)]
-    Directory(DirectoryError),
+    Directory(#[from] DirectoryError),
     /// The node cannot be opened with the data in its directory.
     #[error("data directory {data}: {error}")]
     Open { data: PathBuf, error: OpenError },
@@ -211,7 +208,7 @@ impl Server {
         let thread = std::thread::Builder::new().name(format!("node-{}", config.node)).spawn(move || {
             let stop = Arc::<AtomicBool>::default();
             // The gateway cannot move to another thread, so it is created on this thread.
-            let (mut event_loop, directory) = match open(&config, service, doctor, &stop) {
+            let (mut event_loop, directory) = match open(config, service, doctor, &stop) {
                 Ok((event_loop, directory, waker)) => {
                     let _ = opened.send(Ok((Stopper { stop, waker }, event_loop.leaders.subscribe())));
                     (event_loop, directory)
@@ -222,11 +219,7 @@ impl Server {
                 }
             };
             let end = event_loop.run();
-            if let Some(Err(error)) =
-                event_loop.peers.displacement.as_ref().map(|it| directory.mark_displaced(&it.commands))
-            {
-                tracing::error!(%error, "do not start this member again: an older cluster has a member at its address");
-            }
+
             event_loop.event_log.record_stop(match &end {
                 End::Stopped => None,
                 End::Fenced(fault) => Some(fault.to_string()),
@@ -265,16 +258,17 @@ impl Server {
 
 /// Opens the node with its ports and its data directory.
 fn open<S: Service + Send>(
-    config: &ServerConfig,
+    mut config: ServerConfig,
     service: S,
     doctor: Doctor,
     stop: &Arc<AtomicBool>,
 ) -> Result<(EventLoop<S>, Directory, Arc<Waker>), ServerError> {
     Configuration::new(config.configuration.draft().clone()).map_err(ServerError::Configuration)?;
     let limits = open_files::fit_client_limits(config.limits);
-    let certificates = watch_certificates(config)?;
+    let certificates = watch_certificates(&config)?;
     let mut directory = Directory::open(&config.data).map_err(ServerError::Directory)?;
-    Directory::check_not_displaced(&config.data).map_err(ServerError::Directory)?;
+    let metadata = merge_metadata(&mut config, &mut directory);
+    let config = &config;
     let mut clock = Clock::default();
     let (mut poll, waker) = new_poll()?;
     let timer = Timer::new(poll.registry(), Source::Timer.token()).map_err(system_error("create a timer"))?;
@@ -296,22 +290,18 @@ fn open<S: Service + Send>(
     };
     let opened = opening::serve_meanwhile(&mut clients, &mut poll, &waker, |opening| {
         listen_while_opening(config, &certificates, opening)?;
-        let (mut peers, etcd) = bind_peer_and_etcd(config)?;
+        let (peers, etcd) = bind_peer_and_etcd(config)?;
         let node = open_node(config, service, seed, clock.now(), &mut directory)?;
-        let mut founder = Founder::of(&mut directory, node.configuration(), &config.options, clock.now());
-        if let Some(founder) = &mut founder {
-            peers = listen_for_older_cluster(config, founder, peers, &certificates, &directory, &mut clock)?;
-        }
-        Ok::<_, ServerError>((node, founder, peers, etcd))
+        Ok::<_, ServerError>((node, peers, etcd))
     });
-    let (node, founder, peer_sockets, etcd) = opened.map_err(system_error("serve health checks"))??;
+    let (node, peer_sockets, etcd) = opened.map_err(system_error("serve health checks"))??;
     if config.listen_peers.is_empty() {
         let address = peer_sockets[0].address;
         host_info::check_loopback(config.node, address, &config.peers, host_info.loopback_address.clone());
     }
     let listener = listen(peer_sockets, certificates.peers.as_ref())?.expect("there is a port for peers");
     let mut peers = Peers::new(config.node, &config.peers, &config.options, listener, &waker, &metrics, clock.now());
-    peers.founder = founder;
+
     peers.admit_hosts(&config.admit_hosts);
     let registered = peers.listener().register(poll.registry(), Source::PeerListener.token());
     registered.map_err(system_error("poll a listening socket"))?;
@@ -327,40 +317,43 @@ fn open<S: Service + Send>(
     let event_log = EventLog::open(clock.now(), &directory, node.roster()).map_err(system_error("start a thread"))?;
     let (note_log, slow_log) = (NoteLog::new(&metrics), SlowLog::new(config.options.slow_request));
     let (stop, overview) = (stop.clone(), Collector::new(doctor));
-    let resources = Resources { event_log, clock, poll, timer, disk, stop, note_log, slow_log, host_info, overview };
+    let gate = GateDriver::start(directory.folder().clone(), metadata, Directory::is_joining(&config.data))
+        .map_err(system_error("start a thread"))?;
+    let resources =
+        Resources { gate, event_log, clock, poll, timer, disk, stop, note_log, slow_log, host_info, overview };
     Ok((EventLoop::new(node, peers, (clients, workers), resources), directory, waker))
 }
 
-/// Fails if the founder is displaced. Otherwise binds `sockets` anew, so that all other callers connect again.
-fn listen_for_older_cluster(
-    config: &ServerConfig,
-    founder: &mut Founder,
-    sockets: Vec<BoundSocket>,
-    certificates: &PortCertificates,
-    directory: &Directory,
-    clock: &mut Clock,
-) -> Result<Vec<BoundSocket>, ServerError> {
-    let listener = listen(sockets, certificates.peers.as_ref())?.expect("there is a port for peers");
-    let ((mut poll, waker), metrics) = (new_poll()?, Registry::default());
-    let mut peers = Peers::new(config.node, &BTreeMap::new(), &config.options, listener, &waker, &metrics, clock.now());
-    peers.founder = Some(founder.clone());
-    peers.listen_for_callers(&mut poll, clock, founder.listening_time()).map_err(system_error("listen for peers"))?;
-    if let Some(Displacement { commands, .. }) = peers.displacement {
-        directory.mark_displaced(&commands).map_err(ServerError::Directory)?;
-        return Err(ServerError::Directory(DirectoryError::Displaced { path: config.data.clone(), commands }));
+/// Completes `config` from the stored metadata, and returns the metadata of this start.
+fn merge_metadata(config: &mut ServerConfig, directory: &mut Directory) -> Metadata {
+    let (mut metadata, me) = (directory.metadata(), config.node);
+    let is_joining = identity_in(directory).is_ok_and(|identity| identity.awaits_vote());
+    for (id, Addresses { peer, client, .. }) in metadata.addresses.iter().filter(|(id, _)| **id != me) {
+        // The file of a joiner may be outdated. Another peer address alone does not show that: it may be a proxy.
+        let has_moved =
+            is_joining && client.is_some() && config.options.addresses.get(id).is_some_and(|it| it.client != *client);
+        if let Some(peer) = peer.clone().filter(|_| has_moved || !config.peers.contains_key(id)) {
+            config.peers.retain(|other, address| *other == me || *address != peer);
+            config.peers.insert(*id, peer);
+        }
     }
-    founder.has_begun = true;
-    drop(peers);
-    bind_peers(config)
+    metadata.complete_addresses(me, &mut config.options.addresses);
+    config.options.is_successor = !metadata.ancestry.ancestors.is_empty();
+    metadata.addresses.extend(config.options.addresses.get(&me).map(|own| (me, own.clone())));
+    metadata.genesis = directory.genesis(&config.configuration).encode();
+    let text = |path: &PathBuf| Some(std::path::absolute(path).ok()?.to_str()?.to_owned());
+    let tls = config.peer_tls.as_ref().filter(|tls| tls.mode >= TlsMode::Prefer);
+    metadata.peer_tls = tls.and_then(|tls| Some([text(&tls.certificate)?, text(&tls.key)?, text(tls.ca.as_ref()?)?]));
+    metadata
 }
 
-fn bind_peers(config: &ServerConfig) -> Result<Vec<BoundSocket>, ServerError> {
+pub(crate) fn bind_peers(config: &ServerConfig) -> Result<Vec<BoundSocket>, ServerError> {
     let announced = [Port::tcp(config.peers.get(&config.node).ok_or(ServerError::NoAddress(config.node))?)];
     let ports = if config.listen_peers.is_empty() { &announced } else { &config.listen_peers[..] };
     ports.iter().map(|port| bind(config, port, "peers", &config.peer_tls)).collect()
 }
 
-fn new_poll() -> Result<(Poll, Arc<Waker>), ServerError> {
+pub(crate) fn new_poll() -> Result<(Poll, Arc<Waker>), ServerError> {
     let poll = Poll::new().map_err(system_error("create a poll"))?;
     let waker = Waker::new(poll.registry(), Source::Waker.token()).map_err(system_error("create a waker"))?;
     Ok((poll, Arc::new(waker)))
@@ -444,7 +437,10 @@ fn bind(
 }
 
 /// One listener for all `sockets`, if there are any.
-fn listen(sockets: Vec<BoundSocket>, certificates: Option<&Certificates>) -> Result<Option<Listener>, ServerError> {
+pub(crate) fn listen(
+    sockets: Vec<BoundSocket>,
+    certificates: Option<&Certificates>,
+) -> Result<Option<Listener>, ServerError> {
     let listeners: Result<Vec<_>, _> = sockets.into_iter().map(|socket| listen_at(socket, certificates)).collect();
     Ok(listeners?.into_iter().reduce(Listener::merge))
 }
@@ -471,13 +467,17 @@ fn watch_certificates(config: &ServerConfig) -> Result<PortCertificates, ServerE
     Ok(PortCertificates { clients, peers: watch(&config.peer_tls, peer)? })
 }
 
-/// Runs `work` while the data directory is empty. Meanwhile health checks report that the member is alive
+/// Runs `work` before the node opens. Meanwhile health checks report that the member is alive
 /// but not ready, so that an orchestrator does not kill the process.
-pub fn answer_probes_during<T: Send>(config: &ServerConfig, work: impl FnOnce() -> T + Send) -> Result<T, ServerError> {
+pub(crate) fn answer_probes_during<T: Send>(
+    config: &ServerConfig,
+    lacks_data: bool,
+    work: impl FnOnce() -> T + Send,
+) -> Result<T, ServerError> {
     let (mut poll, waker) = new_poll()?;
     let mut clients =
         client_side_builder(config, open_files::fit_client_limits(config.limits), 0, &Registry::default())(0);
-    clients.lacks_data = true;
+    clients.lacks_data = lacks_data;
     let certificates = watch_certificates(config)?;
     let work = |opening: &Opening<'_>| listen_while_opening(config, &certificates, opening).map(|()| work());
     opening::serve_meanwhile(&mut clients, &mut poll, &waker, work).map_err(system_error("serve health checks"))?
@@ -493,17 +493,16 @@ fn open_node<S: Service>(
 ) -> Result<Node<S>, ServerError> {
     let genesis = directory.genesis(&config.configuration);
     let mut options = config.options.clone();
+    options.opening_bytes_max = host_info::memory_limit() / 4 * 3;
     options.has_syncs &= config.persistence != Persistence::None;
     let node_config = NodeConfig { node: config.node, configuration: genesis.clone(), options };
     let node = Node::open(node_config, service, seed, now, directory);
     directory.finish_reading();
     let node = node.map_err(|error| ServerError::Open { data: config.data.clone(), error })?;
     if let Err(error) = directory.record_genesis(&genesis) {
-        tracing::warn!(%error, "until the next start, do not change [cluster] or [[member]] in the configuration file");
+        tracing::warn!("{error}");
     }
-    if node.votes() && Directory::is_joining(&config.data) {
-        Directory::end_joining(&config.data).map_err(ServerError::Directory)?;
-    }
+
     if let Some(warning) = clock_warning(node.origin()) {
         tracing::warn!("{warning}");
     }
@@ -520,64 +519,6 @@ fn open_node<S: Service>(
     Ok(node)
 }
 
-/// Formats a blank data directory for a member of a new cluster. An interrupted attempt may safely be repeated, if that
-/// attempt was for the same member and the directory has never been used.
-pub fn format(data: &Path, node: NodeId, configuration: &Configuration) -> Result<(), ServerError> {
-    let directory = Directory::create(data, node, configuration.genesis_hash()).map_err(ServerError::Directory)?;
-    let nonce = DiskNonce(random().map_err(system_error("generate a random number"))?);
-    perform(&directory, None, journal::format(node, nonce, configuration))
-}
-
-/// Like [`format()`], but for a member that joins a running cluster. `roster` describes that cluster. `configured`
-/// is the configuration from this member's own settings; it must name the application that the cluster runs.
-pub fn format_to_join(
-    data: &Path,
-    node: NodeId,
-    configured: &Configuration,
-    roster: &Roster,
-) -> Result<(), ServerError> {
-    let refused = |why: String| system_error("join the cluster")(io::Error::other(why));
-    let genesis = Configuration::new(roster.genesis.clone()).map_err(|error| refused(error.to_string()))?;
-    let (theirs, ours) = (&genesis.draft().application, &configured.draft().application);
-    if theirs != ours {
-        return Err(refused(format!(
-            "it runs the application {theirs}, and not {ours}; use the ios.toml of its members"
-        )));
-    }
-    let bootstrapped =
-        roster.bootstrapped.clone().ok_or_else(|| refused("it has not finished its bootstrap".to_owned()))?;
-    let (hash, random) = (bootstrapped.genesis, random().map_err(system_error("generate a random number"))?);
-    let actions = journal::format_to_join(node, random, &genesis, bootstrapped);
-    let actions =
-        actions.ok_or_else(|| refused("its first configuration does not match its genesis hash".to_owned()))?;
-    let directory = Directory::create(data, node, hash).map_err(ServerError::Directory)?;
-    directory.record_genesis(&genesis).map_err(ServerError::Directory)?;
-    directory.begin_joining().map_err(ServerError::Directory)?;
-    perform(&directory, None, actions)
-}
-
-/// Formats a blank data directory with the state of a backup, for an initial member of a new cluster. All initial
-/// members must be restored with the same `state` and `leases`: see [`Restoration`]. Returns the [`Origin`] of the
-/// restored state.
-pub fn restore<S: Service>(
-    data: &Path,
-    node: NodeId,
-    configuration: &Configuration,
-    state: service::Machine<S>,
-    leases: RestoredLeases,
-) -> Result<Origin, ServerError> {
-    let random = random().map_err(system_error("generate a random number"))? as u64;
-    let restoration = Restoration::new(node, configuration, state, leases, random);
-    let revision_overflow = || io::Error::other("its revision is so high that later revisions would overflow");
-    let restoration = restoration.ok_or_else(revision_overflow).map_err(system_error("restore this backup"))?;
-    let origin = restoration.state().origin();
-    let genesis = restoration.identity().expect("the restoration has not run yet").genesis;
-    let directory = Directory::create(data, node, genesis).map_err(ServerError::Directory)?;
-    directory.begin_format().map_err(ServerError::Directory)?;
-    let files = Files::new(data, Persistence::Dsync).map_err(system_error("open the data directory"))?;
-    perform(&directory, Some(&files), restoration).map(|()| origin)
-}
-
 /// Returns a warning if this machine's clock is unsuitable for deriving the first revision of a restored cluster.
 pub fn clock_warning(origin: Origin) -> Option<String> {
     let (Origin::Waiting { highest }, now) = (origin, unix_ns()) else { return None };
@@ -591,37 +532,6 @@ pub fn clock_warning(origin: Origin) -> Option<String> {
     })
 }
 
-/// Seals the data directory of a stopped member: marks the directory so that no member ever starts from it again.
-pub fn seal(data: &Path) -> Result<(), ServerError> {
-    let mut directory = Directory::open(data).map_err(ServerError::Directory)?;
-    let action = journal::seal(&mut directory)
-        .map_err(|error| ServerError::Open { data: data.to_owned(), error: OpenError::Journal(error) })?;
-    perform(&directory, None, action)
-}
-
-/// Performs the operations that format or seal a directory. `files` is needed only to restore a backup, which also
-/// writes a snapshot.
-fn perform(
-    directory: &Directory,
-    files: Option<&Files>,
-    actions: impl IntoIterator<Item = DiskAction>,
-) -> Result<(), ServerError> {
-    for action in actions {
-        match (action, files) {
-            (DiskAction::Create { file: FileId::Identity, size, head }, _) => {
-                let mut content = head.to_vec();
-                content.resize(size as usize, 0);
-                directory.format(content).map_err(ServerError::Directory)?;
-            }
-            (action, Some(files)) => {
-                files.try_perform(&action).map_err(system_error("write the snapshot"))?;
-            }
-            (action, None) => unreachable!("{action} does not belong to an empty directory"),
-        }
-    }
-    Ok(())
-}
-
-fn system_error(operation: &'static str) -> impl FnOnce(io::Error) -> ServerError {
+pub(crate) fn system_error(operation: &'static str) -> impl FnOnce(io::Error) -> ServerError {
     move |error| ServerError::System { operation, error }
 }

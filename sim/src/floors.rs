@@ -24,6 +24,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         // The following oracles are checked only in seeds that take a backup, request a configuration change, or end
         // with a drill (a scripted test on a separate cluster).
         Oracle::Restore | Oracle::Requests | Oracle::Costs | Oracle::Copies => 3.0,
+        Oracle::Lifecycle => 5.0,
         Oracle::Change => 30.0,
         Oracle::Divergence | Oracle::Space => 1.2,
         // Only people write assertions.

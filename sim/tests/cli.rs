@@ -51,7 +51,7 @@ fn unusable_input_is_refused_with_exit_2() {
     check(folder, &["--seed", "x"], 2, "not a seed");
     check(folder, &["--seeds", "5..5"], 2, "no seed in 5..5");
     check(folder, &["--seeds", "0..9", "--shard", "2/2"], 2, "no shard 2 of 2");
-    check(folder, &["--seeds", "0..9", "--profile", "wild"], 2, "mixed, protocol, service, long");
+    check(folder, &["--seeds", "0..9", "--profile", "wild"], 2, "mixed, protocol, service, lifecycle, long");
     check(folder, &["--seeds", "0..9", "--for", "10"], 2, "a number and a unit");
     check(folder, &["--seed", "1", "--jobs", "2"], 2, "--seeds");
     check(folder, &["--seed", "1", "--first"], 2, "--seeds");

@@ -11,7 +11,12 @@ use crate::{
     test_cluster::{RECOVERY_TIMEOUT, TestCluster, no_effect, took_effect},
 };
 use iosdb::{exit::Exit, problems};
+use iosdb_client::driver::ask_report;
 use iosdb_core::Span;
+use iosdb_server::{
+    Directory,
+    conditions::{QUARANTINED, REFUSED},
+};
 use rand::{Rng, seq::SliceRandom};
 use rustix::process::Signal;
 use std::{
@@ -25,7 +30,7 @@ use std::{
 const FLIP_ATTEMPTS: usize = 30;
 /// A snapshot may replace a damaged file before anything reads it. The damage is then repeated, at most this often.
 const DAMAGE_ATTEMPTS: usize = 12;
-/// How long a member may take to react to a bad directory: to exit if it is the wrong one, or to report damage in it.
+/// How long a member may take to react to a bad directory: to refuse a wrong one, or to report damage in it.
 const REACTION_TIMEOUT: Span = Span::secs(20);
 /// What a member writes to its process log (its text output, not the replicated log) when its disk lacks records.
 const LOST_RECORDS_MESSAGE: &str = "the disk lost records";
@@ -55,8 +60,8 @@ pub fn flip_bits(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 
 /// Flips one bit of a random nonzero byte; returns false if the randomly chosen file has no such byte.
 fn flip_one_bit(cluster: &mut TestCluster, data: &Path) -> Result<bool, RunError> {
-    let mut files = list_directory(&data.join("log"))?;
-    files.extend(list_directory(&data.join("snap"))?);
+    let mut files = list_directory(&Directory::disk_path(data).join("log"))?;
+    files.extend(list_directory(&Directory::disk_path(data).join("snap"))?);
     let Some(path) = files.get(cluster.rng.random_range(0..files.len().max(1))) else { return Ok(false) };
     let mut bytes = fs::read(path).map_err(|error| system_error("read a file to be damaged", error))?;
     let nonzero_offsets: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
@@ -74,7 +79,7 @@ pub fn lost_segment(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
     let id = cluster.pick_member();
     cluster.stop(id)?;
     let data = cluster.members.get(id).data.clone();
-    let mut segments = list_directory(&data.join("log"))?;
+    let mut segments = list_directory(&Directory::disk_path(&data).join("log"))?;
     segments.shuffle(&mut cluster.rng);
     let mut proof = None;
     for segment in segments {
@@ -100,7 +105,7 @@ pub fn zeroed_end(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let data = cluster.members.get(id).data.clone();
     for _ in 0..DAMAGE_ATTEMPTS {
-        let earlier = read_files(&data.join("log"))?;
+        let earlier = read_files(&Directory::disk_path(&data).join("log"))?;
         cluster.await_recovery()?;
         cluster.stop(id)?;
         let mut zeros = 0;
@@ -126,10 +131,12 @@ pub fn rot(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let reports = |cluster: &TestCluster| cluster.members.get(id).log().matches("a file is damaged").count();
     let reports_before = reports(cluster);
     for _ in 0..DAMAGE_ATTEMPTS {
-        let earlier = read_files(&data.join("log"))?;
+        let earlier = read_files(&Directory::disk_path(&data).join("log"))?;
         cluster.await_recovery()?;
         let target = match cluster.rng.random_bool(0.5) {
-            true => read_files(&data.join("snap"))?.pop_last().map(|(path, bytes)| (path, bytes.len() / 2)),
+            true => read_files(&Directory::disk_path(&data).join("snap"))?
+                .pop_last()
+                .map(|(path, bytes)| (path, bytes.len() / 2)),
             false => changed_bytes(earlier).next().map(|(path, offsets)| (path, offsets[offsets.len() / 2])),
         };
         let Some((path, at)) = target else { continue };
@@ -162,8 +169,8 @@ fn changed_bytes(earlier: BTreeMap<PathBuf, Vec<u8>>) -> impl Iterator<Item = (P
     })
 }
 
-/// Starts a copy of a running member, with its certificates, on the spare host. The copy must stop, and the original
-/// must go on.
+/// Starts a copy of a running member, with its certificates, on the spare host. The copy must go into quarantine, and
+/// the original must go on.
 pub fn cloned_machine(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let (victim, mut clone) = (cluster.describe(id), cluster.deployment().on_spare_host(id));
@@ -174,9 +181,11 @@ pub fn cloned_machine(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErro
     cluster.signal(id, Signal::CONT)?;
     let [peer, client] = [PEER_PORT, CLIENT_PORT].map(|port| format!("0.0.0.0:{port}"));
     clone.start(&["--listen-peer", &peer, "--listen-client", &client], &[])?;
-    let (code, reason) = (cluster.await_exit_of(&mut clone)?, clone.last_log_line());
-    let is_refused = code == Some(Exit::Disk as i32) && reason.contains("copy");
-    ensure(is_refused, format!("the clone of {victim} exited with {code:?}: {reason}"))?;
+    // Its certificate is not valid for the spare host, so only its log can tell.
+    let reason = "in quarantine: its data directory is an old copy or a clone";
+    cluster
+        .require(REACTION_TIMEOUT, &format!("the clone of {victim} is {reason}"), |_| clone.log().contains(reason))?;
+    ensure(clone.stop().is_some_and(|status| status.success()), format!("the clone of {victim} did not stay up"))?;
     remove_directory(&clone.data)?;
     took_effect(format!("the clone of {victim}: {reason}"))
 }
@@ -218,7 +227,7 @@ pub fn old_copy(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     cluster.stop(id)?;
     rename(&data, &original)?;
     rename(&copy, &data)?;
-    let reason = expect_refusal(cluster, id, "an old copy")?;
+    let reason = expect_refusal(cluster, id, &["an old copy or a clone"])?;
     remove_directory(&data)?;
     rename(&original, &data)?;
     cluster.start(id)?;
@@ -226,7 +235,7 @@ pub fn old_copy(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
 }
 
 /// Starts a member three times: without its directory, with an empty one, and with a newly formatted one. The member
-/// must exit with an error each time. Afterwards its directory is restored.
+/// must never serve. Afterwards its directory is restored.
 pub fn empty_directory(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     let id = cluster.pick_member();
     let data = cluster.members.get(id).data.clone();
@@ -237,28 +246,28 @@ pub fn empty_directory(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErr
     fs::create_dir(&data).map_err(|error| system_error("make a directory", error))?;
     expect_usage_error(cluster, id, "is empty")?;
     cluster.members.get(id).format()?;
-    let reason = match cluster.is_restored() {
-        true => expect_exit(cluster, id, Exit::Usage, "not all restored from the same backup")?,
-        false => expect_refusal(cluster, id, "empty or replaced")?,
-    };
+    // Behind the relay, the others may know the member by another address. It is then refused, but not displaced.
+    let reason = expect_refusal(cluster, id, &["it began empty", "empty or replaced", "from the same backup"])?;
     remove_directory(&data)?;
     rename(&original, &data)?;
     cluster.start(id)?;
     took_effect(format!("n{id}: {reason}"))
 }
 
+/// Starts a member, waits until it is in quarantine or refused for an expected reason, and stops it.
+fn expect_refusal(cluster: &mut TestCluster, id: u8, expected: &[&str]) -> Result<String, RunError> {
+    cluster.start(id)?;
+    let mut reason = String::new();
+    cluster.require(REACTION_TIMEOUT, &format!("n{id} is kept out: {expected:?}"), |cluster| {
+        let Ok(report) = ask_report(cluster.members.get(id).target(), Span::millis(500)) else { return false };
+        reason = QUARANTINED.describe(&report).or_else(|| REFUSED.describe(&report)).unwrap_or_default();
+        expected.iter().any(|text| reason.contains(text))
+    })?;
+    cluster.stop(id).map(|_| reason)
+}
+
 /// Starts a member that has no data. The member must exit with a usage error.
 fn expect_usage_error(cluster: &mut TestCluster, id: u8, expected_text: &str) -> Result<(), RunError> {
-    expect_exit(cluster, id, Exit::Usage, expected_text).map(drop)
-}
-
-/// Starts a member, and expects it to exit because the others refuse its disk. Returns the last line of its process
-/// log.
-fn expect_refusal(cluster: &mut TestCluster, id: u8, expected_text: &str) -> Result<String, RunError> {
-    expect_exit(cluster, id, Exit::Disk, expected_text)
-}
-
-fn expect_exit(cluster: &mut TestCluster, id: u8, exit: Exit, expected_text: &str) -> Result<String, RunError> {
     cluster.start(id)?;
     let mut exit_status = None;
     cluster.require(REACTION_TIMEOUT, &format!("n{id} refuses to serve from a wrong directory"), |cluster| {
@@ -267,12 +276,12 @@ fn expect_exit(cluster: &mut TestCluster, id: u8, exit: Exit, expected_text: &st
     })?;
     let last_line = cluster.members.get(id).last_log_line();
     let code = exit_status.and_then(|status| status.code());
-    if code == Some(exit as i32) && last_line.contains(expected_text) {
-        return Ok(last_line);
+    if code == Some(Exit::Usage as i32) && last_line.contains(expected_text) {
+        return Ok(());
     }
     Err(RunError::Violation(format!(
         "n{id} should exit with {} and report \"{expected_text}\", but exited with {code:?}: {last_line}",
-        exit as i32
+        Exit::Usage as i32
     )))
 }
 

@@ -67,7 +67,6 @@ fn await_voter(cluster: &mut TestCluster, id: u8, lost_disk: Option<DiskNonce>) 
     let which_disk = if lost_disk.is_some() { "a new disk" } else { "one disk" };
     cluster.require(RECOVERY_TIMEOUT, &format!("all members agree that {which_disk} votes for n{id}"), |cluster| {
         let members = &mut cluster.members;
-        // The member removes its joining marker once it is a voter.
         let is_voter = !Directory::is_joining(&members.get(id).data);
         let own_disk = disk_of(members.get(id), id).filter(|disk| is_voter && Some(*disk) != lost_disk);
         agreed_disk = own_disk.filter(|_| members.ids().all(|other| disk_of(members.get(other), id) == own_disk));

@@ -95,10 +95,6 @@ impl TestCluster {
         self.deployment().ios(arguments)
     }
 
-    pub fn is_restored(&self) -> bool {
-        !self.observed.is_empty()
-    }
-
     pub fn finish_load(&mut self, is_aborted: bool) -> Result<(), CommandError> {
         self.load.finish(is_aborted).map(|observed| self.observed.push(observed))
     }

@@ -6,6 +6,7 @@
 //! each sync and then repeat the command, because the second process may mistake unsynced changes for durable ones.
 
 mod file_system;
+mod installation;
 mod recording;
 mod strace;
 
@@ -35,7 +36,7 @@ const SMALL_FILES: &str = "node.snapshot_interval = 10\njournal.segment_records 
 /// that must therefore survive a power loss.
 const DONE: Option<&str> = Some("done");
 
-/// A one-member cluster, and a directory `root`. The test records all changes to the files below `root`.
+/// A cluster, by default of one member, and a directory `root`. The test records all changes to the files below `root`.
 struct Machine {
     cluster: Cluster,
     root: PathBuf,
@@ -43,7 +44,10 @@ struct Machine {
 
 impl Machine {
     fn new(settings: &str) -> (Self, Recording) {
-        let cluster = Cluster::prepare(1, settings);
+        Self::of(Cluster::prepare(1, settings))
+    }
+
+    fn of(cluster: Cluster) -> (Self, Recording) {
         let root = cluster.root.path().canonicalize().unwrap().join("recorded");
         let recording = Recording::new(&root);
         (Self { cluster, root }, recording)
@@ -111,11 +115,11 @@ fn require(condition: bool, error: &str) -> Result<(), String> {
     if condition { Ok(()) } else { Err(error.to_owned()) }
 }
 
-/// Opens the data directory below `root`. Fails if `ios fsck` finds a problem. Two problems are tolerated, because
-/// the next start rewrites the files: a torn copy in the identity file, and a torn genesis file.
+/// Opens the data directory below `root`. Fails if `ios fsck` finds a problem. A torn copy in the identity file is
+/// tolerated, because the next start rewrites it.
 fn open(root: &Path) -> Result<Directory, String> {
     let mut problems = iosdb::problems(&root.join(DATA)).map_err(|error| error.message)?;
-    problems.retain(|problem| !problem.starts_with("identity: copies") && !problem.starts_with("genesis: "));
+    problems.retain(|problem| !problem.starts_with("identity: copies"));
     require(problems.is_empty(), &problems.join("; "))?;
     Directory::open(&root.join(DATA)).map_err(|error| error.to_string())
 }
@@ -151,7 +155,7 @@ fn is_blank(root: &Path) -> bool {
 }
 
 #[track_caller]
-fn assert_safe(recording: &Recording, verify: impl Fn(&Path, &[&str]) -> Result<(), String>) {
+fn assert_safe(recording: &Recording, verify: impl FnMut(&Path, &[&str]) -> Result<(), String>) {
     let violations = recording.violations(verify);
     assert!(violations.is_empty(), "{}", violations.join("\n"));
 }
@@ -204,24 +208,6 @@ fn init_is_durable_or_can_be_repeated() {
         require_keys(root, &genesis(), &[])
     };
     assert_safe_with_kills(recording, |recording| recording.run(&machine.command(&["init"]), DONE), verify);
-}
-
-#[test]
-fn a_restore_is_complete_or_leaves_a_blank_directory() {
-    let (mut machine, recording) = Machine::new(SMALL_FILES);
-    machine.cluster.start_member(0);
-    put(&mut machine.client(), "a", &value_of("a"));
-    let backup = machine.root.with_file_name("backup").display().to_string();
-    machine.cluster.ios(&["backup", &backup]);
-    let restore = |recording: &mut Recording| {
-        if is_blank(&machine.root) {
-            recording.run(&machine.command(&["restore", &backup]), DONE);
-        }
-    };
-    assert_safe_with_kills(recording, restore, |root, facts| match facts.is_empty() && is_blank(root) {
-        true => Ok(()),
-        false => require_keys(root, &genesis(), &["a"]),
-    });
 }
 
 /// `ios recover seal` marks a data directory so that no member starts from it again.
@@ -282,7 +268,7 @@ fn certificates_and_their_revocation_are_durable() {
 }
 
 #[test]
-fn a_new_member_keeps_its_genesis_and_is_marked_as_joining_until_it_votes() {
+fn a_new_member_keeps_its_genesis_and_is_joining_until_it_votes() {
     let (mut machine, mut recording) = Machine::new(SMALL_FILES);
     machine.cluster.start_member(0);
     machine.cluster.leader();
@@ -298,7 +284,7 @@ fn a_new_member_keeps_its_genesis_and_is_marked_as_joining_until_it_votes() {
             return Ok(());
         }
         require(open(root)?.genesis(&edited_configuration()) == genesis(), "the genesis is lost")?;
-        require(!facts.is_empty() || Directory::is_joining(&root.join(DATA)), "the joining marker is lost")
+        require(!facts.is_empty() || Directory::is_joining(&root.join(DATA)), "it votes too early")
     });
 }
 
@@ -324,7 +310,7 @@ fn new_segments_and_backups_are_synced_in_pieces() {
 #[test]
 fn an_idle_member_syncs_its_directory() {
     let (machine, mut recording) = Machine::formatted(SMALL_FILES);
-    let (member, data) = (machine.start(), machine.root.join(DATA));
+    let (member, data) = (machine.start(), Directory::disk_path(&machine.root.join(DATA)));
     let syncs_at_start = member.syncs_of(&data);
     eventually("the member syncs its directory again", || member.syncs_of(&data) > syncs_at_start);
     recording.finish(member);

@@ -25,6 +25,8 @@ const RANDOM_STATES: usize = 2;
 #[derive(Clone)]
 struct Change {
     inode: Inode,
+    /// A sync of this inode settles the change. After a removal that is the parent: its sync hides the change for good.
+    settled_by: Inode,
     effect: Effect,
     thread: u32,
     /// The system call and its path, such as `rename data/identity`.
@@ -160,7 +162,11 @@ impl Recording {
                 self.push(call, path, call.ended_at, Effect::CreateDirectory).durable_at = Some(call.ended_at);
                 change_parent(self, path, link_new(path));
             }
-            ("unlink" | "unlinkat", [path]) => change_parent(self, path, Effect::Unlink(name(path))),
+            ("unlink" | "unlinkat", [path]) => {
+                let (removed, parent) = (self.inode(path), self.inode(path.parent().unwrap()));
+                self.changes.iter_mut().filter(|it| it.settled_by == removed).for_each(|it| it.settled_by = parent);
+                change_parent(self, path, Effect::Unlink(name(path)));
+            }
             (_, [old, new]) if old.parent() == new.parent() => {
                 let rename = Effect::Link { name: name(new), target: self.inode(old), old: Some(name(old)) };
                 change_parent(self, new, rename);
@@ -174,7 +180,7 @@ impl Recording {
         let offset = self.offsets.get_mut(&call.descriptor().0).expect("the process has opened the file");
         let effect = match &call.name[..] {
             "fsync" | "fdatasync" => {
-                let is_covered = |change: &&mut Change| change.inode == inode && change.made_at < call.began_at;
+                let is_covered = |change: &&mut Change| change.settled_by == inode && change.made_at < call.began_at;
                 for change in self.changes.iter_mut().filter(is_covered) {
                     change.durable_at.get_or_insert(call.ended_at);
                 }
@@ -198,7 +204,15 @@ impl Recording {
     fn push(&mut self, call: &Call, path: &Path, inode: Inode, effect: Effect) -> &mut Change {
         self.page_cache.apply(inode, &effect, Survival::Kept);
         let (thread, description) = (call.thread, format!("{} {}", call.name, path.display()));
-        self.changes.push(Change { inode, effect, thread, description, made_at: call.ended_at, durable_at: None });
+        self.changes.push(Change {
+            inode,
+            settled_by: inode,
+            effect,
+            thread,
+            description,
+            made_at: call.ended_at,
+            durable_at: None,
+        });
         self.changes.last_mut().unwrap()
     }
 
@@ -262,15 +276,18 @@ impl Recording {
     /// - `verify` accepts each state that a power loss can leave. `verify` gets a real directory with that state, and
     ///   the facts that were acknowledged before the power loss.
     /// - The changes of a thread are durable when the thread reports completion. The simulator's disk assumes this.
-    pub fn violations(&self, verify: impl Fn(&Path, &[&str]) -> Result<(), String>) -> Vec<String> {
+    pub fn violations(&self, mut verify: impl FnMut(&Path, &[&str]) -> Result<(), String>) -> Vec<String> {
         // The states are written to a RAM file system for speed, because opening a data directory syncs it.
         let directory = tempfile::tempdir_in("/dev/shm").unwrap();
         let bad_state = self.crash_points().into_iter().find_map(|at| {
             let acknowledged = self.acknowledgements.iter().filter(|(position, _)| *position <= at);
             let (facts, unsynced): (Vec<_>, _) = (acknowledged.map(|(_, fact)| &fact[..]).collect(), self.unsynced(at));
+            let mut seen = BTreeSet::new();
             survival_patterns(unsynced.len(), at as u64).into_iter().find_map(|pattern| {
                 let survivals = unsynced.iter().copied().zip(pattern).collect();
-                write_image(directory.path(), &self.state(at, &survivals).image());
+                let image = Some(self.state(at, &survivals).image()).filter(|image| !seen.contains(image))?;
+                write_image(directory.path(), &image);
+                seen.insert(image);
                 let error = verify(directory.path(), &facts).err()?;
                 let describe =
                     |(index, survival): (&usize, _)| format!("{survival:?}: {}", self.changes[*index].description);

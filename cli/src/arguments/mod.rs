@@ -256,17 +256,17 @@ pub enum Command {
     Restore(Restore),
     /// Make a new cluster from the disks that are left when a quorum is lost for good
     ///
-    /// It also reads the directory of a refused copy, or of a member that a forked log has stopped. That needs no seal,
-    /// and the other members may keep running. Run `build` with `--accept-loss` on the disks of one side. Compare
-    /// `ios export --archive recovered.ios` with `ios export`, and write what is missing. Then move the forked
+    /// It also saves the writes of a member in quarantine, while the others run. Stop it, run `build` on its
+    /// directory, and follow that until the file is written. Do not restore the file, but compare
+    /// `ios export --archive recovered.ios` with `ios export`, and write what is missing. Then move the old
     /// directory aside, and start its member: as a service, or with `--join HOST:PORT --replace`.
     #[command(subcommand)]
-    #[command(
-        before_help = "Run the first step on every machine that still has its disk. Each step prints the next one:\n  \
+    #[command(before_help = "On the member with the newest data, which `ios doctor` names:\n  \
+                             ios recover takeover /var/lib/ios\n\
+                             To combine several disks, seal each on its machine. Each step prints the next one:\n  \
                              ios recover seal /var/lib/ios\n  \
                              ios recover build DIRECTORIES --to recovered.ios\n  \
-                             ios restore recovered.ios"
-    )]
+                             ios restore recovered.ios")]
     Recover(Recover),
     /// Transfer leadership to another member
     #[command(before_help = "Examples:\n  ios transfer           to the follower that responds fastest\n  \

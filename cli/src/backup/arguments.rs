@@ -82,7 +82,7 @@ pub struct Restore {
     #[arg(long)]
     pub drop_leases: bool,
     /// Prepare --data for `ios etcd`, which takes the members from its flags. The files of a stopped etcd there move to
-    /// member.etcd
+    /// member/etcd-snap.old.1 and member/etcd-wal.old.1
     #[arg(long, requires = "data", conflicts_with = "drop_leases")]
     pub for_etcd: bool,
 }

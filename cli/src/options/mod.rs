@@ -135,6 +135,10 @@ pub struct Serve {
     /// Let this member's new disk vote in place of the lost disk, as soon as the new disk is up to date
     #[arg(long, requires = "join")]
     pub replace: bool,
+    /// If this is member ID, do first what `ios recover takeover` does, and accept any loss. For containers, which
+    /// share their settings. It acts only if the previous start lacked it
+    #[arg(long, env = "IOS_FORCE_NEW_CLUSTER", value_name = "ID", value_parser = node)]
+    pub force_new_cluster: Option<NodeId>,
     /// Listen for other members on this address. They still connect to the address in the configuration
     #[arg(long, value_name = "HOST:PORT", env = "IOS_LISTEN_PEER", value_parser = address)]
     pub listen_peer: Option<String>,

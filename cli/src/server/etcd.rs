@@ -1,8 +1,4 @@
 //! `ios etcd`, or this program under the name `etcd`, runs a member with the flags of etcd.
-//!
-//! An empty directory bootstraps or joins, as the flags say. That is safe for a member that has lost its disk and still
-//! has the flags of its first start: its new disk has another nonce, so the other members refuse it (H12).
-//! If the flags list none of those, the server gives way when they dial it.
 
 use super::{etcd_data::Source, serve};
 use crate::{
@@ -10,25 +6,28 @@ use crate::{
     process::{logging, nonblocking_output, output},
 };
 use iosdb_config::{
-    ClusterFile, MemberConfig,
-    etcd::{self, Flags, InitialCluster, Ports},
+    ClusterFile,
+    etcd::{self, Flags, InitialCluster, Peer, Ports},
     shell_commands::find_listener,
 };
 use iosdb_core::{
-    Fault, NodeId, OpenError, Roster, Span,
-    message::LinkRefusal::{Cluster, Genesis, Stranger},
-    recover::identity_in,
+    Addresses, ClusterId, Fault, NodeId, Span,
+    journal::Identity,
+    lifecycle::{Contents, Joiner, Metadata, NoPlace, StartRefusal, WhenEmpty},
+    service::Machine,
 };
-use iosdb_net::{ListenError, LogLimiter, clock::Clock};
+use iosdb_net::ListenError;
 use iosdb_operator::{new_disk::advice, serve_command::describe_etcd};
-use iosdb_server::{Directory, DirectoryError, End, ReservationError, ServerConfig, ServerError};
-use std::{env, ffi::OsString, io, path::Path, time::Duration};
+use iosdb_server::{
+    Directory, End, Found, ServerConfig, ServerError,
+    lifecycle::{self, Place, Program},
+};
+use iosdb_store::Store;
+use std::{env, ffi::OsString, io, path::Path};
 
-const JOIN_TIMEOUT: Span = Span::secs(30);
-const JOIN_INTERVAL: Duration = Duration::from_millis(250);
-const BOOTSTRAP_ADVICE: &str = "All members of a new cluster need the same --initial-cluster at their first start";
 const REPLACEMENT_ADVICE: &str = "\nIf the other members work, replace this one: run `etcdctl member remove` and \
-    `etcdctl member add`, move the data directory away, and start with --initial-cluster-state=existing";
+    `etcdctl member add`, move the data directory away, and start with --initial-cluster-state=existing. If their \
+    quorum is lost for good, start the member with the newest data once with --force-new-cluster";
 
 /// The flags, if this process was started as `etcd` or `ios etcd`.
 pub fn arguments() -> Option<Vec<OsString>> {
@@ -70,160 +69,151 @@ struct Member {
 }
 
 impl Member {
-    fn new(flags: &Flags, id: NodeId, cluster: &InitialCluster) -> Result<Self, CommandError> {
-        let file = flags.cluster_file(id, cluster)?;
-        serve::prepare_memory(&file)?;
+    fn new(flags: &Flags, contents: &Contents) -> Result<Self, CommandError> {
+        let (id, cluster) = match contents {
+            Contents::Empty => flags.initial_cluster()?,
+            Contents::Backup => Source::find(flags)?.members(flags)?,
+            Contents::Disk(identity, metadata) => stored_cluster(flags, identity.as_deref(), metadata)?,
+        };
+        let file = flags.cluster_file(id, &cluster)?;
         // A cluster may have moved to TLS since its first start. A dropped flag must not move it back.
-        let advertised = flags.own_peer()?.urls.into_iter().next().filter(|url| url.starts_with("https:"));
-        Ok(Self { id, file, ports: flags.ports(advertised.as_ref().unwrap_or(&cluster.0[&id].urls[0]))? })
+        let (advertised, listed) = (flags.own_peer()?.urls.swap_remove(0), &cluster.0[&id].urls[0]);
+        // `etcdctl member update` may come before the flags for TLS.
+        let has_not_moved = matches!(contents, Contents::Disk(_, stored) if stored.peer_tls.is_none())
+            && flags.given("peer-cert-file").is_none();
+        let url = if advertised.starts_with("https:") || has_not_moved { &advertised } else { listed };
+        Ok(Self { id, file, ports: flags.ports(url)? })
+    }
+
+    fn config(self, flags: &Flags) -> Result<ServerConfig, CommandError> {
+        let Self { id, file, ports: Ports { clients, peers: listen_peers, peer_tls } } = self;
+        let mut config = file.server_config(&serve::reservations(&file)?, id, flags.data());
+        // The member may have moved since its first start, and its certificate is checked against this address.
+        if flags.given("initial-advertise-peer-urls").is_some() {
+            config.peers.insert(id, flags.own_peer()?.address());
+        }
+        // A port is plaintext only if its URL asks for that.
+        Ok(ServerConfig { clients, listen_peers, peer_tls, insecure: true, ..config })
+    }
+}
+
+/// As in etcd, `--initial-cluster` counts only at the first start. Tools change or drop it afterwards.
+fn stored_cluster(
+    flags: &Flags,
+    identity: Option<&Identity>,
+    stored: &Metadata,
+) -> Result<(NodeId, InitialCluster), CommandError> {
+    let own = flags.own_peer()?;
+    let peer = |(id, Addresses { name, peer_urls, .. }): (&NodeId, &Addresses)| {
+        let peer = Peer { name: name.clone().unwrap_or_default(), urls: peer_urls.clone() };
+        peer_urls.first()?.contains("://").then_some((*id, peer))
+    };
+    let mut cluster = InitialCluster(stored.addresses.iter().filter_map(peer).collect());
+    let named = cluster.0.iter().find_map(|(id, peer)| (peer.name == own.name).then_some(*id));
+    let id = identity.map(|identity| identity.node).or(named).unwrap_or_default();
+    // `ios serve` and `ios restore` store no URLs.
+    if cluster.0.is_empty()
+        && let (position, listed) = flags.initial_cluster()?
+        && position == id
+    {
+        cluster = listed;
+    }
+    cluster.0.entry(id).or_insert(own.clone()).name = own.name.clone();
+    Ok((id, cluster))
+}
+
+struct EtcdProgram<'a>(&'a Flags);
+
+impl Program for EtcdProgram<'_> {
+    type Service = Store;
+    type Error = CommandError;
+
+    fn config(&mut self, contents: &Contents) -> Result<ServerConfig, CommandError> {
+        Member::new(self.0, contents)?.config(self.0)
+    }
+
+    fn find_place(&mut self) -> Result<Place, CommandError> {
+        let Member { id, file, ports } = Member::new(self.0, &Contents::Empty)?;
+        let peers: Vec<_> =
+            file.members.iter().filter(|other| other.id != id).map(|other| other.peer.clone()).collect();
+        if peers.is_empty() {
+            return Err(self
+                .0
+                .error("initial-cluster", "lists no other member, so there is no cluster to join")
+                .into());
+        }
+        let asked = iosdb_server::ask_for_rosters(&peers, ports.peer_tls.as_ref());
+        let ((rosters, failures), own) =
+            (asked.map_err(|error| self.failed(ServerError::Tls(error)))?, &file.options.addresses[&id]);
+        let add = format!("etcdctl member add {} --peer-urls={}", self.0.text("name"), own.peer_urls.join(","));
+        Ok(match Joiner::Address(own.clone()).find_place(&rosters) {
+            Ok((id, roster)) => Ok((id, roster.clone())),
+            Err(why @ NoPlace::AlreadyMember(id)) => Err(format!(
+                "{why}. If that is lost, run: etcdctl member remove {:x} && {add}",
+                iosdb_server::member_id(id)
+            )),
+            Err(why @ NoPlace::NotReserved) => Err(format!("{why}. Announce it first: {add}")),
+            Err(why) => Err(format!("{why}: {}. A new member must be announced: {add}", failures.join("; "))),
+        })
+    }
+
+    fn backup(&mut self, config: &ServerConfig) -> Result<Machine<Store>, CommandError> {
+        Source::find(self.0)?.read(&config.configuration)
+    }
+
+    fn add_ancestor(store: &mut Store, cluster: ClusterId) {
+        store.add_ancestor(cluster);
+    }
+
+    fn refused(&self, why: StartRefusal) -> CommandError {
+        let message = format!(
+            "{} {why}. Start all members with --initial-cluster-state=new and the same --initial-cluster. To join a \
+             member that already runs alone, run `etcdctl member add` there, and move this directory away",
+            self.0.data().display()
+        );
+        CommandError::new(Exit::Usage, message)
+    }
+
+    fn failed(&self, error: ServerError) -> CommandError {
+        start_error(error, &self.0.data())
     }
 }
 
 fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), CommandError> {
-    let (data, stopper) = (&flags.data(), serve::prepare_process()?);
-    if let Some(source) = Source::find(flags, data)? {
-        // A mistake in the flags should be found before the directory changes.
-        flags.ports(&source.cluster.0[&source.id].urls[0])?;
-        source.restore(data, &flags.cluster_file(source.id, &source.cluster)?.configuration)?;
+    let (data, stopper, mut intent) = (&flags.data(), serve::prepare_process()?, flags.intent()?);
+    // As in etcd, the result of `etcdutl snapshot restore` names the members, whatever the flags say.
+    if matches!(Directory::inspect(data), Ok(Found::Etcd)) {
+        intent.when_empty = WhenEmpty::Bootstrap;
     }
-    let Member { id, mut file, ports } =
-        match (Directory::is_blank(data).map_err(directory_error(data))?, flags.joins()?) {
-            (true, false) => bootstrap(flags, data)?,
-            (true, true) => join(flags, data)?,
-            (false, _) => restart(flags, data)?,
-        };
+    let mut member = Member::new(flags, &lifecycle::prepare(&mut EtcdProgram(flags), data, intent)?)?;
+    let file = &mut member.file;
+    serve::prepare_memory(file)?;
     serve::warn_if_readable_by_all(data);
     file.options.launch = describe_etcd(data, variables).map(Box::new);
-    serve::measure_disk(&mut file, data).map_err(directory_error(data))?;
-    let reserved = serve::reservations(&file)?;
+    serve::measure_disk(file, data).map_err(|error| start_error(error.into(), data))?;
+    let reserved = serve::reservations(file)?;
     let quota = reserved.store.quota_bytes;
     if flags.text("quota-backend-bytes").parse().is_ok_and(|wanted: u64| wanted > quota) {
         tracing::warn!(quota, "memory and disk allow only a quota below --quota-backend-bytes");
     }
-    flags.shortfalls(&file).iter().for_each(|line| tracing::warn!("{line}"));
+    flags.shortfalls(file).iter().for_each(|line| tracing::warn!("{line}"));
     if file.history_time == Span::ZERO {
         tracing::info!("even without --auto-compaction-retention, Ios compacts a history that outgrows its memory");
     }
-    let Ports { clients, peers: listen_peers, peer_tls } = ports;
-    let mut config = file.server_config(&reserved, id, data.clone());
-    // The member may have moved since its first start, and its certificate is checked against this address.
-    if flags.given("initial-advertise-peer-urls").is_some() {
-        config.peers.insert(id, flags.own_peer()?.address());
-    }
-    // A port is plaintext only if its URL asks for that.
-    let config = ServerConfig { clients, listen_peers, peer_tls, insecure: true, ..config };
-    let server = serve::start(config, &reserved, &stopper, |error| start_error(error, data))?;
+    let server = serve::start(member.config(flags)?, &reserved, &stopper, |error| start_error(error, data))?;
     // Test libraries wait for these words of etcd.
     tracing::info!("ready to serve client requests");
     match server.join().map_err(|_| CommandError::new(Exit::Invariant, "the member panicked"))? {
         End::Stopped => {}
         End::Fenced(fault @ Fault::Removed { .. }) => tracing::info!("{fault}"),
         End::Fenced(fault) => {
-            Directory::check_not_displaced(data).map_err(directory_error(data))?;
             let mut error = CommandError::from_fault(&fault);
-            // The fault's own advice is for `ios serve`.
-            let check = match fault {
-                Fault::Refused { why: Genesis | Stranger | Cluster, .. } => Some(BOOTSTRAP_ADVICE),
-                _ => advice::needs_new_disk(&fault).then_some("Check --data-dir, and whether its disk is mounted"),
-            };
-            if let (Fault::Refused { by, why }, Some(check)) = (fault, check) {
-                error.message = format!("member {:x} refuses this one: {why}. {check}", iosdb_gateway::member_id(by));
-            }
-            error.message.extend(check.and(Some(REPLACEMENT_ADVICE)));
+            error.message.extend(advice::needs_new_disk(&fault).then_some(REPLACEMENT_ADVICE));
             return Err(error);
         }
         End::Poll(error) => return Err(CommandError::system("wait for events", error)),
     }
     Ok(())
-}
-
-fn bootstrap(flags: &Flags, data: &Path) -> Result<Member, CommandError> {
-    let (id, cluster) = flags.initial_cluster()?;
-    let member = Member::new(flags, id, &cluster)?;
-    Directory::record_initial_cluster(data, &cluster.to_string()).map_err(directory_error(data))?;
-    iosdb_server::format(data, id, &member.file.configuration).map_err(|error| start_error(error, data))?;
-    tracing::info!(%cluster, "the data directory was empty: a new cluster begins when all its members have started");
-    Ok(member)
-}
-
-fn join(flags: &Flags, data: &Path) -> Result<Member, CommandError> {
-    let (position, listed) = flags.initial_cluster()?;
-    let alone = |id| InitialCluster([(id, listed.0[&position].clone())].into());
-    let peers: Vec<_> = listed.0.iter().filter(|(id, _)| **id != position).map(|(_, peer)| peer.address()).collect();
-    if peers.is_empty() {
-        return Err(flags.error("initial-cluster", "lists no other member, so there is no cluster to join").into());
-    }
-    let found = await_reservation(&peers, &Member::new(flags, position, &alone(position))?);
-    let (id, roster) = found.map_err(join_error)?;
-    let mut member = Member::new(flags, id, &alone(id))?;
-    member.file.add_members(id, &roster);
-    // The ids of the others do not follow from their names, so each gets a line of its own.
-    let others = member.file.members.iter().filter(|other| other.id != id);
-    let record = others.fold(alone(id).to_string(), |text, other| format!("{text}\n{} {}", other.id.0, other.peer));
-    Directory::record_initial_cluster(data, &record).map_err(directory_error(data))?;
-    iosdb_server::format_to_join(data, id, &member.file.configuration, &roster)
-        .map_err(|error| start_error(error, data))?;
-    Ok(member)
-}
-
-/// Tries for a while, because the others may be starting, or may not have applied the reservation yet.
-#[expect(clippy::disallowed_methods, reason = "a member that cannot join yet has nothing else to do")]
-fn await_reservation(peers: &[String], member: &Member) -> Result<(NodeId, Roster), ReservationError> {
-    let (mut clock, mut log_limiter) = (Clock::default(), LogLimiter::default());
-    let (own, deadline) = (&member.file.options.addresses[&member.id], clock.now() + JOIN_TIMEOUT);
-    loop {
-        match iosdb_server::find_reservation(peers, own, member.ports.peer_tls.as_ref()) {
-            Err(why @ (ReservationError::Unreachable(_) | ReservationError::NotReserved(_)))
-                if clock.now() < deadline =>
-            {
-                if log_limiter.record(clock.now()).is_some() {
-                    tracing::warn!("waiting to join: {why}");
-                }
-                std::thread::sleep(JOIN_INTERVAL);
-            }
-            result => return result,
-        }
-    }
-}
-
-fn join_error(error: ReservationError) -> CommandError {
-    let exit = if matches!(error, ReservationError::Unreachable(_)) { Exit::Unreachable } else { Exit::Usage };
-    CommandError::new(exit, format!("cannot join: {error}"))
-}
-
-/// As in etcd, `--initial-cluster` counts only at the first start. Tools change or drop it afterwards.
-fn restart(flags: &Flags, data: &Path) -> Result<Member, CommandError> {
-    let mut directory = Directory::open(data).map_err(directory_error(data))?;
-    let unreadable =
-        |error| start_error(ServerError::Open { data: data.to_owned(), error: OpenError::Journal(error) }, data);
-    let id = identity_in(&mut directory).map_err(unreadable)?.node;
-    let recorded = directory.initial_cluster().unwrap_or_default();
-    let mut cluster = match recorded.lines().next().and_then(|text| text.parse().ok()) {
-        Some(recorded) => recorded,
-        None => match flags.initial_cluster()? {
-            (listed, cluster) if listed == id => cluster,
-            (listed, cluster) => InitialCluster([(id, cluster.0[&listed].clone())].into()),
-        },
-    };
-    // A member that has joined has only itself in the first line.
-    if cluster.0.len() == 1 {
-        cluster = InitialCluster(cluster.0.into_values().map(|peer| (id, peer)).collect());
-    }
-    cluster.0.entry(id).or_insert(flags.own_peer()?).name = flags.text("name").to_owned();
-    let mut member = Member::new(flags, id, &cluster)?;
-    // The log of a member that has not caught up may lack the addresses of the others.
-    if Directory::is_joining(data) {
-        member.file.members.extend(recorded.lines().skip(1).filter_map(|line| {
-            let (id, peer) = line.split_once(' ')?;
-            Some(MemberConfig { id: NodeId(id.parse().ok()?), peer: peer.to_owned(), ..MemberConfig::default() })
-        }));
-        member.file.members.sort_by_key(|member| member.id);
-    }
-    Ok(member)
-}
-
-fn directory_error(data: &Path) -> impl Fn(DirectoryError) -> CommandError {
-    |error| start_error(ServerError::Directory(error), data)
 }
 
 fn start_error(error: ServerError, data: &Path) -> CommandError {

@@ -3,7 +3,7 @@
 
 use crate::exit::{CommandError, Exit};
 use iosdb_backup::{
-    Archive, Decryption, Location, Target, durable,
+    Archive, Decryption, Location, Target,
     etcd::{self, DATABASE},
     file::{self, Backup},
 };
@@ -11,61 +11,60 @@ use iosdb_config::{
     etcd::{Flags, InitialCluster},
     shell_commands::quoted,
 };
-use iosdb_core::{Configuration, ConfigurationHistory, NodeId, backup::RestoredLeases};
-use iosdb_server::{Directory, GuardedPath, ServerError};
+use iosdb_core::{Configuration, ConfigurationHistory, NodeId, service::Machine};
+use iosdb_server::{Directory, DirectoryError, Found, GuardedPath, MemberFolder};
+use iosdb_store::Store;
 use rustix::fs::OFlags;
 use std::{
-    fs,
-    io::{self, Write},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-const MEMBER: &str = Directory::RESTORE_SOURCES[0];
-const OLD_MEMBER: &str = Directory::RESTORE_SOURCES[1];
-const STAGED: &str = Directory::RESTORE_SOURCES[2];
+const MEMBER: &str = "member";
 
 /// Leaves `backup` in the directory for `ios etcd`, and sets the files of etcd aside.
 pub fn stage(data: &Path, mut backup: Backup, configuration: Configuration) -> Result<(), CommandError> {
-    check_unused(data)?;
+    if Directory::inspect(data).map_err(unusable)? == Found::Disk {
+        return Err(usage(format!(
+            "nothing was restored: {} holds the data of Ios. To restore, move `{MEMBER}` away",
+            data.display()
+        )));
+    }
     let database = data.join(MEMBER).join(DATABASE);
     let file = GuardedPath::below(data, &database).and_then(|database| database.open(OFlags::RDONLY));
-    let _lock = file.ok().map(|file| etcd::lock(&Location::Local(database), file)).transpose()?;
-    Directory::create_for_sources(data).map_err(|error| CommandError::server(ServerError::Directory(error)))?;
+    let _lock = file
+        .ok()
+        .filter(|_| database.is_file())
+        .map(|file| etcd::lock(&Location::Local(database), file))
+        .transpose()?;
+    let member = MemberFolder::create(data).map_err(unusable)?;
     let (origin, history) = ((backup.head.cluster, backup.head.member), ConfigurationHistory::new(configuration));
-    file::write(&Target::ServiceFile(data.join(STAGED)), origin, None, &mut backup.state, &history)?;
-    set_etcd_aside(data)
+    file::write(&Target::ServiceFile(Directory::backup_path(data)), origin, None, &mut backup.state, &history)?;
+    member.set_etcd_aside().map_err(unusable)
 }
 
 /// A state in the data directory, from which a new cluster begins.
 pub struct Source {
     file: PathBuf,
-    pub id: NodeId,
-    pub cluster: InitialCluster,
+    is_of_etcd: bool,
 }
 
 impl Source {
+    pub fn find(flags: &Flags) -> Result<Self, CommandError> {
+        let data = flags.data();
+        let is_of_etcd = Directory::inspect(&data).map_err(unusable)? == Found::Etcd;
+        Ok(Self {
+            file: if is_of_etcd { data.join(MEMBER).join(DATABASE) } else { Directory::backup_path(&data) },
+            is_of_etcd,
+        })
+    }
+
     /// Fails for a directory on which etcd has run, because the other members of that cluster may have later writes.
-    pub fn find(flags: &Flags, data: &Path) -> Result<Option<Self>, CommandError> {
-        let (member, staged) = (data.join(MEMBER), data.join(STAGED));
-        let has_etcd = ["snap", "wal"].iter().any(|name| member.join(name).exists());
-        if !has_etcd && !staged.exists() {
-            return Ok(None);
+    pub fn members(&self, flags: &Flags) -> Result<(NodeId, InitialCluster), CommandError> {
+        if !self.is_of_etcd {
+            return Ok(flags.initial_cluster()?);
         }
-        check_unused(data)?;
-        if !has_etcd {
-            // Such flags list no members, or those of long ago. Each member could begin a cluster of its own.
-            if flags.joins()? {
-                return Err(usage(format!(
-                    "{} holds a restored state, which begins a new cluster. Start all members with \
-                     --initial-cluster-state=new and the same --initial-cluster. To join a member that already runs \
-                     alone, run `etcdctl member add` there, and move this directory away",
-                    data.display()
-                )));
-            }
-            let (id, cluster) = flags.initial_cluster()?;
-            return Ok(Some(Self { file: staged, id, cluster }));
-        }
+        let (member, data) = (flags.data().join(MEMBER), flags.data());
         let data = quoted(&data.display().to_string());
         let Some(peers) = etcd::restored_cluster(&member) else {
             return Err(usage(format!(
@@ -82,57 +81,25 @@ impl Source {
         }
         let id = cluster.0.iter().find_map(|(id, peer)| (peer.name == own.name).then_some(*id));
         let id = id.ok_or_else(|| unfit(format!("it lacks this member, whose --name is {}", own.name)))?;
-        Ok(Some(Self { file: member.join(DATABASE), id, cluster }))
+        Ok((id, cluster))
     }
 
-    pub fn restore(&self, data: &Path, configuration: &Configuration) -> Result<(), CommandError> {
-        let Self { file, id, cluster } = self;
+    pub fn read(&self, configuration: &Configuration) -> Result<Machine<Store>, CommandError> {
+        let file = &self.file;
         let mut archive = Archive::open(file, None, Decryption::default(), Arc::new(|it| tracing::warn!("{it}")))?;
         archive.configuration = configuration.clone();
         let Backup { head, mut state, .. } = archive.state_at(None)?;
         state.service_mut().add_ancestor(head.cluster);
         let (file, keys, revision) = (file.display(), state.service().len(), head.revision.0);
-        Directory::record_initial_cluster(data, &cluster.to_string())
-            .map_err(ServerError::Directory)
-            .and_then(|()| iosdb_server::restore(data, *id, configuration, state, RestoredLeases::Keep))
-            .map_err(CommandError::server)?;
-        tracing::info!(%file, keys, revision, %cluster, "restored: a new cluster begins when all members have started");
-        Location::Local(data.join(STAGED)).delete()?;
-        set_etcd_aside(data)
+        tracing::info!(%file, keys, revision, "restoring: a new cluster begins when all members have started");
+        Ok(state)
     }
-}
-
-fn check_unused(data: &Path) -> Result<(), CommandError> {
-    let path = data.display();
-    if !Directory::has_only_sources(data).map_err(|error| CommandError::server(ServerError::Directory(error)))? {
-        return Err(usage(format!(
-            "nothing was restored: {path} holds the data of Ios, or other files. To restore, move everything out of it \
-             but `{MEMBER}` or `{STAGED}`. To go on with the data of Ios, move those out"
-        )));
-    }
-    if data.join(MEMBER).is_dir() && data.join(OLD_MEMBER).exists() {
-        return Err(usage(format!("{path} holds etcd's data twice, in `{MEMBER}` and `{OLD_MEMBER}`. Move one away")));
-    }
-    Ok(())
-}
-
-/// Also syncs the directory.
-fn set_etcd_aside(data: &Path) -> Result<(), CommandError> {
-    let member = data.join(MEMBER);
-    if member.is_dir() {
-        fs::rename(&member, data.join(OLD_MEMBER)).map_err(unwritable(data))?;
-        GuardedPath::new(&member)
-            .and_then(|member| member.open(OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL))
-            .and_then(|mut file| file.write_all(b"This file keeps etcd from starting empty. Ios has its data.\n"))
-            .map_err(unwritable(data))?;
-    }
-    durable::sync_parent(&member).map_err(unwritable(data))
 }
 
 fn usage(why: String) -> CommandError {
     CommandError::new(Exit::Usage, why)
 }
 
-fn unwritable(data: &Path) -> impl Fn(io::Error) -> CommandError {
-    |error| CommandError::system(&format!("write {}", data.display()), error)
+fn unusable(error: DirectoryError) -> CommandError {
+    CommandError::server(error.into())
 }

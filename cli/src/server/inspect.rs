@@ -59,7 +59,7 @@ struct DataDirectory {
     /// Whether `ios recover seal` has sealed the directory, so that its member never votes again.
     is_sealed: bool,
     /// Whether the genesis file, which holds the cluster's first configuration, is damaged.
-    has_damaged_genesis: bool,
+    damaged_files: Vec<&'static str>,
     /// Whether the snapshot is damaged, and the log has all of its batches.
     can_rebuild_snapshot: bool,
     identity: Identity,
@@ -109,12 +109,12 @@ impl DataDirectory {
             recovered.snapshot.is_none() && replay_from_start(&mut unsealed, |_, _| {}).is_some();
         let segments_with_damaged_copies = journal.segments_with_damaged_copies(&mut unsealed);
         let is_sealed = unsealed.is_sealed();
-        let has_damaged_genesis = directory.has_damaged_genesis(&identity);
+        let damaged_files = directory.damaged_files(&identity);
         Ok(Self {
             damaged_slots: identity_damage,
             segments_with_damaged_copies,
             is_sealed,
-            has_damaged_genesis,
+            damaged_files,
             can_rebuild_snapshot,
             identity,
             recovered,
@@ -138,13 +138,9 @@ impl DataDirectory {
         if !self.damaged_slots.is_empty() {
             problems.push(format!("identity: copies {:?} are damaged; the others agree", self.damaged_slots));
         }
-        if self.has_damaged_genesis {
-            problems.push(
-                "genesis: damaged; copy this file from another member, or start the member once with the [cluster] and \
-                 [[member]] settings that bootstrapped the cluster"
-                    .to_owned(),
-            );
-        }
+        problems.extend(
+            self.damaged_files.iter().map(|file| format!("{file}: damaged; the next start rewrites it from a copy")),
+        );
         if *base > Index::ZERO && snapshot.is_none() {
             let remedy =
                 if self.can_rebuild_snapshot { "nothing is lost, because the log has all of its data" } else { remedy };

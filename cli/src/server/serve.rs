@@ -11,16 +11,23 @@ use iosdb_config::{
     ClusterFile, DISK_MIN, Listen, Replace, Reservations,
     shell_commands::{absolute_text, find_listener, move_aside, own_command, program, quoted},
 };
-use iosdb_core::{Fault, NodeId, message::LinkRefusal};
+use iosdb_core::{
+    ClusterId, Fault, NodeId, OpenError, Span,
+    journal::JournalError,
+    lifecycle::{Contents, Intent, StartRefusal, WhenEmpty},
+    service::Machine,
+};
 use iosdb_net::{ListenError, tls::TlsMode};
 use iosdb_operator::{
+    Cluster,
     access::TLS_ADVICE,
-    doctor,
-    new_disk::{self, AwaitError, JoinError, NewDisk},
-    package,
+    doctor, new_disk, package,
     serve_command::{ServeCommand, systemctl},
 };
-use iosdb_server::{Directory, DirectoryError, End, Owner, Server, ServerConfig, ServerError, Stopper};
+use iosdb_server::{
+    Directory, DirectoryError, End, Owner, Server, ServerConfig, ServerError, Stopper,
+    lifecycle::{self, Place, Program},
+};
 use iosdb_store::Store;
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -34,6 +41,9 @@ use std::{
 /// A shutdown exceeds the limit only if the disk hangs. Many service managers kill a process after 30 s, so the limit
 /// is shorter than that.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
+
+const NO_DATA_ADVICE: &str = ". If this member has served before, check the path and whether the disk is mounted: a \
+    cluster refuses a member that returns with an empty directory. Only a member of a new cluster starts with --init";
 
 pub fn init(global: &Global, arguments: &MemberArguments) -> Result<Exit, CommandError> {
     let file = file(global)?;
@@ -96,33 +106,32 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let (config, log) = (global.config.as_deref(), global.log.as_deref());
     let command = ServeCommand { id, config, data: &data, listen: &listen, log };
     check_replace_options(global, serve, &file, &command)?;
-    let directory_error = |error| start_error(ServerError::Directory(error), &file, &command);
-    let join_endpoint = match (&serve.join, file.replace) {
-        (None, Replace::Auto) => await_cluster(global, &file, &command)?,
-        (given, _) => given.clone(),
+    let mut cluster = global.cluster();
+    let when_empty = match (&serve.join, file.replace) {
+        (Some(endpoint), _) => {
+            cluster.endpoints = vec![endpoint.clone()];
+            WhenEmpty::Join
+        }
+        (None, Replace::Auto) => WhenEmpty::Rejoin,
+        (None, Replace::Manual) if serve.init => WhenEmpty::Bootstrap,
+        (None, Replace::Manual) => WhenEmpty::Refuse,
     };
-    let is_new = (serve.init || join_endpoint.is_some()) && Directory::is_blank(&data).map_err(directory_error)?;
-    if is_new {
-        let formatted = match &join_endpoint {
-            Some(endpoint) => {
-                let roster = new_disk::roster_to_join(&global.cluster(), endpoint, id)?;
-                file.add_members(id, &roster);
-                iosdb_server::format_to_join(&data, id, &file.configuration, &roster)
-            }
-            None => iosdb_server::format(&data, id, &file.configuration),
-        };
-        formatted.map_err(|error| start_error(error, &file, &command))?;
-        if serve.init && global.config.is_none() {
-            warn_about_new_cluster(&file, id, &data);
-        }
-    } else if let Some(endpoint) = join_endpoint.filter(|_| Directory::is_joining(&data)) {
-        // The roster (the list of members) is fetched again, because the log on this disk may not contain the members'
-        // current addresses yet.
-        match new_disk::roster_at(&global.cluster(), &endpoint) {
-            Ok(roster) => file.add_members(id, &roster),
-            Err(error) => tracing::warn!("only the members in the configuration file are known: {error}"),
-        }
+    if serve.init && global.config.is_none() && Directory::is_blank(&data).unwrap_or(false) {
+        warn_about_new_cluster(&file, id, &data);
     }
+    let program = &mut ServeProgram { file: &file, command, cluster, is_automatic: serve.join.is_none() };
+    lifecycle::prepare(
+        program,
+        &data,
+        Intent {
+            when_empty,
+            first_members: config.map(|_| file.configuration.genesis_hash().to_string()),
+            forces_new_cluster: serve.force_new_cluster == Some(id),
+            ..Intent::default()
+        },
+    )?;
+    file.options.replace_after =
+        if serve.replace { Some(Span::ZERO) } else { (file.replace == Replace::Auto).then_some(file.replace_after) };
     warn_if_readable_by_all(&data);
     file.options.launch = command.describe(file.options.addresses[&id].client.as_ref()).map(Box::new);
     measure_disk(&mut file, &data).map_err(|error| start_error(ServerError::Directory(error), &file, &command))?;
@@ -136,8 +145,14 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
         config.options.participant = iosdb_core::Participant::Forward;
     }
     let server = start(config, &reserved, &stopper, |error| start_error(error, &file, &command))?;
-    if let Some(disk) = NewDisk::of(&global.cluster(), &file, id, &data, serve.replace) {
-        spawn_thread("new disk", move || disk.become_voter())?;
+    if Directory::is_joining(&data) {
+        let (id, wait) =
+            (id.0, file.options.replace_after.map(|wait| format!(", or once the old disk has been silent for {wait}")));
+        tracing::info!(
+            "this disk waits to become a voter: by `ios member add {id}` or `ios member replace {id}`{}. With TLS, a \
+             new host first needs `ios member reserve`, or for the id of a member `ios member move`",
+            wait.unwrap_or_default()
+        );
     }
     let end = server.join().map_err(|_| CommandError::new(Exit::Invariant, "the member panicked"))?;
     exit_code_of(end, &file, &command)
@@ -195,30 +210,61 @@ fn check_replace_options(
     Err(CommandError::new(Exit::Usage, why))
 }
 
-fn await_cluster(
-    global: &Global,
-    file: &ClusterFile,
-    command: &ServeCommand<'_>,
-) -> Result<Option<String>, CommandError> {
-    let config = file.server_config(&reservations(file)?, command.id, command.data.to_owned());
-    let notify =
-        || systemd::notify_ready("the data directory is empty; waiting for a cluster to join, or for `ios init`");
-    new_disk::await_cluster(&global.cluster(), &config, command, notify).map_err(|error| match error {
-        AwaitError::Config(error) => error.into(),
-        AwaitError::Directory(error) => CommandError::server(ServerError::Directory(error)),
-        AwaitError::Ports(error) => start_error(error, file, command),
-    })
+struct ServeProgram<'a> {
+    file: &'a ClusterFile,
+    command: ServeCommand<'a>,
+    cluster: Cluster,
+    is_automatic: bool,
 }
 
-impl From<JoinError> for CommandError {
-    fn from(error: JoinError) -> Self {
-        let message = error.to_string();
-        match error {
-            JoinError::Unreachable { why, .. } => Self::new(Exit::Unreachable, message).caused_by(why.errors()),
-            JoinError::NoStatus { why, .. } => Self::new(Exit::Unreachable, message).caused_by([&why]),
-            JoinError::NoRoster(error) => error.into(),
-            JoinError::StillRuns(_) => Self::new(Exit::NotDone, message),
-        }
+impl Program for ServeProgram<'_> {
+    type Service = Store;
+    type Error = CommandError;
+
+    fn config(&mut self, _: &Contents) -> Result<ServerConfig, CommandError> {
+        Ok(self.file.server_config(&reservations(self.file)?, self.command.id, self.command.data.to_owned()))
+    }
+
+    fn find_place(&mut self) -> Result<Place, CommandError> {
+        let advice = || {
+            format!(
+                ". If the disks of a quorum are lost, `ios doctor` prints what to do. Only to bootstrap a new cluster, \
+             run: {}",
+                self.command.init_text()
+            )
+        };
+        Ok(new_disk::find_place(
+            &mut self.cluster,
+            self.command.id,
+            &self.is_automatic.then(advice).unwrap_or_default(),
+        )?)
+    }
+
+    fn keep_waiting(&mut self, _: &str) -> Result<(), CommandError> {
+        systemd::notify_ready("the data directory is empty; waiting for a cluster to join, or for `ios init`");
+        Ok(())
+    }
+
+    fn backup(&mut self, _: &ServerConfig) -> Result<Machine<Store>, CommandError> {
+        Err(self.refused(StartRefusal::Backup))
+    }
+
+    fn add_ancestor(store: &mut Store, cluster: ClusterId) {
+        store.add_ancestor(cluster);
+    }
+
+    fn refused(&self, why: StartRefusal) -> CommandError {
+        let data = self.command.data.to_owned();
+        self.failed(ServerError::Directory(match why {
+            StartRefusal::Empty if data.exists() => DirectoryError::Blank(data),
+            StartRefusal::Empty => DirectoryError::Missing(data),
+            StartRefusal::Occupied => DirectoryError::Formatted(data),
+            StartRefusal::Backup => DirectoryError::OfEtcd(data),
+        }))
+    }
+
+    fn failed(&self, error: ServerError) -> CommandError {
+        start_error(error, self.file, &self.command)
     }
 }
 
@@ -235,20 +281,6 @@ fn exit_code_of(end: End, file: &ClusterFile, command: &ServeCommand<'_>) -> Res
         }
         End::Fenced(fault) => {
             let mut error = CommandError::from_fault(&fault);
-            // The fault's own advice needs `--join`, which a service or a container is not given.
-            if let (Fault::Refused { by, why }, Replace::Auto) = (&fault, file.replace) {
-                use LinkRefusal::{Cluster, Disk, Genesis, Incarnation, OldCopy, Stranger};
-                let advice = match why {
-                    Genesis | Stranger | Cluster => Some(
-                        "All members of a new cluster need the same configuration and the same backup, and all members \
-                         of an earlier one must have stopped. To join a running cluster, empty the data directory",
-                    ),
-                    Disk | Incarnation | OldCopy => Some("Start this member with the data directory that it used last"),
-                    _ => None,
-                };
-                error.message =
-                    advice.map_or(error.message, |advice| format!("{by} refuses this member: {why}. {advice}"));
-            }
             if matches!(fault, Fault::Disk { .. }) {
                 error.message.extend(command.start_text().map(|text| format!(": {text}")));
             }
@@ -284,7 +316,11 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
     use DirectoryError::{Blank, Formatted, Missing};
     // Only an unfinished restore leaves a snapshot in a directory that counts as blank.
     if let ServerError::Directory(Blank(path)) = &error
-        && path.join("snap").read_dir().is_ok_and(|mut files| files.next().is_some())
+        && Directory::disk_path(path)
+            .with_extension("tmp")
+            .join("snap")
+            .read_dir()
+            .is_ok_and(|mut files| files.next().is_some())
     {
         let path = path.display();
         let message =
@@ -306,7 +342,19 @@ fn start_error(error: ServerError, file: &ClusterFile, command: &ServeCommand<'_
     let advice = new_disk::advice::for_start_error(&error, file, command, tls())
         .or_else(|| ownership_advice(&error, command.data));
     let advice = advice.or_else(|| matches!(error, ServerError::Insecure { .. }).then(|| tls_advice(file, command)));
+    let words = match &error {
+        ServerError::Directory(Missing(_) | Blank(_)) => NO_DATA_ADVICE.to_owned(),
+        ServerError::Directory(Formatted(_)) => "; start the member without formatting".to_owned(),
+        ServerError::Directory(DirectoryError::OfEtcd(_)) => {
+            ". Start `ios etcd` on it, or choose another directory".to_owned()
+        }
+        ServerError::Open { error: OpenError::Journal(JournalError::ForeignNode { found, wanted }), .. } => {
+            format!(". Start the member with --id {}, or give {wanted} its own directory with --data", found.0)
+        }
+        _ => String::new(),
+    };
     let mut error = CommandError::server(error);
+    error.message += &words;
     if is_unformatted && command.config.is_none() {
         error.message += ", and without --config its cluster has one member";
     }

@@ -19,10 +19,6 @@ use std::{
 const AUTO: &str = "[node]\nreplace = \"auto\"\n";
 const REPLACE_AFTER_2S: &str = "export IOS_NODE_REPLACE_AFTER=2s";
 
-fn await_log(cluster: &Cluster, id: u8, words: &str) {
-    eventually(&format!("n{id} logs \"{words}\""), || cluster.log(id).contains(words));
-}
-
 #[test]
 fn empty_directory_replaces_a_lost_disk_after_the_timeout() {
     let mut cluster = Cluster::start(3, &format!("{AUTO}replace_after = \"3s\"\n"));
@@ -30,7 +26,7 @@ fn empty_directory_replaces_a_lost_disk_after_the_timeout() {
     let (lost, leader) = lose_follower(&mut cluster);
     let started = Instant::now();
     cluster.start_member(lost);
-    await_log(&cluster, lost, "which may be destroyed");
+    cluster.await_log(lost, "which may be destroyed");
     assert!(started.elapsed() >= Duration::from_secs(3));
     eventually("the replacement is ready", || get(cluster.http_address(lost), "/readyz").0 == 200);
     assert_both_vote(&mut cluster, lost, leader);
@@ -47,7 +43,7 @@ fn a_disk_that_comes_back_within_ten_minutes_keeps_its_vote() {
     cluster.kill(absent_member);
     fs::rename(cluster.data(absent_member), &unmounted).unwrap();
     cluster.start_member(absent_member);
-    await_log(&cluster, absent_member, "the old disk must stay silent for 600s");
+    cluster.await_log(absent_member, "the old disk has been silent for 600s");
     assert_eq!(get(cluster.http_address(absent_member), "/readyz").0, 503);
     cluster.kill(absent_member);
     fs::remove_dir_all(cluster.data(absent_member)).unwrap();
@@ -64,14 +60,16 @@ fn restarted_replacement_waits_for_a_quorum() {
     let (lost, leader) = lose_follower(&mut cluster);
     let third = 3 - lost - leader;
     cluster.start_member(lost);
-    await_log(&cluster, lost, "the old disk must stay silent");
+    cluster.await_log(lost, "the old disk has been silent");
     cluster.kill(lost);
     cluster.kill(third);
     cluster.start_member_with_setup(lost, REPLACE_AFTER_2S);
-    await_log(&cluster, lost, "no quorum of the other members answers");
+    cluster.await_role(lost, iosdb_core::message::Role::Learner);
+    // This time must not count, because only one member can tell that the old disk is silent.
+    std::thread::sleep(Duration::from_secs(1));
     let started = Instant::now();
     cluster.start_member(third);
-    await_log(&cluster, lost, "which may be destroyed");
+    cluster.await_log(lost, "which may be destroyed");
     assert!(started.elapsed() >= Duration::from_secs(2));
     assert_eq!((voters(&cluster), listed(&cluster, &["learner"])), (vec![0, 1, 2], vec![]));
 }
@@ -98,7 +96,7 @@ fn members_without_any_data_wait_until_each_is_formatted() {
         fs::remove_dir_all(cluster.data(id)).unwrap();
         cluster.start_member(id);
     }
-    (0..3).for_each(|id| await_log(&cluster, id, "Only to bootstrap a new cluster"));
+    (0..3).for_each(|id| cluster.await_log(id, "Only to bootstrap a new cluster"));
     for id in 0..3 {
         let http = cluster.http_address(id);
         assert_eq!((get(http, "/livez").0, get(http, "/readyz").0), (200, 503));

@@ -276,7 +276,7 @@ fn members_with_different_initial_states_do_not_bootstrap() {
         new.start_member(0);
         new.start_member(2);
         let refusal = "they were not all restored from the same backup";
-        eventually("a member stops", || [0, 2].iter().any(|id| new.log(*id).contains(refusal)));
+        eventually("a member is refused", || [0, 2].iter().any(|id| new.log(*id).contains(refusal)));
         [0, 2].iter().for_each(|id| new.kill(*id));
 
         // The mistake can be corrected, because the cluster has not bootstrapped.

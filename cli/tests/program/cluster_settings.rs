@@ -82,11 +82,11 @@ fn stale_identity_file_prevents_the_start() {
     cluster.ios(&["put", "a", "1"]);
     let leader = cluster.leader();
     let (data, id) = (cluster.data(leader), leader.to_string());
-    let old = fs::read(data.join("identity")).unwrap();
+    let old = fs::read(cluster.disk(leader).join("identity")).unwrap();
     cluster.ios(&["cluster", "set", "window=8"]);
     cluster.ios(&["put", "a", "2"]);
     cluster.kill(leader);
-    fs::write(data.join("identity"), old).unwrap();
+    fs::write(cluster.disk(leader).join("identity"), old).unwrap();
     let data = data.to_str().unwrap();
     let assert_refused = |arguments: &[&str]| {
         let output = cluster.command(arguments).output().unwrap();

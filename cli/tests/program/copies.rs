@@ -1,72 +1,87 @@
 //! Copies of a data directory: a clone beside its original, and a directory that is rolled back.
 
-use crate::fixture::{Cluster, IOS, Process, code_and_text, eventually};
+use crate::{
+    conditions::assert_not_ready,
+    fixture::{Cluster, IOS, Process, code_and_text, eventually, http::serves_no_data},
+};
+use iosdb_client::driver::ask_status;
+use iosdb_core::{Span, message::Role};
 use iosdb_harness::unique_loopback_address;
 use rustix::process::Signal;
 use std::{fs, path::PathBuf, process::Command};
 
-/// The exit code of a member whose disk is refused.
-const REFUSED: Option<i32> = Some(10);
-
 #[track_caller]
-fn expect(cluster: &Cluster, line: &str, exit: i32, part: &str) {
+pub fn expect(cluster: &Cluster, line: &str, exit: i32, part: &str) {
     let mut command = cluster.command(&Vec::from_iter(line.split(' ')));
     let (code, text) = code_and_text(command.current_dir(cluster.root.path()));
     assert!(code == exit && text.contains(part), "{line}: {code}: {text}");
 }
 
-fn copy_of_n2(cluster: &mut Cluster) -> PathBuf {
+pub fn copy_of(cluster: &mut Cluster, id: u8) -> PathBuf {
     cluster.ios(&["put", "a", "1"]);
     eventually("all members are linked", || {
         (0..3).all(|id| cluster.status(id).is_some_and(|status| status.reachable.len() == 3 && status.applied.0 > 0))
     });
-    let copy = cluster.root.path().join("copy");
-    cluster.signal(2, Signal::STOP);
-    assert!(Command::new("cp").arg("-a").args([&cluster.data(2), &copy]).status().unwrap().success());
-    cluster.signal(2, Signal::CONT);
+    let copy = cluster.root.path().join(format!("copy{id}"));
+    cluster.signal(id, Signal::STOP);
+    assert!(Command::new("cp").arg("-a").args([&cluster.data(id), &copy]).status().unwrap().success());
+    cluster.signal(id, Signal::CONT);
     copy
+}
+
+pub fn roll_back(cluster: &Cluster, id: u8, copy: PathBuf) {
+    fs::remove_dir_all(cluster.data(id)).and_then(|()| fs::rename(copy, cluster.data(id))).unwrap();
 }
 
 #[test]
 fn a_clone_stops_and_its_original_goes_on() {
     let mut cluster = Cluster::start(3, "");
-    let (copy, config) = (copy_of_n2(&mut cluster), cluster.root.path().join("clone.toml"));
+    let (copy, config) = (copy_of(&mut cluster, 2), cluster.root.path().join("clone.toml"));
     let [old, new] = [cluster.addresses[2], unique_loopback_address()].map(|host| format!("{host}:"));
     fs::write(&config, fs::read_to_string(cluster.config()).unwrap().replace(&old, &new)).unwrap();
     let mut clone = Command::new(IOS);
     clone.args(["serve", "--id", "2", "--config"]).arg(config).arg("--data").arg(&copy);
-    assert_eq!(Process::start(&mut clone).end().0, REFUSED);
-    eventually("a peer logs the clone", || (0..2).any(|id| cluster.log(id).contains("a second copy")));
+    let mut start_clone = || {
+        let (mut process, address) = (Process::start(&mut clone), format!("{new}7200"));
+        let status = || ask_status(address.as_str(), Span::secs(1));
+        eventually("the clone is in quarantine", || status().is_ok_and(|it| it.role == Role::Quarantined));
+        assert_eq!(process.stop(Signal::TERM).0, Some(0));
+    };
+    start_clone();
+    eventually("a peer logs the clone", || (0..2).any(|id| cluster.log(id).contains("a second process")));
     cluster.kill(0);
     cluster.ios(&["put", "a", "2"]);
     cluster.kill(2);
-    assert_eq!(Process::start(&mut clone).end().0, REFUSED);
+    start_clone();
     cluster.start_member(2);
     assert_eq!(cluster.ios(&["get", "a"]), "2\n");
     cluster.kill(2);
-    fs::remove_dir_all(cluster.data(2)).and_then(|()| fs::rename(copy, cluster.data(2))).unwrap();
-    expect(&cluster, "doctor --timeout 1s", 6, "a refused copy");
+    roll_back(&cluster, 2, copy);
+    cluster.start_member(2);
+    assert_not_ready(&cluster, 2, "quarantined");
 }
 
 #[test]
 fn an_old_copy_is_refused_by_a_witness_that_has_restarted() {
     let mut cluster = Cluster::start(3, "");
-    let copy = copy_of_n2(&mut cluster);
+    let copy = copy_of(&mut cluster, 2);
     cluster.kill(2);
     cluster.start_member(2);
     cluster.kill(0);
     cluster.ios(&["put", "a", "2"]);
     cluster.kill(1);
     cluster.kill(2);
-    fs::remove_dir_all(cluster.data(2)).and_then(|()| fs::rename(copy, cluster.data(2))).unwrap();
+    roll_back(&cluster, 2, copy);
     cluster.start_member(2);
     cluster.start_member(1);
-    assert_eq!(cluster.wait(2), REFUSED);
-    assert!(cluster.log(2).contains("an old copy"));
+    cluster.await_role(2, Role::Quarantined);
+    cluster.await_log(2, "an old copy");
     cluster.start_member(0);
     assert_eq!(cluster.ios(&["get", "a"]), "2\n");
-    expect(&cluster, "doctor", 8, "a copy or a fork");
-    expect(&cluster, "serve --id 2 --data n2", 10, "leave this copy stopped");
+    expect(&cluster, "doctor", 8, "an old copy or a clone");
+    assert!(serves_no_data(cluster.http_address(2)));
+    expect(&cluster, "recover resume n2", 4, "cannot resume");
+    cluster.kill(2);
     expect(&cluster, "recover build n2 --to copy.ios", 4, "--accept-loss");
     expect(&cluster, "recover build n2 --to copy.ios --accept-loss", 0, "may be missing");
 }
@@ -74,7 +89,7 @@ fn an_old_copy_is_refused_by_a_witness_that_has_restarted() {
 #[test]
 fn the_side_of_a_fork_that_an_old_copy_outvotes_stops_for_good_and_can_be_read() {
     let mut cluster = Cluster::start(3, "");
-    let copy = copy_of_n2(&mut cluster);
+    let copy = copy_of(&mut cluster, 2);
     cluster.kill(1);
     cluster.kill(2);
     cluster.start_member(2);
@@ -82,7 +97,7 @@ fn the_side_of_a_fork_that_an_old_copy_outvotes_stops_for_good_and_can_be_read()
     cluster.ios(&["put", "b", "alice"]);
     cluster.kill(0);
     cluster.kill(2);
-    fs::remove_dir_all(cluster.data(2)).and_then(|()| fs::rename(copy, cluster.data(2))).unwrap();
+    roll_back(&cluster, 2, copy);
     cluster.start_member(1);
     cluster.start_member(2);
     for _ in 0..6 {
@@ -95,10 +110,14 @@ fn the_side_of_a_fork_that_an_old_copy_outvotes_stops_for_good_and_can_be_read()
         cluster.command(&["transfer", "--to", "2"]).output().is_ok() && cluster.leader() == 2
     });
 
-    let mut serve = cluster.command(&["serve", "--id", "0"]);
-    assert_eq!(Process::start(serve.arg("--data").arg(cluster.data(0))).end().0, Some(12));
-    expect(&cluster, "serve --id 0 --data n0", 12, "no member starts from it again");
-    expect(&cluster, "doctor", 8, "fork");
+    for _ in 0..2 {
+        cluster.start_member(0);
+        cluster.await_role(0, Role::Quarantined);
+        expect(&cluster, "doctor", 8, "its log has forked");
+        cluster.signal(0, Signal::TERM);
+        cluster.wait(0);
+    }
+    expect(&cluster, "recover resume n0", 4, "cannot resume");
     expect(&cluster, "recover seal n0", 0, "is sealed");
     expect(&cluster, "recover build n0 --to side.ios --accept-loss", 0, "one side of a fork");
     expect(&cluster, "export --archive side.ios", 0, "alice");

@@ -49,14 +49,18 @@ fn explicit_data_directory_is_kept_and_config_settings_apply() {
     for port in ports {
         TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("the members have released their ports");
     }
-    assert!(data.join("n0/identity").exists(), "an explicit data directory is kept");
+    assert!(data.join("n0/member/ios/identity").exists(), "an explicit data directory is kept");
 }
 
 #[test]
 fn temporary_data_is_announced_and_removed() {
     let dev = Dev::start(&[]);
     let root = dev.root();
-    assert!(root.join("n0/identity").exists() && dev.printed.contains("the data is temporary"), "{}", dev.printed);
+    assert!(
+        root.join("n0/member/ios/identity").exists() && dev.printed.contains("the data is temporary"),
+        "{}",
+        dev.printed
+    );
     // A second cluster on the same ports is refused before any member starts.
     let output = self::dev(dev.port + 1).output().unwrap();
     let printed = String::from_utf8(output.stderr).unwrap();
@@ -76,7 +80,7 @@ fn data_of_a_manually_restarted_member_is_kept() {
     eventually("the member has rejoined", is_back);
     let printed = dev.stop();
     assert!(printed.contains("n0 was restarted by hand and is still running, so the data is kept"), "{printed}");
-    assert!(root.join("n0/identity").exists());
+    assert!(root.join("n0/member/ios/identity").exists());
     drop(member);
     fs::remove_dir_all(&root).unwrap();
 }
@@ -90,6 +94,6 @@ fn data_is_kept_after_a_crash() {
     let printed = dev.stop();
     assert!(printed.contains("n1 did not stop cleanly, so the data is kept"), "{printed}");
     assert!(printed.contains(&format!("--data {}", root.display())), "{printed}");
-    assert!(root.join("n1/identity").exists());
+    assert!(root.join("n1/member/ios/identity").exists());
     fs::remove_dir_all(&root).unwrap();
 }

@@ -4,9 +4,12 @@ use crate::fixture::{
     IOS, Process, TIMEOUT,
     certificates::write_certificates,
     clean, code_and_text, eventually,
-    http::{ask, get},
+    http::{ask, get, serves_no_data},
     unique_loopback_address,
 };
+use crate::{inspect::find, takeover::quoted_command};
+use iosdb_core::{UnixTime, lifecycle::Metadata};
+use rustix::process::Signal;
 use std::{
     fs::{self, File},
     io::{Read, Write},
@@ -25,13 +28,14 @@ const CLIENT_TLS: &str = "--cacert ca --cert cert --cert-key key";
 struct Hosts {
     root: tempfile::TempDir,
     hosts: [Ipv4Addr; 3],
+    variables: &'static [(&'static str, &'static str)],
 }
 
 impl Hosts {
     fn new() -> Self {
         let (root, hosts) = (tempfile::tempdir().unwrap(), [(); 3].map(|()| unique_loopback_address()));
         write_certificates(root.path(), hosts.map(|host| host.to_string()).into());
-        Self { root, hosts }
+        Self { root, hosts, variables: &[] }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -65,12 +69,33 @@ impl Hosts {
              --peer-cert-file cert --peer-key-file key --peer-trusted-ca-file ca {more}",
             cluster.join(",")
         ));
+        command.envs(self.variables.iter().copied());
         let log = File::create(self.path(&format!("m{member}.log"))).unwrap();
         Process::start(command.arg0("/usr/bin/etcd").env("NOTIFY_SOCKET", self.path("notify")).stderr(log))
     }
 
     fn log(&self, member: usize) -> String {
         fs::read_to_string(self.path(&format!("m{member}.log"))).unwrap()
+    }
+
+    fn await_log(&self, member: usize, words: &str) {
+        eventually(&format!("m{member} logs {words:?}"), || self.log(member).contains(words));
+    }
+
+    fn write(&self, member: usize) {
+        self.call(member, "kv/put", r#"{"key": "YQ=="}"#);
+    }
+
+    /// How often [`Hosts::write`] has taken effect in the cluster of `member`.
+    fn writes(&self, member: usize) -> u64 {
+        let reply = self.call(member, "kv/range", r#"{"key": "YQ=="}"#);
+        reply["kvs"][0]["version"].as_str().map_or(0, |version| version.parse().unwrap())
+    }
+
+    fn await_quarantine(&self, member: usize) {
+        self.await_log(member, "recover resume");
+        assert_eq!(["/livez", "/readyz"].map(|path| get(self.plain(member), path).0), [200, 503]);
+        assert!(serves_no_data(self.plain(member)));
     }
 
     /// Adds a voter through the member `at`.
@@ -95,6 +120,15 @@ impl Hosts {
         code_and_text(
             &mut self.command(&format!("put a 1 --timeout 20s --endpoints {}:7200 {options}", self.hosts[member])),
         )
+    }
+}
+
+impl Drop for Hosts {
+    fn drop(&mut self) {
+        for member in (0..3).filter(|_| std::thread::panicking()) {
+            let log = fs::read_to_string(self.path(&format!("m{member}.log"))).unwrap_or_default();
+            log.lines().skip(log.lines().count().saturating_sub(15)).for_each(|line| eprintln!("m{member}: {line}"));
+        }
     }
 }
 
@@ -145,16 +179,17 @@ fn a_restart_needs_no_initial_cluster_and_a_lost_disk_is_refused() {
     let _members = [1, 2].map(|member| hosts.start(member, &[], ""));
     assert_eq!(hosts.call(2, "kv/range", r#"{"key": "YQ=="}"#)["count"], "1");
 
-    for state in ["new", "existing"] {
+    let start_empty = |state| {
         fs::remove_dir_all(hosts.path("m0.etcd")).unwrap();
-        let code = hosts.start(0, &[0, 1, 2], &format!("--initial-cluster-state {state}")).end().0;
-        let log = hosts.log(0);
-        assert!(code != Some(0) && log.contains("etcdctl member remove"), "{log}");
-    }
+        let process = hosts.start(0, &[0, 1, 2], &format!("--initial-cluster-state {state}"));
+        hosts.await_log(0, " member remove 1");
+        process
+    };
+    drop((start_empty("new"), hosts.await_quarantine(0)));
+    let _waiting = start_empty("existing");
 
     hosts.call(1, "cluster/member/remove", r#"{"ID": 1}"#);
     hosts.call(1, "cluster/member/add", &format!(r#"{{"peerURLs": ["{}"]}}"#, hosts.peer_url(0)));
-    let _replacement = hosts.start(0, &[0, 1, 2], "--initial-cluster-state existing");
     assert_eq!(hosts.call(0, "kv/range", r#"{"key": "YQ=="}"#)["count"], "1");
 }
 
@@ -189,15 +224,18 @@ fn learners_join_as_with_kubeadm_and_outlive_the_first_member() {
 fn the_data_of_etcd_is_not_taken_for_an_empty_directory() {
     let hosts = Hosts::new();
     fs::create_dir_all(hosts.path("d/member/wal")).unwrap();
+    fs::write(hosts.path("d/member/wal/0.wal"), "").unwrap();
     let (code, text) = code_and_text(&mut hosts.command("etcd --data-dir d"));
     assert!(code == 2 && text.contains("ios restore"), "{text}");
-    assert_eq!(fs::read_dir(hosts.path("d")).unwrap().count(), 1);
+    assert_eq!(fs::read_dir(hosts.path("d/member")).unwrap().count(), 1);
 }
 
 #[test]
 fn a_restored_state_is_refused_with_the_flags_of_a_joiner() {
     let hosts = Hosts::new();
-    fs::create_dir(hosts.path("d")).and_then(|()| fs::write(hosts.path("d/restored.backup"), "")).unwrap();
+    fs::create_dir_all(hosts.path("d/member"))
+        .and_then(|()| fs::write(hosts.path("d/member/restored.backup"), ""))
+        .unwrap();
     let (code, text) = code_and_text(&mut hosts.command("etcd --data-dir d --initial-cluster-state existing"));
     assert!(code == 2 && text.contains("--initial-cluster-state=new"), "{text}");
 }
@@ -231,38 +269,134 @@ fn peers_move_to_tls_by_a_restart_and_are_not_listed_so_before() {
 }
 
 #[test]
-fn a_first_member_without_its_disk_serves_no_empty_cluster_and_rejoins() {
+fn a_displaced_member_resumes_or_joins() {
     let hosts = Hosts::new();
     let (first, _others) = (hosts.start(0, &[0], ""), [1, 2].map(|member| hosts.add(0, member)));
-    hosts.call(0, "kv/put", r#"{"key": "YQ=="}"#);
+    hosts.write(0);
     drop(first);
-    fs::remove_dir_all(hosts.path("m0.etcd")).unwrap();
-    assert_eq!(hosts.start(0, &[0], "").end().0, Some(2));
+    let start_empty = |flags| {
+        fs::remove_dir_all(hosts.path("m0.etcd")).unwrap();
+        hosts.start(0, &[0], flags)
+    };
+    let unrelated = start_empty("--initial-cluster-token other");
+    hosts.await_log(0, "belongs to a cluster with the token");
+    assert_eq!([0, 1].map(|member| hosts.writes(member)), [0, 1]);
+    drop(unrelated);
 
-    // After its removal nobody dials it.
+    let resumed = start_empty("");
+    hosts.await_quarantine(0);
+    assert!(hosts.log(0).contains("its writes up to revision 2") && !hosts.log(0).contains("taking requests"));
+    let resume = quoted_command(&hosts.log(0), "recover resume").split_once(' ').unwrap().1.to_owned();
+    assert_eq!(code_and_text(&mut hosts.command(&resume)).0, 0);
+    assert_eq!([0, 1].map(|member| hosts.writes(member)), [0, 1]);
+    drop(resumed);
+
+    drop((start_empty(""), hosts.await_quarantine(0)));
+    // After its removal nobody dials it, but silence ends no quarantine.
     hosts.call(1, "cluster/member/remove", r#"{"ID": 1}"#);
-    let (code, log) = (hosts.start(0, &[0], "").end().0, hosts.log(0));
-    assert!(code == Some(2) && log.contains("member remove 1 ") && !log.contains("ready to serve"), "{log}");
-
-    fs::remove_dir_all(hosts.path("m0.etcd")).unwrap();
-    let _replacement = hosts.add(1, 0);
-    assert_eq!(hosts.call(0, "kv/range", r#"{"key": "YQ=="}"#)["count"], "1");
+    drop((hosts.start(0, &[0], ""), hosts.await_quarantine(0)));
+    let add = format!("member add m0 --peer-urls={}", hosts.peer_url(0));
+    assert!(quoted_command(&hosts.log(0), "member remove 1").ends_with(&add));
+    let _joined = hosts.add(1, 0);
+    assert_eq!(hosts.writes(0), 1);
 }
 
 #[test]
 fn a_cluster_that_has_begun_gives_way_only_under_the_old_name_and_on_its_first_day() {
     let hosts = Hosts::new();
     drop((hosts.start(0, &[0], ""), hosts.add(0, 1)));
-    fs::remove_dir_all(hosts.path("m0.etcd")).unwrap();
-    let serve = |flags| (hosts.start(0, &[0], flags), hosts.call(0, "kv/put", r#"{"key": "YQ=="}"#)).0;
-    let (mut empty, _old) = (serve(""), hosts.start(1, &[], ""));
-    assert_eq!(empty.end().0, Some(2));
+    for (name, is_old) in [("m0", false), ("other", false), ("m0", true)] {
+        fs::remove_dir_all(hosts.path("m0.etcd")).unwrap();
+        let flags = format!("--name {name} --data-dir m0.etcd --initial-cluster {name}={}", hosts.peer_url(0));
+        let mut founder = hosts.start(0, &[], &flags);
+        hosts.write(0);
+        if is_old {
+            drop(founder);
+            let file = hosts.path("m0.etcd/member/ios/metadata");
+            let stored = Metadata::decode(&fs::read(&file).unwrap()).unwrap();
+            fs::write(file, Metadata { founded_at: Some(UnixTime(0)), ..stored }.encode()).unwrap();
+            founder = hosts.start(0, &[], &flags);
+        }
+        let _members = (founder, hosts.start(1, &[], ""));
+        if name == "m0" && !is_old {
+            hosts.await_quarantine(0);
+        } else {
+            hosts.await_log(0, "belongs to another cluster");
+            hosts.write(0);
+        }
+    }
+}
 
-    fs::remove_file(hosts.path("m0.etcd/DISPLACED")).unwrap();
-    drop(serve("--name other --data-dir m0.etcd"));
-    File::open(hosts.path("m0.etcd/initial-cluster")).unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
-    let _established = serve("");
-    eventually("the old member is refused", || hosts.log(0).contains("n1 is not a member"));
+#[test]
+fn force_new_cluster_acts_once_and_never_at_all_members() {
+    let (hosts, force) = (Hosts::new(), "--force-new-cluster");
+    let start = |member, flags| hosts.start(member, &[0, 1, 2], flags);
+    let size = |member| hosts.call(member, "cluster/member/list", "{}")["members"].as_array().unwrap().len();
+    for flags in ["", force] {
+        let _members = [0, 1, 2].map(|member| start(member, flags));
+        (0..3).for_each(|member| hosts.write(member));
+        assert_eq!([0, 1, 2].map(size), [3; 3]);
+    }
+    (0..3).for_each(|member| hosts.await_log(member, "--force-new-cluster is refused"));
+    drop((start(2, force), hosts.await_log(2, "start once without it")));
+    drop((start(2, ""), hosts.await_log(2, "ready to serve")));
+    let survivor = start(2, force);
+    assert!(size(2) == 1 && hosts.writes(2) >= 6);
+    drop((start(0, ""), hosts.await_quarantine(0)));
+    fs::remove_dir_all(hosts.path("m0.etcd/member")).unwrap();
+    drop((hosts.add(2, 0), survivor));
+
+    // The flag was left in place, and the peer is down.
+    let _survivor = start(2, force);
+    hosts.await_log(2, "ready to serve");
+    let _peer = start(0, "");
+    hosts.write(0);
+    assert_eq!(size(2), 2);
+}
+
+#[test]
+fn a_grown_cluster_with_tls_repairs_the_snapshot_that_had_its_addresses() {
+    let mut hosts = Hosts::new();
+    hosts.variables = &[
+        ("IOS_JOURNAL_SEGMENT_BYTES", "65536"),
+        ("IOS_JOURNAL_SEGMENT_RECORDS", "16"),
+        ("IOS_NODE_SNAPSHOT_INTERVAL", "20"),
+    ];
+    let (mut first, _others) = (hosts.start(0, &[0], ""), [1, 2].map(|member| hosts.add(0, member)));
+    (0..100).for_each(|_| hosts.write(0));
+    first.stop(Signal::TERM);
+    let disk = hosts.path("m0.etcd/member/ios");
+    assert!(!disk.join("log/00000001.seg").exists(), "the log could rebuild the snapshot");
+    for _ in fs::read_dir(disk.join("snap")).unwrap() {
+        let (file, offset) = find(&disk.join("snap"), hosts.peer_url(1).as_bytes());
+        let mut bytes = fs::read(&file).unwrap();
+        bytes[offset..].iter_mut().for_each(|byte| *byte ^= 1);
+        fs::write(file, bytes).unwrap();
+    }
+    let _first = hosts.start(0, &[0], "");
+    assert!(hosts.writes(0) >= 100);
+    eventually("the member is repaired", || get(hosts.plain(0), "/readyz").0 == 200);
+}
+
+#[test]
+fn other_files_stay_beside_the_folder_member_which_can_be_swapped() {
+    let (hosts, neighbours) = (Hosts::new(), [".profile", "identity", "log", "snap", "snapshot.db"]);
+    let path = |name: &str| hosts.path("m0.etcd").join(name);
+    fs::create_dir_all(path("lost+found")).unwrap();
+    neighbours.iter().for_each(|name| fs::write(path(name), name).unwrap());
+    let first = hosts.start(0, &[0], "");
+    hosts.write(0);
+    for line in [&format!("backup saved --endpoints {}", hosts.plain(0)), "restore saved --data new --for-etcd"] {
+        assert_eq!(code_and_text(&mut hosts.command(line)).0, 0);
+    }
+    hosts.write(0);
+    drop(first);
+    for (aside, replacement, writes) in [("member.bak", "../new/member", 1), ("restored", "member.bak", 2)] {
+        fs::rename(path("member"), path(aside)).and_then(|()| fs::rename(path(replacement), path("member"))).unwrap();
+        let _member = hosts.start(0, &[0], "");
+        assert_eq!(hosts.writes(0), writes);
+    }
+    assert_eq!(neighbours.map(|name| fs::read_to_string(path(name)).unwrap()), neighbours);
 }
 
 #[test]

@@ -70,7 +70,7 @@ fn a_garbled_file_is_reported_once() {
         cluster.signal(0, Signal::TERM);
         cluster.wait(0);
         if is_garbled {
-            std::fs::write(cluster.data(0).join("events"), vec![7; 128 << 10]).unwrap();
+            std::fs::write(cluster.disk(0).join("events"), vec![7; 128 << 10]).unwrap();
         }
         cluster.start_member(0);
         expect(&cluster, 0, "file events damaged");

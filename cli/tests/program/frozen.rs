@@ -43,7 +43,7 @@ fn stdout(command: &mut Command) -> String {
 
 /// Copies a folder, and decompresses its files.
 fn unpack(from: &Path, to: &Path) {
-    fs::create_dir(to).unwrap();
+    fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
         let (from, to) = (entry.path(), to.join(entry.file_name()));
         if from.is_dir() {
@@ -52,6 +52,19 @@ fn unpack(from: &Path, to: &Path) {
             let mut content = flate2::read::GzDecoder::new(File::open(from).unwrap());
             io::copy(&mut content, &mut File::create(to.with_extension("")).unwrap()).unwrap();
         }
+    }
+}
+
+/// Unpacks the data directory of a folder. One with the old layout is never taken for empty, and the advice moves it.
+fn unpack_data(cluster: &Cluster, folder: &Path) {
+    unpack(&folder.join("data"), &cluster.data(0));
+    if !cluster.disk(0).exists() {
+        let [advice, ..] = ["serve --init --data n0", "init --data n0", "fsck n0"].map(|line| {
+            let (code, text) = code_and_text(&mut command(cluster, line));
+            assert!(code == 2 && text.contains("the layout of an earlier version"), "{line}: {text}");
+            text
+        });
+        stdout(Command::new("sh").args(["-c", advice.lines().last().unwrap()]).current_dir(&cluster.root));
     }
 }
 
@@ -113,7 +126,7 @@ fn assert_has_the_users(cluster: &Cluster) {
 fn data_directories_open_and_json_keeps_its_fields() {
     for folder in folders() {
         let mut cluster = blank(1);
-        unpack(&folder.join("data"), &cluster.data(0));
+        unpack_data(&cluster, &folder);
         std::os::unix::fs::symlink(folder.join("archive"), cluster.root.path().join("archive")).unwrap();
         assert_success(&command(&cluster, "fsck").arg(cluster.data(0)).output().unwrap());
         cluster.start_member(0);
@@ -154,12 +167,15 @@ fn files_of_another_format_are_refused_and_not_taken_for_damage() {
         }
     }
     let data = cluster.data(0);
-    unpack(&folder.join("data"), &data);
-    let identity = fs::read(data.join("identity")).unwrap();
+    let old = cluster.root.path().join("old");
+    unpack(&folder.join("data"), &old);
+    refuses("serve --init --data", &old, "`ios export` of that version");
+    unpack(&folder.join("data"), &cluster.disk(0));
+    let identity = fs::read(cluster.disk(0).join("identity")).unwrap();
     for line in ["serve --data", "serve --init --data", "fsck", "recover seal"] {
         refuses(line, &data, "has format 8");
     }
-    assert!(fs::read(data.join("identity")).unwrap() == identity);
+    assert!(fs::read(cluster.disk(0).join("identity")).unwrap() == identity);
 }
 
 #[test]

@@ -52,7 +52,7 @@ fn a_corrupt_record_is_reported_until_a_peer_has_repaired_it() {
         assert!(text.contains(part), "{part} is missing:\n{text}");
     }
 
-    let (file, offset) = find(&data.join("log"), b"a-value-to-be-found");
+    let (file, offset) = find(&cluster.disk(id).join("log"), b"a-value-to-be-found");
     let mut bytes = fs::read(&file).unwrap();
     // The second copy of the segment's header, and the first slot.
     for spare in [4096, 8192] {
@@ -81,17 +81,20 @@ fn a_corrupt_record_is_reported_until_a_peer_has_repaired_it() {
 }
 
 #[test]
-fn a_damaged_genesis_file_is_reported_until_it_is_copied_from_another_member() {
-    let mut cluster = Cluster::start(3, "");
-    // The cluster is bootstrapped once all members run.
+fn damaged_files_beside_the_journal_are_reported_until_a_start_rewrites_them() {
+    let mut cluster = Cluster::start(1, "");
     cluster.ios(&["put", "A", "first"]);
-    let data = cluster.data(0);
     stop(&mut cluster, 0);
-    fs::write(data.join("genesis"), "nonsense").unwrap();
-    let (code, text) = ios(&["fsck"], &data);
-    assert!(code == 8 && text.contains("genesis: damaged; copy this file"), "{code} {text}");
-    fs::copy(cluster.data(1).join("genesis"), data.join("genesis")).unwrap();
-    assert_eq!(ios(&["fsck"], &data).0, 0);
+    for name in ["genesis", "metadata", "metadata.copy"] {
+        fs::write(cluster.disk(0).join(name), "nonsense").unwrap();
+        let (code, text) = ios(&["fsck"], &cluster.data(0));
+        assert!(code == 8 && text.contains(&format!("{name}: damaged")), "{code} {text}");
+        // With other settings, only a copy can supply the genesis.
+        cluster.start_member_with_setup(0, "export IOS_CLUSTER_WINDOW=3");
+        assert_eq!(cluster.ios(&["get", "A"]), "first\n");
+        stop(&mut cluster, 0);
+        assert_eq!(ios(&["fsck"], &cluster.data(0)).0, 0);
+    }
 }
 
 #[test]
@@ -107,7 +110,7 @@ fn a_directory_without_data_is_refused() {
     assert_eq!(ios(&["fsck"], &data).0, 0);
     // Damages five of the six copies of the identity, so that no two intact copies remain. Damage to a single copy
     // would look like an interrupted update.
-    let identity = data.join("identity");
+    let identity = iosdb_server::Directory::disk_path(&data).join("identity");
     let mut bytes = fs::read(&identity).unwrap();
     (0..5).for_each(|slot| bytes[slot * 4096 + 40] ^= 0xff);
     fs::write(&identity, bytes).unwrap();

@@ -2,9 +2,9 @@
 //! of the lost one.
 
 use crate::fixture::{
-    Cluster, IOS, eventually,
+    Cluster, IOS, Process, eventually,
     members::{listed, voters},
-    shell,
+    shell, unique_loopback_address,
 };
 use iosdb_core::message::Role;
 use iosdb_server::Directory;
@@ -50,8 +50,6 @@ fn a_replacement_continues_after_a_restart() {
     cluster.kill(lost);
     cluster.start_new_disk(lost, &["--replace"]);
     eventually("the new disk votes", || cluster.log(lost).contains("which may be destroyed"));
-    // The marker file `JOINING` must be removed. Otherwise this disk would try to become a voter again after another
-    // disk has replaced it.
     eventually("the disk is no longer joining", || !Directory::is_joining(&cluster.data(lost)));
 }
 
@@ -76,20 +74,22 @@ fn a_replaced_disk_does_not_ask_to_become_a_voter_again() {
 fn errors_about_lost_data_end_with_the_command_that_replaces_the_disk() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
-    let (lost, _) = lose_follower(&mut cluster);
-    let advice = |options: &[&str]| {
-        let mut serve = cluster.command(&[&["serve", "--id", &lost.to_string()], options].concat());
+    let (lost, kept) = ((cluster.leader() + 1) % 3, cluster.root.path().join("kept"));
+    cluster.kill(lost);
+    fs::rename(cluster.data(lost), &kept).unwrap();
+    let advice = || {
+        let mut serve = cluster.command(&["serve", "--id", &lost.to_string()]);
         let printed = String::from_utf8(serve.arg("--data").arg(cluster.data(lost)).output().unwrap().stderr).unwrap();
         let command = printed.split_once("can take its place:\n").unwrap_or_else(|| panic!("{printed}")).1.trim();
         assert!(command.ends_with(" --replace"), "{printed}");
         command.to_owned()
     };
-    assert!(advice(&[]).starts_with(IOS));
-    assert!(advice(&["--init"]).starts_with("mv "), "the other members refuse a newly formatted directory");
-    fs::write(cluster.data(lost).join("identity"), "damaged").unwrap();
-    assert!(advice(&[]).starts_with("mv "));
-    fs::remove_file(cluster.data(lost).join("identity")).unwrap();
-    let _replacement = shell(&advice(&[]));
+    assert!(advice().starts_with(IOS));
+    fs::rename(&kept, cluster.data(lost)).unwrap();
+    fs::write(cluster.disk(lost).join("identity"), "damaged").unwrap();
+    assert!(advice().starts_with("mv "));
+    fs::remove_file(cluster.disk(lost).join("identity")).unwrap();
+    let _replacement = shell(&advice());
     eventually("the new disk votes", || cluster.status(lost).is_some_and(|status| status.role == Role::Follower));
 }
 
@@ -118,8 +118,21 @@ fn a_disk_that_is_in_use_is_not_replaced() {
     let leader_address = cluster.client_address(cluster.leader()).to_string();
     let data = cluster.root.path().join("new");
     let mut serve = cluster.command(&["serve", "--id", &other, "--join", &leader_address, "--replace"]);
-    let refused = serve.arg("--data").arg(&data).output().unwrap();
-    let why = String::from_utf8_lossy(&refused.stderr).into_owned();
-    assert!(refused.status.code() == Some(4) && why.contains("still runs, with another data directory"), "{why}");
+    // It answers health checks while it waits, so it needs addresses of its own.
+    let (host, log) = (unique_loopback_address(), cluster.root.path().join("new.log"));
+    serve.args(["--listen-client", &format!("{host}:7200"), "--http", &format!("{host}:7300")]);
+    let _second = Process::start(serve.arg("--data").arg(&data).stderr(fs::File::create(&log).unwrap()));
+    eventually("it waits", || fs::read_to_string(&log).unwrap().contains("still runs, with another data directory"));
     assert!(!data.exists());
+}
+
+#[test]
+fn a_formatted_directory_at_another_address_is_told_how_to_replace_the_disk() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.ios(&["put", "a", "1"]);
+    let (lost, _) = lose_follower(&mut cluster);
+    let (old, new) = (cluster.peer_address(lost).to_string(), format!("{}:7100", unique_loopback_address()));
+    cluster.edit_config(|text| text.replace(&old, &new));
+    cluster.launch(lost, "", &["--init"]);
+    cluster.await_log(lost, "`--join HOST:PORT --replace`");
 }

@@ -63,6 +63,7 @@ mod snippets;
 mod startup;
 mod store_commands;
 mod systemd;
+mod takeover;
 mod threads;
 mod tls;
 mod two_clusters;

@@ -28,7 +28,7 @@ fn puts_that_wait_for_a_quorum_enter_the_log_once() {
     put("");
     cluster.kill(leader);
     // Count the bytes 'v' in the leader's log to learn how many copies of the value the log holds.
-    let files = fs::read_dir(cluster.data(leader).join("log")).unwrap();
+    let files = fs::read_dir(cluster.disk(leader).join("log")).unwrap();
     let bytes = files.flat_map(|file| fs::read(file.unwrap().path()).unwrap());
     assert_eq!(bytes.filter(|byte| *byte == b'v').count() as u64 / VALUE_BYTES, PUTS);
 }

@@ -24,12 +24,12 @@ fn permission_error_is_not_reported_as_disk_damage() {
         ("identity", 0o000, &serve),
         ("log", 0o500, &serve),
     ] {
-        let path = cluster.data(0).join(file);
+        let path = cluster.disk(0).join(file);
         let original_permissions = fs::metadata(&path).unwrap().permissions();
         fs::set_permissions(&path, Permissions::from_mode(mode)).unwrap();
         let (code, text) = code_and_text(&mut as_service(&program, command));
         fs::set_permissions(&path, original_permissions).unwrap();
-        let cause = format!("n0/{file} has the permissions {mode:03o}");
+        let cause = format!("n0/member/ios/{file} has the permissions {mode:03o}");
         assert!(code == 2 && text.contains("Permission denied") && text.contains(&cause), "{command:?}: {text}");
         assert!(!text.contains("input/output") && !text.contains("--replace"), "{text}");
     }

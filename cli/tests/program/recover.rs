@@ -50,7 +50,8 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
     let [seal, build, accept_loss, move_data, restore, _serve] = page[..] else {
         panic!("unexpected commands: {page:?}")
     };
-    let data = |id: u8| cluster.data(id).display().to_string();
+    let directories = [0, 1, 2].map(|id| cluster.data(id));
+    let data = |id: u8| directories[usize::from(id)].display().to_string();
     let config = cluster.config().display().to_string();
     // Adapts a command from the documentation page to member `id` of this test's cluster.
     let for_member = |id: u8, line: &str| {
@@ -64,11 +65,11 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
         finding = String::from_utf8(printed).unwrap().split("wrong  ").nth(1).unwrap_or_default().to_owned();
         finding.contains("the data of n0,n1 is gone")
     });
-    let [seal_command, build_command] = commands(&finding)[..] else { panic!("{finding}") };
-    assert!(
-        seal_command.ends_with(&for_member(2, seal)) && build_command.ends_with(&for_member(2, build)),
-        "the advice differs from docs/operations/recovery.md: {finding}"
-    );
+    let takeover = PAGE.split(" && ").find(|part| part.starts_with("ios recover takeover")).unwrap();
+    assert!(commands(&finding)[0].contains(&for_member(2, takeover)), "the advice differs from the page: {finding}");
+    // `takeover.rs` follows that advice. This test takes the page's other way.
+    cluster.kill(2);
+    let [seal_command, build_command] = &[seal, build].map(|line| format!("{IOS} {}", for_member(2, line)));
     let printed = run_ok(&cluster, seal_command);
     assert!(printed.contains("n2 is sealed") && next_commands(&printed)[0].contains(&data(2)), "{printed}");
     let (printed, exit_code) = run(&cluster, build_command);
@@ -94,7 +95,6 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
     for id in 0..3 {
         run_ok(&cluster, &format!("{} {}", IOS, for_member(id, restore)));
     }
-    cluster.wait(2);
     (0..3).for_each(|id| cluster.start_member(id));
     cluster.leader();
     assert_eq!(cluster.ios(&["get", "greeting"]), "hello\n");
@@ -105,7 +105,7 @@ fn a_disk_with_an_old_identity_file_serves_only_a_recovery_with_loss() {
     let mut cluster = Cluster::start(1, "");
     cluster.ios(&["put", "a", "1"]);
     cluster.kill(0);
-    let identity = cluster.data(0).join("identity");
+    let identity = cluster.disk(0).join("identity");
     let old_identity = fs::read(&identity).unwrap();
     cluster.start_member(0);
     cluster.ios(&["put", "a", "2"]);
@@ -159,7 +159,7 @@ fn a_recovered_file_has_the_date_of_its_data() {
 fn a_disk_without_a_usable_state_points_only_to_a_backup() {
     let mut cluster =
         Cluster::start(1, "[node]\nsnapshot_interval = 5\n[journal]\nsegment_records = 16\nsegment_bytes = 65536");
-    let snapshots = cluster.data(0).join("snap");
+    let snapshots = cluster.disk(0).join("snap");
     (0..50).for_each(|_| drop(cluster.ios(&["put", "a", "1"])));
     cluster.kill(0);
     fs::read_dir(snapshots).unwrap().for_each(|file| fs::remove_file(file.unwrap().path()).unwrap());
@@ -215,12 +215,12 @@ fn stopped_after_a_snapshot(settings: &str) -> Cluster {
 #[test]
 fn a_member_rebuilds_a_lost_snapshot_from_its_complete_log() {
     let mut cluster = stopped_after_a_snapshot("journal.segment_bytes = 65536\njournal.segment_records = 128\n");
-    run_ok(&cluster, "rm n0/snap/*");
+    run_ok(&cluster, "rm n0/member/ios/snap/*");
     assert!(run(&cluster, &format!("{IOS} fsck n0")).0.contains("nothing is lost"));
     assert!(recover(&cluster, "show n0").0.contains("nothing acknowledged is missing"));
     cluster.start_member(0);
     assert_eq!(cluster.ios(&["get", "a"]) + &cluster.ios(&["get", "b"]), "1\n2\n");
-    eventually("it writes a new snapshot", || run(&cluster, "ls n0/snap/*").1 == 0);
+    eventually("it writes a new snapshot", || run(&cluster, "ls n0/member/ios/snap/*").1 == 0);
 }
 
 #[test]
@@ -238,8 +238,8 @@ fn intact_blocks_and_records_of_several_disks_are_combined() {
         eventually("both have a snapshot", || (0..2).all(|id| cluster.log(id).contains("took a snapshot")));
         (0..2).for_each(|id| cluster.kill(id));
         for (id, value) in (0..).zip(&values) {
-            run_ok(&cluster, &format!("rm n{id}/{lost}/*"));
-            let (file, offset) = crate::inspect::find(&cluster.data(id).join(damaged), &value.as_bytes()[..20]);
+            run_ok(&cluster, &format!("rm n{id}/member/ios/{lost}/*"));
+            let (file, offset) = crate::inspect::find(&cluster.disk(id).join(damaged), &value.as_bytes()[..20]);
             let mut bytes = fs::read(&file).unwrap();
             bytes[offset] ^= 1;
             fs::write(file, bytes).unwrap();
@@ -254,10 +254,10 @@ fn intact_blocks_and_records_of_several_disks_are_combined() {
 
 #[test]
 fn a_disk_without_its_identity_gives_back_all_keys() {
-    for (damage, records) in [("rm n0/identity", 4), ("echo noise > n0/identity", 128)] {
+    for (damage, records) in [("rm n0/member/ios/identity", 4), ("echo noise > n0/member/ios/identity", 128)] {
         let cluster =
             stopped_after_a_snapshot(&format!("journal.segment_bytes = 65536\njournal.segment_records = {records}\n"));
-        run_ok(&cluster, &format!("{damage}; touch -d 2001-01-01 n0/* n0/*/*"));
+        run_ok(&cluster, &format!("{damage}; find n0 | xargs touch -d 2001-01-01"));
         let (printed, exit_code) = run(&cluster, &format!("{IOS} fsck n0"));
         assert!(exit_code == 10 && printed.contains("identity file"), "{printed}");
         assert_eq!(recover(&cluster, "seal n0").1, 0);

@@ -23,13 +23,14 @@ const RUNS: u32 = 20;
 /// member hangs, and then while that member restarts.
 const FAULT_CYCLE: u32 = 10;
 
-/// Starts our cluster of three and kills n0. Then starts a foreign one-member cluster at the address of n0.
+/// Starts our cluster of three and kills n0. Then starts a foreign one-member cluster at the client address of n0.
 fn ours_and_foreign() -> (Cluster, Cluster) {
     let mut ours = Cluster::start(3, "");
     ours.leader();
     ours.ios(&["put", "whose", "ours"]);
     ours.kill(0);
-    let (peer, client) = (ours.peer_address(0), ours.client_address(0));
+    // At the same peer address, our cluster could displace it.
+    let (peer, client) = (format!("{}:7101", ours.addresses[0]), ours.client_address(0));
     let config = |_: &[_]| format!("[[member]]\nid = 0\npeer = \"{peer}\"\nclient = \"{client}\"\n");
     let mut foreign = Cluster::prepare_on_hosts(vec![ours.addresses[0]], config);
     foreign.start_member(0);

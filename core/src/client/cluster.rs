@@ -266,7 +266,7 @@ impl GivenEndpoint {
         match &self.response {
             Response::Unasked => format!("{address} was not asked in time"),
             Response::Silent => format!("{address} does not answer"),
-            Response::NotBootstrapped => format!("{address} belongs to no cluster yet"),
+            Response::NotBootstrapped => format!("{address} belongs to no cluster yet, or is in quarantine"),
             Response::Member { cluster: ClusterInfo { id, members, .. }, .. } => {
                 let plural = if *members == 1 { "" } else { "s" };
                 format!("{address} belongs to cluster {id}, which has {members} member{plural}")

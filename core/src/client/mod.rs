@@ -87,7 +87,6 @@ mod reach;
 mod retry_budget;
 mod sending;
 mod session;
-pub mod silence;
 mod sorted;
 mod watches;
 #[cfg(test)]

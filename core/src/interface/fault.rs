@@ -1,10 +1,7 @@
 //! Fatal faults: the reasons why a node stops itself.
 
 use super::{DiskError, FileId};
-use crate::{
-    ids::{Epoch, Incarnation, Index, NodeId},
-    message::LinkRefusal,
-};
+use crate::ids::{Epoch, Index, NodeId};
 use core::fmt;
 use serde::{Deserialize, Serialize};
 
@@ -13,10 +10,8 @@ use serde::{Deserialize, Serialize};
 pub enum Fault {
     /// A disk operation failed, so it is unknown what is durable.
     Disk { file: FileId, error: DiskError },
-    /// The peer `by` refused the connection from this node.
-    Refused { by: NodeId, why: LinkRefusal },
-    /// Two different batches are committed at one index.
-    Divergence { index: Index },
+    /// The peer `by` has met a later start of this disk, which it need not remember: see `Options::has_syncs`.
+    Superseded { by: NodeId },
     /// This node's state differs from the state of so many members that no majority can agree with this node.
     State {
         /// The states differ after applying this index.
@@ -31,39 +26,23 @@ pub enum Fault {
     Memory,
 }
 
-impl Fault {
-    /// The mark that the disk gets, if no member may start from it again.
-    pub(crate) fn disk_mark(&self) -> Option<Incarnation> {
-        match self {
-            Fault::Refused { why, .. } if why.retires_disk() => Some(Incarnation::RETIRED),
-            Fault::Divergence { .. } => Some(Incarnation::FORKED),
-            _ => None,
-        }
-    }
-}
-
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Fault::Disk { file, error } => write!(
                 f,
-                "writing {file} failed: {error}. It is uncertain what reached the disk, so this member stops; any \
-                 others go on without it. Check the disk, then start this member again"
+                "writing {file} failed: {error}. It is uncertain what reached the disk, so this member stops. \
+                 Check the disk, then start this member again"
             ),
-            Fault::Refused { by, why } => {
-                write!(f, "{by} refuses this member: {why}. {}", advice_for(*why))
-            }
-            Fault::Divergence { index } => write!(
+            Fault::Superseded { by } => write!(
                 f,
-                "the log of this member differs from that of others up to index {index}. Probably a member ran on \
-                 an old copy of its disk. This data directory may hold the only copy of acknowledged writes: keep it, \
-                 and leave this member stopped. `ios recover --help` says how to save those writes"
+                "{by} has met a later start of this member. Unless a copy of it runs elsewhere, start it again"
             ),
             Fault::State { index } => write!(
                 f,
                 "the data of this member differs from that of other members after index {index}, and no majority \
                  agrees with it. It stops before clients read wrong data. Check the memory of its machine, keep its \
-                 data directory, and report this as a fault of Ios. The others go on without this member"
+                 data directory, and report this as a fault of Ios"
             ),
             Fault::Memory => f.write_str(
                 "data in the memory of this member does not match its checksum. It stops before the damage reaches a \
@@ -79,29 +58,6 @@ impl fmt::Display for Fault {
                 "this member was removed from its cluster, which goes on without it in epoch {epoch}. Its data \
                  directory may be deleted"
             ),
-        }
-    }
-}
-
-/// Advice to the operator of a member that was refused.
-fn advice_for(why: LinkRefusal) -> &'static str {
-    match why {
-        LinkRefusal::Version => "Install the same version of Ios for all members",
-        LinkRefusal::Genesis | LinkRefusal::Stranger | LinkRefusal::Cluster => {
-            "Give all members the same configuration, then start this member again. To add this member to a running \
-             cluster, delete its data directory, and run `ios serve` with `--join HOST:PORT` in place of `--init`"
-        }
-        LinkRefusal::InUse | LinkRefusal::Clone => {
-            "Leave this machine stopped. For a second cluster with the same data, use `ios backup` and `ios restore`"
-        }
-        LinkRefusal::Disk | LinkRefusal::Incarnation | LinkRefusal::OldCopy => {
-            "Start this member with the data directory that it used last. If that directory is lost, move the \
-             current one aside, and run `ios serve` as before, with `--join HOST:PORT --replace` and the client \
-             address of a running member"
-        }
-        LinkRefusal::Taken(_) => {
-            "To replace that other directory, first stop the process that uses it. If the current directory has itself \
-             been replaced, delete it"
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     caller::{CallerRef, rights::Denial},
     ids::{ConnectionId, NodeId, NodeSet, OpId},
     limits::Limit,
-    message::{ClientRequest, ClientResponse, PeerMessage, lineage::Start},
+    message::{ClientRequest, ClientResponse, Hello, PeerMessage, Quarantine, lineage::Start},
 };
 use alloc::{boxed::Box, vec::Vec};
 use serde::{Deserialize, Serialize};
@@ -68,9 +68,11 @@ pub enum Input {
     /// iteration. The input causes no output. A leader stamps its batches with this time, and a cluster that was
     /// restored from a backup derives its first revision from this time.
     TimeOfDay { unix_ns: u64 },
-    /// A `Hello` on a new connection [competes with](crate::message::Hello::competes_with) the one on the link to
-    /// `peer`: a restart or a clone. The driver keeps the link, and holds the connection until [`Output::Newcomer`].
-    Newcomer { peer: NodeId, start: Start },
+    /// A `Hello` has arrived on a new connection, but its member has a link already. The driver keeps the link, and
+    /// holds the connection until [`Output::Newcomer`].
+    Newcomer(Box<Hello>),
+    /// Begins or ends a quarantine that the [`Gate`](crate::lifecycle::Gate) has decided.
+    Quarantine(Option<Quarantine>),
 }
 
 /// An action that the node asks its driver to perform.

@@ -256,6 +256,8 @@ pub enum Note {
     AuditedRead { caller: Caller, what: Box<str> },
     /// The node begins to execute a batch that sets the capacities of the voters.
     Resized { batch: Batch },
+    /// The node is in quarantine. If the reason has a mark, that is durable.
+    Quarantined(crate::message::Quarantine),
 }
 
 /// The reason why an input was ignored. Metrics count each reason.

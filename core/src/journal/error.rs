@@ -9,11 +9,7 @@ use crate::{
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum JournalError {
     /// The directory is empty.
-    #[error(
-        "the data directory is empty. If this member has served before, its disk is missing or not mounted. A \
-         cluster refuses a member that returns with an empty directory. Only a member of a new cluster starts \
-         with --init"
-    )]
+    #[error("the data directory is empty")]
     NotFormatted,
     /// There are segments, but no identity file.
     #[error(
@@ -40,11 +36,7 @@ pub enum JournalError {
     )]
     IdentityOutdated,
     /// The directory belongs to another node.
-    #[error(
-        "the data directory belongs to {found}, not to {wanted}. Start the member with --id {}, or give \
-         {wanted} its own directory with --data",
-        found.0
-    )]
+    #[error("the data directory belongs to {found}, not to {wanted}")]
     ForeignNode {
         /// The node that the directory belongs to.
         found: NodeId,
@@ -53,9 +45,9 @@ pub enum JournalError {
     },
     /// The directory was formatted for a different cluster-wide configuration.
     #[error(
-        "the data directory was formatted with other members or other settings in [cluster] (hash \
+        "the data directory was formatted with other members or other settings of the cluster (hash \
          {found:016x}, now {wanted:016x}). Give the configuration that the directory was formatted with, or \
-         copy the file `genesis` from another member's data directory into this directory. Remove the \
+         copy the file `member/ios/genesis` from another member. Remove the \
          directory and format it again only if this member has never been in a running cluster"
     )]
     ForeignGenesis {
@@ -64,25 +56,11 @@ pub enum JournalError {
         /// Hash of the configuration supplied for this start.
         wanted: u64,
     },
-    /// This disk has proved to be an old copy, or a clone of a running member.
-    #[error(
-        "this data directory is an old copy or a clone, and the cluster has refused it permanently. If the original \
-         runs, leave this copy stopped. Otherwise start the member with the directory that it used last. If that \
-         directory is lost, the other members go on without this member. `ios recover` can still read this one"
-    )]
-    Retired,
-    /// The member has stopped because its log contradicts that of others.
-    #[error(
-        "the log in this data directory has forked from that of other members, so no member starts from it again. \
-         It may hold the only copy of acknowledged writes: keep it. `ios recover --help` says how to save them, and \
-         how to bring the member back"
-    )]
-    Forked,
+
     /// `ios recover seal` has sealed the disk, so its member never votes again.
     #[error(
-        "the data directory is sealed: `ios recover seal` has promised that this member never votes again, so \
-         that a new cluster can take the place of the old one. `ios recover build` reads its data. The member \
-         of the new cluster needs a data directory of its own"
+        "the data directory is sealed for a recovery, so this member never votes again. Repeat the takeover if it \
+         was interrupted, or go on with `ios recover build`"
     )]
     Sealed,
     /// A segment was written on another disk.

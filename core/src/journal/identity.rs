@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     configuration::level::FIRST_LEVEL,
-    ids::{Epoch, Incarnation, NodeId, OpId},
+    ids::{Epoch, NodeId, OpId},
     interface::{DiskAction, DiskError, FileId, Output, ReadDisk},
     message::SNAPSHOT_BLOCK_MAX,
     time::Time,
@@ -95,14 +95,13 @@ pub(super) fn create(identity: Identity, snapshot: Option<SnapshotMeta>) -> Disk
 }
 
 /// Opens the identity file. `genesis` is the hash of the cluster's first configuration. Fails if the file belongs to
-/// another node or configuration, if the disk is sealed, or if it is retired and the caller `may_vote`. Also returns
+/// another node or configuration, or if the disk is sealed. Also returns
 /// the write that must be durable before the first update.
 pub(super) fn open(
     node: NodeId,
     genesis: u64,
     files: &[(FileId, u64)],
     disk: &mut dyn ReadDisk,
-    may_vote: bool,
 ) -> Result<(IdentityFile, DiskAction), JournalError> {
     if files.is_empty() {
         return Err(JournalError::NotFormatted);
@@ -122,11 +121,7 @@ pub(super) fn open(
     if !found.has_genesis(genesis) {
         return Err(JournalError::ForeignGenesis { found: found.genesis, wanted: genesis });
     }
-    match found.incarnation {
-        Incarnation::RETIRED if may_vote => return Err(JournalError::Retired),
-        Incarnation::FORKED if may_vote => return Err(JournalError::Forked),
-        _ => {}
-    }
+
     let restoration = restore_second_half(&image, &file.stored);
     Ok((file, restoration))
 }

@@ -191,6 +191,12 @@ impl Identity {
         Self { node, nonce, incarnation, promised, genesis, bootstrapped: None, entered: None, lineage }
     }
 
+    /// Whether this disk has joined a running cluster, and has not had a vote yet.
+    pub fn awaits_vote(&self) -> bool {
+        let had_vote = self.entered.as_ref().is_some_and(|epoch| epoch.is_removed || epoch.disks.contains(&self.nonce));
+        !had_vote && self.bootstrapped.as_ref().is_some_and(|(_, disks)| !disks.contains(&self.nonce))
+    }
+
     /// Whether `hash` identifies the initial configuration for which the disk was formatted.
     pub fn has_genesis(&self, hash: u64) -> bool {
         self.genesis == hash || bootstrap::is_restored(self.genesis, hash, self.nonce)
@@ -416,7 +422,7 @@ impl Journal {
         replay: &mut dyn Replay,
     ) -> Result<(Journal, Recovered), JournalError> {
         let files = disk.files().map_err(JournalError::ListFailed)?;
-        let (mut identity, restoration) = identity::open(node, genesis, &files, disk, replay.may_vote())?;
+        let (mut identity, restoration) = identity::open(node, genesis, &files, disk)?;
         let stored_meta = identity.stored.snapshot;
         let snapshot = stored_meta.filter(|meta| snapshot::read_snapshot(disk, meta, replay));
         if snapshot != stored_meta {
@@ -426,7 +432,7 @@ impl Journal {
         let mut fold = Fold::new(base, identity.stored.identity.promised, replay);
         let (manifest, tail) = recovery::read_log(disk, &files, &mut identity.stored, &mut fold)?;
         let opened = &mut identity.stored.identity;
-        opened.incarnation = Incarnation(opened.incarnation.0 + 1);
+        opened.incarnation = Incarnation(opened.incarnation.0 + u64::from(!opened.incarnation.is_retired()));
         let (recovered, locations) = fold.finish(opened.clone(), snapshot);
         opened.promised = recovered.identity.promised;
         // A member accepts entries of an epoch only after its identity records that epoch.

@@ -5,6 +5,7 @@
 //! [`Bytes`](bytes::Bytes). In an encoded header, the payload is replaced by its length.
 
 mod client;
+mod introduction;
 pub(crate) mod lineage;
 mod peer;
 mod report;
@@ -23,9 +24,10 @@ pub use client::{
     ANNOUNCEMENT, Admin, Body, ClientRequest, ClientResponse, ClusterInfo, DurableSnapshot, ReadMode, Refusal,
     SessionOffer,
 };
+pub use introduction::{Ancestry, Introduction, MemberState, Quarantine, Relation};
 pub use peer::{
     AcceptDigest, ClockReading, ForwardOptions, ForwardOutcome, ForwardedChange, Hello, LinkRefusal, PeerMessage,
-    PeerStatus, Ping, Prefix, Probe, Promise, PromiseEntry, Unknown,
+    PeerStatus, Ping, Prefix, Probe, Promise, PromiseEntry, Unknown, VoteRequest,
 };
 pub use report::{
     Alarm, AlarmKind, Certificate, Expiry, Holder, Host, LastBackup, Launch, Refusals, Report, Role, ScrubStatus,

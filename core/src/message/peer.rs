@@ -349,10 +349,26 @@ pub struct PeerStatus {
     pub epoch: Epoch,
     /// The disk holds everything up to here.
     pub commit_index: Index,
-    /// Whether the disk is waiting to become a voter: it has no vote and has not been removed.
-    pub wants_vote: bool,
+    pub request: VoteRequest,
     /// The sender's own addresses, from its options.
     pub addresses: Addresses,
+}
+
+/// Whether a disk waits to become a voter.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum VoteRequest {
+    /// The disk has a vote, or was removed.
+    None,
+    /// It waits for an operator or a reservation.
+    Waiting,
+    /// It asks for the vote of the disk with its id, which has been silent long enough.
+    Replace,
+}
+
+impl PeerStatus {
+    pub fn wants_vote(&self) -> bool {
+        self.request != VoteRequest::None
+    }
 }
 
 /// The result of forwarding commands.
@@ -559,11 +575,6 @@ impl Hello {
     pub fn start(&self) -> Start {
         self.lineage.start(self.incarnation)
     }
-
-    /// Whether this comes from another start of the same disk as `linked`: see [`crate::Input::Newcomer`].
-    pub fn competes_with(&self, linked: &Hello) -> bool {
-        self.nonce == linked.nonce && self.start() != linked.start()
-    }
 }
 
 /// The reason why a link was refused.
@@ -586,17 +597,8 @@ pub enum LinkRefusal {
     Taken(Epoch),
     /// The disk lacks a start or a vote that the refusing member has seen.
     OldCopy,
-    /// A later incarnation of the same disk is connected, and answers.
-    InUse,
     /// Another process of the same disk was connected first and answers, and its incarnation is not higher.
     Clone,
-}
-
-impl LinkRefusal {
-    /// Whether the refused disk is certainly a copy, and must never vote again.
-    pub fn retires_disk(self) -> bool {
-        matches!(self, LinkRefusal::OldCopy | LinkRefusal::Clone)
-    }
 }
 
 impl fmt::Display for LinkRefusal {
@@ -604,7 +606,7 @@ impl fmt::Display for LinkRefusal {
         f.write_str(match self {
             LinkRefusal::Version => "its version has no protocol in common with the others",
             LinkRefusal::Genesis => {
-                "its members or its settings in [cluster] differ from those of the others, or they were not all \
+                "its members or its cluster-wide settings differ from those of the others, or they were not all \
                  restored from the same backup"
             }
             LinkRefusal::Cluster => "it belongs to another cluster",
@@ -613,7 +615,7 @@ impl fmt::Display for LinkRefusal {
                 "it was in this cluster before, with other data; an empty or replaced data directory cannot vote again"
             }
             LinkRefusal::Incarnation => "its data directory is an old copy, or a clone of it has taken its place",
-            LinkRefusal::InUse | LinkRefusal::Clone => "it is already running, on another copy of its data directory",
+            LinkRefusal::Clone => "it is already running, on another copy of its data directory",
             LinkRefusal::OldCopy => {
                 "its data directory is an old copy, and a newer one has been in use since; it has forgotten votes and \
                  cannot rejoin"

@@ -1,7 +1,8 @@
 //! The status that a member reports to operators. `ios status`, `ios health` and `ios doctor` are based on it.
 
-use super::tagged::tagged;
+use super::{Introduction, LinkRefusal, Quarantine, Relation, tagged::tagged};
 use crate::{
+    configuration::address::Addresses,
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     time::{Span, Time, unix_time::UnixTime},
 };
@@ -27,12 +28,14 @@ pub enum Role {
     Recovering,
     Leader,
     Stopping,
+    /// [`Report::quarantine`] says why the node does nothing.
+    Quarantined,
 }
 
 impl Role {
-    pub const ALL: [Role; 9] = {
+    pub const ALL: [Role; 10] = {
         use Role::*;
-        [Opening, Bootstrapping, Learner, Follower, PreCandidate, Candidate, Recovering, Leader, Stopping]
+        [Opening, Bootstrapping, Learner, Follower, PreCandidate, Candidate, Recovering, Leader, Stopping, Quarantined]
     };
 
     /// The name that operators see.
@@ -47,6 +50,7 @@ impl Role {
             Role::Recovering => "recovering",
             Role::Leader => "leader",
             Role::Stopping => "stopping",
+            Role::Quarantined => "quarantined",
         }
     }
 }
@@ -127,13 +131,22 @@ pub struct Report {
     /// Whether this voter is too small for the state, and is left out of the quota.
     pub is_left_out: bool,
     pub scrub: ScrubStatus,
+    /// This member's own addresses, as it was started.
+    pub addresses: Addresses,
+    pub quarantine: Option<Quarantine>,
+    /// The members whose committed logs differed from this one when they last connected.
+    pub forks: Vec<NodeId>,
+    /// A member that currently refuses this one.
+    pub refusal: Option<(NodeId, LinkRefusal)>,
+    /// The members of other clusters that the driver has met in the last minute.
+    pub foreigners: Vec<(Relation, Introduction)>,
     /// Filled in by the driver.
     pub host: Host,
 }
 
 tagged!(Report {
     1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 launches, 9 host, 10 quotas,
-    15 scrub, 16 behind_for, 30 is_left_out,
+    15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 refusal, 20 foreigners, 21 addresses, 30 is_left_out,
 });
 
 /// The results of the scrubber since the node started.

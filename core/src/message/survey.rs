@@ -3,7 +3,7 @@
 //! The node only checks that the client may make the request. The drivers (the code around each node that does its I/O)
 //! exchange these messages, and encode the answers.
 
-use super::Admin;
+use super::{Admin, Introduction};
 use crate::{caller::Caller, configuration::roster::Roster, ids::NodeId};
 use alloc::{boxed::Box, vec::Vec};
 use core::net::IpAddr;
@@ -25,18 +25,33 @@ pub enum Topic {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SurveyMessage {
     /// Asks for the facts about `topic` that `caller` has the right to see.
-    Question { number: u64, topic: Topic, caller: Caller },
+    Question {
+        number: u64,
+        topic: Topic,
+        caller: Caller,
+    },
     /// `part` is the answering member's encoded facts. It is `None` if that member cannot determine the caller's
     /// rights.
-    Answer { number: u64, part: Option<Vec<u8>> },
+    Answer {
+        number: u64,
+        part: Option<Vec<u8>>,
+    },
     /// A client's request for the receiver alone: see [`Body::Relay`](super::Body::Relay).
-    Request { number: u64, caller: Caller, request: Admin },
+    Request {
+        number: u64,
+        caller: Caller,
+        request: Admin,
+    },
     /// The encoded response to a `Request`.
-    Response { number: u64, response: Vec<u8> },
+    Response {
+        number: u64,
+        response: Vec<u8>,
+    },
     /// Sent in place of `Hello` by a new member that does not know its id yet.
     RosterAsk,
     /// The answer to `RosterAsk`; `None` if the asker's certificate is not for the host of a member or reservation.
     Roster(Option<Box<Roster>>),
     /// The IP addresses on which the sender listens, and at which it reaches its peers.
     Hints(Vec<(NodeId, IpAddr)>),
+    Introduction(Box<Introduction>),
 }

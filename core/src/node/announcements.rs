@@ -99,7 +99,13 @@ impl<S: Service> Node<S> {
     fn members_response(&self, tag: u64, offer: Option<Box<SessionOffer>>) -> ClientResponse {
         let cluster =
             self.replica.member.cluster().map(|id| ClusterInfo::new(id, self.replica.member.paxos().configuration()));
-        ClientResponse::Members { tag, node: self.config.node, cluster, members: self.client_addresses(), offer }
+        let mut members = BTreeMap::new();
+        if self.config.options.is_successor && self.configuration().members().len() == 1 {
+            members.extend(self.config.options.addresses.iter().filter_map(|(id, it)| Some((*id, it.client.clone()?))));
+        }
+        members.extend(self.client_addresses());
+        let cluster = cluster.filter(|_| self.quarantine().is_none());
+        ClientResponse::Members { tag, node: self.config.node, cluster, members, offer }
     }
 
     /// If the addresses have changed, sends them to all subscribers.

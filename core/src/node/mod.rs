@@ -22,6 +22,7 @@ pub(crate) mod histogram;
 mod long_batches;
 mod memory;
 mod memory_snapshot;
+mod quarantine;
 mod rate_limits;
 mod ready_reads;
 pub(crate) mod replay;
@@ -41,10 +42,10 @@ use crate::{
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{ConnectionId, Epoch, Index, NodeId, Revision, View},
     interface::{CloseReason, Fault, FileId, Ignored, Input, Note, Output, ReadDisk, Timer},
-    journal::{EnteredEpoch, Journal, JournalError, Recovered, SnapshotMeta, Ticket},
+    journal::{EnteredEpoch, Identity, Journal, JournalError, Recovered, SnapshotMeta, Ticket},
     limits::Limit,
     log::{LogGap, check_gaps},
-    message::{Body, Host, InForce, PeerMessage, Report, Role, Status, Utilization},
+    message::{Body, Host, InForce, PeerMessage, Quarantine, Report, Role, Status, Utilization},
     node::{backup::Origin, histogram::Latencies},
     options::{NodeConfig, OptionError},
     replica::{Replica, election::failures::is_disk_stalled, turn::Turn},
@@ -55,7 +56,7 @@ use crate::{
     },
     time::{Span, Time, unix_time::UnixTime},
 };
-use alloc::{boxed::Box, collections::BTreeMap, string::String, vec::Vec};
+use alloc::{collections::BTreeMap, string::String, vec::Vec};
 use announcements::Announcements;
 use freshness::Freshness;
 use long_batches::LongBatches;
@@ -106,11 +107,12 @@ pub enum OpenError {
          Ios that supports this level"
     )]
     Level(u32),
+    #[error("the data of this member does not fit into the memory of its machine or container. Raise that limit")]
+    TooSmall,
 }
 
 /// Advice to the operator when a data directory has content that no correct node writes.
-const KEEP_ADVICE: &str =
-    "Keep this data directory, and report this as a fault of Ios. Any other members go on without this one";
+const KEEP_ADVICE: &str = "Keep this data directory, and report this as a fault of Ios";
 
 /// Up to this many commands are executed immediately, even if urgent output is waiting, because that takes less time
 /// than another iteration of the driver's loop. A batch without commands counts as one command.
@@ -123,6 +125,8 @@ const WAITING_BATCH_BYTES_MIN: usize = 4 << 10;
 pub struct Node<S> {
     config: NodeConfig,
     phase: Phase,
+    /// The reason, and until it is reported, the write that stores its mark.
+    quarantine: Option<(Quarantine, Option<Ticket>)>,
     /// The latest time passed in by the driver. It never goes back, even if the driver's time does.
     now: Time,
     clocks: clocks::Clocks,
@@ -183,13 +187,8 @@ enum Phase {
     TransferringLeadership,
     /// Shutting down: waits for the disk.
     Stopping,
-    /// The disk is a copy, or its log has forked. Before the node stops, it waits for the journal to record that. The
-    /// record prevents a restart.
-    Retiring {
-        /// Boxed, so that the many tests of the phase in each step compare one tag.
-        fault: Box<Fault>,
-        ticket: Ticket,
-    },
+    /// The node only answers questions about itself: see [`quarantine`].
+    Quarantined,
     Stopped,
 }
 
@@ -221,6 +220,9 @@ impl<S: Service> Node<S> {
         let (mut journal, mut recovered) =
             Journal::open_with(config.node, genesis, config.options.journal.clone(), disk, &mut replay)
                 .map_err(OpenError::Journal)?;
+        if replay.is_too_large {
+            return Err(OpenError::TooSmall);
+        }
         if recovered.identity.bootstrapped.is_none() && !config.configuration.members().contains(&config.node) {
             return Err(OpenError::NotAMember(config.node));
         }
@@ -228,19 +230,7 @@ impl<S: Service> Node<S> {
             return Err(OpenError::Level(journal.level()));
         }
         observer.into_iter().for_each(|observe| observe(&recovered));
-        if let Some(index) = recovered.divergence {
-            return Err(OpenError::Diverged(index));
-        }
-        let indexes = recovered.entries.iter().map(|entry| entry.index);
-        let last_evicted = recovered.base.plus(recovered.evicted.len() as u64);
-        let reached =
-            recovered.commit_index.max(Some(recovered.lost_through).filter(|it| *it < Index::MAX).unwrap_or_default());
-        check_gaps(last_evicted, indexes, reached, recovered.has_loss()).map_err(OpenError::LogGap)?;
-        // A node ignores a peer's round above `ROUND_MAX`, and a candidate only adds one to the highest round seen. So
-        // the rounds of valid views stay far below twice `ROUND_MAX`.
-        if recovered.identity.promised.round_in_epoch() > 2 * View::ROUND_MAX {
-            return Err(OpenError::Promise(recovered.identity.promised));
-        }
+        check_recovered(&recovered)?;
         journal.seed = seed;
         journal.lineage_mut().record_start(hash_words([seed, recovered.identity.incarnation.0]) as u32);
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
@@ -251,6 +241,7 @@ impl<S: Service> Node<S> {
         let opening_notes = [recovery_notes(&recovered), damage, trace.unwrap_or_default()].concat();
         let epoch_config =
             voting_configuration(&config.configuration, &recovered, journal.level()).ok_or(OpenError::Configuration)?;
+        let quarantine = Quarantine::of_mark(recovered.identity.incarnation).map(|why| (why, Some(journal.ticket())));
         let replica =
             Replica::new(&config, recovered, (history.clone(), epoch_config), journal.ticket(), now, &mut rng);
         let scrubber = Scrubber::new(now, config.options.scrub_pause).inspect(|_| journal.read_snapshots_back());
@@ -258,7 +249,8 @@ impl<S: Service> Node<S> {
             scrubber,
             watches: Watches::new(config.options.watch_memory),
             config,
-            phase: Phase::Opening,
+            phase: if quarantine.is_some() { Phase::Quarantined } else { Phase::Opening },
+            quarantine,
             now,
             clocks: clocks::Clocks::default(),
             rng,
@@ -328,10 +320,11 @@ impl<S: Service> Node<S> {
             Input::Transferring { peer } if self.participates() => {
                 self.with_turn(out, |replica, turn| replica.transferring(turn, peer));
             }
-            Input::Newcomer { peer, start } if self.participates() => {
-                self.with_turn(out, |replica, turn| replica.witness.newcomer(turn, &replica.member, peer, start));
+            Input::Quarantine(reason) => self.set_quarantine(out, reason),
+            Input::Newcomer(hello) if self.participates() => {
+                self.with_turn(out, |replica, turn| replica.witness.newcomer(turn, &replica.member, &hello));
             }
-            Input::Transferring { .. } | Input::Newcomer { .. } => {
+            Input::Transferring { .. } | Input::Newcomer(_) => {
                 out.push(Output::Note(Note::Ignored(Ignored::NotRunning)))
             }
             Input::Link { peer, up } => self.link(out, peer, up),
@@ -374,8 +367,7 @@ impl<S: Service> Node<S> {
                 let is_urgent = self.wake(out);
                 return self.after_input(out, is_urgent);
             }
-            // A retiring node is about to stop anyway, but must first record why.
-            Input::Shutdown if matches!(self.phase, Phase::Retiring { .. }) => {}
+
             Input::Shutdown => self.shut_down(out),
         }
         self.after_input(out, false);
@@ -448,7 +440,7 @@ impl<S: Service> Node<S> {
 
     /// The leader that the node follows, or the node itself if it leads.
     pub fn leader(&self) -> Option<NodeId> {
-        self.replica.member.leader()
+        self.replica.member.leader().filter(|_| self.quarantine.is_none())
     }
 
     /// The status that clients and operators see.
@@ -456,7 +448,8 @@ impl<S: Service> Node<S> {
         let role = match self.phase {
             Phase::Opening => Role::Opening,
             Phase::Running => self.replica.member.role(),
-            Phase::TransferringLeadership | Phase::Stopping | Phase::Retiring { .. } | Phase::Stopped => Role::Stopping,
+            Phase::TransferringLeadership | Phase::Stopping | Phase::Stopped => Role::Stopping,
+            Phase::Quarantined => Role::Quarantined,
         };
         Status {
             node: self.config.node,
@@ -464,7 +457,7 @@ impl<S: Service> Node<S> {
             cluster: self.replica.member.cluster(),
             role,
             view: self.replica.member.paxos().promised(),
-            leader: self.replica.member.leader(),
+            leader: self.leader(),
             members: self.configuration().members().to_vec(),
             reachable: self.replica.member.reachable().iter().collect(),
             commit_index: self.replica.member.log().commit_index(),
@@ -530,6 +523,18 @@ impl<S: Service> Node<S> {
         self.replica.member.addresses()
     }
 
+    pub(crate) fn identity(&self) -> &Identity {
+        self.journal.identity()
+    }
+
+    pub(crate) fn is_bootstrap_complete(&self) -> bool {
+        self.replica.member.is_running()
+    }
+
+    pub(crate) fn are_addresses_logged(&self) -> bool {
+        self.replica.member.are_addresses_logged()
+    }
+
     /// Whether the link to a peer is up and verified.
     pub fn is_linked(&self, peer: NodeId) -> bool {
         self.replica.member.is_linked(peer)
@@ -566,6 +571,11 @@ impl<S: Service> Node<S> {
             quotas: self.machine.capacities().quotas(),
             is_left_out: self.machine.capacities().leaves_out(self.id()),
             scrub: self.scrub_status(),
+            quarantine: self.quarantine().cloned(),
+            forks: self.replica.witness.known_forks.iter().collect(),
+            refusal: self.replica.member.refusal(self.now),
+            foreigners: Vec::new(),
+            addresses: self.config.options.addresses.get(&self.id()).cloned().unwrap_or_default(),
             host: Host::default(),
         }
     }
@@ -691,12 +701,17 @@ impl<S: Service> Node<S> {
         }
     }
 
-    fn begin_stop(&mut self, out: &mut Vec<Output>) {
+    /// Stops leading, refuses all waiting requests, and closes the connections of clients.
+    fn end_service(&mut self, out: &mut Vec<Output>) {
         if self.participates() {
             self.with_turn(out, Replica::shut_down);
         }
         let why = CloseReason::Stopping;
         out.extend(self.connections.keys().map(|connection| Output::Close { connection: *connection, why }));
+    }
+
+    fn begin_stop(&mut self, out: &mut Vec<Output>) {
+        self.end_service(out);
         self.phase = Phase::Stopping;
         self.journal.seal_eagerly();
         self.cancel_snapshot();
@@ -709,7 +724,8 @@ impl<S: Service> Node<S> {
     fn after_input(&mut self, out: &mut Vec<Output>, is_urgent: bool) {
         match self.phase {
             Phase::Stopped => return,
-            Phase::Retiring { ref fault, ticket } => return self.retire(out, Fault::clone(fault), ticket),
+            Phase::Quarantined => return self.report_quarantine(out),
+            Phase::Stopping if self.quarantine.is_some() => return self.stop_in_quarantine(out),
             _ => {}
         }
         if self.phase == Phase::Opening && self.journal.ready() {
@@ -743,13 +759,12 @@ impl<S: Service> Node<S> {
         self.record_freshness();
         self.collect_reads(out);
         self.announce_members(out);
+        if self.replica.retirement.is_some() {
+            let reason = self.replica.retirement.take();
+            return self.set_quarantine(out, reason);
+        }
         match self.replica.take_fault() {
-            Some(fault) => {
-                let Some(mark) = fault.disk_mark() else { return self.stop(out, Output::Fence(fault)) };
-                self.cancel_snapshot();
-                let ticket = self.journal.retire(mark);
-                return self.retire(out, fault, ticket);
-            }
+            Some(fault) => return self.stop(out, Output::Fence(fault)),
             None if self.is_outgrown() => {
                 return self.stop(out, Output::Fence(Fault::TooSmall));
             }
@@ -885,16 +900,6 @@ impl<S: Service> Node<S> {
             || self.with_turn(out, |replica, turn| is_disk_stalled(turn, &replica.member, &replica.catch_up))
     }
 
-    /// Stops the node once its disk is durably retired. Otherwise a supervisor would restart an old copy until it met
-    /// no witness (H12), and a forked member until a snapshot of the other side replaced its writes.
-    fn retire(&mut self, out: &mut Vec<Output>, fault: Fault, ticket: Ticket) {
-        if self.journal.covers(ticket) {
-            self.stop(out, Output::Fence(fault));
-        } else {
-            self.phase = Phase::Retiring { fault: Box::new(fault), ticket };
-        }
-    }
-
     fn stop(&mut self, out: &mut Vec<Output>, final_output: Output) {
         self.phase = Phase::Stopped;
         out.push(final_output);
@@ -904,6 +909,24 @@ impl<S: Service> Node<S> {
         let Self { now, rng, journal, replica, .. } = self;
         act(replica, &mut Turn { now: *now, rng, journal, out })
     }
+}
+
+/// Refuses what no correct node leaves on its disk.
+fn check_recovered(recovered: &Recovered) -> Result<(), OpenError> {
+    if let Some(index) = recovered.divergence {
+        return Err(OpenError::Diverged(index));
+    }
+    let indexes = recovered.entries.iter().map(|entry| entry.index);
+    let last_evicted = recovered.base.plus(recovered.evicted.len() as u64);
+    let reached =
+        recovered.commit_index.max(Some(recovered.lost_through).filter(|it| *it < Index::MAX).unwrap_or_default());
+    check_gaps(last_evicted, indexes, reached, recovered.has_loss()).map_err(OpenError::LogGap)?;
+    // A node ignores a peer's round above `ROUND_MAX`, and a candidate only adds one to the highest round seen. So
+    // the rounds of valid views stay far below twice `ROUND_MAX`.
+    if recovered.identity.promised.round_in_epoch() > 2 * View::ROUND_MAX {
+        return Err(OpenError::Promise(recovered.identity.promised));
+    }
+    Ok(())
 }
 
 /// The configuration of the epoch in which the recovered node votes, without addresses; `None` if that configuration

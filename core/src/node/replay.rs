@@ -25,6 +25,9 @@ pub(crate) struct StateReplay<S> {
     /// Whether peers can repair a damaged snapshot and resend the log after it. This is false in disaster recovery,
     /// which therefore keeps the batches after a damaged snapshot in memory.
     pub has_peers: bool,
+    bytes_max: u64,
+    /// Whether the replay was given up at `bytes_max`.
+    pub is_too_large: bool,
 }
 
 impl<S: Service> StateReplay<S> {
@@ -41,7 +44,15 @@ impl<S: Service> StateReplay<S> {
             trace: keeps_trace.then(Vec::new),
             rebuilt: None,
             has_peers: true,
+            bytes_max: config.options.opening_bytes_max,
+            is_too_large: false,
         })
+    }
+
+    fn has_room(&mut self) -> bool {
+        let service = self.restorer.iter().map(Restorer::service).chain([self.machine.service()]);
+        self.is_too_large |= service.map(|it| it.size() + it.history_size()).sum::<u64>() > self.bytes_max;
+        !self.is_too_large
     }
 
     /// Another state before index 1. Nothing must have been restored yet.
@@ -55,7 +66,7 @@ impl<S: Service> StateReplay<S> {
 
 impl<S: Service> Replay for StateReplay<S> {
     fn block(&mut self, block: &[u8]) -> bool {
-        self.restorer.as_mut().is_some_and(|restorer| restorer.feed(block).is_ok())
+        self.restorer.as_mut().is_some_and(|restorer| restorer.feed(block).is_ok()) && self.has_room()
     }
 
     fn finish_snapshot(&mut self, meta: &SnapshotMeta) -> bool {
@@ -67,6 +78,9 @@ impl<S: Service> Replay for StateReplay<S> {
 
     fn snapshot_lost(&mut self, disk: &mut dyn ReadDisk) {
         self.restorer = None;
+        if self.is_too_large {
+            return;
+        }
         let (mut machine, mut history) = (self.blank(), self.history.clone());
         let meta = salvage::replay_from_start(disk, |index, batch| {
             execute_batch((&mut machine, &mut history), index, batch, &mut Vec::new(), &mut Vec::new());
@@ -87,7 +101,7 @@ impl<S: Service> Replay for StateReplay<S> {
         }
         // A damaged snapshot leaves a gap between the state and the log, so the batch cannot be executed. It may
         // still be evicted from memory if peers can resend it.
-        if index != self.machine.applied().next() {
+        if index != self.machine.applied().next() || !self.has_room() {
             return self.has_peers;
         }
         let mut discarded = Vec::new();

@@ -117,6 +117,14 @@ pub struct Options {
     /// False if the driver reports writes as durable without a sync. Then peers do not expect a later start to remember
     /// this one.
     pub has_syncs: bool,
+    /// A learner with the id of a member asks for the vote once that member's disk has been silent for this long. With
+    /// `None`, it waits for an operator.
+    pub replace_after: Option<Span>,
+    /// Whether the cluster comes from a takeover. While it has one member, that member tells clients all `addresses`.
+    /// Otherwise a client with the old endpoints would take it for a stray cluster.
+    pub is_successor: bool,
+    /// A node does not open if its state and history take more bytes, because the system would kill it.
+    pub opening_bytes_max: u64,
     /// How this node was started. The driver may omit this information. If it is present, other members receive it and
     /// show it to operators.
     pub launch: Option<Box<Launch>>,
@@ -231,6 +239,9 @@ impl Default for Options {
             snapshot_bytes_max: u64::MAX,
             addresses: BTreeMap::new(),
             has_syncs: true,
+            replace_after: None,
+            is_successor: false,
+            opening_bytes_max: u64::MAX,
             launch: None,
         }
     }

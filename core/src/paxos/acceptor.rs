@@ -148,7 +148,7 @@ impl Paxos {
         let digest = batch.digest();
         self.check_commit(index, digest)?;
         if self.has_not_proposed(index, digest) {
-            return Err(Diverged(index));
+            return Err(Diverged);
         }
         self.log.storage().unspill(index, &batch);
         let (old, acceptance) = (self.log.at(index), self.log.acceptance(index));

@@ -155,7 +155,7 @@ impl Paxos {
         let entry = self.log.at(index);
         let differs = entry.committed && self.log.acceptance(index).is_some_and(|(_, own)| own != digest)
             || entry.unknown.as_ref().is_some_and(|unknown| unknown.committed && unknown.digest != digest);
-        if differs { Err(Diverged(index)) } else { Ok(()) }
+        if differs { Err(Diverged) } else { Ok(()) }
     }
 
     pub fn is_commit_index_recorded(&self) -> bool {

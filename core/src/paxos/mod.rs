@@ -131,7 +131,7 @@ pub struct Proposal {
 
 /// A batch contradicts the one that is committed at this index, or that this leader has proposed there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Diverged(pub Index);
+pub struct Diverged;
 
 /// Takes what a step writes to the disk, and its trace events.
 pub trait Recorder {

@@ -149,12 +149,12 @@ fn news_of_a_later_view_commits_no_older_acceptance() {
         paxos.commit_by_index(&mut journal, Index(1));
         assert_eq!(paxos.log().commit_index(), Index(commit_index));
     }
-    assert_eq!(paxos.fetch(&mut journal, Index(1), &batch(8)), Err(Diverged(Index(1))));
+    assert_eq!(paxos.fetch(&mut journal, Index(1), &batch(8)), Err(Diverged));
 }
 
 #[test]
 fn leader_refuses_another_batch_in_its_own_view() {
-    assert_eq!(chosen()[0].accept(view(1, 0), 8), Err(Diverged(Index(1))));
+    assert_eq!(chosen()[0].accept(view(1, 0), 8), Err(Diverged));
 }
 
 #[test]

@@ -154,6 +154,11 @@ impl QuorumSystem {
         self.phase1.has_quorum(self.members, nodes)
     }
 
+    /// Whether `nodes` can both elect a leader and choose batches.
+    pub fn has_both_quorums(&self, nodes: NodeSet) -> bool {
+        self.has_phase1_quorum(nodes) && self.has_phase2_quorum(nodes)
+    }
+
     /// Whether some member can complete a phase 2 quorum, but is never the only member that this quorum shares with a
     /// phase 1 quorum. The cluster can then tolerate that member's disk ignoring syncs.
     pub(crate) fn has_redundant_voter(&self) -> bool {

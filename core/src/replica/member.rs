@@ -134,7 +134,7 @@ impl Member {
     }
 
     /// Whether the bootstrap of the cluster is complete at this replica.
-    pub(super) fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         self.links.is_bootstrap_complete()
     }
 

@@ -46,7 +46,7 @@ use crate::{
     ids::{ConnectionId, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note, Output, StepDown},
     journal::{Recovered, Ticket},
-    message::{PeerMessage, RequestKey, lineage::RecoveredVotes},
+    message::{PeerMessage, Quarantine, RequestKey, lineage::RecoveredVotes},
     options::{NodeConfig, Options},
     paxos::{Paxos, Proposal},
     time::{Expiries, Span, Time},
@@ -86,6 +86,8 @@ pub struct Replica {
     /// The last batch that had commands or changed the revision, and when it was executed.
     pub(crate) last_write: (Index, Time),
     fault: Option<Fault>,
+    /// Set when this disk must never vote again. The node takes it, and stores its mark.
+    pub(crate) retirement: Option<Quarantine>,
 }
 
 impl Replica {
@@ -130,6 +132,7 @@ impl Replica {
             last_write: (Index::ZERO, now),
             witness: Witness::new(votes),
             fault: None,
+            retirement: None,
         };
         replica.rebase_request_numbers();
         replica
@@ -143,8 +146,8 @@ impl Replica {
         if !self.member.is_peer(from) {
             return turn.ignore(Ignored::Stranger);
         }
-        if let Some(fork) = self.witness.fork_with(from) {
-            return self.receive_across_fork(turn, from, &message, fork);
+        if self.witness.has_fork_with(from) {
+            return self.receive_across_fork(turn, from, &message);
         }
         match message {
             PeerMessage::Hello(hello) => return self.hello_received(turn, from, *hello),
@@ -475,6 +478,10 @@ impl Replica {
         self.requests.refuse_all(turn, &self.member.options, leader);
         self.forwards.refuse_all(turn, &self.member.options, leader);
         self.reads.refuse_all(turn, leader);
+    }
+
+    fn retire(&mut self, why: Quarantine) {
+        self.retirement.get_or_insert(why);
     }
 
     fn stop_with_fault(&mut self, fault: Fault) {

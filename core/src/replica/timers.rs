@@ -74,11 +74,12 @@ impl Replica {
             self.set_own_repair_target(turn);
             self.reads.retry_quorum_reads(turn, &self.member);
             self.reads.retry_read_index(turn, &self.member);
+            self.observe_old_disk(turn.now);
             report_status(turn, &self.member);
             self.witness.exchange_progress(turn, &self.member);
             self.leave_if_removed(turn);
-            if self.member.paxos.is_leader() && !self.member.reservations().is_empty() {
-                self.promote_reserved(turn);
+            if self.member.paxos.is_leader() && !self.member.links.learner_ids().is_empty() {
+                self.promote_learner(turn);
             }
         }
     }

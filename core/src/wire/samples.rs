@@ -278,7 +278,13 @@ fn reservation() -> crate::Reservation {
 }
 
 fn peer_status() -> PeerStatus {
-    PeerStatus { disk: DiskNonce(4), epoch: Epoch(2), commit_index: Index(9), wants_vote: true, addresses: addresses() }
+    PeerStatus {
+        disk: DiskNonce(4),
+        epoch: Epoch(2),
+        commit_index: Index(9),
+        request: VoteRequest::Waiting,
+        addresses: addresses(),
+    }
 }
 
 fn roster() -> Roster {
@@ -389,6 +395,7 @@ pub(super) fn responses() -> Vec<ClientResponse> {
         is_left_out: true,
         scrub: Default::default(),
         host: Host { version: "0.1.0".into(), uptime: Span::secs(7), ..Host::default() },
+        ..Report::default()
     };
     all.push(ClientResponse::Report { tag, report: Box::new(report) });
     let payload = Bytes::from_static(b"events");

@@ -105,6 +105,18 @@ fn a_member_that_is_down_limits_the_cluster_until_it_is_removed() {
 }
 
 #[test]
+fn a_member_does_not_load_more_than_fits_into_its_machine() {
+    let cluster = &mut cluster(1);
+    put(cluster, 5000);
+    cluster.run_for(Span::secs(2));
+    cluster.stop(N0);
+    cluster.options.opening_bytes_max = 1000;
+    assert_eq!(cluster.start(N0), Err(iosdb_core::OpenError::TooSmall));
+    cluster.options.opening_bytes_max = u64::MAX;
+    assert_eq!(cluster.start(N0), Ok(()));
+}
+
+#[test]
 fn a_full_cluster_promotes_only_a_learner_that_is_large_enough() {
     let cluster = &mut cluster(0);
     put(cluster, 10_000);

@@ -30,7 +30,9 @@ names!(NOTES, Note {
     // The simulator checks the scrubber.
     Damaged,
     // The tests in `core/tests/capacities/` count this one.
-    Resized
+    Resized,
+    // Copies of disks need the machines of the simulator.
+    Quarantined
 });
 
 names!(REASONS, Ignored {

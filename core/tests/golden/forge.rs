@@ -99,7 +99,7 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
             disk: DiskNonce(0),
             epoch: Epoch::ZERO,
             commit_index: words.index("commit"),
-            wants_vote: false,
+            request: iosdb_core::message::VoteRequest::None,
             addresses: Addresses::default(),
         })),
         "Refused" => PeerMessage::Refused {

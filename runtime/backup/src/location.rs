@@ -5,7 +5,7 @@ use crate::{
     error::{BackupError, Defect, Mistake},
     s3::S3Path,
 };
-use iosdb_server::{Directory, GuardedPath};
+use iosdb_server::GuardedPath;
 use rustix::fs::OFlags;
 use std::{
     fmt,
@@ -134,7 +134,7 @@ impl Location {
 /// Opens a file by the rules of [`GuardedPath`]. For a file that a member restores from, such as `member/snap/db`, they
 /// cover the whole way from the data directory.
 pub(crate) fn open_file(path: &Path, flags: OFlags) -> io::Result<File> {
-    let is_source = |path: &&Path| Directory::RESTORE_SOURCES.iter().any(|name| path.ends_with(name));
+    let is_source = |path: &&Path| path.ends_with("member");
     let data = path.ancestors().take(3).find(is_source).and_then(Path::parent);
     data.map_or_else(|| GuardedPath::new(path), |data| GuardedPath::below(data, path))?.open(flags)
 }

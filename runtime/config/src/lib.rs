@@ -31,7 +31,7 @@ pub use tls::TlsTable;
 pub use values::to_json;
 
 use document::Document;
-use iosdb_core::{Addresses, Configuration, ConfigurationDraft, ConfigurationError, NodeId, Options, Roster, Span};
+use iosdb_core::{Configuration, ConfigurationDraft, ConfigurationError, NodeId, Options, Span};
 use iosdb_gateway::Version;
 use iosdb_server::{ClientLimits, ClientPorts, Persistence, Port, ServerConfig};
 use members::{addresses, check_listen};
@@ -230,22 +230,6 @@ impl ClusterFile {
         check_listen(member)?;
         self.options.addresses = addresses(&self.members);
         Ok(())
-    }
-
-    /// Adds the other members of a running cluster from its roster, so that `new_member` can find them. A member
-    /// that this file already lists with the same client address is left unchanged, because its peer address in the
-    /// file might point to a proxy.
-    pub fn add_members(&mut self, new_member: NodeId, roster: &Roster) {
-        for (id, disk) in roster.voters.iter().filter(|(id, _)| **id != new_member) {
-            if let Addresses { peer: Some(peer), client, .. } = disk.addresses.clone()
-                && self.member(*id).is_none_or(|listed| client.as_ref().is_some_and(|it| listed.client != *it))
-            {
-                let client = client.unwrap_or_default();
-                self.members.retain(|listed| listed.id == new_member || listed.id != *id && listed.peer != peer);
-                self.members.push(MemberConfig { id: *id, peer, client, ..MemberConfig::default() });
-            }
-        }
-        self.members.sort_by_key(|member| member.id);
     }
 
     /// The settings of the member `id`, which this file must list.

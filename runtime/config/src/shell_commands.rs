@@ -39,11 +39,10 @@ pub fn program() -> String {
     if is_on_path { "ios".to_owned() } else { own_path.display().to_string() }
 }
 
-/// A command that empties a data directory, and keeps its files in a new one beside it. The directory itself stays,
-/// because it may be a mount point, and has the right owner.
+/// A command that empties a data directory, and keeps the member's files in a new folder there.
 pub fn move_aside(data: &str) -> String {
     let data = quoted(data.trim_end_matches('/'));
-    format!("mv {data}/* \"$(mktemp -d {data}.old.{})\"", "X".repeat(4))
+    format!("mv {data}/member \"$(mktemp -d {data}/old.{})\"", "X".repeat(4))
 }
 
 /// Wraps `command` so that root can run it as another user. That user needs no entry in `/etc/passwd`.

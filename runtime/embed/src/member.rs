@@ -5,19 +5,24 @@ use crate::{
     config::Config,
     error::Error,
 };
-use iosdb_client::{Edit, NodeId, Operator, Roster, driver::ask_status};
-use iosdb_config::{ClusterFile, Replace};
+use iosdb_client::{Edit, NodeId, driver::ask_status};
+use iosdb_config::Replace;
 use iosdb_core::{
-    Configuration, ConfigurationDraft, Fault, NodeSet, OpenError, Span, Time,
-    backup::RestoredLeases,
+    Configuration, ConfigurationDraft, Fault, OpenError, Reservation, Span, Time,
     journal::JournalError,
+    lifecycle::{Contents, Intent, StartRefusal, WhenEmpty},
     message::{Role, Status},
+    service::Machine,
 };
 use iosdb_net::{clock::Clock, tls::TlsMode};
-use iosdb_operator::{Cluster, doctor, members};
-use iosdb_server::{Directory, End, Leaders, Server, ServerError, Stopper};
+use iosdb_operator::{Cluster, doctor, new_disk};
+use iosdb_server::{
+    Directory, End, Leaders, Server, ServerConfig, ServerError, Stopper,
+    lifecycle::{self, Place, Program},
+};
 use iosdb_typed::{StateMachine, Typed};
 use std::{
+    marker::PhantomData,
     ops::Deref,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
@@ -41,9 +46,12 @@ pub enum Start {
     Join,
     /// Like `Bootstrap`, with the state in a backup. All members need the same file.
     Restore(PathBuf),
+    /// Like `Restart`, but if the quorum is lost, this member goes on alone and may lack the last writes. As with
+    /// etcd's `--force-new-cluster`, that happens only if the previous start was of another kind.
+    Takeover,
 }
 
-/// For command lines: `bootstrap`, `restart`, `join` or `restore=FILE`.
+/// For command lines: `bootstrap`, `restart`, `join`, `takeover` or `restore=FILE`.
 impl FromStr for Start {
     type Err = Error;
 
@@ -51,9 +59,10 @@ impl FromStr for Start {
         match (word, word.strip_prefix("restore=")) {
             ("bootstrap", _) => Ok(Self::Bootstrap),
             ("restart", _) => Ok(Self::Restart),
+            ("takeover", _) => Ok(Self::Takeover),
             ("join", _) => Ok(Self::Join),
             (_, Some(file)) => Ok(Self::Restore(file.into())),
-            _ => Err(Error::Invalid(format!("\"{word}\" is not bootstrap, restart, join or restore=FILE"))),
+            _ => Err(Error::Invalid(format!("\"{word}\" is not bootstrap, restart, join, takeover or restore=FILE"))),
         }
     }
 }
@@ -70,14 +79,20 @@ pub struct Member<M> {
 
 impl<M: StateMachine + Send + 'static> Member<M> {
     /// Starts the member `id` of `config` with the directory `data`. Returns when it has read its data, and a disk that
-    /// joins has its vote. If joining is interrupted, [`Start::Restart`] continues it.
+    /// joins has its vote. If that is interrupted, the same `start` continues it.
     pub fn start(config: &Config, id: u8, data: impl AsRef<Path>, start: Start) -> Result<Self, Error> {
         let (mut config, id, data) = (config.clone(), NodeId(id), data.as_ref());
         check_settings(&config, id)?;
         let draft = ConfigurationDraft { application: M::NAME.into(), ..config.file.configuration.draft().clone() };
         config.file.configuration = Configuration::new(draft).map_err(Error::invalid)?;
+        config.file.options.replace_after = Some(Span::ZERO);
         let reserved = config.file.reservations().map_err(Error::invalid)?;
-        prepare_directory::<M>(&mut config, id, data, &start)?;
+        let settings = config.file.server_config(&reserved, id, data.into());
+        let others = config.file.members.iter().filter(|member| member.id != id).map(|member| member.client.clone());
+        let (others, deadline) =
+            (Cluster { endpoints: others.collect(), ..config.cluster() }, now() + config.join_timeout.into());
+        let program = &mut Embedded::<M> { settings: &settings, start: &start, others, deadline, machine: PhantomData };
+        lifecycle::prepare(program, data, start.intent())?;
 
         // The client learns the other addresses from this member, which knows them better than the file.
         let own_address = &config.file.member(id).expect("checked above").client;
@@ -87,7 +102,6 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let reported = failure.clone();
         let service = Typed::<M>::default().on_failure(move |why| _ = reported.set(why.to_owned()));
         let service = service.catching_panics(|query| catch_unwind(AssertUnwindSafe(query)).ok());
-        let settings = config.file.server_config(&reserved, id, data.into());
         let server = Server::start_with_doctor(settings, service, doctor::examine).map_err(start_error::<M>)?;
         let (leaders, stopper) = (server.leaders(), server.stopper());
         let await_end = move || _ = end.set(explain(server.join(), failure.get()));
@@ -98,9 +112,14 @@ impl<M: StateMachine + Send + 'static> Member<M> {
 
         let member = Self { id, client, leaders, stopper };
         member.await_status(&cluster)?;
-        if Directory::is_joining(data) {
-            member.become_voter(&cluster, config.join_timeout.into())?;
-            Directory::end_joining(data).map_err(ServerError::Directory)?;
+        while Directory::is_joining(data) {
+            member.client.check_running()?;
+            if now() >= deadline {
+                return Err(Error::Join(
+                    "this disk has no vote yet; `ios doctor` says why, and `restart` tries again".into(),
+                ));
+            }
+            pause(RETRY_INTERVAL);
         }
         Ok(member)
     }
@@ -120,26 +139,6 @@ impl<M: StateMachine + Send + 'static> Member<M> {
             }
             pause(RETRY_INTERVAL);
         }
-    }
-
-    fn become_voter(&self, cluster: &Cluster, timeout: Span) -> Result<(), Error> {
-        let (deadline, only_this) = (now() + timeout, NodeSet::only(self.id));
-        let ask_for_vote = || {
-            let mut operator = self.operator()?;
-            let (voters, mut edit) = (operator.roster()?.voters, Edit::default());
-            *if voters.contains_key(&self.id) { &mut edit.replace } else { &mut edit.add } = only_this;
-            // Two members survive no failure, but a single member has no other way to grow.
-            Ok::<_, Error>(operator.change(&edit, voters.len() == 1)?)
-        };
-        while matches!(self.await_status(cluster)?.role, Role::Learner | Role::Bootstrapping | Role::Stopping) {
-            match ask_for_vote() {
-                Ok(_) => break,
-                Err(why) if now() >= deadline => return Err(Error::Join(format!("{why}; `restart` tries again"))),
-                Err(why) => tracing::info!("this disk waits to become a voter: {why}"),
-            }
-            pause(RETRY_INTERVAL);
-        }
-        Ok(())
     }
 }
 
@@ -193,51 +192,79 @@ fn check_settings(Config { file, tls, .. }: &Config, id: NodeId) -> Result<(), E
     Ok(())
 }
 
-fn prepare_directory<M: StateMachine>(
-    config: &mut Config,
-    id: NodeId,
-    data: &Path,
-    start: &Start,
-) -> Result<(), Error> {
-    let refuse = |why| Err(Error::Invalid(format!("data directory {} {why}", data.display())));
-    match (start, Directory::is_blank(data).map_err(ServerError::Directory)?) {
-        (Start::Restart, false) => Ok(()),
-        (Start::Restart, true) => refuse("is empty: use `join` after a lost disk, or `bootstrap` for a new cluster"),
-        (_, false) => refuse("holds the data of a member already: use `restart`"),
-        (Start::Bootstrap, true) => Ok(iosdb_server::format(data, id, &config.file.configuration)?),
-        (Start::Restore(backup), true) => restore::<M>(&config.file, id, data, backup),
-        (Start::Join, true) => {
-            let roster = roster_to_join(config, id)?;
-            config.file.add_members(id, &roster);
-            Ok(iosdb_server::format_to_join(data, id, &config.file.configuration, &roster)?)
+impl Start {
+    fn intent(&self) -> Intent {
+        let when_empty = match self {
+            Self::Bootstrap => WhenEmpty::Bootstrap,
+            Self::Join => WhenEmpty::Join,
+            Self::Restore(_) => WhenEmpty::Restore,
+            Self::Restart | Self::Takeover => WhenEmpty::Refuse,
+        };
+        Intent {
+            when_empty,
+            is_first_start: when_empty != WhenEmpty::Refuse,
+            forces_new_cluster: *self == Self::Takeover,
+            ..Intent::default()
         }
     }
 }
 
-/// Waits until no member has a link to the old disk.
-fn roster_to_join(config: &Config, id: NodeId) -> Result<Roster, Error> {
-    let others = config.file.members.iter().filter(|member| member.id != id);
-    let cluster = Cluster { endpoints: others.map(|member| member.client.clone()).collect(), ..config.cluster() };
-    if cluster.endpoints.is_empty() {
-        return Err(Error::Join("the configuration lists no other member".into()));
-    }
-    let deadline = now() + cluster.timeout;
-    while members::statuses(&members::ask_all(&cluster)?).any(|status| status.reachable.contains(&id)) {
-        if now() >= deadline {
-            return Err(Error::Join(format!("{id} still runs, with another data directory; stop it first")));
-        }
-        pause(RETRY_INTERVAL);
-    }
-    // The others refuse a new disk for one more heartbeat interval.
-    pause(config.file.options.heartbeat);
-    let operator = Operator::with_tls(cluster.endpoints, config.timeout, cluster.tls);
-    operator.and_then(|mut operator| operator.roster()).map_err(|why| Error::Join(why.to_string()))
+struct Embedded<'a, M> {
+    settings: &'a ServerConfig,
+    start: &'a Start,
+    others: Cluster,
+    deadline: Time,
+    machine: PhantomData<M>,
 }
 
-fn restore<M: StateMachine>(file: &ClusterFile, id: NodeId, data: &Path, path: &Path) -> Result<(), Error> {
-    let state = read_backup::<M>(path, &file.configuration)?;
-    iosdb_server::restore(data, id, &file.configuration, state, RestoredLeases::Keep)?;
-    Ok(())
+impl<M: StateMachine + Send> Program for Embedded<'_, M> {
+    type Service = Typed<M>;
+    type Error = Error;
+
+    fn config(&mut self, _: &Contents) -> Result<ServerConfig, Error> {
+        Ok(self.settings.clone())
+    }
+
+    fn find_place(&mut self) -> Result<Place, Error> {
+        if self.others.endpoints.is_empty() {
+            return Err(Error::Join("the configuration lists no other member".into()));
+        }
+        let place = new_disk::find_place(&mut self.others, self.settings.node, "")?;
+        let application = &self.settings.configuration.draft().application;
+        if let Ok((id, roster)) = &place
+            && !roster.voters.contains_key(id)
+            && roster.genesis.application == *application
+        {
+            let reservation = Reservation { addresses: self.settings.options.addresses[id].clone(), promotes: true };
+            let edit = Edit { reserve: [(*id, reservation)].into(), ..Edit::default() };
+            if let Err(why) = self.others.operator().and_then(|mut operator| Ok(operator.change(&edit, false)?)) {
+                return Ok(Err(why.to_string()));
+            }
+        }
+        Ok(place)
+    }
+
+    fn keep_waiting(&mut self, why: &str) -> Result<(), Error> {
+        if now() < self.deadline { Ok(()) } else { Err(Error::Join(why.to_owned())) }
+    }
+
+    fn backup(&mut self, config: &ServerConfig) -> Result<Machine<Typed<M>>, Error> {
+        let Start::Restore(path) = self.start else { return Err(self.refused(StartRefusal::Backup)) };
+        read_backup::<M>(path, &config.configuration)
+    }
+
+    fn refused(&self, why: StartRefusal) -> Error {
+        let advice = match why {
+            StartRefusal::Empty => "use `join` after a lost disk, or `bootstrap` for a new cluster",
+            StartRefusal::Occupied => "use `restart`",
+            StartRefusal::Backup => "that belongs to etcd, so choose another directory",
+        };
+        Error::Invalid(format!("data directory {} {why}: {advice}", self.settings.data.display()))
+    }
+
+    fn failed(&self, error: ServerError) -> Error {
+        start_error::<M>(error)
+    }
 }
 
 fn start_error<M: StateMachine>(error: ServerError) -> Error {
@@ -259,9 +286,7 @@ fn explain(end: thread::Result<End>, failure: Option<&String>) -> Result<(), Str
             "up to index {index}, its replies or checksums differ from those of other members. Either `apply` is not \
              deterministic (a HashMap, a clock, a field that is not saved), or the members run different versions of it"
         ),
-        (Ok(End::Fenced(fault @ Fault::Refused { .. })), _) => {
-            format!("{fault}. In this program, a start with `join` takes the place of `ios serve --join`")
-        }
+
         (Ok(End::Fenced(fault)), _) => fault.to_string(),
         (Ok(End::Poll(error)), _) => format!("cannot wait for events: {error}"),
         (Err(panic), _) => {

@@ -617,7 +617,12 @@ impl Gateway {
 
     /// Advances connections and calls, up to [`Limits::work_per_turn`]. See also [`Gateway::is_active`].
     pub fn turn(&mut self, now: Time, member: MemberStatus) {
+        let was_started = self.calls.has_member_started();
         self.calls.update(now, member);
+        // Balancers skip a member in quarantine only if they have no connection to it.
+        if was_started && !self.calls.has_member_started() {
+            self.end_connections(now);
+        }
         self.turn_while_starting(now);
     }
 
@@ -679,6 +684,11 @@ impl Gateway {
 
     /// Ends all calls, and asks the clients to reconnect elsewhere.
     pub fn stop(&mut self, now: Time) {
+        self.end_connections(now);
+        self.active_connections.clear();
+    }
+
+    fn end_connections(&mut self, now: Time) {
         self.calls.stop();
         self.deliver_outputs();
         for connection in self.connections.keys().copied().collect::<Vec<_>>() {
@@ -687,7 +697,6 @@ impl Gateway {
                 self.advance(now, connection);
             }
         }
-        self.active_connections.clear();
     }
 
     fn advance(&mut self, now: Time, id: ConnectionId) {
@@ -699,7 +708,7 @@ impl Gateway {
             && !self.calls.has_member_started()
             && connection.scope != Scope::Monitoring;
         let result = if is_http2_before_start {
-            Err("the member is starting".to_owned())
+            Err("the member is starting, or in quarantine".to_owned())
         } else {
             connection.advance(now, &mut events)
         };

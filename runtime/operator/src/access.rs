@@ -15,8 +15,8 @@ pub const PLAINTEXT_ADVICE: &str = "pass the CA of the members with --cacert. If
     network, add --plaintext-password, or set IOS_PLAINTEXT_PASSWORD=true";
 
 /// The hint for a denied status or report request.
-const DENIAL_ADVICE: &str = "log in as a user with the role ios:monitor, or with ios:operator if you are \
-    replacing a disk. To log in, set IOS_USER and IOS_PASSWORD, or name a certificate in IOS_CERT and IOS_CERT_KEY";
+const DENIAL_ADVICE: &str = "log in as a user with the role ios:monitor. To log in, set IOS_USER and \
+    IOS_PASSWORD, or name a certificate in IOS_CERT and IOS_CERT_KEY";
 
 /// A hint for the user, if `error` is a TLS or authorization failure. Such an error does not mean that the member is
 /// down.

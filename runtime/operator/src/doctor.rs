@@ -4,13 +4,13 @@ use crate::{
     Cluster,
     diagnosis::{Finding, MEMBER_DOWN, diagnose, format_span, merge_shared},
     health::{ClusterHealth, NoCommit, why_no_leader},
-    lost_quorum::lost_quorum,
+    lost_quorum::{lost_quorum, takeover},
     members::{PolledMember, from_overview, leader, statuses},
 };
 use iosdb_config::ConfigError;
-use iosdb_core::Span;
+use iosdb_core::{Span, message::Quarantine};
 use iosdb_server::{
-    conditions::{COMMITS_STALLED, LEARNER, NO_LEADER},
+    conditions::{COMMITS_STALLED, LEARNER, NO_LEADER, QUARANTINED},
     overview::Overview,
 };
 use serde_json::{Value, json};
@@ -55,20 +55,31 @@ fn all_findings(
         is_current: true,
         description: why.to_string(),
         next_step: if members.iter().any(may_be_stopped) {
-            "start the stopped members below until a quorum runs; if too many disks are lost for good, see \
-             `ios recover --help`"
+            let last_resort = takeover(members)
+                .filter(|_| leader(members).is_none())
+                .map_or("see `ios recover --help`".to_owned(), |advice| {
+                    advice.commands.iter().fold(advice.text, |text, command| format!("{text}: `{command}`"))
+                });
+            format!(
+                "start the stopped members below until a quorum runs; only if too many are lost for good, {last_resort}"
+            )
         } else {
-            "solve the problems below; if there are none, see the logs of the members"
-        }
-        .to_owned(),
+            "solve the problems below; if there are none, see the logs of the members".to_owned()
+        },
         commands: Vec::new(),
     };
+    let is_taken_over =
+        leader(members).is_none() && members.iter().any(|it| matches!(it.quarantine(), Some(Quarantine::TakenOver(_))));
     // If the quorum is lost for good, it does not help to start members or to replace disks.
     let is_redundant = |finding: &Finding| {
-        quorum_loss.is_some() && [MEMBER_DOWN, NO_LEADER.name, LEARNER.name].contains(&finding.name)
+        is_taken_over && finding.name == MEMBER_DOWN
+            || quorum_loss.is_some() && [MEMBER_DOWN, NO_LEADER.name, LEARNER.name].contains(&finding.name)
     };
-    let member_findings = merge_shared(diagnose(members).into_iter().filter(|finding| !is_redundant(finding)));
-    let no_commit = quorum_loss.or_else(|| commit.as_ref().err().map(no_commit_finding));
+    let mut member_findings = merge_shared(diagnose(members).into_iter().filter(|finding| !is_redundant(finding)));
+    for finding in member_findings.iter_mut().filter(|it| quorum_loss.is_some() && it.name == QUARANTINED.name) {
+        (finding.next_step, finding.commands) = ("it can join once the cluster has a leader".to_owned(), Vec::new());
+    }
+    let no_commit = quorum_loss.or_else(|| commit.as_ref().err().filter(|_| !is_taken_over).map(no_commit_finding));
     let mut findings: Vec<Finding> = no_commit.into_iter().chain(member_findings).collect();
     findings.sort_by_key(|finding| !finding.is_current);
     findings
@@ -116,7 +127,7 @@ mod tests {
         text.push_str(&(summary(&findings, &members, &commit) + "\n"));
         expect![[r#"
             wrong  cluster: nothing is committed: n0, the leader, does not answer: timed out
-                   start the stopped members below until a quorum runs; if too many disks are lost for good, see `ios recover --help`
+                   start the stopped members below until a quorum runs; only if too many are lost for good, see `ios recover --help`
             wrong  n1 at 127.0.0.1:8081: it runs, but does not answer from here (refused)
                    check that it listens on 127.0.0.1:8081 (`ss -ltn` there), and check the firewalls
             soon   n0 at 127.0.0.1:8080: a power loss destroys writes that it has acknowledged

@@ -4,18 +4,18 @@ use crate::{
     Cluster,
     diagnosis::{
         Finding,
-        advice::{Advice, is_new_cluster},
+        advice::{Advice, is_new_cluster, recover},
     },
     members::{PolledMember, StartInfo, leader, member_names, statuses},
-    serve_command::Manager,
+    serve_command::{Manager, pod_of},
 };
 use iosdb_config::{
     ClusterFile,
     shell_commands::{program, quoted},
 };
 use iosdb_core::{
-    Configuration, NodeSet,
-    message::{Role, Storage},
+    Configuration, NodeSet, QuorumSystem,
+    message::{Quarantine, Role, Status, Storage},
 };
 use iosdb_net::names::{host_of, is_loopback};
 
@@ -28,29 +28,114 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Findin
             cluster, run `ios init` there instead";
         return Some(finding("no member has any data", text.into()));
     }
-    let has_lost_disk =
-        |member: &&PolledMember| member.lacks_data() || member.status().is_some_and(|it| it.role == Role::Learner);
+    let has_lost_disk = |member: &&PolledMember| {
+        member.lacks_data() || member.status().is_some_and(|it| matches!(it.role, Role::Learner | Role::Quarantined))
+    };
     let lost_members: NodeSet = members.iter().filter(has_lost_disk).filter_map(|member| member.node).collect();
     // If a running member has lost its directory, its memory might hold the only copy of the data. Recovery is then not
     // advised, because it would stop that member.
     let runs_without_directory = |member: &PolledMember| {
         member.answer.as_ref().is_ok_and(|report| matches!(report.host.storage, Storage::Gone(_)))
     };
-    if leader(members).is_some() || is_new_cluster(members) || members.iter().any(runs_without_directory) {
+    let is_replaced = members.iter().any(|it| matches!(it.quarantine(), Some(Quarantine::TakenOver(_))));
+    if leader(members).is_some() || is_replaced || is_new_cluster(members) || members.iter().any(runs_without_directory)
+    {
         return None;
     }
     // A recovery has begun here, and that member never starts again.
     let is_sealed = |it: &&PolledMember| !it.is_connected && it.start.as_ref().is_some_and(StartInfo::is_sealed);
     let sealed: NodeSet = members.iter().filter(is_sealed).filter_map(|member| member.node).collect();
+    let reports = members.iter().filter_map(|member| member.answer.as_ref().ok());
+    let forked: NodeSet = reports.flat_map(|report| report.forks.iter().copied()).collect();
     let configuration = match statuses(members).next() {
-        Some(_) if !lost_members.is_empty() => Configuration::new(cluster.in_force().ok()?.draft).ok()?,
+        Some(_) if !lost_members.union(forked).is_empty() => Configuration::new(cluster.in_force().ok()?.draft).ok()?,
         None if !sealed.is_empty() => ClusterFile::load(cluster.config.as_ref()?).ok()?.configuration,
         _ => return None,
     };
     let quorums = configuration.quorums();
     let remaining_members = quorums.members().difference(lost_members).difference(sealed);
-    let is_quorum_lost = !quorums.has_phase1_quorum(remaining_members) || !quorums.has_phase2_quorum(remaining_members);
-    (is_quorum_lost && !lost_members.is_empty()).then(|| recovery_finding(lost_members, members))
+    let is_stuck = |member: &PolledMember| {
+        member.answer.as_ref().ok().is_none_or(|report| {
+            !quorums.has_both_quorums(remaining_members.difference(report.forks.iter().copied().collect()))
+                || report.quarantine.is_some()
+        })
+    };
+    if !forked.is_empty() && members.iter().all(is_stuck) {
+        let cause = "the log has forked, and no side is a quorum";
+        return Some(finding(
+            cause,
+            takeover(members)?.preceded_by("keep all directories, because each side has writes of its own"),
+        ));
+    }
+    if quorums.has_both_quorums(remaining_members) || lost_members.is_empty() {
+        return None;
+    }
+    let cause = format!(
+        "the data of {} is gone or may not vote, and the remaining members are not a quorum",
+        member_names(lost_members)
+    );
+    match takeover(members).filter(|_| sealed.is_empty() && !combining_saves_more(members, quorums)) {
+        Some(advice) => Some(finding(&cause, advice.preceded_by("make sure that no newer disk can be brought back"))),
+        None if members.iter().all(|it| it.lacks_data() || it.answer.is_ok()) && freshest(members).is_none() => None,
+        None => Some(recovery_finding(&cause, lost_members, members)),
+    }
+}
+
+/// The members that answer with data of the cluster.
+fn survivors(members: &[PolledMember]) -> impl Iterator<Item = (&PolledMember, &Status)> {
+    let answering =
+        members.iter().filter_map(|member| Some((member, member.status().filter(|status| status.cluster.is_some())?)));
+    answering.filter(|(member, _)| member.quarantine().is_none_or(|reason| reason.mark().is_some()))
+}
+
+fn freshest(members: &[PolledMember]) -> Option<(&PolledMember, &Status)> {
+    survivors(members)
+        .max_by_key(|(_, it)| (it.commit_index, it.last, !matches!(it.role, Role::Quarantined | Role::Learner)))
+}
+
+/// Whether another disk may have writes that the freshest lacks, or all together are certain to have every write.
+fn combining_saves_more(members: &[PolledMember], quorums: &QuorumSystem) -> bool {
+    let Some((_, best)) = freshest(members) else { return true };
+    let voters = survivors(members).filter(|(_, it)| !matches!(it.role, Role::Quarantined | Role::Learner));
+    let is_complete = |disks| !quorums.has_phase2_quorum(quorums.members().difference(disks));
+    survivors(members).any(|(_, other)| {
+        other.last > best.last || other.node != best.node && (best.log_incomplete || best.unknown > 0)
+    }) || is_complete(voters.map(|(_, it)| it.node).collect()) && !is_complete(NodeSet::only(best.node))
+}
+
+/// Advice to go on with the freshest disk alone.
+pub fn takeover(members: &[PolledMember]) -> Option<Advice> {
+    let (member, status) = freshest(members)?;
+    let dead = member_names(
+        status.members.iter().copied().filter(|id| *id != status.node || status.role == Role::Learner).collect(),
+    );
+    let options = if dead.is_empty() { "--accept-loss".to_owned() } else { format!("--accept-loss --dead {dead}") };
+    let text = format!(
+        "let {} take over, which has the newest data (writes after revision {} may be lost)",
+        status.node, status.revision
+    );
+    Some(match &member.start {
+        Some(start) if !start.launch.stop.is_empty() => Advice::at(
+            member,
+            &text,
+            [format!("{} && {} {options} && {}", start.launch.stop, recover(start, "takeover"), start.command())],
+        ),
+        Some(start) if start.has_etcd_flags() => format!("{text}: start it once with --force-new-cluster").into(),
+        Some(start) => match pod_of(&start.launch.client) {
+            Some((kubectl, pod)) => {
+                let (set, id) = (pod.rsplit_once('-').map_or(&*pod, |(set, _)| set), status.node.0);
+                Advice::at(
+                    member,
+                    &text,
+                    [format!(
+                        "{kubectl} set env statefulset/{set} IOS_FORCE_NEW_CLUSTER={id} && {kubectl} delete pod {pod}"
+                    )],
+                )
+            }
+            None => format!("{text}: start its container once with IOS_FORCE_NEW_CLUSTER={}", status.node.0).into(),
+        },
+        _ => format!("{text}: start its program once with `takeover`").into(),
+    })
 }
 
 fn finding(cause: &str, Advice { text: next_step, commands }: Advice) -> Finding {
@@ -60,15 +145,15 @@ fn finding(cause: &str, Advice { text: next_step, commands }: Advice) -> Finding
 
 /// A finding with the commands that make a new cluster from the disks that are left. The commands first *seal* each
 /// disk, which prevents its member from ever voting again.
-fn recovery_finding(lost_members: NodeSet, members: &[PolledMember]) -> Finding {
-    let cause =
-        format!("the data of {} is gone, and the remaining members are not a quorum", member_names(lost_members));
-    let mut text = "if that data cannot be brought back, make a new cluster from the disks that are left.".to_owned();
+fn recovery_finding(cause: &str, lost_members: NodeSet, members: &[PolledMember]) -> Finding {
+    let mut text = "if that data cannot be brought back, combine the disks that are left into a new cluster. \
+                    That saves more than `ios recover takeover` on one of them."
+        .to_owned();
     let survivors = members.iter().filter(|member| !member.lacks_data());
     let survivors: Vec<_> = survivors.filter_map(|member| Some((member, member.start.as_ref()?))).collect();
     if survivors.is_empty() || survivors.iter().any(|(_, start)| start.launch.stop.is_empty()) {
         text += " Stop their members, mount their volumes in one container or machine, and follow `ios recover --help`";
-        return finding(&cause, text.into());
+        return finding(cause, text.into());
     }
     let place = |member: &PolledMember| match member.machine_suffix().replace("its machine, ", "") {
         place if place.is_empty() => place,
@@ -103,7 +188,7 @@ fn recovery_finding(lost_members: NodeSet, members: &[PolledMember]) -> Finding 
             let data = quoted(&launch.data);
             text += &format!(" Without ssh, copy {}:{data} to {home}:{disk} in another way.", launch.machine);
             // Only a whole copy gets the name. gzip notices a transfer that broke off between two files.
-            let pack = quoted(&format!("cd {data} && tar -czf - ."));
+            let pack = quoted(&format!("cd {data} && tar -czf - member"));
             let (host, place) = (quoted(ssh_host(&member.endpoint, &launch.machine)), place(survivors[0].0));
             let copy = format!(r#"ssh -- {host} {pack} | tar -C "$part" -xzf -"#);
             let create = format!(r#"part=$(mktemp -d -p "$(dirname {disk})")"#);
@@ -112,7 +197,7 @@ fn recovery_finding(lost_members: NodeSet, members: &[PolledMember]) -> Finding 
         disks.push(disk);
     }
     commands.push(recover(&survivors[0], format!("build {} --to recovered.ios", disks.join(" "))));
-    finding(&cause, Advice { text: text + " Each command says what comes next", commands })
+    finding(cause, Advice { text: text + " Each command says what comes next", commands })
 }
 
 /// The host in a member's `endpoint`, unless that is loopback. Other machines may not know the name of its `machine`.
@@ -135,8 +220,8 @@ mod tests {
         members[2].endpoint = "127.0.0.1:7200".to_owned();
         let remote = members[2].start.as_mut().unwrap();
         (remote.is_local, remote.launch.machine) = (false, "there".to_owned());
-        let finding = recovery_finding(NodeSet::only(NodeId(0)), &members);
-        assert!(finding.description.contains("the data of n0 is gone"), "{finding:?}");
+        let finding = recovery_finding("", NodeSet::only(NodeId(0)), &members);
+
         assert!(finding.next_step.contains("copy there:/d/n2 to here:/d/n1.n2 "), "{finding:?}");
         let [_, seal, copy, build] = &finding.commands[..] else { panic!("{finding:?}") };
         assert_eq!(seal, "kill 102 && ios recover seal /d/n2 --config /c/ios.toml  # on there");

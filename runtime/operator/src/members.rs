@@ -15,9 +15,11 @@ use iosdb_config::{
     shell_commands::{as_user, machine},
 };
 use iosdb_core::{
-    ClusterId, Epoch, Incarnation, NodeId, NodeSet, Span, Time, UnixTime,
+    ClusterId, Epoch, NodeId, NodeSet, Span, Time, UnixTime,
     journal::UnsealedDisk,
-    message::{Admin, Body, ClientRequest, ClientResponse, Launch, Refusal, Report, Role, Status, is_address},
+    message::{
+        Admin, Body, ClientRequest, ClientResponse, Launch, Quarantine, Refusal, Report, Role, Status, is_address,
+    },
 };
 use iosdb_net::{
     clock::{Clock, unix_ns},
@@ -109,12 +111,6 @@ impl StartInfo {
     pub fn is_sealed(&self) -> bool {
         let open = || Directory::open_to_read(Path::new(&self.launch.data));
         self.is_local && open().is_ok_and(|mut disk| UnsealedDisk::new(&mut disk).is_sealed())
-    }
-
-    /// The mark of the member's disk, if that is retired and can be read from here.
-    pub fn retirement(&self) -> Option<Incarnation> {
-        let identity = self.is_local.then(|| Directory::peek_identity(Path::new(&self.launch.data)))??;
-        Some(identity.incarnation).filter(|mark| mark.is_retired())
     }
 
     /// The command that starts the member from this shell. If the current user is root, the command runs as the owner
@@ -331,6 +327,10 @@ impl PolledMember {
         self.waits_without_data() || self.answer.is_err() && self.start.as_ref().is_some_and(|start| start.is_blank)
     }
 
+    pub fn quarantine(&self) -> Option<&Quarantine> {
+        self.answer.as_ref().ok()?.quarantine.as_ref()
+    }
+
     pub fn manager(&self) -> Option<Manager> {
         self.start.as_ref().map(StartInfo::manager)
     }
@@ -410,7 +410,10 @@ pub fn leader_of(members: &[PolledMember], cluster: ClusterId) -> Option<&Polled
 /// The leader. If the members belong to different clusters, this is the leader of the cluster with the most members.
 /// In a tie, the cluster that appears first in `members` wins.
 pub fn leader(members: &[PolledMember]) -> Option<&PolledMember> {
-    let clusters: Vec<ClusterId> = statuses(members).filter_map(|status| status.cluster).collect();
+    let clusters: Vec<ClusterId> = statuses(members)
+        .filter(|status| status.role != Role::Quarantined)
+        .filter_map(|status| status.cluster)
+        .collect();
     let member_count = |cluster: &&ClusterId| clusters.iter().filter(|other| other == cluster).count();
     leader_of(members, *clusters.iter().rev().max_by_key(member_count)?)
 }

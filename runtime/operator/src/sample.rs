@@ -59,6 +59,11 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
     let launches = [(NodeId(id), launch(id))].into();
     let client_addresses = nodes.iter().map(|node| (*node, endpoint(node.0))).collect();
     let mut report = Report {
+        quarantine: None,
+        addresses: Default::default(),
+        forks: Vec::new(),
+        refusal: None,
+        foreigners: Vec::new(),
         quotas: Default::default(),
         is_left_out: false,
         scrub: Default::default(),

@@ -11,7 +11,9 @@ pub(crate) use monitor::Monitor;
 
 use iosdb_core::{
     NodeId, Span,
-    message::{Certificate, Expiry, Host, Report, Role, Status, Storage, Utilization},
+    message::{
+        Certificate, Expiry, Host, Introduction, MemberState, Relation, Report, Role, Status, Storage, Utilization,
+    },
 };
 
 /// A member is reported once it has been behind for this long, so that a burst does not take it out of service.
@@ -41,7 +43,9 @@ type Check = fn(&Report) -> Option<String>;
 impl Condition {
     /// Describes the problem in one sentence. Returns `None` if the member is not in this condition.
     pub fn describe(&self, report: &Report) -> Option<String> {
-        (self.check)(report)
+        // A quarantine is the reason for all that the member lacks of its cluster.
+        let is_consequence = report.quarantine.is_some() && monitor::PART_OF_A_START.contains(&self.name);
+        (self.check)(report).filter(|_| !is_consequence)
     }
 }
 
@@ -69,6 +73,9 @@ conditions! {
     DISK_PERMISSION_DENIED = error("disk-permission-denied", disk_permission_denied);
     DISK_STALLED = error("disk-stalled", disk_stalled);
     OUT_OF_RESOURCES = error("out-of-resources", out_of_resources);
+    QUARANTINED = error("quarantined", quarantined);
+    LOG_FORKED = error("log-forked", log_forked);
+    REFUSED = error("refused", refused);
     BOOTSTRAPPING = error("bootstrapping", bootstrapping);
     LEARNER = error("learner", learner);
     NO_LEADER = error("no-leader", no_leader);
@@ -83,6 +90,7 @@ conditions! {
     CONNECTIONS_REFUSED = error("connections-refused", connections_refused);
     CERTIFICATE_INVALID = error("certificate-invalid", certificate_invalid);
     ADDRESS_CHANGED = error("address-changed", address_changed);
+    FOREIGN_MEMBER = warning("foreign-member", foreign_member);
     OVERLOADED = warning("overloaded", overloaded);
     CLIENT_MEMORY = warning("client-memory", client_memory);
     NOT_DURABLE = warning("not-durable", not_durable);
@@ -187,6 +195,47 @@ fn backup_overdue(report: &Report) -> Option<String> {
 }
 
 // ---- Consensus.
+
+fn quarantined(report: &Report) -> Option<String> {
+    report.quarantine.as_ref().map(|why| format!("it is in quarantine, because {why}"))
+}
+
+fn log_forked(Report { status, forks, quarantine, .. }: &Report) -> Option<String> {
+    let is_stuck =
+        status.leader.is_none_or(|leader| forks.contains(&leader)) && quarantine.is_none() && !forks.is_empty();
+    is_stuck
+        .then(|| format!("its log has forked from that of {}: each side has writes that the other lacks", names(forks)))
+}
+
+fn refused(report: &Report) -> Option<String> {
+    let (by, why) = report.refusal.filter(|_| report.status.leader.is_none() || report.status.role == Role::Learner)?;
+    Some(format!("{by} refuses it: {why}"))
+}
+
+fn foreign_member(report: &Report) -> Option<String> {
+    let describe = |(relation, other): &(Relation, Introduction)| {
+        let cluster = match relation {
+            Relation::Ancestor => "the old cluster, which this one has taken over".to_owned(),
+            Relation::Rival => "a second cluster from a takeover".to_owned(),
+            Relation::OtherToken => {
+                format!("a cluster with the token {:?}", other.ancestry.token.as_deref().unwrap_or_default())
+            }
+            Relation::Unrelated => "another cluster".to_owned(),
+        };
+        let state = match other.state {
+            MemberState::TakenOver | MemberState::Quarantined => "is in quarantine",
+            _ if other.leader.is_some() => "takes writes there",
+            _ => "has no leader",
+        };
+        format!("{other} belongs to {cluster}, and {state}")
+    };
+    report
+        .foreigners
+        .iter()
+        .filter(|_| report.quarantine.is_none())
+        .map(describe)
+        .reduce(|all, next| format!("{all}; {next}"))
+}
 
 fn bootstrapping(Report { status, .. }: &Report) -> Option<String> {
     (status.cluster.is_none() || status.role == Role::Bootstrapping).then(|| {

@@ -1,7 +1,7 @@
 //! Checks all conditions (the problems that a member reports to operators) once a second, and logs when each begins and
 //! ends. Also keeps the history that some conditions need.
 
-use super::{ALL, BEHIND, BOOTSTRAPPING, Condition, LEARNER, NO_LEADER, PEER_UNREACHABLE};
+use super::{ALL, BEHIND, BOOTSTRAPPING, Condition, LEARNER, NO_LEADER, PEER_UNREACHABLE, REFUSED};
 use iosdb_core::{
     Index, Span, Time,
     message::{Refusals, Report},
@@ -17,8 +17,8 @@ const RECENT_CHECKS: usize = 60;
 const LOG_BURST: u32 = 10;
 /// These errors are part of a normal start, of this member or of another. So they are logged as warnings at first, and
 /// as errors when they have lasted for [`START_CHECKS`].
-const PART_OF_A_START: [&str; 5] =
-    [BOOTSTRAPPING.name, LEARNER.name, NO_LEADER.name, BEHIND.name, PEER_UNREACHABLE.name];
+pub(super) const PART_OF_A_START: [&str; 6] =
+    [REFUSED.name, BOOTSTRAPPING.name, LEARNER.name, NO_LEADER.name, BEHIND.name, PEER_UNREACHABLE.name];
 const START_CHECKS: u64 = 60;
 
 pub(crate) struct Monitor {

@@ -66,23 +66,29 @@ impl GuardedPath {
 
     /// Guards all components of `name` in the open directory `top`.
     pub fn at(top: File, name: &Path) -> io::Result<Self> {
-        Self::with_owner(Arc::new(top), name, |top| Ok(Owner::unless_root(&fstat(top)?)))
+        Self::with_owner(&[Arc::new(top)], name, |top| Ok(Owner::unless_root(&fstat(top)?)))
     }
 
     pub(super) fn plain(parent: Option<Arc<File>>, name: &Path) -> Self {
         Self { parent, name: name.to_owned(), is_guarded: false, owner: None }
     }
 
+    /// `chain` leads from the outermost directory that counts to the one that has `name`.
     pub(super) fn with_owner(
-        top: Arc<File>,
+        chain: &[Arc<File>],
         name: &Path,
         owner_of: fn(&File) -> io::Result<Option<Owner>>,
     ) -> io::Result<Self> {
+        let top = chain.last().expect("a chain is not empty").clone();
         if !geteuid().is_root() {
             return Ok(Self::plain(Some(top), name));
         }
-        let owner = owner_of(&top)?;
-        if owner.is_none() && !is_controlled_by_others(&top.metadata()?) {
+        let (mut owner, mut is_shared) = (None, false);
+        for directory in chain {
+            owner = owner.or(owner_of(directory)?);
+            is_shared |= is_controlled_by_others(&directory.metadata()?);
+        }
+        if owner.is_none() && !is_shared {
             return Ok(Self::plain(Some(top), name));
         }
         let mut names = name.iter().map(PathBuf::from);

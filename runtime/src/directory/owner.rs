@@ -33,7 +33,8 @@ impl Owner {
     /// The owner of the member's files, if that is another user and this process runs as root. After a `chown` without
     /// `-R`, the files still belong to root.
     pub fn of_files_as_root(data: &Path) -> Option<Self> {
-        let owner = Self::unless_root(&lstat(data.join(IDENTITY)).ok()?).filter(|_| geteuid().is_root())?;
+        let owner = Self::unless_root(&lstat(super::Directory::disk_path(data).join(IDENTITY)).ok()?)
+            .filter(|_| geteuid().is_root())?;
         (!owner.owns_new_files(data)).then_some(owner)
     }
 

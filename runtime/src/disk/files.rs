@@ -69,7 +69,7 @@ impl Files {
     }
 
     /// The files of a data directory. `expected_files` lists the files that already exist.
-    pub(super) fn in_folder(folder: Folder, persistence: Persistence, expected_files: BTreeSet<FileId>) -> Self {
+    pub(crate) fn in_folder(folder: Folder, persistence: Persistence, expected_files: BTreeSet<FileId>) -> Self {
         Self { folder, persistence, health: Arc::new(DiskHealth::new(expected_files)) }
     }
 

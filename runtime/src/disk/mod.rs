@@ -288,7 +288,8 @@ mod tests {
 
     fn fixture() -> Fixture {
         let root = tempfile::tempdir().unwrap();
-        let mut directory = Directory::create(root.path(), NodeId(0), 7).unwrap();
+        crate::format(root.path(), NodeId(0), &iosdb_core::Configuration::new(Default::default()).unwrap()).unwrap();
+        let mut directory = Directory::open(root.path()).unwrap();
         let poll = Poll::new().unwrap();
         let waker = Arc::new(Waker::new(poll.registry(), Token(0)).unwrap());
         let disk = Disk::start(&mut directory, Persistence::Dsync, &waker, &Registry::default()).unwrap();
@@ -319,7 +320,7 @@ mod tests {
         fixture.disk.submit(Time::ZERO, OpId(3), write(1, b"o"));
         let completions = fixture.wait_for(3);
         assert_eq!(completions, [1, 2, 3].map(|op| (OpId(op), DiskResult::Done)));
-        let bytes = std::fs::read(fixture.root.path().join("log/00000001.seg")).unwrap();
+        let bytes = std::fs::read(fixture.root.path().join("member/ios/log/00000001.seg")).unwrap();
         assert_eq!(&bytes[..4], b"now\0");
     }
 

@@ -142,7 +142,10 @@ impl<S: Service> EventLoop<S> {
         match message {
             SurveyMessage::Question { .. } if self.questions.len() == QUESTIONS_MAX => {}
             // The links handle these.
-            SurveyMessage::RosterAsk | SurveyMessage::Roster(_) | SurveyMessage::Hints(_) => {}
+            SurveyMessage::Introduction(_)
+            | SurveyMessage::RosterAsk
+            | SurveyMessage::Roster(_)
+            | SurveyMessage::Hints(_) => {}
             SurveyMessage::Question { number, topic, caller } => {
                 let ((sender, lists), mut connections) = (channel(), Vec::new());
                 if topic == Topic::Clients {

@@ -15,7 +15,10 @@ pub(super) fn readiness(report: &Report) -> [Check; 6] {
     let Status { role, leader, node, reachable, .. } = &report.status;
     // A learner has no vote. If it reported that it is ready, a rolling restart would go on to stop the next member,
     // and the cluster could lose its quorum.
-    let is_running = !matches!(role, Role::Opening | Role::Bootstrapping | Role::Learner | Role::Stopping);
+    let is_running =
+        !matches!(role, Role::Opening | Role::Bootstrapping | Role::Learner | Role::Stopping | Role::Quarantined);
+    let causes = none_of(report, "running", &[conditions::QUARANTINED, conditions::REFUSED, conditions::BOOTSTRAPPING]);
+    let cause = causes.failure.map(|cause| format!("; {cause}")).unwrap_or_default();
     let reaches_leader = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));
     let is_recovering = *leader == Some(*node) && *role == Role::Recovering;
     let check = |name, passes: bool, why: String| Check { name, failure: (!passes).then_some(why) };
@@ -31,7 +34,7 @@ pub(super) fn readiness(report: &Report) -> [Check; 6] {
         conditions::TOO_SMALL,
     ];
     [
-        check("running", is_running && !is_recovering, format!("the node is {role}")),
+        check("running", is_running && !is_recovering, format!("the node is {role}{cause}")),
         check("leader-known", leader.is_some(), format!("no leader is known; the node is {role}")),
         check("leader-heard", reaches_leader && leader.is_some(), no_link),
         none_of(report, "caught-up", &[conditions::REPAIRING, conditions::BEHIND]),

@@ -15,11 +15,12 @@ const SERIALIZABLE_READ: &str = "serializable_read";
 const LINEARIZABLE_READ: &str = "linearizable_read";
 const NON_LEARNER: &str = "non_learner";
 
-/// The name of the etcd check whose group includes `check`. The group of `serializable_read` is empty, because any
-/// member that responds can serve such reads.
+/// The name of the etcd check whose group includes `check`. Only a quarantine keeps a member that responds from
+/// serving serializable reads.
 fn group(check: &Check, report: &Report) -> Option<&'static str> {
     let status = &report.status;
     match check.name {
+        "running" if status.role == Role::Quarantined => Some(SERIALIZABLE_READ),
         "running" if status.role == Role::Learner => Some(NON_LEARNER),
         "caught-up" if status.log_incomplete || status.unknown > 0 => Some(DATA_CORRUPTION),
         "writable" => None,

@@ -1,10 +1,8 @@
-//! A new member that knows only peer addresses asks there for the roster, and finds its id among the reservations.
-//!
-//! An outdated roster does no harm: the new disk joins as a learner, and only a change in the log gives it a vote.
+//! A new member that knows only peer addresses asks there for the roster.
 
 use super::peer_stream::{LinkEvent, PeerStream};
 use crate::source::poll;
-use iosdb_core::{Addresses, NodeId, Options, Roster, Span, message::SurveyMessage};
+use iosdb_core::{Options, Roster, Span, message::SurveyMessage};
 use iosdb_net::{
     Pipe, ReadBuffer,
     clock::Clock,
@@ -17,55 +15,25 @@ use std::{error::Error, net::SocketAddr, time::Duration};
 /// The time to resolve a name, and the time for one address to answer.
 const TIMEOUT: Span = Span::secs(3);
 
-/// Why a new member cannot join.
-#[derive(Debug, thiserror::Error)]
-pub enum ReservationError {
-    #[error(transparent)]
-    Tls(#[from] TlsFileError),
-    #[error("no member of the cluster answers: {0}")]
-    Unreachable(String),
-    /// Has this member's peer URLs.
-    #[error(
-        "the cluster expects no member at {0}, or this member's peer certificate is for another host. Announce it \
-         first: etcdctl member add NAME --peer-urls={0}"
-    )]
-    NotReserved(String),
-    #[error(
-        "member {id:x} has already been bootstrapped, with other data; an empty directory cannot vote in its place. \
-         Run `etcdctl member remove {id:x}` and `etcdctl member add`, and start it again",
-        id = iosdb_gateway::member_id(*.0)
-    )]
-    AlreadyMember(NodeId, Box<Roster>),
-}
-
-/// Asks `peers`, each a `host:port`, until one has a reservation for the peer address in `own`. Blocks.
-pub fn find_reservation(
+/// Asks `peers`, each a `host:port`, for their rosters. Also returns why the others gave none. Blocks.
+pub fn ask_for_rosters(
     peers: &[String],
-    own: &Addresses,
     tls: Option<&TlsSettings>,
-) -> Result<(NodeId, Roster), ReservationError> {
+) -> Result<(Vec<Roster>, Vec<String>), TlsFileError> {
     let tls = tls.filter(|tls| tls.mode >= TlsMode::Prefer);
     let certificates = tls.map(|tls| Certificates::watch(tls.clone(), None)).transpose()?;
-    let (mut failures, mut rosters) = (Vec::new(), Vec::new());
+    let (mut rosters, mut failures) = (Vec::new(), Vec::new());
     for peer in peers {
         match ask(peer, certificates.as_ref()) {
-            Ok(Some(roster)) => match roster.reservations.iter().find(|(_, it)| it.addresses.shares_peer_with(own)) {
-                Some((id, _)) if id.0 < NodeId::LIMIT => return Ok((*id, *roster)),
-                _ => rosters.push(roster),
-            },
-            Ok(None) => {}
+            Ok(Some(roster)) => rosters.push(*roster),
+            Ok(None) => failures.push(format!("{peer} expects no member on the host of this peer certificate")),
             Err(why) => failures.push(format!("{peer}: {why}")),
         }
+        if rosters.last().is_some_and(|roster| roster.leader.is_some()) {
+            break;
+        }
     }
-    if failures.len() == peers.len() {
-        return Err(ReservationError::Unreachable(failures.join("; ")));
-    }
-    if let Some(newest) = rosters.into_iter().max_by_key(|roster| roster.in_force.epoch)
-        && let Some((id, _)) = newest.voters.iter().find(|(_, disk)| disk.addresses.shares_peer_with(own))
-    {
-        return Err(ReservationError::AlreadyMember(*id, newest));
-    }
-    Err(ReservationError::NotReserved(own.peer_urls.join(",")))
+    Ok((rosters, failures))
 }
 
 type Answer = Result<Option<Box<Roster>>, Box<dyn Error>>;

@@ -1,7 +1,6 @@
 //! TCP connections between members.
 
 mod admission;
-pub(crate) mod founder;
 pub(crate) mod joining;
 mod peer_stream;
 pub(crate) mod peers;

@@ -1,15 +1,13 @@
 //! Links to the other members and to learners: one TCP connection per pair.
 //!
 //! ```text
-//! connecting side  Dialing --established--> Up --lost--> (backoff) --> Dialing
-//! listening side   Unidentified --first frame: Hello--> Up --lost--> wait for the peer to connect again
+//! connecting side  Dialing --introductions--> Up --lost--> (backoff) --> Dialing
+//! listening side   Unidentified --introductions, Hello--> Up --lost--> wait for the peer to connect again
 //! ```
 //!
 //! The member with the higher id connects first. After a second without a link, the other member dials too. This helps
 //! if the member with the higher id has an outdated address for its peer, or does not know that peer yet.
-//!
-//! A new connection from a peer replaces the old one: the peer reconnects only if the old one is dead. But another
-//! start of the same disk may be a clone, so its connection stays unidentified until the core decides. The core checks
+//! A new connection for a member that has a link stays unidentified until the core decides. The core checks
 //! the content of messages, and whether the sender belongs to the cluster. This module checks that every Hello on a
 //! connection names the same sender. With TLS, a link is up only after the handshake, and only while the peer's
 //! certificate is valid and [admitted](super::admission).
@@ -19,12 +17,13 @@
 //! tolerates loss, whereas a reconnect would lose the whole queue and cost another exchange of Hellos. Reading needs no
 //! bound, because each message is consumed at once and at most one incomplete frame of each lane is kept.
 
-mod callers;
+mod introductions;
 mod hints;
+
+pub(crate) use introductions::{Greeter, Introductions};
 
 use super::{
     admission::Admission,
-    founder::{Displacement, Founder},
     peer_stream::{LinkEvent, PeerStream},
     reachability::Reachability,
     traffic::Traffic,
@@ -36,6 +35,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     Input, NodeId, NodeSet, Options, Reservation, Roster, Span, Start, Time,
+    lifecycle::Route,
     message::{Hello, PeerMessage, SurveyMessage},
     wire::{Encoder, FrameError, Kind},
 };
@@ -100,12 +100,9 @@ pub(crate) struct Peers {
     dials: BTreeMap<NodeId, Dial>,
     resolver: Resolver<NodeId>,
     hints: hints::Hints,
-    /// Connections of [new members](super::joining) and founders that have asked for the roster.
+    /// Connections of [new members](super::joining) that have asked for the roster.
     askers: BTreeSet<u64>,
-    /// Set while this member gives way to an older cluster.
-    pub(crate) founder: Option<Founder>,
-    pub(crate) displacement: Option<Displacement>,
-    is_only_listening: bool,
+    pub(crate) introductions: Introductions,
     /// Events from the connection being read. The buffer is kept to reuse its memory.
     received: Vec<LinkEvent>,
     /// Counts the messages that did not fit into a send queue.
@@ -126,6 +123,10 @@ struct Socket {
     /// Where the other end accepts connections, once it has sent its [hints].
     listens_on: Option<IpAddr>,
     state: LinkState,
+    /// The address as configured, if this member has dialed.
+    dialed: Option<String>,
+    /// Whether the other end has introduced itself, and if so, whether it may have a link.
+    is_admitted: Option<bool>,
     /// The latest Hello from the other end.
     hello: Option<Box<Hello>>,
     /// Whether the connection is listed in `Peers::ready`.
@@ -136,9 +137,16 @@ struct Socket {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum LinkState {
-    Dialing { peer: NodeId, deadline: Time, is_connected: bool },
+    Dialing { peer: NodeId, deadline: Time, stage: Stage },
     Unidentified { deadline: Time },
     Up { peer: NodeId },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Stage {
+    Connecting,
+    Handshaking,
+    Introducing,
 }
 
 /// State of the connection attempts to one peer.
@@ -148,6 +156,8 @@ struct Dial {
     /// Target of the last attempt, once its name was resolved.
     last_address: Option<SocketAddr>,
     attempts: usize,
+    /// Until then, a connection only exchanges introductions.
+    links_from: Time,
     backoff: Span,
     /// Time of the next attempt; `None` while a connection exists or an attempt is under way.
     next_at: Option<Time>,
@@ -182,9 +192,7 @@ impl Peers {
             resolver: Resolver::new(waker.clone()),
             hints: hints::Hints::default(),
             askers: BTreeSet::new(),
-            founder: None,
-            displacement: None,
-            is_only_listening: false,
+            introductions: Introductions::default(),
             received: Vec::new(),
             dropped: metrics.counter("ios_peer_messages_dropped_total", help),
             traffic: Traffic::new(metrics),
@@ -208,7 +216,6 @@ impl Peers {
         reservations: BTreeMap<NodeId, Reservation>,
         is_voter: bool,
     ) {
-        self.founder.take_if(|_| members.len() > 1);
         let reserved = reservations.into_iter().map(|(id, reservation)| (id, reservation.addresses.peer));
         self.admission.set_members(&reserved.chain(members.clone()).collect());
         self.set_dials(now, members, is_voter);
@@ -248,14 +255,35 @@ impl Peers {
             }
             let addresses: Vec<Address> = address_texts.into_iter().map(|text| Address::from(text.as_str())).collect();
             if !addresses.is_empty() {
-                let first_dial_at = if peer < self.me { Time::ZERO } else { now + BACKOFF_MAX };
-                let (last_address, next_at) =
-                    old_dials.remove(&peer).map_or((None, Some(first_dial_at)), |it| (it.last_address, it.next_at));
+                // Even the lower id dials at once, to learn of a takeover before the first election.
+                let links_from = if peer < self.me { Time::ZERO } else { now + BACKOFF_MAX };
+                let (last_address, next_at, links_from) =
+                    old_dials.remove(&peer).map_or((None, Some(Time::ZERO), links_from), |it| {
+                        (it.last_address, it.next_at, it.links_from.min(links_from))
+                    });
                 let next_at = next_at.filter(|_| !is_up);
-                self.dials.insert(peer, Dial { addresses, last_address, attempts: 0, backoff: BACKOFF_MIN, next_at });
+                self.dials.insert(
+                    peer,
+                    Dial { addresses, last_address, attempts: 0, links_from, backoff: BACKOFF_MIN, next_at },
+                );
             }
         }
-        if !is_voter {
+        for (peer, address) in self.introductions.probes.iter().filter(|(peer, _)| **peer != self.me) {
+            let (addresses, next_at) = (vec![Address::from(address.as_str())], Some(now));
+            let probe = Dial {
+                addresses,
+                last_address: None,
+                attempts: 0,
+                links_from: Time::NEVER,
+                backoff: BACKOFF_MAX,
+                next_at,
+            };
+            self.dials.entry(*peer).or_insert(probe);
+        }
+        if self.introductions.is_isolated {
+            self.dials.clear();
+        }
+        if !is_voter || self.introductions.is_isolated {
             // A learner logs no member as unreachable, because it cannot tell which members still exist.
             self.reachability.retain(NodeSet::EMPTY);
         }
@@ -450,7 +478,7 @@ impl Peers {
                 self.close(now, oldest, "it sent no Hello, and too many others connected", inputs);
             }
             let state = LinkState::Unidentified { deadline: now + HELLO_TIMEOUT };
-            if let Err(error) = self.register_socket(pipe, address, state, registry)
+            if let Err(error) = self.register_socket(pipe, address, state, None, registry)
                 && let Some(suppressed) = self.setup_failure_log.record(now)
             {
                 tracing::warn!(%address, %error, suppressed, "could not set up a connection to the peer port");
@@ -463,6 +491,7 @@ impl Peers {
         pipe: Pipe,
         remote: SocketAddr,
         state: LinkState,
+        dialed: Option<String>,
         registry: &Registry,
     ) -> io::Result<()> {
         let number = self.sockets.next_key();
@@ -473,6 +502,8 @@ impl Peers {
             remote,
             listens_on: None,
             state,
+            dialed,
+            is_admitted: None,
             hello: None,
             is_ready: false,
             has_unsent: false,
@@ -529,14 +560,17 @@ impl Peers {
         });
         let deadline = now + CONNECT_TIMEOUT;
         self.next_deadline = self.next_deadline.min(deadline);
-        let state = LinkState::Dialing { peer, deadline, is_connected: false };
-        if let Err(error) = pipe.and_then(|pipe| self.register_socket(pipe, address, state, registry)) {
+        let state = LinkState::Dialing { peer, deadline, stage: Stage::Connecting };
+        if let Err(error) =
+            pipe.and_then(|pipe| self.register_socket(pipe, address, state, Some(name.to_owned()), registry))
+        {
             self.dial_failed(now, peer, &error.to_string());
         }
     }
 
     /// Records a failed attempt and schedules the next.
     fn dial_failed(&mut self, now: Time, peer: NodeId, why: &str) {
+        self.introductions.tried.insert(peer);
         if self.links.contains_key(&peer) {
             // The peer has connected meanwhile.
             return;
@@ -567,16 +601,19 @@ impl Peers {
             LinkState::Dialing { peer, .. } if self.links.contains_key(&peer) => {
                 return self.close(now, number, "the peer has connected meanwhile", inputs);
             }
-            LinkState::Dialing { peer, deadline, is_connected } => match socket.stream.pipe.finish_connect() {
-                Ok(true) if socket.stream.pipe.tls().is_none() => self.dial_succeeded(now, number, peer, inputs),
-                Ok(true) if now < deadline => {
-                    if !is_connected {
-                        socket.state = LinkState::Dialing { peer, deadline: now + HELLO_TIMEOUT, is_connected: true };
+            LinkState::Dialing { peer, deadline, stage } => match socket.stream.pipe.finish_connect() {
+                Ok(true) if stage == Stage::Connecting || now < deadline => {
+                    if stage == Stage::Connecting {
+                        socket.state =
+                            LinkState::Dialing { peer, deadline: now + HELLO_TIMEOUT, stage: Stage::Handshaking };
                     }
                     // Schedule a flush to send the next handshake message.
                     enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
                 }
-                Ok(true) => return self.close(now, number, "the TLS handshake takes too long", inputs),
+                Ok(true) if stage == Stage::Handshaking => {
+                    return self.close(now, number, "the TLS handshake takes too long", inputs);
+                }
+                Ok(true) => return self.close(now, number, "the port is open, but no member answers", inputs),
                 Ok(false) if now < deadline => return,
                 Ok(false) => {
                     self.close(now, number, "no answer", inputs);
@@ -596,28 +633,10 @@ impl Peers {
             }
             LinkState::Unidentified { .. } | LinkState::Up { .. } => {}
         }
-        let read = self.read(now, number, read_buffer, inputs);
-        if let Err(why) = read.and_then(|()| self.finish_handshake(now, number, inputs)) {
-            self.close(now, number, &why, inputs);
+        match self.read(now, number, read_buffer, inputs) {
+            Ok(()) => self.finish_handshake(now, number),
+            Err(why) => self.close(now, number, &why, inputs),
         }
-    }
-
-    /// Brings a link up if this member has dialed the connection and the TLS handshake is complete.
-    fn finish_handshake(&mut self, now: Time, number: u64, inputs: &mut VecDeque<Input>) -> Result<(), String> {
-        if let Some(Socket { state: LinkState::Dialing { peer, .. }, stream, .. }) = self.sockets.get_mut(number)
-            && stream.pipe.tls().is_some_and(|tls| !tls.is_handshaking())
-        {
-            let peer = *peer;
-            self.check_certificate(now, number, peer)?;
-            self.dial_succeeded(now, number, peer, inputs);
-        }
-        Ok(())
-    }
-
-    fn dial_succeeded(&mut self, now: Time, number: u64, peer: NodeId, inputs: &mut VecDeque<Input>) {
-        self.link_up(now, number, peer, inputs);
-        // The peer still counts as unreachable until its Hello arrives.
-        self.reachability.record_failure(now, peer, "the port is open, but no member has sent a Hello");
     }
 
     /// Reads from one connection, up to the byte limit for one loop iteration. An error is the reason to close the
@@ -648,6 +667,9 @@ impl Peers {
         if let Err(StreamError::Pipe(PipeError::Tls(why))) = &read {
             // Try to send the queued TLS alert. If that fails, the peer just sees the connection close.
             let (_, remote) = (socket.stream.pipe.flush(), socket.remote);
+            if let Some(address) = &socket.dialed {
+                self.introductions.tls_failure = Some(format!("{address}: {why}"));
+            }
             self.log_refusal(now, remote, &why.to_string());
         }
         let handled = received.drain(..).try_for_each(|event| self.handle_event(now, number, event, inputs));
@@ -675,8 +697,16 @@ impl Peers {
             self.hints.are_due |= socket.hello.replace(hello.clone()).is_none();
         }
         let (state, has_hello) = (socket.state, socket.hello.is_some());
-        if self.question_caller(now, number, &event) {
+        if let Some(SurveyMessage::Introduction(other)) = event.as_survey()
+            && socket.is_admitted.is_none()
+            && !has_hello
+        {
+            socket.is_admitted = Some(false);
+            self.introductions.received.push((number, other.clone()));
             return Ok(());
+        }
+        if self.introductions.is_isolated || socket.is_admitted == Some(false) {
+            return Err("it may not have a link".to_owned());
         }
         if event.as_survey() == Some(&SurveyMessage::RosterAsk) {
             self.askers.insert(number);
@@ -692,8 +722,10 @@ impl Peers {
             }
             (_, Some(node)) if node != self.me => {
                 self.check_certificate(now, number, node)?;
-                if let Some(start) = self.competing_start(number, node) {
-                    inputs.push_back(Input::Newcomer { peer: node, start });
+                if let LinkEvent::Message(PeerMessage::Hello(hello)) = &event
+                    && let Route::Hold(input) = Route::of(hello, self.links.contains_key(&node))
+                {
+                    inputs.push_back(input);
                     return Ok(());
                 }
                 self.link_up(now, number, node, inputs);
@@ -748,13 +780,6 @@ impl Peers {
         }
     }
 
-    /// The start behind a connection, if another start of the same disk has the link to `peer`.
-    fn competing_start(&self, number: u64, peer: NodeId) -> Option<Start> {
-        let hello_on = |number| self.sockets.get(number)?.hello.as_deref();
-        let (new, linked) = (hello_on(number)?, hello_on(*self.links.get(&peer)?)?);
-        new.competes_with(linked).then(|| new.start())
-    }
-
     /// Performs [`iosdb_core::Output::Newcomer`], unless the newcomer has gone or has got the link meanwhile.
     pub(crate) fn answer_newcomer(
         &mut self,
@@ -771,9 +796,11 @@ impl Peers {
         if let Some(refusal) = refusal {
             socket.stream.push_control(Encoder::default().encode(refusal).expect("a refusal fits into a frame"));
             enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
-            if let Some(suppressed) = self.refusal_log.record(now) {
+            if let PeerMessage::Refused { why, .. } = refusal
+                && let Some(suppressed) = self.refusal_log.record(now)
+            {
                 let address = socket.remote;
-                tracing::warn!(%peer, %address, suppressed, "refused a second copy of a running member");
+                tracing::warn!(%peer, %address, %why, suppressed, "refused a second process of a connected member");
             }
         } else {
             self.link_up(now, number, peer, inputs);
@@ -814,6 +841,7 @@ impl Peers {
         let socket = self.sockets.remove(number).expect("a socket is closed only once");
         match socket.state {
             LinkState::Dialing { peer, .. } => self.dial_failed(now, peer, why),
+            LinkState::Unidentified { .. } if socket.is_admitted.is_some() => {}
             LinkState::Unidentified { .. } => {
                 if let Some(suppressed) = self.unidentified_close_log.record(now) {
                     tracing::warn!(why, suppressed, "closed a connection to the peer port");

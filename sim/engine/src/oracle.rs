@@ -137,6 +137,8 @@ oracles! {
     /// A copy of a disk stops if its original answers, or if it meets a witness of what it has forgotten. No other
     /// member stops, and no acknowledged write is lost. If a copy forks the log, reads agree once the sides meet.
     Copies = "copies", "A copy of a disk stops when it can be told from the original.",
+    /// Checked in scenarios with the directive `lifecycle`. `world/fleet/rules.rs` has the rules.
+    Lifecycle = "lifecycle", "No write is lost without a warning, and clusters stop each other only by the rules.",
     Scrub = "scrub", "A running member finds and repairs its damaged files.",
     Requests = "requests", "Without faults, no request needs a retry.",
     Costs = "costs", "Without faults, an operation takes the documented round trips and syncs.",

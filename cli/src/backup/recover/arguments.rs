@@ -7,6 +7,25 @@ use std::path::PathBuf;
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Recover {
+    /// Make a stopped member a cluster of one, with the data that it has
+    ///
+    /// It asks all members first, and changes nothing if they have a leader or a quorum, or if one has taken over. The
+    /// old files are kept. Old members go into quarantine when they reach this one; a site that is cut off does not.
+    #[command(before_help = "Example:\n  ios recover takeover /var/lib/ios --accept-loss --dead n0,n1")]
+    Takeover {
+        /// Data directory of the member with the newest data, which `ios doctor` names
+        data: PathBuf,
+        #[command(flatten)]
+        loss: Loss,
+    },
+    /// End the quarantine of a member that another cluster has displaced or taken over. The member may be running
+    ///
+    /// From then on the member ignores that cluster. Stop it first, or there are two.
+    #[command(before_help = "Example:\n  ios recover resume /var/lib/ios")]
+    Resume {
+        /// Data directory of the member
+        data: PathBuf,
+    },
     /// Prevent a stopped member from ever voting again, so that a new cluster can start from its data
     ///
     /// The data directory keeps its content, but `ios serve` refuses to use it. This cannot be undone.
@@ -39,6 +58,12 @@ pub struct Build {
     /// The file to write. It has the format of a backup
     #[arg(long, value_name = "FILE")]
     pub to: PathBuf,
+    #[command(flatten)]
+    pub loss: Loss,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Loss {
     /// Continue even though acknowledged writes may be missing
     #[arg(long)]
     pub accept_loss: bool,

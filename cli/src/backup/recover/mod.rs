@@ -1,14 +1,16 @@
 //! `ios recover`: a new cluster from the surviving disks after a permanent loss of quorum.
 //!
-//! There are three steps: `seal` on every machine whose disk survived, `build` with all these disks, and `ios restore`
-//! for every member of the new cluster. Each command prints the next one. To *seal* a disk is to mark it so that its
-//! member never votes again.
+//! [`takeover`] needs one disk and one command.
 //!
-//! `build` writes a backup instead of a data directory. So `ios restore` remains the only way to create a cluster from
-//! existing data, and the new cluster can have any size. [`iosdb_core::recover`] determines whether any acknowledged
-//! write is lost, and up to which index the log is known for certain.
+//! Several disks take three steps: `seal` on every machine whose disk survived, `build` with all these disks, and
+//! `ios restore` for every member of the new cluster. Each command prints the next one. To *seal* a disk is to mark it
+//! so that its member never votes again.
+//!
+//! `build` writes a backup, so the new cluster can have any size. [`iosdb_core::recover`] determines whether any
+//! acknowledged write is lost, and up to which index the log is known for certain.
 
 pub mod arguments;
+mod takeover;
 
 use crate::{
     backup::print_beside,
@@ -21,7 +23,7 @@ use crate::{
     },
     server::serve::report_owner,
 };
-use arguments::{Build, Recover};
+use arguments::{Build, Loss, Recover};
 use iosdb_backup::{Target, file};
 use iosdb_config::shell_commands::{absolute_text, move_aside, own_command, program, quoted};
 use iosdb_core::{
@@ -45,6 +47,8 @@ use std::path::{Path, PathBuf};
 
 pub fn run(global: &Global, command: &Recover) -> Result<Exit, CommandError> {
     match command {
+        Recover::Takeover { data, loss } => takeover::run(global, data, loss),
+        Recover::Resume { data } => takeover::resume(global, data),
         Recover::Seal { data } => seal(global, data),
         Recover::Show { data } if is_json(global) => line(Disks::read(global, data)?.json()).map(|()| Exit::Ok),
         Recover::Show { data } => line(Disks::read(global, data)?.text()).map(|()| Exit::Ok),
@@ -306,7 +310,7 @@ fn row(path: &Path, disk: &SurvivingDisk<Store>, written_at: Option<UnixTime>) -
 // ---- Building.
 
 fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
-    let Build { data: paths, to, accept_loss, dead } = arguments;
+    let Build { data: paths, to, loss: Loss { accept_loss, dead } } = arguments;
     let target = Target::of(to)?;
     signals::clean_up_on_stop()?;
     let mut disks = Disks::read(global, paths)?;
@@ -363,7 +367,7 @@ fn advise_restore(global: &Global, file: &str, disks: &[(NodeId, PathBuf)]) -> R
     notice(
         "bootstrap the new cluster with this file. Copy it to the same path on the machine of each member, and run:",
     );
-    if open(&disks[0].1)?.initial_cluster().is_some() {
+    if open(&disks[0].1)?.metadata().addresses.values().any(|member| member.name.is_some()) {
         notice(format_args!("  {restore} --for-etcd --data EMPTY_DIRECTORY"));
         return Ok(());
     }
@@ -385,23 +389,22 @@ fn advise_restore(global: &Global, file: &str, disks: &[(NodeId, PathBuf)]) -> R
 
 /// Executes all that retired disks hold. The other members need not be dead.
 fn read_retired(global: &Global, arguments: &Build, recovery: &mut Recovery<Store>) -> Result<(), CommandError> {
-    if !arguments.accept_loss {
+    if !arguments.loss.accept_loss {
         let command = build_command(global, &arguments.data, &arguments.to);
         let message = format!("nothing was written. To save what these disks hold:\n  {command} --accept-loss");
         return Err(CommandError::new(Exit::NotDone, message));
     }
-    loop {
-        recovery.declare_lost(recovery.missing());
-        while recovery.execute_next().is_some() {}
-        if recovery.missing().is_empty() {
-            return Ok(());
-        }
-    }
+    recovery.execute_without_missing();
+    Ok(())
 }
 
 /// The error for possible data loss. `build` goes on only if `--accept-loss` is given and `--dead` lists every
 /// member whose disk is missing.
-fn data_loss_error(global: &Global, Build { data, to, dead, .. }: &Build, missing: NodeSet) -> CommandError {
+fn data_loss_error(
+    global: &Global,
+    Build { data, to, loss: Loss { dead, .. } }: &Build,
+    missing: NodeSet,
+) -> CommandError {
     // Each epoch may lack other disks, so the command keeps the members that were declared dead already.
     let missing = missing.union(dead.iter().copied().collect());
     let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", member_names(missing)) };

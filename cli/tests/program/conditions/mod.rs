@@ -72,7 +72,7 @@ fn assert_finding(cluster: &Cluster, id: u8, name: &str) {
     });
 }
 
-fn assert_reported(cluster: &Cluster, id: u8, name: &str) {
+pub fn assert_reported(cluster: &Cluster, id: u8, name: &str) {
     assert_in_metric_and_log(cluster, id, name);
     assert_finding(cluster, id, name);
 }
@@ -84,7 +84,7 @@ fn health(cluster: &Cluster, id: u8) -> (u16, u16, bool) {
     (status("/readyz"), status("/health"), output.status.success())
 }
 
-fn assert_not_ready(cluster: &Cluster, id: u8, name: &str) {
+pub fn assert_not_ready(cluster: &Cluster, id: u8, name: &str) {
     assert_reported(cluster, id, name);
     assert_eq!(health(cluster, id), (503, 503, false));
 }
@@ -150,7 +150,7 @@ fn leader_with_a_stalled_disk_steps_down_and_forwards_requests() {
     let cluster = faulty_disk_cluster(3, "");
     let id = cluster.leader();
     // Only writes to the log hang, so the member's probe of its data directory does not detect the fault.
-    set_fault(&cluster, &format!("/n{id}/log 0 -1"));
+    set_fault(&cluster, &format!("/n{id}/member/ios/log 0 -1"));
     let put = json!({"key": "YQ=="});
     eventually("a forwarded write succeeds", || etcd_request(&cluster, id, "kv/put", &put)["header"].is_object());
     assert_not_ready(&cluster, id, "disk-stalled");
@@ -176,7 +176,7 @@ fn an_idle_member_notices_after_ten_seconds_that_its_disk_hangs() {
 fn stalled_commits_are_reported() {
     let cluster = faulty_disk_cluster(2, "");
     let id = cluster.leader();
-    set_fault(&cluster, &format!("/n{}/log 0 -1", 1 - id));
+    set_fault(&cluster, &format!("/n{}/member/ios/log 0 -1", 1 - id));
     // `etcdctl endpoint health` sends two requests: a read, and the alarm request below. Reads still work while commits
     // stall. So the alarm request must fail, or `etcdctl` would not report the stall.
     assert!(etcd_request(&cluster, id, "maintenance/alarm", &json!({}))["error"].is_string());
@@ -199,7 +199,7 @@ fn missing_members_are_reported() {
     assert_finding(&cluster, 1, "member-down");
 
     cluster.kill(0);
-    let (file, offset) = find(&cluster.data(1).join("log"), b"a-value-to-be-found");
+    let (file, offset) = find(&cluster.disk(1).join("log"), b"a-value-to-be-found");
     let mut bytes = fs::read(&file).unwrap();
     bytes[offset] ^= 1;
     fs::write(&file, bytes).unwrap();
@@ -229,6 +229,15 @@ fn partition_between_two_members_is_reported() {
 }
 
 #[test]
+fn refused_member_is_reported_and_stays_up() {
+    let mut cluster = Cluster::prepare(2, "");
+    fs::remove_dir_all(cluster.data(1)).unwrap();
+    cluster.start_member(0);
+    cluster.launch(1, "export IOS_CLUSTER_WINDOW=3", &["--init"]);
+    assert_not_ready(&cluster, 1, "refused");
+}
+
+#[test]
 fn learner_is_reported() {
     let mut cluster = Cluster::start(3, "");
     cluster.ios(&["put", "a", "1"]);
@@ -249,7 +258,7 @@ fn member_waiting_for_a_snapshot_is_reported() {
     cluster.kill(id);
     let value = "v".repeat(100_000);
     (0..60).for_each(|_| drop(cluster.ios(&["put", "a", &value])));
-    set_fault(&cluster, &format!("/n{id}/snap 0 -1"));
+    set_fault(&cluster, &format!("/n{id}/member/ios/snap 0 -1"));
     start_on_faulty_disk(&mut cluster, id);
     assert_not_ready(&cluster, id, "behind");
     set_fault(&cluster, "");
@@ -259,7 +268,7 @@ fn member_waiting_for_a_snapshot_is_reported() {
 #[test]
 fn full_log_is_reported_while_a_snapshot_stalls() {
     let cluster = faulty_disk_cluster(1, "[node]\nlength = 20\n");
-    set_fault(&cluster, "/n0/snap 0 -1");
+    set_fault(&cluster, "/n0/member/ios/snap 0 -1");
     eventually("a write is refused", || !try_put(&cluster, "a", "1"));
     assert_reported(&cluster, 0, "log-full");
     assert_eq!(get(cluster.http_address(0), "/health").0, 503);

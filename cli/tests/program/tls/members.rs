@@ -98,7 +98,7 @@ fn a_new_member_needs_a_reservation_a_new_disk_does_not_and_a_removed_member_is_
     cluster.kill(1);
     fs::remove_dir_all(cluster.data(1)).unwrap();
     cluster.start_new_disk(1, &["--replace"]);
-    eventually("the new disk votes", || cluster.log(1).contains("replaces disk"));
+    eventually("the new disk votes", || cluster.log(1).contains("is a voter now"));
     assert_eq!((voters(&cluster), cluster.ios(&["get", "a"])), (vec![0, 1, 3], "1\n".to_owned()));
 }
 

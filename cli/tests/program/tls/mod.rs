@@ -9,7 +9,7 @@ mod whole_cluster;
 use crate::fixture::{Cluster, IOS, assert_success, clean, connect};
 use iosdb_core::{
     DiskNonce, Incarnation, NodeId,
-    message::{Hello, PeerMessage},
+    message::{Hello, PeerMessage, SurveyMessage},
     wire::{Encoder, Framed},
 };
 use iosdb_net::tls::{client_config, connect as handshake};
@@ -85,6 +85,18 @@ fn frame(message: &impl Framed) -> Vec<u8> {
 /// A protocol's ALPN name, and an opening message to which a member responds.
 struct Protocol(&'static str, Vec<u8>);
 
+impl Protocol {
+    /// Sends the opening message, and returns the first byte of the response. A peer introduces itself before that.
+    fn open(&self, stream: &mut (impl Read + Write)) -> std::io::Result<u8> {
+        if self.0 == "ios-peer" {
+            stream.write_all(&frame(&PeerMessage::Survey(Box::new(SurveyMessage::Introduction(Box::default())))))?;
+            _ = stream.read(&mut [0; 4096])?;
+        }
+        let mut first = [0];
+        stream.write_all(&self.1).and_then(|()| stream.read_exact(&mut first)).map(|()| first[0])
+    }
+}
+
 /// The protocol between members, for a peer that claims this id.
 fn peer(id: u8) -> Protocol {
     let hello = Hello {
@@ -127,16 +139,15 @@ fn try_protocol_on(
     let client_files = files.map(|stem| (path(format!("{stem}.crt")), path(format!("{stem}.key"))));
     let config = client_config(&ca, client_files.as_ref().map(|(a, b)| (&**a, &**b)), protocol.0.as_bytes()).unwrap();
     let mut stream = StreamOwned::new(handshake(config.into(), &address.to_string()).unwrap(), socket);
-    let answer = stream.write_all(&protocol.1).and_then(|()| stream.read_exact(&mut [0]));
+    let answer = protocol.open(&mut stream);
     assert!(!answer.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "no response, yet still open");
-    answer.ok().map(|()| stream)
+    answer.ok().map(|_| stream)
 }
 
 /// Whether the member responds to the first message of a protocol that is sent without TLS. A TLS alert does not count
 /// as a response.
 fn is_served_in_plain(address: SocketAddr, protocol: &Protocol) -> bool {
-    let (mut socket, mut first) = (connect(address), [0]);
-    socket.write_all(&protocol.1).and_then(|()| socket.read_exact(&mut first)).is_ok() && first != [0x15]
+    protocol.open(&mut connect(address)).is_ok_and(|first| first != 0x15)
 }
 
 /// Reads until the member closes the connection. Panics if the connection stays open and silent.

@@ -100,27 +100,19 @@ fn lose_a_disk(cluster: &mut Cluster) -> (u8, String) {
 }
 
 #[test]
-fn any_user_may_join_and_an_operator_may_replace_a_disk() {
+fn a_disk_is_replaced_with_the_certificate_of_its_member_and_any_user() {
     let mut cluster = start_protected("");
     let (lost, endpoint) = lose_a_disk(&mut cluster);
-    cluster.launch(lost, &as_user(&cluster, "eve"), &["--join", &endpoint, "--replace"]);
-    eventually("the member logs the role that it lacks", || cluster.log(lost).contains("ios:operator"));
-    eventually("the member has joined as a learner", || listed(&cluster, &["learner"]) == [lost]);
+    let (user, options) = (as_user(&cluster, "eve"), ["--join", &endpoint, "--replace"]);
+    let other = cluster.root.path().join(format!("tls/n{}/peer", (lost + 1) % 3));
+    let files = format!("IOS_TLS_PEER_CERTIFICATE={0}.crt IOS_TLS_PEER_KEY={0}.key", other.display());
+    cluster.launch(lost, &format!("{user} {files}"), &options);
+    cluster.await_log(cluster.leader(), &format!("the host of n{lost}"));
+    assert!(listed(&cluster, &["learner"]).is_empty() && !cluster.log(lost).contains("is a voter now"));
     cluster.kill(lost);
-    cluster.launch(lost, &as_user(&cluster, "ops"), &["--join", &endpoint, "--replace"]);
-    eventually("the new disk votes", || cluster.log(lost).contains("replaces disk"));
+    cluster.launch(lost, &user, &options);
+    cluster.await_log(lost, "is a voter now");
     assert_eq!(voters(&cluster), [0, 1, 2]);
-}
-
-#[test]
-fn automatic_replacement_needs_an_operator() {
-    let mut cluster = start_protected("[node]\nreplace = 'auto'\nreplace_after = '1s'\n");
-    let (lost, _) = lose_a_disk(&mut cluster);
-    cluster.start_member_with_setup(lost, &as_user(&cluster, "eve"));
-    eventually("the member logs the role that it lacks", || cluster.log(lost).contains("ios:operator"));
-    cluster.kill(lost);
-    cluster.start_member_with_setup(lost, &as_user(&cluster, "ops"));
-    eventually("the new disk votes", || cluster.log(lost).contains("replaces disk"));
 }
 
 #[test]

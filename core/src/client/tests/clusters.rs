@@ -150,7 +150,8 @@ fn error_names_the_cluster_of_each_endpoint() {
     assert!(both.iter().all(|part| why.contains(part)), "{why}");
     assert_eq!(
         chosen_cluster(&[("a0", NotBootstrapped), ("a1", Down)]).unwrap_err(),
-        "the cluster is not bootstrapped yet, and bootstrap needs all members: a0 belongs to no cluster yet; a1 does \
+        "the cluster is not bootstrapped yet, and bootstrap needs all members: a0 belongs to no cluster yet, or is in \
+         quarantine; a1 does \
          not answer"
     );
     assert_eq!(chosen_cluster(&[("a0", Silent), ("a1", Down)]).unwrap_err(), "no member answered in time");

@@ -285,10 +285,11 @@ fn a_sealed_disk_opens_only_for_recovery() {
     let mut unsealed = UnsealedDisk::new(&mut harness.disk);
     assert_eq!((unsealed.is_sealed(), unsealed.files()), (false, files));
 
-    for (mark, error) in [(Incarnation::RETIRED, JournalError::Retired), (Incarnation::FORKED, JournalError::Forked)] {
+    for mark in [Incarnation::RETIRED, Incarnation::FORKED] {
         harness.journal.retire(mark);
         harness.settle();
-        assert_eq!(open(&mut harness.disk, &options), Err(error));
+        harness = Harness::open(harness.disk, &options);
+        assert_eq!(harness.journal.identity().incarnation, mark, "a start keeps the mark");
         assert!(matches!(seal(&mut harness.disk), Ok(Some(_))));
     }
 }
@@ -368,13 +369,7 @@ fn set_other_version(block: &mut [u8]) {
 
 #[test]
 fn open_errors_state_cause_and_remedy() {
-    check_open_error(
-        |disk| disk.files.clear(),
-        expect![[r#"
-            the data directory is empty. If this member has served before, its disk is
-            missing or not mounted. A cluster refuses a member that returns with an empty
-            directory. Only a member of a new cluster starts with --init"#]],
-    );
+    check_open_error(|disk| disk.files.clear(), expect!["the data directory is empty"]);
     check_open_error(
         |disk| drop(disk.files.remove(&FileId::Identity)),
         expect![[r#"
@@ -429,16 +424,14 @@ fn another_node_or_configuration_is_refused() {
         let opened = Journal::open(node, genesis, options(32, 4096), &mut Disk::formatted());
         wrapped(&opened.map(|_| ()).unwrap_err())
     };
+    expect!["the data directory belongs to n1, not to n2"]
+        .assert_eq(&refusal(NodeId(2), configuration().genesis_hash()));
     expect![[r#"
-        the data directory belongs to n1, not to n2. Start the member with --id 1, or
-        give n2 its own directory with --data"#]]
-    .assert_eq(&refusal(NodeId(2), configuration().genesis_hash()));
-    expect![[r#"
-        the data directory was formatted with other members or other settings in
-        [cluster] (hash 0a188ba5d844ec80, now 0000000000000001). Give the configuration
-        that the directory was formatted with, or copy the file `genesis` from another
-        member's data directory into this directory. Remove the directory and format it
-        again only if this member has never been in a running cluster"#]]
+        the data directory was formatted with other members or other settings of the
+        cluster (hash 0a188ba5d844ec80, now 0000000000000001). Give the configuration
+        that the directory was formatted with, or copy the file `member/ios/genesis`
+        from another member. Remove the directory and format it again only if this
+        member has never been in a running cluster"#]]
     .assert_eq(&refusal(NODE, 1));
 }
 

@@ -233,6 +233,12 @@ impl Watches {
         })
     }
 
+    pub fn refuse_all(&mut self, out: &mut Vec<Output>) {
+        for id in Vec::from_iter(self.watches.keys().copied()) {
+            self.refuse(id, Refusal::NotLeader { leader: None }, out);
+        }
+    }
+
     /// Whether [`Watches::serve`] has work to do now.
     pub fn wants_turn(&self) -> bool {
         !self.queue.is_empty() || !self.backlog.is_empty()

@@ -24,9 +24,9 @@ use crate::{
     batch::{Batch, LARGE_PAYLOAD_BYTES},
     flow_control::pipeline::{PIECES_MAX, next_depth},
     ids::{Incarnation, Index, NodeId, NodeSet, View},
-    interface::{Fault, Ignored, Note, StepDown},
+    interface::{Ignored, Note, StepDown},
     limits::Limit,
-    message::PeerMessage,
+    message::{PeerMessage, Quarantine},
     paxos::Diverged,
     time::{Span, Time},
 };
@@ -333,9 +333,9 @@ impl Replica {
         let old_commit_index = self.member.commit_index();
         for (index, batch) in &entries {
             if self.member.log().is_within_gap(*index, self.member.options.limits.log_gap_entries)
-                && let Err(Diverged(index)) = self.member.paxos.fetch(turn, *index, batch)
+                && let Err(Diverged) = self.member.paxos.fetch(turn, *index, batch)
             {
-                self.stop_with_fault(Fault::Divergence { index });
+                self.retire(Quarantine::Forked);
             }
         }
         if let Some((view, commit_index)) = leading.as_deref().copied()

@@ -4,8 +4,8 @@
 //! Each start draws a token, which is durable before the first `Hello`. A member is a *witness* of the other voters: it
 //! keeps a [`Sighting`] of each, from their `Hello`, `Accepted` and `Progress`. `Hello` carries the sender's tokens,
 //! the votes that it found at its start, and its sightings. The receiver first judges the sender, and believes nothing
-//! of a sender that it refuses. Then it judges itself. If it is superseded, it stops. If it is an old copy, it also
-//! *retires* its disk, or else a restart might meet no witness.
+//! of a sender that it refuses. Then it judges itself. If it is superseded or an old copy, it *retires* its
+//! disk, or else a restart might meet no witness.
 //!
 //! An honest disk is never accused, whatever the order or age of messages. Its starts form one chain. A sighting names
 //! one of them, and votes that were durable by then. Neither a promise nor the last index of a log shrinks without a
@@ -16,18 +16,18 @@
 //! Nothing waits until a sighting is durable. After a crash the witness has an older one, which is still true.
 //!
 //! # Two live copies
-//! The driver holds back a *newcomer*: a connection from another start of the disk that is on the link. The replica
-//! sends the newcomer's start over that link, in a `Challenge`. An echo proves that two processes run at once, because
-//! a dead process cannot repeat a token that was drawn after its death. Then the newcomer is turned away. Without an
-//! echo it gets the link, and is judged like any start. If it is admitted, the earlier process is superseded, so this
-//! witness never counts the votes of both.
+//! The driver holds back a *newcomer*: a connection for a member that has a link. A newcomer that would be refused
+//! never disturbs that link. For any other, the replica sends the newcomer's start over the link, in a `Challenge`. An
+//! echo proves that two processes run at once, because a dead process cannot repeat a token that was drawn after its
+//! death. Then the newcomer is turned away. Without an echo it gets the link. If it runs on the same disk, the earlier
+//! process is superseded, so this witness never counts the votes of both.
 
-use super::Witness;
+use super::{Witness, links::reason_to_refuse};
 use crate::{
-    ids::{Incarnation, Index, NodeId, NodeSet, View},
-    interface::{Fault, Ignored, Note, Output},
+    ids::{DiskNonce, Incarnation, Index, NodeId, NodeSet, View},
+    interface::{Ignored, Note, Output},
     message::{
-        Hello, LinkRefusal, PeerMessage,
+        Hello, LinkRefusal, PeerMessage, Quarantine,
         lineage::{Conflict, RecoveredVotes, Sighting, Start},
     },
     replica::{Replica, member::Member, turn::Turn},
@@ -51,7 +51,7 @@ pub(crate) struct Copies {
     unstored_since: Option<Time>,
     /// For each link that owes an echo: the latest newcomer, and how long the link has been silent. The retry timer
     /// counts that time, so a pause of this process is not held against the peer.
-    challenges: BTreeMap<NodeId, (Start, Span)>,
+    challenges: BTreeMap<NodeId, ((DiskNonce, Start), Span)>,
 }
 
 impl Copies {
@@ -147,7 +147,7 @@ impl Witness {
         self.copies.challenges.remove(&peer);
         self.copies.reported.1.remove(peer);
         self.forks.remove(&peer);
-        self.unverified_forks.remove(&peer);
+        self.unverified_forks.remove(peer);
         // The peer may come back with a copy of its disk. If it leads, the write would delay the next promise, which
         // stores the sightings too.
         if member.links.is_verified(peer) && member.followed_leader != Some(peer) {
@@ -172,33 +172,45 @@ impl Witness {
     }
 
     /// Handles each `Hello` of a newcomer, which repeats it until it gets an answer.
-    pub fn newcomer(&mut self, turn: &mut Turn, member: &Member, peer: NodeId, start: Start) {
-        let silence = self.copies.challenges.get(&peer).map_or(Span::ZERO, |(_, silence)| *silence);
-        if !member.links.is_known(peer) || silence >= member.options.election_timeout.times(CHALLENGE_TIMEOUTS) {
-            return turn.out.push(Output::Newcomer { peer, start, refusal: None });
+    pub fn newcomer(&mut self, turn: &mut Turn, member: &Member, hello: &Hello) {
+        let (peer, start) = (hello.node, hello.start());
+        let (process, admit) = ((hello.nonce, start), Output::Newcomer { peer, start, refusal: None });
+        let Some(incumbent) = member.links.linked_start(peer) else { return turn.out.push(admit) };
+        // Only a challenge shows whether the id is still taken.
+        if let Some(why) =
+            reason_to_refuse(turn, member, peer, hello).filter(|why| !matches!(why, LinkRefusal::Taken(_)))
+        {
+            // The sightings in it are the proof for which a copy retires its disk.
+            let proof = PeerMessage::Hello(self.hello(turn, member, false));
+            turn.out.push(Output::Newcomer { peer, start, refusal: Some(Box::new(proof)) });
+            return refuse_newcomer(turn, peer, process, why);
         }
-        self.copies.challenges.insert(peer, (start, silence));
+        let outranks = !member.links.is_verified(peer) && member.links.voter(peer) == Some(hello.nonce);
+        let silence = self.copies.challenges.get(&peer).map_or(Span::ZERO, |(_, silence)| *silence);
+        if process == incumbent || outranks || silence >= member.options.election_timeout.times(CHALLENGE_TIMEOUTS) {
+            return turn.out.push(admit);
+        }
+        self.copies.challenges.insert(peer, (process, silence));
         turn.send_to(peer, PeerMessage::Challenge(start));
     }
 
     pub(crate) fn retry_challenges(&mut self, turn: &mut Turn, member: &Member) {
         let interval = member.retry_interval();
-        for (peer, (start, silence)) in &mut self.copies.challenges {
+        for (peer, ((_, start), silence)) in &mut self.copies.challenges {
             *silence = *silence + interval;
             turn.send_to(*peer, PeerMessage::Challenge(*start));
         }
     }
 
     pub(crate) fn challenge_acked(&mut self, turn: &mut Turn, member: &Member, peer: NodeId, start: Start) {
-        let Some((nonce, incumbent)) = member.links.linked_start(peer).filter(|(_, linked)| *linked != start) else {
+        let Some((nonce, _)) = member.links.linked_start(peer).filter(|(_, linked)| *linked != start) else {
             return turn.ignore(Ignored::Unverified);
         };
-        self.copies.challenges.remove(&peer);
-        // An earlier start may be the original, whose clone took the link while it was unreachable.
-        let why = if start.incarnation < incumbent.incarnation { LinkRefusal::InUse } else { LinkRefusal::Clone };
-        turn.note(Note::RefusedLink { peer, why });
-        let refusal = PeerMessage::Refused { nonce, incarnation: start.incarnation, why };
-        turn.out.push(Output::Newcomer { peer, start, refusal: Some(Box::new(refusal)) });
+        let Some((process, _)) = self.copies.challenges.remove(&peer).filter(|((_, asked), _)| *asked == start) else {
+            return turn.ignore(Ignored::Unasked);
+        };
+        let why = if process.0 == nonce { LinkRefusal::Clone } else { LinkRefusal::Taken(member.paxos.epoch()) };
+        refuse_newcomer(turn, peer, process, why);
     }
 }
 
@@ -216,13 +228,19 @@ impl Replica {
         let seen = hello.lineage.sighting(self.member.id, self.member.links.nonce());
         let lacks_more = seen.is_none_or(|seen| lineage.conflict(self.member.incarnation, with_loss, seen).is_some());
         if lacks_more || !turn.journal.was_torn || self.member.is_leader_or_candidate() {
-            self.stop_with_fault(Fault::Refused { by: hello.node, why });
+            self.retire(Quarantine::OldCopy);
         } else if turn.journal.lose_tail(turn.now, turn.out) {
             // The next `Hello` reports the loss.
             self.witness.copies.recovered = with_loss;
             self.member.paxos.restart_incomplete();
         }
     }
+}
+
+fn refuse_newcomer(turn: &mut Turn, peer: NodeId, (nonce, start): (DiskNonce, Start), why: LinkRefusal) {
+    turn.note(Note::RefusedLink { peer, why });
+    let refusal = PeerMessage::Refused { nonce, incarnation: start.incarnation, why };
+    turn.out.push(Output::Newcomer { peer, start, refusal: Some(Box::new(refusal)) });
 }
 
 fn own_start(turn: &Turn, member: &Member) -> Start {

@@ -7,8 +7,8 @@
 //! across a fork, and neither side fetches entries or a snapshot over its own writes. A prefix that ends in the
 //! compacted part of the log cannot be compared.
 //!
-//! A member stops if the only leader that it hears is on the other side. A side that has a leader goes on. The member
-//! retires its disk, because after a restart the other side may have compacted the evidence.
+//! A member goes into quarantine if the only leader that it hears is on the other side. A side with a leader goes on.
+//! The member retires its disk, because after a restart the other side may have compacted the evidence.
 //!
 //! The old copy may lead the other side. A witness refuses its `Hello`, but checks its `Forked`. A refused peer may be
 //! a stray clone, so it stops a member only if an admitted voter is on the other side too, and the remaining voters
@@ -19,8 +19,8 @@
 use super::Witness;
 use crate::{
     ids::{NodeId, NodeSet},
-    interface::{Fault, Ignored, Note},
-    message::{PeerMessage, Prefix},
+    interface::{Ignored, Note},
+    message::{PeerMessage, Prefix, Quarantine},
     quorum::QuorumSystem,
     replica::{Replica, turn::Turn},
 };
@@ -40,20 +40,21 @@ impl Replica {
     pub(crate) fn detect_fork(&mut self, turn: &mut Turn, peer: NodeId, Prefix { index, hash }: Prefix) -> bool {
         let Some(hash) = self.member.log().hash_at(index).filter(|own| *own != hash) else { return false };
         self.witness.forks.insert(peer, Prefix { index, hash });
+        self.witness.known_forks.insert(peer);
         self.member.links.unverify(peer);
         self.witness.report_forks(turn);
         true
     }
 
     #[cold]
-    pub(crate) fn receive_across_fork(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage, fork: Prefix) {
+    pub(crate) fn receive_across_fork(&mut self, turn: &mut Turn, from: NodeId, message: &PeerMessage) {
         if let PeerMessage::Heartbeat { view, .. } = message
             && (self.is_outvoted(turn)
                 || *view >= self.member.promised()
                     && (self.member.followed_leader == Some(from)
                         || self.election.misses_leader(&self.member, turn.now)))
         {
-            self.stop_with_fault(Fault::Divergence { index: fork.index });
+            self.retire(Quarantine::Forked);
         }
         turn.ignore(Ignored::Unverified);
     }
@@ -65,22 +66,20 @@ impl Replica {
             PeerMessage::Forked(Prefix { index, hash })
                 if self.member.log().hash_at(*index).is_some_and(|own| own != *hash) =>
             {
-                self.witness.unverified_forks.insert(from, *index);
+                self.witness.unverified_forks.insert(from);
+                self.witness.known_forks.insert(from);
             }
-            PeerMessage::Heartbeat { .. } => {
-                if let Some(&index) = self.witness.unverified_forks.get(&from).filter(|_| self.is_outvoted(turn)) {
-                    self.stop_with_fault(Fault::Divergence { index });
-                }
+            PeerMessage::Heartbeat { .. } if self.witness.unverified_forks.contains(from) && self.is_outvoted(turn) => {
+                self.retire(Quarantine::Forked)
             }
             _ => {}
         }
     }
 
     fn is_outvoted(&self, turn: &Turn) -> bool {
-        let (admitted, unverified) =
-            (self.witness.forks.keys().copied(), self.witness.unverified_forks.keys().copied());
+        let admitted = self.witness.forks.keys().copied();
         self.election.misses_leader(&self.member, turn.now)
-            && prevents_election(self.member.quorums(), admitted.collect(), unverified.collect())
+            && prevents_election(self.member.quorums(), admitted.collect(), self.witness.unverified_forks)
     }
 }
 

@@ -8,9 +8,12 @@
 //! # Bootstrapping
 //! The cluster id is a hash of the first configuration and of the disk nonces of its members, the *first members*.
 //! Bootstrapping takes two steps, so that two sets of disks can never start under the same node ids:
-//! 1. A member that knows the nonce of every member, or receives the full list, persists the list and the cluster id.
+//! 1. A member that has a link to every member, or receives the full list, persists the list and the cluster id.
 //! 2. A member becomes *complete* once *every* member has reported that it has persisted the same list and id. A
 //!    `Hello` from a member that is already complete is also enough. A complete member starts the protocol.
+//!
+//! A listed disk may be lost before it reports. An empty disk that calls under its id then counts in its place, if the
+//! members that have reported form both quorums. The empty disk gets no vote.
 //!
 //! A bootstrapped disk never joins another cluster. Completeness need not be stored. Only a complete node makes a
 //! promise above [`View::ZERO`], so such a promise proves completeness after a restart. A node without such a promise
@@ -42,7 +45,7 @@ use crate::{
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note},
     journal::Identity,
-    message::{BootstrapInfo, Hello, Launch, LinkRefusal, PeerMessage, PeerStatus, lineage::Start},
+    message::{BootstrapInfo, Hello, Launch, LinkRefusal, PeerMessage, PeerStatus, Quarantine, lineage::Start},
     options::NodeConfig,
     paxos::AfterSync,
     replica::{
@@ -74,6 +77,10 @@ pub(crate) struct Links {
     is_bootstrap_complete: bool,
     /// Members that have reported that the bootstrap is durable on their disk.
     bootstrapped_members: NodeSet,
+    /// Members for which an empty disk has called in place of the listed one.
+    emptied_members: NodeSet,
+    /// The latest refusal of this process by a peer.
+    refusal: Option<(NodeId, LinkRefusal, Time)>,
     /// Whether this disk votes for its member in the present epoch.
     votes: bool,
     /// Members whose voting disk is connected and has sent an accepted `Hello`.
@@ -139,6 +146,8 @@ impl Links {
             bootstrap: identity.bootstrapped.clone(),
             is_bootstrap_complete: identity.bootstrapped.is_some() && identity.promised > View::ZERO,
             bootstrapped_members: NodeSet::EMPTY,
+            emptied_members: NodeSet::EMPTY,
+            refusal: None,
             votes: true,
             verified: NodeSet::EMPTY,
             learners: NodeSet::EMPTY,
@@ -410,6 +419,27 @@ impl Links {
     }
 }
 
+pub(super) fn reason_to_refuse(turn: &Turn, member: &Member, from: NodeId, hello: &Hello) -> Option<LinkRefusal> {
+    // The journal has the level of a change as soon as this member accepts that change.
+    let level_min = turn.journal.level().max(member.log().history().level());
+    let requirements = (level_min, member.paxos.epoch(), turn.now - member.options.heartbeat);
+    member.links.link_refusal(from, hello, requirements).or_else(|| judge_sender(turn, hello))
+}
+
+impl Member {
+    /// Refusals and status reports are repeated. One that arrived before this time no longer holds.
+    pub(crate) fn repeated_since(&self, now: Time) -> Time {
+        now - self.timeout().max(self.retry_interval()).times(3)
+    }
+
+    /// A member that currently refuses this one.
+    pub(crate) fn refusal(&self, now: Time) -> Option<(NodeId, LinkRefusal)> {
+        let (by, why, at) = self.links.refusal?;
+        let is_admitted_since = self.links.status(by).is_some_and(|(_, reported_at)| reported_at > at);
+        (at >= self.repeated_since(now) && !is_admitted_since).then_some((by, why))
+    }
+}
+
 impl Witness {
     /// Repeats `Hello` on links whose peer has not answered.
     pub(crate) fn retry_hello(&mut self, turn: &mut Turn, member: &Member) {
@@ -423,7 +453,12 @@ impl Witness {
     }
 
     fn send_hello(&mut self, turn: &mut Turn, member: &Member, to: NodeSet, wants_answer: bool) {
-        let hello = Hello {
+        let hello = self.hello(turn, member, wants_answer);
+        turn.send(to, PeerMessage::Hello(hello));
+    }
+
+    pub(super) fn hello(&self, turn: &Turn, member: &Member, wants_answer: bool) -> Box<Hello> {
+        Box::new(Hello {
             levels: (level::FIRST_LEVEL, member.links.level),
             node: member.id,
             nonce: member.links.nonce,
@@ -438,8 +473,7 @@ impl Witness {
             has_syncs: member.options.has_syncs,
             prefix: member.log().prefix(),
             addresses: member.named_addresses().cloned().map(Box::new),
-        };
-        turn.send(to, PeerMessage::Hello(Box::new(hello)));
+        })
     }
 }
 
@@ -490,12 +524,11 @@ impl Replica {
     }
 
     pub(crate) fn hello_received(&mut self, turn: &mut Turn, from: NodeId, hello: Hello) {
-        // The journal has the level of a change as soon as this member accepts that change.
-        let level_min = turn.journal.level().max(self.member.log().history().level());
-        let requirements = (level_min, self.member.paxos.epoch(), turn.now - self.member.options.heartbeat);
-        if let Some(why) =
-            self.member.links.link_refusal(from, &hello, requirements).or_else(|| judge_sender(turn, &hello))
-        {
+        if let Some(why) = reason_to_refuse(turn, &self.member, from, &hello) {
+            if why == LinkRefusal::Disk {
+                self.member.links.emptied_members.insert(from);
+                self.complete_bootstrap(turn, false);
+            }
             turn.note(Note::RefusedLink { peer: from, why });
             let (nonce, incarnation) = (hello.nonce, hello.incarnation);
             return turn.send_to(from, PeerMessage::Refused { nonce, incarnation, why });
@@ -509,7 +542,8 @@ impl Replica {
             && nonces.get(self.member.links.members.rank(self.member.id)) != Some(&self.member.links.nonce)
         {
             // The cluster was bootstrapped with another disk under this node's id.
-            return self.stop_with_fault(Fault::Refused { by: from, why: LinkRefusal::Disk });
+            self.member.links.unverify(from);
+            return self.member.links.refusal = Some((from, LinkRefusal::Disk, turn.now));
         }
         if self.detect_fork(turn, from, hello.prefix) {
             return;
@@ -517,6 +551,7 @@ impl Replica {
         if let Some(why) = self.witness.judge_self(turn, &self.member, &hello) {
             return self.accused(turn, &hello, why);
         }
+        self.witness.known_forks.remove(from);
         let is_learner = self.member.links.is_learner(from, &hello);
         let is_newly_bound = self.member.links.record_hello(from, &hello, turn.now);
         if is_newly_bound {
@@ -554,13 +589,13 @@ impl Replica {
         self.member.links.peer_mut(from).launch = Some(launch);
     }
 
-    /// Step 1 of the bootstrap: persists the list of nonces and the cluster id. Does nothing unless every nonce is
-    /// known, or a bootstrapped member has sent the list (`received`).
+    /// Step 1 of the bootstrap: persists the list of nonces and the cluster id. Does nothing unless all are connected,
+    /// or a bootstrapped member has sent the list (`received`).
     fn bootstrap(&mut self, turn: &mut Turn, received: Option<(ClusterId, Vec<DiskNonce>)>) {
         if self.member.links.bootstrap.is_some() {
             return;
         }
-        let seen_disks = Some(self.member.links.disks()).filter(|disks| !disks.is_empty());
+        let seen_disks = Some(self.member.links.disks()).filter(|_| self.member.reachable() == self.member.members());
         let Some(nonces) = received.as_ref().map(|(_, nonces)| nonces.clone()).or(seen_disks) else { return };
         if nonces.len() != self.member.members().len() {
             return turn.ignore(Ignored::OutOfRange);
@@ -590,9 +625,9 @@ impl Replica {
             return;
         }
         self.member.links.bootstrapped_members.insert(self.member.id);
-        if peer_is_complete
-            || self.member.links.votes && self.member.links.bootstrapped_members == self.member.members()
-        {
+        let Links { bootstrapped_members: stored, emptied_members, votes, .. } = self.member.links;
+        let are_all_known = stored.union(emptied_members) == self.member.members();
+        if peer_is_complete || votes && are_all_known && self.member.quorums().has_both_quorums(stored) {
             self.member.links.is_bootstrap_complete = true;
             let cluster = self.member.links.cluster().expect("the bootstrap is durable here");
             turn.note(Note::Bootstrapped { cluster });
@@ -612,25 +647,17 @@ impl Replica {
         if (nonce, incarnation) != (self.member.links.nonce, self.member.incarnation) {
             return turn.ignore(Ignored::OtherIncarnation);
         }
-        // If a member of the same cluster knows another disk or a later incarnation under this id, this node must not
-        // vote. A refusal by a node of another cluster must not stop a node that has bootstrapped. Before the
-        // bootstrap, any refusal means a misconfiguration.
-        let must_stop = match why {
-            LinkRefusal::InUse | LinkRefusal::Clone => true,
-            // The proof is in the peer's `Hello`.
-            LinkRefusal::OldCopy => false,
+        match why {
+            LinkRefusal::Clone => self.retire(Quarantine::OldCopy),
             // A peer that is not admitted may be a copy itself.
-            LinkRefusal::Incarnation => self.member.links.is_verified(by),
-            // If this disk has stored the bootstrap meanwhile, the refusal is obsolete: it answers an earlier `Hello`.
-            LinkRefusal::Disk => !self.member.links.is_bootstrap_durable,
-            // The sender may not have heard yet that this disk has replaced the previous voter.
-            LinkRefusal::Taken(epoch) => !self.member.links.votes || epoch > self.member.paxos.epoch(),
-            _ => self.member.links.bootstrap.is_none(),
-        };
-        if must_stop {
-            self.stop_with_fault(Fault::Refused { by, why });
-        } else {
-            turn.note(Note::RefusedLink { peer: by, why });
+            LinkRefusal::Incarnation if self.member.links.is_verified(by) => {
+                self.stop_with_fault(Fault::Superseded { by })
+            }
+            // A refusal proves nothing, and the peer counts no vote of this process. `Hello` is repeated.
+            _ => {
+                self.member.links.refusal = Some((by, why, turn.now));
+                turn.note(Note::RefusedLink { peer: by, why });
+            }
         }
     }
 }

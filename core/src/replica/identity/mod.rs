@@ -10,7 +10,7 @@ mod forks;
 pub(super) mod links;
 
 use crate::{
-    ids::{Index, NodeId},
+    ids::{Index, NodeId, NodeSet},
     message::{Prefix, lineage::RecoveredVotes},
 };
 use alloc::collections::BTreeMap;
@@ -23,18 +23,20 @@ pub(crate) struct Witness {
     checkpoints: Checkpoints,
     /// The links to peers with another log, each with a prefix of this log that the peer contradicts.
     forks: BTreeMap<NodeId, Prefix>,
-    /// The same for peers that are not admitted, with the index at which the logs differ.
-    unverified_forks: BTreeMap<NodeId, Index>,
+    /// The same for peers that are not admitted.
+    unverified_forks: NodeSet,
+    /// Both kinds, until the peer is admitted again. Operators need them after the link has gone.
+    pub(crate) known_forks: NodeSet,
 }
 
 impl Witness {
     pub(super) fn new(recovered: RecoveredVotes) -> Self {
-        let (forks, unverified_forks, checkpoints) = Default::default();
-        Self { copies: Copies::new(recovered), checkpoints, forks, unverified_forks }
+        let (forks, unverified_forks, known_forks, checkpoints) = Default::default();
+        Self { copies: Copies::new(recovered), checkpoints, forks, unverified_forks, known_forks }
     }
 
-    pub(super) fn fork_with(&self, peer: NodeId) -> Option<Prefix> {
-        self.forks.get(&peer).copied()
+    pub(super) fn has_fork_with(&self, peer: NodeId) -> bool {
+        self.forks.contains_key(&peer)
     }
 
     pub(super) fn note_own_acceptance(&mut self, index: Index) {

@@ -226,7 +226,7 @@ fn is_up_to_date(member: &Member, now: Time, leader: &Leader, id: NodeId) -> boo
     member.links.status(id).is_some_and(|(status, at)| {
         let is_nearly_current = leader.has_samples() && !leader.committed_a_timeout_ago(status.commit_index.next());
         let has_all_entries = status.commit_index >= member.commit_index();
-        status.wants_vote
+        status.wants_vote()
             && status.epoch == member.paxos.epoch()
             && at >= recent_since
             && (is_nearly_current || has_all_entries)

@@ -21,6 +21,12 @@
 //! A learner with a [name](Addresses::name) stops when its reservation is cancelled, as in etcd. Rosters no longer show
 //! it then, so nobody promotes it. It records nothing, so if an outdated leader has misled it, it can start again.
 //!
+//! # Replacing a lost disk
+//! A member has one link for each id, and gives it to a learner only while the voter is silent. So a learner that both
+//! quorums admit, and that nobody refuses, knows that they do not hear the old disk. After `replace_after` it asks for
+//! the vote, and the leader treats that like a reservation. The change goes through the log, so it is safe even if the
+//! old disk still runs. The wait only gives that disk time to come back.
+//!
 //! # Leaving
 //! A removed disk continues as a learner and serves its log. It stops when it knows that the first entry of the new
 //! epoch is committed. By then a phase 2 quorum of the new voters has accepted that entry, so each member of that
@@ -43,7 +49,7 @@ use crate::{
     },
     ids::{Incarnation, Index, NodeId, NodeSet, View},
     interface::{Fault, Ignored},
-    message::{PeerMessage, PeerStatus},
+    message::{PeerMessage, PeerStatus, VoteRequest},
     replica::{
         Replica,
         flow::forwarding::Forwards,
@@ -106,6 +112,11 @@ impl Member {
         self.members().iter().map(|id| (id, addresses(id))).collect()
     }
 
+    /// Whether [`Member::addresses`] come from the log, and not only from the options.
+    pub(crate) fn are_addresses_logged(&self) -> bool {
+        !self.log().history().epoch_after(self.log().commit_index()).addresses.is_empty()
+    }
+
     /// The members and the learners, as far as this replica knows them. `genesis` is the first configuration.
     pub fn roster(&self, now: Time, genesis: &Configuration) -> Roster {
         let voters = self.addresses().into_iter().zip(self.links.disks()).map(|((id, addresses), nonce)| {
@@ -113,7 +124,7 @@ impl Member {
         });
         let learners = self.links.learners().filter_map(|(id, nonce)| {
             // A learner's addresses are unknown until its first report.
-            let (status, at) = self.links.status(id).filter(|(status, _)| status.wants_vote)?;
+            let (status, at) = self.links.status(id).filter(|(status, _)| status.wants_vote())?;
             if status.addresses.name.is_some() && !self.is_member_or_reserved(id) {
                 return None;
             }
@@ -173,7 +184,7 @@ impl Replica {
             self.member.links.status(from).is_some_and(|(last, _)| last.commit_index < status.commit_index);
         let is_behind =
             matches!(&self.member.role, Role::Leader(it) if it.committed_a_timeout_ago(status.commit_index.next()));
-        if status.wants_vote && has_advanced && is_behind {
+        if status.wants_vote() && has_advanced && is_behind {
             self.member.links.record_lag(from, turn.now);
         }
         self.member.links.record_status(from, status, turn.now);
@@ -191,19 +202,37 @@ impl Replica {
         }
     }
 
-    /// At the leader, promotes a learner whose reservation asks for that, if one is ready.
-    pub(crate) fn promote_reserved(&mut self, turn: &mut Turn) {
+    /// At the leader, promotes a learner that is ready, if it or its reservation asks for that.
+    pub(crate) fn promote_learner(&mut self, turn: &mut Turn) {
         let roster = self.member.roster(turn.now, self.member.paxos.configuration());
-        for (id, Reservation { addresses, promotes }) in &roster.reservations {
-            if *promotes
-                && roster.learners.get(id).is_some_and(|disk| disk.addresses.shares_peer_with(addresses))
-                && let Ok(Some(change)) = roster.edited(&Edit { add: NodeSet::only(*id), ..Edit::default() })
-                // A cluster of one can only grow through a cluster of two, which needs both.
+        for (id, disk) in &roster.learners {
+            let is_expected = |it: &Reservation| it.promotes && it.addresses.shares_peer_with(&disk.addresses);
+            let edit = if roster.reservations.get(id).is_some_and(is_expected) {
+                Edit { add: NodeSet::only(*id), ..Edit::default() }
+            } else if self.member.links.status(*id).is_some_and(|(status, _)| status.request == VoteRequest::Replace) {
+                Edit { replace: NodeSet::only(*id), ..Edit::default() }
+            } else {
+                continue;
+            };
+            // A cluster of one can only grow through a cluster of two, which needs both.
+            if let Ok(Some(change)) = roster.edited(&edit)
                 && self.queue_change(turn, &change, roster.voters.len() == 1).is_ok()
             {
                 return;
             }
         }
+    }
+
+    /// At a learner, measures for how long the voter with its id has been silent.
+    pub(crate) fn observe_old_disk(&mut self, now: Time) {
+        let member = &self.member;
+        let admits = |id: &NodeId| member.links.status(*id).is_some_and(|(_, at)| at >= member.repeated_since(now));
+        let is_unopposed = !member.votes()
+            && member.members().contains(member.id)
+            && member.refusal(now).is_none()
+            && member.quorums().has_both_quorums(member.links.verified().iter().filter(admits).collect());
+        let since = &mut self.member.epochs.unopposed_since;
+        *since = is_unopposed.then(|| since.unwrap_or(now));
     }
 }
 
@@ -217,7 +246,11 @@ pub(crate) fn report_status(turn: &mut Turn, member: &Member) {
         disk: member.links.nonce(),
         epoch: member.paxos.epoch(),
         commit_index: if member.paxos.has_lost_state() { Index::ZERO } else { member.commit_index() },
-        wants_vote: !member.votes() && !member.epochs.is_removed,
+        request: match (member.epochs.unopposed_since, member.options.replace_after) {
+            _ if member.votes() || member.epochs.is_removed => VoteRequest::None,
+            (Some(since), Some(wait)) if turn.now.since(since) >= wait => VoteRequest::Replace,
+            _ => VoteRequest::Waiting,
+        },
         addresses: member.options.addresses.get(&member.id).cloned().unwrap_or_default(),
     };
     turn.send(to, PeerMessage::Standing(Box::new(status)));

@@ -79,8 +79,8 @@ use super::{
 };
 use crate::{
     ids::{Index, NodeId, View},
-    interface::{Fault, Ignored, Note, StepDown},
-    message::{InForce, PeerMessage},
+    interface::{Ignored, Note, StepDown},
+    message::{InForce, PeerMessage, Quarantine},
     paxos::AfterSync,
     time::Time,
 };
@@ -99,6 +99,8 @@ pub(crate) struct Epochs {
     pub(super) is_removed: bool,
     /// The time at which this member will stop, if it has been removed.
     leaves_at: Option<Time>,
+    /// Since when this learner has had the links of a member, without a sign of that member's disk.
+    unopposed_since: Option<Time>,
     /// The latest view of a later epoch seen in a peer's message.
     pub(super) latest_view: View,
     /// The latest `Prepare` of a later epoch: its sender, its view, and the first index it asks for.
@@ -112,6 +114,7 @@ impl Epochs {
             is_entering: false,
             is_removed,
             leaves_at: None,
+            unopposed_since: None,
             latest_view: View::ZERO,
             deferred_prepare: None,
         }
@@ -175,7 +178,7 @@ impl Replica {
         }
         if next.epoch <= self.member.paxos.epoch() {
             // A snapshot was installed during the write, and its log lacks the change that is committed here.
-            return self.stop_with_fault(Fault::Divergence { index: recorded_end });
+            return self.retire(Quarantine::Forked);
         }
         let had_vote = self.member.votes() || self.member.epochs.is_removed;
         self.member.links.enter(next.configuration.quorums().members(), &next.disks);

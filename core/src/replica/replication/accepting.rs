@@ -4,9 +4,9 @@ use super::Accept;
 use crate::{
     batch::Batch,
     ids::{Index, NodeId, View},
-    interface::{Fault, Ignored},
+    interface::Ignored,
     limits::Limit,
-    message::{AcceptDigest, PeerMessage},
+    message::{AcceptDigest, PeerMessage, Quarantine},
     paxos::{AfterSync, Diverged},
     replica::{
         Replica,
@@ -122,8 +122,8 @@ impl Replica {
         let acceptance = match self.member.paxos.accept(turn, view, index, batch) {
             Ok(acceptance) => acceptance,
             // A node's own proposal must not contradict its own log.
-            Err(Diverged(index)) if coordinator == self.member.id && view.node == self.member.id => {
-                return self.stop_with_fault(Fault::Divergence { index });
+            Err(Diverged) if coordinator == self.member.id && view.node == self.member.id => {
+                return self.retire(Quarantine::Forked);
             }
             // A peer's proposal may contradict the log: the peer's view is outdated, and this replica has already
             // fetched the batch that a later view has committed. That is no divergence, because a proposal is not a

@@ -34,9 +34,9 @@ use crate::{
     batch::Batch,
     flow_control::send_window::{Path, SendWindow},
     ids::{Digest, Index, NodeId, NodeSet, View},
-    interface::{Fault, Ignored, Learned, StepDown},
+    interface::{Ignored, Learned, StepDown},
     limits::Limit,
-    message::{AcceptDigest, PeerMessage},
+    message::{AcceptDigest, PeerMessage, Quarantine},
     options::Options,
     paxos::{Diverged, Proposal, RecoveredBatch},
     time::{Span, Time},
@@ -308,9 +308,9 @@ impl Replica {
             // Followers that lack the batch fetch it once the commit index has passed its index.
             match self.member.paxos.commit_recovered(turn) {
                 Ok(tally) => self.replication.proposals.push(Flight::new(tally, turn.now, self.member.id, None)),
-                Err(Diverged(index)) => {
+                Err(Diverged) => {
                     self.become_follower(turn, StepDown::Overtaken);
-                    return self.stop_with_fault(Fault::Divergence { index });
+                    return self.retire(Quarantine::Forked);
                 }
             }
         }

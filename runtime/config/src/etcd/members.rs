@@ -2,7 +2,11 @@
 
 use super::{Flags, ports::parse_url};
 use crate::ConfigError;
-use iosdb_core::{MEMBERS_MAX, NodeId};
+use iosdb_core::{
+    MEMBERS_MAX, NodeId,
+    lifecycle::{Intent, WhenEmpty},
+    message::Ancestry,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
@@ -91,8 +95,24 @@ impl Flags {
         }
     }
 
-    /// Whether an empty directory joins a running cluster.
-    pub fn joins(&self) -> Result<bool, ConfigError> {
-        self.choice("initial-cluster-state", &[("new", false), ("existing", true)])
+    pub fn intent(&self) -> Result<Intent, ConfigError> {
+        const TOKEN: &str = "initial-cluster-token";
+        if !Ancestry::is_valid_token(self.text(TOKEN)) {
+            return Err(
+                self.error(TOKEN, format!("must be printable, and have at most {} bytes", Ancestry::TOKEN_BYTES_MAX))
+            );
+        }
+        Ok(Intent {
+            when_empty: self
+                .choice("initial-cluster-state", &[("new", WhenEmpty::Bootstrap), ("existing", WhenEmpty::Join)])?,
+            is_first_start: false,
+            first_members: self
+                .given("initial-cluster")
+                .and(self.initial_cluster().ok())
+                .map(|(id, cluster)| format!("{id} {cluster}")),
+            token: self.given(TOKEN).map(String::from),
+            default_token: Some(self.text(TOKEN).to_owned()),
+            forces_new_cluster: self.is_on("force-new-cluster"),
+        })
     }
 }

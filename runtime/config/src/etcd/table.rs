@@ -16,6 +16,10 @@ pub(super) enum Treatment {
 #[rustfmt::skip]
 pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
     (Honoured, "name=default data-dir", "The directory is `NAME.etcd` by default"),
+    (Honoured, "initial-cluster-token=etcd-cluster",
+        "Stored at a bootstrap or restore, and inherited by joiners. Members with another token are ignored"),
+    (Honoured, "force-new-cluster=false",
+        "Like `ios recover takeover` with any loss accepted. It acts only if the previous start lacked it"),
     (Honoured, "config-file", "A YAML file, which replaces all other flags and `ETCD_` variables"),
     (Honoured, "listen-client-urls=http://localhost:2379 listen-client-http-urls",
         "Each URL serves gRPC, HTTP and the commands of `ios`. The schemes are `http`, `https`, `unix` and `unixs`"),
@@ -47,7 +51,6 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
     (Honoured, "unsafe-no-fsync=false", "Acknowledged writes do not survive a power loss"),
     (Honoured, "help=false h=false version=false", "Print and exit"),
 
-    (Needless, "initial-cluster-token", "The id of a cluster comes from the random ids of its first disks"),
     (Needless, "enable-v2=false", "Ios serves only version 3 of the API, so requests to `/v2` fail"),
     (Needless, "snapshot-count snapshot-catchup-entries max-snapshots max-wals",
         "Ios takes snapshots and trims its log by their sizes"),
@@ -74,7 +77,6 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
         discovery-keepalive-time discovery-keepalive-timeout", "This tunes a feature that is off"),
 
     (Refused, "wal-dir", "Ios keeps its log in `--data-dir`"),
-    (Refused, "force-new-cluster=false", "To make a cluster from the disks that are left, see `ios recover --help`"),
     (Refused, "discovery discovery-proxy discovery-srv discovery-srv-name discovery-token discovery-endpoints \
         discovery-cacert discovery-cert discovery-key discovery-user discovery-password \
         discovery-insecure-transport=true discovery-insecure-skip-tls-verify=false",

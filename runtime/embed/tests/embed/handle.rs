@@ -89,3 +89,21 @@ fn a_member_with_a_new_id_is_added_and_keeps_the_state_alone() {
     assert_fails(site.start::<Bank>(1, Start::Bootstrap), "use `restart`");
     assert_eq!(site.start::<Bank>(1, Start::Restart).unwrap().query(2).unwrap(), Ok(120));
 }
+
+#[test]
+fn a_survivor_takes_over_once_and_the_others_join() {
+    let site = Site::new(3, "");
+    let members = [0, 1, 2].map(|id| site.start::<Bank>(id, Start::Bootstrap).unwrap());
+    members[2].propose(transfer(1, 2, 10)).unwrap().unwrap();
+    // This write needs the disk of n2.
+    members[0].stop().unwrap();
+    members[2].propose(transfer(1, 2, 10)).unwrap().unwrap();
+    drop(members);
+    let survivor = site.start::<Bank>(2, Start::Takeover).unwrap();
+    assert_eq!(survivor.propose(transfer(1, 2, 10)).unwrap(), Ok(70));
+    fs::remove_dir_all(site.path("n0")).unwrap();
+    drop((site.start::<Bank>(0, Start::Join).unwrap(), survivor));
+    let members = [(2, Start::Takeover), (0, Start::Restart)].map(|(id, start)| site.start::<Bank>(id, start).unwrap());
+    assert_eq!(members[1].query(1).unwrap(), Ok(70));
+    assert_eq!(members[0].members().unwrap().voters.len(), 2);
+}

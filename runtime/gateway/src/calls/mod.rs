@@ -42,7 +42,7 @@ use iosdb_core::{
     Caller, ConnectionId, Input, Span, Time,
     client::{ExecutionMode, Outcome, WhyNotDone},
     fair::FairQueue,
-    message::{ClientResponse, ReadMode, Refusal, RequestKey},
+    message::{ClientResponse, ReadMode, Refusal, RequestKey, Role},
     work::{self, Work},
 };
 use iosdb_store::{Operation, Reply, auth::AuthRequest, encode_list};
@@ -143,9 +143,9 @@ impl Calls {
             || !shared.passwords.done.is_empty()
     }
 
-    /// Whether the member has started, that is, whether [`Calls::update`] has received its first status.
+    /// False while the member starts, and in quarantine.
     pub fn has_member_started(&self) -> bool {
-        self.shared.borrow().member.is_some()
+        self.shared.borrow().member.as_ref().is_some_and(|member| member.status.role != Role::Quarantined)
     }
 
     pub fn is_auth_enabled(&self) -> bool {

@@ -130,6 +130,12 @@ fn diagnose_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
         "its addresses differ from those in the configurations of other members: {}",
         list(|difference| difference.own_address.to_owned())
     );
+    if subject.member.start.as_ref().is_some_and(|start| start.has_etcd_flags()) {
+        return Some((
+            description,
+            "flags count only at the first start: set the right address with `etcdctl member update`".into(),
+        ));
+    }
     let first_step = format!("write {} into {file}", list(|difference| difference.common_address.to_owned()));
     Some((description, restart(subject.member).preceded_by(&first_step)))
 }

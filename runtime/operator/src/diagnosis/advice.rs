@@ -6,8 +6,11 @@ use crate::{
     package,
     serve_command::{Manager, pod_of},
 };
-use iosdb_config::shell_commands::{move_aside, quoted};
-use iosdb_core::{View, message::Role};
+use iosdb_config::shell_commands::{move_aside, program, quoted};
+use iosdb_core::{
+    View,
+    message::{Quarantine, Role},
+};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Advice {
@@ -85,9 +88,16 @@ pub fn operate(member: &PolledMember, text: &str, arguments: &str) -> Advice {
     }
 }
 
+/// The command that runs `ios recover` on the data directory of a member.
+pub fn recover(start: &StartInfo, step: &str) -> String {
+    let program = if start.is_local { quoted(&program()) } else { "ios".to_owned() };
+    format!("{program} recover {step} {}", quoted(&start.launch.data))
+}
+
 /// Whether members answer, and all of them wait for the first start of the others.
 pub fn is_new_cluster(all: &[PolledMember]) -> bool {
-    statuses(all).next().is_some() && statuses(all).all(|status| status.cluster.is_none())
+    statuses(all).next().is_some()
+        && statuses(all).all(|status| status.cluster.is_none() && status.role != Role::Quarantined)
 }
 
 /// Advice to prepare the empty directory of a member of a new cluster.
@@ -133,6 +143,10 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
     let join_options = format!("--join {} --replace", other_endpoint(member, all));
     let text = "if its data is lost, let an empty directory take its place";
     let Some(start) = &member.start else {
+        // Only an embedded member answers without saying how it was started.
+        if member.quarantine().is_some() {
+            return format!("{text}: start it with `join`").into();
+        }
         return format!("{text}: `ios serve --id {id} --config FILE --data DIRECTORY {join_options}`").into();
     };
     // Only a shell can add `--join`, and no process outside a service may use its directory.
@@ -153,7 +167,7 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
 pub fn stop_and_replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
     let mut advice = replace(member, all);
     if let Some(StartInfo { launch, .. }) = member.start.as_ref().filter(|_| !advice.commands.is_empty()) {
-        let empty = format!("[ -z \"$(ls {})\" ] || {}", quoted(&launch.data), move_aside(&launch.data));
+        let empty = format!("[ ! -e {}/member ] || {}", quoted(&launch.data), move_aside(&launch.data));
         advice.commands.splice(0..0, [launch.stop.clone(), empty]);
     }
     advice
@@ -168,8 +182,15 @@ pub fn replace_inline(member: &PolledMember, all: &[PolledMember]) -> String {
     commands.iter().fold(text, |text, command| format!("{text}: `{command}`"))
 }
 
-/// The client address of another member that answers, quoted for a shell.
+/// The client address of the member to join, quoted for a shell.
 fn other_endpoint(member: &PolledMember, all: &[PolledMember]) -> String {
-    let running = all.iter().filter(|other| other.endpoint != member.endpoint).find(|other| other.answer.is_ok());
-    running.map_or("HOST:PORT".to_owned(), |running| quoted(&running.endpoint))
+    let cause = match member.quarantine() {
+        Some(Quarantine::Displaced(other) | Quarantine::TakenOver(other)) => other.addresses.client.as_ref(),
+        _ => None,
+    };
+    let others = all.iter().filter(|other| {
+        other.endpoint != member.endpoint && !other.endpoint.is_empty() && other.quarantine().is_none()
+    });
+    let best = others.min_by_key(|other| other.answer.is_err()).map(|other| &other.endpoint);
+    cause.or(best).map_or("HOST:PORT".to_owned(), |address| quoted(address))
 }

@@ -6,6 +6,7 @@
 
 mod addresses;
 pub(crate) mod advice;
+mod quarantine;
 mod remedies;
 mod text;
 
@@ -20,9 +21,9 @@ use advice::{
     Advice, is_bootstrap_incomplete, is_new_cluster, replace, replace_inline, restart, start, stop_and_replace,
 };
 use iosdb_client::MemberError;
-use iosdb_config::shell_commands::{find_listener, move_aside, quoted};
+use iosdb_config::shell_commands::{find_listener, quoted};
 use iosdb_core::{
-    Incarnation, NodeId, Span,
+    NodeId, Span,
     message::{Refusal, Report, Role, Status, Storage},
 };
 use iosdb_server::conditions::{self, Condition, names, unreachable_peers};
@@ -50,9 +51,14 @@ pub struct Finding {
     pub commands: Vec<String>,
 }
 
-/// Conditions of the replicated state, which all members report alike.
-const SHARED: [&Condition; 4] =
-    [&conditions::QUOTA_EXCEEDED, &conditions::QUOTA_NEARLY_FULL, &conditions::ALARM, &conditions::BACKUP_OVERDUE];
+/// Conditions of the whole cluster, which all members report alike.
+const SHARED: [&Condition; 5] = [
+    &conditions::FOREIGN_MEMBER,
+    &conditions::QUOTA_EXCEEDED,
+    &conditions::QUOTA_NEARLY_FULL,
+    &conditions::ALARM,
+    &conditions::BACKUP_OVERDUE,
+];
 
 /// Turns the findings of several members about their replicated state into one about the cluster.
 pub fn merge_shared(findings: impl IntoIterator<Item = Finding>) -> Vec<Finding> {
@@ -88,6 +94,8 @@ struct Subject<'a> {
 
 /// Checks for current problems. Causes are listed before their consequences.
 const ROOT_CAUSE_CHECKS: &[Check] = &[
+    Local(&conditions::QUARANTINED, quarantine::way_back),
+    Local(&conditions::LOG_FORKED, quarantine::forked),
     CrossMember("other-cluster", cluster_mismatch),
     CrossMember(conditions::LISTENS_ON_LOOPBACK.name, addresses::harmful_loopback),
     CrossMember(addresses::ADDRESSES_DIFFER, addresses::harmful_mismatch),
@@ -100,6 +108,7 @@ const ROOT_CAUSE_CHECKS: &[Check] = &[
     Local(&conditions::DISK_PERMISSION_DENIED, remedies::disk_permission_denied),
     Local(&conditions::DISK_STALLED, remedies::disk_stalled),
     Local(&conditions::OUT_OF_RESOURCES, remedies::out_of_resources),
+    Local(&conditions::REFUSED, quarantine::refused),
     Local(&conditions::BOOTSTRAPPING, remedies::bootstrapping),
     Local(&conditions::LEARNER, remedies::learner),
     Local(&conditions::NO_LEADER, remedies::no_leader),
@@ -118,6 +127,7 @@ const INDEPENDENT_CHECKS: &[Check] = &[
     Local(&conditions::ALARM, remedies::alarm),
     Local(&conditions::CONNECTIONS_REFUSED, remedies::connections),
     Local(&conditions::CERTIFICATE_INVALID, remedies::invalid_certificate),
+    Local(&conditions::FOREIGN_MEMBER, quarantine::foreign_member),
     Local(&conditions::OVERLOADED, remedies::overloaded),
     Local(&conditions::CLIENT_MEMORY, remedies::client_memory),
     Local(&conditions::NOT_DURABLE, remedies::not_durable),
@@ -163,7 +173,8 @@ pub fn diagnose(members: &[PolledMember]) -> Vec<Finding> {
             add(check.name(), true, problem);
         }
         for (check, problem) in INDEPENDENT_CHECKS.iter().filter_map(run) {
-            add(check.name(), matches!(check, Local(condition, _) if condition.is_error), problem);
+            let is_split = check.name() == conditions::FOREIGN_MEMBER.name && quarantine::is_split(report);
+            add(check.name(), is_split || matches!(check, Local(condition, _) if condition.is_error), problem);
         }
     }
     findings
@@ -194,7 +205,7 @@ impl Subject<'_> {
     fn all_others(&self) -> impl Iterator<Item = (usize, &Report)> {
         let answered =
             self.members.iter().enumerate().filter_map(|(index, other)| Some((index, other.answer.as_ref().ok()?)));
-        answered.filter(|(index, _)| *index != self.position)
+        answered.filter(|(index, other)| *index != self.position && other.quarantine.is_none())
     }
 
     /// The reports of the other members in this member's cluster.
@@ -281,9 +292,7 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
         advice.text = format!("{first_step}; {}", advice.text);
         return (description, advice);
     }
-    if let Some(mark) = member.start.as_ref().and_then(StartInfo::retirement) {
-        return retired(member, mark, all);
-    }
+
     if !member.is_connected && member.start.as_ref().is_some_and(StartInfo::is_sealed) {
         let advice = "go on with the recovery: see `ios recover build --help`";
         return ("it never starts again, because its disk is sealed".to_owned(), advice.into());
@@ -309,11 +318,8 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
         advice.text +=
             " (if it is running, its own machine may also resolve its host name to a loopback address: see its log)";
     } else if member.node.is_some() && member.start.as_ref().is_none_or(|start| !start.is_local) {
-        // The member's data directory cannot be inspected from here, so the advice also covers a lost or retired disk.
-        advice.text += &format!(
-            " (if its log speaks of a copy or a fork, do what it says instead; {})",
-            replace_inline(member, all)
-        );
+        // The member's data directory cannot be inspected from here, so the advice also covers a lost disk.
+        advice.text += &format!(" ({})", replace_inline(member, all));
     }
     (format!("it does not answer ({error})"), advice)
 }
@@ -323,24 +329,11 @@ fn without_data(member: &PolledMember, all: &[PolledMember]) -> Advice {
         return replace(member, all);
     }
     let joining = match leader(all) {
-        Some(_) => "within seconds, or its log says why not: it needs a user with the role ios:operator",
+        Some(_) => "within seconds, or its log says why not: with authentication, it needs a user",
         None => "once the other members have a leader",
     };
     format!("if its disk is not mounted, mount it and restart the member; otherwise it joins by itself {joining}")
         .into()
-}
-
-fn retired(member: &PolledMember, mark: Incarnation, all: &[PolledMember]) -> Diagnosis {
-    if mark == Incarnation::FORKED {
-        let advice = "keep its data directory, which may hold the only copy of writes, and follow `ios recover --help`";
-        return ("it has stopped for good, because its log has forked".to_owned(), advice.into());
-    }
-    let mut advice = replace(member, all);
-    let data = member.start.as_ref().map_or("", |start| &start.launch.data);
-    advice.commands.iter_mut().for_each(|command| *command = format!("{} && {command}", move_aside(data)));
-    advice.text =
-        format!("move that directory aside, and start the member with the one that it used last; {}", advice.text);
-    ("it cannot start, because its data directory is a refused copy".to_owned(), advice)
 }
 
 fn cluster_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
@@ -426,7 +419,7 @@ fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
         other.answer.as_ref().map_or(true, |report| {
             report.status.cluster != subject.status.cluster
                 || report.host.storage != Storage::Writable
-                || report.status.role == Role::Learner
+                || matches!(report.status.role, Role::Learner | Role::Quarantined)
         })
     };
     let mut missing = subject.missing_peers();
@@ -434,7 +427,7 @@ fn partitioned(subject: &Subject<'_>) -> Option<Diagnosis> {
     missing.retain(|node| !addresses::explains_missing_link(subject, *node));
     (!missing.is_empty()).then(|| {
         let next_step = "start them if they are stopped; if they run, check the network and firewalls between the peer \
-            ports (if its log says that the data of a peer differs, follow `ios recover --help` instead)";
+            ports";
         (format!("it has no link to {}", names(&missing)), next_step.into())
     })
 }

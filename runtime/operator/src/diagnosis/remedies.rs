@@ -117,12 +117,23 @@ pub(super) fn bootstrapping(subject: &Subject<'_>) -> Advice {
 pub(super) fn learner(subject: &Subject<'_>) -> Advice {
     // Only a leader can make the member a voter.
     if subject.status.leader.is_none() {
-        return no_leader(subject);
+        // With TLS, a cluster gives no link to a host that it does not expect.
+        let (id, leader) = (subject.status.node, crate::members::leader(subject.members));
+        let leader = leader.filter(|leader| leader.status().is_some_and(|status| !status.members.contains(&id)));
+        let Some((leader, peer)) = leader.zip(subject.report.addresses.peer.as_ref()) else {
+            return no_leader(subject);
+        };
+        return operate(
+            leader,
+            "announce it as a new member",
+            &format!("member reserve {} --peer {} --promote", id.0, quoted(peer)),
+        );
     }
     let id = subject.status.node.0;
     if !subject.status.members.contains(&subject.status.node) {
         let text = "a removed member stops automatically; if it is a new member, add it";
-        return operate(subject.member, text, &format!("member add {id}"));
+        let force = if subject.status.members.len() == 1 { " --force" } else { "" };
+        return operate(subject.member, text, &format!("member add {id}{force}"));
     }
     let text = "with `--replace` or `replace = \"auto\"`, it becomes a voter automatically, and its log says when; if \
         the old disk is lost for good, make it a voter now";

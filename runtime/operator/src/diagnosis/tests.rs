@@ -245,7 +245,7 @@ fn advice_for_a_stopped_member_has_its_original_start_command() {
     let command = "ios serve --id 1 --config /c/ios.toml --data /d/n1";
     assert_eq!(advice_after(|_| ()), format!("it does not answer (refused): start it again: {command}"));
     let elsewhere = advice_after(|member| member.start.as_mut().unwrap().is_local = false);
-    assert!(elsewhere.contains("start it again on its machine, here (if its log speaks of a copy"), "{elsewhere}");
+    assert!(elsewhere.contains("start it again on its machine, here (if its data is lost"), "{elsewhere}");
     assert!(elsewhere.ends_with(&format!("`{command} --join 127.0.0.1:8080 --replace`): {command}")), "{elsewhere}");
     let unknown = advice_after(|member| member.start = None);
     assert!(unknown.contains("`ios serve --id 1 --config FILE --data DIRECTORY`"), "{unknown}");

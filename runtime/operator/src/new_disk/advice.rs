@@ -8,9 +8,9 @@ use iosdb_client::{
 };
 use iosdb_config::{
     ClusterFile, Replace,
-    shell_commands::{absolute_text, move_aside, quoted},
+    shell_commands::{absolute_text, move_aside, program, quoted},
 };
-use iosdb_core::{Fault, OpenError, Span, journal::JournalError, message::LinkRefusal};
+use iosdb_core::{Fault, OpenError, Span, journal::JournalError};
 use iosdb_server::{DirectoryError, ServerError};
 
 /// The timeout of each status request during the search for a running member.
@@ -37,6 +37,14 @@ pub fn for_start_error(
         ServerError::Open { error, .. } if is_beyond_repair(error) => Leftovers::Files,
         _ => return None,
     };
+    if let ServerError::Open { error: OpenError::Journal(JournalError::Sealed), .. } = error {
+        let takeover = format!(
+            "\nTo go on with this disk alone:\n  {} recover takeover {}",
+            quoted(&program()),
+            quoted(&absolute_text(command.data)?)
+        );
+        return Some(takeover + &replacement_advice(leftovers, file, command, tls).unwrap_or_default());
+    }
     if matches!(leftovers, Leftovers::Files) && file.members.len() == 1 {
         let advice = "\nIf this is the only member, make a new cluster: from its disk if `ios recover show` can read \
                       it, otherwise from a backup. See `ios recover --help` and `ios restore --help`";
@@ -48,7 +56,7 @@ pub fn for_start_error(
 /// Whether this error means damage that cannot be repaired from the other members.
 pub fn is_beyond_repair(error: &OpenError) -> bool {
     use JournalError::{
-        ForeignSegment, IdentityMissing, IdentityOutdated, IdentityReadFailed, IdentityUnreadable, Retired,
+        ForeignSegment, IdentityMissing, IdentityOutdated, IdentityReadFailed, IdentityUnreadable, NotFormatted, Sealed,
     };
     match error {
         OpenError::Journal(error) => {
@@ -59,7 +67,8 @@ pub fn is_beyond_repair(error: &OpenError) -> bool {
                     | IdentityMissing
                     | IdentityOutdated
                     | IdentityUnreadable { .. }
-                    | Retired
+                    | Sealed
+                    | NotFormatted
             )
         }
         OpenError::Diverged(_) | OpenError::LogGap(_) | OpenError::Promise(_) | OpenError::Configuration => true,
@@ -69,22 +78,11 @@ pub fn is_beyond_repair(error: &OpenError) -> bool {
 
 /// Like [`for_start_error`], for a member that stopped itself because of a fault.
 pub fn for_fault(fault: &Fault, file: &ClusterFile, command: &ServeCommand<'_>, tls: Option<Tls>) -> Option<String> {
-    let is_foreign = matches!(fault, Fault::Refused { why: LinkRefusal::Cluster, .. });
-    (needs_new_disk(fault) || is_foreign).then(|| replacement_advice(Leftovers::Files, file, command, tls))?
+    needs_new_disk(fault).then(|| replacement_advice(Leftovers::Files, file, command, tls))?
 }
 
 pub fn needs_new_disk(fault: &Fault) -> bool {
-    match fault {
-        Fault::Refused {
-            why: LinkRefusal::Disk | LinkRefusal::Incarnation | LinkRefusal::OldCopy | LinkRefusal::Taken(_),
-            ..
-        }
-        | Fault::Disk { .. }
-        | Fault::State { .. } => true,
-        // Its directory may hold the only copy of writes.
-        Fault::Divergence { .. } => false,
-        Fault::Refused { .. } | Fault::Removed { .. } | Fault::TooSmall | Fault::Memory => false,
-    }
+    matches!(fault, Fault::Superseded { .. } | Fault::Disk { .. } | Fault::State { .. })
 }
 
 /// Advice on replacing the member's disk. `None` if there is no other member to join, or if a path cannot be printed.

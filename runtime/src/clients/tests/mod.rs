@@ -182,6 +182,7 @@ impl Fixture {
                 storage: self.storage.clone(),
                 ..Host::default()
             },
+            ..Report::default()
         };
         Diagnostics { report, latencies, refusals, overview: None }
     }

@@ -2,12 +2,12 @@
 
 mod unreachable;
 
-use super::peers::{Peers, UNIDENTIFIED_MAX};
+use super::peers::{Greeter, Peers, UNIDENTIFIED_MAX};
 use crate::source::Source;
 use bytes::Bytes;
 use iosdb_core::{
     DiskNonce, Incarnation, Input, NodeId, NodeSet, Options, Span, Time, View,
-    message::{Body, ClientRequest, Hello, PeerMessage},
+    message::{Body, ClientRequest, Hello, Introduction, PeerMessage},
     wire::{Encoder, Framed, Piece},
 };
 use iosdb_net::{Listener, PipeError, ReadBuffer};
@@ -72,6 +72,20 @@ struct PeerSide {
     inputs: VecDeque<Input>,
 }
 
+impl Greeter for NodeId {
+    fn greet(&self, _: NodeId) -> Option<Introduction> {
+        Some(Introduction { node: *self, ..Introduction::default() })
+    }
+
+    fn answer(&self, caller: &Introduction) -> Option<Introduction> {
+        self.greet(caller.node)
+    }
+
+    fn admits(&mut self, _: &Introduction, _: Option<&str>, _: &dyn Fn(&str) -> bool) -> bool {
+        true
+    }
+}
+
 impl PeerSide {
     fn new(id: u8, addresses: &BTreeMap<NodeId, SocketAddr>, listener: Listener) -> Self {
         let addresses = addresses.iter().map(|(peer, address)| (*peer, address.to_string()));
@@ -101,6 +115,7 @@ impl PeerSide {
         }
         let first_new = self.inputs.len();
         self.peers.connect_and_receive(now, self.poll.registry(), &mut ReadBuffer::default(), &mut self.inputs);
+        self.peers.introduce(now, &mut self.id, &mut self.inputs);
         for index in first_new..self.inputs.len() {
             if let Input::Link { peer, up: true } = self.inputs[index] {
                 self.send(peer, &hello(self.id));
@@ -281,10 +296,16 @@ fn broken_link_reconnects() {
     let (mut low, mut high) = pair();
     let mut now = Time(1);
     run(&mut [&mut low, &mut high], &mut now, |sides| sides[0].link_events(1, true) == 1);
-    // A second connection with the peer's id replaces the first. The real peer notices and connects again.
+    // A second connection with the peer's id replaces the first only if the node says so.
     let address = low.peers.listener().address().unwrap();
     let mut duplicate = TcpStream::connect(address).unwrap();
     duplicate.write_all(&frame(&hello(NodeId(1)))).unwrap();
+    for links_lost in 0..2 {
+        run(&mut [&mut low, &mut high], &mut now, |sides| matches!(sides[0].inputs.back(), Some(Input::Newcomer(_))));
+        assert_eq!(low.link_events(1, false), links_lost);
+        let Some(Input::Newcomer(hello)) = low.inputs.pop_back() else { unreachable!() };
+        low.peers.answer_newcomer(now, (hello.node, hello.start()), None, &mut low.inputs);
+    }
     run(&mut [&mut low, &mut high], &mut now, |sides| {
         sides[0].link_events(1, true) == 3 && sides[1].link_events(0, true) == 2
     });
@@ -377,7 +398,7 @@ fn a_long_frame_before_the_hello_is_not_collected() {
     let (mut low, _) = pair();
     let mut socket = TcpStream::connect(low.peers.listener().address().unwrap()).unwrap();
     let message = iosdb_core::message::SurveyMessage::Response { number: 1, response: vec![0; 100_000] };
-    socket.write_all(&frame(&PeerMessage::Survey(message.into()))[..5000]).unwrap();
+    socket.write_all(&frame(&PeerMessage::Survey(message.into()))[..11_000]).unwrap();
     // Time stands still, so no timeout closes the connection.
     assert!((0..POLLS_MAX).any(|_| {
         low.turn(Time(1));

@@ -10,7 +10,9 @@ use iosdb_checker::history::{Answer, Verb};
 use iosdb_core::{
     Delegate, Fault, Ignored, Learned, Participant, QuorumSpec, Seal, StepDown,
     client::ClientInput,
-    message::{Admin, AlarmKind, Body, ClientResponse, ForwardOutcome, LinkRefusal, PeerMessage, ReadMode, Refusal},
+    message::{
+        Admin, AlarmKind, Body, ClientResponse, ForwardOutcome, LinkRefusal, PeerMessage, Quarantine, ReadMode, Refusal,
+    },
     rights::Denial,
 };
 use iosdb_store::{
@@ -50,18 +52,16 @@ macro_rules! kinds {
 
 kinds! {
     // `Survey` is not a goal: only the real runtime sends it, and the simulator does not run that code.
-    // Forks occur only in the drill with copies.
     PeerMessage {
         Hello Refused PreVote PreVoteReply Prepare Promise Reject Accept Accepted Chosen Heartbeat HeartbeatAck Fetch
         Entries Delegate Forward Forwarded HighWaterAsk HighWater Transfer SnapshotAsk SnapshotOffer SnapshotAck
         SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing AcceptDigest Missing BatchesAsk Batches
-        Probe ProbeAck ForwardChange ChangeAnswer Progress Clock Ping Pong Challenge ChallengeAck
-    } never { Survey Forked };
+        Probe ProbeAck ForwardChange ChangeAnswer Progress Clock Ping Pong Challenge ChallengeAck Forked
+    } never { Survey };
     ForwardOutcome { Proposed Refused Overloaded Received };
-    // The `never` variants are not expected: simulated members have the same configuration and compatible software, and
-    // an empty disk is started only where it may join. `Taken` is possible but rare: a joining disk is refused because
-    // the disk that it replaces has not timed out yet.
-    LinkRefusal { Incarnation } never { Version Genesis Cluster Stranger Disk Taken OldCopy InUse Clone };
+    // The gate ends a connection to another cluster before any `Hello`. The other `never` variants are rare.
+    LinkRefusal { Incarnation Disk OldCopy } never { Version Genesis Cluster Stranger Taken Clone };
+    Quarantine { OldCopy Forked Displaced TakenOver };
     // `Login` and `Relay` are not goals: they are for the real driver.
     Body {
         Hello Members Register AskOffer KeepAlive Close Write Read Inquire Watch WatchCredit Unwatch Admin
@@ -131,9 +131,10 @@ kinds! {
     Ignored {
         NotRunning Unverified Unasked OldView NotProposed Duplicate OtherIncarnation Incomplete Leased OutOfRange
     } never { Stranger Impostor UnknownOp };
-    // `Divergence` and `State` are not goals: a leader whose state has diverged stops only if so many members differ
+    // `State` is not a goal: a leader whose state has diverged stops only if so many members differ
     // from it that no majority can agree with it. A simulated learner is never `TooSmall`.
-    Fault { Disk Memory Refused Removed } never { Divergence State TooSmall };
+    // An old copy usually meets the evidence for its quarantine before it is `Superseded`.
+    Fault { Disk Memory Removed } never { Superseded State TooSmall };
     QuorumSpec { Majority NonStrictMajority AllIn OneIn Fixed Weighted Grid Explicit };
     Delegate { None Rotate Forwarder };
     Participant { Redirect Forward Refer };

@@ -176,8 +176,12 @@ marks! {
     Rebuilt = "rebuilt",
     /// A cluster is rebuilt from too few disks, after an operator has accepted the loss of writes.
     RebuiltWithLoss = "rebuilt_with_loss",
-    /// A new cluster is restored from a backup of the run, or from its recovered state.
-    BackupRestored = "backup_restored",
+    /// A survivor refuses to take over.
+    TakeoverRefused = "takeover_refused",
+    /// A member ignores `--force-new-cluster`, because its previous start had it too.
+    ForceIgnored = "force_ignored",
+    /// A connection takes the place of a link.
+    LinkReplaced = "link_replaced",
     /// A state is restored from an archive: from a full backup and segments of later changes.
     ArchiveReplayed = "archive_replayed",
     /// An archive has a gap, and a restore to a moment in that gap is refused.

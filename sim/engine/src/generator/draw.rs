@@ -79,6 +79,8 @@ pub(crate) enum Substream {
     Gap,
     /// Whether the acceptances of one batch are split between two views.
     SplitQuorum,
+    /// Whether a seed of a mixed sweep has the profile `lifecycle`.
+    Lifecycle,
 }
 
 /// Draws integers from one random sequence.

@@ -18,6 +18,7 @@ mod faults;
 mod draw;
 mod durations;
 mod handovers;
+mod lifecycle;
 mod limits;
 mod links;
 mod long;
@@ -76,6 +77,7 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
         Profile::Service if Draw::substream(seed, Substream::SlowCluster).one_in(SLOW_ONE_IN) => {
             slow::slow_cluster(&mut draw, seed)
         }
+        Profile::Lifecycle => lifecycle::lifecycle(&mut draw, seed),
         Profile::Long => long::long(&mut draw, seed),
         Profile::Slow => slow::slow_cluster(&mut draw, seed),
         Profile::Service => {

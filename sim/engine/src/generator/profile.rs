@@ -6,6 +6,8 @@ use std::str::FromStr;
 /// In a mixed sweep, one seed out of this many is of the profile `service`. Such a seed costs five times as much as one
 /// of `protocol`, so each profile gets half of the processor time.
 const SERVICE_ONE_IN: u64 = 6;
+/// One out of this many of the other seeds is of the profile `lifecycle`.
+const LIFECYCLE_ONE_IN: u64 = 10;
 
 /// A kind of scenario. [`Profile::ALL`] describes each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, serde::Deserialize)]
@@ -15,6 +17,7 @@ pub enum Profile {
     Mixed,
     Protocol,
     Service,
+    Lifecycle,
     Long,
     Beyond,
     Calm,
@@ -27,9 +30,10 @@ pub enum Profile {
 impl Profile {
     /// All profiles, each with its name and its help text.
     pub const ALL: &[(Profile, &str, &str)] = &[
-        (Profile::Mixed, "mixed", "Five of six seeds are protocol, the others service"),
+        (Profile::Mixed, "mixed", "Of twelve seeds, nine are protocol, two service and one lifecycle"),
         (Profile::Protocol, "protocol", "Short runs on a few keys, with dense crashes, partitions and lost syncs"),
         (Profile::Service, "service", "All faults and features: etcd's clients, users, locks, watches, archives"),
+        (Profile::Lifecycle, "lifecycle", "Wiped, copied and lost machines, takeovers, and an operator who repairs"),
         (Profile::Long, "long", "An hour with the shipped timeouts, in bursts and quiet; nothing may leak"),
         (Profile::Beyond, "beyond", "More damage than can be survived; checks safety only"),
         (Profile::Calm, "calm", "No faults"),
@@ -49,6 +53,9 @@ impl Profile {
     pub fn of_seed(self, seed: u64) -> Self {
         match self {
             Profile::Mixed if Draw::substream(seed, Substream::Profile).one_in(SERVICE_ONE_IN) => Profile::Service,
+            Profile::Mixed if Draw::substream(seed, Substream::Lifecycle).one_in(LIFECYCLE_ONE_IN) => {
+                Profile::Lifecycle
+            }
             Profile::Mixed => Profile::Protocol,
             profile => profile,
         }

@@ -10,19 +10,16 @@
 
 use super::{draw::Draw, faults::interrupted_leaders};
 use crate::scenario::{
-    Action, ClientId, Condition, Delivery, Endpoint, EventKind, Line, Links, Liveness, MessageKind, NodeSelector,
-    Override, Percent, Scenario, Target, Trigger,
+    Action, ClientId, Cluster, Condition, Delivery, Endpoint, EventKind, Line, Links, Liveness, MessageKind,
+    NodeSelector, Override, Percent, Scenario, Target, Trigger,
     faults::{self, Crash, Damage, Power, Rot, RotPart, Sides},
 };
 use iosdb_core::{Index, NodeId, Participant, Span, Time};
 
-/// A client timeout that is longer than any run.
-const LONG_TIMEOUT: Span = Span::secs(60);
-
 /// Whether the clients never retry a request. If so, the generator must not add a fault that loses a request or a
 /// connection.
 pub(super) fn has_long_timeouts(scenario: &Scenario) -> bool {
-    scenario.cluster.client_retry == LONG_TIMEOUT
+    scenario.cluster.client_retry == Cluster::NO_RETRY
 }
 
 /// Adds one of the faults of this module, if it makes sense in this cluster.
@@ -215,7 +212,7 @@ pub(super) fn long_timeouts(draw: &mut Draw, scenario: &mut Scenario) {
         plan.push(Line { condition, action: faults::PauseClient { client, fault_duration }.into() });
     }
     *liveness = Liveness::Core { nodes: Vec::new(), within: Span::secs(30) };
-    (cluster.client_retry, cluster.client_deadline) = (LONG_TIMEOUT, LONG_TIMEOUT.times(2));
+    (cluster.client_retry, cluster.client_deadline) = (Cluster::NO_RETRY, Cluster::NO_RETRY.times(2));
     cluster.session_ttl = Span::secs(240);
 }
 

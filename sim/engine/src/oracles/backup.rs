@@ -155,6 +155,7 @@ impl Contents {
     }
 
     /// Renumbers the leases with the ids from `other`, in order.
+    #[cfg(test)]
     pub fn with_lease_ids_of(mut self, other: &Self) -> Self {
         let new_ids: BTreeMap<_, _> = self.leases.keys().copied().zip(other.leases.keys().copied()).collect();
         let new_id = |id: LeaseId| new_ids.get(&id).copied().unwrap_or(id);

@@ -27,7 +27,7 @@ use iosdb_core::{
     Revision, Span, Time,
     client::{self, ClientInput, ClientOutput, WatchEnd, WatchId},
     journal::Recovered,
-    message::{ClientRequest, ClientResponse, DurableSnapshot, PeerMessage},
+    message::{ClientRequest, ClientResponse, DurableSnapshot, PeerMessage, Quarantine},
     service::Machine,
 };
 use iosdb_gateway::messages::etcdserverpb::WatchCreateRequest;
@@ -92,6 +92,7 @@ pub enum Kind<'a> {
     Opened { id: NodeId, recovered: &'a Recovered, is_expected: bool },
     OpenFailed { id: NodeId, error: &'a OpenError, is_expected: bool },
     RejectedCopyOpened(NodeId),
+    Quarantined { id: NodeId, reason: &'a Quarantine, is_rolled_back: bool },
     Fenced { id: NodeId, fault: &'a Fault, injected: Injected },
     ShutDown(NodeId),
     Pauses(NodeId),

@@ -2,7 +2,7 @@
 
 use super::{Event, Kind};
 use crate::oracle::{Oracle, Violation};
-use iosdb_core::{Fault, NodeId, message::LinkRefusal};
+use iosdb_core::{Fault, NodeId, message::Quarantine};
 
 /// The injected faults that allow a member to stop itself.
 #[derive(Clone, Copy)]
@@ -27,6 +27,9 @@ impl Health {
             Kind::Fenced { id, fault, injected } if !is_justified(event, id, fault, injected) => {
                 format!("{id} stops itself although no injected fault justifies that: {fault}")
             }
+            Kind::Quarantined { id, reason, is_rolled_back } if !is_rolled_back || *reason != Quarantine::OldCopy => {
+                format!("{id} is in quarantine although no injected fault justifies that: {reason}")
+            }
             Kind::ShutDown(id) if !event.member(id).is_stopping => format!("{id} has shut down without being asked to"),
             Kind::OpenFailed { id, error, is_expected: false } => format!("{id} does not open: {error}"),
             Kind::RejectedCopyOpened(id) => format!("{id} opens an old copy that the others have rejected"),
@@ -43,9 +46,7 @@ impl Health {
 fn is_justified(event: &Event<'_>, id: NodeId, fault: &Fault, injected: Injected) -> bool {
     match fault {
         Fault::Disk { .. } => injected.disk_error,
-        Fault::Refused { why: LinkRefusal::Incarnation | LinkRefusal::OldCopy, .. } => injected.rollback,
-        // The node has joined with a new disk, and its peers have not yet noticed that the old disk is gone.
-        Fault::Refused { why: LinkRefusal::Taken(_), .. } => event.ghost.has_joined(id),
+        Fault::Superseded { .. } => injected.rollback,
         Fault::Memory => event.member(id).has_flipped_bit,
         // The ghost checks the removal.
         Fault::Removed { .. } => true,

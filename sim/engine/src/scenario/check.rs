@@ -103,6 +103,7 @@ pub(crate) fn require(holds: bool, message: impl FnOnce() -> String) -> Result<(
 fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
     let in_directive = |name| move |message| (name, message);
     cluster(&scenario.cluster).map_err(in_directive("cluster"))?;
+    lifecycle(scenario).map_err(in_directive("lifecycle"))?;
     links(&scenario.network).map_err(in_directive("network"))?;
     links(&scenario.client_network).map_err(in_directive("client-network"))?;
     order(scenario).map_err(in_directive("order"))?;
@@ -113,6 +114,20 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
     require(scenario.run > Span::ZERO, || "a run must be longer than zero".into()).map_err(in_directive("run"))?;
     time(scenario.run).map_err(in_directive("run"))?;
     Ok(())
+}
+
+/// Refuses the settings that a run with the directive `lifecycle` would ignore.
+fn lifecycle(scenario: &Scenario) -> Result<(), String> {
+    let Scenario { cluster, network, .. } = scenario;
+    let is_plain = cluster.quorum == QuorumSpec::Majority
+        && !(cluster.is_unsafe || cluster.restored || cluster.upgrades || scenario.has_calm_stretch)
+        && *network == Links { delay: network.delay, ..Links::default() }
+        && (scenario.workload.clone(), scenario.order, scenario.processor.clone()) == Default::default()
+        && scenario.clocks.is_empty()
+        && scenario.overrides.is_empty();
+    require(is_plain || !scenario.is_lifecycle, || {
+        "\"lifecycle\" allows only majorities, settings of members and disks, and the delay of the network".into()
+    })
 }
 
 fn etcd_clients(scenario: &Scenario) -> Result<(), String> {

@@ -17,6 +17,7 @@ pub(super) const DIRECTIVES: &[(&str, &str, &str)] = &[
         "The verdict that `sim replay` demands: `ok`, which is the default, or `violation ORACLE`.",
     ),
     ("unsafe", "unsafe", "Allows [more than a cluster survives](#more-than-a-cluster-survives)."),
+    ("lifecycle", "lifecycle", "Gives machines [command lines and an operator](#starts-and-disasters)."),
     (
         "seed",
         "seed 42",

@@ -327,6 +327,7 @@ impl EventKind {
             Note::Receiving { index, .. } => (EventKind::ReceivesSnapshot, None, Some(*index)),
             Note::Installed { index, .. } => (EventKind::Installs, None, Some(*index)),
             Note::Verified { .. }
+            | Note::Quarantined(_)
             | Note::RefusedLink { .. }
             | Note::Ignored(_)
             | Note::Executed { .. }

@@ -31,6 +31,7 @@ impl Scenario {
         };
         let members = self.cluster.members();
         match Scenario::default().liveness {
+            _ if self.is_lifecycle => Liveness::Core { nodes: Vec::new(), within: Span::secs(90) },
             _ if self.cluster.is_unsafe => Liveness::Off,
             Liveness::Core { within, .. } if !members.iter().all(keeps_disk) => {
                 Liveness::Core { nodes: members.into_iter().filter(keeps_disk).collect(), within }

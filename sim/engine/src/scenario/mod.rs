@@ -76,6 +76,8 @@ pub struct Scenario {
     pub expect: Expect,
     /// The directive `generated`: the plan was drawn from a seed, so some of its lines may have no effect.
     pub is_generated: bool,
+    /// The directive `lifecycle`: machines have command lines, and may form several clusters.
+    pub is_lifecycle: bool,
     /// Members, clients and their settings.
     pub cluster: Cluster,
     /// The seed from which every random decision is derived.
@@ -209,13 +211,21 @@ pub enum Reach {
 }
 
 impl Cluster {
+    /// A `client_retry` that is longer than any run.
+    pub(crate) const NO_RETRY: Span = Span::secs(60);
+
     pub fn client_options(&self) -> ClientOptions {
+        // Turning retries off must not also make each unreachable address cost seconds.
+        let race_after = match self.client_retry {
+            Self::NO_RETRY => ClientOptions::default().race_after,
+            retry => Span(retry.0.div_ceil(20)),
+        };
         ClientOptions {
             credentials: None,
             try_timeout: self.client_retry,
             backoff_min: self.client_backoff,
             takes_offers: self.quick_start,
-            race_after: if self.quick_start { Span(self.client_retry.0.div_ceil(20)) } else { Span::FOREVER },
+            race_after: if self.quick_start { race_after } else { Span::FOREVER },
             in_flight_max: self.client_in_flight,
             operations_max: self.client_operations,
             watch_credit: self.watch_credit,
@@ -405,6 +415,7 @@ impl Default for Scenario {
         Self {
             expect: Expect::Ok,
             is_generated: false,
+            is_lifecycle: false,
             cluster: Cluster::default(),
             seed: 0,
             network: Links::default(),

@@ -131,6 +131,7 @@ impl Reader {
                 record(&mut scenario.cluster, rest)?;
             }
             "generated" => scenario.is_generated = true,
+            "lifecycle" => scenario.is_lifecycle = true,
             "unsafe" => scenario.cluster.is_unsafe = true,
             "seed" => scenario.seed = seed(rest.next("a number")?)?,
             "network" => record(&mut scenario.network, rest)?,

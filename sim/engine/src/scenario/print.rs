@@ -40,6 +40,9 @@ impl fmt::Display for Scenario {
         if self.is_generated {
             writeln!(f, "generated")?;
         }
+        if self.is_lifecycle {
+            writeln!(f, "lifecycle")?;
+        }
         if self.cluster.is_unsafe {
             writeln!(f, "unsafe")?;
         }

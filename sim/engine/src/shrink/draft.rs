@@ -41,11 +41,11 @@ impl Draft {
         Size { lines: self.lines.len(), words, characters: self.lines.iter().map(String::len).sum() }
     }
 
-    /// The positions of lines that may be removed: all except the header, the `seed` line, and the `run` line, which
-    /// gives the length of the run.
+    /// The positions of lines that may be removed: all except the header, `seed`, `run` and `lifecycle`.
     pub(crate) fn removable_lines(&self) -> Vec<usize> {
-        let is_removable =
-            |position: &usize| !["seed ", "run "].iter().any(|name| self.lines[*position].starts_with(name));
+        let is_removable = |position: &usize| {
+            !["seed ", "run ", "lifecycle"].iter().any(|name| self.lines[*position].starts_with(name))
+        };
         (HEADER_LINES..self.lines.len()).filter(is_removable).collect()
     }
 

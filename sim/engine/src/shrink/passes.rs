@@ -32,7 +32,7 @@ impl Shrinker<'_> {
         self.drop_unused_lines();
         // A person wants to recognise the result: it keeps their story and their times.
         let is_handwritten = self.best.scenario.is_handwritten();
-        if !is_handwritten {
+        if !is_handwritten && !self.best.scenario.is_lifecycle {
             self.try_tiny_runs();
         }
         for _ in 0..ROUNDS_MAX {

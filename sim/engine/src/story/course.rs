@@ -215,6 +215,9 @@ impl Course {
                 self.crashes.insert(*node, self.incidents.len());
                 self.add(at, Some(*node), "fatal error", &format!("{} stops itself: {fault}", self.name(*node)), 2);
             }
+            (TraceEvent::NodeNote { node, note: Note::Quarantined(reason) }, _) => {
+                self.add(at, Some(*node), "quarantine", &format!("{node} is in quarantine: {reason}"), 2);
+            }
             (TraceEvent::StartRefused { node, why }, _) => {
                 self.add(at, Some(*node), "no start", &format!("{node} refuses to start: {why}"), 1);
             }
@@ -241,7 +244,7 @@ impl Course {
                 return;
             }
             Action::Partition(_) | Action::Isolate(_) | Action::Cut(_) | Action::Clog(_) => 2,
-            Action::Pause(_) | Action::Stop(_) | Action::Load(_) => 2,
+            Action::Pause(_) | Action::Stop(_) | Action::Load(_) | Action::TakeOver(_) | Action::StartMember(_) => 2,
             _ if action.empties_disk() => 2,
             Action::SlowDown(_) | Action::Throttle(_) | Action::FillDisk(_) | Action::Rot(_) | Action::Members(_) => 1,
             _ => 0,

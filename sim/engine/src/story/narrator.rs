@@ -297,6 +297,7 @@ impl Narrator {
             Note::Entered { epoch, first } => {
                 format!("{node} enters epoch {epoch}, which decides index {first} and later ones.")
             }
+            Note::Quarantined(reason) => format!("{node} is in quarantine: {reason}."),
             Note::Installed { index, .. } => format!("{node} installs a snapshot up to index {index}."),
             Note::BatchUnreadable { index } => format!("{node} cannot read its batch at index {index}."),
             Note::Damaged { file } => format!("{node} finds its {file} damaged, and replaces it."),

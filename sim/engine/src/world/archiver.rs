@@ -9,7 +9,6 @@
 use super::{Phase, World, scheduled::Scheduled, trace_event::TraceEvent};
 use crate::{
     coverage::{Mark, sometimes},
-    oracles::backup::Backup,
     oracles::{
         Kind,
         archive::{Archive, ArchiveEvent},
@@ -316,13 +315,10 @@ impl World {
         true
     }
 
-    /// Has the archive checked, and offers its newest state to the drill that restores a cluster.
     pub(super) fn inspect_archive(&mut self) {
-        let Some(Archiver { archive, .. }) = &self.archiver else { return };
-        if let Some(state) = archive.catalog().plan(None).ok().and_then(|plan| archive.replay(&plan)) {
-            self.latest_backup = Backup::new(state.clone(), &state);
+        if self.archiver.is_some() {
+            self.emit_archive(ArchiveEvent::Inspected);
         }
-        self.emit_archive(ArchiveEvent::Inspected);
     }
 }
 

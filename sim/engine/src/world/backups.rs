@@ -106,7 +106,6 @@ impl World {
         let blank = &self.initial_state(&self.config.as_ref().expect("set before any node starts").configuration);
         if self.passes(Kind::BackupCopied { id: node, snapshot: &snapshot, stream, blank }) {
             self.offer_base(stream, meta.index);
-            self.latest_backup = self.oracles.backups.latest.take();
         }
     }
 

@@ -29,7 +29,7 @@ use iosdb_core::{
     CloseReason, ConnectionId, DiskAction, DiskError, DiskResult, Fault, Input, NodeId, Note, OpId, Output, ReadDisk,
     Span, Time, Timer,
     backup::Origin,
-    message::{ClientRequest, ClientResponse, LinkRefusal, PeerMessage, RequestKey},
+    message::{ClientRequest, ClientResponse, PeerMessage, RequestKey},
 };
 use std::mem;
 
@@ -40,7 +40,7 @@ pub(super) const FIRST_SEGMENT_OP: OpId = OpId(1);
 const BLOCKED_RETRY_INTERVAL: Span = Span::millis(20);
 
 impl World {
-    /// Processes one item. This is the only place where events are counted.
+    /// Processes one item. It counts as an event unless it is stale.
     pub(super) fn process_item(&mut self, item: Scheduled) {
         if self.is_stale(&item) {
             return;
@@ -74,7 +74,7 @@ impl World {
             }
             Scheduled::Line { line, it: triggering_node } => self.run_plan_line(line, triggering_node),
             Scheduled::Backup { node, request } => self.send_backup_request(node, *request),
-            Scheduled::NewDiskPoll { node } => self.poll_for_new_disk(node),
+            Scheduled::Fleet { .. } => unreachable!("a fleet has its own loop"),
             Scheduled::CloneHello { node } => self.greet_as_clone(node),
             Scheduled::Archiver { is_tick } => self.step_archiver(is_tick),
             Scheduled::Start { node, incarnation } => self.restart_after_downtime(node, incarnation),
@@ -100,7 +100,7 @@ impl World {
 
     /// Whether an item is addressed to an earlier incarnation, or is a timer whose deadline has moved. Such items do
     /// not count as events.
-    fn is_stale(&mut self, item: &Scheduled) -> bool {
+    pub(super) fn is_stale(&mut self, item: &Scheduled) -> bool {
         let is_current = |world: &World, (node, incarnation): (NodeId, IncarnationNumber)| {
             let process = &world.processes[usize::from(node.0)];
             process.is_running() && process.incarnation == incarnation
@@ -234,6 +234,9 @@ impl World {
     /// can trigger on it after the step.
     pub(super) fn step_node(&mut self, id: NodeId, mut input: Input, input_event: Option<ProtocolEvent>) {
         self.set_caller(&mut input);
+        if !self.vote_requests.is_empty() && matches!(input, Input::Wake) {
+            self.expect_replacements(id);
+        }
         let now = self.now();
         let mut outputs = mem::take(&mut self.outputs);
         let time_of_day = self.scenario.cluster.restored.then(|| self.time_of_day(id));
@@ -299,7 +302,7 @@ impl World {
     ///
     /// This function is inlined because it usually tests only one bit, and then `event` need not even be constructed.
     #[inline(always)]
-    fn trigger(&mut self, event: &ProtocolEvent, before: bool) -> bool {
+    pub(super) fn trigger(&mut self, event: &ProtocolEvent, before: bool) -> bool {
         !self.plan.wants(event.kind, before) || self.trigger_lines(event, before)
     }
 
@@ -339,6 +342,7 @@ impl World {
                 self.emit(Kind::Broadcast { from: id, message: &message });
                 match message {
                     PeerMessage::Delegate { .. } => self.outcome.counters.count(Counter::Delegated),
+                    PeerMessage::Standing(ref status) => self.check_vote_request(id, status.request),
                     PeerMessage::Transfer { .. } => self.mark_transfer(id, to),
                     _ => {}
                 }
@@ -524,7 +528,7 @@ impl World {
     }
 
     /// Submits a disk operation.
-    fn submit(&mut self, id: NodeId, incarnation: IncarnationNumber, op: OpId, action: DiskAction) {
+    pub(super) fn submit(&mut self, id: NodeId, incarnation: IncarnationNumber, op: OpId, action: DiskAction) {
         let node = u64::from(id.0);
         let nth = self.processes[usize::from(id.0)].disk.next_operation();
         let disk = &self.scenario.disk;
@@ -660,8 +664,6 @@ impl World {
                 let restart_after = restart_after_disk_error.flatten();
                 self.stop(id, false, restart_after.or_else(|| self.is_healed(id).then_some(Span::millis(10))));
             }
-            Fault::Refused { why: LinkRefusal::Taken(_), .. } => self.stop(id, false, Some(Span::millis(100))),
-            Fault::Refused { why, .. } => self.reject_old_copy(id, *why),
             Fault::Removed { epoch } => self.stop_removed_member(id, *epoch),
             _ => self.stop(id, false, Some(Span::millis(10))),
         }
@@ -715,6 +717,11 @@ impl World {
             Note::Leading { view, .. } => process.leading = Some(*view),
             Note::Verified { peer, incarnation } => process.peer_incarnations[usize::from(peer.0)] = *incarnation,
             Note::SteppedDown { view, .. } if process.leading == Some(*view) => process.leading = None,
+            Note::Quarantined(reason) => {
+                self.reject_old_copy(id, reason);
+                return false;
+            }
+            Note::Entered { .. } | Note::Opened { .. } => self.check_new_vote(id),
             Note::Accepted { view, index, .. } => self.budget.record_acknowledgement(id, *view, *index),
             Note::Applied { index, state_hash, .. }
             | Note::SnapshotTaken { index, state_hash }

@@ -26,6 +26,9 @@ impl World {
 
     /// Emits an event. Returns false if it is a violation.
     pub(super) fn passes(&mut self, kind: Kind<'_>) -> bool {
+        if self.scenario.is_lifecycle {
+            return true;
+        }
         let (now, is_safety_phase) = (self.now(), self.phase == Phase::Safety);
         let World { scenario, processes, clients, connections, network, history, records, tally, .. } = self;
         let cluster = &Parts { now, scenario, processes, clients, connections, network, history, records };

@@ -118,7 +118,7 @@ impl World {
 
     /// Decides the outcome of every unsynced write: by an override in the scenario, or else by a random choice that is
     /// derived from the seed and the write.
-    fn lose_power(&mut self, id: NodeId) {
+    pub(super) fn lose_power(&mut self, id: NodeId) {
         let is_rolled_back = self.end_lie(id, true);
         let (choose, chances) = (self.choose, self.scenario.disk.clone());
         let mut disk = mem::take(&mut self.processes[usize::from(id.0)].disk);
@@ -190,6 +190,12 @@ impl World {
         let seed = self.choose.u64(Stream::NodeSeed, &rng_key);
         let (opened, recovered) = self.open(id, local_time, seed);
         match (opened, recovered) {
+            (Ok(node), _) if node.quarantine().is_some() => {
+                let reason = node.quarantine().expect("just checked");
+                self.emit(Kind::Quarantined { id, reason, is_rolled_back: self.is_rolled_back(id) });
+                self.outcome.counters.count(Counter::OpensRefused);
+                self.trace(TraceEvent::StartRefused { node: id, why: reason.to_string() });
+            }
             (Ok(_), Some(recovered)) if !self.may_run(id, &recovered) => {}
             (Ok(node), Some(recovered)) => {
                 let process = &mut self.processes[position];
@@ -241,6 +247,7 @@ impl World {
             config.options.level = process.level;
             config.options.capacity = capacity;
             config.options.has_syncs = has_syncs;
+            config.options.replace_after = process.new_disk.as_mut().map(|new_disk| new_disk.begin_wait(now));
             let mut keep_recovered = |found: &Recovered| recovered = Some(found.clone());
             match Node::open_with(config, service.clone(), seed, now, &mut process.disk, Some(&mut keep_recovered)) {
                 Err(OpenError::Level(level)) => process.level = level,

@@ -8,15 +8,21 @@
 //! The expected behaviour depends on what the other members know; see rules 5 and 6 of the
 //! [fault budget](super::fault_budget). If the copy was taken in the latest incarnation, the peers may miss the
 //! restore, and the run continues as after a lie. If they have seen a later start, they reject the copy: the member
-//! stops itself, is restarted as if by a supervisor, and must refuse to open once it has retired its disk.
+//! goes into quarantine, and must return there after a restart. Then it stays down.
 
-use super::{World, event_queue::Class, process::Process, scheduled::Scheduled, trace_event::FaultText};
+use super::{
+    World,
+    event_queue::Class,
+    process::Process,
+    scheduled::Scheduled,
+    trace_event::{FaultText, TraceEvent},
+};
 use crate::{
     oracles::Kind,
     outcome::Counter,
     scenario::{Action, Target},
 };
-use iosdb_core::{Incarnation, NodeId, Span, journal::Recovered, message::LinkRefusal};
+use iosdb_core::{Incarnation, NodeId, Span, journal::Recovered, message::Quarantine};
 
 /// The delay after which a supervisor restarts a member.
 const RESTART_DELAY: Span = Span::millis(10);
@@ -200,12 +206,12 @@ impl World {
             })
     }
 
-    /// Handles a member that stops itself because its disk is an old copy, and schedules its restart.
-    pub(super) fn reject_old_copy(&mut self, id: NodeId, why: LinkRefusal) {
-        if why == LinkRefusal::OldCopy {
-            self.processes[usize::from(id.0)].disk_version = DiskVersion::Rejected;
-            self.outcome.counters.count(Counter::OldCopiesRejected);
-        }
+    /// Restarts a member that has stored its quarantine.
+    pub(super) fn reject_old_copy(&mut self, id: NodeId, reason: &Quarantine) {
+        self.emit(Kind::Quarantined { id, reason, is_rolled_back: self.is_rolled_back(id) });
+        self.processes[usize::from(id.0)].disk_version = DiskVersion::Rejected;
+        self.outcome.counters.count(Counter::OldCopiesRejected);
+        self.trace(TraceEvent::Crashed { node: id, lost_power: false });
         self.stop(id, false, Some(RESTART_DELAY));
     }
 

@@ -37,6 +37,7 @@
 //! | `calm` | an optional last part of a run: timed failovers, then a long period without faults |
 //! | `silence`, `liveness` | the liveness phase |
 //! | `rebuilding` | a new cluster from the disks of some members |
+//! | `fleet` | runs with command lines, several clusters and an operator |
 //! | `audit` | when members are audited |
 //! | `backups`, `archiver`, `drills` | backups, the archive, and scripted tests on a separate cluster after the run |
 //!
@@ -66,6 +67,7 @@ mod events;
 mod extents;
 pub mod fault_budget;
 mod faults;
+mod fleet;
 mod bootstrap;
 mod frames;
 pub mod scheduled;
@@ -95,7 +97,6 @@ use crate::{
     choice::{Chooser, Stream, mix},
     guard::run_catching_panics,
     oracle::{Oracle, Violation},
-    oracles::backup::Backup,
     oracles::{Kind, Oracles, Tally, ghost::Ghost},
     outcome::{Counter, Outcome},
     scenario::{Action, Condition, Order, Refinement, Scenario},
@@ -177,12 +178,13 @@ pub struct World {
     logins: BTreeMap<ConnectionId, Caller>,
     /// The members that have joined with a new disk.
     new_disks: NodeSet,
+    /// Those of them that have asked for a vote.
+    vote_requests: NodeSet,
     etcd: etcd::Etcd,
     /// The backup that an operator is currently taking.
     backup: BackupCopy,
     archiver: Option<archiver::Archiver>,
-    /// The latest backup or recovered state.
-    latest_backup: Option<Backup>,
+    fleet: fleet::Fleet,
     /// The next audit of a member is due when the run's event count reaches this number.
     next_audit_event: u64,
     /// The number of quiet periods of the workload that are over.
@@ -256,6 +258,9 @@ impl World {
         let panic_payload = catch_unwind(AssertUnwindSafe(|| {
             self.reset(scenario);
             self.begin();
+            if scenario.is_lifecycle {
+                return self.run_fleet();
+            }
             self.run_to_end();
             if self.outcome.violation.is_none() && !self.is_recording_only() {
                 self.emit(Kind::Ended);
@@ -314,9 +319,9 @@ impl World {
         (self.resources, self.calm) = (Resources::new(scenario), Calm::default());
         self.records.clear();
         (self.change_log, self.commands) = (ChangeLog::new(&self.scenario), Default::default());
-        (self.logins, self.new_disks, self.etcd) = Default::default();
+        (self.logins, self.new_disks, self.vote_requests, self.etcd) = Default::default();
         (self.backup, self.archiver) = Default::default();
-        (self.latest_backup, self.next_audit_event, self.quiet_periods) = Default::default();
+        (self.next_audit_event, self.quiet_periods) = Default::default();
         self.unsealed_recovery = None;
         self.last_message_id = MessageId::default();
         self.outputs.clear();
@@ -353,7 +358,9 @@ impl World {
             self.ghost().check_refinement(&configuration, is_only_oracle);
         }
         self.budget.reset(&self.scenario);
-        self.format(&configuration);
+        if !self.scenario.is_lifecycle {
+            self.format(&configuration);
+        }
         let options = iosdb_core::Options { level: iosdb_core::SYNTHETIC_LEVEL, ..options };
         self.config = Some(NodeConfig { node: NodeId(0), configuration, options });
         for (position, line) in self.scenario.plan.iter().enumerate() {
@@ -361,9 +368,12 @@ impl World {
                 self.queue.put(at, Class::Ready, Scheduled::Line { line: position, it: None });
             }
         }
-        for process in self.processes.iter().filter(|process| !process.is_spare) {
-            let start = self.choose.between(0, 10_000_000, Stream::Start, &[u64::from(process.id.0)]);
-            self.queue.put(Time(start), Class::Ready, Scheduled::Start { node: process.id, incarnation: 0 });
+        for node in self.scenario.cluster.initial_members() {
+            let start = self.choose.between(0, 10_000_000, Stream::Start, &[u64::from(node.0)]);
+            self.queue.put(Time(start), Class::Ready, Scheduled::Start { node, incarnation: 0 });
+        }
+        if self.scenario.is_lifecycle {
+            return self.begin_script();
         }
         self.create_clients();
         self.create_etcd_clients();

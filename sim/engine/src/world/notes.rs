@@ -30,10 +30,11 @@ impl World {
     }
 }
 
-fn counter_of(note: &Note) -> Option<Counter> {
+pub(super) fn counter_of(note: &Note) -> Option<Counter> {
     Some(match note {
         Note::Opened { .. }
         | Note::Bootstrapped { .. }
+        | Note::Quarantined(_)
         | Note::Verified { .. }
         | Note::Promised { .. }
         | Note::SnapshotBegun { .. }

@@ -20,12 +20,7 @@ use super::{
     disk::{Persistence, SimDisk},
 };
 use crate::{
-    choice::Stream,
-    coverage::Mark,
-    oracle::Oracle,
-    oracles::{backup::Backup, ghost::Outcome},
-    scenario::Action,
-    subject::AnyService,
+    choice::Stream, coverage::Mark, oracle::Oracle, oracles::ghost::Outcome, scenario::Action, subject::AnyService,
 };
 use iosdb_core::{
     Index, Node, NodeConfig, NodeId, NodeSet, Time,
@@ -127,7 +122,6 @@ impl World {
         };
         let state = recovery.finish().ok().map(|(state, _)| state);
         let applied = state.as_ref().map_or(Index::ZERO, |state| state.applied());
-        self.latest_backup = self.latest_backup.take().or_else(|| Backup::new(state.clone()?, state.as_ref()?));
         audit::require(
             applied >= required_index,
             &format!("the rebuilt state ends at {applied}, before {required_index}"),

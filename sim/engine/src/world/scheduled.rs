@@ -2,8 +2,8 @@
 //! restarted.
 
 use super::{
-    bulk_lane::LaneSignal, claims::ClaimStep, etcd::EtcdStep, faults::Occurrence, trace_event::MessageId,
-    watches::WatchStep,
+    bulk_lane::LaneSignal, claims::ClaimStep, etcd::EtcdStep, faults::Occurrence, fleet::FleetStep,
+    trace_event::MessageId, watches::WatchStep,
 };
 use crate::{choice::mix, scenario::event::Subject};
 use iosdb_core::{
@@ -135,8 +135,8 @@ pub enum Scheduled {
     FinalOperation { client: u8 },
     /// An operator asks for the next part of a backup.
     Backup { node: NodeId, request: Box<ClientRequest> },
-    /// A new disk asks the other members whether they hear the disk that it replaces.
-    NewDiskPoll { node: NodeId },
+    /// An event for a process of a machine, in a scenario with the directive `lifecycle`.
+    Fleet { node: (NodeId, IncarnationNumber), step: FleetStep },
     /// The clone of a member greets the other members again.
     CloneHello { node: NodeId },
     /// The follower of the archive is polled. Each tick schedules the next.
@@ -189,7 +189,7 @@ impl Scheduled {
             Scheduled::StoreRequest { client } => (23, u64::from(client.0), u64::from(client.1)),
             Scheduled::Etcd(step) => (64, step.fingerprint(), 0),
             Scheduled::Backup { node, .. } => (24, u64::from(node.0), 0),
-            Scheduled::NewDiskPoll { node } => (48, u64::from(node.0), 0),
+            Scheduled::Fleet { node, .. } => (48, u64::from(node.0.0), 0),
             Scheduled::CloneHello { node } => (49, u64::from(node.0), 0),
             Scheduled::Archiver { is_tick } => (50, u64::from(*is_tick), 0),
             Scheduled::LaneSignal(signal) => (26, u64::from(signal.lane.0.0), u64::from(signal.lane.1.0)),

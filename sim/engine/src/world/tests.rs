@@ -416,7 +416,7 @@ fn violated_oracle(world: &World) -> Option<Oracle> {
 #[test]
 fn only_a_disk_error_justifies_fencing() {
     let disk = Fault::Disk { file: FileId::Identity, error: DiskError::Io };
-    let other = Fault::Divergence { index: Index(1) };
+    let other = Fault::State { index: Index(1) };
     for (has_disk_failed, fault, expected) in
         [(true, disk.clone(), None), (false, disk, Some(Oracle::Health)), (true, other, Some(Oracle::Health))]
     {

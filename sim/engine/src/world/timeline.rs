@@ -11,6 +11,7 @@ use bytes::Bytes;
 use iosdb_core::{
     Batch, Command, Digest, DiskAction, FileId, Index, NodeConfig, NodeId, Note, Time,
     journal::{self, Extent, Fact, Journal},
+    recover::identity_in,
 };
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -230,8 +231,8 @@ impl Recorder {
 
     /// Sets the log to what the member would recover now. What has survived a power loss is durable.
     fn read_disk(&mut self, Process { id, disk, .. }: &Process, config: &NodeConfig, has_lost_power: bool) {
-        let genesis = config.configuration.genesis_hash();
-        let opened = Journal::open(*id, genesis, config.options.journal.clone(), &mut disk.clone());
+        let (member, genesis) = identity_in(&mut &*disk).map_or((*id, 0), |it| (it.node, it.genesis));
+        let opened = Journal::open(member, genesis, config.options.journal.clone(), &mut disk.clone());
         let (base, entries) = opened.map(|(_, found)| (found.base, found.entries)).unwrap_or_default();
         self.push(*id, Part::Snapshot(base.0));
         let mut missing = self.member(*id).log.clone().split_off(&base.next());

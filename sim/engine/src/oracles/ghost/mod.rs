@@ -452,6 +452,13 @@ impl Ghost {
         });
     }
 
+    pub fn on_change_requested(&mut self, change: &iosdb_core::Change) {
+        if let Some(mapping) = &mut self.mapping {
+            mapping.on_change_requested(change);
+        }
+        self.log.epochs_mut().on_change_requested(change);
+    }
+
     fn check_conduct(
         &mut self,
         now: Time,
@@ -484,12 +491,7 @@ impl Ghost {
         self.event_count += 1;
         self.credits.on_request(node, connection, request);
         let (tag, mode) = match &request.body {
-            Body::Admin(Admin::ChangeMembers { change, .. }) => {
-                if let Some(mapping) = &mut self.mapping {
-                    mapping.on_change_requested(change);
-                }
-                return self.log.epochs_mut().on_change_requested(change);
-            }
+            Body::Admin(Admin::ChangeMembers { change, .. }) => return self.on_change_requested(change),
             Body::Close { session } => {
                 self.member(node).volatile.closing_sessions.insert((connection, request.tag), *session);
                 return;

@@ -6,10 +6,12 @@
 
 mod arguments;
 mod changes;
+mod command_line;
 mod rules;
 
 pub use arguments::{Blocked, Component, Damage, Party, Power, Ppm, Rate, RotPart, Round, Shift, Sides, Writes};
 pub use changes::{Retry, Settings};
+pub use command_line::{CommandLine, Mode};
 
 use super::{
     Call, ClientId, Command, CommandKind, Endpoint, FaultDuration, MessageKind, Scenario, Target,
@@ -253,6 +255,23 @@ faults! {
     "reconfigure" Reconfigure { retry: Retry, settings: Settings }
         example "reconfigure until=1 every=50ms window=4"
 
+    /// Restarts a machine with another command line: `new`, `existing` or `auto`, and optionally machines, `token=N`
+    /// and `force`.
+    "start" StartMember { node: Target, command: CommandLine }
+        example "lifecycle\nstart n0 new n0 n1 token=7 force"
+    /// Reserves an id for the machine, as `etcdctl member add` does. A voter at its address is removed instead.
+    "add" AddMember { node: Target }
+        example "lifecycle\ncluster members=4 spares=1\nat 3s add n3\nstart n3 existing"
+    /// Ends the process, runs `ios recover takeover` with any loss accepted, and starts the member again.
+    "takeover" TakeOver { node: Target }
+        example "lifecycle\ntakeover n0"
+    /// Saves the state on the machine's disk as a backup.
+    "backup" SaveBackup { node: Target }
+        example "lifecycle\nbackup leader"
+    /// Puts that backup in place of the machine's directory, as `etcdutl snapshot restore` does.
+    "unpack" UnpackBackup { node: Target }
+        example "lifecycle\nbackup leader\nunpack n0"
+
     /// Clients take turns starting large writes, without waiting for earlier writes to finish. `c0` takes part only if
     /// it is the only client.
     "load" Load { writes: Writes }
@@ -299,6 +318,7 @@ impl Action {
     /// Checks that everything the action refers to exists. `has_trigger` says whether the action's line waits for a
     /// protocol event.
     pub(crate) fn check(&self, scenario: &Scenario, has_trigger: bool) -> Result<(), String> {
+        rules::check_mode(self, scenario)?;
         self.client().map_or(Ok(()), |client| check::client(scenario, client))?;
         if let Action::Lock { request, .. } = self {
             check::require(scenario.workload.ops == 0 || !request.name.starts_with(b"k"), || {

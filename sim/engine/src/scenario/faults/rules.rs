@@ -7,10 +7,22 @@ pub(super) fn check(action: &Action, scenario: &Scenario) -> Result<(), String> 
     match action {
         Action::Rerank(fault) => fault.check(scenario),
         Action::Rot(fault) => fault.check(),
-        Action::WipeDisk(fault) => fault.check(scenario),
+        Action::WipeDisk(fault) if !scenario.is_lifecycle => fault.check(scenario),
         Action::Jump(fault) => fault.check(scenario),
         Action::Replace(fault) => fault.check(scenario),
         _ => Ok(()),
+    }
+}
+
+/// Checks that the action exists with, or without, the directive `lifecycle`.
+pub(super) fn check_mode(action: &Action, scenario: &Scenario) -> Result<(), String> {
+    match action.parts().map_or("", |(name, _)| name) {
+        "start" | "add" | "takeover" | "backup" | "unpack" => {
+            check::require(scenario.is_lifecycle, || "this needs the line \"lifecycle\"".into())
+        }
+        "wait" | "expect leader" | "crash" | "crash all" | "restart" | "resume" | "partition" | "isolate" | "cut"
+        | "heal" | "wipe" | "copy" | "restore" | "clone" => Ok(()),
+        _ => check::require(!scenario.is_lifecycle, || "this does not work with the line \"lifecycle\"".into()),
     }
 }
 

@@ -7,19 +7,23 @@
 //!
 //! The model of the store and the ghost follow only the run's own cluster, so they never see a drill.
 //!
+//! `moves`, `reservations`, `restore` and `salvage` are plain tests on such a cluster. No seed draws them.
+//!
 //! Each drill draws its own options, such as when a journal record counts as durable ([`Seal`]).
 
 mod change;
-mod copies;
 mod clocks;
 mod costs;
 mod divergence;
 mod endpoints;
-mod machines;
+#[cfg(test)]
 mod moves;
 mod requests;
+#[cfg(test)]
 mod reservations;
+#[cfg(test)]
 mod restore;
+#[cfg(test)]
 mod salvage;
 mod scrub;
 mod space;
@@ -27,7 +31,6 @@ mod space;
 use super::{World, addresses_of, users};
 use crate::{
     choice::Stream,
-    coverage::Mark,
     oracle::Oracle,
     scenario::{Cluster, MessageKind, event::Subject},
     subject::{AnyService, Random},
@@ -44,10 +47,8 @@ use iosdb_core::{
 use iosdb_store::Operation;
 use std::collections::BTreeSet;
 
-/// Probabilities, per million, of the drills. The restore drill also needs a backup from the run.
-const RESTORE_PPM: u32 = 100_000;
+/// Probabilities, per million, of the drills.
 const CHANGE_PPM: u32 = 50_000;
-const COPIES_PPM: u32 = 50_000;
 const DIVERGENCE_PPM: u32 = 25_000;
 const REQUESTS_PPM: u32 = 50_000;
 const SPACE_PPM: u32 = 25_000;
@@ -55,9 +56,6 @@ const COSTS_PPM: u32 = 50_000;
 const SCRUB_PPM: u32 = 50_000;
 const CLOCKS_PPM: u32 = 50_000;
 const ENDPOINTS_PPM: u32 = 25_000;
-const SALVAGE_PPM: u32 = 25_000;
-const RESERVATIONS_PPM: u32 = 20_000;
-const MOVES_PPM: u32 = 10_000;
 
 /// The maximum number of members in a drill's cluster.
 const MEMBERS_MAX: u8 = 5;
@@ -75,10 +73,6 @@ impl World {
         let draw = |ppm, number: u32| {
             choose.chance(ppm, Stream::Drill, &[number.into()]).then(|| Random::new(choose, u8::MAX, number))
         };
-        if let (Some(backup), Some(mut random)) = (self.latest_backup.take(), draw(RESTORE_PPM, 0)) {
-            self.outcome.marks.insert(Mark::BackupRestored);
-            self.record_drill(Oracle::Restore, restore::run(backup, &mut random));
-        }
         if let Some(mut random) = draw(CHANGE_PPM, 1) {
             let options = draw_options(&mut random);
             self.record_drill(Oracle::Change, change::run(options, &mut random));
@@ -86,9 +80,6 @@ impl World {
         if let Some(mut random) = draw(DIVERGENCE_PPM, 2) {
             let options = draw_options(&mut random);
             self.record_drill(Oracle::Divergence, divergence::run(&self.scenario.cluster, options, &mut random));
-        }
-        if let Some(mut random) = draw(COPIES_PPM, 40) {
-            self.record_drill(Oracle::Copies, copies::run(draw_options(&mut random), &mut random));
         }
         if let Some(mut random) = draw(REQUESTS_PPM, 3) {
             let options = draw_options(&mut random);
@@ -108,15 +99,6 @@ impl World {
         }
         if let Some(mut random) = draw(ENDPOINTS_PPM, 50) {
             self.record_drill(Oracle::Client, endpoints::run(&mut random));
-        }
-        if let Some(mut random) = draw(SALVAGE_PPM, 51) {
-            self.record_drill(Oracle::Recovery, salvage::run(&mut random));
-        }
-        if let Some(mut random) = draw(RESERVATIONS_PPM, 53) {
-            self.record_drill(Oracle::Change, reservations::run(&mut random));
-        }
-        if let Some(mut random) = draw(MOVES_PPM, 52) {
-            self.record_drill(Oracle::Change, moves::run(&mut random));
         }
     }
 

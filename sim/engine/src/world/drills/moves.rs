@@ -19,7 +19,7 @@ use iosdb_gateway::messages::etcdserverpb::{
 const MEMBERS: u8 = 3;
 const UPDATE: &str = "/etcdserverpb.Cluster/MemberUpdate";
 
-pub(super) fn run(random: &mut Random) -> AuditResult {
+fn run(random: &mut Random) -> AuditResult {
     let [client, member, sync] = [(); 3].map(|()| Span::micros(10 + random.below(5000)));
     let configuration = configuration_of(MEMBERS, QuorumSpec::Majority);
     let cluster = &mut Cluster::start(&configuration, Options::default(), Delays { client, member, sync });
@@ -43,4 +43,11 @@ pub(super) fn run(random: &mut Random) -> AuditResult {
     let MemberRemoveResponse { members, .. } =
         random.pick(&clients).call(cluster, "/etcdserverpb.Cluster/MemberRemove", MemberRemoveRequest { id: last })?;
     audit::compare("members after a cancellation", members.len(), MEMBERS.into())
+}
+
+#[test]
+fn members_move_to_new_addresses() {
+    for seed in 0..3 {
+        assert_eq!(run(&mut Random::new(crate::choice::Chooser::new(seed), 0, 0)), Ok(()), "seed {seed}");
+    }
 }

@@ -15,7 +15,7 @@ use iosdb_core::{
 };
 use iosdb_store::Operation;
 
-pub(super) fn run(random: &mut Random) -> AuditResult {
+fn run(random: &mut Random) -> AuditResult {
     let size = 1 + random.below(3) as u8;
     let drill = &mut Drill::new(configuration_of(size, QuorumSpec::Majority), draw_options(random));
     let (members, new) = (drill.cluster.ids(), NodeId(size));

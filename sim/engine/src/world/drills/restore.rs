@@ -59,7 +59,7 @@ fn lease_users(store: &Store) -> Vec<[bool; 2]> {
     store.leases().map(|lease| [1, 2].map(|client| may_use(lease, client))).collect()
 }
 
-pub(super) fn run(mut backup: Backup, random: &mut Random) -> AuditResult {
+fn run(mut backup: Backup, random: &mut Random) -> AuditResult {
     let revision = backup.state.revision();
     let mut old_client = OldClient { revision, highest_number: revision.0, ..OldClient::default() };
     for generation in 0..3 {
@@ -268,4 +268,16 @@ fn write_after_backup(drill: &mut Drill, contents: &mut Contents, old_client: &m
     old_client.highest_number =
         status.revision.0.max(lease.0).max(drill.session.map_or(0, |(session, _)| session.index.0));
     drill.audit()
+}
+
+/// The low limit refuses a deletion of all keys at once.
+#[test]
+fn a_backup_with_users_and_leases_is_restored() {
+    for seed in 0..6 {
+        let lines = "cluster request_keys=2\nworkload random_clients=4 users=on\nat 1s inspect leader\nliveness off";
+        let mut world = crate::world::World::default();
+        assert_eq!(world.run(&format!("seed {seed}\n{lines}").parse().unwrap()).violation, None);
+        let backup = world.oracles.backups.latest.take().expect("an inspection takes a backup");
+        assert_eq!(run(backup, &mut Random::new(world.choose, 0, 0)), Ok(()), "seed {seed}");
+    }
 }

@@ -72,7 +72,7 @@ fn failure(error: impl Display) -> Inconsistency {
     Inconsistency(format!("a disk with intact records cannot be read: {error}"))
 }
 
-pub(super) fn run(random: &mut Random) -> AuditResult {
+fn run(random: &mut Random) -> AuditResult {
     let mut options = draw_options(random);
     options.snapshot_interval = *random.pick(&[0, 3, 8]);
     let cluster = RamCluster::formatted(

@@ -1,7 +1,7 @@
 //! A clone of a member runs beside its original, and greets the members that have a link to the original.
 //!
 //! A member that does not hear the original may admit the clone. The clone's machine then dies, because the ghost
-//! follows only one log. The drill `copies` goes on from there.
+//! follows only one log. The profile `lifecycle` goes on from there.
 
 use super::{Fault, Occurrence};
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
 };
 use iosdb_core::{
     DiskAction, DiskResult, Input, Node, NodeConfig, NodeId, NodeSet, Output, ReadDisk, Start, Time,
-    message::PeerMessage,
+    message::{Hello, PeerMessage},
 };
 use std::collections::VecDeque;
 
@@ -23,12 +23,11 @@ pub struct LiveClone {
     node: Node<AnyService>,
     disk: SimDisk,
     started_at: Time,
-    /// Known once the clone has sent a `Hello`.
-    start: Option<Start>,
+    hello: Option<Box<Hello>>,
 }
 
 impl LiveClone {
-    /// Runs the clone until it has to wait. Its disk takes no time. Returns whether it has stopped itself.
+    /// Runs the clone until it has to wait. Its disk takes no time. Returns whether it has given up.
     fn step(&mut self, now: Time, input: Input) -> bool {
         let (mut inputs, mut outputs) = (VecDeque::from([input, Input::Wake]), Vec::new());
         while let Some(input) = inputs.pop_front() {
@@ -38,13 +37,13 @@ impl LiveClone {
                     Output::Disk { op, action } => {
                         inputs.extend([Input::Disk { op, result: self.perform(action) }, Input::Wake])
                     }
-                    Output::Send { message: PeerMessage::Hello(hello), .. } => self.start = Some(hello.start()),
+                    Output::Send { message: PeerMessage::Hello(hello), .. } => self.hello = Some(hello),
                     Output::Fence(_) => return true,
                     _ => {}
                 }
             }
         }
-        false
+        self.node.quarantine().is_some()
     }
 
     fn perform(&mut self, action: DiskAction) -> DiskResult {
@@ -79,8 +78,8 @@ impl World {
         let seed = self.choose.u64(Stream::NodeSeed, &[id.0.into(), process.incarnation.into(), now.0]);
         // The disk may have damage that its running member has not noticed.
         let Ok(node) = Node::open(config, self.empty_service(), seed, now, &mut disk) else { return false };
-        let mut clone = LiveClone { node, disk, started_at: now, start: None };
-        if clone.step(now, Input::Wake) || clone.step(now, Input::Link { peer, up: true }) || clone.start.is_none() {
+        let mut clone = LiveClone { node, disk, started_at: now, hello: None };
+        if clone.step(now, Input::Wake) || clone.step(now, Input::Link { peer, up: true }) || clone.hello.is_none() {
             return false;
         }
         self.processes[usize::from(id.0)].live_clone = Some(Box::new(clone));
@@ -99,14 +98,14 @@ impl World {
     /// A clone repeats its `Hello` until it gets an answer.
     pub(in crate::world) fn greet_as_clone(&mut self, id: NodeId) {
         let clone = self.processes[usize::from(id.0)].live_clone.as_deref();
-        let Some(&LiveClone { start: Some(start), started_at, .. }) = clone else { return };
+        let Some((Some(hello), started_at)) = clone.map(|it| (it.hello.clone(), it.started_at)) else { return };
         if self.phase != Phase::Safety {
             return self.processes[usize::from(id.0)].live_clone = None;
         }
         for peer in self.scenario.cluster.members() {
             if self.would_challenge(peer, id) {
                 self.emit(Kind::CloneGreets { id, peer, started_at, is_admitted: false });
-                self.step_node(peer, Input::Newcomer { peer: id, start }, None);
+                self.step_node(peer, Input::Newcomer(hello.clone()), None);
             }
         }
         self.schedule_after(Some(self.scenario.cluster.options.heartbeat), Scheduled::CloneHello { node: id });
@@ -120,7 +119,9 @@ impl World {
         refusal: Option<Box<PeerMessage>>,
     ) {
         let (now, slot) = (self.now(), &mut self.processes[usize::from(id.0)].live_clone);
-        let Some(mut clone) = slot.take_if(|clone| clone.start == Some(start)) else { return };
+        let Some(mut clone) = slot.take_if(|clone| clone.hello.as_ref().is_some_and(|it| it.start() == start)) else {
+            return;
+        };
         let Some(refusal) = refusal else {
             self.emit(Kind::CloneGreets { id, peer, started_at: clone.started_at, is_admitted: true });
             return self.describe_clone(id, format!("dies just as {peer} admits it"));

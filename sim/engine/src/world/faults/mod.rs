@@ -79,6 +79,11 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
         | Action::Call { .. }
         | Action::Wait(_)
         | Action::ExpectLeader(_) => return None,
+        Action::StartMember(_)
+        | Action::AddMember(_)
+        | Action::TakeOver(_)
+        | Action::SaveBackup(_)
+        | Action::UnpackBackup(_) => unreachable!("only a fleet has such lines"),
         Action::Crash(fault) => fault,
         Action::CrashAll(fault) => fault,
         Action::Stop(fault) => fault,
@@ -165,6 +170,7 @@ impl World {
         let action = &self.scenario.plan[line].action;
         let target = action.target().map(|target| Some(&self.processes[usize::from(self.resolve(target, it)?.0)]));
         match (action, target) {
+            _ if self.scenario.is_lifecycle => "the state of the machines does not allow it at that time",
             _ if is_refused && !self.scenario.cluster.is_unsafe => TOO_MUCH,
             _ if action.names_role() && self.resolve(Target::Leader, None).is_none() => "no member leads at that time",
             (Action::Client { .. } | Action::Lock { .. }, _) if self.subject.is_some() => {
@@ -194,6 +200,11 @@ impl World {
             Some(found) => found,
             None => None,
         };
+        if self.scenario.is_lifecycle
+            && let Some(has_effect) = self.act_on_fleet(&action, target)
+        {
+            return has_effect;
+        }
         match action {
             Action::Client { .. } | Action::Lock { .. } if self.subject.is_some() => false,
             Action::Client { client, command, .. } => self.submit_command(line, client, command),

@@ -1,33 +1,31 @@
-//! Automatic replacement, as with `replace = "auto"`: an empty disk joins, polls the other members with the real
-//! [`Silence`], and asks for the vote itself. If its machine heals, it must get the vote without any operator.
+//! Automatic replacement, as with `replace = "auto"`: an empty disk joins, and asks for the vote itself. It must not
+//! ask early, nor vote without asking. If its machine heals, it must get the vote without any operator.
 
 use super::{Fault, Occurrence};
 use crate::{
     coverage::sometimes,
-    scenario::{Target, faults::AutoReplace},
-    world::{
-        Phase, World,
-        client::SimClient,
-        process::Process,
-        scheduled::{IncarnationNumber, Scheduled},
-        trace_event::FaultText,
-    },
+    oracle::Oracle,
+    oracles::Kind,
+    scenario::{Action, Target, faults::AutoReplace},
+    world::{World, client::SimClient, trace_event::FaultText},
 };
-use iosdb_core::{
-    Edit, NodeId, NodeSet, Span,
-    message::{Role, Status},
-    silence::{Observation, Silence},
-};
-
-const POLLS_PER_TIMEOUT: u64 = 4;
+use iosdb_core::{Edit, NodeId, NodeSet, Span, Time, message::VoteRequest};
 
 /// A disk that waits for its vote.
 #[derive(Debug)]
 pub struct NewDisk {
     replace_after: Span,
-    /// What this incarnation has observed.
-    silence: (IncarnationNumber, Silence),
+    /// On the clock of its machine.
+    started_at: Time,
     has_asked: bool,
+}
+
+impl NewDisk {
+    /// Each start waits for the whole time, which this returns.
+    pub fn begin_wait(&mut self, local_time: Time) -> Span {
+        self.started_at = local_time;
+        self.replace_after
+    }
 }
 
 impl Fault for AutoReplace {
@@ -36,10 +34,8 @@ impl Fault for AutoReplace {
         if !world.may_lose_disk(node) || !world.join(node) {
             return false;
         }
-        let new_disk = NewDisk { replace_after: self.after, silence: Default::default(), has_asked: false };
-        if world.processes[usize::from(node.0)].new_disk.replace(new_disk).is_none() {
-            world.poll_for_new_disk(node);
-        }
+        let new_disk = NewDisk { replace_after: self.after, started_at: Time::ZERO, has_asked: false };
+        world.processes[usize::from(node.0)].new_disk = Some(new_disk);
         true
     }
 }
@@ -62,45 +58,45 @@ impl World {
             || is_bootstrapped && self.clients.iter().all(knows_another) && self.budget.suspend(id)
     }
 
-    pub(in crate::world) fn poll_for_new_disk(&mut self, id: NodeId) {
-        let may_ask = self.phase == Phase::Safety || matches!(self.phase, Phase::Silence(_)) && self.is_healed(id);
+    pub(in crate::world) fn check_vote_request(&mut self, id: NodeId, request: VoteRequest) {
+        let (now, process) = (self.now(), &mut self.processes[usize::from(id.0)]);
+        let local_time = process.clock.at(now);
+        match process.new_disk.as_mut().filter(|it| local_time >= it.started_at + it.replace_after) {
+            _ if request != VoteRequest::Replace => {}
+            None => self.report_violation(Oracle::Change, format!("{id} asks too early for the vote of its old disk")),
+            Some(NewDisk { has_asked: true, .. }) => {}
+            Some(NewDisk { has_asked, .. }) => {
+                *has_asked = true;
+                self.vote_requests.insert(id);
+                self.describe(id, || FaultText {
+                    label: "asks for the vote",
+                    trace: "asks for the vote of its old disk".into(),
+                    story: format!("{id} asks for the vote, because its old disk has been silent long enough."),
+                });
+            }
+        }
+    }
+
+    /// Tells the oracles which changes a leader may make by itself when it wakes.
+    pub(in crate::world) fn expect_replacements(&mut self, leader: NodeId) {
+        let process = &self.processes[usize::from(leader.0)];
+        let Some(roster) = process.leading.and(process.node.as_ref()).map(|node| node.roster()) else { return };
+        for id in self.vote_requests.iter().filter(|id| roster.learners.contains_key(id)) {
+            if let Ok(Some(change)) = roster.edited(&Edit { replace: NodeSet::only(id), ..Edit::default() }) {
+                self.emit(Kind::ChangeRequested(&change));
+                self.ghost().on_change_requested(&change);
+            }
+        }
+    }
+
+    pub(in crate::world) fn check_new_vote(&mut self, id: NodeId) {
         let process = &mut self.processes[usize::from(id.0)];
         let votes = process.node.as_ref().is_some_and(|node| node.votes());
-        if let Some(NewDisk { has_asked, .. }) = process.new_disk.take_if(|_| votes || !may_ask) {
-            return sometimes!(self.outcome, ReplacedAutomatically, votes && has_asked);
+        let Some(NewDisk { has_asked, .. }) = process.new_disk.take_if(|_| votes) else { return };
+        sometimes!(self.outcome, ReplacedAutomatically, has_asked);
+        let mut actions = self.scenario.plan.iter().map(|line| &line.action);
+        if !has_asked && !actions.any(|action| matches!(action, Action::Replace(_) | Action::Members(_))) {
+            self.report_violation(Oracle::Change, format!("{id} gets the vote of its old disk, but nobody has asked"));
         }
-        self.schedule_after(Some(Span(self.timeouts(1).0 / POLLS_PER_TIMEOUT)), Scheduled::NewDiskPoll { node: id });
-        let (now, Some(observation)) = (self.now(), self.observe_old_disk(id)) else { return };
-        let roster = self.roster_of(Target::Leader).filter(|roster| self.can_poll(id, roster.node));
-        let Process { new_disk, incarnation, .. } = &mut self.processes[usize::from(id.0)];
-        let NewDisk { replace_after, silence, has_asked } = new_disk.as_mut().expect("only a new disk polls");
-        if silence.0 != *incarnation {
-            *silence = (*incarnation, Silence::default());
-        }
-        if let (Ok(()), Some(roster)) = (silence.1.check(observation, now, *replace_after), roster) {
-            *has_asked = true;
-            self.describe(id, || FaultText {
-                label: "asks for the vote",
-                trace: "asks for the vote of its old disk".into(),
-                story: format!("{id} asks for the vote, because its old disk has been silent long enough."),
-            });
-            self.request_edit(&roster, &Edit { replace: NodeSet::only(id), ..Edit::default() }, false);
-        }
-    }
-
-    fn can_poll(&self, from: NodeId, to: NodeId) -> bool {
-        [(from, to), (to, from)]
-            .iter()
-            .all(|(one, other)| !self.processes[usize::from(one.0)].paused && !self.network.is_blocked(one.0, other.0))
-    }
-
-    /// `None` unless the new disk runs as a learner, under the id of a member.
-    fn observe_old_disk(&self, id: NodeId) -> Option<Observation> {
-        let process = &self.processes[usize::from(id.0)];
-        let node = process.node.as_ref().filter(|_| !process.paused)?;
-        let own = Some(node.status()).filter(|own| own.role == Role::Learner && own.members.contains(&id))?;
-        let polled = self.processes.iter().filter(|other| self.can_poll(id, other.id));
-        let statuses: Vec<Status> = polled.filter_map(|other| Some(other.node.as_ref()?.status())).collect();
-        Some(Observation::of(&own, statuses.iter(), node.configuration().quorums()))
     }
 }

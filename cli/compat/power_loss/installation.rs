@@ -1,0 +1,204 @@
+//! A power loss at each write of a first start, a join, a restore and a takeover. The same command then goes on.
+//!
+//! Every state is checked in this process. The real command runs again on one state of each [`outline`].
+
+use super::{
+    DATA, DONE, Machine, SMALL_FILES, assert_safe, assert_safe_with_kills,
+    file_system::{Image, read_image, write_image},
+    genesis, is_blank, open, put,
+    recording::{Recording, Running},
+    require, require_keys, value_of, verify_writes,
+};
+use crate::fixture::{Cluster, IOS, Process, assert_success, clean, eventually};
+use iosdb_core::journal::identity_of;
+use iosdb_server::{Directory, Found};
+use rustix::process::{Pid, Signal, kill_process};
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::Path,
+    process::{Command, Stdio},
+};
+
+/// What a start decides by: the names, and the meaning of the identities. The files of the journal are left out, and
+/// of an unfinished disk all but the identity.
+fn outline(image: &Image) -> Vec<String> {
+    let describe = |(path, content): (&std::path::PathBuf, &Option<Vec<u8>>)| match content {
+        Some(bytes) if path.ends_with("identity") => Some(format!("{path:?} {:?}", identity_of(bytes))),
+        _ if path.parent()?.iter().any(|name| name == "ios.tmp" || name == "log") => None,
+        _ => Some(format!("{path:?}")),
+    };
+    image.iter().filter_map(describe).collect()
+}
+
+/// Verifies every state, and returns the last one of each outline.
+fn states(recording: &Recording, verify: impl Fn(&Path, &[&str]) -> Result<(), String>) -> Vec<Image> {
+    let (mut distinct, mut count) = (BTreeMap::new(), 0);
+    assert_safe(recording, |root, facts| {
+        let image = read_image(root);
+        distinct.insert(outline(&image), image);
+        count += 1;
+        verify(root, facts)
+    });
+    println!("{count} states with {} outlines", distinct.len());
+    distinct.into_values().collect()
+}
+
+impl Machine {
+    /// Runs a member on `image`, with its log where a failing test shows it.
+    fn start_on(&self, image: &Image, command: &mut Command) -> Process {
+        write_image(&self.root, image);
+        let log = fs::File::options().create(true).append(true).open(self.root.with_file_name("n0.log"));
+        Process::start(command.stdin(Stdio::piped()).stderr(log.unwrap()))
+    }
+
+    /// Writes a backup with the key `a`, and returns its path.
+    fn backup(&mut self) -> String {
+        self.cluster.start_member(0);
+        put(&mut self.client(), "a", &value_of("a"));
+        let backup = self.root.with_file_name("backup").display().to_string();
+        self.cluster.ios(&["backup", &backup]);
+        self.cluster.kill(0);
+        backup
+    }
+}
+
+#[test]
+fn a_first_start_goes_on() {
+    let (machine, mut recording) = Machine::new(SMALL_FILES);
+    let mut serve = machine.command(&["serve", "--init", "--until-eof"]);
+    let mut member = Running::start(&serve);
+    put(&mut machine.client(), "a", &value_of("a"));
+    member.acknowledge("a");
+    recording.finish(member);
+    for image in states(
+        &recording,
+        |root, keys| if keys.is_empty() && is_blank(root) { Ok(()) } else { verify_writes(root, keys) },
+    ) {
+        let _member = machine.start_on(&image, &mut serve);
+        put(&mut machine.client(), "b", b"");
+    }
+}
+
+#[test]
+fn a_join_goes_on() {
+    let (mut machine, mut recording) = Machine::new(SMALL_FILES);
+    machine.cluster.start_member(0);
+    put(&mut machine.client(), "a", &value_of("a"));
+    let (id, leader) = (machine.cluster.add_machine(), machine.cluster.client_address(0).to_string());
+    let mut join = machine.command(&["serve", "--until-eof", "--id", "1", "--join", &leader]);
+    let await_data = |cluster: &Cluster| {
+        eventually("the member has the data", || cluster.status(id).is_some_and(|status| status.revision.0 == 2));
+    };
+    let member = Running::start(&join);
+    await_data(&machine.cluster);
+    recording.finish(member);
+    machine.cluster.kill(0);
+    // Each attempt needs a cluster that has not added the member yet.
+    let alone = read_image(&machine.cluster.data(0));
+    for image in states(&recording, |root, _| if is_blank(root) { Ok(()) } else { open(root).map(drop) }) {
+        write_image(&machine.cluster.data(0), &alone);
+        machine.cluster.start_member(0);
+        let _member = machine.start_on(&image, &mut join);
+        await_data(&machine.cluster);
+        let mut add = machine.cluster.command(&["member", "add", "1", "--force"]);
+        eventually("the member is added", || add.output().unwrap().status.success());
+        machine.cluster.kill(0);
+    }
+}
+
+#[test]
+fn a_restore_goes_on() {
+    let (mut machine, mut recording) = Machine::new(SMALL_FILES);
+    let backup = machine.backup();
+    let mut restore = machine.command(&["restore", &backup]);
+    let verify = |root: &Path, facts: &[&str]| match facts.is_empty() && is_blank(root) {
+        true => Ok(()),
+        false => require_keys(root, &genesis(), &["a"]),
+    };
+    assert_safe_with_kills(recording.clone(), |recording| recording.run(&restore, DONE), verify);
+    write_image(&machine.root, &Image::new());
+    recording.run(&restore, DONE);
+    for image in states(&recording, verify) {
+        write_image(&machine.root, &image);
+        assert_success(&restore.output().unwrap());
+        require_keys(&machine.root, &genesis(), &["a"]).unwrap();
+    }
+}
+
+#[test]
+fn a_restore_for_ios_etcd_goes_on() {
+    let (mut machine, mut recording) = Machine::new(SMALL_FILES);
+    let (backup, data) = (machine.backup(), machine.root.join(DATA));
+    let mut restore = machine.command(&["restore", &backup, "--for-etcd"]);
+    recording.run(&restore, DONE);
+    let (staged, complete) = (read_image(&machine.root), fs::read(Directory::backup_path(&data)).unwrap());
+    let has_backup = |root: &Path| fs::read(Directory::backup_path(&root.join(DATA))).is_ok_and(|it| it == complete);
+    let is_unstaged = |root: &Path, facts: &[&str]| facts.is_empty() && is_blank(root);
+    for image in states(&recording, |root, facts| require(has_backup(root) || is_unstaged(root, facts), "no backup")) {
+        write_image(&machine.root, &image);
+        assert_success(&restore.output().unwrap());
+        assert_eq!(Directory::inspect(&data).unwrap(), Found::Backup);
+    }
+
+    write_image(&machine.root, &staged);
+    recording.skip_crash_points();
+    let (client, peer, mut etcd) =
+        (machine.cluster.client_address(0), machine.cluster.peer_address(0), Command::new("env"));
+    clean(&mut etcd);
+    etcd.args(["IOS_JOURNAL_SEGMENT_BYTES=20480", "IOS_JOURNAL_SEGMENT_RECORDS=8", IOS, "etcd", "--data-dir"])
+        .arg(&data);
+    etcd.args(["listen", "advertise"].map(|flag| format!("--{flag}-client-urls=http://{client}")));
+    etcd.args(["listen", "initial-advertise"].map(|flag| format!("--{flag}-peer-urls=http://{peer}")));
+    let assert_serves = || assert_eq!(machine.cluster.ios(&["get", "a"]).trim_end().as_bytes(), value_of("a"));
+    let member = Running::start(&etcd);
+    assert_serves();
+    let pid = fs::read_to_string(data.join("member/LOCK")).unwrap().trim().parse().unwrap();
+    kill_process(Pid::from_raw(pid).unwrap(), Signal::TERM).unwrap();
+    recording.finish(member);
+    let configuration = Directory::open(&data).unwrap().genesis(&genesis());
+    for image in states(&recording, |root, _| match Directory::inspect(&root.join(DATA)) {
+        Ok(Found::Backup) => require(has_backup(root), "the backup is torn"),
+        _ => require_keys(root, &configuration, &["a"]),
+    }) {
+        let _member = machine.start_on(&image, &mut etcd);
+        assert_serves();
+    }
+}
+
+/// Checks that the new disk has the key, and that the old one is kept, and sealed. This undoes the takeover.
+fn require_taken_over(root: &Path) -> Result<(), String> {
+    require_keys(root, &genesis(), &["a0"])?;
+    let disk = Directory::disk_path(&root.join(DATA));
+    fs::remove_dir_all(&disk).and_then(|()| fs::rename(disk.with_extension("old.1"), &disk)).unwrap();
+    let started = require_keys(root, &genesis(), &[]);
+    require(started.is_err_and(|error| error.contains("the data directory is sealed")), "both disks can vote")
+}
+
+#[test]
+fn a_takeover_goes_on() {
+    let (mut machine, mut recording) = Machine::of(Cluster::prepare(2, SMALL_FILES));
+    machine.cluster.start_member(1);
+    let member = Running::start(&machine.command(&["serve", "--init", "--until-eof", "--id", "0"]));
+    put(&mut machine.client(), "a0", &value_of("a0"));
+    machine.cluster.kill(1);
+    recording.finish(member);
+    recording.skip_crash_points();
+    let takeover = |root: &Path| machine.cluster.command(&["recover", "takeover", root.join(DATA).to_str().unwrap()]);
+    recording.run(&takeover(&machine.root), DONE);
+    let images = states(&recording, |root, facts| {
+        let is_committed = !open(root)?.metadata().ancestry.ancestors.is_empty();
+        if is_committed { require_taken_over(root) } else { require(facts.is_empty(), "the takeover is lost") }
+    });
+    // Each command waits some seconds for the lost member, so they run side by side. They must not race for the port.
+    let _occupant = std::net::TcpListener::bind(machine.cluster.peer_address(0)).unwrap();
+    let repeat = |image| {
+        let root = tempfile::tempdir().unwrap();
+        write_image(root.path(), image);
+        (takeover(root.path()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap(), root)
+    };
+    for (process, root) in Vec::from_iter(images.iter().map(repeat)) {
+        assert_success(&process.wait_with_output().unwrap());
+        require_taken_over(root.path()).unwrap();
+    }
+}

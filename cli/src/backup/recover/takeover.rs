@@ -1,0 +1,161 @@
+//! `ios recover takeover` and `ios recover resume`. Both need only the data directory.
+
+use super::{arguments::Loss, cluster_options, is_json, open, path_text};
+use crate::{
+    connection,
+    exit::{CommandError, Exit},
+    options::Global,
+    process::output::{line, notice},
+    server::serve::report_owner,
+};
+use iosdb_config::shell_commands::{move_aside, program, quoted};
+use iosdb_core::{
+    Addresses, NodeId,
+    lifecycle::{Metadata, TakeoverRefusal},
+    message::Quarantine,
+    recover::{RecoveryError, identity_in},
+};
+use iosdb_net::{
+    Port,
+    tls::{PeerRules, TlsSettings},
+};
+use iosdb_operator::{members::member_names, package};
+use iosdb_server::{
+    Directory, ServerConfig, ServerError,
+    lifecycle::{Takeover, TakeoverError},
+};
+use iosdb_store::Store;
+use serde_json::json;
+use std::{net::TcpListener, path::Path};
+
+pub fn run(global: &Global, data: &Path, Loss { accept_loss, dead }: &Loss) -> Result<Exit, CommandError> {
+    let (id, metadata) = open(data).map(|mut disk| (identity_in(&mut disk).ok().map(|it| it.node), disk.metadata()))?;
+    // A member that takes over at the same time must find this one. A copy on another machine lacks the address.
+    let own = id.and_then(|id| metadata.addresses.get(&id)?.peer.as_ref());
+    let address = own.and_then(|address| TcpListener::bind(address).ok()?.local_addr().ok());
+    let socket = Port::tcp(address.map_or("127.0.0.1:0".to_owned(), |address| address.to_string())).bind("peers");
+    let socket = socket.map_err(|error| CommandError::server(ServerError::Listen(error)))?;
+    let refused = |error| refusal(global, data, error);
+    let takeover = match Takeover::<Store>::begin(&config(global, data, &metadata)?, vec![socket]) {
+        // An earlier attempt has committed, and the member has not started since.
+        Err(TakeoverError::Recovery(RecoveryError::NotBootstrapped(_))) if !metadata.ancestry.ancestors.is_empty() => {
+            return already_done(global, data, id, &metadata);
+        }
+        begun => begun.map_err(refused)?,
+    };
+    let checked = takeover.check(accept_loss.then(|| dead.iter().copied().collect()));
+    match &checked {
+        Err(TakeoverError::Refused(TakeoverRefusal::Alone)) => return already_done(global, data, id, &metadata),
+        Ok(()) | Err(TakeoverError::Refused(TakeoverRefusal::Loss(_))) => {
+            takeover.describe_loss().iter().for_each(notice)
+        }
+        Err(_) => {}
+    }
+    checked.map_err(refused)?;
+    let (id, revision) = (takeover.survivor.introduction.node, takeover.survivor.introduction.revision);
+    let is_complete = takeover.survivor.missing.is_none();
+    let report = json!({ "id": id.0, "taken_over": true, "revision": revision.0, "complete": is_complete });
+    takeover.commit(false, Store::add_ancestor).map_err(refused)?;
+    report_owner(data);
+    let text = format!(
+        "{id} has taken over, as a cluster of one. The old files are in {}.old.*",
+        Directory::disk_path(data).display()
+    );
+    line(if is_json(global) { report.to_string() } else { text })?;
+    notice("start this member as before, and restart its clients: sessions have ended, and leases have new ids");
+    notice("old members go into quarantine when they reach it. A site that is only cut off goes on taking writes");
+    advise_joins(data, id, &metadata);
+    Ok(Exit::Ok)
+}
+
+fn already_done(global: &Global, data: &Path, id: Option<NodeId>, metadata: &Metadata) -> Result<Exit, CommandError> {
+    id.into_iter().for_each(|id| advise_joins(data, id, metadata));
+    let text = format!("nothing to do: {}. Start it as before", TakeoverRefusal::Alone);
+    line(if is_json(global) { json!({ "taken_over": false }).to_string() } else { text }).map(|()| Exit::Ok)
+}
+
+fn config(global: &Global, data: &Path, metadata: &Metadata) -> Result<ServerConfig, CommandError> {
+    let mut file = connection::file(global)?;
+    file.options.addresses.retain(|_, _| global.config.is_some());
+    let peer_tls = metadata.peer_tls.clone().map(|[certificate, key, ca]| TlsSettings {
+        certificate: certificate.into(),
+        key: key.into(),
+        ca: Some(ca.into()),
+        peers: Some(PeerRules { names: Vec::new() }),
+        ..TlsSettings::default()
+    });
+    let peers = file.members.into_iter().map(|member| (member.id, member.peer)).collect();
+    let config = ServerConfig::new(NodeId(0), file.configuration, peers, String::new(), data.to_owned());
+    Ok(ServerConfig { options: file.options, peer_tls, ..config })
+}
+
+fn refusal(global: &Global, data: &Path, error: TakeoverError) -> CommandError {
+    let command = |step| format!("{} recover {step} {}", quoted(&program()), path_text(data));
+    let advice = match error {
+        TakeoverError::Server(error) => return CommandError::server(error),
+        TakeoverError::Refused(TakeoverRefusal::Loss(missing)) => {
+            let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", member_names(missing)) };
+            format!(
+                ". To go on without them:\n  {}{} --accept-loss{dead}",
+                command("takeover"),
+                cluster_options(global)
+            )
+        }
+        TakeoverError::Refused(TakeoverRefusal::Quarantined(_)) => {
+            format!(". Only to abandon that cluster, first run: {}", command("resume"))
+        }
+        TakeoverError::Refused(TakeoverRefusal::NoAddress(_)) => {
+            ". Give a configuration file that lists it with --config".to_owned()
+        }
+        TakeoverError::Refused(_) => ". Start this member as before, and run `ios doctor`".to_owned(),
+        TakeoverError::Tls(_) | TakeoverError::Recovery(_) => String::new(),
+    };
+    CommandError::new(Exit::NotDone, format!("nothing was taken over: {error}{advice}"))
+}
+
+fn advise_joins(data: &Path, me: NodeId, Metadata { addresses, former_members, .. }: &Metadata) {
+    let own = addresses.get(&me).cloned().unwrap_or_default();
+    let endpoint = quoted(own.client_urls.first().or(own.client.as_ref()).map_or("HOST:PORT", String::as_str));
+    for (id, Addresses { name, peer, peer_urls, .. }) in
+        if addresses.len() > 1 { addresses } else { former_members }.iter().filter(|(id, _)| **id != me)
+    {
+        let peer = quoted(peer.as_deref().unwrap_or("HOST:PORT"));
+        let reserve =
+            format!("{} member reserve {} --peer {peer} --promote --endpoints {endpoint}", quoted(&program()), id.0);
+        notice(match name {
+            Some(name) => format!(
+                "to bring {name} back, stop it, move its folder `member` away, run this, and start it with the \
+                 settings that are printed:\n  etcdctl --endpoints={endpoint} member add {} --peer-urls={}",
+                quoted(name),
+                quoted(&peer_urls.join(","))
+            ),
+            None if package::is_service(Some(Path::new(package::CONFIG)), data) => format!(
+                "to bring {id} back, run as root on its machine:\n  \
+                 {} && {{ [ ! -e {}/member ] || {}; }} && {reserve} && {}",
+                package::STOP,
+                package::DATA,
+                move_aside(package::DATA),
+                package::ENABLE
+            ),
+            None => format!(
+                "to bring {id} back, run this, and start it with an empty directory and --join {endpoint}:\n  {reserve}"
+            ),
+        });
+    }
+}
+
+pub fn resume(global: &Global, data: &Path) -> Result<Exit, CommandError> {
+    if let Some(why) = Directory::peek_identity(data).and_then(|identity| Quarantine::of_mark(identity.incarnation)) {
+        return Err(CommandError::new(
+            Exit::NotDone,
+            format!("this member cannot resume: {why}. `ios doctor` prints the way back"),
+        ));
+    }
+    let lifted = Directory::resume(data).map_err(|error| CommandError::server(error.into()))?;
+    line(match lifted {
+        _ if is_json(global) => json!({ "resumed": lifted.is_some() }).to_string(),
+        Some(why) => format!("this member resumes, although {why}"),
+        None => "nothing to do: this member is not in quarantine".to_owned(),
+    })
+    .map(|()| Exit::Ok)
+}

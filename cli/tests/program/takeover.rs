@@ -1,0 +1,206 @@
+//! The ways back from a lost quorum and from a quarantine, only by the commands that Ios prints. `etcd_program.rs` has
+//! those for etcd's flags.
+
+use crate::{
+    conditions::assert_reported,
+    copies::{copy_of, expect, roll_back},
+    fixture::{
+        Cluster, IOS, Shell, eventually,
+        http::{get, serves_no_data},
+        members::voters,
+        shell,
+    },
+    lost_disks::{assert_both_vote, lose_follower},
+};
+use iosdb_core::message::Role;
+use rustix::process::Signal;
+use serde_json::Value;
+use std::{fs, path::Path};
+
+const SMALL_JOURNAL: &str = "[journal]\nsegment_bytes = 65536\nsegment_records = 128\n";
+const TAKE_OVER_N2: &str = "recover takeover n2 --accept-loss --dead n0,n1";
+
+/// Three members that all have the key `a`.
+fn start() -> Cluster {
+    let cluster = Cluster::start(3, SMALL_JOURNAL);
+    cluster.ios(&["put", "a", "1"]);
+    eventually("all have the write", || (0..3).all(|id| cluster.status(id).is_some_and(|it| it.revision.0 == 2)));
+    cluster
+}
+
+fn stop(cluster: &mut Cluster, id: u8) {
+    cluster.signal(id, Signal::TERM);
+    assert_eq!(cluster.wait(id), Some(0));
+}
+
+/// Runs advice that may start the member `id`. The output goes to its log.
+fn follow(cluster: &Cluster, id: u8, commands: &str) -> Shell {
+    let (root, programs) = (cluster.root.path().display(), Path::new(IOS).parent().unwrap().display());
+    shell(&format!("exec >>{root}/n{id}.log 2>&1; PATH={programs}:$PATH; {commands}"))
+}
+
+/// The last text in backticks that contains `part`.
+pub fn quoted_command<'a>(log: &'a str, part: &str) -> &'a str {
+    log.rsplit('`').skip(1).step_by(2).find(|text| text.contains(part)).unwrap_or_else(|| panic!("{part}: {log}"))
+}
+
+/// Waits for the finding with these words, about a member or the cluster, and returns its commands.
+fn advice(cluster: &Cluster, id: Option<u8>, words: &str) -> String {
+    let mut found = None;
+    eventually(words, || {
+        let output = cluster.command(&["doctor", "-o", "json", "--timeout", "1s"]).output().unwrap();
+        let findings: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
+        println!("{findings:?}");
+        found = findings.into_iter().find(|it| it["node"] == Value::from(id) && it["what"].to_string().contains(words));
+        found.is_some()
+    });
+    serde_json::from_value::<Vec<String>>(found.unwrap()["commands"].take()).unwrap().join("\n")
+}
+
+fn await_value(cluster: &Cluster, id: u8, value: &str) {
+    eventually(&format!("n{id} serves"), || {
+        cluster.status(id).is_some_and(|it| it.leader.is_some() && matches!(it.role, Role::Leader | Role::Follower))
+    });
+    eventually(&format!("n{id} has {value}"), || get(cluster.http_address(id), "/keys/a") == (200, value.to_owned()));
+}
+
+/// Follows the doctor to a takeover by `survivor`, and the output of that to three members with `value`.
+fn take_over_and_grow(cluster: &mut Cluster, words: &str, survivor: u8, value: &str) {
+    let command = advice(cluster, None, words);
+    assert!(command.contains(&format!("takeover {} ", cluster.data(survivor).display())), "{command}");
+    let _survivor = follow(cluster, survivor, &command);
+    cluster.wait(survivor);
+    await_value(cluster, survivor, value);
+    let printed = cluster.log(survivor);
+    for id in (0..3).filter(|id| *id != survivor) {
+        let mut lines = printed.lines().skip_while(|line| !line.contains(&format!("to bring n{id} back")));
+        let endpoint = lines.next().unwrap().split_once("--join ").unwrap().1.trim_end_matches(':');
+        assert!(follow(cluster, id, lines.next().unwrap()).wait_for_success());
+        cluster.kill(id);
+        fs::remove_dir_all(cluster.data(id)).unwrap();
+        cluster.launch(id, "", &["--join", endpoint]);
+        await_value(cluster, id, value);
+    }
+    cluster.ios(&["health", "--wait"]);
+    assert_eq!(voters(cluster), [0, 1, 2]);
+}
+
+#[test]
+fn old_copies_of_a_majority_come_back_by_a_takeover() {
+    let mut cluster = start();
+    let copies = [0, 1].map(|id| {
+        let copy = copy_of(&mut cluster, id);
+        cluster.kill(id);
+        cluster.start_member(id);
+        (id, copy)
+    });
+    cluster.kill(0);
+    cluster.ios(&["put", "a", "2"]);
+    cluster.kill(1);
+    stop(&mut cluster, 2);
+    cluster.start_member(2);
+    for (id, copy) in copies {
+        roll_back(&cluster, id, copy);
+        cluster.start_member(id);
+        cluster.await_role(id, Role::Quarantined);
+    }
+    take_over_and_grow(&mut cluster, "n0,n1 is gone or may not vote", 2, "2");
+}
+
+#[test]
+fn a_forked_cluster_comes_back_by_a_takeover() {
+    let mut cluster = start();
+    let copy = copy_of(&mut cluster, 2);
+    cluster.kill(1);
+    (0..10).for_each(|_| drop(cluster.ios(&["put", "a", "alice"])));
+    cluster.kill(2);
+    stop(&mut cluster, 0);
+    roll_back(&cluster, 2, copy);
+    (1..3).for_each(|id| cluster.start_member(id));
+    (0..2).for_each(|_| drop(cluster.ios(&["put", "a", "bob"])));
+    // Without a leader, neither side outvotes the other.
+    (1..3).for_each(|id| stop(&mut cluster, id));
+    [0, 2].into_iter().for_each(|id| cluster.start_member(id));
+    cluster.await_role(2, Role::Quarantined);
+    cluster.start_member(1);
+    assert_reported(&cluster, 0, "log-forked");
+    take_over_and_grow(&mut cluster, "the log has forked", 0, "alice");
+}
+
+#[test]
+fn the_old_site_is_quarantined_and_then_joins_or_resumes() {
+    let mut cluster = start();
+    expect(&cluster, TAKE_OVER_N2, 2, "in use by another process");
+    cluster.kill(2);
+    cluster.leader();
+    expect(&cluster, TAKE_OVER_N2, 4, "has a leader");
+    (0..2).for_each(|id| cluster.kill(id));
+    cluster.start_member(1);
+    eventually("n1 runs", || cluster.status(1).is_some());
+    expect(&cluster, TAKE_OVER_N2, 4, "form a quorum");
+    cluster.kill(1);
+    expect(&cluster, "recover takeover n2 --accept-loss --dead n0", 4, "--accept-loss --dead n0,n1");
+    assert!(!cluster.ios(&["inspect", cluster.data(2).to_str().unwrap()]).contains("sealed"));
+    expect(&cluster, TAKE_OVER_N2, 0, "n2 has taken over");
+    cluster.start_member(2);
+    cluster.ios(&["put", "a", "new", "--endpoints", &cluster.client_address(2).to_string()]);
+    expect(&cluster, "recover takeover n0 --accept-loss --dead n1,n2", 4, "taken over already");
+
+    (0..2).for_each(|id| cluster.start_member(id));
+    (0..2).for_each(|id| cluster.await_log(id, "recover resume"));
+    assert_reported(&cluster, 2, "foreign-member");
+    let join = advice(&cluster, Some(0), "has taken its cluster over");
+    // Neither silence nor a restart ends the quarantine.
+    cluster.kill(2);
+    stop(&mut cluster, 1);
+    cluster.start_member(1);
+    for id in 0..2 {
+        cluster.await_role(id, Role::Quarantined);
+        assert!(serves_no_data(cluster.http_address(id)));
+    }
+
+    cluster.start_member(2);
+    await_value(&cluster, 2, "new");
+    let joined = follow(&cluster, 0, &join);
+    cluster.wait(0);
+    await_value(&cluster, 0, "new");
+
+    // The other choice, with the files that n0 has kept.
+    drop(joined);
+    cluster.kill(2);
+    let put_back = format!("cd {} && mv member new && mv old.*/member .", cluster.data(0).display());
+    assert!(shell(&put_back).wait_for_success());
+    for id in 0..2 {
+        assert!(follow(&cluster, id, quoted_command(&cluster.log(id), "recover resume")).wait_for_success());
+    }
+    cluster.start_member(0);
+    (0..2).for_each(|id| await_value(&cluster, id, "1"));
+}
+
+#[test]
+fn a_sealed_disk_takes_over() {
+    let mut cluster = start();
+    (0..3).for_each(|id| stop(&mut cluster, id));
+    expect(&cluster, "recover seal n2", 0, "is sealed");
+    expect(&cluster, "serve --id 2 --data n2", 10, " recover takeover /");
+    expect(&cluster, TAKE_OVER_N2, 0, "n2 has taken over");
+    expect(&cluster, TAKE_OVER_N2, 0, "nothing to do");
+    cluster.start_member(2);
+    await_value(&cluster, 2, "1");
+}
+
+#[test]
+fn wiped_member_cannot_rejoin_with_its_old_id() {
+    let mut cluster = start();
+    let (wiped, leader) = lose_follower(&mut cluster);
+    cluster.launch(wiped, "", &["--init"]);
+    cluster.await_role(wiped, Role::Quarantined);
+    cluster.await_log(wiped, " --replace");
+    assert_eq!(cluster.ios(&["get", "a"]), "1\n");
+    let replacement = follow(&cluster, wiped, &advice(&cluster, Some(wiped), "it began empty"));
+    cluster.wait(wiped);
+    await_value(&cluster, wiped, "1");
+    drop(replacement);
+    cluster.start_member(wiped);
+    assert_both_vote(&mut cluster, wiped, leader);
+}

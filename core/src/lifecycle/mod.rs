@@ -1,0 +1,20 @@
+//! How a member starts, whom it connects to, and how it takes its cluster over. `docs/internals/lifecycle.md` has the
+//! states and the safety argument.
+//!
+//! | type | decides |
+//! | --- | --- |
+//! | [`Startup`] | what to do with a data directory before the node opens |
+//! | [`Gate`] | which connections reach the node, and when another cluster puts it in quarantine |
+//! | [`Survivor`] | whether one disk may become a new cluster |
+//!
+//! What they must remember is the [`Metadata`]. The programs and the simulator only perform their steps.
+
+mod gate;
+mod metadata;
+mod startup;
+mod takeover;
+
+pub use gate::{Gate, Route};
+pub use metadata::Metadata;
+pub use startup::{Contents, Intent, Joiner, NoPlace, StartRefusal, Startup, Step, WhenEmpty};
+pub use takeover::{Survivor, TakeoverRefusal};

@@ -1,0 +1,218 @@
+//! Decides what a member does with its data directory before its node opens.
+//!
+//! The driver reads the directory, performs the next [`Step`], and repeats. Each step changes the directory atomically,
+//! and a [`Startup`] only remembers what it has tried. So after a crash, the same intent goes on.
+
+use super::Metadata;
+use crate::{
+    configuration::roster::{Addresses, Roster},
+    ids::{NodeId, View},
+    journal::Identity,
+    message::{Ancestry, Introduction, Quarantine},
+    time::unix_time::UnixTime,
+};
+use alloc::{boxed::Box, string::String, vec::Vec};
+use core::mem::replace;
+
+/// What the operator asks for.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Intent {
+    pub when_empty: WhenEmpty,
+    /// Refuse a disk that has finished its first start, so that nobody leaves `when_empty` in place.
+    pub is_first_start: bool,
+    /// `--initial-cluster-token`, if it is given.
+    pub token: Option<String>,
+    /// The token of a new cluster without that flag.
+    pub default_token: Option<String>,
+    /// Any text that stands for the members and settings of a new cluster. They may change until a bootstrap is stored.
+    pub first_members: Option<String>,
+    /// Whether this start has `--force-new-cluster`.
+    pub forces_new_cluster: bool,
+}
+
+/// An empty directory may mean a new cluster or a lost disk, and only the operator knows which.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum WhenEmpty {
+    #[default]
+    Refuse,
+    Bootstrap,
+    Restore,
+    Join,
+    /// `replace = "auto"`. Unlike `Join`, it never sets a disk aside.
+    Rejoin,
+}
+
+/// What a data directory holds.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Contents {
+    Empty,
+    /// A state that a tool has put there, for a new cluster.
+    Backup,
+    /// The identity is `None` if it is damaged.
+    Disk(Option<Box<Identity>>, Box<Metadata>),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Step {
+    /// Install an empty disk. Like the next two steps, it has the metadata to [complete](Metadata::of_cluster).
+    Bootstrap(Metadata),
+    Restore(Metadata),
+    /// Ask the cluster for its roster. If the [`Joiner`] finds a place, install a disk, and set any other aside.
+    Join(Metadata),
+    /// Pause before the next attempt.
+    Wait,
+    /// Take over as a [`Survivor`](super::Survivor) that accepts any loss, or report the refusal.
+    TakeOver,
+    /// Warn that `--force-new-cluster` is ignored, because the previous start had it too.
+    IgnoreForce,
+    /// Accept connections for as long as members need to dial, and pass the callers to [`Startup::heard`].
+    Listen,
+    Store(Metadata),
+    /// Open the node. This is the last step.
+    Start,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum StartRefusal {
+    #[error("is empty")]
+    Empty,
+    #[error("holds the data of a member already")]
+    Occupied,
+    #[error("holds a restored state, which begins a new cluster")]
+    Backup,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Startup {
+    intent: Intent,
+    /// Whether the step for an empty directory was tried, since the last wait.
+    has_tried: bool,
+    has_handled_force: bool,
+    callers: Option<Vec<Introduction>>,
+}
+
+impl Startup {
+    pub fn new(intent: Intent) -> Self {
+        Self { intent, ..Self::default() }
+    }
+
+    /// The result of [`Step::Listen`]: the valid introductions of callers whose certificates fit their addresses.
+    pub fn heard(&mut self, callers: Vec<Introduction>) {
+        self.callers = Some(callers);
+    }
+
+    pub fn next_step(&mut self, contents: &Contents, now: UnixTime) -> Result<Step, StartRefusal> {
+        match (contents, self.intent.when_empty) {
+            (Contents::Disk(identity, metadata), _) => self.restart(identity.as_deref(), metadata, now),
+            // The flags of a joiner list no members, or those of long ago. Each could begin a cluster of its own.
+            (Contents::Backup, WhenEmpty::Bootstrap) => self.install(WhenEmpty::Restore, now),
+            (Contents::Backup, _) => Err(StartRefusal::Backup),
+            (Contents::Empty, _) if replace(&mut self.has_tried, false) => Ok(Step::Wait),
+            (Contents::Empty, how) => self.install(how, now),
+        }
+    }
+
+    fn install(&mut self, how: WhenEmpty, now: UnixTime) -> Result<Step, StartRefusal> {
+        (self.has_tried, self.has_handled_force) = (true, true);
+        let joined = Metadata { was_forced: self.intent.forces_new_cluster, ..Metadata::default() };
+        let token = self.intent.token.clone().or(self.intent.default_token.clone());
+        let first = Metadata { ancestry: Ancestry { token, ancestors: Vec::new() }, ..joined.clone() };
+        match how {
+            WhenEmpty::Refuse => Err(StartRefusal::Empty),
+            WhenEmpty::Bootstrap => Ok(Step::Bootstrap(Metadata {
+                founded_at: Some(now),
+                first_members: self.intent.first_members.clone(),
+                ..first
+            })),
+            WhenEmpty::Restore => Ok(Step::Restore(first)),
+            WhenEmpty::Join | WhenEmpty::Rejoin => Ok(Step::Join(joined)),
+        }
+    }
+
+    fn restart(&mut self, identity: Option<&Identity>, stored: &Metadata, now: UnixTime) -> Result<Step, StartRefusal> {
+        let Intent { when_empty, is_first_start, forces_new_cluster, .. } = self.intent;
+        // A member promises a view before it serves.
+        let has_served = identity.is_none_or(|identity| identity.promised > View::ZERO);
+        // Such a disk holds nothing, and so must not bind the operator.
+        let is_unused = stored.founded_at.is_some()
+            && stored.quarantine.is_none()
+            && identity.is_some_and(|it| it.bootstrapped.is_none());
+        let is_corrected =
+            self.intent.first_members.as_ref().zip(stored.first_members.as_ref()).is_some_and(|(new, old)| new != old);
+        match when_empty {
+            _ if self.has_tried => {}
+            WhenEmpty::Bootstrap if is_unused && is_corrected => return self.install(when_empty, now),
+            WhenEmpty::Join if is_unused || matches!(stored.quarantine, Some(Quarantine::Displaced(_))) => {
+                return self.install(when_empty, now);
+            }
+            _ if !is_first_start => {}
+            WhenEmpty::Join if identity.is_some_and(Identity::awaits_vote) => {}
+            // The driver keeps a disk that is the one to install, and refuses any other.
+            WhenEmpty::Bootstrap | WhenEmpty::Restore if !has_served => return self.install(when_empty, now),
+            _ => return Err(StartRefusal::Occupied),
+        }
+        if forces_new_cluster && has_served && !replace(&mut self.has_handled_force, true) {
+            return Ok(if stored.was_forced { Step::IgnoreForce } else { Step::TakeOver });
+        }
+
+        // A refused takeover uses the flag up too. Otherwise it would act at some later start, when peers are down.
+        let mut metadata = Metadata { was_forced: forces_new_cluster, ..stored.clone() };
+        let is_bootstrapped = identity.is_none_or(|identity| identity.bootstrapped.is_some());
+        let is_own_token = !is_bootstrapped && metadata.ancestry.ancestors.is_empty();
+        // A flag that was merely dropped lifts no quarantine.
+        let token = self.intent.token.clone().or(self.intent.default_token.clone().filter(|_| is_unused));
+        if is_own_token && token.is_some() && token != metadata.ancestry.token {
+            (metadata.ancestry.token, metadata.quarantine) = (token, None);
+        }
+        // etcd's flags keep saying "new" after the disk is lost, and may list no member that could object.
+        let may_have_lost_disk = metadata.ancestry.token.is_some() && metadata.quarantine.is_none();
+        if let Some(identity) = identity.filter(|it| may_have_lost_disk && metadata.is_on_probation(it, now)) {
+            let Some(callers) = &self.callers else { return Ok(Step::Listen) };
+            let older = callers.iter().find(|caller| metadata.is_displaced_by(caller, identity, now));
+            metadata.quarantine = older.map(|caller| Quarantine::Displaced(Box::new(caller.clone())));
+        }
+        Ok(if metadata == *stored { Step::Start } else { Step::Store(metadata) })
+    }
+}
+
+/// How an empty member finds its place in a cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Joiner {
+    /// It knows its id. `is_linked` says whether a member hears a voter with that id.
+    Id { id: NodeId, is_linked: bool },
+    /// It takes the id that is reserved for its peer address, as with etcd's flags.
+    Address(Addresses),
+}
+
+/// Why a joiner waits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum NoPlace {
+    #[error("no member of a running cluster answers")]
+    NoCluster,
+    #[error("{0} still runs, with another data directory")]
+    StillRuns(NodeId),
+    #[error("the cluster expects no member at this address")]
+    NotReserved,
+    #[error("this member has already been bootstrapped, with other data")]
+    AlreadyMember(NodeId),
+}
+
+impl Joiner {
+    /// An outdated roster does no harm: the new disk is a learner, and only a change in the log gives it a vote.
+    pub fn find_place<'r>(&self, rosters: &'r [Roster]) -> Result<(NodeId, &'r Roster), NoPlace> {
+        let running = rosters.iter().filter(|roster| roster.bootstrapped.is_some());
+        let roster = running.max_by_key(|it| (it.leader.is_some(), it.in_force.epoch)).ok_or(NoPlace::NoCluster)?;
+        match self {
+            Self::Id { id, is_linked } if *is_linked || roster.learners.contains_key(id) => {
+                Err(NoPlace::StillRuns(*id))
+            }
+            Self::Id { id, .. } => Ok((*id, roster)),
+            Self::Address(own) => {
+                let reserved = roster.reservations.iter().find(|(_, it)| it.addresses.shares_peer_with(own));
+                let voter = roster.voters.iter().find(|(_, disk)| disk.addresses.shares_peer_with(own));
+                let place = reserved.filter(|(id, _)| id.0 < NodeId::LIMIT).map(|(id, _)| (*id, roster));
+                place.ok_or(voter.map_or(NoPlace::NotReserved, |(id, _)| NoPlace::AlreadyMember(*id)))
+            }
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! One disk of a cluster without a quorum becomes a cluster of one. [`crate::recover`] says what it holds.
+//!
+//! The driver locks the disk, and reads it as a [`Survivor`]. It exchanges introductions with all peers for a while,
+//! and calls [`Survivor::check`]. Then it writes the successor, seals the old disk, and only then commits the new one.
+
+use super::Metadata;
+use crate::{
+    configuration::{Configuration, ConfigurationDraft, address::Addresses},
+    ids::{ClusterId, DiskNonce, Index, NodeId, NodeSet, View},
+    message::{Ancestry, Introduction, MemberState, Quarantine},
+    quorum::{QuorumSpec, QuorumSystem},
+    recover::{Recovery, RecoveryError, SurvivingDisk},
+    service::{Machine, Service},
+    time::unix_time::UnixTime,
+};
+use alloc::{collections::BTreeMap, string::String, vec};
+
+#[derive(Clone, Debug)]
+pub struct Survivor<S> {
+    pub introduction: Introduction,
+    /// `None` if the disk has every acknowledged write. Otherwise the members that may have others.
+    pub missing: Option<NodeSet>,
+    /// Every write up to this index is on the disk.
+    pub certain: Index,
+    /// The time of day of the last write on the disk.
+    pub written: Option<UnixTime>,
+    /// Whether the disk has lost records or a snapshot.
+    pub is_damaged: bool,
+    disk: (ClusterId, DiskNonce),
+    is_cluster_known: bool,
+    may_vote: bool,
+    quorums: QuorumSystem,
+    metadata: Metadata,
+    state: Machine<S>,
+    latest: ConfigurationDraft,
+}
+
+/// Why nothing was taken over.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum TakeoverRefusal {
+    #[error("this member is the only one of its cluster already")]
+    Alone,
+    #[error("this member is in quarantine: {0}")]
+    Quarantined(Quarantine),
+    #[error("{0} has a leader, so a quorum runs")]
+    HasLeader(NodeId),
+    #[error("{0} can vote and form a quorum")]
+    HasQuorum(NodeSet),
+    #[error("{0} says that the cluster has been taken over already")]
+    TakenOver(NodeId),
+    #[error("{0} is taking over at the same time")]
+    Concurrent(NodeId),
+    #[error("the address of {0} is unknown, and it may still run")]
+    NoAddress(NodeId),
+    /// These members must be declared dead.
+    #[error("acknowledged writes may be lost")]
+    Loss(NodeSet),
+}
+
+impl<S: Service> Survivor<S> {
+    /// Executes all that `disk` holds. The lock must stay until the disk is sealed, so that it accepts nothing more.
+    pub fn new(
+        mut disk: SurvivingDisk<S>,
+        genesis: &Configuration,
+        mut metadata: Metadata,
+    ) -> Result<Self, RecoveryError> {
+        let (identity, last, written) = (disk.identity.clone(), disk.last(), disk.written());
+        let entered = identity.entered.as_ref().and_then(|epoch| Configuration::new(epoch.draft.clone()).ok());
+        let quorums = entered.as_ref().unwrap_or(genesis).quorums().clone();
+        let is_removed = identity.entered.as_ref().is_some_and(|epoch| epoch.is_removed);
+        // Peers repair a damaged log, and complete a bootstrap. Nobody does that for the only member.
+        let is_fit = if quorums.members().len() == 1 { !disk.is_damaged() } else { identity.promised > View::ZERO };
+        let is_cluster_known = !disk.is_identity_lost || metadata.cluster.is_some();
+        let is_damaged = disk.is_damaged() && !identity.incarnation.is_retired();
+        let stored_cluster = metadata.cluster.filter(|_| disk.is_identity_lost);
+        let may_vote = is_fit && !disk.is_identity_lost && !disk.is_sealed && !is_removed && !identity.awaits_vote();
+
+        let mut recovery = Recovery::default();
+        disk.is_sealed = true;
+        recovery.add(disk)?;
+        while recovery.execute_next().is_some() {}
+        let certain = recovery.state().ok_or(RecoveryError::NoState)?.applied();
+        let missing = (!recovery.is_complete()).then(|| recovery.execute_without_missing());
+        let cluster = stored_cluster.or(recovery.cluster()).expect("a disk was added");
+        let (state, history) = recovery.finish()?;
+        if is_damaged && state.applied() == Index::ZERO {
+            return Err(RecoveryError::NoState);
+        }
+        let epoch = history.epoch_after(state.applied());
+        for (id, addresses) in epoch.configuration.members().iter().zip(&epoch.addresses) {
+            metadata.addresses.entry(*id).or_insert_with(|| addresses.clone());
+        }
+        let introduction = Introduction {
+            node: identity.node,
+            addresses: metadata.addresses.get(&identity.node).cloned().unwrap_or_default(),
+            cluster: Some(cluster),
+            ancestry: metadata.ancestry.clone(),
+            state: MemberState::TakingOver,
+            revision: state.revision(),
+            last,
+            ..Introduction::default()
+        };
+        let (disk, latest) = ((cluster, identity.nonce), epoch.configuration.draft().clone());
+        Ok(Self {
+            introduction,
+            missing,
+            certain,
+            written,
+            is_damaged,
+            disk,
+            is_cluster_known,
+            may_vote,
+            quorums,
+            metadata,
+            state,
+            latest,
+        })
+    }
+
+    /// The peer addresses of the members to ask.
+    pub fn peers(&self) -> BTreeMap<NodeId, String> {
+        let others = self.metadata.addresses.iter().filter(|(id, _)| **id != self.introduction.node);
+        others.filter_map(|(id, Addresses { peer, .. })| Some((*id, peer.clone()?))).collect()
+    }
+
+    fn is_of_cluster(&self, other: &Introduction) -> bool {
+        other.cluster == self.introduction.cluster || !self.is_cluster_known && other.cluster.is_some()
+    }
+
+    fn shares_log_with(&self, other: &Introduction) -> bool {
+        self.is_of_cluster(other) && !other.forks.contains(self.introduction.node)
+    }
+
+    /// The members that answer and have a longer log. Combining the disks would save more.
+    pub fn fresher(&self, answers: &[Introduction]) -> NodeSet {
+        let has_more = |other: &&Introduction| self.shares_log_with(other) && other.last > self.introduction.last;
+        answers.iter().filter(|_| self.missing.is_some()).filter(has_more).map(|other| other.node).collect()
+    }
+
+    /// `dead` is `None` unless the operator accepts a loss. It never overrides what a member answers.
+    pub fn check(&self, answers: &[Introduction], dead: Option<NodeSet>) -> Result<(), TakeoverRefusal> {
+        let (me, peers) = (self.introduction.node, self.peers());
+        if let Some(reason) = &self.metadata.quarantine {
+            return Err(TakeoverRefusal::Quarantined(reason.clone()));
+        }
+        if self.may_vote && self.quorums.members().len() == 1 {
+            return Err(TakeoverRefusal::Alone);
+        }
+        if let Some(id) = self.quorums.members().without(me).iter().find(|id| !peers.contains_key(id)) {
+            return Err(TakeoverRefusal::NoAddress(id));
+        }
+        let mut across_fork = NodeSet::EMPTY;
+        let mut on_this_side = if self.may_vote { NodeSet::only(me) } else { NodeSet::EMPTY };
+        for other in answers {
+            match other.state {
+                _ if other.ancestry.descends_from(self.introduction.cluster) => {
+                    return Err(TakeoverRefusal::TakenOver(other.node));
+                }
+                _ if !self.is_of_cluster(other) => {}
+                MemberState::TakenOver => return Err(TakeoverRefusal::TakenOver(other.node)),
+                MemberState::TakingOver => return Err(TakeoverRefusal::Concurrent(other.node)),
+                _ if other.leader.is_some_and(|leader| leader != me) => {
+                    return Err(TakeoverRefusal::HasLeader(other.node));
+                }
+                MemberState::Voter if self.shares_log_with(other) => _ = on_this_side.insert(other.node),
+                MemberState::Voter => _ = across_fork.insert(other.node),
+                _ => {}
+            }
+        }
+        if let Some(quorum) = [on_this_side, across_fork].into_iter().find(|side| self.quorums.has_both_quorums(*side))
+        {
+            return Err(TakeoverRefusal::HasQuorum(quorum));
+        }
+        match self.missing {
+            Some(missing) if dead.is_none_or(|dead| !missing.difference(dead).is_empty()) => {
+                Err(TakeoverRefusal::Loss(missing))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The cluster of one to [restore](crate::backup::Restoration). The member keeps its id.
+    pub fn into_successor(self) -> (Configuration, Machine<S>, Metadata) {
+        let Introduction { node, addresses, mut ancestry, .. } = self.introduction;
+        let former_members = self.metadata.addresses.into_iter().filter(|(id, _)| *id != node).collect();
+        let draft = ConfigurationDraft { members: vec![node], quorum: QuorumSpec::Majority, ..self.latest };
+        let configuration = Configuration::new(draft).expect("valid settings suit a single member");
+        ancestry.ancestors.insert(0, self.disk);
+        ancestry.ancestors.truncate(Ancestry::ANCESTORS_MAX);
+        let metadata = Metadata { ancestry, former_members, peer_tls: self.metadata.peer_tls, ..Metadata::default() };
+        let metadata = metadata.of_cluster(&configuration, [(node, addresses)].into());
+        (configuration, self.state, metadata)
+    }
+}

@@ -1,0 +1,60 @@
+//! A node in [`Quarantine`] processes no message and sends none. To its peers it is a paused process, so it may enter
+//! and leave at any moment. Its journal goes on, because a mark must become durable: otherwise an old copy could
+//! restart and meet no witness (H12), and a snapshot from across a fork could replace the only copy of writes.
+
+use super::{Node, Phase};
+use crate::{
+    interface::{Note, Output},
+    message::Quarantine,
+    service::Service,
+};
+use alloc::vec::Vec;
+
+impl<S: Service> Node<S> {
+    /// While this is set, the driver keeps no links.
+    pub fn quarantine(&self) -> Option<&Quarantine> {
+        self.quarantine.as_ref().map(|(reason, _)| reason)
+    }
+
+    #[cold]
+    pub(super) fn set_quarantine(&mut self, out: &mut Vec<Output>, reason: Option<Quarantine>) {
+        if self.identity().incarnation.is_retired() || self.quarantine() == reason.as_ref() {
+            return;
+        }
+        let is_stopping = matches!(self.phase, Phase::TransferringLeadership | Phase::Stopping);
+        let Some(reason) = reason else {
+            if !is_stopping {
+                (self.phase, self.quarantine) = (Phase::Opening, None);
+            }
+            return;
+        };
+        // The gateway's watches outlive its connections, and must move to another member.
+        self.watches.refuse_all(out);
+        self.end_service(out);
+        for connection in Vec::from_iter(self.connections.keys().copied()) {
+            self.forget_connection(connection);
+        }
+        let ticket = match reason.mark() {
+            Some(mark) => self.journal.retire(mark),
+            None => self.journal.ticket(),
+        };
+        self.phase = if is_stopping { Phase::Stopping } else { Phase::Quarantined };
+        (self.quarantine, self.is_execution_deferred) = (Some((reason, Some(ticket))), false);
+    }
+
+    pub(super) fn report_quarantine(&mut self, out: &mut Vec<Output>) {
+        if let Some((reason, ticket)) = &mut self.quarantine
+            && ticket.take_if(|ticket| self.journal.covers(*ticket)).is_some()
+        {
+            out.push(Output::Note(Note::Quarantined(reason.clone())));
+        }
+    }
+
+    /// Waits for the mark, but no longer than any shutdown waits for its disk.
+    pub(super) fn stop_in_quarantine(&mut self, out: &mut Vec<Output>) {
+        self.report_quarantine(out);
+        if matches!(self.quarantine, Some((_, None))) || self.is_ready_to_stop(out) {
+            self.stop(out, Output::Stopped);
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! What a member believes of other clusters. Each case changes one fact of a caller that would be believed.
+
+use iosdb_core::{
+    Addresses, ClusterId, DiskNonce, NodeId, RamCluster, Span, UnixTime,
+    lifecycle::{Gate, Metadata},
+    message::{Ancestry, Introduction, MemberState},
+};
+use iosdb_store::Store;
+
+const N0: NodeId = NodeId(0);
+const N1: NodeId = NodeId(1);
+
+#[derive(Clone)]
+struct Call {
+    metadata: Metadata,
+    other: Introduction,
+    dialed: Option<&'static str>,
+    is_certified: bool,
+    now: UnixTime,
+}
+
+type Change = (&'static str, fn(&mut Call));
+
+fn addresses(id: NodeId) -> Addresses {
+    Addresses { peer: Some(format!("{id}:1")), name: Some(id.to_string()), ..Addresses::default() }
+}
+
+fn cluster_and_call(size: u8) -> (RamCluster<Store>, Call) {
+    let mut cluster = RamCluster::new(size, Store::default());
+    cluster.options.addresses = cluster.ids().iter().map(|id| (id, addresses(id))).collect();
+    cluster.stop(N0);
+    cluster.start(N0).unwrap();
+    cluster.settle();
+    let ancestry = Ancestry { token: Some("token".into()), ancestors: Vec::new() };
+    let metadata = Metadata { ancestry: ancestry.clone(), founded_at: Some(UnixTime(1)), ..Metadata::default() };
+    let metadata = metadata.of_cluster(&cluster.configuration, cluster.options.addresses.clone());
+    let other = Introduction {
+        node: N1,
+        addresses: addresses(N1),
+        cluster: Some(ClusterId(7)),
+        ancestry,
+        state: MemberState::Voter,
+        expected: Some((N0, DiskNonce(99), addresses(N0))),
+        ..Introduction::default()
+    };
+    (cluster, Call { metadata, other, dialed: None, is_certified: true, now: UnixTime(2) })
+}
+
+fn quarantines(cluster: &RamCluster<Store>, call: &Call) -> bool {
+    let mut gate = Gate::new(call.metadata.clone());
+    assert!(!gate.admits(cluster.node(N0).unwrap(), call.now, &call.other, call.dialed, &|_| call.is_certified));
+    gate.metadata.quarantine.is_some()
+}
+
+fn assert_needs_all(cluster: &RamCluster<Store>, call: &Call, changes: &[Change]) {
+    assert!(quarantines(cluster, call));
+    let common: [Change; 3] = [
+        ("another host's certificate", |call| call.is_certified = false),
+        ("an operator has resumed", |call| call.metadata.dismissed = call.other.cluster),
+        ("unprintable", |call| call.other.addresses.name = Some("\x1b".into())),
+    ];
+    for (name, change) in changes.iter().chain(&common) {
+        let mut changed = call.clone();
+        change(&mut changed);
+        assert!(!quarantines(cluster, &changed), "{name}");
+    }
+}
+
+#[test]
+fn only_a_founder_on_probation_is_displaced() {
+    let (cluster, mut call) = cluster_and_call(1);
+    assert_needs_all(
+        &cluster,
+        &call,
+        &[
+            ("another token", |call| call.other.ancestry.token = Some("other".into())),
+            ("a day later", |call| call.now = call.now + Span::secs(24 * 3600)),
+            ("restored", |call| call.metadata.founded_at = None),
+            ("another name", |call| call.other.expected.as_mut().unwrap().2.name = None),
+            ("another address", |call| call.other.expected.as_mut().unwrap().2.peer = None),
+        ],
+    );
+    call.other.ancestry.token = None;
+    assert!(quarantines(&cluster, &call), "an unknown token counts as the same");
+    assert!(!quarantines(&cluster_and_call(2).0, &call));
+}
+
+#[test]
+fn a_takeover_is_believed_only_at_the_address_of_its_disk() {
+    let (cluster, mut call) = cluster_and_call(3);
+    let roster = cluster.node(N0).unwrap().roster();
+    call.other.ancestry.ancestors = vec![(roster.bootstrapped.unwrap().cluster, roster.voters[&N1].nonce)];
+    call.dialed = Some("n1:1");
+    assert_needs_all(
+        &cluster,
+        &call,
+        &[
+            ("a caller", |call| call.dialed = None),
+            ("a rehearsal", |call| call.dialed = Some("elsewhere:1")),
+            ("another member's address", |call| call.dialed = Some("n2:1")),
+            ("another ancestor", |call| call.other.ancestry.ancestors[0].0 = ClusterId(8)),
+            ("a restore", |call| call.other.ancestry.ancestors.clear()),
+        ],
+    );
+}

@@ -1,0 +1,100 @@
+//! Meets other members before the node opens. No link comes up.
+
+use crate::{
+    ServerConfig, ServerError,
+    links::peers::{Greeter, Introductions, Peers},
+    server::{listen, new_poll, system_error},
+    source::Source,
+};
+use iosdb_core::{NodeId, Span, Time, message::Introduction};
+use iosdb_net::{BoundSocket, clock::Clock, names::is_loopback, tls::Certificates};
+use mio::Poll;
+use std::collections::BTreeMap;
+
+/// Members dial once a second. If the whole machine was down, their kernels pause for up to two seconds.
+const LISTENING_TIME: Span = Span::millis(2500);
+const LISTENING_TIME_ON_LOOPBACK: Span = Span::millis(1250);
+/// Ends the wait for a name that does not resolve.
+const DIALING_TIME_MAX: Span = Span::secs(30);
+const CALLERS_MAX: usize = 256;
+
+pub(super) struct Callers {
+    pub(super) peers: Peers,
+    poll: Poll,
+    pub(super) exchange: Exchange,
+}
+
+pub(super) struct Exchange {
+    own: Option<Introduction>,
+    /// In the order of arrival.
+    pub(super) heard: Vec<Introduction>,
+}
+
+impl Greeter for Exchange {
+    fn greet(&self, _: NodeId) -> Option<Introduction> {
+        self.own.clone()
+    }
+
+    fn answer(&self, _: &Introduction) -> Option<Introduction> {
+        self.own.clone()
+    }
+
+    fn admits(&mut self, other: &Introduction, dialed: Option<&str>, certifies: &dyn Fn(&str) -> bool) -> bool {
+        let has_room = dialed.is_some() || self.heard.len() < CALLERS_MAX;
+        if has_room
+            && other.is_valid()
+            && (dialed.is_some() || certifies(other.address()))
+            && !self.heard.contains(other)
+        {
+            self.heard.push(other.clone());
+        }
+        false
+    }
+}
+
+impl Callers {
+    /// Returns when every running member has had the time to call, and each of `probes` has been dialed.
+    pub(super) fn meet(
+        config: &ServerConfig,
+        sockets: Vec<BoundSocket>,
+        own: Option<Introduction>,
+        probes: BTreeMap<NodeId, String>,
+    ) -> Result<Self, ServerError> {
+        let certificates =
+            config.peer_tls.clone().map(|tls| Certificates::watch(tls, None)).transpose().map_err(ServerError::Tls)?;
+        let mut listener = listen(sockets, certificates.as_ref())?.expect("there is a port for peers");
+        let ((mut poll, waker), start) = (new_poll()?, Clock::default().now());
+        listener
+            .register(poll.registry(), Source::PeerListener.token())
+            .map_err(system_error("poll a listening socket"))?;
+        let me = own.as_ref().map_or(config.node, |own| own.node);
+        let mut peers = Peers::new(me, &[].into(), &config.options, listener, &waker, &Default::default(), start);
+        peers.introductions.probes = probes;
+        peers.set_members(start, &[].into(), [].into(), true);
+        let is_local = own.is_none() && config.peers.get(&me).is_some_and(|address| is_loopback(address));
+        let end = start + if is_local { LISTENING_TIME_ON_LOOPBACK } else { LISTENING_TIME };
+        let is_done = |Introductions { probes, tried, .. }: &Introductions, now: Time| {
+            now >= end && probes.keys().all(|peer| tried.contains(*peer)) || now >= start + DIALING_TIME_MAX
+        };
+        let mut exchange = Exchange { own, heard: Vec::new() };
+        peers.introduce_until(&mut poll, &mut exchange, is_done).map_err(system_error("listen for peers"))?;
+        Ok(Self { peers, poll, exchange })
+    }
+
+    pub(super) fn into_heard(self) -> Vec<Introduction> {
+        self.exchange.heard
+    }
+
+    /// Goes on answering while `work` runs.
+    pub(super) fn answer_during<T: Send>(mut self, work: impl FnOnce() -> T + Send) -> T {
+        std::thread::scope(|scope| {
+            let worker = scope.spawn(work);
+            if let Err(error) =
+                self.peers.introduce_until(&mut self.poll, &mut self.exchange, |_, _| worker.is_finished())
+            {
+                tracing::warn!(%error, "cannot answer other members");
+            }
+            worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    }
+}

@@ -1,0 +1,144 @@
+//! Puts a new disk into a data directory, or seals one.
+
+use crate::{
+    Directory, DirectoryError, Files, Found, MemberFolder, Persistence, ServerConfig, ServerError, directory::Folder,
+    server::system_error,
+};
+use iosdb_core::{
+    Configuration, DiskAction, DiskNonce, FileId, NodeId, OpenError, Roster, UnixTime, View,
+    backup::{Origin, Restoration, RestoredLeases},
+    journal,
+    lifecycle::Metadata,
+    service::{Machine, Service},
+};
+use iosdb_net::clock::unix_ns;
+use std::{io, path::Path};
+
+/// Formats an empty data directory for a member of a new cluster. It may be repeated until the member has served.
+pub fn format(data: &Path, node: NodeId, configuration: &Configuration) -> Result<(), ServerError> {
+    let metadata = Metadata { founded_at: Some(UnixTime::from_nanos(unix_ns())), ..Metadata::default() };
+    bootstrap(data, Found::Nothing, node, configuration, &metadata.of_cluster(configuration, [].into()))
+}
+
+pub(super) fn bootstrap(
+    data: &Path,
+    replaces: Found,
+    node: NodeId,
+    configuration: &Configuration,
+    metadata: &Metadata,
+) -> Result<(), ServerError> {
+    let actions = journal::format(node, DiskNonce(random()?), configuration);
+    install(data, replaces, (node, configuration.genesis_hash()), metadata, actions)
+}
+
+/// Like [`format()`], with the state of a backup. All first members need the same `state` and `leases`.
+pub fn restore<S: Service>(
+    data: &Path,
+    node: NodeId,
+    configuration: &Configuration,
+    state: Machine<S>,
+    leases: RestoredLeases,
+) -> Result<Origin, ServerError> {
+    let restoration = restoration(node, configuration, state, leases)?;
+    let origin = restoration.state().origin();
+    install_state(data, Found::Nothing, &Metadata::default().of_cluster(configuration, [].into()), restoration)
+        .map(|()| origin)
+}
+
+pub(super) fn restoration<S: Service>(
+    node: NodeId,
+    configuration: &Configuration,
+    state: Machine<S>,
+    leases: RestoredLeases,
+) -> Result<Restoration<S>, ServerError> {
+    let overflow = || io::Error::other("its revision is so high that later revisions would overflow");
+    Restoration::new(node, configuration, state, leases, random()? as u64)
+        .ok_or_else(overflow)
+        .map_err(system_error("restore this backup"))
+}
+
+pub(super) fn install_state<S: Service>(
+    data: &Path,
+    replaces: Found,
+    metadata: &Metadata,
+    restoration: Restoration<S>,
+) -> Result<(), ServerError> {
+    let identity = restoration.identity().expect("the restoration has not run yet");
+    install(data, replaces, (identity.node, identity.genesis), metadata, restoration)
+}
+
+/// Installs a disk that joins the cluster of `roster` as `node`.
+pub(super) fn join(
+    config: &ServerConfig,
+    replaces: Found,
+    node: NodeId,
+    roster: &Roster,
+    metadata: Metadata,
+) -> Result<(), ServerError> {
+    let refused = |why: String| system_error("join the cluster")(io::Error::other(why));
+    let genesis = Configuration::new(roster.genesis.clone()).map_err(|error| refused(error.to_string()))?;
+    let (theirs, ours) = (&genesis.draft().application, &config.configuration.draft().application);
+    if theirs != ours {
+        return Err(refused(format!("it runs the application {theirs}, and not {ours}")));
+    }
+    let bootstrapped = roster.bootstrapped.clone().expect("only a running cluster has a place");
+    let (hash, actions) = (bootstrapped.genesis, journal::format_to_join(node, random()?, &genesis, bootstrapped));
+    let actions =
+        actions.ok_or_else(|| refused("its first configuration does not match its genesis hash".to_owned()))?;
+    let voters = roster.voters.iter().map(|(id, disk)| (*id, disk.addresses.clone()));
+    let own = config.options.addresses.get(&config.node).map(|own| (node, own.clone()));
+    let addresses = voters.filter(|(id, it)| id.0 < NodeId::LIMIT && it.are_valid()).chain(own).collect();
+    install(&config.data, replaces, (node, hash), &metadata.of_cluster(&genesis, addresses), actions)
+}
+
+/// `wanted` is the member and the genesis hash of the new disk.
+fn install(
+    data: &Path,
+    replaces: Found,
+    wanted: (NodeId, u64),
+    metadata: &Metadata,
+    actions: impl IntoIterator<Item = DiskAction>,
+) -> Result<(), ServerError> {
+    // The same command may have died just before it could report its success.
+    let is_done = || {
+        Directory::peek_identity(data).is_some_and(|it| (it.node, it.genesis) == wanted && it.promised == View::ZERO)
+    };
+    let is_needed = || match Directory::inspect(data)? {
+        found if found == replaces || found == Found::Nothing => Ok(true),
+        Found::Disk if is_done() => Ok(false),
+        Found::Disk => Err(DirectoryError::Formatted(data.to_owned())),
+        _ => Err(DirectoryError::OfEtcd(data.to_owned())),
+    };
+    // The first check leaves the directory untouched, and only the second has the lock.
+    is_needed()?;
+    let member = MemberFolder::create(data)?;
+    if is_needed()? {
+        perform(&member.begin_installation(metadata)?, actions)?;
+        member.commit()?;
+    }
+    Ok(())
+}
+
+/// Marks the disk of a stopped member, so that no member ever starts from it again.
+pub fn seal(data: &Path) -> Result<(), ServerError> {
+    seal_open(data, &mut Directory::open(data)?)
+}
+
+pub(super) fn seal_open(data: &Path, disk: &mut Directory) -> Result<(), ServerError> {
+    let action = journal::seal(disk)
+        .map_err(|error| ServerError::Open { data: data.to_owned(), error: OpenError::Journal(error) })?;
+    perform(disk.folder(), action)
+}
+
+fn random() -> Result<u128, ServerError> {
+    iosdb_net::random().map_err(system_error("generate a random number"))
+}
+
+/// Performs the operations that format or seal a disk.
+pub(super) fn perform(folder: &Folder, actions: impl IntoIterator<Item = DiskAction>) -> Result<(), ServerError> {
+    let files = Files::in_folder(folder.clone(), Persistence::Dsync, Default::default());
+    actions.into_iter().try_for_each(|action| match action {
+        DiskAction::Create { file: file @ FileId::Identity, head, .. } => Ok(folder.replace(&file.to_string(), &head)?),
+        action => files.try_perform(&action).map(drop).map_err(system_error("write the snapshot")),
+    })
+}

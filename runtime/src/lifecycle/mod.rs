@@ -1,0 +1,190 @@
+//! Performs the steps of a [`Startup`] on a real directory, for all three programs.
+
+mod callers;
+pub(crate) mod install;
+mod takeover;
+
+pub use takeover::{Takeover, TakeoverError};
+
+use crate::{
+    Directory, Found, ServerConfig, ServerError,
+    server::{answer_probes_during, bind_peers},
+};
+use callers::Callers;
+use iosdb_core::{
+    ClusterId, NodeId, Roster, UnixTime,
+    backup::RestoredLeases,
+    lifecycle::{Contents, Intent, Metadata, StartRefusal, Startup, Step, TakeoverRefusal},
+    recover::identity_in,
+    service::{Machine, Service},
+};
+use iosdb_net::clock::unix_ns;
+use std::{path::Path, time::Duration};
+
+const JOIN_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The id and the cluster of a joiner, or why it has to wait, in the words of its program.
+pub type Place = Result<(NodeId, Roster), String>;
+
+/// What differs between the programs: their settings, whom they ask, and their words.
+pub trait Program: Send {
+    type Service: Service + Default + Send;
+    type Error: Send;
+
+    /// The settings of the member for a directory with these contents.
+    fn config(&mut self, contents: &Contents) -> Result<ServerConfig, Self::Error>;
+
+    /// Asks the cluster once.
+    fn find_place(&mut self) -> Result<Place, Self::Error>;
+
+    /// Called before each pause. An error ends the wait.
+    fn keep_waiting(&mut self, _why: &str) -> Result<(), Self::Error> {
+        Ok(())
+    }
+
+    /// The state to restore.
+    fn backup(&mut self, config: &ServerConfig) -> Result<Machine<Self::Service>, Self::Error>;
+
+    /// Lets the service remember the cluster that it comes from.
+    fn add_ancestor(_service: &mut Self::Service, _cluster: ClusterId) {}
+
+    fn refused(&self, why: StartRefusal) -> Self::Error;
+
+    fn failed(&self, error: ServerError) -> Self::Error;
+}
+
+/// Makes `data` ready for [`Server::start`](crate::Server::start), and returns what it then holds. Blocks, and
+/// answers health checks meanwhile.
+pub fn prepare<P: Program>(program: &mut P, data: &Path, intent: Intent) -> Result<Contents, P::Error> {
+    let mut driver =
+        Driver { program, data, startup: Startup::new(intent), found: Found::Nothing, waits_for: String::new() };
+    let mut next = driver.decide()?;
+    while !matches!(next.1, Step::Start | Step::Wait | Step::Listen | Step::TakeOver) {
+        next = driver.perform(next)?;
+    }
+    if next.1 == Step::Start {
+        return Ok(next.0);
+    }
+    let (config, lacks_data) = (driver.program.config(&next.0)?, next.0 == Contents::Empty);
+    let finish = || {
+        while next.1 != Step::Start {
+            next = driver.perform(next)?;
+        }
+        Ok(next.0)
+    };
+    answer_probes_during(&config, lacks_data, finish).map_err(|error| driver.program.failed(error))?
+}
+
+struct Driver<'a, P> {
+    program: &'a mut P,
+    data: &'a Path,
+    startup: Startup,
+    found: Found,
+    waits_for: String,
+}
+
+impl<P: Program> Driver<'_, P> {
+    fn decide(&mut self) -> Result<(Contents, Step), P::Error> {
+        let contents = self.read().map_err(|error| self.program.failed(error))?;
+        let step = self.startup.next_step(&contents, UnixTime::from_nanos(unix_ns()));
+        Ok((contents, step.map_err(|why| self.program.refused(why))?))
+    }
+
+    fn read(&mut self) -> Result<Contents, ServerError> {
+        self.found = Directory::inspect(self.data)?;
+        Ok(match self.found {
+            Found::Nothing => Contents::Empty,
+            Found::Backup | Found::Etcd => Contents::Backup,
+            Found::Disk => {
+                let mut directory = Directory::open(self.data)?;
+                Contents::Disk(identity_in(&mut directory).ok().map(Box::new), Box::new(directory.metadata()))
+            }
+        })
+    }
+
+    /// A member with a disk starts even if its flags name nobody to ask.
+    fn find_place(&mut self, contents: &Contents) -> Result<Place, P::Error> {
+        match self.program.find_place() {
+            Err(_) if *contents != Contents::Empty => Ok(Err("it cannot ask the cluster".to_owned())),
+            place => place,
+        }
+    }
+
+    /// Returns the next step.
+    #[expect(clippy::disallowed_methods, reason = "a member that cannot join yet has nothing else to do")]
+    fn perform(&mut self, (contents, step): (Contents, Step)) -> Result<(Contents, Step), P::Error> {
+        let config =
+            self.program.config(if matches!(step, Step::Bootstrap(_)) { &Contents::Empty } else { &contents })?;
+        let ServerConfig { data, node, configuration, options, .. } = &config;
+        let complete = |metadata: Metadata| metadata.of_cluster(configuration, options.addresses.clone());
+        let done = match step {
+            Step::Bootstrap(metadata) => install::bootstrap(
+                data,
+                if metadata.first_members.is_some() { self.found } else { Found::Nothing },
+                *node,
+                configuration,
+                &complete(metadata),
+            )
+            .map(|()| {
+                tracing::info!("the data directory was empty: a new cluster begins when all its members have started")
+            }),
+            Step::Restore(metadata) => {
+                let replaces = if contents == Contents::Backup { self.found } else { Found::Nothing };
+                install::restoration(*node, configuration, self.program.backup(&config)?, RestoredLeases::Keep)
+                    .and_then(|restoration| install::install_state(data, replaces, &complete(metadata), restoration))
+            }
+            Step::Join(metadata) => match self.find_place(&contents)? {
+                Ok((id, roster)) => install::join(&config, self.found, id, &roster, metadata),
+                Err(why) => {
+                    if std::mem::replace(&mut self.waits_for, why) != self.waits_for {
+                        tracing::warn!("this member waits to join: {}", self.waits_for);
+                    }
+                    Ok(())
+                }
+            },
+            Step::Wait => {
+                self.program.keep_waiting(&self.waits_for)?;
+                std::thread::sleep(JOIN_INTERVAL);
+                Ok(())
+            }
+            Step::TakeOver => force_new_cluster::<P>(&config),
+            Step::IgnoreForce => {
+                tracing::warn!(
+                    "--force-new-cluster is ignored, because the previous start had it too. Remove it. To take over \
+                     again, start once without it, and then with it"
+                );
+                Ok(())
+            }
+            Step::Listen => bind_peers(&config)
+                .and_then(|sockets| Callers::meet(&config, sockets, None, [].into()))
+                .map(|callers| self.startup.heard(callers.into_heard())),
+            Step::Store(metadata) => {
+                Directory::open(data).and_then(|disk| disk.folder().store_metadata(&metadata)).map_err(Into::into)
+            }
+            Step::Start => Ok(()),
+        };
+        done.map_err(|error| self.program.failed(error))?;
+        self.decide()
+    }
+}
+
+fn force_new_cluster<P: Program>(config: &ServerConfig) -> Result<(), ServerError> {
+    let attempt = || {
+        let takeover = Takeover::<P::Service>::begin(config, bind_peers(config)?)?;
+        let dead = takeover.survivor.missing;
+        takeover.check(dead)?;
+        takeover.describe_loss().iter().for_each(|line| tracing::warn!("{line}"));
+        takeover.commit(true, P::add_ancestor)
+    };
+    match attempt() {
+        Ok(()) => tracing::warn!(
+            "this member has taken over, as a cluster of one. Remove --force-new-cluster. Add each other member \
+             anew, and let it join with an empty directory. Leases have new ids. Old members that cannot reach this \
+             one go on serving"
+        ),
+        Err(TakeoverError::Refused(why @ TakeoverRefusal::Alone)) => tracing::info!("--force-new-cluster: {why}"),
+        Err(TakeoverError::Server(error)) => return Err(error),
+        Err(why) => tracing::error!("--force-new-cluster is refused, and this member starts as before: {why}"),
+    }
+    Ok(())
+}

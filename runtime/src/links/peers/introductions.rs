@@ -1,0 +1,132 @@
+//! The exchange of introductions that begins a connection. A [`Greeter`] decides, and this file performs.
+
+use super::{HELLO_TIMEOUT, LinkState, Peers, Stage};
+use crate::source::{Source, poll};
+use iosdb_core::{
+    Input, NodeId, NodeSet, Span, Time,
+    message::{Introduction, SurveyMessage},
+};
+use iosdb_net::{ReadBuffer, clock::Clock, enqueue_once, names::host_of};
+use mio::{Events, Poll};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io,
+};
+
+/// The methods of [`Gate`](iosdb_core::lifecycle::Gate), which a member also needs before its node is open.
+pub(crate) trait Greeter {
+    fn greet(&self, peer: NodeId) -> Option<Introduction>;
+    fn answer(&self, caller: &Introduction) -> Option<Introduction>;
+    fn admits(&mut self, other: &Introduction, dialed: Option<&str>, certifies: &dyn Fn(&str) -> bool) -> bool;
+}
+
+#[derive(Default)]
+pub(crate) struct Introductions {
+    /// Further addresses to dial, only for their introductions. Takes effect with [`Peers::set_members`].
+    pub(crate) probes: BTreeMap<NodeId, String>,
+    /// Whether this member only answers introductions. Takes effect in the same way.
+    pub(crate) is_isolated: bool,
+    /// The peers for which a connection attempt has ended.
+    pub(crate) tried: NodeSet,
+    /// The latest failure of TLS on a dialed connection.
+    pub(crate) tls_failure: Option<String>,
+    /// Dialed connections that are ready for the first message.
+    unsent: Vec<(u64, NodeId)>,
+    pub(super) received: Vec<(u64, Box<Introduction>)>,
+}
+
+impl Peers {
+    pub(super) fn finish_handshake(&mut self, now: Time, number: u64) {
+        if let Some(socket) = self.sockets.get_mut(number)
+            && let LinkState::Dialing { peer, stage: Stage::Handshaking, .. } = socket.state
+            && !socket.stream.pipe.is_handshaking()
+        {
+            socket.state = LinkState::Dialing { peer, deadline: now + HELLO_TIMEOUT, stage: Stage::Introducing };
+            self.introductions.unsent.push((number, peer));
+        }
+    }
+
+    /// Call this after each [`Peers::connect_and_receive`]. Returns whether an introduction has arrived.
+    pub(crate) fn introduce(&mut self, now: Time, greeter: &mut dyn Greeter, inputs: &mut VecDeque<Input>) -> bool {
+        while let Some((number, peer)) = self.introductions.unsent.pop() {
+            self.send_introduction(number, greeter.greet(peer));
+        }
+        let has_news = !self.introductions.received.is_empty();
+        while let Some((number, other)) = self.introductions.received.pop() {
+            let Some(socket) = self.sockets.get_mut(number) else { continue };
+            let tls = socket.stream.pipe.tls();
+            let certifies = |address: &str| tls.as_ref().is_none_or(|tls| tls.is_valid_for(host_of(address)));
+            let is_admitted = greeter.admits(&other, socket.dialed.as_deref(), &certifies);
+            socket.is_admitted = Some(is_admitted);
+            // The dialer closes a connection that is not admitted, after it has read the answer.
+            let LinkState::Dialing { peer, .. } = socket.state else {
+                match greeter.answer(&other) {
+                    // The caller must dial again soon, because its cluster may begin while this member still listens.
+                    None => self.close(now, number, "this member does not answer yet", inputs),
+                    answer => self.send_introduction(number, answer),
+                }
+                continue;
+            };
+            let wants_link =
+                !self.links.contains_key(&peer) && self.dials.get(&peer).is_some_and(|dial| now >= dial.links_from);
+            let checked = match (is_admitted, wants_link) {
+                (false, _) => Err("it belongs to another cluster, or is in quarantine".to_owned()),
+                _ if other.node != peer => Err(format!("{} answers at the address of {peer}", other.node)),
+                (true, true) => self.check_certificate(now, number, peer),
+                (true, false) => {
+                    self.sockets.remove(number);
+                    if !self.links.contains_key(&peer) {
+                        self.schedule_redial(now, peer);
+                    }
+                    continue;
+                }
+            };
+            match checked {
+                Ok(()) => {
+                    self.link_up(now, number, peer, inputs);
+                    self.reachability.record_failure(now, peer, "the member answers, but has sent no Hello");
+                }
+                Err(why) => self.close(now, number, &why, inputs),
+            }
+        }
+        has_news
+    }
+
+    fn send_introduction(&mut self, number: u64, own: Option<Introduction>) {
+        if let (Some(socket), Some(own)) = (self.sockets.get_mut(number), own) {
+            socket.stream.push_survey(SurveyMessage::Introduction(Box::new(own)));
+            enqueue_once(&mut self.unsent, &mut socket.has_unsent, number);
+        }
+    }
+
+    pub(crate) fn close_links(&mut self, now: Time, is_meant: impl Fn(NodeId) -> bool, inputs: &mut VecDeque<Input>) {
+        for (_, number) in self.links.clone().into_iter().filter(|(peer, _)| is_meant(*peer)) {
+            self.close(now, number, "this member has closed the link", inputs);
+        }
+    }
+
+    /// Exchanges introductions without a node, until `is_done`. Blocks.
+    pub(crate) fn introduce_until<G: Greeter>(
+        &mut self,
+        poller: &mut Poll,
+        greeter: &mut G,
+        is_done: impl Fn(&Introductions, Time) -> bool,
+    ) -> io::Result<()> {
+        let (mut events, mut buffer, mut clock) = (Events::with_capacity(64), ReadBuffer::default(), Clock::default());
+        while !is_done(&self.introductions, clock.now()) {
+            let wait = if self.is_ready() { Span::ZERO } else { Span::millis(20) };
+            poll(poller, &mut events, Some(wait.into()))?;
+            for event in &events {
+                match Source::from_token(event.token()) {
+                    Source::Peer(number) => self.ready(number, event),
+                    _ => self.listener_ready(),
+                }
+            }
+            let (now, unused) = (clock.now(), &mut VecDeque::new());
+            self.connect_and_receive(now, poller.registry(), &mut buffer, unused);
+            self.introduce(now, greeter, unused);
+            self.flush(now, unused);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,196 @@
+//! The loop around a node. Each machine has its own client, so both sides of a partition get requests.
+
+use super::{FIRST_UNIX_NS, sockets::Frame};
+use crate::{
+    outcome::Counter,
+    scenario::{EventKind, MessageKind, check::OPERATIONS_MAX, event::Subject},
+    subject::AnyService,
+    world::{
+        World,
+        notes::counter_of,
+        plan::ProtocolEvent,
+        trace_event::{Origin, TraceEvent},
+    },
+};
+use iosdb_checker::history::Outcome;
+use iosdb_core::{
+    ConnectionId, DiskAction, DiskResult, Input, Node, NodeId, NodeSet, Note, OpId, Output, ReadDisk, Sequence, Span,
+    Time,
+    message::{Body, ClientRequest, ClientResponse, PeerMessage, ReadMode},
+};
+use iosdb_store::{Operation, encode_list};
+
+impl World {
+    /// The node of a machine, unless it is in quarantine.
+    pub(super) fn active_node(&self, at: NodeId) -> Option<&Node<AnyService>> {
+        self.node_at(at).filter(|node| node.quarantine().is_none())
+    }
+
+    /// Runs `act` between the lines of the plan that wait for `event`, unless one of them ends the node.
+    fn around(&mut self, event: Option<ProtocolEvent>, act: impl FnOnce(&mut Self)) {
+        let Some(event) = event else { return act(self) };
+        if self.node_at(event.node).is_some() && self.trigger(&event, true) {
+            act(self);
+            self.trigger(&event, false);
+        }
+    }
+
+    pub(super) fn feed(&mut self, at: NodeId, input: Input) {
+        let event = match &input {
+            Input::Peer { from, message } => Some(message_event(at, EventKind::Receives, message, *from)),
+            Input::Disk { .. } => Some(event_at(at, EventKind::Syncs)),
+            _ => None,
+        };
+        self.around(event, |world| world.step_machine(at, input));
+    }
+
+    fn step_machine(&mut self, at: NodeId, input: Input) {
+        let (now, process) = (self.now(), &mut self.processes[usize::from(at.0)]);
+        let Some(node) = &mut process.node else { return };
+        let (local_time, was_quarantined, mut outputs) = (process.clock.read(now), node.quarantine().is_some(), vec![]);
+        node.step(local_time, Input::TimeOfDay { unix_ns: FIRST_UNIX_NS + now.0 }, &mut outputs);
+        node.step(local_time, input, &mut outputs);
+        let is_quarantined = node.quarantine().is_some();
+        self.fold_digest(outputs.len() as u64);
+        self.add_step_to_timeline(at);
+        if was_quarantined && is_quarantined {
+            self.check_silence(at, &outputs);
+        }
+        for output in outputs {
+            self.around(Some(event_at(at, EventKind::Outputs)), |world| world.perform_output(at, output));
+        }
+        if is_quarantined && !was_quarantined {
+            self.close_sockets(at, false);
+        }
+        self.schedule(at);
+    }
+
+    fn perform_output(&mut self, at: NodeId, output: Output) {
+        match output {
+            Output::Send { to, message } => self.send_to_peers(at, to, &message),
+            Output::Disk { op, action } => self.around(Some(event_at(at, EventKind::Writes)), |world| {
+                world.submit(at, world.incarnation_of(at), op, action);
+            }),
+            Output::Reply { connection, response } => self.take_response(at, connection, &response),
+            Output::Newcomer { peer, start, refusal } => self.answer_newcomer(at, (peer, start), refusal),
+            Output::Note(note) => {
+                let event = |(kind, view, index)| ProtocolEvent { view, index, ..event_at(at, kind) };
+                self.around(EventKind::of_note(&note).map(event), |world| world.take_note(at, note));
+            }
+            Output::Fence(fault) => {
+                self.check_stop(at, &fault);
+                self.trace(TraceEvent::Fenced { node: at, fault });
+                self.end_process(at, false);
+            }
+            Output::Close { .. } => {}
+            Output::Stopped => unreachable!("nobody asks for a shutdown"),
+        }
+    }
+
+    fn send_to_peers(&mut self, at: NodeId, to: NodeSet, message: &PeerMessage) {
+        self.mark_message(message);
+        for peer in to.iter() {
+            let Some(socket) = self.linked_socket(at, peer) else { continue };
+            self.outcome.sent.count(Subject::of(message).kind);
+            let event = message_event(at, EventKind::Sends, message, peer);
+            self.around(Some(event), |world| world.send_frame(socket, Frame::Message(message.clone())));
+        }
+    }
+
+    fn take_note(&mut self, at: NodeId, note: Note) {
+        match &note {
+            Note::Leading { view, .. } => self.processes[usize::from(at.0)].leading = Some(*view),
+            Note::SteppedDown { .. } => self.processes[usize::from(at.0)].leading = None,
+            Note::Quarantined(reason) => self.check_quarantine(at, reason),
+            Note::Bootstrapped { .. } => self.record_disk(at),
+            _ => {}
+        }
+        counter_of(&note).into_iter().for_each(|counter| self.outcome.counters.count(counter));
+        self.trace(TraceEvent::NodeNote { node: at, note });
+    }
+
+    pub(super) fn complete_disk_operation(&mut self, at: NodeId, op: OpId) {
+        let process = &mut self.processes[usize::from(at.0)];
+        if let Some(result) = process.finish_device_read(op) {
+            return self.feed(at, Input::Disk { op, result });
+        }
+        let (action, next) = process.disk.complete(op);
+        let result = match action {
+            DiskAction::Read { file, offset, length, .. } => {
+                let read = process.disk.read(file, offset, length as usize);
+                read.map_or_else(DiskResult::Failed, |bytes| DiskResult::Read(bytes.into()))
+            }
+            _ => DiskResult::Done,
+        };
+        next.into_iter().for_each(|(op, latency)| self.run_on_disk(at, op, latency));
+        self.trace(TraceEvent::Synced { node: at, incarnation: self.incarnation_of(at), op });
+        self.feed(at, Input::Disk { op, result });
+    }
+
+    pub(super) fn request(&mut self, at: NodeId, connection: ConnectionId, body: impl Into<Body>) {
+        self.feed(at, Input::Client { connection, request: ClientRequest::new(self.now().0, body.into()) });
+    }
+
+    /// Reads, and at a leader writes a new key. Each operation has its own connection, whose number is in the key.
+    pub(super) fn read_and_write(&mut self, at: NodeId) {
+        let Some(node) = self.node_at(at) else { return };
+        let (is_quarantined, leads) = (node.quarantine().is_some(), node.leader() == Some(node.id()));
+        let mode = match self.outcome.operations % 2 {
+            _ if is_quarantined => ReadMode::Stale,
+            0 if self.scenario.cluster.options.participant_read => ReadMode::Participant,
+            _ => ReadMode::Leader,
+        };
+        let read = Body::Read { mode, payload: encode_list(&[Operation::get(b"k")]).into() };
+        for body in [read].into_iter().chain((leads || is_quarantined).then_some(Body::Register)) {
+            self.outcome.operations += 1;
+            self.request(at, ConnectionId(self.outcome.operations), body);
+        }
+    }
+
+    fn take_response(&mut self, at: NodeId, connection: ConnectionId, response: &ClientResponse) {
+        let key = format!("k{}", connection.0);
+        match *response {
+            ClientResponse::Registered { session, .. } => {
+                let payload = encode_list(&[Operation::put(key.as_bytes(), b"v")]).into();
+                let (sequence, acked, timeout) = (Sequence(1), Sequence(0), Span::FOREVER);
+                return self.request(at, connection, Body::Write { session, sequence, acked, timeout, payload });
+            }
+            ClientResponse::Written { revision, .. } => {
+                self.trace_write(OPERATIONS_MAX + connection.0 as u32, format!("put {key} v, at {at}"));
+                self.check_write(at, key, revision);
+            }
+            ClientResponse::Read { tag, .. } => self.check_read(at, Time(tag)),
+            ClientResponse::Refused { .. } => return self.outcome.counters.count(Counter::AllNotDone),
+            _ => return,
+        }
+        self.outcome.counters.count(Counter::AllAnswered);
+    }
+
+    fn trace_write(&mut self, number: u32, request: String) {
+        if self.scenario.cluster.clients > 0 {
+            let (client, outcome) = (0, Outcome::Done { revision: None, answers: Vec::new() });
+            self.trace(TraceEvent::OperationBegan {
+                client,
+                number,
+                request,
+                origin: Origin::Workload,
+                needs_quorum: true,
+            });
+            self.trace(TraceEvent::OperationEnded { client, number, outcome, why: Some("OK".into()) });
+        }
+    }
+}
+
+fn event_at(node: NodeId, kind: EventKind) -> ProtocolEvent {
+    ProtocolEvent { kind, node, view: None, index: None, peer: None }
+}
+
+fn message_event(
+    node: NodeId,
+    direction: fn(MessageKind) -> EventKind,
+    message: &PeerMessage,
+    peer: NodeId,
+) -> ProtocolEvent {
+    let Subject { kind, view, index } = Subject::of(message);
+    ProtocolEvent { kind: direction(kind), node, view, index, peer: Some(peer) }
+}

@@ -1,0 +1,282 @@
+//! Connections between machines. As in TCP, frames keep their order, and wait during a partition. A power loss closes
+//! nothing: the other end stays half open until it times out.
+
+use super::{FleetStep, STEP_TIME, machine_at, startup::Stage};
+use crate::{
+    scenario::{Endpoint, MessageKind, event::Subject, parse},
+    subject::AnyService,
+    world::{
+        World,
+        trace_event::{Loss, MessageId, TraceEvent},
+    },
+};
+use iosdb_core::{
+    Input, Node, NodeId, Span, Start, Time,
+    lifecycle::{Gate, Route},
+    message::{Hello, Introduction, PeerMessage},
+};
+use std::mem;
+
+const TCP_TIMEOUT: Span = Span::secs(5);
+/// After this time without a link, the member with the lower id dials too.
+const DIAL_BACK: Span = Span::secs(1);
+
+#[derive(Clone, Debug)]
+pub enum Frame {
+    Introduction(Box<Introduction>),
+    Message(PeerMessage),
+    Close,
+}
+
+/// One end of a connection. The dialer's end has an even number, and the other end the next one.
+#[derive(Default)]
+pub(super) struct Socket {
+    pub machine: NodeId,
+    pub is_open: bool,
+    /// The member at the other end. `None` for a dialer that wants no link, and until a caller is admitted.
+    peer: Option<NodeId>,
+    /// The latest `Hello` on a connection that is held.
+    hello: Option<Box<Hello>>,
+    backlog: Vec<Frame>,
+    last_arrival: Time,
+    pub broken_since: Option<Time>,
+    pub was_broken: bool,
+}
+
+impl World {
+    pub(super) fn are_connected(&self, one: NodeId, other: NodeId) -> bool {
+        !self.network.is_blocked(one.0, other.0) && !self.network.is_blocked(other.0, one.0)
+    }
+
+    /// The machine of a socket, and that at the other end.
+    pub(super) fn ends(&self, socket: usize) -> (NodeId, NodeId) {
+        (self.fleet.sockets[socket].machine, self.fleet.sockets[socket ^ 1].machine)
+    }
+
+    pub(super) fn sockets_of(&self, at: NodeId) -> Vec<usize> {
+        self.machine(at).driver.iter().flat_map(|driver| &driver.sockets).copied().collect()
+    }
+
+    pub(super) fn linked_socket(&self, at: NodeId, peer: NodeId) -> Option<usize> {
+        self.machine(at).driver.as_ref()?.links.get(&peer).copied()
+    }
+
+    /// Calls the gate of an open node, and acts on what that changes in the metadata.
+    pub(super) fn with_gate<R>(
+        &mut self,
+        at: NodeId,
+        call: impl FnOnce(&mut Gate, &Node<AnyService>) -> R,
+    ) -> Option<R> {
+        let machine = &mut self.fleet.machines[usize::from(at.0)];
+        let (gate, node) = (machine.driver.as_mut()?.gate.as_mut()?, self.processes[usize::from(at.0)].node.as_ref()?);
+        let before = gate.metadata.quarantine.clone();
+        let result = call(gate, node);
+        let quarantine = gate.metadata.quarantine.clone();
+        if machine.image.directory.metadata.as_ref() != Some(&gate.metadata) {
+            self.after(STEP_TIME, at, FleetStep::StoreMetadata);
+        }
+        if quarantine != before {
+            self.feed(at, Input::Quarantine(quarantine));
+        }
+        Some(result)
+    }
+
+    pub(super) fn tend_sockets(&mut self, at: NodeId, is_second: bool) {
+        let now = self.now();
+        for number in self.sockets_of(at) {
+            let works = self.are_connected(at, self.ends(number).1) && self.fleet.sockets[number ^ 1].is_open;
+            let socket = &mut self.fleet.sockets[number];
+            socket.broken_since = (!works).then(|| socket.broken_since.unwrap_or(now));
+            socket.was_broken |= !works;
+            if works {
+                mem::take(&mut socket.backlog).into_iter().for_each(|frame| self.send_frame(number, frame));
+            } else if socket.broken_since.is_some_and(|since| since + TCP_TIMEOUT <= now) {
+                self.close_socket(number, true);
+            }
+        }
+        if is_second {
+            self.observe_members(at);
+        }
+        let Some(driver) = &self.machine(at).driver else { return };
+        if let Stage::Asking(survivor) = &driver.start.stage {
+            return survivor.peers().into_iter().for_each(|(id, address)| self.probe(at, id, &address));
+        }
+        let Some(me) = self.active_node(at).map(Node::id) else { return };
+        for (peer, (to, linked_at)) in driver.peers.clone() {
+            if self.linked_socket(at, peer).is_some() {
+                self.driver(at).peers.insert(peer, (to, now));
+            } else if me > peer || linked_at + DIAL_BACK <= now {
+                self.dial(at, (peer, to), true);
+            }
+        }
+    }
+
+    fn observe_members(&mut self, at: NodeId) {
+        let (now, unix_time) = (self.now(), self.unix_time());
+        let observed = self.with_gate(at, |gate, node| (gate.observe(node, unix_time), gate.metadata.clone()));
+        let (Some((refuser, metadata)), Some(node)) = (observed, self.active_node(at)) else { return };
+        let (me, known) = (node.id(), mem::take(&mut self.driver(at).peers));
+        for (peer, addresses) in metadata.addresses.iter().filter(|(peer, _)| **peer != me) {
+            let Some(to) = machine_at(addresses) else { continue };
+            self.driver(at).peers.insert(*peer, (to, known.get(peer).map_or(now, |(_, linked_at)| *linked_at)));
+            if me < *peer && !known.contains_key(peer) {
+                self.dial(at, (*peer, to), false);
+            }
+        }
+        metadata.former_peers().iter().for_each(|(id, address)| self.probe(at, *id, address));
+        if let Some(link) = refuser.and_then(|peer| self.linked_socket(at, peer)) {
+            self.close_socket(link, false);
+        }
+    }
+
+    fn probe(&mut self, at: NodeId, peer: NodeId, address: &str) {
+        self.dial(at, (peer, parse::node(address).expect("an address names a machine")), false);
+    }
+
+    fn dial(&mut self, at: NodeId, (peer, to): (NodeId, NodeId), wants_link: bool) {
+        let driver = self.machine(to).driver.as_ref();
+        let listens = driver.is_some_and(|it| it.gate.is_some() || !matches!(it.start.stage, Stage::Deciding));
+        let is_dialed = |socket: usize| socket.is_multiple_of(2) && self.ends(socket).1 == to;
+        if at == to || !listens || !self.are_connected(at, to) || self.sockets_of(at).into_iter().any(is_dialed) {
+            return;
+        }
+        let greeting = match &self.driver(at).start.stage {
+            Stage::Asking(survivor) => survivor.introduction.clone(),
+            _ => self.with_gate(at, |gate, node| gate.greet(node, peer)).expect("the node is open"),
+        };
+        let socket = self.fleet.sockets.len();
+        for (number, machine, peer) in [(socket, at, wants_link.then_some(peer)), (socket + 1, to, None)] {
+            self.fleet.sockets.push(Socket { machine, is_open: true, peer, ..Socket::default() });
+            self.driver(machine).sockets.insert(number);
+        }
+        self.send_frame(socket, Frame::Introduction(Box::new(greeting)));
+    }
+
+    pub(super) fn send_frame(&mut self, number: usize, frame: Frame) {
+        let (now, (from, to)) = (self.now(), self.ends(number));
+        let (is_connected, socket) = (self.are_connected(from, to), &mut self.fleet.sockets[number]);
+        if !is_connected || !socket.backlog.is_empty() {
+            return socket.backlog.push(frame);
+        }
+        socket.last_arrival = socket.last_arrival.max(now + self.network.notification_delay(from.0, to.0, now.0));
+        let (delay, message_id) = (socket.last_arrival.since(now), self.next_message_id());
+        if self.listener.is_some() {
+            let handshake = Subject { kind: MessageKind::Hello, view: None, index: None };
+            let (subject, text) = match &frame {
+                Frame::Message(message) => (Subject::of(message), message.to_string()),
+                Frame::Introduction(it) => (handshake, format!("Introduction of {it}, {:?}", it.state)),
+                Frame::Close => (handshake, "Close".into()),
+            };
+            let (from, to) = (Endpoint::Node(from), Endpoint::Node(to));
+            self.trace(TraceEvent::Sent { message_id, from, to, subject, text });
+        }
+        self.after(delay, to, FleetStep::Arrive { socket: number ^ 1, message_id, frame: Box::new(frame) });
+    }
+
+    pub(super) fn arrive(&mut self, socket: usize, message_id: MessageId, frame: Frame) {
+        let Socket { machine: at, is_open, peer, .. } = self.fleet.sockets[socket];
+        if !is_open {
+            return self.trace(TraceEvent::Lost { message_id, why: Loss::ConnectionClosed });
+        }
+        self.trace(TraceEvent::Delivered { message_id });
+        match (frame, peer) {
+            (Frame::Close, _) => self.close_socket(socket, true),
+            (Frame::Introduction(other), _) => self.introduce(socket, &other),
+            (Frame::Message(message), Some(from)) if self.linked_socket(at, from) == Some(socket) => {
+                self.feed(at, Input::Peer { from, message });
+            }
+            (Frame::Message(PeerMessage::Hello(hello)), Some(from)) => {
+                let route = Route::of(&hello, self.linked_socket(at, from).is_some());
+                self.fleet.sockets[socket].hello = Some(hello);
+                match route {
+                    Route::Link => self.make_link(socket, from),
+                    Route::Hold(input) => self.feed(at, input),
+                }
+            }
+            (Frame::Message(_), _) => {}
+        }
+    }
+
+    fn introduce(&mut self, socket: usize, other: &Introduction) {
+        let (now, (at, from), is_dialer) = (self.unix_time(), self.ends(socket), socket.is_multiple_of(2));
+        let dialed = is_dialer.then(|| from.to_string());
+        let verdict = self.with_gate(at, |gate, node| {
+            let admits = gate.admits(node, now, other, dialed.as_deref(), &|_| true);
+            (admits, (!is_dialer).then(|| gate.answer(node, other)))
+        });
+        let (admits, answer) = match verdict {
+            _ if !self.fleet.sockets[socket].is_open => return,
+            Some(verdict) => verdict,
+            None => {
+                let start = &mut self.driver(at).start;
+                start.heard.insert(from, other.clone());
+                let Stage::Asking(survivor) = &start.stage else { return self.close_socket(socket, false) };
+                (false, (!is_dialer).then(|| survivor.introduction.clone()))
+            }
+        };
+        answer.into_iter().for_each(|answer| self.send_frame(socket, Frame::Introduction(Box::new(answer))));
+        if admits && !is_dialer {
+            self.fleet.sockets[socket].peer = Some(other.node);
+        } else if admits
+            && self.fleet.sockets[socket].peer == Some(other.node)
+            && self.linked_socket(at, other.node).is_none()
+        {
+            self.make_link(socket, other.node);
+        } else {
+            self.close_socket(socket, false);
+        }
+    }
+
+    fn make_link(&mut self, socket: usize, peer: NodeId) {
+        let at = self.ends(socket).0;
+        if let Some(old) = self.linked_socket(at, peer) {
+            self.check_replaced_link(old, socket);
+            self.close_socket(old, false);
+        }
+        // Each input may end the process, or put it in quarantine.
+        if self.fleet.sockets[socket].is_open {
+            self.driver(at).links.insert(peer, socket);
+            self.feed(at, Input::Link { peer, up: true });
+        }
+        if let Some(hello) = self.fleet.sockets[socket].hello.take() {
+            self.feed(at, Input::Peer { from: peer, message: PeerMessage::Hello(hello) });
+        }
+    }
+
+    pub(super) fn answer_newcomer(
+        &mut self,
+        at: NodeId,
+        (peer, start): (NodeId, Start),
+        refusal: Option<Box<PeerMessage>>,
+    ) {
+        let is_held = |number: &usize| {
+            self.fleet.sockets[*number].hello.as_ref().is_some_and(|it| (it.node, it.start()) == (peer, start))
+        };
+        match (self.sockets_of(at).into_iter().rfind(is_held), refusal) {
+            (Some(socket), Some(refusal)) => self.send_frame(socket, Frame::Message(*refusal)),
+            (Some(socket), None) => self.make_link(socket, peer),
+            (None, _) => {}
+        }
+    }
+
+    pub(super) fn close_sockets(&mut self, at: NodeId, is_silent: bool) {
+        self.sockets_of(at).into_iter().for_each(|socket| self.close_socket(socket, is_silent));
+    }
+
+    fn close_socket(&mut self, number: usize, is_silent: bool) {
+        let socket = &mut self.fleet.sockets[number];
+        let (at, peer) = (socket.machine, socket.peer);
+        socket.hello = None;
+        if !mem::take(&mut socket.is_open) {
+            return;
+        }
+        if !is_silent {
+            self.send_frame(number, Frame::Close);
+        }
+        self.driver(at).sockets.remove(&number);
+        if let Some(peer) = peer.filter(|peer| self.linked_socket(at, *peer) == Some(number)) {
+            self.driver(at).links.remove(&peer);
+            self.feed(at, Input::Link { peer, up: false });
+        }
+    }
+}
