@@ -11,6 +11,7 @@ mod model;
 mod pages;
 mod rules;
 mod rule_tests;
+mod stops;
 mod tree;
 
 use tree::Tree;

@@ -1,0 +1,60 @@
+//! Generates the table of stops from the enums that name them. The words of each row are kept from the page.
+
+use crate::{pages::backticked, tree::Tree};
+
+const PAGE: &str = "docs/reference/stops.md";
+const HEADING: &str = "\n## The table\n";
+const EFFECTS: [&str; 3] = ["exit", "wait", "quarantine"];
+
+/// Each enum with its file, and the variants that only wrap another of these enums, or are no failure.
+const ENUMS: [(&str, &str, &[&str]); 10] = [
+    ("Quarantine", "core/src/message/introduction.rs", &[]),
+    ("LinkRefusal", "core/src/message/peer.rs", &[]),
+    ("NoPlace", "core/src/lifecycle/startup.rs", &[]),
+    ("Fault", "core/src/interface/fault.rs", &[]),
+    ("End", "runtime/src/event_loop.rs", &["Stopped", "Fenced"]),
+    ("StartRefusal", "core/src/lifecycle/startup.rs", &[]),
+    ("DirectoryError", "runtime/src/directory.rs", &[]),
+    ("JournalError", "core/src/journal/error.rs", &[]),
+    ("OpenError", "core/src/node/mod.rs", &["Journal"]),
+    ("ServerError", "runtime/src/server.rs", &["Directory", "Open"]),
+];
+
+fn variants<'a>(source: &'a str, name: &str) -> impl Iterator<Item = &'a str> {
+    let (_, body) = source.split_once(&format!("pub enum {name} {{\n")).expect(name);
+    let items = body.lines().take_while(|line| *line != "}").filter_map(|line| line.strip_prefix("    "));
+    items.filter(|item| item.starts_with(char::is_uppercase)).filter_map(|item| item.split([' ', '(', ',']).next())
+}
+
+fn is_complete(tree: &Tree, row: &str) -> bool {
+    let [_, cause, effect, way_back, mark] = Vec::from_iter(row.split(" | "))[..] else { return false };
+    let exists =
+        |test| tree.files.iter().any(|(path, text)| path == test || text.contains(&format!("#[test]\nfn {test}()")));
+    let needs_test = mark != "none |" || effect == "quarantine";
+    ![cause, way_back].contains(&"")
+        && EFFECTS.iter().any(|known| effect.starts_with(known))
+        && (!needs_test || mark.contains('`') && backticked(mark).all(exists))
+}
+
+#[test]
+fn the_reference_has_a_way_back_from_every_stop() {
+    let tree = Tree::of_this_workspace();
+    let (introduction, table) = tree.files[PAGE].split_once(HEADING).expect(HEADING);
+    let mut rows = Vec::new();
+    for (name, path, skipped) in ENUMS {
+        for variant in variants(&tree.files[path], name).filter(|variant| !skipped.contains(variant)) {
+            let start = format!("| `{name}::{variant}` |");
+            rows.push(table.lines().find(|row| row.starts_with(&start)).unwrap_or(&start).to_owned());
+        }
+    }
+    let effects = || rows.iter().filter_map(|row| row.split(" | ").nth(2));
+    let [exits, waits, quarantines] = EFFECTS.map(|effect| effects().filter(|cell| cell.starts_with(effect)).count());
+    expect_test::expect_file![format!("{}/../{PAGE}", env!("CARGO_MANIFEST_DIR"))].assert_eq(&format!(
+        "{introduction}{HEADING}There are {exits} exits, {waits} waits and {quarantines} ways into quarantine.\n\n\
+         | name | cause | effect | way back | mark, and the test of the way back |\n\
+         | --- | --- | --- | --- | --- |\n{}\n",
+        rows.join("\n")
+    ));
+    rows.retain(|row| !is_complete(&tree, row));
+    assert!(rows.is_empty(), "{PAGE}: these rows lack a cell, or a test that exists:\n{}", rows.join("\n"));
+}
