@@ -436,5 +436,7 @@ fn a_member_that_is_too_small_stops_no_writes() {
     assert_eq!(cluster.wait(small), Some(2));
     cluster.start_member(small);
     eventually("the member has caught up", || cluster.status(small).is_some_and(|it| it.revision.0 == 81));
-    assert_clears(&cluster, small, "too-small");
+    // The new process logs the condition and its end only if its monitor looks before it has caught up.
+    await_metric(&cluster, small, "too-small", 0);
+    eventually("the member is healthy", || get(cluster.http_address(small), "/health").0 == 200);
 }
