@@ -35,6 +35,8 @@ pub fn run(name: &str, scenario: &Scenario, outcome: &Outcome) -> String {
         writeln!(text, "  {mark} {entry}").expect("writing to a string cannot fail");
     }
     write_counts(&mut text, outcome, false).expect("writing to a string cannot fail");
+    let situations: Vec<String> = outcome.marks.names().filter(|name| !name.contains('=')).collect();
+    text += &format!("reaches {}\n", situations.join(" "));
     let verdict = match &outcome.violation {
         None => "ok".to_string(),
         Some(violation) => format!("VIOLATION of {violation}"),

@@ -447,10 +447,23 @@ pub struct Outcome {
     pub violation: Option<Violation>,
 }
 
+impl Outcome {
+    /// The value of the counter with this name. For a situation it is 1 if the run has reached it.
+    pub fn count_of(&self, name: &str) -> u64 {
+        match Counter::ALL.iter().find(|counter| counter.name() == name) {
+            Some(counter) => self.counters.get(*counter),
+            None => self.marks.names().any(|reached| reached == name).into(),
+        }
+    }
+}
+
 /// Describes how the outcome differs from the scenario's `expect` line; `None` if they agree.
 pub fn expectation_mismatch(scenario: &Scenario, outcome: &Outcome) -> Option<String> {
     match (&scenario.expect, &outcome.violation) {
-        (Expect::Ok, None) => None,
+        (Expect::Ok, None) => scenario.reaches.iter().find_map(|(name, least)| match outcome.count_of(name) {
+            0 => Some(format!("the run does not reach {name}")),
+            count => (count < *least).then(|| format!("the run reaches {name}={count}, and not {least}")),
+        }),
         (Expect::Violation(oracle), Some(violation)) if *oracle == violation.oracle => None,
         (expect, None) => Some(format!("expected {expect}, but nothing was violated")),
         (expect, Some(violation)) => Some(format!("expected {expect}, but got a violation of {violation}")),

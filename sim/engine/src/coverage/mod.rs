@@ -357,6 +357,10 @@ impl Coverage {
         self.0.iter_mut().zip(other.0).for_each(|(word, other_word)| *word |= other_word);
     }
 
+    pub fn names(&self) -> impl Iterator<Item = String> {
+        all().enumerate().filter(|(number, _)| self.has(*number)).map(|(_, (name, _))| name)
+    }
+
     pub fn contains(&self, mark: Mark) -> bool {
         self.has(mark as usize)
     }

@@ -110,6 +110,10 @@ impl Expectation {
 }
 
 impl Action {
+    pub(super) fn is_assertion(&self) -> bool {
+        self.expectation().is_some() || matches!(self, Action::ExpectLeader(_))
+    }
+
     /// Whether this is an assertion that is false in a cluster to which nothing happens.
     pub(crate) fn expects_disruption(&self) -> bool {
         match self {

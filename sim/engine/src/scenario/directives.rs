@@ -16,6 +16,11 @@ pub(super) const DIRECTIVES: &[(&str, &str, &str)] = &[
         "expect ok",
         "The verdict that `sim replay` demands: `ok`, which is the default, or `violation ORACLE`.",
     ),
+    (
+        "reaches",
+        "isolate leader\nreaches two_leaders view_changes=2",
+        "[Asserts](#assertions) that the run reaches these situations, or counts at least this many.",
+    ),
     ("unsafe", "unsafe", "Allows [more than a cluster survives](#more-than-a-cluster-survives)."),
     ("lifecycle", "lifecycle", "Gives machines [command lines and an operator](#starts-and-disasters)."),
     (

@@ -74,6 +74,9 @@ pub const QUEUE_MAX: u32 = 4096;
 pub struct Scenario {
     /// The expected result.
     pub expect: Expect,
+    /// The directive `reaches`: situations and counters, each with the [count](crate::Outcome::count_of) that a passing
+    /// run must reach.
+    pub reaches: Vec<(String, u64)>,
     /// The directive `generated`: the plan was drawn from a seed, so some of its lines may have no effect.
     pub is_generated: bool,
     /// The directive `lifecycle`: machines have command lines, and may form several clusters.
@@ -359,9 +362,13 @@ impl Scenario {
     pub fn is_script(&self) -> bool {
         self.plan.iter().any(|line| {
             line.condition == Condition::Next
-                || line.action.expectation().is_some()
-                || matches!(line.action, Action::ExpectLeader(_) | Action::Lock { .. })
+                || line.action.is_assertion()
+                || matches!(line.action, Action::Lock { .. })
         })
+    }
+
+    pub fn has_assertion(&self) -> bool {
+        !self.reaches.is_empty() || self.plan.iter().any(|line| line.action.is_assertion())
     }
 
     /// Whether the scenario uses something that no seed generates. If it fails, the cause is most likely in its text.
@@ -414,6 +421,7 @@ impl Default for Scenario {
     fn default() -> Self {
         Self {
             expect: Expect::Ok,
+            reaches: Vec::new(),
             is_generated: false,
             is_lifecycle: false,
             cluster: Cluster::default(),

@@ -11,7 +11,7 @@ use super::{
     line, order,
     words::{Word, split},
 };
-use crate::{oracle::Oracle, scenario::Action};
+use crate::{coverage, oracle::Oracle, outcome::Counter, scenario::Action};
 use iosdb_core::{Epoch, NodeId, Span, Time, View};
 use std::str::FromStr;
 
@@ -130,6 +130,7 @@ impl Reader {
                 self.has_client_count = rest.words.iter().any(|word| word.bytes.starts_with(b"clients="));
                 record(&mut scenario.cluster, rest)?;
             }
+            "reaches" => scenario.reaches = situations(rest)?,
             "generated" => scenario.is_generated = true,
             "lifecycle" => scenario.is_lifecycle = true,
             "unsafe" => scenario.cluster.is_unsafe = true,
@@ -324,6 +325,23 @@ fn expectation(rest: &mut Words<'_>) -> Result<Expect, String> {
         }
         other => Err(unknown_word("expectation", other, ["ok", "violation", "leader"])),
     }
+}
+
+fn situations(rest: &mut Words<'_>) -> Result<Vec<(String, u64)>, String> {
+    let mut situations = Vec::new();
+    while situations.is_empty() || !rest.is_at_end() {
+        let word = rest.next("a situation or a counter, such as two_leaders or view_changes=2")?;
+        let (name, count) = word.split_once('=').unwrap_or((word, "1"));
+        let count = count.parse().ok().filter(|count| *count > 0);
+        let count = count.ok_or_else(|| format!("{word}: expected a count of at least 1"))?;
+        if Counter::ALL.iter().all(|counter| counter.name() != name) {
+            let is_known = coverage::all().any(|(known, _)| known == name);
+            check::require(is_known, || format!("unknown situation or counter \"{name}\"; `sim list` prints them"))?;
+            check::require(count == 1, || format!("the situation {name} is not counted; remove \"={count}\""))?;
+        }
+        situations.push((name.to_string(), count));
+    }
+    Ok(situations)
 }
 
 /// Parses a decimal or hexadecimal seed.

@@ -72,6 +72,11 @@ impl fmt::Display for Scenario {
         if !self.is_script() || self.run != self.implied_run() {
             writeln!(f, "run {}", self.run)?;
         }
+        if !self.reaches.is_empty() {
+            let word =
+                |(name, count): &(String, u64)| if *count == 1 { name.clone() } else { format!("{name}={count}") };
+            writeln!(f, "reaches {}", self.reaches.iter().map(word).collect::<Vec<_>>().join(" "))?;
+        }
         if self.liveness != self.implied_liveness() {
             writeln!(f, "{}", self.liveness)?;
         }
