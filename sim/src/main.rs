@@ -124,8 +124,7 @@ enum Command {
     Diagram(DiagramArgs),
     /// Open a run in the browser, and change it by clicks: crash members, drop messages, shrink, save
     Play(play::PlayArgs),
-    /// Insert known bugs into a copy of the source tree; succeeds if the simulator finds each that is not marked as
-    /// not found yet
+    /// Insert known bugs into a copy of the source tree; succeeds if the simulator finds each
     Planted(PlantedArgs),
     /// List the oracles, faults, counters and situations
     List,

@@ -2,7 +2,10 @@
 
 use crate::planted::{self, Bench, Simulator, Spec, Trial};
 use clap::Args;
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 #[derive(Args)]
 pub struct PlantedArgs {
@@ -20,6 +23,12 @@ pub struct PlantedArgs {
     /// Search with only the oracle `refinement`. If no bug is named, run all bugs that break a rule of the proved model
     #[arg(long, conflicts_with_all = ["table", "keep"])]
     refinement: bool,
+    /// Run no campaigns: check that each witness in `scenarios/` fails with its bug, and passes without it
+    #[arg(long, conflicts_with_all = ["check", "refinement", "campaigns", "table"])]
+    witnesses: bool,
+    /// Replace each witness that fails this check: search for a failure with the bug on, and shrink it
+    #[arg(long, requires = "witnesses")]
+    renew: bool,
     /// Leave the bugs of the last build in the copy of the source tree, for inspection
     #[arg(long)]
     keep: bool,
@@ -38,9 +47,8 @@ pub struct PlantedArgs {
     table: Option<PathBuf>,
 }
 
-/// Plants the bugs, and searches for each. Returns whether every bug was found, except those that are marked as not
-/// found yet. Some specs describe a harmless change instead of a bug; the result is also false if such a change caused
-/// a violation.
+/// Plants the bugs, and searches for each. Returns whether every bug was found. Some specs describe a harmless change
+/// instead of a bug; the result is also false if such a change caused a violation.
 pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String> {
     let root = Path::new(".");
     let mut specs = planted::load(&args.dir, root, &args.names)?;
@@ -51,12 +59,23 @@ pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String>
         print(&format!("{} bugs can be planted\n", specs.len()));
         return Ok(true);
     }
+    let files = if args.witnesses { planted::scenario_files(root)? } else { BTreeMap::new() };
+    let is_sought = |spec: &Spec| if args.witnesses { files.contains_key(&spec.name) } else { spec.seeds.is_some() };
+    if let Some(Spec { name, .. }) = specs.iter().find(|spec| !args.names.is_empty() && !is_sought(spec)) {
+        return Err(match args.witnesses {
+            true => format!("{name} has no witness: there is no scenarios/*/{name}.ios"),
+            false => format!("{name} has no `seeds`; check its witness with: sim planted --witnesses {name}"),
+        });
+    }
+    specs.retain(is_sought);
     let specs = match (args.sample, args.by) {
         (Some(count), Some(key)) => planted::sample(specs, count, key),
         _ => specs,
     };
     let bench = Bench::new(root, &args.scratch, cargo())?;
-    let all_passed = if args.refinement {
+    let all_passed = if args.witnesses {
+        check_witnesses(&bench, &specs, &files, args.renew, print)
+    } else if args.refinement {
         check_refinement(&bench, &specs, print)
     } else {
         run_trials(args, &bench, root, &specs, print)
@@ -65,6 +84,33 @@ pub fn planted(args: &PlantedArgs, print: &dyn Fn(&str)) -> Result<bool, String>
         bench.clean()?;
     }
     all_passed
+}
+
+fn check_witnesses(
+    bench: &Bench,
+    specs: &[Spec],
+    files: &BTreeMap<String, PathBuf>,
+    renews: bool,
+    print: &dyn Fn(&str),
+) -> Result<bool, String> {
+    let check = |simulator: &Simulator| {
+        let (name, file) = (&simulator.spec.name, &files[&simulator.spec.name]);
+        Ok(match simulator.check_witness(file)? {
+            Err(why) if renews => match simulator.renew_witness(file)? {
+                Some(oracle) => Ok(format!("{oracle}, RENEWED; check that its comment is still true")),
+                None => Err(format!("{why}, and no seed gives a new witness; write one by hand")),
+            },
+            verdict => verdict.map_err(|why| format!("{why}; try: sim planted --witnesses --renew {name}")),
+        })
+    };
+    let mut passed = 0;
+    bench.for_each(specs, check, |spec, verdict| {
+        passed += usize::from(verdict.is_ok());
+        print(&format!("{}: {}\n", files[&spec.name].display(), verdict.unwrap_or_else(|why| format!("WRONG: {why}"))));
+        Ok(())
+    })?;
+    print(&format!("{passed} of {} witnesses fail with their bug and pass without it\n", specs.len()));
+    Ok(passed == specs.len())
 }
 
 /// Searches with only the oracle `refinement`.

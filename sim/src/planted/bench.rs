@@ -54,14 +54,14 @@ impl<'a> Bench<'a> {
         };
         if shared.len() > 1 {
             let program = self.build(&switches::combine(self.root, &shared)?, SHARED_PROFILE)?;
-            let search = |switch: usize| search(&self.simulator(shared[switch], &program, Some(switch)));
+            let search = |switch: usize| search(&self.simulator(shared[switch], &program));
             in_parallel(shared.len(), search, |switch, result| finish(shared[switch], result));
         } else {
             single.append(&mut shared);
         }
         for spec in single {
             let program = spec.apply(self.root).and_then(|edited| self.build(&edited, SINGLE_PROFILE));
-            finish(spec, program.and_then(|program| search(&self.simulator(spec, &program, None))));
+            finish(spec, program.and_then(|program| search(&self.simulator(spec, &program))));
         }
         if errors.is_empty() { Ok(()) } else { Err(errors.join("\n     ")) }
     }
@@ -71,8 +71,8 @@ impl<'a> Bench<'a> {
         self.tree.update(&BTreeMap::new())
     }
 
-    fn simulator<'s>(&self, spec: &'s Spec, program: &'s Path, switch: Option<usize>) -> Simulator<'s> {
-        Simulator { spec, program, switch, out_dir: self.tree.scratch().join("found").join(&spec.name) }
+    fn simulator<'s>(&self, spec: &'s Spec, program: &'s Path) -> Simulator<'s> {
+        Simulator { spec, program, out_dir: self.tree.scratch().join("found").join(&spec.name) }
     }
 
     /// Builds the simulator from the workspace with these edited files, and returns the path of the program.

@@ -36,8 +36,6 @@ const EXIT_TIMEOUT: i32 = 152;
 pub struct Simulator<'a> {
     pub spec: &'a Spec,
     pub(super) program: &'a Path,
-    /// The number of the bug's switch, if the program contains several bugs.
-    pub(super) switch: Option<usize>,
     /// The directory for the failing scenarios of this bug.
     pub(super) out_dir: PathBuf,
 }
@@ -63,7 +61,7 @@ pub struct Trial {
     /// One result per campaign.
     pub results: Vec<CampaignResult>,
     /// False if the bug was missed and the digest is the same as without the bug. Then either no seed reaches the
-    /// changed code, or the change has no effect. A bug that is marked as not found yet is not compared.
+    /// changed code, or the change has no effect.
     pub is_exercised: bool,
     /// The shrunk scenario of the first campaign that found the bug.
     pub shrunk: Option<ShrunkScenario>,
@@ -89,7 +87,7 @@ impl Simulator<'_> {
         let mut results = Vec::new();
         for first_seed in FIRST_SEEDS.into_iter().take(campaigns) {
             let figures = spec.expects(FAILOVER).then(|| root.join(FIGURES_FILE));
-            let result = self.campaign(first_seed..first_seed + spec.seeds, Refinement::Off, figures.as_deref())?;
+            let result = self.campaign(spec.campaign(first_seed), Refinement::Off, figures.as_deref())?;
             // The trial fails as soon as one campaign misses a bug, or reports a violation for a harmless change.
             let trial_failed = result.caught.is_some() == spec.harmless;
             results.push(result);
@@ -97,11 +95,11 @@ impl Simulator<'_> {
                 break;
             }
         }
-        let missed = results.last().filter(|result| result.caught.is_none() && !spec.harmless && !spec.not_found_yet);
+        let missed = results.last().filter(|result| result.caught.is_none() && !spec.harmless);
         // The first seed of the last campaign that ran. Only that campaign can have missed the bug.
         let start = FIRST_SEEDS[results.len() - 1];
         let is_exercised =
-            missed.is_none_or(|result| result.digest != digest_without_bug(spec.profile, start..start + spec.seeds));
+            missed.is_none_or(|result| result.digest != digest_without_bug(spec.profile, spec.campaign(start)));
         let caught = results.iter().filter_map(|result| result.caught.as_ref()).find(|(oracle, _)| oracle != FAILOVER);
         let shrunk = caught.map(|(_, scenario)| self.shrink_and_replay(scenario)).transpose()?;
         Ok(Trial { spec: spec.clone(), results, is_exercised, shrunk })
@@ -109,7 +107,7 @@ impl Simulator<'_> {
 
     /// Runs one campaign with only the oracle `refinement`. Returns the scenario file, if there is a violation.
     pub fn check_refinement(&self) -> Result<Option<PathBuf>, String> {
-        let result = self.campaign(0..self.spec.seeds, Refinement::Only, None)?;
+        let result = self.campaign(self.spec.campaign(0), Refinement::Only, None)?;
         let caught = result.caught.filter(|(oracle, _)| oracle == Oracle::Refinement.name());
         Ok(caught.map(|(_, scenario)| scenario))
     }
@@ -122,23 +120,8 @@ impl Simulator<'_> {
         refinement: Refinement,
         figures: Option<&Path>,
     ) -> Result<CampaignResult, String> {
-        let (range, name) = (format!("{seeds:?}"), refinement.name());
-        let options = [
-            "--profile",
-            self.spec.profile.name(),
-            "--seeds",
-            &range,
-            "--refinement",
-            name,
-            "--jobs=1",
-            "--first",
-            "--no-shrink",
-            "--json",
-            "--out",
-        ];
-        let (output, seconds) = self.run(&[&options.map(OsStr::new)[..], &[self.out_dir.as_ref()]].concat())?;
-        let summary: Summary = serde_json::from_slice(&output.stdout)
-            .map_err(|error| format!("seeds {range} end without a report: {error}"))?;
+        let source = ["--profile", self.spec.profile.name(), "--refinement", refinement.name()];
+        let (summary, seconds) = self.sweep(&source, seeds)?;
         let caught = match (summary.violations.into_iter().next(), figures) {
             (Some(violated), _) => Some((violated.oracle, PathBuf::from(violated.scenario))),
             (None, Some(figures)) if !compare(&summary.failovers, figures)?.1 => {
@@ -149,7 +132,17 @@ impl Simulator<'_> {
         Ok(CampaignResult { seeds: summary.clusters, seconds, digest: summary.digest, caught })
     }
 
-    fn shrink_and_replay(&self, scenario: &Path) -> Result<ShrunkScenario, String> {
+    /// Runs seeds of the `source` options until one fails. Returns the report, and the seconds of processor time.
+    pub(super) fn sweep(&self, source: &[&str], seeds: Range<u64>) -> Result<(Summary, f64), String> {
+        let range = format!("{seeds:?}");
+        let options = [source, &["--seeds", &range, "--jobs=1", "--first", "--no-shrink", "--json", "--out"]].concat();
+        let arguments: Vec<&OsStr> = options.into_iter().map(OsStr::new).chain([self.out_dir.as_ref()]).collect();
+        let (output, seconds) = self.run(&arguments)?;
+        let summary = serde_json::from_slice(&output.stdout);
+        Ok((summary.map_err(|error| format!("seeds {range} end without a report: {error}"))?, seconds))
+    }
+
+    pub(super) fn shrink_and_replay(&self, scenario: &Path) -> Result<ShrunkScenario, String> {
         let file = scenario.with_extension("small.ios");
         let (shrink_output, seconds) =
             self.run(&["shrink".as_ref(), scenario.as_ref(), "-o".as_ref(), file.as_ref()])?;
@@ -165,11 +158,10 @@ impl Simulator<'_> {
     /// Runs the simulator, and returns its output and the seconds of processor time that it took. Unlike wall time,
     /// they do not depend on other work on the machine.
     fn run(&self, arguments: &[&OsStr]) -> Result<(Output, f64), String> {
-        let limit = TIMEOUT_SECONDS + self.spec.seeds / SEEDS_PER_SECOND_MIN;
+        let limit = TIMEOUT_SECONDS + self.spec.campaign(0).end / SEEDS_PER_SECOND_MIN;
         let script = format!(r#"ulimit -c 0; ulimit -S -t {limit}; "$0" "$@"; code=$?; times >&2; exit $code"#);
         let mut command = Command::new("sh");
-        command.args(["-c", &script]).arg(self.program).args(arguments);
-        command.envs(self.switch.map(|switch| ("IOS_PLANTED", switch.to_string())));
+        command.args(["-c", &script]).arg(self.program).args(arguments).env("IOS_PLANTED", &self.spec.name);
         let output = command.output().map_err(|error| format!("cannot run {}: {error}", self.program.display()))?;
         if output.status.code() == Some(EXIT_TIMEOUT) {
             return Err(format!("{arguments:?} timed out after {limit} s of processor time"));
@@ -196,16 +188,12 @@ fn digest_without_bug(profile: Profile, seeds: Range<u64>) -> String {
 }
 
 impl Trial {
-    /// The problem with this result, if there is one: a campaign missed the bug, an unexpected oracle found it, a
-    /// harmless change caused a violation, or the mark `not_found_yet` is out of date.
+    /// The problem with this result, if there is one: a campaign missed the bug, an unexpected oracle found it, or
+    /// a harmless change caused a violation.
     pub fn error(&self) -> Option<String> {
         let caught: Vec<&str> = self.oracles().collect();
         if self.spec.harmless {
             return caught.first().map(|oracle| format!("the change is harmless, but {oracle} fires"));
-        }
-        if self.spec.not_found_yet {
-            let is_found = caught.len() == FIRST_SEEDS.len();
-            return is_found.then(|| format!("caught by {}, so remove `not_found_yet`", caught.join(", ")));
         }
         if !self.is_exercised {
             return Some("never exercised: the runs have the same digest as without the bug".to_string());
@@ -252,10 +240,9 @@ pub(super) mod tests {
             history: "A | family.".into(),
             harmless: oracles.is_empty(),
             oracles: oracles.iter().map(|oracle| oracle.to_string()).collect(),
-            not_found_yet: false,
             refinement: false,
             profile: Profile::Protocol,
-            seeds: 100,
+            seeds: Some(100),
             edits: Vec::new(),
         };
         let result = |(seeds, seconds, oracle): &(u64, f64, Option<&str>)| CampaignResult {
@@ -273,10 +260,10 @@ pub(super) mod tests {
     #[test]
     fn run_reports_exit_code_switch_and_processor_time() {
         let spec = trial("bug", &[], &[]).spec;
-        let shell = Simulator { spec: &spec, program: Path::new("sh"), switch: Some(7), out_dir: PathBuf::new() };
+        let shell = Simulator { spec: &spec, program: Path::new("sh"), out_dir: PathBuf::new() };
         let run = |script: &str| shell.run(&["-c".as_ref(), script.as_ref()]);
         let (output, seconds) = run("echo $IOS_PLANTED; ulimit -t; sleep 1; exit 1").unwrap();
-        assert_eq!((output.status.code(), &output.stdout[..]), (Some(1), &b"7\n610\n"[..]));
+        assert_eq!((output.status.code(), &output.stdout[..]), (Some(1), &b"bug\n610\n"[..]));
         assert!(seconds < 1.0);
         assert!(run("kill -XCPU $$").unwrap_err().ends_with("timed out after 610 s of processor time"));
         assert_eq!(seconds_of_children("0m9.0s 0m9.0s\n1m2.5s 0m0,25s\n"), Some(62.75));

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use std::{
     collections::BTreeMap,
     fs,
+    ops::Range,
     path::{Component, Path},
 };
 use xxhash_rust::xxh3::xxh3_64;
@@ -34,9 +35,6 @@ pub struct Spec {
     /// Whether the change breaks nothing. If so, every seed must pass.
     #[serde(default)]
     pub harmless: bool,
-    /// Marks a known gap of the simulator: a campaign may miss this bug. Once all campaigns find it, the mark must go.
-    #[serde(default)]
-    pub not_found_yet: bool,
     /// The oracles of which one must be the first to report the bug. An entry may also be [`FAILOVER`].
     #[serde(default)]
     pub oracles: Vec<String>,
@@ -47,8 +45,8 @@ pub struct Spec {
     /// The profile whose seeds find the bug.
     #[serde(default)]
     pub profile: Profile,
-    /// A campaign must find the bug within this many seeds.
-    pub seeds: u64,
+    /// A campaign must find the bug within this many seeds. Without a number, only the bug's witness finds it.
+    pub seeds: Option<u64>,
     #[serde(rename = "edit")]
     pub edits: Vec<Edit>,
 }
@@ -81,10 +79,7 @@ impl Spec {
         if self.harmless != self.oracles.is_empty() {
             return Err("a bug must list the oracles that find it; a harmless change must list none".into());
         }
-        if self.harmless && self.not_found_yet {
-            return Err("a harmless change has nothing to find; remove `not_found_yet`".into());
-        }
-        if !(1..=SEEDS_MAX).contains(&self.seeds) {
+        if self.seeds.is_some_and(|seeds| !(1..=SEEDS_MAX).contains(&seeds)) {
             return Err(format!("`seeds` must be from 1 to {SEEDS_MAX}"));
         }
         let Some(Edit { file, .. }) = self.edits.iter().find(|edit| !is_in_tree(&edit.file)) else {
@@ -113,6 +108,11 @@ impl Spec {
             edited.insert(file.clone(), text.replacen(find, replace, 1));
         }
         Ok(edited)
+    }
+
+    /// The seeds of the campaign that begins at `first`.
+    pub fn campaign(&self, first: u64) -> Range<u64> {
+        first..first + self.seeds.unwrap_or(0)
     }
 
     /// Whether this oracle is allowed to be the first to find the bug.
@@ -187,8 +187,6 @@ mod tests {
         assert_refused(&format!("{HEADER}colour = 3\n{edit}"), "unknown field `colour`");
         assert_refused(&format!("{HEADER}harmless = true\n{edit}"), "a harmless change must list none");
         assert_refused(&format!("{HEADER}{edit}").replace("[\"commit\"]", "[]"), "must list the oracles");
-        let both_marks = format!("{HEADER}harmless = true\nnot_found_yet = true\n{edit}");
-        assert_refused(&both_marks.replace("[\"commit\"]", "[]"), "nothing to find");
         assert_refused(&format!("{HEADER}{edit}").replace("commit", "comit"), "unknown oracle \"comit\"");
         assert_refused(&format!("{HEADER}{edit}").replace("= 9", "= 0"), "from 1 to");
         assert_refused(&format!("{HEADER}{edit}").replace("\"a.rs\"", "\"../a.rs\""), "not a path from the root");

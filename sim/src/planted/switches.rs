@@ -6,8 +6,8 @@
 use super::{Spec, read};
 use std::{collections::BTreeMap, path::Path};
 
-/// A file, and the text to append to it, so that the copy has the switches. `IOS_PLANTED` holds the number of the
-/// active one.
+/// A file, and the text to append to it, so that the copy has the switches. `IOS_PLANTED` holds the name of the
+/// active bug.
 const SWITCH_MODULE: (&str, &str) = (
     "core/src/lib.rs",
     r#"
@@ -15,7 +15,8 @@ extern crate self as iosdb_core;
 pub mod planted {
     extern crate std;
     pub static ACTIVE: std::sync::LazyLock<usize> = std::sync::LazyLock::new(|| {
-        std::env::var("IOS_PLANTED").ok().and_then(|text| text.parse().ok()).expect("IOS_PLANTED is a number")
+        let name = std::env::var("IOS_PLANTED").unwrap_or_default();
+        super::PLANTED.iter().position(|bug| *bug == name).expect("IOS_PLANTED names a bug of this build")
     });
 }
 "#,
@@ -44,7 +45,9 @@ pub fn combine(root: &Path, specs: &[&Spec]) -> Result<BTreeMap<String, String>,
         let merged = merge(&read(&root.join(&file))?, &versions);
         files.insert(file, merged);
     }
-    files.entry(SWITCH_MODULE.0.into()).or_default().push_str(SWITCH_MODULE.1);
+    let names: Vec<&String> = specs.iter().map(|spec| &spec.name).collect();
+    *files.entry(SWITCH_MODULE.0.into()).or_default() +=
+        &format!("{}const PLANTED: &[&str] = &{names:?};\n", SWITCH_MODULE.1);
     Ok(files)
 }
 

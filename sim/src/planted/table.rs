@@ -30,8 +30,6 @@ const HARMLESS_HEADING: &str = "\n## Harmless variants\n\nChanges that break no 
 
 /// The text in the column *caught by* for a harmless change.
 const NOT_CAUGHT: &str = "nobody";
-/// The start of that text for a bug that is marked as not found yet.
-const NOT_FOUND_YET: &str = "not found yet";
 /// The prefix of a cell that reports a problem.
 const ERROR_PREFIX: &str = "WRONG: ";
 
@@ -85,7 +83,7 @@ pub fn page(trials: &[Trial], old_page: &str, spec_exists: impl Fn(&str) -> bool
     let rows: BTreeMap<String, Row> = rows.collect();
     let (harmless, bugs): (Vec<&Row>, Vec<&Row>) = rows.values().partition(|row| row.name.starts_with("harmless-"));
     let lines = |rows: &[&Row]| rows.iter().map(|row| row.line()).collect::<String>();
-    let is_found = |row: &Row| !row.caught.starts_with(ERROR_PREFIX) && !row.caught.starts_with(NOT_FOUND_YET);
+    let is_found = |row: &Row| !row.caught.starts_with(ERROR_PREFIX);
     let found = bugs.iter().filter(|row| is_found(row)).count();
     let seeds = median(bugs.iter().map(|row| row.seeds as f64));
     let seconds = median(bugs.iter().map(|row| row.seconds));
@@ -111,9 +109,6 @@ fn caught(trial: &Trial) -> String {
     if let Some(error) = trial.error() {
         return format!("{ERROR_PREFIX}{error}");
     }
-    if trial.spec.not_found_yet {
-        return format!("{NOT_FOUND_YET}: missed in campaign {}", trial.results.len());
-    }
     let mut names: Vec<&str> = Vec::new();
     for oracle in trial.oracles() {
         if !names.contains(&oracle) {
@@ -132,21 +127,6 @@ fn median(numbers: impl Iterator<Item = f64>) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::{super::search::tests::trial, *};
-
-    #[test]
-    fn a_bug_that_is_not_found_yet_counts_as_missed_and_its_mark_must_go_once_it_is_caught() {
-        let [missed, found] = [None, Some("commit")].map(|oracle| {
-            let mut trial =
-                trial("gap", &["commit"], &[(9, 1.0, Some("commit")), (5, 1.0, Some("commit")), (100, 4.0, oracle)]);
-            trial.spec.not_found_yet = true;
-            trial
-        });
-        assert_eq!(missed.error(), None);
-        let text = page(&[missed], "", |_| true);
-        assert!(text.contains("0 of 1 bugs are caught"), "{text}");
-        assert!(text.contains("| gap | not found yet: missed in campaign 3 |"), "{text}");
-        assert!(found.error().unwrap().contains("remove `not_found_yet`"));
-    }
 
     #[test]
     fn page_update_keeps_rows_that_were_not_rerun() {

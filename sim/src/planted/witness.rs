@@ -1,0 +1,124 @@
+//! A *witness* is a regression file with the name of a planted bug. It has a violation with that bug, and passes
+//! without it. A witness is *blind* once it passes with the bug, usually because the timing of the code has changed.
+
+use super::{Simulator, read};
+use crate::failing::write;
+use iosdb_sim::{
+    Scenario,
+    internals::{expectation_mismatch, first_ineffective_line, run_catching_panics, scenario::Expect, world},
+};
+use std::{
+    collections::BTreeMap,
+    fs,
+    ops::Range,
+    path::{Path, PathBuf},
+};
+
+/// How many other seeds of a blind witness are tried, before the seeds of the generator.
+const FILE_SEEDS: u64 = 200;
+/// How many seeds of the generator are tried for a bug whose file gives no number.
+const GENERATED_SEEDS: u64 = 10_000;
+
+/// The committed scenario files below `root`, by name.
+pub fn scenario_files(root: &Path) -> Result<BTreeMap<String, PathBuf>, String> {
+    let list = |folder: &Path| {
+        let paths = fs::read_dir(folder).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
+        paths.map_err(|error| format!("cannot read {}: {error}", folder.display()))
+    };
+    let folders: Vec<PathBuf> = list(&root.join("scenarios"))?;
+    let mut files = BTreeMap::new();
+    for folder in folders.iter().filter(|path| path.is_dir() && !path.ends_with("failing")) {
+        for file in list(folder)? {
+            files.insert(file.file_stem().unwrap_or_default().to_string_lossy().into_owned(), file);
+        }
+    }
+    Ok(files)
+}
+
+/// Why the scenario does not pass in this process, which has no planted bug.
+fn problem_without_bug(scenario: &Scenario) -> Option<String> {
+    let outcome = run_catching_panics(&mut world::run, scenario);
+    expectation_mismatch(scenario, &outcome).or_else(|| first_ineffective_line(scenario, &outcome))
+}
+
+impl Simulator<'_> {
+    /// Returns the oracle that fires with the bug, or why the file is no witness.
+    pub fn check_witness(&self, file: &Path) -> Result<Result<String, String>, String> {
+        let scenario = crate::read(file)?;
+        if let Some(problem) = problem_without_bug(&scenario) {
+            return Ok(Err(format!("it fails without its bug: {problem}")));
+        }
+        let source = ["--scenario", &file.to_string_lossy()];
+        let (summary, _) = self.sweep(&source, scenario.seed..scenario.seed + 1)?;
+        Ok(summary.violations.into_iter().next().map(|it| it.oracle).ok_or("it passes with its bug".into()))
+    }
+
+    /// Replaces `file` by a new witness, and keeps its comment. Returns the oracle that fires, if a witness is found.
+    pub fn renew_witness(&self, file: &Path) -> Result<Option<String>, String> {
+        let (path, old_text) = (file.to_string_lossy(), read(file)?);
+        let comment: String = old_text.split_inclusive('\n').filter(|line| line.starts_with('#')).collect();
+        let generated = (["--profile", self.spec.profile.name()], self.spec.seeds.unwrap_or(GENERATED_SEEDS));
+        for (source, seed_count) in [(["--scenario", &path], FILE_SEEDS), generated] {
+            let mut seeds = 0..seed_count;
+            while let Some(failure) = self.next_failure(&source, &mut seeds)? {
+                // A shrunk line may wait for an event that only the bug causes. Then the next failure is tried.
+                let shrunk = crate::read(&self.shrink_and_replay(&failure)?.file)?;
+                let text = Scenario { expect: Expect::Ok, is_generated: false, ..shrunk }.to_string();
+                let (text, candidate) = (text.replacen('\n', &format!("\n{comment}"), 1), self.out_dir.join("new.ios"));
+                write(&candidate, &text)?;
+                if let Ok(oracle) = self.check_witness(&candidate)? {
+                    return write(file, &text).map(|()| Some(oracle));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Consumes seeds until one fails, and returns its scenario file.
+    fn next_failure(&self, source: &[&str], seeds: &mut Range<u64>) -> Result<Option<PathBuf>, String> {
+        if seeds.is_empty() {
+            return Ok(None);
+        }
+        let violation = self.sweep(source, seeds.clone())?.0.violations.into_iter().next();
+        seeds.start = violation.as_ref().map_or(seeds.end, |it| it.seed + 1);
+        Ok(violation.map(|it| it.scenario.into()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        super::{Spec, load, search::tests::trial},
+        *,
+    };
+
+    fn is_witness_or_script(name: &str, scenario: &Scenario, specs: &[Spec]) -> bool {
+        specs.iter().any(|spec| spec.name == name) || scenario.has_assertion()
+    }
+
+    #[test]
+    fn a_file_without_a_bug_and_without_an_assertion_is_refused() {
+        let specs = [trial("bug", &["commit"], &[]).spec];
+        let is_accepted = |name, text: &str| is_witness_or_script(name, &text.parse().unwrap(), &specs);
+        assert!(!is_accepted("luck", "at 1s crash leader\nc0 put k a"));
+        assert!(is_accepted("bug", "at 1s crash leader"));
+        assert!(is_accepted("script", "at 1s crash leader\nreaches view_changes=2"));
+        assert!(is_accepted("script", "at 1s crash leader\nc0 put k a expect ok"));
+    }
+
+    #[test]
+    fn each_regression_file_is_a_witness_or_a_script_and_each_bug_is_looked_for() {
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("`sim/` is inside the workspace");
+        let (specs, files) = (load(&root.join("sim/planted"), root, &[]).unwrap(), scenario_files(root).unwrap());
+        let mut problems = Vec::new();
+        for (name, file) in &files {
+            let is_exempt = ["gallery", "prototype"].iter().any(|folder| file.parent().unwrap().ends_with(folder));
+            if !is_exempt && !is_witness_or_script(name, &crate::read(file).unwrap(), &specs) {
+                problems.push(format!("{} needs a planted bug of its name, or an assertion", file.display()));
+            }
+        }
+        let unsought = specs.iter().filter(|spec| spec.seeds.is_none() && !files.contains_key(&spec.name));
+        problems.extend(unsought.map(|spec| format!("the bug {} has neither `seeds` nor a witness", spec.name)));
+        assert!(problems.is_empty(), "{}\nSee CONTRIBUTING.md.", problems.join("\n"));
+    }
+}
