@@ -426,7 +426,7 @@ impl Availability {
 
     /// Called before a member is stopped or paused. If it has won an election, the bound starts again: the periodic
     /// check misses a leader that is hit within milliseconds, and a large cluster keeps a healthy set through many such
-    /// leaders (`scenarios/elections/five-leaders-fail-in-a-row.ios`).
+    /// leaders.
     fn observe_halt(&mut self, event: &Event<'_>, id: NodeId) {
         if event.member(id).leading.is_some() {
             self.last_leader.1 = event.now;
