@@ -83,10 +83,10 @@ impl LeaderContact {
                 }
             }
             Input::Peer { from, message: PeerMessage::Accept { index, .. } } => {
-                self.on_proposal(now, options, from, index)
+                self.on_proposal(now, options, node, from, index)
             }
             Input::Peer { from, message: PeerMessage::AcceptDigest(ref accept) } => {
-                self.on_proposal(now, options, from, accept.index);
+                self.on_proposal(now, options, node, from, accept.index);
             }
             Input::Link { peer, up: false } => {
                 if let Some(last) = self.acknowledged.as_mut().filter(|last| last.leader == peer) {
@@ -100,9 +100,11 @@ impl LeaderContact {
 
     /// Allows an election if the leader repeats the first uncommitted proposal after the commit index has been stuck
     /// for two election timeouts.
-    fn on_proposal(&mut self, now: Time, options: &Options, from: NodeId, index: Index) {
+    fn on_proposal(&mut self, now: Time, options: &Options, node: &Node<AnyService>, from: NodeId, index: Index) {
         let (commit_index, since) = self.commit_index_since;
-        if index == commit_index.next() && now.since(since) >= options.election_timeout.times(2) {
+        let is_stuck = index == commit_index.next() && now.since(since) >= options.election_timeout.times(2);
+        // The member may have committed the proposal since the last heartbeat.
+        if is_stuck && index > node.status().commit_index {
             self.acknowledged.take_if(|last| last.leader == from);
         }
     }
