@@ -386,8 +386,7 @@ impl DurableEntry {
             }
             // After a loss the commit record may be missing. The same batch must still be reported, either as accepted
             // or as a record of which only the header is readable. The code below checks that the reported view is not
-            // lower than that of the durable acceptance. A report with only the header occurs in
-            // `scenarios/disks/commit-lost-after-its-batch-rotted.ios`.
+            // lower than that of the durable acceptance.
             let is_reported = has_same_batch || reported.unknown.is_some_and(|unknown| unknown.digest == committed);
             if !(loss && is_reported) {
                 return false;
