@@ -5,8 +5,9 @@ use crate::{
     batch::Batch,
     configuration::ConfigurationDraft,
     ids::{DiskNonce, NodeSet},
-    interface::{Learned, Output},
+    interface::{Ignored, Learned, Output},
     journal,
+    message::{Promise, Unknown},
     options::JournalOptions,
     ram::disk::RamDisk,
     time::Time,
@@ -184,4 +185,59 @@ fn leader_proposes_what_it_has_picked() {
 fn overtaken_leader_commits_nothing() {
     let [mut n0, ..] = chosen();
     _ = n0.paxos.fetch(&mut n0.journal, Index(1), &batch(8));
+}
+
+#[test]
+fn member_follows_no_view_of_its_own_that_it_has_not_opened() {
+    let [_, n1, _] = chosen();
+    let verdicts = [view(0, 2), view(2, 1), view(2, 2)].map(|view| n1.paxos.check_view(view));
+    assert_eq!(verdicts, [Err(Ignored::OldView), Err(Ignored::Impostor), Ok(())]);
+}
+
+#[test]
+fn candidate_accepts_nothing_in_its_own_view() {
+    let [_, _, mut n2] = chosen();
+    n2.campaign(2);
+    assert_eq!(n2.accept(view(2, 2), 8), Err(Diverged));
+}
+
+#[test]
+fn sync_of_an_earlier_campaign_does_not_start_a_later_one() {
+    let Voter { mut paxos, mut journal, disk } = Voter::new(0);
+    let [earlier, _] = [1, 2].map(|round| paxos.campaign(&mut journal, view(round, 0)));
+    let mut n0 = Voter { paxos, journal, disk };
+    let earlier = n0.sync(earlier);
+    assert_eq!(n0.paxos.prepare(&mut n0.journal, earlier), None);
+}
+
+#[test]
+fn candidate_ignores_a_chunk_with_an_entry_outside_its_range() {
+    let [_, mut n1, mut n2] = chosen();
+    n2.campaign(2);
+    n1.paxos.promise(&mut n1.journal, view(2, 2));
+    let chunk = n1.paxos.chunk(view(2, 2), Index(1), usize::MAX);
+    assert_eq!(n2.paxos.collect(NodeId(1), Promise { to: Index(1), ..chunk }), Err(Ignored::OutOfRange));
+}
+
+#[test]
+fn header_of_a_committed_record_rules_out_every_other_batch() {
+    let [_, n1, _] = chosen();
+    let mut n1 = n1.restart(|found| {
+        let unknown = Unknown { view: view(1, 0), digest: batch(7).digest(), committed: true };
+        (found.entries[0].accepted, found.entries[0].unknown) = (None, Some(unknown));
+    });
+    assert_eq!(n1.paxos.fetch(&mut n1.journal, Index(1), &batch(8)), Err(Diverged));
+    assert_eq!(n1.accept(view(1, 0), 8), Err(Diverged));
+    n1.accept(view(1, 0), 7).unwrap();
+    assert_eq!(n1.paxos.log().commit_index(), Index(1));
+}
+
+#[test]
+fn only_a_leader_of_the_promised_view_or_a_later_one_bounds_a_loss() {
+    let [_, mut n1, _] = chosen();
+    n1.paxos.restart_incomplete();
+    for (view, bound) in [(view(0, 2), None), (view(1, 0), Some(Index(3)))] {
+        n1.paxos.set_repair_target(view, Index(1));
+        assert_eq!(n1.paxos.incomplete_until(), bound);
+    }
 }
