@@ -1,7 +1,7 @@
-//! What a leader needs to propose, to confirm reads and to hand over.
+//! What a leader needs to propose, to queue forwarded commands, to confirm reads and to hand over.
 
 use super::{EpochRange, Finding, Process};
-use crate::oracle::Oracle::{self, Leadership, Read, Recovery, Window};
+use crate::oracle::Oracle::{self, Leadership, Once, Read, Recovery, Window};
 use iosdb_core::{
     ConnectionId, Incarnation, Index, NodeId, NodeSet, Note, Output, Span, StepDown, Time, View,
     message::{Admin, Body, ClientRequest, ClientResponse, PeerMessage},
@@ -23,6 +23,9 @@ pub(super) struct Leading {
     index_requests: BTreeMap<(NodeId, Nonce), (Time, View)>,
     /// The connection and the tag of each request for a handover.
     transfer_requests: BTreeSet<(ConnectionId, u64)>,
+    /// The latest `Forward`, and the view to which it is addressed.
+    forward: ((NodeId, Nonce), View),
+    queued_forwards: BTreeSet<(NodeId, Nonce)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -53,6 +56,9 @@ impl Leading {
             PeerMessage::ReadIndexAsk { nonce, promised, .. } => {
                 self.index_requests.entry((from, nonce)).or_insert((now, promised)).1 = promised;
             }
+            PeerMessage::Forward { nonce, ref forward_options, .. } => {
+                self.forward = ((from, nonce), forward_options.view);
+            }
             _ => {}
         }
     }
@@ -78,7 +84,7 @@ impl Leading {
         match *note {
             Note::Leading { view, recovered } => {
                 (self.view, self.stage) = (view, Stage::RecoveringUntil(recovered));
-                (self.rounds, self.acknowledged) = Default::default();
+                (self.rounds, self.acknowledged, self.queued_forwards) = Default::default();
             }
             Note::WindowOpened { view, .. } => {
                 let has_recovered = matches!(self.stage, Stage::RecoveringUntil(last) if last <= commit_index);
@@ -104,6 +110,12 @@ impl Leading {
                 process.require(self.stage == Stage::SteppedDown, Leadership, || {
                     format!("installs a snapshot of {index} while it leads {}", self.view)
                 })?;
+            }
+            // Otherwise a command that is refused as overloaded could still take effect.
+            Note::ForwardQueued { from, .. } => {
+                self.require_leading(process, self.forward.1, "queues forwarded commands")?;
+                let is_new = self.queued_forwards.insert(self.forward.0);
+                process.require(is_new, Once, || format!("queues the commands of one message of {from} twice"))?;
             }
             Note::ReadQueued { .. } => self.require_serving(process, Read, "picks a read index")?,
             Note::LeaseRead { .. } => {

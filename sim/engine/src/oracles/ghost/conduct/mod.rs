@@ -8,7 +8,9 @@
 mod candidacy;
 mod grants;
 mod leading;
+mod learning;
 mod repair;
+mod serving;
 
 use super::{
     Finding,
@@ -19,7 +21,9 @@ use candidacy::Candidacy;
 use grants::Grants;
 use iosdb_core::{Index, Input, NodeId, Note, Output, Time, View, journal::Recovered, message::PeerMessage};
 use leading::Leading;
+use learning::Learning;
 use repair::Repair;
+use serving::Serving;
 use std::collections::BTreeSet;
 
 /// The checks of one process.
@@ -31,7 +35,9 @@ pub(super) struct Conduct {
     candidacy: Candidacy,
     grants: Grants,
     leading: Leading,
+    learning: Learning,
     repair: Repair,
+    serving: Serving,
 }
 
 /// The state of a process before the output that is being checked.
@@ -65,7 +71,9 @@ impl Conduct {
             candidacy: Candidacy::default(),
             grants: Grants::new(now),
             leading: Leading::default(),
+            learning: Learning::new(recovered),
             repair: Repair::new(recovered),
+            serving: Serving::default(),
         };
         conduct.commit_through(recovered.base.plus(recovered.evicted.len() as u64));
         conduct
@@ -74,7 +82,10 @@ impl Conduct {
     pub(super) fn on_input(&mut self, now: Time, input: &Input, epochs: &Epochs) -> Result<(), Finding> {
         self.process.now = now;
         match input {
-            Input::Client { connection, request } => self.leading.on_request(*connection, request),
+            Input::Client { connection, request } => {
+                self.leading.on_request(*connection, request);
+                self.serving.on_request(*connection, request);
+            }
             Input::Peer { from, message } => {
                 use PeerMessage::{Accept, AcceptDigest, Chosen, Delegate, Heartbeat};
                 if let Accept { .. } | AcceptDigest(_) | Chosen { .. } | Delegate { .. } | Heartbeat { .. } = message {
@@ -83,6 +94,8 @@ impl Conduct {
                 self.candidacy.on_message(&self.process, *from, message);
                 self.grants.on_message(now, message);
                 self.leading.on_message(now, *from, message);
+                self.learning.on_message(&self.process, *from, message);
+                self.serving.on_message(*from, message);
                 self.repair.on_message(&self.process, message, epochs)?;
             }
             _ => {}
@@ -95,7 +108,9 @@ impl Conduct {
         self.grants.on_output(process, output, epoch)?;
         self.candidacy.on_output(process, output, epoch)?;
         self.leading.on_output(process, output, epoch)?;
+        self.learning.on_output(process, output, epoch)?;
         self.repair.on_output(process, output, epoch)?;
+        self.serving.on_output(process, output, (epoch, epochs))?;
         match *output {
             Output::Note(Note::Promised { view }) => self.process.promised = view,
             Output::Note(Note::Committed { index, .. }) if index > process.commit_index.next() => {

@@ -1,7 +1,10 @@
 //! Tests of the rules for one process, n0. A lease lasts 100 ms, of which 81 ms are safe, and the window is two.
 
 use super::*;
-use iosdb_core::Change;
+use iosdb_core::{
+    Change,
+    message::{ForwardOptions, ForwardOutcome},
+};
 
 const OLD: View = View { round: 1, node: N1 };
 const OWN: View = View { round: 2, node: N0 };
@@ -75,7 +78,19 @@ impl Run {
     }
 
     fn commits(self, index: u64) -> Self {
-        self.notes(Note::Committed { index: Index(index), digest: digest(1), how: Learned::Fetched })
+        self.learns(index, Learned::Journal)
+    }
+
+    fn learns(self, index: u64, how: Learned) -> Self {
+        self.notes(Note::Committed { index: Index(index), digest: digest(1), how })
+    }
+
+    fn is_asked(self, body: Body) -> Self {
+        self.steps(Span(1), Input::Client { connection: ConnectionId(0), request: ClientRequest::new(1, body) })
+    }
+
+    fn replies(self, response: ClientResponse) -> Self {
+        self.outputs(Output::Reply { connection: ConnectionId(0), response })
     }
 
     fn passes(&self) {
@@ -242,4 +257,80 @@ fn a_repair_ends_at_the_bound_of_the_loss_or_a_window_above_a_fresh_answer() {
     Run::started(Index(1)).notes(Note::Whole).fails("must commit up to 1");
     Run::started(Index(1)).sends(chunk(1, 10)).fails("admits a loss up to 0");
     Run::leader().sends(repair_answer(1, OWN)).commits(1).sends(repair_answer(1, OWN)).fails("has committed up to 1");
+}
+
+#[test]
+fn a_batch_is_chosen_by_the_acceptances_of_one_view() {
+    let (index, digest, incarnation) = (Index(1), digest(1), Incarnation(1));
+    let counts = |view| {
+        let run = Run::leader().notes(Note::Accepted { view: OWN, index, digest });
+        run.gets(PeerMessage::Accepted { view, index, digest, incarnation }).notes(Note::Chosen {
+            view: OWN,
+            index,
+            digest,
+        })
+    };
+    counts(OWN).learns(1, Learned::Counted).passes();
+    counts(OLD).fails("acceptances only from");
+    Run::leader().learns(1, Learned::Counted).fails("nothing shows");
+}
+
+#[test]
+fn a_commit_index_covers_only_the_proposals_of_its_view() {
+    let learns = |view, commit_index| {
+        let accept = PeerMessage::Accept {
+            view: OLD,
+            index: Index(1),
+            batch: batch(1),
+            commit_index: Index(0),
+            coordinator: N1,
+        };
+        let heartbeat = PeerMessage::Heartbeat { view, number: 1, commit_index, prefix: Default::default() };
+        Run::follower().gets(accept).gets(heartbeat).learns(1, Learned::CommitIndex)
+    };
+    learns(OLD, Index(1)).passes();
+    learns(OLD, Index(0)).fails("nothing shows");
+    learns(NEXT, Index(1)).fails("nothing shows");
+}
+
+#[test]
+fn a_follower_reads_once_it_has_executed_the_answer_to_a_later_request() {
+    let (nonce, prefix) = ((Incarnation(1), 1), Default::default());
+    let mark = |high| PeerMessage::HighWater { nonce, high: Index(high), commit_index: Index(0), view: OLD, prefix };
+    let read = || Body::Read { mode: ReadMode::Leader, payload: "".into() };
+    let reply = || ClientResponse::Read { tag: 1, revision: Revision(1), payload: "".into() };
+    let rounds = [
+        (read_index_ask(OLD), [0, 1].map(read_index)),
+        (PeerMessage::HighWaterAsk { nonce, prefix }, [0, 1].map(mark)),
+    ];
+    for (ask, [reached, ahead]) in rounds {
+        let asked = || Run::follower().is_asked(read()).sends(ask.clone());
+        asked().gets(reached.clone()).replies(reply()).passes();
+        asked().gets(ahead).replies(reply()).fails("no round since");
+        let late = Run::follower().sends(ask.clone()).is_asked(read()).sends(ask.clone());
+        late.gets(reached).replies(reply()).fails("no round since");
+    }
+}
+
+#[test]
+fn a_forwarded_write_is_queued_once_and_is_not_done_only_if_the_leader_says_so() {
+    let (session, sequence, acked, nonce) = (SESSION, Sequence(1), Sequence(0), (Incarnation(1), 1));
+    let forward = |view| {
+        let mut batch = BatchBuilder::default();
+        batch.push(&Command::Request { session, sequence, acked, payload: "w".into() });
+        let forward_options = Box::new(ForwardOptions { view, is_urgent: false, timeouts: vec![1] });
+        PeerMessage::Forward { nonce, batch: batch.finish(Stamp::without_leader(Time::ZERO)), forward_options }
+    };
+    let queues = |run: Run, view| run.gets(forward(view)).notes(Note::ForwardQueued { from: N1, commands: 1 });
+    queues(queues(Run::leader(), OWN), OWN).fails("twice");
+    queues(Run::leader(), OLD).fails("does not lead");
+
+    let write = || Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload: "w".into() };
+    let sent = || Run::follower().is_asked(write()).sends(forward(OLD));
+    let refusal =
+        || ClientResponse::Refused { request: RequestKey::Write(session, sequence), refusal: Refusal::OVERLOADED };
+    let outcome = ForwardOutcome::Overloaded { first: 0, count: 1, retry_after: Span::ZERO };
+    sent().gets(PeerMessage::Forwarded { nonce, outcome }).replies(refusal()).passes();
+    sent().replies(refusal()).fails("not done");
+    sent().sends(forward(OLD)).fails("forwards a write twice");
 }

@@ -1,0 +1,93 @@
+//! What a member needs to count a batch as chosen, and to commit it.
+
+use super::{EpochRange, Finding, Process};
+use crate::oracle::Oracle::Commit;
+use iosdb_core::{
+    Digest, Index, Learned, NodeId, NodeSet, Note, Output, View, journal::Recovered, message::PeerMessage,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Debug, Default)]
+pub(super) struct Learning {
+    /// The proposals that the member knows of, with those who have reported their acceptance.
+    proposals: BTreeMap<(Index, Digest, View), NodeSet>,
+    /// The batches that the member has counted, or that a peer has called chosen.
+    chosen: BTreeSet<(Index, Digest)>,
+    /// The highest commit index in the messages of each view.
+    advertised: BTreeMap<View, Index>,
+}
+
+impl Learning {
+    pub(super) fn new(recovered: &Recovered) -> Self {
+        let accepted = recovered.entries.iter().filter_map(|entry| {
+            entry.accepted.as_ref().map(|(view, batch)| ((entry.index, batch.digest(), *view), NodeSet::EMPTY))
+        });
+        Self { proposals: accepted.collect(), ..Self::default() }
+    }
+
+    pub(super) fn on_message(&mut self, process: &Process, from: NodeId, message: &PeerMessage) {
+        match *message {
+            PeerMessage::Accept { view, index, ref batch, commit_index, .. }
+            | PeerMessage::Delegate { view, index, ref batch, commit_index } => {
+                self.acceptors(view, index, batch.digest());
+                self.advertise(view, commit_index);
+            }
+            PeerMessage::AcceptDigest(ref accept) => {
+                self.acceptors(accept.view, accept.index, accept.digest);
+                self.advertise(accept.view, accept.commit_index);
+            }
+            PeerMessage::Heartbeat { view, commit_index, .. } => self.advertise(view, commit_index),
+            PeerMessage::Accepted { view, index, digest, .. } => _ = self.acceptors(view, index, digest).insert(from),
+            PeerMessage::Chosen { index, digest, .. } if index > process.commit_index => {
+                self.chosen.insert((index, digest));
+            }
+            PeerMessage::Entries { ref entries, .. } => {
+                self.chosen.extend(entries.iter().map(|(index, batch)| (*index, batch.digest())));
+            }
+            _ => {}
+        }
+    }
+
+    fn acceptors(&mut self, view: View, index: Index, digest: Digest) -> &mut NodeSet {
+        self.proposals.entry((index, digest, view)).or_default()
+    }
+
+    fn advertise(&mut self, view: View, commit_index: Index) {
+        let highest = self.advertised.entry(view).or_default();
+        *highest = commit_index.max(*highest);
+    }
+
+    #[inline]
+    pub(super) fn on_output(&mut self, process: &Process, output: &Output, epoch: &EpochRange) -> Result<(), Finding> {
+        let Output::Note(note) = output else { return Ok(()) };
+        match *note {
+            Note::Chosen { index, .. } | Note::Committed { index, .. } if index <= process.commit_index => {}
+            Note::Applied { .. } => {
+                while self.proposals.first_key_value().is_some_and(|(key, _)| key.0 <= process.commit_index) {
+                    self.proposals.pop_first();
+                }
+            }
+            Note::Proposed { view, index, digest, .. } => _ = self.acceptors(view, index, digest),
+            Note::Accepted { view, index, digest } => _ = self.acceptors(view, index, digest).insert(process.node),
+            Note::Chosen { view, index, digest } => {
+                let acceptors = *self.acceptors(view, index, digest);
+                self.chosen.insert((index, digest));
+                process.require(epoch.quorums.phase2(acceptors), Commit, || {
+                    format!("counts {index} of {view} as chosen, but has acceptances only from {acceptors}")
+                })?;
+            }
+            // The member's own disk and the promises are checked when it reads them.
+            Note::Committed { how: Learned::Journal | Learned::Recovered, .. } => {}
+            Note::Committed { index, digest, .. } => {
+                let is_covered = |(view, commit_index): (&View, &Index)| {
+                    index <= *commit_index && self.proposals.contains_key(&(index, digest, *view))
+                };
+                let is_known = self.chosen.remove(&(index, digest)) || self.advertised.iter().rev().any(is_covered);
+                process
+                    .require(is_known, Commit, || format!("commits {index}, but nothing shows that batch chosen"))?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,136 @@
+//! What a member that does not lead needs to answer a linearizable read, and to call a forwarded write not done.
+
+use super::{EpochRange, Epochs, Finding, Process};
+use crate::oracle::Oracle::{Once, Read};
+use iosdb_core::{
+    ConnectionId, Epoch, Incarnation, Index, NodeId, NodeSet, Note, Output,
+    message::{Body, ClientRequest, ClientResponse, ForwardOutcome, PeerMessage, ReadMode, Refusal, RequestKey},
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+type Nonce = (Incarnation, u64);
+
+#[derive(Debug, Default)]
+pub(super) struct Serving {
+    applied: Index,
+    /// The member's requests for a read index or for high-water marks, in the order of their first sending.
+    rounds: Vec<Round>,
+    /// The reads, numbered by their first arrival. `None` stands for a stale one.
+    reads: BTreeMap<(ConnectionId, u64), Option<usize>>,
+    /// The number of reads when the member last relied on itself: as a leader, or as a quorum of one.
+    own_reads: usize,
+    /// For each write: how many of its attempts no leader can have queued.
+    unqueued: BTreeMap<RequestKey, u32>,
+    /// The writes that a leader has reported as proposed. Their execution may refuse them as overloaded.
+    proposed: BTreeSet<RequestKey>,
+    /// The commands of each `Forward`. `None` stands for one that is not a write.
+    forwarded: BTreeMap<Nonce, Vec<Option<RequestKey>>>,
+}
+
+#[derive(Debug)]
+struct Round {
+    /// The two kinds of requests are numbered apart. True stands for high-water marks.
+    id: (bool, Nonce),
+    /// The number of reads that had arrived before it.
+    reads: usize,
+    /// The sender of each answer, its epoch if it is a high-water mark, and the index that a read must wait for.
+    answers: Vec<(NodeId, Option<Epoch>, Index)>,
+}
+
+impl Serving {
+    pub(super) fn on_request(&mut self, connection: ConnectionId, request: &ClientRequest) {
+        let number = self.reads.len();
+        match request.body {
+            Body::Read { mode: ReadMode::Stale, .. } => _ = self.reads.insert((connection, request.tag), None),
+            Body::Read { .. } => _ = self.reads.entry((connection, request.tag)).or_insert(Some(number)),
+            Body::Write { .. } => *self.unqueued.entry(request.key()).or_default() += 1,
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_message(&mut self, from: NodeId, message: &PeerMessage) {
+        let (id, answer) = match *message {
+            PeerMessage::ReadIndex { nonce, index: Some(index), .. } => ((false, nonce), (from, None, index)),
+            PeerMessage::HighWater { nonce, high, view, .. } => ((true, nonce), (from, Some(view.epoch()), high)),
+            PeerMessage::Forwarded { nonce, outcome } => {
+                let (commands, (first, count)) = (self.forwarded.get(&nonce).into_iter().flatten(), outcome.range());
+                return commands.skip(first).take(count).flatten().for_each(|write| match outcome {
+                    ForwardOutcome::Overloaded { .. } => *self.unqueued.entry(*write).or_default() += 1,
+                    ForwardOutcome::Proposed { .. } => _ = self.proposed.insert(*write),
+                    _ => {}
+                });
+            }
+            _ => return,
+        };
+        self.rounds.iter_mut().rev().find(|round| round.id == id).into_iter().for_each(|it| it.answers.push(answer));
+    }
+
+    #[inline]
+    pub(super) fn on_output(
+        &mut self,
+        process: &Process,
+        output: &Output,
+        (epoch, epochs): (&EpochRange, &Epochs),
+    ) -> Result<(), Finding> {
+        match *output {
+            Output::Note(
+                Note::Applied { index, .. } | Note::Installed { index, .. } | Note::Restored { index, .. },
+            ) => {
+                self.applied = index;
+            }
+            Output::Note(Note::ReadQueued { .. } | Note::LeaseRead { .. }) => self.own_reads = self.reads.len(),
+            Output::Note(Note::QuorumReadConfirmed { .. }) if epoch.quorums.phase1(NodeSet::only(process.node)) => {
+                self.own_reads = self.reads.len();
+            }
+            Output::Send { message: PeerMessage::ReadIndexAsk { nonce, .. }, .. } => self.begin_round((false, nonce)),
+            Output::Send { message: PeerMessage::HighWaterAsk { nonce, .. }, .. } => self.begin_round((true, nonce)),
+            Output::Send { message: PeerMessage::Forward { nonce, ref batch, .. }, .. } => {
+                let writes: Vec<_> = batch.commands().map(|command| command.write_key()).collect();
+                for write in writes.iter().flatten() {
+                    process.require(self.take_attempt(*write), Once, || "forwards a write twice".into())?;
+                }
+                self.forwarded.insert(nonce, writes);
+            }
+            Output::Reply { connection, response: ClientResponse::Read { tag, .. } } => {
+                let is_confirmed = self.reads.get(&(connection, tag)).copied().flatten().is_none_or(|number| {
+                    let mut later = self.rounds.iter().rev().take_while(|round| number < round.reads);
+                    number < self.own_reads || later.any(|round| self.confirms(round, process.node, epochs))
+                });
+                process.require(is_confirmed, Read, || {
+                    format!("answers a read at {}, which no round since its arrival allows", self.applied)
+                })?;
+            }
+            Output::Reply { response: ClientResponse::Refused { request, ref refusal }, .. } => {
+                let says_not_done = match refusal {
+                    Refusal::Overloaded { .. } => !self.proposed.contains(&request),
+                    other => matches!(other, Refusal::NotLeader { .. } | Refusal::NotReady),
+                };
+                if says_not_done && matches!(request, RequestKey::Write(..)) {
+                    process.require(self.take_attempt(request), Once, || "calls a forwarded write not done".into())?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn begin_round(&mut self, id: (bool, Nonce)) {
+        if self.rounds.iter().rev().find(|round| round.id.0 == id.0).is_none_or(|last| last.id != id) {
+            self.rounds.push(Round { id, reads: self.reads.len(), answers: Vec::new() });
+        }
+    }
+
+    fn take_attempt(&mut self, write: RequestKey) -> bool {
+        self.unqueued.get_mut(&write).filter(|attempts| **attempts > 0).map(|attempts| *attempts -= 1).is_some()
+    }
+
+    /// Whether the member has executed the leader's index, or the marks of a phase 1 quorum of one epoch.
+    fn confirms(&self, round: &Round, node: NodeId, epochs: &Epochs) -> bool {
+        let reached = || round.answers.iter().filter(|(.., index)| *index <= self.applied);
+        reached().any(|&(_, epoch, _)| {
+            let Some(number) = epoch else { return true };
+            let members = reached().filter(|answer| answer.1 == epoch).map(|answer| answer.0).chain([node]);
+            epochs.range_of(number).is_ok_and(|epoch| epoch.quorums.phase1(members.collect()))
+        })
+    }
+}
