@@ -59,6 +59,7 @@ fn etcd_clients(draw: &mut Draw, Scenario { cluster, workload, .. }: &mut Scenar
         buffer_bytes: if draw.coin() { (draw.log_uniform(32, 1000) as u32).max(workload.value / 2) } else { 0 },
         changes_members: !draw.one_in(4),
         retries_locks: lease_calls > 0 && !draw.one_in(4),
+        retries_leases: lease_calls > 0 && draw.coin(),
     };
 }
 

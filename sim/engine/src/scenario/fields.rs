@@ -386,6 +386,7 @@ record! { Workload {
     "etcd_watch_requests" => etcd.watch_requests;
     "etcd_lease_calls" => etcd.lease_calls;
     "etcd_lock_retries" => etcd.retries_locks;
+    "etcd_lease_retries" => etcd.retries_leases;
     "etcd_rare_calls" => etcd.rare_calls;
     "etcd_encodings" => etcd.varies_encodings;
     "etcd_json" => etcd.uses_json;

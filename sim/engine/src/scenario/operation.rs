@@ -240,6 +240,8 @@ pub struct EtcdWorkload {
     pub lease_calls: u32,
     /// Whether a client whose `Lock` or `Campaign` has failed reconnects, and calls again with the same lease.
     pub retries_locks: bool,
+    /// Whether it does the same after a keep-alive, a revocation or a release, and contends again once it has released.
+    pub retries_leases: bool,
     /// The total number of calls that few programs make: to manage users, to the services that Ios adds, and others.
     pub rare_calls: u32,
     /// Whether some calls are compressed, or are JSON over HTTP/2, or come from a browser.

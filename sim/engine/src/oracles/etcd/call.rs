@@ -98,6 +98,10 @@ impl Failure {
         Self::Unknown(Reason::CallEnded, "the call has ended".into())
     }
 
+    pub fn is_end_of_call(&self) -> bool {
+        matches!(self, Self::Unknown(Reason::CallEnded, _))
+    }
+
     pub fn is_denial(&self) -> bool {
         matches!(self, Self::Refused(reason, _) if reason.is_denial())
     }

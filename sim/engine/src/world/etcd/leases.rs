@@ -1,5 +1,5 @@
-//! Random calls of etcd's services `Lease`, `Lock` and `Election`. A client gets a lease, and uses it to win at most
-//! one lock or campaign.
+//! Random calls of etcd's services `Lease`, `Lock` and `Election`. A client gets a lease, and uses it to win a lock or
+//! a campaign. With `etcd_lease_retries`, it contends again after each release.
 
 use super::{
     EtcdStep,
@@ -28,8 +28,8 @@ use iosdb_gateway::messages::{
     v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse},
 };
 
-/// How often a client calls `Lock` or `Campaign` with one lease.
-const LOCK_CALLS_MAX: u8 = 4;
+/// How often a client calls `Lock` or `Campaign` with one lease, and how often it repeats other calls.
+const ATTEMPTS_MAX: u8 = 4;
 /// Keeps the random choices of retries apart from those of each [`Activity`](super::Activity).
 const RETRY_STREAM: u32 = 5 << 24;
 
@@ -42,6 +42,19 @@ pub(super) struct LeaseHolder {
     lock_calls: u8,
     /// The key with which the client last won the lock or election. It may have been deleted since.
     won_key: Option<LeaderKey>,
+    /// The releases that were not acknowledged. As in etcd, such a one may still delete the key of a later call.
+    open_releases: u32,
+    /// The number of repeated calls other than `Lock` and `Campaign`, since the grant of `lease`.
+    retries: u8,
+}
+
+/// The calls that a client repeats after a failure. A contender repeats `Lock` or `Campaign`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Repeatable {
+    Contender,
+    KeepAlive,
+    Revoke,
+    Release,
 }
 
 /// A unary method. A wrong reply is reported as a violation of the oracle `lock`.
@@ -52,7 +65,7 @@ fn method(path: &'static str) -> Method {
 impl World {
     /// Makes one random call of these services for the client.
     pub(super) fn use_lease(&mut self, client: u8, random: &mut Random) {
-        let LeaseHolder { lease, lock_calls, ref won_key } = self.etcd.clients[usize::from(client)].holder;
+        let LeaseHolder { lease, lock_calls, ref won_key, .. } = self.etcd.clients[usize::from(client)].holder;
         let has_ended = self.oracles.etcd.leases.get(&lease).is_none_or(|lease| lease.ended_at.is_some());
         match (random.below(16), won_key.clone()) {
             (roll, _) if lease == 0 || has_ended && roll >= 4 || roll == 15 => self.call_grant(client, random),
@@ -75,7 +88,7 @@ impl World {
         self.call_then(client, method, &[request], Question::Grant(id), move |world, reply| {
             if let Ok(LeaseGrantResponse { id, .. }) = reply {
                 let holder = &mut world.etcd_client(client).holder;
-                (holder.lease, holder.lock_calls) = (id, 0);
+                (holder.lease, holder.lock_calls, holder.retries) = (id, 0, 0);
             }
         });
     }
@@ -86,13 +99,17 @@ impl World {
         let requests: Vec<_> = others.chain([id]).map(|id| LeaseKeepAliveRequest { id }).collect();
         let question = Question::KeepAlive(requests.iter().map(|request| request.id).collect());
         let method = Method { is_stream: true, ..method("/etcdserverpb.Lease/LeaseKeepAlive") };
-        self.call::<LeaseKeepAliveResponse>(client, method, &requests, question);
+        self.call_then(client, method, &requests, question, move |world, reply: Reply<LeaseKeepAliveResponse>| {
+            world.plan_retry(client, id, Repeatable::KeepAlive, reply.err().filter(|it| !it.is_end_of_call()));
+        });
     }
 
     fn call_revoke(&mut self, client: u8, id: i64) {
         let request = LeaseRevokeRequest { id };
         let method = method("/etcdserverpb.Lease/LeaseRevoke");
-        self.call::<LeaseRevokeResponse>(client, method, &[request], Question::Revoke(id));
+        self.call_then::<LeaseRevokeResponse>(client, method, &[request], Question::Revoke(id), move |world, reply| {
+            world.plan_retry(client, id, Repeatable::Revoke, reply.err());
+        });
     }
 
     fn call_time_to_live(&mut self, client: u8, id: i64) {
@@ -114,10 +131,7 @@ impl World {
         let retries = self.scenario.workload.etcd.retries_locks;
         let end = move |world: &mut World, failure| match failure {
             None => world.etcd_client(client).holder.won_key = world.oracles.etcd.leases[&lease].held_key.clone(),
-            Some(Failure::Refused(..) | Failure::Unknown(..)) if retries => {
-                world.schedule_after(Some(Span::ZERO), Scheduled::Etcd(EtcdStep::RetryLock { client, lease }));
-            }
-            Some(_) => {}
+            failure => world.plan_retry(client, lease, Repeatable::Contender, failure),
         };
         let has_timeout = random.one_in(if retries { 2 } else { 4 });
         let timeout = if has_timeout { Timeout::After(Span::millis(random.below(500))) } else { Timeout::Never };
@@ -145,25 +159,59 @@ impl World {
         self.call::<LockResponse>(client, method("/v3lockpb.Lock/Lock"), &[request], Question::Other);
     }
 
+    fn plan_retry(&mut self, client: u8, lease: i64, call: Repeatable, failure: Option<Failure>) {
+        let workload = self.scenario.workload.etcd;
+        let retries = if call == Repeatable::Contender { workload.retries_locks } else { workload.retries_leases };
+        if retries && matches!(failure, Some(Failure::Refused(..) | Failure::Unknown(..))) {
+            self.schedule_after(Some(Span::ZERO), Scheduled::Etcd(EtcdStep::Retry { client, lease, call }));
+        }
+    }
+
     /// Does what `docs/reference/etcd.md` advises. The old member may learn of the cancellation much later.
-    pub(super) fn retry_lock(&mut self, client: u8, lease: i64) {
-        let holder = &self.etcd.clients[usize::from(client)].holder;
-        if holder.lease == lease && holder.lock_calls < LOCK_CALLS_MAX && !self.clients[usize::from(client)].paused {
-            let random = &mut Random::new(self.choose, client, RETRY_STREAM | self.etcd_client(client).call_count);
+    pub(super) fn retry(&mut self, client: u8, lease: i64, call: Repeatable) {
+        let holder = &mut self.etcd.clients[usize::from(client)].holder;
+        let attempts = if call == Repeatable::Contender { holder.lock_calls } else { holder.retries };
+        if holder.lease != lease || attempts >= ATTEMPTS_MAX || self.clients[usize::from(client)].paused {
+            return;
+        }
+        holder.retries += u8::from(call != Repeatable::Contender);
+        let won_key = holder.won_key.clone();
+        let random = &mut Random::new(self.choose, client, RETRY_STREAM | self.etcd_client(client).call_count);
+        // A new connection usually leads to another member. It also makes the other open calls fail.
+        if call == Repeatable::Contender || random.one_in(2) {
             self.disconnect_etcd_client(client);
-            self.call_keep_alive(client, lease, random);
-            self.contend(client, lease, random);
+        }
+        match call {
+            Repeatable::Contender => {
+                self.call_keep_alive(client, lease, random);
+                self.contend(client, lease, random);
+            }
+            Repeatable::KeepAlive => self.call_keep_alive(client, lease, random),
+            Repeatable::Revoke => self.call_revoke(client, lease),
+            Repeatable::Release => won_key.into_iter().for_each(|leader| self.release(client, leader, random)),
         }
     }
 
     fn release(&mut self, client: u8, leader: LeaderKey, random: &mut Random) {
-        let question = Question::Release(leader.clone());
+        let (question, lease) = (Question::Release(leader.clone()), leader.lease);
+        self.etcd_client(client).holder.open_releases += 1;
+        let end = move |world: &mut World, failure: Option<Failure>| {
+            let (retries, holder) =
+                (world.scenario.workload.etcd.retries_leases, &mut world.etcd_client(client).holder);
+            holder.open_releases -= u32::from(failure.is_none());
+            if retries && holder.open_releases == 0 && holder.lease == lease {
+                (holder.won_key, holder.lock_calls) = (None, 0);
+            }
+            world.plan_retry(client, lease, Repeatable::Release, failure);
+        };
         if random.one_in(2) {
+            let then = move |world: &mut World, reply: Reply<UnlockResponse>| end(world, reply.err());
             let request = UnlockRequest { key: leader.key };
-            self.call::<UnlockResponse>(client, method("/v3lockpb.Lock/Unlock"), &[request], question);
+            self.call_then(client, method("/v3lockpb.Lock/Unlock"), &[request], question, then);
         } else {
             let request = ResignRequest { leader: Some(leader) };
-            self.call::<ResignResponse>(client, method("/v3electionpb.Election/Resign"), &[request], question);
+            let then = move |world: &mut World, reply: Reply<ResignResponse>| end(world, reply.err());
+            self.call_then(client, method("/v3electionpb.Election/Resign"), &[request], question, then);
         }
     }
 

@@ -81,10 +81,11 @@ pub enum EtcdStep {
         activity: Activity,
         number: u32,
     },
-    /// A client repeats a `Lock` or `Campaign` that has failed.
-    RetryLock {
+    /// A client repeats a call with this lease that has failed.
+    Retry {
         client: u8,
         lease: i64,
+        call: leases::Repeatable,
     },
 }
 
@@ -105,7 +106,7 @@ impl EtcdStep {
             Self::GatewayTurn { node } => u64::from(node.0) << 3 | 3,
             Self::ClientTurn { client } => u64::from(client) << 3 | 4,
             Self::Action { client, activity, .. } => u64::from(client) << 3 | (4 + activity as u64),
-            Self::RetryLock { lease, .. } => lease.cast_unsigned(),
+            Self::Retry { lease, .. } => lease.cast_unsigned(),
         }
     }
 }
@@ -158,8 +159,8 @@ impl World {
             EtcdStep::Reset { connection } => self.reset_etcd_connection(connection),
             EtcdStep::GatewayTurn { node } => self.turn_gateway(node),
             EtcdStep::ClientTurn { client } => self.run_etcd_client_turn(client),
-            EtcdStep::Action { .. } | EtcdStep::RetryLock { .. } if self.phase != Phase::Safety => {}
-            EtcdStep::RetryLock { client, lease } => self.retry_lock(client, lease),
+            EtcdStep::Action { .. } | EtcdStep::Retry { .. } if self.phase != Phase::Safety => {}
+            EtcdStep::Retry { client, lease, call } => self.retry(client, lease, call),
             EtcdStep::Action { client, activity, number } => {
                 self.schedule_etcd_action(client, activity, number + 1);
                 if !self.clients[usize::from(client)].paused {
