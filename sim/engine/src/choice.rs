@@ -83,6 +83,8 @@ pub enum Stream {
     WallClock,
     /// The memory with which a member starts.
     Capacity,
+    /// The local options with which a member starts.
+    Options = 96,
 }
 
 /// Makes the random choices of one run. It has no state: equal keys give equal results.

@@ -57,6 +57,8 @@ pub(crate) enum Substream {
     Buggify = 48,
     /// What operators do.
     Operators = 56,
+    /// Whether members differ in their local options.
+    VariedOptions = 96,
     /// Whether members have the default settings.
     DefaultSettings = 40,
     /// Which long periods are shortened.

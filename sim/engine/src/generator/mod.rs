@@ -72,7 +72,11 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
     let mut draw = Draw::new(seed);
     let scenario = match profile {
         Profile::Mixed => return generate(profile.of_seed(seed), seed),
-        Profile::Protocol => protocol::protocol(&mut draw, seed),
+        Profile::Protocol => {
+            let mut scenario = protocol::protocol(&mut draw, seed);
+            scenario.cluster.is_varied = is_varied(seed);
+            scenario
+        }
         Profile::Service if is_variation(seed) => corpus::variation(&mut draw, seed),
         Profile::Service if Draw::substream(seed, Substream::SlowCluster).one_in(SLOW_ONE_IN) => {
             slow::slow_cluster(&mut draw, seed)
@@ -152,11 +156,17 @@ fn swarm_or_overload(draw: &mut Draw, seed: u64, needs_load: bool) -> Scenario {
     if !is_overloaded {
         durations::stall_stream(draw, &mut scenario);
     }
+    // The bounds under load are computed from one set of options.
+    scenario.cluster.is_varied = !has_load && !has_default_settings(seed) && is_varied(seed);
     scenario
 }
 
 fn is_variation(seed: u64) -> bool {
     Draw::substream(seed, Substream::Corpus).one_in(VARIATION_ONE_IN)
+}
+
+fn is_varied(seed: u64) -> bool {
+    Draw::substream(seed, Substream::VariedOptions).one_in(4)
 }
 
 fn has_default_settings(seed: u64) -> bool {

@@ -4,21 +4,29 @@
 //! view resets many counters, so members are audited during the run too, and not only at its end. The other checks
 //! compare a member with the ghost at that member's own index and epoch, so they do not depend on the member's lag.
 
-use super::{Event, Kind, model_check::ModelCheck, view::Member};
+use super::{Event, Kind, availability::has_lost_state, model_check::ModelCheck, view::Member};
 use crate::{
     oracle::{Oracle, Violation},
     oracles::ghost::Ghost,
     subject::AnyService,
 };
 use iosdb_core::{
-    ConnectionId, Input, Node, Options, Output, Time,
-    audit::{self, AuditResult},
+    DiskNonce, Epoch, Index, Input, Node, NodeId, Options, Output, Reservation, Roster, Time,
+    audit::{self, AuditResult, Inconsistency},
     backup::Origin,
     message::{DurableSnapshot, Report},
     service::{Costs, Watchable},
 };
+use std::collections::BTreeMap;
 
-pub struct Audit;
+/// The first report of each replicated value that the state hash does not cover.
+#[derive(Default)]
+pub struct Audit {
+    /// The level and the reservations, by commit index.
+    settings: BTreeMap<Index, (u32, BTreeMap<NodeId, Reservation>)>,
+    /// The disks that vote.
+    disks: BTreeMap<Epoch, Vec<DiskNonce>>,
+}
 
 impl Audit {
     #[inline(always)]
@@ -32,32 +40,51 @@ impl Audit {
                 node.audit(&files)
                     .and_then(|()| audit_report(node, event.ghost, event.model(), &config.options))
                     .and_then(|()| audit_offered_snapshot(node, event.model()))
+                    .and_then(|()| event.model().check_state(event, id, node.applied()).map_err(Inconsistency))
+                    .and_then(|()| if has_lost_state(&node.status()) { Ok(()) } else { self.compare(node.roster()) })
                     .or_else(|problem| event.violation(Oracle::Audit, format!("{id}: {problem}")))
             }
-            Kind::ClientsLeft { id, local_time, connections } => {
-                audit_without_clients(event.member(id), local_time, connections).or_else(|problem| {
+            Kind::ClientsLeft { id, local_time, inputs, gateway } => {
+                audit_without_clients(event.member(id), local_time, inputs, gateway).or_else(|problem| {
                     event.violation(Oracle::Audit, format!("{id}, after its clients have left: {problem}"))
                 })
             }
             _ => Ok(()),
         }
     }
+
+    fn compare(&mut self, roster: Roster) -> AuditResult {
+        let Roster { commit_index, in_force, level, voters, reservations, .. } = roster;
+        let settings = (level, reservations);
+        let first = self.settings.entry(commit_index).or_insert_with(|| settings.clone());
+        audit::compare("level and reservations", &settings, &*first)?;
+        // A member knows no disks before the bootstrap.
+        let disks: Vec<_> = voters.values().map(|disk| disk.nonce).collect();
+        if disks.is_empty() {
+            return Ok(());
+        }
+        let first = self.disks.entry(in_force.epoch).or_insert_with(|| disks.clone());
+        audit::compare("disks of the voters", &disks, &*first)
+    }
 }
 
 /// Closes all client connections on a clone of a member, and checks that no per-connection state leaks.
 #[inline(never)]
-fn audit_without_clients(member: Member<'_>, now: Time, closed: &[ConnectionId]) -> AuditResult {
+fn audit_without_clients(member: Member<'_>, now: Time, inputs: &[Input], gateway: &[(&str, usize)]) -> AuditResult {
+    gateway.iter().try_for_each(|(name, size)| audit::compare(&format!("{name} of the gateway"), *size, 0))?;
     let Some(mut node) = member.node.filter(|_| !member.has_flipped_bit).cloned() else { return Ok(()) };
     let mut outputs = Vec::new();
-    closed.iter().for_each(|&connection| node.step(now, Input::ClientClosed { connection }, &mut outputs));
+    inputs.iter().for_each(|input| node.step(now, input.clone(), &mut outputs));
+    audit::compare("open watches", node.watches().count(), 0)?;
     // The clone's disk operations are not performed, so the audit gets no list of files.
     node.audit(&[])?;
     // A member that shuts down closes every connection that it knows, which reveals any leaked connection. The
     // second `Shutdown` skips the leadership transfer.
     outputs.clear();
     (0..2).for_each(|_| node.step(now, Input::Shutdown, &mut outputs));
-    let closes_again =
-        |output: &Output| matches!(output, Output::Close { connection, .. } if closed.contains(connection));
+    let is_closed =
+        |it| inputs.iter().any(|input| matches!(input, Input::ClientClosed { connection } if *connection == it));
+    let closes_again = |output: &Output| matches!(output, Output::Close { connection, .. } if is_closed(*connection));
     audit::require(!outputs.iter().any(closes_again), "a closed connection is still known")
 }
 
@@ -102,4 +129,23 @@ fn audit_offered_snapshot(node: &Node<AnyService>, model_check: &ModelCheck) -> 
         return Ok(());
     }
     audit::compare("announced revision of the snapshot", revision, model_check.revision_at(meta.index))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::oracles::fixture::Fixture;
+    use iosdb_core::RosterDisk;
+
+    #[test]
+    fn members_agree_on_the_level_and_on_the_disks_that_vote() {
+        let roster = |level, nonce| {
+            let disk = RosterDisk { nonce, addresses: Default::default(), silent: None, commit_index: None };
+            Roster { level, voters: [(NodeId(0), disk)].into(), ..Fixture::new("").nodes[0].roster() }
+        };
+        let mut audit = Audit::default();
+        for (level, nonce, agrees) in [(1, 1, true), (1, 1, true), (2, 1, false), (1, 2, false)] {
+            assert_eq!(audit.compare(roster(level, DiskNonce(nonce))).is_ok(), agrees);
+        }
+    }
 }

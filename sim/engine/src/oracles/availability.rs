@@ -21,7 +21,7 @@
 //! `docs/reference/faults.md` states these bounds and their conditions as the promise "Slow is not dead". A run checks
 //! it for quick members, and also for the slowest delays of its scenario ([`Tolerance`]).
 
-use super::{Event, Kind, Verdict};
+use super::{Event, Kind, Verdict, view::is_gateway};
 use crate::{
     coverage::sometimes,
     oracle::{Oracle, Violation},
@@ -349,6 +349,11 @@ impl Availability {
     /// The number of requests that wait in the whole cluster.
     fn queue_length(&self) -> usize {
         self.members.iter().map(|activity| activity.waiting.len()).sum()
+    }
+
+    /// Whether the member has yet to answer a request of its gateway.
+    pub fn has_request_of_gateway(&self, id: NodeId) -> bool {
+        self.members[usize::from(id.0)].waiting.iter().any(|pending| is_gateway(pending.connection))
     }
 
     /// When the latest disturbance of the member itself has ended, or will end.

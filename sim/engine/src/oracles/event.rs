@@ -115,8 +115,8 @@ pub enum Kind<'a> {
     Changed(&'a iosdb_store::Event<'a>),
     /// Time for the checks that are too costly for every event.
     Audited { id: NodeId, config: &'a NodeConfig, was_ever_damaged: bool },
-    /// The run is over, and with it these connections.
-    ClientsLeft { id: NodeId, local_time: Time, connections: &'a [ConnectionId] },
+    /// The run is over, and all clients have left. `inputs` tell the node so. The gateway still has these sizes.
+    ClientsLeft { id: NodeId, local_time: Time, inputs: &'a [Input], gateway: &'a [(&'static str, usize)] },
     Rotted(NodeId),
     DiskSubmitted { id: NodeId, latency: Span },
     /// A disk of limited throughput reads or writes a part of a snapshot.
@@ -183,9 +183,11 @@ pub enum Kind<'a> {
 
     // ---- etcd's protocol.
     /// What a gateway learns of its member. The store's history begins at `oldest`.
-    GatewayTurned { id: NodeId, has_leader: bool, oldest: Revision },
+    GatewayTurned { id: NodeId, has_leader: bool, is_learner: bool, oldest: Revision },
     EtcdCalled { context: &'a etcd::Context, question: &'a etcd::Question },
     EtcdReplied { context: &'a etcd::Context, reply: &'a etcd::Reply<Bytes> },
+    /// Follows a `Sample` for each call whose client runs, and on whose connection nothing is under way.
+    EtcdAwaited(&'a etcd::Context),
     EtcdWatchRequested { client: u8, request: &'a WatchCreateRequest },
     EtcdWatchCancelled { client: u8, id: i64 },
 

@@ -72,6 +72,7 @@ pub struct Oracles {
     waiters: waiters::Waiters,
     pub overload: overload::Overload,
     scrubbers: scrub::Scrubbers,
+    audit: audit::Audit,
     pub changes: requested_changes::RequestedChanges,
     pub repairs: repairs::Repairs,
     message_budget: message_budget::MessageBudget,
@@ -106,6 +107,7 @@ impl Oracles {
             waiters: waiters::Waiters::new(scenario),
             overload: overload::Overload::new(scenario),
             scrubbers: scrub::Scrubbers::new(scenario),
+            audit: Default::default(),
             changes: Default::default(),
             repairs: Default::default(),
             message_budget: Default::default(),
@@ -161,19 +163,19 @@ impl Oracles {
         event.earlier.watches = Some(&self.watches);
         keep(self.claims.observe(&event));
         event.earlier.claims = Some(&self.claims);
-        keep(self.etcd.observe(&event));
         keep(self.history.observe(&event));
         keep(self.availability.observe(&event));
         if let Some(oracle) = &mut self.slow_availability {
             keep(oracle.observe(&event));
         }
         event.earlier.availability = Some(&self.availability);
+        keep(self.etcd.observe(&event));
         keep(clones::Clones.observe(&event));
         keep(self.waiters.observe(&event));
         keep(self.overload.observe(&event));
         keep(health::Health.observe(&event));
         keep(self.scrubbers.observe(&event));
-        keep(audit::Audit.observe(&event));
+        keep(self.audit.observe(&event));
         keep(self.changes.observe(&event));
         keep(self.repairs.observe(&event));
         keep(self.message_budget.observe(&event));

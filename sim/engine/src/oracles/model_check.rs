@@ -424,7 +424,7 @@ impl ModelCheck {
     }
 
     /// Compares the whole store of a member with the model. This also finds a difference that no request observes.
-    fn check_state(&self, event: &Event<'_>, id: NodeId, applied: Index) -> Result<(), String> {
+    pub(super) fn check_state(&self, event: &Event<'_>, id: NodeId, applied: Index) -> Result<(), String> {
         let node = event.cluster.node(id);
         // Two cases are skipped. A member at index 0 may have lost its state. A state that was restored from a backup
         // has no revision until the start entry, the batch that starts the restored cluster, is applied.

@@ -26,6 +26,7 @@ impl Default for Cluster {
             upgrades: false,
             wall_clocks: true,
             capacities: true,
+            is_varied: false,
             options: Options { journal, ..Options::default() },
             store_limits: WorkLimits::DEFAULT,
             gateway_limits: iosdb_gateway::Limits::default(),

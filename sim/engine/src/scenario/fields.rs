@@ -233,6 +233,7 @@ record! { Cluster {
     "upgrades" => upgrades;
     "wall_clocks" => wall_clocks;
     "capacities" => capacities;
+    "varied" => is_varied, "Whether each start of a member mixes these options with the shipped ones.";
     "client_retry" => client_retry, "When a client tries another member.";
     "client_backoff" => client_backoff;
     "client_deadline" => client_deadline, "When a client gives up.";

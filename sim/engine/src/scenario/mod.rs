@@ -173,7 +173,9 @@ pub struct Cluster {
     pub wall_clocks: bool,
     /// Whether members announce a capacity, which is drawn again at each start.
     pub capacities: bool,
-    /// The local settings of every member.
+    /// Whether members differ in their local settings (`world/local_options.rs`).
+    pub is_varied: bool,
+    /// The local settings of every member, unless they are varied.
     pub options: Options,
     pub store_limits: WorkLimits,
     pub gateway_limits: iosdb_gateway::Limits,

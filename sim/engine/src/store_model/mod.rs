@@ -76,7 +76,7 @@ pub struct State {
     pub revision: Revision,
     /// The oldest revision that can be read and watched.
     pub oldest: Revision,
-    log_time: Time,
+    pub log_time: Time,
     /// A read counts remaining times from here, unless `log_time` is later.
     leader_time: Time,
     /// The stamp (steady time and author) for the next change.
@@ -181,6 +181,11 @@ impl State {
     /// The steady time.
     pub fn time(&self) -> UnixTime {
         self.stamp.time
+    }
+
+    /// The log time of the lease's grant or latest refresh; `None` if the lease does not exist.
+    pub fn refreshed_at(&self, lease: LeaseId) -> Option<Time> {
+        self.leases.get(&lease).map(|lease| lease.end - lease.ttl)
     }
 
     fn time_until(&self, end: Time) -> Span {

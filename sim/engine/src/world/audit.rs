@@ -2,7 +2,7 @@
 
 use super::{World, client_driver::OPERATOR};
 use crate::{choice::Stream, oracles::Kind};
-use iosdb_core::{ConnectionId, NodeConfig, NodeId};
+use iosdb_core::{ConnectionId, Input, NodeId};
 
 /// The average number of events between two audits.
 const EVENTS_PER_AUDIT: u64 = 1024;
@@ -30,14 +30,16 @@ impl World {
         let id = ids[self.choose.between(0, ids.len() as u64 - 1, Stream::Audit, &[]) as usize];
         let (now, process) = (self.now(), &mut self.processes[usize::from(id.0)]);
         let connections = (0..).zip(&self.connections).filter(|(_, it)| it.node == (id, process.incarnation));
-        let connections: Vec<_> = connections.map(|(number, _)| ConnectionId(number)).chain([OPERATOR]).collect();
+        let connections = connections.map(|(number, _)| ConnectionId(number)).chain([OPERATOR]);
+        let mut inputs: Vec<_> = connections.map(|connection| Input::ClientClosed { connection }).collect();
         let local_time = process.clock.read(now);
-        self.emit(Kind::ClientsLeft { id, local_time, connections: &connections });
+        inputs.extend(self.abandon_gateway(id));
+        self.emit(Kind::ClientsLeft { id, local_time, inputs: &inputs, gateway: &self.gateway_sizes(id) });
     }
 
     fn audit(&mut self, id: NodeId) {
         if !self.processes[usize::from(id.0)].has_flipped_bit {
-            let config = &NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };
+            let config = &self.config_of(id);
             self.emit(Kind::Audited { id, config, was_ever_damaged: self.budget.was_ever_damaged(id) });
         }
     }

@@ -71,6 +71,7 @@ impl World {
         let now = self.now();
         if self.oracles.availability.is_sample_due(now) {
             self.emit(Kind::Sample { has_backlog: self.oracles.overload.has_backlog(&self.scenario) });
+            self.report_awaited_calls();
             self.advance_calm(now);
             self.report_rest_if_due();
         }

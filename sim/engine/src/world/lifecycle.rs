@@ -15,7 +15,7 @@ use crate::{
     scenario::{Endpoint, SyncEffect, Target},
     subject::AnyService,
 };
-use iosdb_core::{Incarnation, Node, NodeConfig, NodeId, OpenError, Span, Time, journal::Recovered};
+use iosdb_core::{Incarnation, Node, NodeId, OpenError, Span, Time, journal::Recovered};
 use std::mem;
 
 impl World {
@@ -236,14 +236,14 @@ impl World {
         let may_be_older = self.scenario.cluster.upgrades && !self.is_healed(id);
         let capacity = self.scenario.cluster.capacities.then(|| self.draw_capacity(id));
         let service = self.empty_service();
-        let has_syncs = self.has_witnesses(id);
+        let (has_syncs, config) = (self.has_witnesses(id), self.config_of(id));
         let process = &mut self.processes[usize::from(id.0)];
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
         let is_older = may_be_older && self.choose.chance(500_000, Stream::SoftwareVersion, &rng_key);
         process.level = if is_older { iosdb_core::NEWEST_LEVEL } else { iosdb_core::SYNTHETIC_LEVEL };
         let mut recovered = None;
         loop {
-            let mut config = NodeConfig { node: id, ..self.config.clone().expect("set before any node starts") };
+            let mut config = config.clone();
             config.options.level = process.level;
             config.options.capacity = capacity;
             config.options.has_syncs = has_syncs;

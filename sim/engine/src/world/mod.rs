@@ -74,6 +74,7 @@ pub mod scheduled;
 mod lifecycle;
 mod limits;
 mod liveness;
+mod local_options;
 mod lying_disk;
 pub mod network;
 mod notes;

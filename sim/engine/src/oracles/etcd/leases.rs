@@ -1,6 +1,6 @@
 //! The replies of the services `Lease`, `Lock` and `Election`.
 //!
-//! A client gets a lease, and uses it to win at most one lock or campaign, perhaps after failed calls. The checks are:
+//! A client gets a lease, and uses it to win a lock or a campaign, perhaps after failed calls. The checks are:
 //! - Unless a client revokes it, a lease lasts for its TTL, counted from when the last acknowledged grant or keep-alive
 //!   was sent. After an acknowledged revocation, the lease and its keys are gone.
 //! - At the revision of a successful `Lock` or `Campaign`, the caller's key is the oldest in the *queue*, which
@@ -19,7 +19,7 @@ use crate::{
     scenario::{ClaimKind, Scenario},
 };
 use bytes::Bytes;
-use iosdb_core::{Span, Time};
+use iosdb_core::{LeaseId, Span, Time};
 use iosdb_gateway::messages::{
     etcdserverpb::{
         LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse,
@@ -111,6 +111,11 @@ impl EtcdCheck {
             return self.check_lease_ended(event, id);
         }
         ensure!(ttl == TTL, "lease {id} is refreshed for {ttl} seconds");
+        // Log time shows a lost refresh at once, and also while clocks are wrong.
+        let (model, start) = (event.model(), (context.executed_index, context.executed_index));
+        let refreshed_at = model.model.state().refreshed_at(LeaseId(id.cast_unsigned()));
+        let is_fresh = refreshed_at.is_none_or(|at| model.states_during(start).all(|state| state.log_time <= at));
+        ensure!(is_fresh, "lease {id} was last refreshed before the call");
         let lease = self.lease(id);
         lease.valid_until = lease.valid_until.max(context.began_at + RELIABLE_TTL);
         self.check_lease_exists(context, id)
@@ -184,7 +189,7 @@ impl EtcdCheck {
     // ---- Locks and elections.
 
     /// The oldest entry of the queue at a revision.
-    fn head_of_queue(&self, event: &Event<'_>, revision: i64) -> Option<&KeyValue> {
+    pub(super) fn head_of_queue(&self, event: &Event<'_>, revision: i64) -> Option<&KeyValue> {
         let [first, end] = ["/", "0"].map(|suffix| [queue_name(event.scenario), suffix].concat());
         self.revisions.entries(first.as_bytes(), end.as_bytes(), revision).min_by_key(|entry| entry.create_revision)
     }

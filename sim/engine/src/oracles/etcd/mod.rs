@@ -1,4 +1,4 @@
-//! The oracle `etcd`, and the parts of `watch`, `lock` and `rights` that concern etcd's clients.
+//! The oracle `etcd`, and the parts of other oracles that concern etcd's clients.
 //!
 //! Each reply names a revision, and the simulator records the store at every revision. So a reply can be checked as
 //! soon as it arrives: its contents must match a naive model of etcd at that revision. Unless the call allows a stale
@@ -12,6 +12,7 @@ pub mod kv;
 pub mod leases;
 mod maintenance;
 pub mod model;
+mod progress;
 mod reason;
 pub mod tokens;
 pub mod watches;
@@ -19,7 +20,7 @@ pub mod watches;
 pub use call::{Context, Failure, Question, Reply, decode, revision_of};
 pub use reason::Reason;
 
-use super::{Event, Kind};
+use super::{Event, Kind, view::is_gateway};
 use crate::{
     coverage::sometimes,
     oracle::{Oracle, Violation},
@@ -28,7 +29,7 @@ use crate::{
 };
 use bytes::Bytes;
 use call::Verdict;
-use iosdb_core::{NodeId, Note, Time};
+use iosdb_core::{NodeId, Note, Time, message::ClientResponse};
 use iosdb_gateway::messages::{
     etcdserverpb::{AuthDisableResponse, WatchResponse},
     mvccpb::KeyValue,
@@ -43,6 +44,7 @@ pub struct EtcdCheck {
     pub compacted: i64,
     /// For each gateway: when it last saw that its member had no leader.
     leaderless_at: BTreeMap<NodeId, Time>,
+    setbacks: BTreeMap<NodeId, progress::Setbacks>,
     pub leases: BTreeMap<i64, leases::Lease>,
     /// The first hash that was reported for each revision.
     hashes: BTreeMap<i64, u32>,
@@ -58,6 +60,8 @@ pub struct EtcdCheck {
 struct Call {
     question: Question,
     replies: usize,
+    /// How many samples since the last reply have found the gateway idle.
+    idle_samples: u8,
     /// The entries of a range's chunks. `None` after the last chunk.
     pairs: Option<Vec<KeyValue>>,
     /// The create and modification revisions of the leader that was observed last.
@@ -84,12 +88,23 @@ impl EtcdCheck {
             }
             Kind::Note { note: Note::Installed { .. }, .. } => self.has_installed = true,
             Kind::ClientRestarted(client) => self.streams[usize::from(client)] = Default::default(),
-            Kind::GatewayTurned { id, has_leader, oldest } => {
+            Kind::GatewayTurned { id, has_leader, is_learner, oldest } => {
+                if is_learner {
+                    self.setbacks.entry(id).or_default().learner_at = Some(event.now);
+                }
                 if !has_leader {
                     self.leaderless_at.insert(id, event.now);
                 }
                 self.compacted = self.compacted.max(oldest.0.cast_signed());
             }
+            Kind::Replied { id, connection, response: ClientResponse::Refused { refusal, .. } }
+                if is_gateway(connection) =>
+            {
+                self.on_setback(event, id, Some(refusal));
+            }
+            Kind::ConnectionClosed { id, connection } if is_gateway(connection) => self.on_setback(event, id, None),
+            Kind::Stops(id) => self.setbacks.entry(id).or_default().backoff_until = Time::ZERO,
+            Kind::EtcdAwaited(context) => self.check_not_idle(event, context)?,
             Kind::EtcdWatchRequested { client, request } => {
                 let (request, requested) = (request.clone(), (event.now, executed_revision(event)));
                 let watch = watches::Watch { request, id: None, requested, is_canceled: false };
@@ -122,7 +137,14 @@ impl EtcdCheck {
             Question::Release(leader) => self.lease(leader.lease).held_key = None,
             _ => {}
         }
-        let call = Call { question, replies: 0, pairs: Some(Vec::new()), last_modified: (0, 0), remaining_bytes: None };
+        let call = Call {
+            question,
+            replies: 0,
+            idle_samples: 0,
+            pairs: Some(Vec::new()),
+            last_modified: (0, 0),
+            remaining_bytes: None,
+        };
         self.calls.insert((context.client, context.id), call);
     }
 
@@ -150,10 +172,14 @@ impl EtcdCheck {
             return Err((Oracle::Rights, "the call is denied".into()));
         }
         let key = (context.client, context.id);
+        if let Some(failure) = reply.as_ref().err().filter(|it| !self.has_cause(event, context, &self.calls[&key], it))
+        {
+            return Err((Oracle::Availability, format!("nothing justifies {}", cited(failure))));
+        }
         let mut call = self.calls.remove(&key).expect("a reply belongs to a call");
         let header = reply.as_ref().map_or(Ok(()), |bytes| self.check_header(event, context, bytes));
         let verdict = header.and_then(|()| self.check_content(event, context, &mut call, reply));
-        self.calls.insert(key, Call { replies: call.replies + 1, ..call });
+        self.calls.insert(key, Call { replies: call.replies + 1, idle_samples: 0, ..call });
         verdict.map_err(|why| (context.oracle, why))
     }
 
@@ -185,7 +211,7 @@ impl EtcdCheck {
                 self.check_alarm_change(event, context, *alarm, *action, decode(reply))
             }
             Question::ListAlarms => self.check_alarm_list(event, context, decode(reply)),
-            Question::Login { is_wrong } => self.check_login(*is_wrong, decode(reply)),
+            Question::Login { is_wrong } => tokens::check_login(event, context, *is_wrong, decode(reply)),
             Question::ListMembers { linearizable } => {
                 self.check_member_list(event, context, *linearizable, decode(reply))
             }

@@ -5,6 +5,7 @@
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reason {
     NoLeader,
+    TimedOut,
     TooManyRequests,
     Learner,
     NoSpace,
@@ -47,6 +48,7 @@ impl Reason {
     pub fn of(text: &str) -> Self {
         match text {
             "etcdserver: no leader" => Self::NoLeader,
+            "etcdserver: request timed out" => Self::TimedOut,
             "etcdserver: too many requests" => Self::TooManyRequests,
             "etcdserver: rpc not supported for learner" => Self::Learner,
             "etcdserver: mvcc: database space exceeded" => Self::NoSpace,

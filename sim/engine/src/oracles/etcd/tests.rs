@@ -1,8 +1,11 @@
 //! Right and wrong replies to single calls.
 
 use super::*;
-use crate::oracles::fixture::Fixture;
-use iosdb_core::Index;
+use crate::oracles::fixture::{Fixture, violated};
+use iosdb_core::{
+    ConnectionId, Index, Span,
+    message::{Refusal, RequestKey},
+};
 use iosdb_gateway::messages::{
     etcdserverpb::{self as pb, request_op::Request},
     iospb,
@@ -13,34 +16,89 @@ use iosdb_store::{
     encode_list,
 };
 
-/// Whether the oracle accepts this reply from a store without keys, whose only user is `root`.
+/// A call at a member whose store has no keys, and whose only user is `root`.
+struct Called {
+    fixture: Fixture,
+    oracle: EtcdCheck,
+    context: Context,
+}
+
+impl Called {
+    fn new(path: &'static str, question: &Question) -> Self {
+        let mut fixture = Fixture::new("");
+        fixture.scenario.workload.etcd.clients = 1;
+        let requests = [
+            AuthRequest::AddUser { name: ROOT, password: None },
+            AuthRequest::GrantRole { user: ROOT, role: ROOT },
+            AuthRequest::Enable,
+        ];
+        fixture.restore(Index(1), &requests.map(|it| encode_list(&[Operation::Auth(it)]).into()));
+        let context = Context {
+            client: 0,
+            id: 1,
+            oracle: Oracle::Etcd,
+            is_tenant: false,
+            node: NodeId(0),
+            path,
+            began_at: Time::ZERO,
+            executed: 1,
+            executed_index: Index(1),
+            compacted: 0,
+            applied: Index(1),
+            token: None,
+            number: None,
+        };
+        let mut called = Self { oracle: EtcdCheck::new(&fixture.scenario), fixture, context };
+        assert_eq!(called.sees(Kind::EtcdCalled { context: &context, question }), None);
+        called
+    }
+
+    fn sees(&mut self, kind: Kind<'_>) -> Option<Oracle> {
+        violated(self.oracle.observe(&self.fixture.event(kind)))
+    }
+
+    fn gets(&mut self, reply: Reply<Bytes>) -> Option<Oracle> {
+        self.sees(Kind::EtcdReplied { context: &{ self.context }, reply: &reply })
+    }
+
+    fn is_refused(mut self, refusal: Refusal) -> Self {
+        let response = &ClientResponse::Refused { request: RequestKey::Tag(1), refusal };
+        self.sees(Kind::Replied { id: NodeId(0), connection: ConnectionId(ConnectionId::FIRST_LOCAL), response });
+        self
+    }
+
+    fn waits(mut self, millis: u64) -> Option<Oracle> {
+        self.fixture.now = Time::ZERO + Span::millis(millis);
+        (0..=progress::IDLE_SAMPLES_MAX).find_map(|_| self.sees(Kind::EtcdAwaited(&{ self.context })))
+    }
+}
+
 fn accepts(path: &'static str, question: &Question, reply: impl Message) -> bool {
-    let mut fixture = Fixture::new("");
-    fixture.scenario.workload.etcd.clients = 1;
-    let requests = [
-        AuthRequest::AddUser { name: ROOT, password: None },
-        AuthRequest::GrantRole { user: ROOT, role: ROOT },
-        AuthRequest::Enable,
-    ];
-    fixture.restore(Index(1), &requests.map(|it| encode_list(&[Operation::Auth(it)]).into()));
-    let context = &Context {
-        client: 0,
-        id: 1,
-        oracle: Oracle::Etcd,
-        is_tenant: false,
-        node: NodeId(0),
-        path,
-        began_at: Time::ZERO,
-        executed: 1,
-        executed_index: Index(1),
-        compacted: 0,
-        applied: Index(1),
-        token: None,
-        number: None,
-    };
-    let mut oracle = EtcdCheck::new(&fixture.scenario);
-    oracle.observe(&fixture.event(Kind::EtcdCalled { context, question })).unwrap();
-    oracle.observe(&fixture.event(Kind::EtcdReplied { context, reply: &Ok(reply.encode_to_vec().into()) })).is_ok()
+    Called::new(path, question).gets(Ok(reply.encode_to_vec().into())).is_none()
+}
+
+#[test]
+fn a_gateway_is_idle_only_while_it_backs_off_or_has_no_news() {
+    let refused = || Called::new("", &Question::ListLeases).is_refused(Refusal::Expired);
+    assert_eq!([refused().waits(500), refused().waits(501)], [None, Some(Oracle::Availability)]);
+    let mut watching = Called::new("", &Question::Watch);
+    watching.sees(Kind::EtcdWatchRequested { client: 0, request: &Default::default() });
+    assert_eq!([Called::new("", &Question::Watch).waits(1), watching.waits(1)], [None, Some(Oracle::Wakeup)]);
+}
+
+#[test]
+fn a_failure_needs_a_cause() {
+    let called = || Called::new("", &Question::KeepAlive(vec![1]));
+    for reason in [Reason::NoLeader, Reason::TooManyRequests, Reason::TimedOut] {
+        let failure = || Err(Failure::Unknown(reason, String::new()));
+        assert_eq!(called().gets(failure()), Some(Oracle::Availability));
+        assert_eq!(called().is_refused(Refusal::OVERLOADED).gets(failure()), None);
+    }
+    assert_eq!(called().gets(Err(Failure::call_ended())), Some(Oracle::Availability));
+    for (is_wrong, expected) in [(true, None), (false, Some(Oracle::Etcd))] {
+        let failure = Err(Failure::Error(Reason::WrongPassword, String::new()));
+        assert_eq!(Called::new("", &Question::Login { is_wrong }).gets(failure), expected);
+    }
 }
 
 #[test]

@@ -1,10 +1,7 @@
 //! A part of the oracle `rights`: logins, and the access decisions that a gateway makes itself.
 
 use super::{Context, EtcdCheck, Failure, Reason, Reply, Verdict, ensure};
-use crate::{
-    oracles::{Event, callers},
-    words::cited,
-};
+use crate::oracles::{Event, callers};
 use iosdb_core::{
     Index,
     rights::{Action, Right},
@@ -35,6 +32,14 @@ impl EtcdCheck {
         failure: Option<&Failure>,
     ) -> Verdict {
         let (client, model) = (context.client, event.model());
+        // Whether the gateway's own check of the method can have had this result.
+        let may_decide = |is_allowed| {
+            let caller = if context.token.is_some() { callers::certified(client) } else { callers::stranger(client) };
+            let mut states = model.states_during((context.applied, Index(u64::MAX)));
+            right_of(context.path).is_none_or(|right| {
+                states.any(|state| state.verdict(caller.borrowed(), Action::Use(right)).is_ok() == is_allowed)
+            })
+        };
         match failure {
             None => {
                 if let Some(at) = context.token.filter(|_| context.path.starts_with("/etcdserverpb.KV/")) {
@@ -44,12 +49,10 @@ impl EtcdCheck {
                     });
                     ensure!(was_valid, "the call succeeds with a token that has ended");
                 }
-                let Some(right) = right_of(context.path) else { return Ok(()) };
-                let caller =
-                    if context.token.is_some() { callers::certified(client) } else { callers::stranger(client) };
-                let mut states = model.states_during((context.applied, Index(u64::MAX)));
-                let is_allowed = states.any(|state| state.verdict(caller.borrowed(), Action::Use(right)).is_ok());
-                ensure!(is_allowed, "the call succeeds without the right {}", cited(&right));
+                ensure!(may_decide(true), "the call succeeds without the right to it");
+            }
+            Some(Failure::Refused(Reason::Denied, _)) => {
+                ensure!(may_decide(false), "a caller with the right is denied")
             }
             Some(Failure::Refused(Reason::NoUser | Reason::InvalidToken, text)) => {
                 let validity = context.token.map(|at| model.model.state().token_validity(callers::user_of(client), at));
@@ -60,16 +63,26 @@ impl EtcdCheck {
         }
         Ok(())
     }
+}
 
-    pub(super) fn check_login(&mut self, is_wrong: bool, reply: Reply<AuthenticateResponse>) -> Verdict {
-        match reply {
-            Ok(AuthenticateResponse { token, .. }) => {
-                ensure!(!is_wrong, "a wrong password gets a token");
-                ensure!(index_of_token(&token).is_some(), "a token has no log index");
-                Ok(())
-            }
-            Err(failure) if failure.is(Reason::WrongPassword) || failure.is(Reason::AuthNotEnabled) => Ok(()),
-            Err(failure) => failure.check(),
+/// The right password may fail only if the users change during the call.
+pub(super) fn check_login(
+    event: &Event<'_>,
+    context: &Context,
+    is_wrong: bool,
+    reply: Reply<AuthenticateResponse>,
+) -> Verdict {
+    let (mut states, users) =
+        (event.model().states_during((context.applied, Index(u64::MAX))), &event.model().model.state().users);
+    let has_changed = states.any(|state| state.users.status != users.status);
+    match reply {
+        Ok(AuthenticateResponse { token, .. }) => {
+            ensure!(!is_wrong, "a wrong password gets a token");
+            ensure!(index_of_token(&token).is_some(), "a token has no log index");
+            Ok(())
         }
+        Err(failure) if failure.is(Reason::WrongPassword) && (is_wrong || has_changed) => Ok(()),
+        Err(failure) if failure.is(Reason::AuthNotEnabled) && (!users.status.is_enabled || has_changed) => Ok(()),
+        Err(failure) => failure.check(),
     }
 }

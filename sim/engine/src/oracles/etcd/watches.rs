@@ -79,15 +79,16 @@ impl Watch {
 }
 
 impl Watches {
-    /// Whether any watch still waits for one of these responses:
-    /// - the confirmation that the watch was created or canceled,
-    /// - an event up to the revision `last`,
-    /// - a progress notification that reaches the revision `last`.
+    /// Whether a watch waits for an event up to the revision `last`, or to be confirmed as created or canceled.
+    pub fn awaits_response(&self, revisions: &Revisions, last: i64) -> bool {
+        let lacks_event = |watch: &Watch| watch.missing_events(revisions, last).next().is_some();
+        self.watches.iter().any(|watch| watch.is_canceled || watch.id.is_none() || lacks_event(watch))
+    }
+
+    /// The same, or whether one waits for a progress notification that reaches the revision `last`.
     pub fn is_lagging(&self, revisions: &Revisions, last: i64) -> bool {
         let awaits_progress = |watch: &Watch| watch.request.progress_notify && watch.request.start_revision <= last;
-        let awaits_id_or_event =
-            |watch: &Watch| watch.id.is_none() || watch.missing_events(revisions, last).next().is_some();
-        self.watches.iter().any(|watch| watch.is_canceled || awaits_progress(watch) || awaits_id_or_event(watch))
+        self.awaits_response(revisions, last) || self.watches.iter().any(awaits_progress)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The driver of an etcd client: its connection, its calls and their timeouts.
 //!
 //! A client has one gRPC connection, and opens it on demand. A JSON call has a connection of its own. The driver never
-//! retries a call, so a write that takes effect twice is a bug in the gateway.
+//! retries a write of a key, so a write that takes effect twice is a bug in the gateway.
 
 use super::{EtcdStep, Timer, json, leases::LeaseHolder};
 use crate::{
@@ -414,6 +414,25 @@ impl World {
         if let Transport::Json { connection } = call.transport {
             self.close_etcd_connection(connection, true);
         }
+    }
+
+    /// Tells the oracles of each call that depends on nothing but its gateway.
+    pub(in crate::world) fn report_awaited_calls(&mut self) {
+        let (now, mut awaited) = (self.now(), Vec::new());
+        for (state, client) in self.etcd.clients.iter().zip(&self.clients).filter(|_| self.settles_at.is_none()) {
+            for call in state.calls.iter().filter(|_| !client.paused && !state.timer.is_due(now)) {
+                let connection = match call.transport {
+                    Transport::Grpc(_) => state.grpc.as_ref().map(|(connection, _)| *connection),
+                    Transport::Json { connection } => Some(connection),
+                };
+                let gateway = self.etcd.gateways.get(&call.context.node);
+                let is_idle = connection.is_some_and(|connection| self.etcd.connections[connection].is_idle())
+                    && gateway.is_some_and(|gateway| !gateway.timer.is_due(now))
+                    && !self.processes[usize::from(call.context.node.0)].paused;
+                awaited.extend(is_idle.then_some(call.context));
+            }
+        }
+        awaited.iter().for_each(|context| self.emit(Kind::EtcdAwaited(context)));
     }
 
     /// Whether the operation at this position of the history is a pending etcd call of the client.

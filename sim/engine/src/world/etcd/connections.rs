@@ -46,6 +46,16 @@ enum MemberEnd {
     Closed,
 }
 
+impl Connection {
+    /// Whether the connection works, and both ends have read all that was sent.
+    pub fn is_idle(&self) -> bool {
+        self.member_end == MemberEnd::Open
+            && self.is_cut == [false; 2]
+            && self.in_flight.iter().all(VecDeque::is_empty)
+            && self.received.is_empty()
+    }
+}
+
 impl World {
     /// Opens a connection to a random member. In the liveness phase, picks a stable member (one whose faults have
     /// ended). After the safety phase, prefers a voter to a learner.

@@ -15,7 +15,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     ConnectionId, Input, Node, NodeId, Time,
-    message::{Admin, Body, ClientResponse, Refusal, RequestKey, Storage},
+    message::{Admin, Body, ClientResponse, Refusal, RequestKey, Role, Storage},
     service::Service,
 };
 use iosdb_gateway::{Gateway, MemberStatus, Retention};
@@ -31,7 +31,7 @@ pub fn member_status<S: Service>(node: &Node<S>, storage: Storage, now: Time) ->
 
 pub(super) struct SimGateway {
     pub gateway: Gateway,
-    timer: Timer,
+    pub timer: Timer,
     /// When each connection times out unless its client does something, on the member's clock.
     deadlines: BTreeMap<ConnectionId, Time>,
 }
@@ -39,10 +39,10 @@ pub(super) struct SimGateway {
 impl World {
     /// The gateway of a running member.
     pub(super) fn gateway(&mut self, id: NodeId) -> &mut Gateway {
-        let create = || {
+        if !self.etcd.gateways.contains_key(&id) {
+            let mut limits = self.gateway_limits_of(id);
             let incarnation = self.processes[usize::from(id.0)].incarnation;
             let seed = self.choose.u64(Stream::Etcd, &[u64::from(id.0), u64::from(incarnation)]);
-            let mut limits = self.scenario.cluster.gateway_limits;
             // Only a run with quiet periods waits for the shipped interval.
             if !self.scenario.workload.has_bursts() {
                 limits.progress_interval = self.scenario.cluster.options.election_timeout.times(2);
@@ -57,14 +57,31 @@ impl World {
             if self.scenario.cluster.retention != Retention::default() {
                 gateway = gateway.with_retention(self.scenario.cluster.retention);
             }
-            SimGateway { gateway, timer: Timer::default(), deadlines: BTreeMap::new() }
-        };
-        &mut self.etcd.gateways.entry(id).or_insert_with(create).gateway
+            self.etcd.gateways.insert(id, SimGateway { gateway, timer: Timer::default(), deadlines: BTreeMap::new() });
+        }
+        &mut self.sim_gateway(id).gateway
     }
 
     pub(in crate::world) fn gateway_sizes(&self, id: NodeId) -> Vec<(&'static str, usize)> {
         let Some(SimGateway { gateway, .. }) = self.etcd.gateways.get(&id) else { return Vec::new() };
-        vec![("connections", gateway.connections()), ("watches", gateway.watches()), ("memory", gateway.memory() >> 10)]
+        vec![
+            ("connections", gateway.connections()),
+            ("watches", gateway.watches()),
+            ("memory", gateway.memory().div_ceil(1 << 10)),
+        ]
+    }
+
+    /// Closes all connections of a gateway when the run is over. Returns the gateway's last inputs for its node.
+    pub(in crate::world) fn abandon_gateway(&mut self, id: NodeId) -> Vec<Input> {
+        let mut inputs = Vec::new();
+        if self.etcd.gateways.contains_key(&id) {
+            let (now, member, count) = (self.local_time(id), self.member_status(id), self.etcd.connections.len());
+            let gateway = self.gateway(id);
+            (0..count as u64).for_each(|connection| gateway.disconnect(ConnectionId(connection)));
+            gateway.turn(now, member);
+            gateway.take_inputs(&mut inputs);
+        }
+        inputs
     }
 
     fn local_time(&mut self, id: NodeId) -> Time {
@@ -106,8 +123,8 @@ impl World {
             return;
         }
         let (incarnation, now, member) = (process.incarnation, self.local_time(id), self.member_status(id));
-        let has_leader = member.status.leader.is_some();
-        self.emit(Kind::GatewayTurned { id, has_leader, oldest: member.oldest_revision });
+        let (has_leader, is_learner) = (member.status.leader.is_some(), member.status.role == Role::Learner);
+        self.emit(Kind::GatewayTurned { id, has_leader, is_learner, oldest: member.oldest_revision });
         self.time_out_connections(id, now);
         let (gateway, mut inputs) = (self.gateway(id), Vec::new());
         gateway.turn(now, member);

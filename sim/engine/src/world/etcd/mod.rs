@@ -124,6 +124,10 @@ impl Timer {
         }
     }
 
+    fn is_due(&self, now: Time) -> bool {
+        self.0.is_some_and(|(_, at)| at <= now)
+    }
+
     fn cancel(&mut self, queue: &mut EventQueue<Scheduled>) {
         if let Some((handle, _)) = self.0.take() {
             queue.cancel(handle);

@@ -53,7 +53,8 @@ impl World {
     fn authenticate(&mut self, client: u8) {
         let (name, is_wrong) = (users::user_of(client), self.etcd_client(client).unique_number(0).is_multiple_of(7));
         let user = self.oracles.model.model.state().users.users.get(name).filter(|_| !is_wrong);
-        let password = user.and_then(|user| user.password.clone()).unwrap_or_else(|| "wrong".into());
+        let password = user.and_then(|user| user.password.clone());
+        let (is_wrong, password) = (password.is_none(), password.unwrap_or_else(|| "wrong".into()));
         let method = Method { oracle: Oracle::Rights, ..Method::unary(AUTHENTICATE) };
         let request = AuthenticateRequest { name: name.into(), password };
         self.call_then(client, method, &[request], Question::Login { is_wrong }, move |world, reply| {

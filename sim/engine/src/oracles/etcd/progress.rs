@@ -1,0 +1,110 @@
+//! The parts of `availability` and `wakeup` that concern a gateway. Those oracles bound the time in which a member
+//! answers its gateway. Two rules extend that to etcd's clients:
+//! - A gateway is not idle while it owes a reply. It is *idle* if it has no request at its member, has no reason to
+//!   back off, and nothing is under way on the call's connection. It owes most calls a reply from the start. It owes a
+//!   watch, an observer or a contender one when its member has executed the change that they await.
+//! - A gateway calls the cluster unavailable only if its member has given it a reason during the call.
+
+use super::{Call, Context, EtcdCheck, Failure, Question, Reason, leases::queue_name};
+use crate::{
+    oracle::Oracle,
+    oracles::{Event, Verdict},
+    rate::limits_resources,
+};
+use iosdb_core::{NodeId, Span, Time, client::ClientOptions, message::Refusal, service::Watchable};
+use iosdb_gateway::{Limits, REQUEST_TIMEOUT};
+
+/// The most samples that may find a gateway idle. Four of them span at least an election timeout.
+pub(super) const IDLE_SAMPLES_MAX: u8 = 5;
+/// The longest pause before a gateway opens a watch again.
+const WATCH_BACKOFF_MAX: Span = Span::secs(2);
+
+/// What a member has told its gateway.
+#[derive(Default)]
+pub(super) struct Setbacks {
+    /// When the member last refused a request, or closed a connection.
+    at: Option<Time>,
+    /// On the member's clock.
+    pub backoff_until: Time,
+    pub learner_at: Option<Time>,
+}
+
+impl EtcdCheck {
+    /// `refusal` is `None` for a closed connection.
+    pub(super) fn on_setback(&mut self, event: &Event<'_>, id: NodeId, refusal: Option<&Refusal>) {
+        let backoff = match refusal {
+            Some(Refusal::NotReady) => WATCH_BACKOFF_MAX,
+            Some(Refusal::Overloaded { retry_after } | Refusal::RateLimited { retry_after, .. }) => {
+                WATCH_BACKOFF_MAX + retry_after.times(2)
+            }
+            _ => ClientOptions::default().backoff_max,
+        };
+        let setbacks = self.setbacks.entry(id).or_default();
+        setbacks.at = Some(event.now);
+        setbacks.backoff_until = setbacks.backoff_until.max(event.cluster.local_time(id) + backoff);
+    }
+
+    /// Called at each sample for each call on whose connection nothing is under way.
+    pub(super) fn check_not_idle(&mut self, event: &Event<'_>, context: &Context) -> Verdict {
+        let (&Context { client, id, node, path, .. }, availability) = (context, event.availability());
+        let Some(member) = event.cluster.node(node) else { return Ok(()) };
+        let is_excused = limits_resources(event.scenario)
+            || availability.undisturbed_since(node) >= event.now
+            || availability.has_request_of_gateway(node)
+            || self.setbacks.get(&node).is_some_and(|it| it.backoff_until >= event.cluster.local_time(node));
+        if is_excused {
+            return Ok(());
+        }
+        let owed = self.owed(event, client, &self.calls[&(client, id)], member.service().revision().0.cast_signed());
+        let call = self.calls.get_mut(&(client, id)).expect("it was just read");
+        call.idle_samples = if owed.is_some() { call.idle_samples + 1 } else { 0 };
+        event.count(owed.unwrap_or(Oracle::Wakeup));
+        match owed.filter(|_| call.idle_samples > IDLE_SAMPLES_MAX) {
+            Some(oracle) => event.violation(oracle, format!("c{client} waits in {path}, but {node} is idle")),
+            None => Ok(()),
+        }
+    }
+
+    /// The oracle that demands a reply, if the call's member is at `revision`.
+    fn owed(&self, event: &Event<'_>, client: u8, call: &Call, revision: i64) -> Option<Oracle> {
+        let head = || self.head_of_queue(event, revision);
+        let has_news = match call.question {
+            Question::Watch => self.streams[usize::from(client)].awaits_response(&self.revisions, revision),
+            Question::Lock(lease) | Question::Campaign(lease) => {
+                head().is_some_and(|head| head.key == format!("{}/{lease:x}", queue_name(event.scenario)))
+            }
+            Question::Observe => head().is_some_and(|it| (it.create_revision, it.mod_revision) > call.last_modified),
+            // A late release pauses between its attempts.
+            Question::Release(_) => false,
+            _ => return (!has_own_timers(&call.question)).then_some(Oracle::Availability),
+        };
+        has_news.then_some(Oracle::Wakeup)
+    }
+
+    /// Whether a failure that any call may have is justified.
+    pub(super) fn has_cause(&self, event: &Event<'_>, context: &Context, call: &Call, failure: &Failure) -> bool {
+        let (setbacks, began_at) = (self.setbacks.get(&context.node), Some(context.began_at));
+        let (limits, shipped) = (event.scenario.cluster.gateway_limits, Limits::default());
+        let capacity = |it: Limits| (it.calls_max, it.sessions_max, it.inbox_bytes_max);
+        let (Failure::Refused(reason, _) | Failure::Unknown(reason, _)) = failure else { return true };
+        match (reason, &call.question) {
+            (Reason::CallEnded, Question::KeepAlive(ids)) => call.replies == ids.len(),
+            (Reason::CallEnded, Question::Watch) => false,
+            (Reason::Learner, _) => setbacks.is_some_and(|it| it.learner_at >= began_at),
+            _ if has_own_timers(&call.question) || setbacks.is_some_and(|it| it.at >= began_at) => true,
+            (Reason::NoLeader, _) => !self.had_leader(context),
+            (Reason::TooManyRequests, _) => capacity(limits) != capacity(shipped),
+            // Half of the timeout leaves room for a fast clock.
+            (Reason::TimedOut, _) => {
+                event.now.since(context.began_at).times(2) >= REQUEST_TIMEOUT || !event.scenario.has_steady_clocks(5000)
+            }
+            _ => true,
+        }
+    }
+}
+
+/// Whether the gateway polls its member for this call, or delays it to slow down the guessing of passwords.
+fn has_own_timers(question: &Question) -> bool {
+    use Question::*;
+    matches!(question, Snapshot | Promote(_) | Remove(_) | MoveLeader | Login { .. } | WithPassword { .. } | Other)
+}
