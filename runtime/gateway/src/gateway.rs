@@ -368,6 +368,11 @@ impl Gateway {
         self.connection_memory + self.calls.memory()
     }
 
+    /// Checks that nothing is kept for a request that has ended, as [`iosdb_core::Node::audit`] does for a node.
+    pub fn audit(&self) -> iosdb_core::audit::AuditResult {
+        self.calls.audit()
+    }
+
     /// The share of each connection in [`Gateway::memory`].
     pub fn memory_by_connection(&self) -> BTreeMap<ConnectionId, usize> {
         let mut shares: BTreeMap<_, _> = self.connections.iter().map(|(id, open)| (*id, open.memory)).collect();

@@ -129,6 +129,10 @@ impl Calls {
         self.memory.get()
     }
 
+    pub fn audit(&self) -> iosdb_core::audit::AuditResult {
+        self.shared.borrow().sessions.audit()
+    }
+
     /// Bytes buffered by one call.
     pub fn memory_of(&self, call: CallId) -> usize {
         self.tasks.get(&call).map_or(0, |task| task.inbox.borrow().memory.bytes)

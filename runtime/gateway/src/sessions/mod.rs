@@ -23,6 +23,7 @@ use crate::{
 use bytes::Bytes;
 use iosdb_core::{
     Caller, ConnectionId, Input, Time,
+    audit::{self, AuditResult},
     client::{ClientInput, ExecutionMode, OperationId, Outcome, WhyNotDone},
     fair::{Shares, Tenant, has_room},
     message::{ClientRequest, ClientResponse, ReadMode, Refusal},
@@ -214,6 +215,12 @@ impl Sessions {
         let index =
             (connection.0.checked_sub(DIRECT_CONNECTION.0)? / CONNECTION_IDS_PER_SESSION).checked_sub(1)? as usize;
         self.pool.get(index)?.uses(connection).then_some(index)
+    }
+
+    pub fn audit(&self) -> AuditResult {
+        let pending = self.pool.iter().map(Session::outstanding).sum::<usize>() + self.outbox.outcomes.len();
+        audit::require(self.large_requests.len() <= pending, "a request that has ended still counts as memory")?;
+        audit::require(self.writes.len() <= pending, "a write that has ended is still kept")
     }
 
     /// Whether there are outcomes to take, or inputs for the node.

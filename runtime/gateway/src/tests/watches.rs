@@ -10,7 +10,7 @@ use crate::messages::{
     mvccpb::event::EventType,
 };
 use iosdb_core::{
-    Span,
+    Revision, Span,
     message::{ClientResponse, Refusal, Role},
 };
 
@@ -307,4 +307,43 @@ fn a_burst_of_progress_requests_causes_one_node_request_per_watch() {
     (0..50).for_each(|_| ask_for_progress(&mut stream));
     assert_eq!(responses(&mut stream, &mut world), ["-1 r1"]);
     assert_eq!(world.requests.len(), 50);
+}
+
+#[test]
+fn requested_progress_is_that_of_the_slowest_watch() {
+    let mut world = World::new();
+    let mut stream = open(&mut world);
+    ["a", "b"].into_iter().for_each(|key| create(&mut stream, watch(key, 2)));
+    assert_eq!(responses(&mut stream, &mut world), ["0 created r1", "1 created r1"]);
+    let tags = Vec::from_iter(world.watches.keys().copied());
+    let connection = world.watches[&tags[0]].connection;
+    world.paused.push(connection);
+    ask_for_progress(&mut stream);
+    world.run();
+    world.put("a", "1");
+    for (tag, next) in tags.into_iter().zip([2, 3]) {
+        let progress = ClientResponse::Events { tag, from: Revision(2), next: Revision(next), payload: bytes("") };
+        world.gateway.node_responded(world.now, connection, progress);
+    }
+    world.paused.clear();
+    assert_eq!(responses(&mut stream, &mut world), ["-1 r1", "0 +a@2 r2"]);
+}
+
+#[test]
+fn watch_that_is_reopened_inside_a_revision_repeats_no_event() {
+    let mut world = World::new();
+    let mut stream = open(&mut world);
+    create(&mut stream, WatchCreateRequest { range_end: bytes("\0"), ..watch("a", 2) });
+    assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);
+    world.paused.extend(world.watches.values().map(|watch| watch.connection));
+    let put = |key| PutRequest { key: bytes(key), value: bytes(&"v".repeat(2000)), ..Default::default() };
+    let success = ["a", "b"].map(|key| RequestOp { request: Some(Request::RequestPut(put(key))) }).into();
+    assert!(world.call::<TxnResponse>("/etcdserverpb.KV/Txn", &TxnRequest { success, ..Default::default() }).is_ok());
+    world.paused.clear();
+    world.serve_watches();
+    assert!(world.watches.values().all(|watch| watch.next.offset == 1), "the node has sent one of two events");
+    world.refuse_watches(&Refusal::NotReady);
+    world.run();
+    world.wait(Span::secs(1));
+    assert_eq!(responses(&mut stream, &mut world), ["0 +a@2 +b@2 r2"]);
 }

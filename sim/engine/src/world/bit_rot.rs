@@ -10,6 +10,7 @@ use super::{
 use crate::{
     choice::Stream,
     coverage::sometimes,
+    oracle::Oracle,
     oracles::Kind,
     outcome::Counter,
     scenario::{
@@ -132,6 +133,13 @@ impl World {
             DiskAction::Remove { file: FileId::Segment(_) } => self.outcome.counters.count(Counter::SegmentsRemoved),
             DiskAction::Reuse { .. } => self.outcome.counters.count(Counter::SegmentsReused),
             _ => {}
+        }
+        // A crash would do harm only until the next write of the identity, and few runs have one just then.
+        if let DiskAction::Remove { file } | DiskAction::Reuse { old: file, .. } = action
+            && let Some(index) = self.budget.needed_index_in(id, *file)
+        {
+            let text = format!("{id} gives up {file} before a durable snapshot covers index {index}");
+            self.report_violation(Oracle::Durability, text);
         }
         let facts = self.budget.record_durable(id, action);
         if self.listener.is_some() {

@@ -265,6 +265,14 @@ impl FaultBudget {
         self.stable_members.insert(id);
     }
 
+    /// The highest index with a record in this file, unless a durable snapshot covers it. Known only if the scenario
+    /// damages disks.
+    pub fn needed_index_in(&self, id: NodeId, file: FileId) -> Option<Index> {
+        let DiskState { records, snapshot, .. } = &self.disks[usize::from(id.0)];
+        let indexes = records.iter().filter(|location| location.file == file).map(|location| location.index);
+        indexes.max().filter(|index| Some(*index) > *snapshot)
+    }
+
     /// Records that a disk operation is durable. Returns the facts that have become durable with it.
     pub fn record_durable(&mut self, id: NodeId, action: &DiskAction) -> Vec<Fact> {
         let DiskState { records, damaged_identity_slots, snapshot, .. } = &mut self.disks[usize::from(id.0)];

@@ -9,6 +9,7 @@ use super::{EtcdStep, Timer, operations::position_of_agent};
 use crate::{
     choice::Stream,
     coverage::{Mark, lowered::GATEWAY_PREFIX},
+    oracle::Oracle,
     oracles::Kind,
     world::{Phase, World},
 };
@@ -134,6 +135,9 @@ impl World {
             gateway.respond_to(request.id, response.body(Bytes::new()).expect("the status is valid"));
         }
         gateway.take_inputs(&mut inputs);
+        if let Err(problem) = gateway.audit() {
+            self.report_violation(Oracle::Audit, format!("the gateway of {id}: {problem}"));
+        }
         self.verify_passwords(id, now);
         let gateway = self.gateway(id);
         let deadline = if gateway.is_active() { Some(now) } else { gateway.deadline() };
