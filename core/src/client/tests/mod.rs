@@ -4,6 +4,7 @@
 mod clusters;
 mod endpoints;
 mod hostile;
+mod moves;
 mod outcomes;
 mod overload;
 mod reach;

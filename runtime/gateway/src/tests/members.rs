@@ -82,6 +82,9 @@ fn member_add_reserves_a_limited_number_of_fresh_ids() {
     assert!(text.ends_with("in sync with leader"), "{text}");
     world.call::<()>("/etcdserverpb.Cluster/MemberRemove", &MemberRemoveRequest { id: 5 }).unwrap();
     assert_eq!(add(&mut world, "http://h7:1", false).unwrap(), "7 in 1234?7");
+    let taken = MemberUpdateRequest { id: 1, peer_ur_ls: vec!["http://h7:1".to_owned()] };
+    assert_eq!(world.call::<()>("/etcdserverpb.Cluster/MemberUpdate", &taken).unwrap_err().0, Code::FailedPrecondition);
+    assert_eq!(add(&mut world, "http://h7:1", false).unwrap_err().0, Code::FailedPrecondition);
     let (_, text) = (1..8).find_map(|port| add(&mut world, &format!("http://h8:{port}"), true).err()).unwrap();
     assert_eq!(text, "etcdserver: too many learner members in cluster");
     assert_eq!((world.roster.voters.len(), world.roster.reservations.len()), (3, 8));

@@ -3,6 +3,7 @@
 mod alarms;
 mod callers;
 mod compaction;
+mod costs;
 mod http2;
 mod json;
 mod keys;

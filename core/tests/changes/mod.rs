@@ -1,0 +1,157 @@
+//! Changes of the configuration that may be unsafe. The simulator's operator asks only for safe ones.
+//!
+//! The leader accepts a change if and only if the members that answer contain both quorums of the new configuration.
+//! A new disk must be up to date, and counts only with `force`. A higher level needs every member that stays or runs.
+
+mod reservations;
+
+use crate::fixture::*;
+use iosdb_core::{
+    ChangeProgress, ConfigurationDraft, ConnectionId, Edit, Epoch, Input, NEWEST_LEVEL, NodeId, NodeSet, QuorumSpec,
+    SYNTHETIC_LEVEL, Setting,
+    message::{Admin, ClientRequest, ClientResponse},
+};
+use iosdb_store::Operation;
+
+/// The state of a machine when the change is requested.
+#[derive(Clone, Copy, PartialEq, Debug)]
+enum State {
+    Up,
+    Stopped,
+    Cut,
+    /// The others hear it, but it receives nothing and falls behind.
+    Deaf,
+}
+use State::*;
+
+#[derive(Clone, Debug)]
+struct Case {
+    /// `N0` leads.
+    members: &'static [State],
+    /// A new disk. It replaces the member with that id, or is added.
+    joins: Option<(u8, State)>,
+    removes: Option<u8>,
+    /// A member that is not upgraded. The change raises the level.
+    older: Option<u8>,
+    quorum: QuorumSpec,
+    force: bool,
+}
+
+fn of(members: &'static [State]) -> Case {
+    Case { members, joins: None, removes: None, older: None, quorum: QuorumSpec::Majority, force: false }
+}
+
+#[test]
+fn a_change_that_leaves_both_quorums_is_accepted() {
+    for case in [
+        of(&[Up]),
+        of(&[Up, Up, Cut]),
+        Case { quorum: QuorumSpec::AllIn, ..of(&[Up; 3]) },
+        Case { quorum: QuorumSpec::OneIn, removes: Some(2), ..of(&[Up, Up, Stopped]) },
+        Case { quorum: QuorumSpec::NonStrictMajority, ..of(&[Up, Up, Up, Cut]) },
+        Case { removes: Some(1), ..of(&[Up; 2]) },
+        Case { joins: Some((3, Up)), removes: Some(1), ..of(&[Up; 3]) },
+        Case { joins: Some((2, Up)), ..of(&[Up, Up, Stopped]) },
+        Case { joins: Some((1, Up)), force: true, ..of(&[Up]) },
+        Case { joins: Some((5, Up)), force: true, ..of(&[Up, Up, Up, Cut, Stopped]) },
+        Case { older: Some(2), removes: Some(2), ..of(&[Up, Up, Stopped]) },
+        Case { older: Some(2), joins: Some((2, Up)), ..of(&[Up, Up, Stopped]) },
+    ] {
+        check(&case, true);
+    }
+}
+
+#[test]
+fn a_change_that_could_stop_the_cluster_is_refused() {
+    for case in [
+        Case { quorum: QuorumSpec::AllIn, force: true, ..of(&[Up, Up, Cut]) },
+        Case { quorum: QuorumSpec::OneIn, ..of(&[Up, Up, Stopped]) },
+        Case { removes: Some(1), ..of(&[Up, Up, Stopped]) },
+        Case { joins: Some((1, Up)), ..of(&[Up]) },
+        Case { joins: Some((3, Up)), ..of(&[Up, Up, Cut]) },
+        Case { joins: Some((3, Deaf)), force: true, ..of(&[Up; 3]) },
+        Case { joins: Some((3, Stopped)), force: true, ..of(&[Up; 3]) },
+        Case { older: Some(2), ..of(&[Up, Up, Stopped]) },
+        Case { older: Some(2), removes: Some(2), ..of(&[Up; 3]) },
+    ] {
+        check(&case, false);
+    }
+}
+
+fn set_state(cluster: &mut Cluster, id: NodeId, state: State) {
+    let others = (0..=cluster.members.len() as u8).map(NodeId);
+    match state {
+        Up => {}
+        Stopped => cluster.stop(id),
+        Cut => cluster.cuts.extend(others.flat_map(|other| [(id, other), (other, id)])),
+        Deaf => cluster.cuts.extend(others.map(|other| (other, id))),
+    }
+}
+
+fn prepare(case: &Case) -> Cluster {
+    let mut cluster = formatted(case.members.len() as u8, options());
+    for id in cluster.ids().iter() {
+        cluster.options.level = if case.older == Some(id.0) { NEWEST_LEVEL } else { SYNTHETIC_LEVEL };
+        cluster.start(id).unwrap();
+    }
+    cluster.options.level = SYNTHETIC_LEVEL;
+    write(&mut cluster, Operation::put(b"first", b""));
+    (0..).zip(case.members).for_each(|(id, state)| set_state(&mut cluster, NodeId(id), *state));
+    if let Some((id, state)) = case.joins {
+        run_timeouts(&mut cluster, 1);
+        join(&mut cluster, NodeId(id));
+        run_timeouts(&mut cluster, 1);
+        set_state(&mut cluster, NodeId(id), state);
+    }
+    write(&mut cluster, Operation::put(b"second", b""));
+    run_timeouts(&mut cluster, 3);
+    cluster
+}
+
+/// A refused change has no effect. An accepted one alters only what was asked for, and may be repeated. As soon as it
+/// is reported as done, the cluster needs no removed disk, and no new one unless it was forced.
+fn check(case: &Case, is_safe: bool) {
+    println!("{case:?}");
+    let cluster = &mut prepare(case);
+    let old = cluster.configuration.quorums().members();
+    let joined: NodeSet = case.joins.iter().map(|(id, _)| NodeId(*id)).collect();
+    let edit = Edit {
+        add: joined.difference(old),
+        replace: joined.intersection(old),
+        remove: case.removes.into_iter().map(NodeId).collect(),
+        settings: vec![Setting::Quorum(case.quorum.clone()), Setting::Window(2)],
+        level: if case.older.is_some() { SYNTHETIC_LEVEL } else { NEWEST_LEVEL },
+        ..Edit::default()
+    };
+    let members = old.union(joined).difference(edit.remove);
+    let Ok(Some(change)) = leader(cluster).roster().edited(&edit) else {
+        return assert!(matches!(case.joins, Some((_, Stopped))), "a valid edit yields no change");
+    };
+    let (quorum, unchanged) = (case.quorum.clone(), cluster.configuration.draft().clone());
+    let draft = ConfigurationDraft { members: members.iter().collect(), quorum, window: 2, ..unchanged };
+    assert_eq!((change.epoch, &change.draft), (Epoch(1), &draft));
+
+    let request = ClientRequest::new(1, Admin::ChangeMembers { change: Box::new(change.clone()), force: case.force });
+    cluster.step(N0, Input::Client { connection: ConnectionId(1), request: request.clone() });
+    let response = cluster.last_response.take();
+    assert_eq!(matches!(response, Some(ClientResponse::Done { .. })), is_safe, "{response:?}");
+    if is_safe {
+        let deadline = cluster.now + cluster.options.election_timeout.times(40);
+        while cluster.node(N0).unwrap().roster().progress_of(&change) != ChangeProgress::Done {
+            assert!(cluster.now < deadline, "an accepted change never completes");
+            advance(cluster);
+        }
+        let needed = if case.force { members } else { members.difference(joined) };
+        cluster.network.retain(|envelope| needed.contains(envelope.from));
+        cluster.ids().difference(needed).iter().for_each(|id| cluster.stop(id));
+    }
+    run_timeouts(cluster, 2);
+    write(cluster, Operation::put(b"third", b""));
+    if is_safe {
+        assert!(matches!(ask(cluster, request.body), ClientResponse::Done { .. }));
+        assert_eq!(leader(cluster).in_force().draft, draft);
+    }
+    let leader = leader(cluster);
+    assert_eq!((leader.epoch(), leader.report().usage.keys), (Epoch(is_safe.into()), 3));
+    audit(cluster);
+}

@@ -1,0 +1,98 @@
+//! An operator announces a member, starts it, and promotes it or cancels its reservation, while members restart. As
+//! with etcd's flags, each member is told only its own name and addresses, and must list those of all.
+
+use crate::fixture::*;
+use iosdb_core::{
+    Addresses, Edit, Fault, NodeId, NodeSet, Reservation, Setting,
+    message::{Admin, ClientResponse},
+};
+use iosdb_store::Operation;
+
+#[test]
+fn a_learner_with_the_reserved_address_gets_its_vote_despite_restarts() {
+    for steps in 0..12 {
+        let cluster = &mut reserve_and_join(1 + steps % 3, true, true, 8 * steps);
+        check(cluster, cluster.ids(), false);
+    }
+}
+
+#[test]
+fn a_promotion_ends_the_reservation() {
+    let (cluster, new) = (&mut reserve_and_join(3, false, true, 20), NodeId(3));
+    check(cluster, cluster.ids().without(new), true);
+    change(cluster, &Edit { add: NodeSet::only(new), ..Edit::default() });
+    check(cluster, cluster.ids(), false);
+}
+
+#[test]
+fn a_learner_at_another_address_gets_no_vote_and_stops_when_its_reservation_is_cancelled() {
+    let (cluster, new) = (&mut reserve_and_join(2, true, false, 30), NodeId(2));
+    check(cluster, cluster.ids().without(new), true);
+    change(cluster, &Edit { remove: NodeSet::only(new), ..Edit::default() });
+    run_timeouts(cluster, 2);
+    assert!(matches!(cluster.observer.faults[..], [(id, Fault::Removed { .. })] if id == new));
+    check(cluster, cluster.ids().without(new), false);
+}
+
+/// Some members restart `steps` messages after the learner has started.
+fn reserve_and_join(size: u8, promotes: bool, has_its_address: bool, steps: u8) -> Cluster {
+    let mut cluster = formatted(size, options());
+    let (members, new) = (cluster.ids(), NodeId(size));
+    restart(&mut cluster, members);
+    check(&mut cluster, members, false);
+
+    // A reservation changes no quorum. It outlasts other changes, snapshots and restarts.
+    let reservation =
+        Reservation { addresses: peer_addresses(if has_its_address { new } else { NodeId(9) }), promotes };
+    change(&mut cluster, &Edit { reserve: [(new, reservation.clone())].into(), ..Edit::default() });
+    change(&mut cluster, &Edit { settings: vec![Setting::Window(4)], ..Edit::default() });
+    copy_snapshot(&mut cluster);
+    restart(&mut cluster, members);
+    check(&mut cluster, members, true);
+    assert!(cluster.nodes().all(|node| node.roster().reservations[&new] == reservation));
+
+    cluster.options.addresses = [(new, addresses_of(new))].into();
+    join(&mut cluster, new);
+    (0..steps).for_each(|_| advance(&mut cluster));
+    restart(&mut cluster, members.with(new).iter().filter(|id| id.0 % 2 == steps / 8 % 2).collect());
+    leader(&mut cluster);
+    run_timeouts(&mut cluster, 4);
+    assert_eq!(cluster.observer.faults, []);
+    cluster
+}
+
+fn peer_addresses(id: NodeId) -> Addresses {
+    Addresses { peer: Some(format!("{id}:1")), peer_urls: vec![format!("https://{id}:1")], ..Addresses::default() }
+}
+
+fn addresses_of(id: NodeId) -> Addresses {
+    let (name, client) = (Some(format!("etcd-{id}")), Some(format!("{id}:2")));
+    Addresses { name, client, client_urls: vec![format!("https://{id}:2")], ..peer_addresses(id) }
+}
+
+fn restart(cluster: &mut Cluster, ids: NodeSet) {
+    ids.iter().for_each(|id| cluster.stop(id));
+    cluster.network.retain(|envelope| !ids.contains(envelope.from) && !ids.contains(envelope.to));
+    for id in ids.iter() {
+        cluster.options.addresses = [(id, addresses_of(id))].into();
+        cluster.start(id).unwrap();
+    }
+}
+
+fn change(cluster: &mut Cluster, edit: &Edit) {
+    let change = Box::new(leader(cluster).roster().edited(edit).unwrap().unwrap());
+    let response = ask(cluster, Admin::ChangeMembers { change, force: true });
+    assert!(matches!(response, ClientResponse::Done { .. }), "{response}");
+    run_timeouts(cluster, 1);
+}
+
+/// Checks that the cluster takes a write, and that each voter lists these voters.
+fn check(cluster: &mut Cluster, voters: NodeSet, has_reservation: bool) {
+    write(cluster, Operation::put(b"key", b"value"));
+    run_timeouts(cluster, 1);
+    for node in voters.iter().map(|id| cluster.node(id).unwrap()) {
+        assert!(node.addresses().into_iter().eq(voters.iter().map(|id| (id, addresses_of(id)))));
+        assert_eq!(node.roster().reservations.len(), usize::from(has_reservation));
+    }
+    audit(cluster);
+}

@@ -1,0 +1,138 @@
+//! Questions about past times while clocks are wrong and after their correction. An answer may be refused as
+//! doubtful, but is never wrong. The simulator checks the times in batches under all other faults.
+
+use crate::fixture::*;
+use iosdb_core::{
+    Input, NodeId, Revision, Span, UnixTime,
+    message::Role,
+    service::{Costs, Service},
+};
+use iosdb_store::{ExecutionError, Operation, OperationReply, Reply, archive::BackupRequest};
+
+const START: Span = Span::secs(1_900_000_000);
+const STEP: Span = Span::millis(100);
+/// The time between a write and the moments that are asked for. It exceeds the error that the documentation allows.
+const MARGIN_STEPS: usize = 12;
+const MONTH: i64 = 30 * 86_400;
+
+struct Clocks {
+    cluster: Cluster,
+    /// The error of each member's clock, in seconds.
+    errors: Vec<i64>,
+    /// True times, and the revision at each.
+    truth: Vec<(UnixTime, Revision)>,
+}
+
+impl Clocks {
+    fn new(members: u8, error: i64) -> Self {
+        let cluster = formatted(members, options());
+        let mut clocks = Self { cluster, errors: vec![error; members.into()], truth: Vec::new() };
+        clocks.cluster.ids().iter().for_each(|id| clocks.restart(id));
+        clocks.write();
+        clocks
+    }
+
+    fn true_time(&self) -> UnixTime {
+        UnixTime::from_nanos(START.0 + self.cluster.now.0)
+    }
+
+    fn tell_time(&mut self, id: NodeId) {
+        let error = self.errors[usize::from(id.0)] * 1_000_000_000;
+        let unix_ns = (START.0 + self.cluster.now.0).saturating_add_signed(error);
+        self.cluster.step(id, Input::TimeOfDay { unix_ns });
+    }
+
+    fn restart(&mut self, id: NodeId) {
+        self.cluster.stop(id);
+        self.cluster.start(id).unwrap();
+        self.tell_time(id);
+    }
+
+    fn wait(&mut self) {
+        for _ in 0..MARGIN_STEPS {
+            self.cluster.run_for(STEP);
+            self.cluster.ids().iter().for_each(|id| self.tell_time(id));
+        }
+    }
+
+    fn write(&mut self) {
+        assert!((0..40).any(|_| {
+            self.wait();
+            self.cluster.nodes().any(|node| node.status().role == Role::Leader)
+        }));
+        let revision = write(&mut self.cluster, Operation::put(b"key", b""));
+        self.wait();
+        self.truth.push((self.true_time(), revision));
+    }
+
+    fn check_answers(&mut self, must_answer: bool) {
+        for &(time, revision) in &self.truth {
+            let mut reply = Vec::new();
+            leader(&mut self.cluster).service().query(&payload(Operation::RevisionAt { time }), &mut reply);
+            match Reply::decode(&reply) {
+                Ok(Reply::Outcomes(it)) if it[..] == [OperationReply::Number(revision.0.cast_signed())] => {}
+                Ok(Reply::Refused(ExecutionError::DoubtfulTime(_))) if !must_answer => {}
+                reply => panic!("the revision at {time} was {revision}, not {reply:?}"),
+            }
+        }
+    }
+}
+
+/// There are answers if the wrong clocks were a minority, or if no member has restarted meanwhile.
+#[test]
+fn a_clock_that_is_wrong_for_a_while_does_not_move_the_past() {
+    for case @ (members, wrong, error, restarts) in [
+        (3, 1, 45, false),
+        (3, 1, -MONTH, true),
+        (5, 2, 4_000_000_000, true),
+        (1, 1, -45, false),
+        (1, 1, 4_000_000_000, false),
+        (2, 1, MONTH, false),
+        (3, 3, -1_800_000_000, false),
+        (3, 2, -45, true),
+        (3, 3, MONTH, true),
+    ] {
+        println!("{case:?}");
+        let (clocks, is_minority) = (&mut Clocks::new(members, 0), 2 * wrong < members);
+        let (must_answer, mut backup_time) = (is_minority || !restarts, UnixTime::UNKNOWN);
+        for error in [error, 0] {
+            clocks.errors[..usize::from(wrong)].fill(error);
+            if restarts {
+                clocks.restart(N0);
+            }
+            (0..2).for_each(|_| clocks.write());
+            if error != 0 {
+                backup_time = clocks.true_time();
+                let report = BackupRequest::Report { time: UnixTime(u64::MAX), warn_after: STEP };
+                write(&mut clocks.cluster, Operation::Backup(report));
+            }
+            if must_answer || error == 0 {
+                clocks.check_answers(is_minority || must_answer && error == 0);
+            }
+        }
+        let now = clocks.true_time();
+        write(&mut clocks.cluster, Operation::put(b"key", b""));
+        let store = leader(&mut clocks.cluster).service();
+        assert!(store.key_stamp(b"key").unwrap().time.0.abs_diff(now.0) <= 1000, "the time of day stays wrong");
+        assert!(!must_answer || store.usage().backup.unwrap().time.0.abs_diff(backup_time.0) <= 1000);
+        audit(&mut clocks.cluster);
+    }
+}
+
+#[test]
+fn clocks_that_were_wrong_from_the_start_are_trusted_an_hour_after_their_correction() {
+    for (members, error) in [(1, 45), (3, -45)] {
+        let clocks = &mut Clocks::new(members, error);
+        clocks.errors.fill(0);
+        (0..2).for_each(|_| clocks.write());
+        // The hour passes while all members are down, which costs no steps.
+        clocks.cluster.ids().iter().for_each(|id| clocks.cluster.stop(id));
+        clocks.cluster.run_for(Span::secs(3600));
+        clocks.cluster.ids().iter().for_each(|id| clocks.restart(id));
+        clocks.write();
+        clocks.check_answers(false);
+        clocks.truth.clear();
+        (0..2).for_each(|_| clocks.write());
+        clocks.check_answers(true);
+    }
+}

@@ -1,0 +1,79 @@
+//! Members whose state is really wrong. In the simulator they only report wrong hashes.
+
+use crate::fixture::*;
+use iosdb_core::{
+    Configuration, ConfigurationDraft, Fault, Index, LeaseId, NodeId, Options, QuorumSpec, Revision, Span, Time,
+    service::{ApplyContext, Service},
+};
+use iosdb_store::{Operation, Store};
+
+/// The documented number of indexes between two comparisons of the states.
+const INDEXES_PER_COMPARISON: u64 = 64;
+const LEASE: LeaseId = LeaseId(7);
+const GRANT: Operation<'static> = Operation::Grant { lease: LEASE, ttl: Span::secs(3600) };
+
+fn apply(store: &mut Store, operation: Operation<'_>) {
+    let at = ApplyContext { index: Index::ZERO, position: 0, log_time: Time::ZERO, caller: Default::default() };
+    store.apply(&at, &payload(operation), &mut Vec::new());
+}
+
+#[test]
+fn states_with_the_same_revision_differ_in_their_fingerprints() {
+    let fingerprint = |operations: &[Operation<'_>]| {
+        let mut store = Store::default();
+        operations.iter().for_each(|operation| apply(&mut store, *operation));
+        store.fingerprint()
+    };
+    let put = Operation::put_with_lease(b"key", b"right", LEASE);
+    for wrong in [
+        &[GRANT, Operation::put_with_lease(b"key", b"wrong", LEASE)][..],
+        &[GRANT, Operation::put_with_lease(b"kex", b"right", LEASE)],
+        &[GRANT, Operation::put(b"key", b"right")],
+        &[Operation::Grant { lease: LEASE, ttl: Span::secs(3601) }, put],
+        &[GRANT, put, Operation::Compact { revision: Revision(1) }],
+    ] {
+        assert_ne!(fingerprint(wrong), fingerprint(&[GRANT, put]), "{wrong:?}");
+    }
+}
+
+fn write_until_comparison(cluster: &mut Cluster) {
+    let compared = (leader(cluster).applied().0 + 1).next_multiple_of(INDEXES_PER_COMPARISON);
+    while leader(cluster).applied().0 < compared && cluster.observer.faults.is_empty() {
+        write(cluster, Operation::put(b"key", b"value"));
+    }
+}
+
+/// Of two members the leader stops, because nothing shows which state is right.
+#[test]
+fn only_the_member_with_a_wrong_state_stops_whatever_the_quorum_system() {
+    for case @ (size, quorum, absent, wrong, stops) in &[
+        (2, QuorumSpec::Majority, None, 1, 0),
+        (3, QuorumSpec::Majority, None, 0, 0),
+        (3, QuorumSpec::Majority, Some(2), 2, 2),
+        (3, QuorumSpec::AllIn, None, 1, 1),
+        (4, QuorumSpec::OneIn, None, 3, 3),
+        (5, QuorumSpec::Majority, Some(1), 0, 0),
+    ] {
+        println!("{case:?}");
+        let members = (0..*size).map(NodeId).collect();
+        let configuration =
+            Configuration::new(ConfigurationDraft { members, quorum: quorum.clone(), ..Default::default() });
+        let options = Options { snapshot_interval: 16, length: 32, ..options() };
+        let cluster = &mut Cluster::formatted(configuration.unwrap(), options, Store::default(), Seen::default());
+        cluster.start_all();
+        leader(cluster);
+        // Neither an earlier agreement nor a restart with a snapshot may hide the difference.
+        absent.iter().for_each(|id| cluster.stop(NodeId(*id)));
+        write_until_comparison(cluster);
+        absent.iter().for_each(|id| cluster.start(NodeId(*id)).unwrap());
+        run_timeouts(cluster, 2);
+        assert_eq!(cluster.observer.faults, []);
+
+        apply(cluster.member(NodeId(*wrong)).node.as_mut().unwrap().service_to_damage(), GRANT);
+        write_until_comparison(cluster);
+        run_timeouts(cluster, 1);
+        let faults = &cluster.observer.faults;
+        assert!(matches!(faults[..], [(id, Fault::State { .. })] if id.0 == *stops), "{faults:?}");
+        audit(cluster);
+    }
+}

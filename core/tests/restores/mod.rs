@@ -1,0 +1,101 @@
+//! What a restored cluster shows to the clients of the old one (`docs/operations/backup.md`). The store's tests and the
+//! golden scripts cover the numbers of repeated restores, wrong clocks and different backups.
+
+use crate::fixture::*;
+use iosdb_core::{
+    Caller, Input, LeaseId, Span,
+    backup::{Restoration, RestoredLeases},
+    message::{Alarm, AlarmKind, Body, ClientRequest, ClientResponse, Refusal},
+    rights::Action,
+    service::{Machine, Restorer, Rights, StampFilter, Watchable},
+};
+use iosdb_store::{
+    BackupFilter, ExecutionError, Keys, Operation, Range, Reply, Store, Watch,
+    auth::{AuthRequest, ROOT},
+};
+
+const TTL: Span = Span::secs(10);
+const UNIX_NS: u64 = 1_900_000_000_000_000_000;
+
+fn user(name: &str) -> Caller {
+    Caller::ANONYMOUS.with_user(name).unwrap()
+}
+
+/// Has users, a key with a lease, an empty lease of `ada`, history and an alarm.
+fn old_cluster() -> Cluster {
+    let mut cluster = started(1, options());
+    let users = [ROOT, "ada", "bob"].map(|name| AuthRequest::AddUser { name, password: Some(name) });
+    for request in users.into_iter().chain([AuthRequest::GrantRole { user: ROOT, role: ROOT }, AuthRequest::Enable]) {
+        write(&mut cluster, Operation::Auth(request));
+    }
+    cluster.request(N0, ClientRequest::new(1, Body::Register).by(user("ada")));
+    let grant = next_write(&mut cluster, Operation::Grant { lease: LeaseId(8), ttl: TTL });
+    cluster.request(N0, ClientRequest::new(1, grant).by(user("ada")));
+    cluster.observer.session = None;
+    write(&mut cluster, Operation::Grant { lease: LeaseId(7), ttl: TTL });
+    write(&mut cluster, Operation::put_with_lease(b"lock", b"holder", LeaseId(7)));
+    (0..2).for_each(|value| _ = write(&mut cluster, Operation::put(b"key", &[value])));
+    cluster.run_for(Span::secs(5));
+    write(&mut cluster, Operation::Alarm { alarm: Alarm { member: 0, kind: AlarmKind::NoSpace }, is_active: true });
+    cluster
+}
+
+fn restored(old: &mut Cluster) -> Cluster {
+    let (meta, snapshot) = copy_snapshot(old);
+    let mut restorer = Restorer::begin_foreign(Machine::new(Store::default(), old.configuration.session_ttl()));
+    restorer.feed(&BackupFilter::default().feed(&snapshot).unwrap()).unwrap();
+    let backup = restorer.finish_backup(meta.index).unwrap();
+    let mut cluster = formatted(3, options());
+    for id in cluster.ids().iter() {
+        let disk = Restoration::new(id, &cluster.configuration, backup.clone(), RestoredLeases::Keep, id.0.into());
+        // A view of the old cluster would stop log time in the rare case that the new cluster has the same one.
+        assert_eq!(disk.as_ref().unwrap().state().stamp_filter(), StampFilter::ZERO);
+        cluster.replace_disk(id, disk.unwrap());
+        cluster.start(id).unwrap();
+        cluster.step(id, Input::TimeOfDay { unix_ns: UNIX_NS });
+    }
+    leader(&mut cluster);
+    run_timeouts(&mut cluster, 1);
+    cluster
+}
+
+#[test]
+fn keys_users_and_the_owners_of_leases_are_restored_but_no_alarm() {
+    let old = &mut old_cluster();
+    let new = &mut restored(old);
+    let contents = |store: &Store| {
+        let keys =
+            store.iter().map(|it| (it.value.to_vec(), it.metadata.created, it.metadata.modified, it.metadata.version));
+        let may_revoke = |lease, name| {
+            store.authorize(user(name).borrowed(), Action::Request(&payload(Operation::Revoke { lease }))).is_ok()
+        };
+        (Vec::from_iter(keys), Vec::from_iter(store.leases().map(|it| ["ada", "bob"].map(|name| may_revoke(it, name)))))
+    };
+    let expected = contents(leader(old).service());
+    assert_eq!(expected.1, [[false, false], [true, false]]);
+    assert_eq!(contents(leader(new).service()), expected);
+
+    // The alarm would refuse this write. The leases begin anew, and still expire.
+    write(new, Operation::put(b"key", b"new"));
+    new.run_for(Span::secs(8));
+    assert_eq!(leader(new).service().leases().count(), 2);
+    new.run_for(Span::secs(3));
+    assert_eq!((leader(new).service().leases().count(), leader(new).service().len()), (0, 1));
+    audit(new);
+}
+
+#[test]
+fn a_restored_cluster_refuses_old_sessions_and_revisions() {
+    let old = &mut old_cluster();
+    let new = &mut restored(old);
+    let (status, (session, _)) = (leader(old).status(), old.observer.session.unwrap());
+    assert!(leader(new).status().cluster.is_some_and(|id| Some(id) != status.cluster));
+    assert_eq!(leader(new).service().revision().0, UNIX_NS / 1000);
+    // A new session comes first, so that a reused id would show.
+    let read = next_write(new, Operation::Range(Range { at: status.revision, ..Range::new(Keys::ALL) }));
+    let ClientResponse::Written { payload, .. } = ask(new, read) else { panic!("a read is refused") };
+    assert!(matches!(Reply::decode(&payload), Ok(Reply::Refused(ExecutionError::Compacted(_)))));
+    assert!(matches!(ask(new, Body::KeepAlive { session }), ClientResponse::Refused { refusal: Refusal::Expired, .. }));
+    let watch = Body::Watch { from: status.revision.next(), credit: 1000, payload: Watch::new(Keys::ALL).to_bytes() };
+    assert!(matches!(ask(new, watch), ClientResponse::Refused { refusal: Refusal::Compacted { .. }, .. }));
+}
