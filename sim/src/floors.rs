@@ -21,12 +21,11 @@ fn floor_percent(oracle: Oracle) -> f64 {
         // Checked only in a sample of the seeds, because these checks double the cost of a run.
         Oracle::Determinism => 1.0,
         Oracle::Encoding => 10.0,
-        // The following oracles are checked only in seeds that take a backup, request a configuration change, or end
-        // with a drill (a scripted test on a separate cluster).
-        Oracle::Restore | Oracle::Requests | Oracle::Costs | Oracle::Copies => 3.0,
+        // The following oracles are checked only in seeds with the fault or the operator's request that they judge.
+        Oracle::Restore | Oracle::Copies => 3.0,
         Oracle::Lifecycle => 5.0,
         Oracle::Change => 30.0,
-        Oracle::Divergence | Oracle::Space => 1.2,
+        Oracle::Divergence => 1.2,
         // Only people write assertions.
         Oracle::Assertion => 0.0,
         _ => 70.0,

@@ -77,10 +77,8 @@ pub enum Stream {
     Etcd = 64,
     /// When a member is audited, and which one.
     Audit = 80,
-    /// Which drills (scripted tests on a separate small cluster) take place after a run.
-    Drill,
     /// The error of a wall clock.
-    WallClock,
+    WallClock = 82,
     /// The memory with which a member starts.
     Capacity,
     /// The local options with which a member starts.

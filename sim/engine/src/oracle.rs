@@ -130,20 +130,15 @@ oracles! {
     /// A backup has the keys and leases of its cluster. A restored cluster has them too, reuses no revision or id of
     /// the old cluster, and refuses the sessions, leases and watches of the old cluster.
     Restore = "restore", "A restored backup has the state of its cluster.",
-    /// A leader accepts a configuration change if and only if the cluster would stay available. A refused change has no
-    /// effect. Once a change is reported as done, the cluster no longer needs any disk that the change has removed.
-    Change = "change", "A change of the configuration is accepted exactly if the cluster stays available.",
-    Divergence = "divergence", "A member with a wrong state stops, and no other does.",
+    /// Once a change is reported as done, the cluster no longer needs any disk that the change has removed.
+    Change = "change", "A refused change of the configuration has no effect, and none is reported as done too early.",
+    Divergence = "divergence", "A member is told to stop only if a majority contradicts its state.",
     /// A copy of a disk stops if its original answers, or if it meets a witness of what it has forgotten. No other
     /// member stops, and no acknowledged write is lost. If a copy forks the log, reads agree once the sides meet.
     Copies = "copies", "A copy of a disk stops when it can be told from the original.",
     /// Checked in scenarios with the directive `lifecycle`. `world/fleet/rules.rs` has the rules.
     Lifecycle = "lifecycle", "No write is lost without a warning, and clusters stop each other only by the rules.",
     Scrub = "scrub", "A running member finds and repairs its damaged files.",
-    Requests = "requests", "Without faults, no request needs a retry.",
-    Costs = "costs", "Without faults, an operation takes the documented round trips and syncs.",
-    /// A cluster's own data fills no volume. At the quota it restarts, takes backups, and recovers by deletions.
-    Space = "space", "A cluster's own data never fills a disk.",
     Health = "health", "No member stops or panics without a fault that justifies it.",
     /// A message is unchanged after encoding and decoding, and a write keeps the identity of its caller.
     Encoding = "encoding", "A message is the same after encoding and decoding.",

@@ -1,7 +1,7 @@
 //! Features, and the pairs of them that meet in a run. Many bugs lie between two features that each work alone.
 //!
-//! A feature counts only if it has taken effect in the run's own cluster. A setting, a line of the plan without effect,
-//! and a drill do not count.
+//! A feature counts only if it has taken effect in the run's own cluster. A setting, or a line of the plan without
+//! effect, does not count.
 
 use super::Mark;
 use crate::outcome::{Counter, Outcome};

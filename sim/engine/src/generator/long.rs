@@ -68,7 +68,6 @@ fn clients(draw: &mut Draw, cluster: &Cluster) -> Workload {
         lease: *draw.pick(&[Span::ZERO, Span::ZERO, Span::secs(60)]),
         users: draw.coin(),
         archive: if draw.one_in(4) { Span::secs(2) } else { Span::ZERO },
-        drills: false,
         etcd: EtcdWorkload {
             clients: ETCD_CLIENTS,
             calls: 200,

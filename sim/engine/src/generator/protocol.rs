@@ -1,7 +1,7 @@
 //! The profile `protocol`: short runs with dense faults, in which native clients read and write a few keys.
 //!
 //! The faults are those of the profile `service`. A run leaves out what costs time without testing the protocol: other
-//! clients, drills, and heartbeats between faults.
+//! clients, and heartbeats between faults.
 
 use super::{
     Eighths, SLOW_BACKOFF, add_faults, allows_calm_stretch,
@@ -31,7 +31,7 @@ pub(super) fn protocol(draw: &mut Draw, seed: u64) -> Scenario {
     options.snapshot_block = options.snapshot_block.max(1024);
     let (run, ops) = (Span::millis(draw.range(8, 12) * 100), draw.range(30, 60));
     let drawn = workload(draw, &cluster, run, ops);
-    let workload = Workload { keys: drawn.keys.min(4), value: drawn.value.min(16), drills: false, ..drawn };
+    let workload = Workload { keys: drawn.keys.min(4), value: drawn.value.min(16), ..drawn };
     let mut scenario = Scenario { seed, cluster, workload, run, ..Scenario::default() };
     draw_machines(draw, &kinds, &mut scenario);
     scenario.client_network.delay = (Span::micros(200), Span::millis(1));

@@ -19,10 +19,7 @@ use iosdb_core::{
 use iosdb_store::{BackupFilter, Metadata, Operation, OperationReply, Reply, Store, auth::AuthRequest, encode_list};
 use std::collections::BTreeMap;
 
-#[derive(Default)]
-pub struct Backups {
-    pub latest: Option<Backup>,
-}
+pub struct Backups;
 
 impl Backups {
     #[inline(always)]
@@ -56,14 +53,16 @@ impl Backups {
         let (original, _) = restored.map_err(|_| Inconsistency("a backup is damaged".into()))?;
         // `ios restore` refuses a file whose header and state disagree on the revision.
         audit::compare("announced revision of a backup", revision, original.revision())?;
-        let mut restorer = Restorer::begin_foreign(blank.clone());
+        let (expected, mut restorer) = (Contents::of(&original), Restorer::begin_foreign(blank.clone()));
         let fed = restorer.feed(&damage(stream, &mut Random::new(event.choose(), u8::MAX - 3, event.now.0 as u32)));
         if let Ok((other, _)) = fed.and_then(|()| restorer.finish(meta.index, executed.state_hash)) {
-            Backup::new(other, &original).as_ref().map_or(Ok(()), Backup::check)?;
+            audit::require(Contents::of(&other) == expected, "a damaged copy of a backup is read as other contents")?;
         }
         let state = filter_backup(stream.chunks(meta.block as usize), meta.index, blank.clone())?;
-        self.latest = Backup::new(state, &original);
-        self.latest.as_ref().map_or(Ok(()), Backup::check)
+        audit::require(
+            Contents::of(&state) == expected,
+            "the keys, leases or users of a backup differ from those of its cluster",
+        )
     }
 }
 
@@ -87,40 +86,17 @@ fn damage(mut stream: &[u8], random: &mut Random) -> Vec<u8> {
     parts.concat()
 }
 
-/// The state in a backup, and the contents that it must have.
-#[derive(Clone, Debug)]
-pub struct Backup {
-    pub state: Machine<AnyService>,
-    pub contents: Contents,
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Contents {
-    pub entries: BTreeMap<Vec<u8>, (Vec<u8>, Metadata)>,
+#[derive(PartialEq)]
+struct Contents {
+    entries: BTreeMap<Vec<u8>, (Vec<u8>, Metadata)>,
     /// The time to live of each lease.
-    pub leases: BTreeMap<LeaseId, Span>,
+    leases: BTreeMap<LeaseId, Span>,
     /// The replies to all queries about users and roles.
     auth_replies: Vec<Vec<u8>>,
 }
 
-impl Backup {
-    /// Creates a backup from `state`, which is expected to have the keys and leases of `original`. Returns `None` if
-    /// the service is not the store.
-    pub fn new(state: Machine<AnyService>, original: &Machine<AnyService>) -> Option<Self> {
-        Some(Self { state, contents: Contents::of(original.service().store()?) })
-    }
-
-    pub fn check(&self) -> AuditResult {
-        let contents = self.state.service().store().map(Contents::of);
-        audit::require(
-            contents.as_ref() == Some(&self.contents),
-            "the keys, leases or users of a backup differ from those of its cluster",
-        )
-    }
-}
-
 /// Reduces the blocks of a snapshot to a backup, as `ios backup` does, and reads the backup into the state `blank`.
-pub fn filter_backup<'b>(
+fn filter_backup<'b>(
     blocks: impl Iterator<Item = &'b [u8]>,
     index: Index,
     blank: Machine<AnyService>,
@@ -137,51 +113,31 @@ pub fn filter_backup<'b>(
 }
 
 impl Contents {
-    /// The unexpired leases of a store, and the keys that do not belong to an expired one.
-    pub fn of(store: &Store) -> Self {
-        let ttl = |lease| Some((lease, lease_times(store, lease)?.0));
-        let entries = store.iter().map(|pair| (pair.key.to_vec(), (pair.value.to_vec(), pair.metadata)));
-        let leases = store.leases().filter_map(ttl).collect();
+    /// The unexpired leases, and the keys that do not belong to an expired one. `None` if the service is not the store.
+    fn of(state: &Machine<AnyService>) -> Option<Self> {
+        let store = state.service().store()?;
+        let leases: BTreeMap<_, _> = store.leases().filter_map(|lease| Some((lease, ttl_of(store, lease)?))).collect();
+        let pairs =
+            store.iter().filter(|it| it.metadata.lease == LeaseId::NONE || leases.contains_key(&it.metadata.lease));
+        let entries = pairs.map(|pair| (pair.key.to_vec(), (pair.value.to_vec(), pair.metadata))).collect();
         let user_questions = TENANTS.map(|name| [AuthRequest::ShowUser { name }, AuthRequest::PasswordOf { name }]);
         let questions = user_questions.into_iter().flatten().chain(ROLES.map(|name| AuthRequest::ShowRole { name }));
         let auth_replies = questions.chain([AuthRequest::Status]).map(|it| query(store, Operation::Auth(it))).collect();
-        let mut contents = Self { entries: entries.collect(), leases, auth_replies };
-        contents.remove_keys_of_missing_leases();
-        contents
-    }
-
-    pub fn remove_keys_of_missing_leases(&mut self) {
-        self.entries.retain(|_, (_, it)| it.lease == LeaseId::NONE || self.leases.contains_key(&it.lease));
-    }
-
-    /// Renumbers the leases with the ids from `other`, in order.
-    #[cfg(test)]
-    pub fn with_lease_ids_of(mut self, other: &Self) -> Self {
-        let new_ids: BTreeMap<_, _> = self.leases.keys().copied().zip(other.leases.keys().copied()).collect();
-        let new_id = |id: LeaseId| new_ids.get(&id).copied().unwrap_or(id);
-        self.entries.values_mut().for_each(|(_, metadata)| metadata.lease = new_id(metadata.lease));
-        self.leases = self.leases.into_iter().map(|(id, ttl)| (new_id(id), ttl)).collect();
-        self
+        Some(Self { entries, leases, auth_replies })
     }
 }
 
-pub fn query(store: &Store, operation: Operation<'_>) -> Vec<u8> {
+fn query(store: &Store, operation: Operation<'_>) -> Vec<u8> {
     let mut reply = Vec::new();
     store.query(&encode_list(&[operation]), &mut reply);
     reply
 }
 
-pub fn first_outcome(reply: &[u8]) -> Option<OperationReply<'_>> {
-    let Ok(Reply::Outcomes(outcomes)) = Reply::decode(reply) else { return None };
-    outcomes.into_iter().next()
-}
-
-/// The time to live of a lease, and the time that is left.
-pub fn lease_times(store: &Store, lease: LeaseId) -> Option<(Span, Span)> {
-    match first_outcome(&query(store, Operation::ShowLease { lease, keys: false }))? {
-        OperationReply::Lease { ttl, left, .. } => Some((ttl, left)),
-        _ => None,
-    }
+fn ttl_of(store: &Store, lease: LeaseId) -> Option<Span> {
+    let reply = query(store, Operation::ShowLease { lease, keys: false });
+    let Ok(Reply::Outcomes(outcomes)) = Reply::decode(&reply) else { return None };
+    let [OperationReply::Lease { ttl, .. }] = outcomes[..] else { return None };
+    Some(ttl)
 }
 
 #[cfg(test)]
@@ -194,7 +150,7 @@ mod tests {
     fn a_backup_must_cover_what_was_chosen() {
         let fixture = Fixture::new("");
         let offer = |index| fixture.event(Kind::BackupOffered { id: NodeId(0), index, required: Index(5) });
-        let verdicts = [4, 5].map(|index| violated(Backups::default().observe(&offer(Index(index)))));
+        let verdicts = [4, 5].map(|index| violated(Backups.observe(&offer(Index(index)))));
         assert_eq!(verdicts, [Some(Oracle::Restore), None]);
     }
 }

@@ -10,11 +10,12 @@ pub mod archive;
 mod audit;
 mod allowances;
 pub mod availability;
-pub mod backup;
+mod backup;
 pub mod callers;
 pub mod claims;
 mod client_check;
 mod clones;
+mod divergence;
 pub mod etcd;
 mod event;
 #[cfg(test)]
@@ -31,7 +32,7 @@ pub mod repairs;
 mod requested_changes;
 mod retention;
 mod rights;
-pub mod scrub;
+mod scrub;
 mod undo;
 pub mod view;
 pub mod waiters;
@@ -60,7 +61,8 @@ pub struct Oracles {
     retention: retention::Retention,
     undos: undo::Undos,
     archive: archive::ArchiveCheck,
-    pub backups: backup::Backups,
+    divergence: divergence::Divergence,
+    clocks: wall_clocks::ClockCheck,
     clients: client_check::ClientChecks,
     pub watches: watches::Watches,
     pub claims: claims::ClaimLog,
@@ -96,7 +98,8 @@ impl Oracles {
             retention: Default::default(),
             undos: Default::default(),
             archive: Default::default(),
-            backups: Default::default(),
+            divergence: Default::default(),
+            clocks: Default::default(),
             clients: client_check::ClientChecks::new(scenario),
             watches: watches::Watches::new(scenario),
             claims: Default::default(),
@@ -156,7 +159,9 @@ impl Oracles {
         keep(self.retention.observe(&event));
         keep(self.undos.observe(&event));
         keep(self.archive.observe(&event));
-        keep(self.backups.observe(&event));
+        keep(backup::Backups.observe(&event));
+        keep(self.divergence.observe(&event));
+        keep(self.clocks.observe(&event));
         keep(callers::Callers.observe(&event));
         keep(self.clients.observe(&event));
         keep(self.watches.observe(&event));

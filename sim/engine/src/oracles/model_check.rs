@@ -12,7 +12,7 @@
 //!   state is recent enough.
 //! - A write takes effect only if some member has admitted it.
 
-use super::{Event, Kind, Verdict, rights::SessionOwners, view::is_gateway, wall_clocks::ClockCheck};
+use super::{Event, Kind, Verdict, rights::SessionOwners, view::is_gateway};
 use crate::{
     oracle::{Oracle, Violation},
     scenario::Scenario,
@@ -42,7 +42,6 @@ pub struct ModelCheck {
     pub executions: Vec<Execution>,
     /// The payloads of read requests, by member, connection and tag.
     reads: BTreeMap<(NodeId, ConnectionId, u64), Bytes>,
-    clocks: ClockCheck,
     /// Every capacity with which a member has started.
     announced: Vec<(NodeId, Capacity)>,
     pub owners: SessionOwners,
@@ -104,7 +103,6 @@ impl ModelCheck {
             writes: BTreeMap::new(),
             executions: Vec::new(),
             reads: BTreeMap::new(),
-            clocks: Default::default(),
             announced: Vec::new(),
             owners: SessionOwners::default(),
             restored_revision: None,
@@ -145,12 +143,7 @@ impl ModelCheck {
             Kind::Restored { index, requests } => self.begin_with(index, requests),
             Kind::CapacityAnnounced { id, capacity } => self.announced.push((id, *capacity)),
             Kind::StepBegins { id, input, .. } => self.step_start = self.begin_model_step(event, id, input),
-            Kind::Stepped { id, local_time, unix_ns, outputs } => {
-                if let Some(unix_ns) = unix_ns {
-                    self.clocks.record_proposal_times(event.now, id, (local_time, unix_ns), outputs);
-                }
-                self.end_model_step(event, id, outputs)?;
-            }
+            Kind::Stepped { id, outputs, .. } => self.end_model_step(event, id, outputs)?,
             _ => {}
         }
         Ok(())
@@ -309,7 +302,7 @@ impl ModelCheck {
         let history_bytes = epochs.range_at_index(index).draft.history_bytes;
         let has_log_time = digest != Batch::noop().digest() && !epochs.is_change(digest);
         let origin = event.cluster.node(id).map(|node| node.origin());
-        let time_of_day = has_log_time.then(|| self.clocks.check_time_of_day(digest, timed_batch)).transpose()?;
+        let stamp = timed_batch.and_then(Batch::stamp);
         let callers: Vec<_> =
             timed_batch.into_iter().flat_map(Batch::commands_with_callers).map(|(caller, _)| caller).collect();
         let ModelCheck { model, states, writes, executions, owners, .. } = self;
@@ -321,8 +314,8 @@ impl ModelCheck {
             model.set_time_of_day(UnixTime(first / 1000), None);
             self.restored_revision = Some(Revision(first));
         }
-        if let Some(time) = time_of_day {
-            let has_stepped = timed_batch.and_then(Batch::stamp).is_some_and(|stamp| stamp.has_stepped);
+        if has_log_time {
+            let (time, has_stepped) = stamp.map_or((UnixTime::UNKNOWN, false), |it| (it.time_of_day, it.has_stepped));
             model.set_time_of_day(time, has_stepped.then_some(log_time));
             model.begin_batch(log_time, history_bytes);
         }

@@ -82,7 +82,7 @@ impl Scrubbers {
 }
 
 /// Checks that a start from this disk would need nothing from peers.
-pub fn check_intact(config: &NodeConfig, disk: &mut dyn ReadDisk) -> AuditResult {
+fn check_intact(config: &NodeConfig, disk: &mut dyn ReadDisk) -> AuditResult {
     let opened = Journal::open(config.node, config.configuration.genesis_hash(), config.options.journal.clone(), disk);
     let (_, recovered) = opened.map_err(|error| Inconsistency(format!("a scrubbed disk does not open: {error}")))?;
     audit::require(is_intact(&recovered), "a scrubbed disk is still damaged")

@@ -1,56 +1,147 @@
-//! A part of the oracle `model`: a batch carries the time of day of its leader while all clocks are right. The drill
-//! `clocks` checks what wrong clocks may do.
+//! A part of the oracle `model`, which takes the time of each batch on trust. Here that time is checked:
+//! - It is the true time while all clocks are right, or once the leader has read a majority of right clocks.
+//! - A batch reports a step of the time since its leader's previous batch.
 
-use iosdb_core::{Batch, Digest, NodeId, Note, Output, Span, Time, UnixTime};
+use super::{Event, Kind, Verdict};
+use crate::oracle::Oracle;
+use iosdb_core::{
+    Batch, Digest, Index, Input, NodeId, NodeSet, Note, Output, Span, Stamp, Time, UnixTime, View, message::PeerMessage,
+};
 use std::collections::BTreeMap;
 
 /// The true time of day at the start of a run, in January 2027.
 pub const START: Span = Span::secs(1_800_000_000);
 /// The error of a clock that counts as right.
 pub const JITTER: Span = Span::millis(40);
+/// A slower reading of a clock only bounds its error.
+const QUICK_ROUND_TRIP: Span = Span::millis(500);
+/// Moves below [`UnixTime::TOLERANCE`] are not reported, and several may lie between two batches.
+const CERTAIN_STEP: Span = Span::secs(10);
 
 #[derive(Debug, Default)]
 pub struct ClockCheck {
-    /// For each batch, the leader's time of day when the batch was first proposed. Ends with the first wrong clock.
-    proposal_times: BTreeMap<Digest, UnixTime>,
+    proposals: BTreeMap<Digest, Proposal>,
     /// How far each member's monotonic clock was ahead of the simulated time at first.
     first_offsets: BTreeMap<NodeId, i128>,
-    has_been_wrong: bool,
+    /// The members whose monotonic clocks have ever drifted.
+    drifted: NodeSet,
+    /// Those, and the members whose time of day has ever been wrong.
+    wrong: NodeSet,
+    /// The peers whose clocks each member has read quickly since its start.
+    read: BTreeMap<NodeId, NodeSet>,
+    applied: Index,
+    /// The batch at that index, if it has a time.
+    previous: Option<(Proposal, UnixTime)>,
+}
+
+/// The first proposal of a batch.
+#[derive(Clone, Copy, Debug)]
+struct Proposal {
+    view: View,
+    local_time: Time,
+    /// The true time, if the leader must know it.
+    true_time: Option<UnixTime>,
 }
 
 impl ClockCheck {
-    /// Records `unix_ns`, the leader's wall-clock time, for each batch in `outputs` that is proposed for the first
-    /// time.
-    pub(super) fn record_proposal_times(
-        &mut self,
-        now: Time,
-        id: NodeId,
-        (local, unix_ns): (Time, u64),
-        outputs: &[Output],
-    ) {
-        let offset = i128::from(local.0) - i128::from(now.0);
-        let drift = self.first_offsets.entry(id).or_insert(offset).abs_diff(offset);
-        self.has_been_wrong |= drift > JITTER.0.into() || unix_ns.abs_diff(START.0 + now.0) > JITTER.0;
-        if self.has_been_wrong {
-            return;
-        }
-        for output in outputs {
-            if let Output::Note(Note::Proposed { digest, .. }) = output {
-                self.proposal_times.entry(*digest).or_insert(UnixTime::from_nanos(unix_ns));
+    #[inline(always)]
+    pub fn observe(&mut self, event: &Event<'_>) -> Verdict {
+        match event.kind {
+            Kind::Starts(id) => _ = self.read.remove(&id),
+            Kind::StepBegins { id, local_time, input: Input::Peer { from, message: PeerMessage::Clock(reading) } } => {
+                let is_quick = |sent| sent <= local_time && local_time.since(sent) <= QUICK_ROUND_TRIP;
+                if reading.echo.is_some_and(is_quick) && event.cluster.node(id).is_some_and(|it| it.is_linked(*from)) {
+                    self.read.entry(id).or_default().insert(*from);
+                }
             }
+            Kind::Stepped { id, local_time, unix_ns: Some(unix_ns), outputs } if event.scenario.cluster.wall_clocks => {
+                let offset = i128::from(local_time.0) - i128::from(event.now.0);
+                if self.first_offsets.entry(id).or_insert(offset).abs_diff(offset) > JITTER.0.into() {
+                    self.drifted.insert(id);
+                }
+                if self.drifted.contains(id) || unix_ns.abs_diff(START.0 + event.now.0) > JITTER.0 {
+                    self.wrong.insert(id);
+                }
+                if event.cluster.node(id).is_some_and(|node| node.service().store().is_some()) {
+                    self.check_step(event, local_time, outputs)?;
+                }
+            }
+            _ => {}
         }
+        Ok(())
     }
 
-    /// Checks and returns the time of day of an executed client batch. `timed_batch` is that batch, or `None` if the
-    /// batch carries no time of day.
-    pub(super) fn check_time_of_day(&self, digest: Digest, timed_batch: Option<&Batch>) -> Result<UnixTime, String> {
-        let time = timed_batch.and_then(Batch::stamp).map_or(UnixTime::UNKNOWN, |stamp| stamp.time_of_day);
-        let differs = |clock: &&UnixTime| clock.since(time).max(time.since(**clock)) > UnixTime::TOLERANCE;
-        match self.proposal_times.get(&digest).filter(differs) {
-            Some(clock) => {
-                Err(format!("executes {digest} with the time {time}, but its leader's clock showed {clock}"))
+    fn check_step(&mut self, event: &Event<'_>, local_time: Time, outputs: &[Output]) -> Verdict {
+        let mut stamp = None;
+        for output in outputs {
+            match *output {
+                Output::Note(Note::Proposed { view, digest, .. }) => {
+                    let true_time = self.knows_time(event, view).then(|| UnixTime::from_nanos(START.0 + event.now.0));
+                    self.proposals.entry(digest).or_insert(Proposal { view, local_time, true_time });
+                }
+                Output::Note(Note::Timed { ref batch }) => stamp = batch.stamp(),
+                Output::Note(Note::Applied { index, digest, .. }) => {
+                    let stamp = stamp.take();
+                    if index > self.applied {
+                        self.applied = index;
+                        self.check_batch(event, digest, stamp)?;
+                    }
+                }
+                _ => {}
             }
-            None => Ok(time),
         }
+        Ok(())
+    }
+
+    fn knows_time(&self, event: &Event<'_>, view: View) -> bool {
+        let right = self.read.get(&view.node).copied().unwrap_or_default().with(view.node).difference(self.wrong);
+        let is_majority =
+            |voters: &[NodeId]| 2 * voters.iter().filter(|id| right.contains(**id)).count() > voters.len();
+        self.wrong.is_empty()
+            || !self.drifted.contains(view.node)
+                && event.ghost.epochs().range_of(view.epoch()).is_ok_and(|epoch| is_majority(&epoch.draft.members))
+    }
+
+    fn check_batch(&mut self, event: &Event<'_>, digest: Digest, stamp: Option<Stamp>) -> Verdict {
+        let previous = self.previous.take();
+        let has_time = digest != Batch::noop().digest() && !event.ghost.epochs().is_change(digest);
+        let Some(&proposal) = self.proposals.get(&digest).filter(|_| has_time) else { return Ok(()) };
+        let (time, has_stepped) = stamp.map_or((UnixTime::UNKNOWN, false), |it| (it.time_of_day, it.has_stepped));
+        self.previous = time.is_known().then_some((proposal, time));
+        let is_off = |expected: UnixTime, by: Span| expected.since(time).max(time.since(expected)) > by;
+        let (leader, index) = (proposal.view.node, self.applied);
+        if let Some(truth) = proposal.true_time.filter(|truth| is_off(*truth, UnixTime::TOLERANCE)) {
+            let text = format!("{leader} gives index {index} the time {time}, although most clocks show {truth}");
+            return event.violation(Oracle::Model, text);
+        }
+        if let Some((earlier, before)) = previous.filter(|(earlier, _)| earlier.view == proposal.view)
+            && time.is_known()
+            && !has_stepped
+            && is_off(before + proposal.local_time.since(earlier.local_time), CERTAIN_STEP)
+        {
+            let text = format!("{leader} moves the time from {before} to {time} at index {index}, and reports no step");
+            return event.violation(Oracle::Model, text);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::oracles::fixture::{Fixture, violated};
+
+    #[test]
+    fn a_batch_has_the_true_time_or_reports_a_step() {
+        let (fixture, digest) = (Fixture::new(""), Digest(1));
+        let check = |true_time, has_stepped| {
+            let proposal = Proposal { view: View::default(), local_time: Time::ZERO, true_time };
+            let (proposals, previous) = ([(digest, proposal)].into(), Some((proposal, UnixTime(1))));
+            let stamp = Stamp { time_of_day: UnixTime(45_000), has_stepped, ..Stamp::without_leader(Time::ZERO) };
+            let mut check = ClockCheck { proposals, previous, ..ClockCheck::default() };
+            violated(check.check_batch(&fixture.event(Kind::Ended), digest, Some(stamp)))
+        };
+        assert_eq!([check(None, true), check(Some(UnixTime(45_500)), true)], [None; 2]);
+        assert_eq!([check(None, false), check(Some(UnixTime(1)), true)], [Some(Oracle::Model); 2]);
     }
 }

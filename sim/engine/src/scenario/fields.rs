@@ -381,7 +381,6 @@ record! { Workload {
     "users" => users;
     "shared_keys" => shared_keys;
     "user_limits" => user_limits;
-    "drills" => drills;
     "etcd_clients" => etcd.clients, "The clients that speak etcd's protocol.";
     "etcd_calls" => etcd.calls;
     "etcd_watch_requests" => etcd.watch_requests;

@@ -221,8 +221,6 @@ pub struct Workload {
     pub shared_keys: bool,
     /// Whether, with `users`, the first client also sets limits, quotas of prefixes, and a short lifetime of tokens.
     pub user_limits: bool,
-    /// Whether the run may end with drills.
-    pub drills: bool,
     pub etcd: EtcdWorkload,
 }
 
@@ -313,7 +311,6 @@ impl Default for Workload {
             users: false,
             shared_keys: false,
             user_limits: false,
-            drills: true,
             burst: Span::ZERO,
             quiet: Span::ZERO,
             etcd: EtcdWorkload::default(),

@@ -49,8 +49,8 @@
 //!    has campaigned for a view since the lie began, the simulator must not drop the writes made during the lie. The
 //!    node would forget its promise for that view, and could then lead the view twice.
 //!
-//! 6. *An old copy of a disk is restored only if the log cannot fork*, because the ghost follows one log. The drill
-//!    with copies has no such rule. Restoring a copy from the latest incarnation has at worst the effect of a lie, so
+//! 6. *An old copy of a disk is restored only if the log cannot fork*, because the ghost follows one log. Runs with
+//!    `lifecycle` have no such rule. A copy from the latest incarnation has at worst the effect of a lie, so
 //!    rule 5 suffices: the next incarnation gets a number that was never used.
 //!
 //!    An older copy makes the member reuse an incarnation number. Peers that do not notice the reuse would count the

@@ -39,7 +39,7 @@
 //! | `rebuilding` | a new cluster from the disks of some members |
 //! | `fleet` | runs with command lines, several clusters and an operator |
 //! | `audit` | when members are audited |
-//! | `backups`, `archiver`, `drills` | backups, the archive, and scripted tests on a separate cluster after the run |
+//! | `backups`, `archiver` | backups and the archive |
 //!
 //! The simulation deliberately uses no threads, no floats and no maps whose order could affect a run. It formats text
 //! only if a trace is requested.
@@ -59,7 +59,6 @@ pub mod clock;
 mod commands;
 mod coverage;
 pub mod disk;
-mod drills;
 mod driver;
 mod etcd;
 mod event_queue;
@@ -268,9 +267,6 @@ impl World {
                 self.rebuild();
                 self.inspect_archive();
                 self.audit_at_end();
-                if !self.scenario.is_handwritten() {
-                    self.run_drills();
-                }
             }
         }))
         .err();

@@ -36,7 +36,6 @@ pub use log::Outcome;
 use loss::Losses;
 use member::{MemberModel, PendingRead, ReportedEntry};
 use messages::{ReportScope, VIEW_MAX};
-pub use quorum::Quorums;
 use refinement::{Checked, Mapping};
 use time::Stamps;
 

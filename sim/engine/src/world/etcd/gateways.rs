@@ -15,20 +15,14 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    ConnectionId, Input, Node, NodeId, Time,
+    ConnectionId, Input, NodeId, Time,
     message::{Admin, Body, ClientResponse, Refusal, RequestKey, Role, Storage},
-    service::Service,
+    service::{Costs, Rights, Watchable},
 };
 use iosdb_gateway::{Gateway, MemberStatus, Retention};
 use std::collections::BTreeMap;
 
 pub use crate::oracles::view::is_gateway;
-
-pub fn member_status<S: Service>(node: &Node<S>, storage: Storage, now: Time) -> MemberStatus {
-    let (status, store) = (node.status(), node.service());
-    let (oldest_revision, usage, auth) = (store.oldest(), store.usage(), store.auth_status());
-    MemberStatus { status, oldest_revision, usage, auth, storage, unix_ns: now.0 }
-}
 
 pub(super) struct SimGateway {
     pub gateway: Gateway,
@@ -174,7 +168,9 @@ impl World {
         let process = &self.processes[usize::from(id.0)];
         let node = process.node.as_ref().expect("a gateway exists only while its node runs");
         let storage = if process.impairment.is_disk_full { Storage::Full } else { Storage::Writable };
-        member_status(node, storage, self.now())
+        let (status, store) = (node.status(), node.service());
+        let (oldest_revision, usage, auth) = (store.oldest(), store.usage(), store.auth_status());
+        MemberStatus { status, oldest_revision, usage, auth, storage, unix_ns: self.now().0 }
     }
 
     /// Passes an input of the gateway to its node. The oracles treat the input like that of any other client. A

@@ -31,7 +31,7 @@ mod tokens;
 mod unusual;
 mod watches;
 
-pub(super) use gateways::{is_gateway, member_status};
+pub(super) use gateways::is_gateway;
 
 use super::{
     Phase, World,
