@@ -50,7 +50,7 @@ impl FailureSaver {
 }
 
 fn save_shrunk(file: &Path, failure: &FailedRun) -> Result<Option<PathBuf>, String> {
-    // A failure that shows only when two runs are compared (nondeterminism) cannot be shrunk.
+    // Nondeterminism may not show again.
     let Some(shrunk) = shrink(&failure.scenario, SHRINK_BUDGET_EVENTS, &mut World::default()) else { return Ok(None) };
     write(file, &shrunk.scenario.with_story(&shrunk.story(&format!("seed {}", failure.seed))))?;
     Ok(Some(file.to_path_buf()))

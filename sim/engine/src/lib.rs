@@ -67,7 +67,7 @@ pub mod internals {
         pub use crate::scenario::{Expect, Refinement, parse};
     }
     pub mod sweep {
-        pub use crate::sweep::{Campaign, ScenarioSource, Shard, Sweep, check_determinism, failure};
+        pub use crate::sweep::{Campaign, ScenarioSource, Shard, Sweep, failure};
     }
     pub mod world {
         pub use crate::world::{Moment, World, run};

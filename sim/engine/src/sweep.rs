@@ -12,6 +12,7 @@ use crate::{
     outcome::{Counters, MessageCounts, Outcome, StepCounts},
     scenario::{Expect, Refinement, Scenario},
     shrink::Runner,
+    world::determinism,
 };
 use std::{
     ops::Range,
@@ -226,7 +227,8 @@ impl Sweep {
             if rerun {
                 campaign.checks.count(Oracle::Determinism);
                 campaign.checked_runs.count(Oracle::Determinism);
-                check_determinism(&mut new_runner(), &scenario, &outcome)
+                let second = new_runner().run(&scenario);
+                determinism::compare(&outcome, &second, &mut || runner.trace(&scenario))
             } else {
                 None
             }
@@ -242,47 +244,11 @@ pub fn failure(seed: u64, scenario: Scenario, violation: Violation) -> FailedRun
     FailedRun { seed, scenario: Scenario { expect: Expect::Violation(violation.oracle), ..scenario }, violation }
 }
 
-/// Runs the scenario again in `runner`, which should be a new world, and compares the outcome with `first`.
-pub fn check_determinism(runner: &mut impl Runner, scenario: &Scenario, first: &Outcome) -> Option<Violation> {
-    let second = runner.run(scenario);
-    if second == *first {
-        return None;
-    }
-    let text = format!(
-        "two runs of one scenario differ: {} and {} events, digests {:016x} and {:016x}; {}",
-        first.events,
-        second.events,
-        first.digest,
-        second.digest,
-        first_difference(&mut || runner.trace(scenario)),
-    );
-    Some(Violation { oracle: Oracle::Determinism, time: first.end_time.min(second.end_time), text })
-}
-
-/// Calls `trace` twice and describes the first event in which the two traces differ. That event hints at the source of
-/// the nondeterminism.
-fn first_difference(trace: &mut dyn FnMut() -> Vec<String>) -> String {
-    let (one, other) = (trace(), trace());
-    let common_prefix = one.iter().zip(&other).take_while(|(one, other)| one == other).count();
-    if common_prefix == one.len() && common_prefix == other.len() {
-        return "two traces of the scenario are equal".into();
-    }
-    let event = |lines: &[String]| {
-        lines.get(common_prefix).map_or("nothing more".into(), |line| format!("\"{}\"", line.trim()))
-    };
-    format!("event {} is {} in one trace and {} in another", common_prefix + 1, event(&one), event(&other))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        guard::run_catching_panics,
-        outcome::Counter,
-        world::{Moment, World},
-    };
+    use crate::{guard::run_catching_panics, outcome::Counter, world::Moment};
     use iosdb_core::Time;
-    use std::cell::Cell;
 
     /// A fake world for tests.
     struct FakeRunner(fn(&Scenario) -> Outcome);
@@ -389,36 +355,5 @@ mod tests {
             done.fetch_add(1, Ordering::Relaxed);
         });
         assert!(!campaign.is_complete && campaign.runs < 100);
-    }
-
-    #[test]
-    fn nondeterministic_run_is_a_violation() {
-        thread_local! { static COUNT: Cell<u64> = const { Cell::new(0) }; }
-        fn nondeterministic(_: &Scenario) -> Outcome {
-            COUNT.set(COUNT.get() + 1);
-            Outcome { digest: COUNT.get(), ..Outcome::default() }
-        }
-        let scenario = Scenario::default();
-        let first = nondeterministic(&scenario);
-        assert_eq!(
-            check_determinism(&mut FakeRunner(nondeterministic), &scenario, &first).unwrap().oracle,
-            Oracle::Determinism
-        );
-        assert_eq!(check_determinism(&mut FakeRunner(fake_outcome), &scenario, &fake_outcome(&scenario)), None);
-    }
-
-    #[test]
-    fn reports_first_event_in_which_traces_differ() {
-        let lines = |text: &str| text.split(' ').map(str::to_string).collect::<Vec<_>>();
-        let compared = |one: &str, other: &str| {
-            let mut traces = vec![lines(other), lines(one)];
-            first_difference(&mut || traces.pop().expect("two traces"))
-        };
-        assert_eq!(compared("a b c", "a b c"), "two traces of the scenario are equal");
-        assert_eq!(compared("a b c", "a x c"), "event 2 is \"b\" in one trace and \"x\" in another");
-        assert_eq!(compared("a b", "a"), "event 2 is \"b\" in one trace and nothing more in another");
-        let scenario = Scenario { run: iosdb_core::Span::millis(300), ..Scenario::default() };
-        let mut trace = || World::default().trace(&scenario);
-        assert!(trace().len() > 10 && first_difference(&mut trace).contains("equal"));
     }
 }

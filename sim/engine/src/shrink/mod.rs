@@ -50,7 +50,7 @@ impl Runner for World {
     }
 
     fn trace(&mut self, scenario: &Scenario) -> Vec<String> {
-        self.listen(scenario, Vec::new(), |lines, time, event| lines.push(format!("{time} {event}"))).0
+        self.lines(scenario)
     }
 }
 

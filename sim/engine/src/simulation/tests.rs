@@ -129,6 +129,26 @@ fn each_bug_is_found_and_shrunk() {
     }
 }
 
+/// Only a sample of the seeds runs twice, so the file itself must ask for the second run.
+#[test]
+fn nondeterminism_is_replayed_explained_and_shrunk_from_its_file_alone() {
+    let drawn = std::sync::atomic::AtomicU8::new(0);
+    let request = move |_: &mut Random| Request::Write(vec![drawn.fetch_add(1, Ordering::Relaxed)]);
+    let simulation = Simulation::new(Adder::default(), request);
+    let scenario = "workload ops=3\nat 50ms pause n1 for=10ms\nrun 100ms\nliveness off".parse().unwrap();
+    let source = crate::sweep::ScenarioSource::Fixed(Box::new(scenario));
+    let sweep = Sweep { source, seeds: 0..200, shard: Shard::WHOLE, jobs: 1 };
+    let failed = AtomicBool::new(false);
+    let campaign = sweep
+        .run(&|| simulation.world(), &|| failed.load(Ordering::Relaxed), &|it| failed.store(it, Ordering::Relaxed));
+    let file: Scenario = campaign.failures[0].scenario.to_string().parse().unwrap();
+    assert_eq!(simulation.run(&file).violation.map(|it| it.oracle), Some(Oracle::Determinism));
+    let story = simulation.explain(&file);
+    assert!(story.contains("VIOLATION of determinism") && story.contains("in one trace"), "{story}");
+    let shrunk = shrink::shrink(&file, 1, &mut simulation.world()).unwrap();
+    assert!(shrunk.violation.oracle == Oracle::Determinism && shrunk.sizes.1 < shrunk.sizes.0);
+}
+
 #[test]
 fn replies_are_checked_against_the_model_in_log_order() {
     let subject = simulation(None).subject;

@@ -38,7 +38,7 @@
 //! | `silence`, `liveness` | the liveness phase |
 //! | `rebuilding` | a new cluster from the disks of some members |
 //! | `fleet` | runs with command lines, several clusters and an operator |
-//! | `audit` | when members are audited |
+//! | `audit`, `determinism` | when members are audited; the comparison of two runs |
 //! | `backups`, `archiver` | backups and the archive |
 //!
 //! The simulation deliberately uses no threads, no floats and no maps whose order could affect a run. It formats text
@@ -58,6 +58,7 @@ mod clogged_links;
 pub mod clock;
 mod commands;
 mod coverage;
+pub mod determinism;
 pub mod disk;
 mod driver;
 mod etcd;
@@ -99,7 +100,7 @@ use crate::{
     oracle::{Oracle, Violation},
     oracles::{Kind, Oracles, Tally, ghost::Ghost},
     outcome::{Counter, Outcome},
-    scenario::{Action, Condition, Order, Refinement, Scenario},
+    scenario::{Action, Condition, Expect, Order, Refinement, Scenario},
     subject::{AnyService, ServiceUnderTest},
 };
 use backups::BackupCopy;
@@ -204,6 +205,8 @@ pub struct World {
     /// Present in runs that are traced.
     listener: Option<Listener>,
     side_operations: trace::SideOperations,
+    /// In runs that are traced: the members whose time of day is far off without a line of the plan.
+    stray_clocks: NodeSet,
     /// Present in runs that are drawn.
     recorder: Option<Box<timeline::Recorder>>,
     /// Whether protocol events are recorded in `moments`.
@@ -249,7 +252,7 @@ impl World {
         self.listener =
             Some(Box::new(move |time, event| on_event(&mut shared_with_callback.borrow_mut(), time, event)));
         let outcome = run_catching_panics(&mut |scenario| self.run(scenario), scenario);
-        (self.listener, self.side_operations) = Default::default();
+        (self.listener, self.side_operations, self.stray_clocks) = Default::default();
         (Rc::into_inner(shared).expect("the listener has no other owner").into_inner(), outcome)
     }
 
@@ -275,7 +278,14 @@ impl World {
             let text = text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("a panic without a message");
             self.report_violation(Oracle::Health, format!("an assertion failed: {text}"));
         }
-        self.finish()
+        let mut outcome = self.finish();
+        if scenario.expect == Expect::Violation(Oracle::Determinism)
+            && outcome.violation.is_none()
+            && !self.is_recording
+        {
+            outcome.violation = self.check_determinism(scenario);
+        }
+        outcome
     }
 
     /// The protocol events of the safety phase of a run, up to its violation if there is one.

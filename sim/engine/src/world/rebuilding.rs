@@ -88,6 +88,13 @@ impl World {
         let (choose, event) = (self.choose, self.outcome.events);
         let survives = |id: &NodeId| choose.chance(700_000, Stream::Sample, &[4, u64::from(id.0), event]);
         let survivors: NodeSet = self.processes.iter().map(|process| process.id).filter(survives).collect();
+        // No line of the scenario shows the recovery, so a failure says which disks it had.
+        let in_context =
+            |problem| Inconsistency(format!("`ios recover` gets copies of the disks {survivors}: {problem}"));
+        self.recover_from(survivors).map_err(in_context)
+    }
+
+    fn recover_from(&mut self, survivors: NodeSet) -> AuditResult {
         let disks = survivors.iter().map(|id| Ok((id, self.sealed_copy(id)?)));
         let (mut recovery, readable) = self.read_disks(disks.collect::<Result<_, Inconsistency>>()?)?;
         self.compare_batches(&mut recovery)?;

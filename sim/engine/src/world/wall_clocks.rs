@@ -1,6 +1,6 @@
 //! The members' wall clocks.
 
-use super::World;
+use super::{World, trace_event::TraceEvent};
 use crate::{
     choice::Stream,
     oracles::wall_clocks::{JITTER, START},
@@ -12,7 +12,7 @@ const JUMP_PERIOD: Span = Span::millis(300);
 
 impl World {
     /// A member's wall clock, in nanoseconds since 1970. In half of the runs, it is sometimes far off.
-    pub(super) fn wall_clock(&self, id: NodeId) -> u64 {
+    pub(super) fn wall_clock(&mut self, id: NodeId) -> u64 {
         // Each jump makes members compare their clocks, which would leave no period quiet.
         let period = JUMP_PERIOD.max(self.scenario.workload.quiet);
         let draw =
@@ -24,6 +24,19 @@ impl World {
             _ => JITTER,
         };
         let start = START.0.saturating_add_signed(self.processes[usize::from(id.0)].impairment.date_error_ns);
-        start + self.now().0 + draw(2 * error_max.0, 1) - error_max.0
+        let unix_ns = start + self.now().0 + draw(2 * error_max.0, 1) - error_max.0;
+        if self.listener.is_some() && self.scenario.workload.ops > 0 {
+            self.trace_stray_clock(id, error_max > JITTER);
+        }
+        unix_ns
+    }
+
+    /// No line of the scenario shows this fault, so the story does.
+    fn trace_stray_clock(&mut self, id: NodeId, is_off: bool) {
+        if is_off != self.stray_clocks.contains(id) {
+            self.stray_clocks = if is_off { self.stray_clocks.with(id) } else { self.stray_clocks.without(id) };
+            let change = if is_off { "jumps far off" } else { "jumps back" };
+            self.trace(TraceEvent::Remark(format!("+ The time of day on {id}'s machine {change}.")));
+        }
     }
 }
