@@ -100,6 +100,14 @@ limits! {
     BatchReplyBytes batch_reply_bytes = 16 << 20;
     /// Bytes of batches that the log holds in memory. Older, executed batches are read from the disk when needed.
     LogMemoryBytes log_memory_bytes = 64 << 20;
+    /// The [work](crate::service::work) that a tenant may cause in one batch beyond what its requests pay for. Its
+    /// further requests in the batch are refused. This limit must be the same on all members.
+    DebtWork debt_work = 20_000_000;
+    /// Ids of ended sessions that are kept. A member's offer of an id is good until this many later ones have ended.
+    /// This limit must be the same on all members.
+    EndedSessions ended_sessions = 1024;
+    /// A snapshot of more bytes takes long to write and to send, so the next one waits until the log has grown as much.
+    LargeSnapshotBytes large_snapshot_bytes = 32 << 20;
 }
 
 impl Limits {

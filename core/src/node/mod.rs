@@ -248,6 +248,7 @@ impl<S: Service> Node<S> {
         Ok(Self {
             scrubber,
             watches: Watches::new(config.options.watch_memory),
+            check_debts: (now, Debts::new(&config.options.limits)),
             config,
             phase: if quarantine.is_some() { Phase::Quarantined } else { Phase::Opening },
             quarantine,
@@ -260,7 +261,6 @@ impl<S: Service> Node<S> {
             replica,
             is_execution_deferred: false,
             batch_work: 0,
-            check_debts: (now, Debts::default()),
             peak_history_bytes: machine.service().history_size(),
             memory: MemoryChecks::new(machine.state_hash()),
             machine,

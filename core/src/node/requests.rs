@@ -265,7 +265,7 @@ impl<S: Service> Node<S> {
     ) -> Result<(), Refusal> {
         let (service, (since, debts)) = (self.machine.service(), &mut self.check_debts);
         if self.now.since(*since) >= CHECK_INTERVAL {
-            (*since, *debts) = (self.now, Debts::default());
+            (*since, *debts) = (self.now, Debts::new(&self.config.options.limits));
         }
         if debts.bars(|| caller.tenant()) {
             return Err(Refusal::OVERLOADED);

@@ -83,6 +83,13 @@ impl<S: Service> Node<S> {
     #[cold]
     fn begin_snapshot(&mut self, out: &mut Vec<Output>, index: Index) {
         self.check_state_hash();
+        if self
+            .journal
+            .snapshot()
+            .is_some_and(|old| old.length > self.config.options.limits.large_snapshot_bytes as u64)
+        {
+            Output::put_limit(out, Limit::LargeSnapshotBytes);
+        }
         self.replica.catch_up.begin_snapshot(&self.replica.member);
         let snapshotter = Snapshotter::begin(&mut self.machine, &self.history);
         self.started_snapshot_revision = self.machine.revision();

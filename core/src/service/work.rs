@@ -10,7 +10,10 @@
 //! The first two decide the results of writes. So the prices are part of the replicated behaviour, and what a write is
 //! charged must depend only on the replicated state, never on a cache or on the shape of a tree.
 
-use crate::caller::fair::{Shares, Tenant};
+use crate::{
+    caller::fair::{Shares, Tenant},
+    limits::Limits,
+};
 use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// An amount of work. One unit takes about a nanosecond.
@@ -32,7 +35,6 @@ const SENT_BYTE: Work = 8;
 /// The work that each byte of a request pays for. Queues and batches are limited in bytes, which bounds that work.
 const PAID_BY_BYTE: Work = 32;
 const PAID_BY_REQUEST: Work = 4000;
-const DEBT_MAX: usize = 20_000_000;
 
 #[inline]
 pub const fn comparing(bytes: usize) -> Work {
@@ -96,19 +98,25 @@ impl PartialEq for Meter {
 impl Eq for Meter {}
 
 /// For a run of requests that cannot be interrupted, the work of each tenant beyond what its bytes have paid for.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub(crate) struct Debts {
+    limit: usize,
     shares: Shares,
     largest: usize,
 }
 
 impl Debts {
+    pub(crate) fn new(limits: &Limits) -> Self {
+        Self { limit: limits.debt_work, shares: Shares::default(), largest: 0 }
+    }
+
     #[inline]
     pub(crate) fn charge(&mut self, tenant: impl FnOnce() -> Tenant, request: &[u8], work: Work) {
-        let debt = unpaid(request, work);
+        // A lowered limit also lowers what a request pays for. Otherwise small requests could never reach it.
+        let debt = unpaid(request, work + PAID_BY_REQUEST.saturating_sub(self.limit as Work));
         if debt > 0 {
             let tenant = tenant();
-            self.shares.add(tenant, debt.min(DEBT_MAX as Work) as usize);
+            self.shares.add(tenant, debt.min(self.limit as Work) as usize);
             self.largest = self.largest.max(self.shares.of(tenant));
         }
     }
@@ -117,7 +125,7 @@ impl Debts {
     #[inline]
     pub(crate) fn bars(&self, tenant: impl FnOnce() -> Tenant) -> bool {
         let total = self.shares.total();
-        total >= DEBT_MAX && self.shares.of(tenant()).max(total - self.largest) >= DEBT_MAX
+        total >= self.limit && self.shares.of(tenant()).max(total - self.largest) >= self.limit
     }
 }
 
@@ -127,7 +135,7 @@ mod tests {
 
     #[test]
     fn one_debtor_bars_only_itself_and_two_bar_everybody() {
-        let mut debts = Debts::default();
+        let mut debts = Debts::new(&Limits::DEFAULT);
         let mut charge = |tenant, request: &[u8]| {
             debts.charge(|| Tenant(tenant), request, 30_000_000);
             [1, 2, 3].map(|tenant| debts.bars(|| Tenant(tenant)))

@@ -9,9 +9,6 @@ use crate::{
     time::Time,
 };
 
-/// A snapshot of more bytes than this is *large*: it takes long to write and to send.
-const LARGE_SNAPSHOT_BYTES: u64 = 32 << 20;
-
 #[derive(Clone, Debug, Default)]
 pub(super) struct Compaction {
     /// When a client last asked for a block.
@@ -99,7 +96,7 @@ impl CatchUp {
         // True if a multiple of the interval lies above `snapshot_index` and at or below `applied`.
         let by_count = interval > 0
             && applied.0 - applied.0 % interval > snapshot_index.0
-            && snapshot_bytes <= LARGE_SNAPSHOT_BYTES;
+            && snapshot_bytes <= member.options.limits.large_snapshot_bytes as u64;
         let (growth_threshold, log_growth) =
             (member.options.snapshot_growth, member.log().bytes_added() - self.compaction.bytes_added_at_durable);
         // Estimates the size of the next snapshot. If the state is growing, that snapshot is larger than the last one,
@@ -130,7 +127,7 @@ impl CatchUp {
             || is_recent(member, self.compaction.evicted_served_at, now);
         let rank = member.members().iter().position(|id| id == member.id).unwrap_or(0) as u64;
         match length {
-            ..=LARGE_SNAPSHOT_BYTES => 0,
+            _ if length <= member.options.limits.large_snapshot_bytes as u64 => 0,
             _ if is_peer_behind => 2 * length,
             _ => length + length / 2 * rank / member.members().iter().count().max(1) as u64,
         }

@@ -75,6 +75,7 @@ use crate::{
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::num::NonZeroU64;
+use offers::EndedSessions;
 use replies::{CachedReply, Lookup, Payload};
 use table::{CapturedSession, Sessions};
 use xxhash_rust::xxh3::xxh3_64;
@@ -225,7 +226,8 @@ impl<S: Service> Machine<S> {
     }
 
     /// Replaces the default limits. The state must not have any sessions yet.
-    pub fn with_limits(self, limits: Limits) -> Self {
+    pub fn with_limits(mut self, limits: Limits) -> Self {
+        self.sessions.ended = EndedSessions::new(&limits);
         Self { limits, ..self }
     }
 
@@ -298,7 +300,7 @@ impl<S: Service> Machine<S> {
             log_time: self.log_time,
             caller: CallerRef::default(),
         });
-        let mut replies = BatchReplies::new(batch.len());
+        let mut replies = BatchReplies::new(batch.len(), &self.limits);
         let first_answer = answers.len();
         let mut upcoming = batch.commands();
         for (position, (caller, command)) in (0..).zip(batch.commands_with_callers()) {
@@ -319,7 +321,7 @@ impl<S: Service> Machine<S> {
             let mut answer = self.execute(position, (caller, owner), &command, &mut replies, out);
             if matches!(answer, CommandResult::Expired)
                 && let Command::Request { session, .. } | Command::KeepAlive { session } = command
-                && self.is_unused_offer(session)
+                && self.is_unused_offer(session, out)
             {
                 answer = match self.register(session, owner, out) {
                     CommandResult::Registered { .. } => {
@@ -357,7 +359,7 @@ impl<S: Service> Machine<S> {
                 // Closing a session that does not exist succeeds too.
                 self.sessions.close(session);
                 // A close may overtake the first write of an offered session, which must not open it afterwards.
-                if self.is_unused_offer(session) {
+                if self.is_unused_offer(session, out) {
                     self.sessions.ended.insert(session);
                 }
                 CommandResult::Done
@@ -366,14 +368,14 @@ impl<S: Service> Machine<S> {
     }
 
     /// For a session that is not open: whether this cluster may have offered it, and has never opened or closed it.
-    fn is_unused_offer(&self, session: SessionId) -> bool {
+    fn is_unused_offer(&self, session: SessionId, out: &mut Vec<Output>) -> bool {
         let first = match self.origin {
             Origin::Empty => Index::ZERO,
             Origin::Waiting { .. } => return false,
             Origin::Started { first, .. } => Index(first),
         };
         let is_of_this_log = (first..self.origin.session_index(self.applied)).contains(&session.index);
-        session.is_offered() && is_of_this_log && !self.sessions.ended.bars(session)
+        session.is_offered() && is_of_this_log && !self.sessions.ended.bars(session, out)
     }
 
     pub(crate) fn session_ttl(&self) -> Span {
@@ -428,7 +430,10 @@ impl<S: Service> Machine<S> {
                     Output::put_limit(out, Limit::BatchReplyBytes);
                     CommandResult::Overloaded
                 }
-                Lookup::New if replies.debts.bars(|| caller.tenant()) => CommandResult::Overloaded,
+                Lookup::New if replies.debts.bars(|| caller.tenant()) => {
+                    Output::put_limit(out, Limit::DebtWork);
+                    CommandResult::Overloaded
+                }
                 Lookup::New => {
                     if let Err(denial) = self.service.authorize(caller, Action::Request(payload)) {
                         Output::put_denial(out, caller, &denial, &self.service.summarize(Action::Request(payload)));
@@ -629,8 +634,7 @@ impl<S: Service> Machine<S> {
             applied,
             log_time,
             stamp_filter,
-            limits: self.limits,
-            ..Self::new(self.service.blank(), self.sessions.ttl())
+            ..Self::new(self.service.blank(), self.sessions.ttl()).with_limits(self.limits)
         }
     }
 
@@ -651,8 +655,7 @@ impl<S: Service> Machine<S> {
             log_time,
             stamp_filter,
             origin,
-            limits: self.limits,
-            ..Self::new(self.service, self.sessions.ttl())
+            ..Self::new(self.service, self.sessions.ttl()).with_limits(self.limits)
         }
     }
 
@@ -749,11 +752,11 @@ struct BatchReplies {
 const REPLY_BYTES_ESTIMATE: usize = 16;
 
 impl BatchReplies {
-    fn new(commands: usize) -> Self {
+    fn new(commands: usize, limits: &Limits) -> Self {
         Self {
             bytes: Vec::with_capacity(commands * REPLY_BYTES_ESTIMATE),
             spans: Vec::with_capacity(commands),
-            debts: Debts::default(),
+            debts: Debts::new(limits),
         }
     }
 

@@ -12,29 +12,40 @@
 //! An id that was never used may be barred too, once many later ones have ended. Its request gets `Expired`. If the
 //! client has sent no other copy, it registers a session and sends the request again.
 
-use crate::{ids::SessionId, service::hash_words};
-use alloc::collections::BTreeSet;
-
-/// How many ids are kept. An offer is good until this many later ones have ended.
-const ENDED_MAX: usize = 1024;
+use crate::{
+    ids::SessionId,
+    interface::Output,
+    limits::{Limit, Limits},
+    service::hash_words,
+};
+use alloc::{collections::BTreeSet, vec::Vec};
 
 /// The highest ids of offered sessions that have ended. Once the set is full, its lowest id stands for all lower ones.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct EndedSessions {
+    limit: usize,
     ids: BTreeSet<SessionId>,
     hash_sum: u64,
 }
 
 impl EndedSessions {
-    pub fn bars(&self, id: SessionId) -> bool {
-        self.ids.contains(&id) || self.ids.len() == ENDED_MAX && Some(&id) < self.ids.first()
+    pub fn new(limits: &Limits) -> Self {
+        Self { limit: limits.ended_sessions, ids: BTreeSet::new(), hash_sum: 0 }
+    }
+
+    pub fn bars(&self, id: SessionId, out: &mut Vec<Output>) -> bool {
+        let is_forgotten = self.ids.len() == self.limit && Some(&id) < self.ids.first();
+        if is_forgotten {
+            Output::put_limit(out, Limit::EndedSessions);
+        }
+        is_forgotten || self.ids.contains(&id)
     }
 
     pub fn insert(&mut self, id: SessionId) {
         if self.ids.insert(id) {
             self.hash_sum = self.hash_sum.wrapping_add(hash(id));
         }
-        if self.ids.len() > ENDED_MAX
+        if self.ids.len() > self.limit
             && let Some(lowest) = self.ids.pop_first()
         {
             self.hash_sum = self.hash_sum.wrapping_sub(hash(lowest));

@@ -8,6 +8,7 @@ use crate::{
     audit::{self, AuditResult},
     caller::fair::{Shares, Tenant},
     ids::{Revision, Sequence, SessionId},
+    limits::Limits,
     service::{
         Scrubbed, Sweep,
         capture::{Capture, Captured},
@@ -98,7 +99,7 @@ impl Sessions {
             ttl,
             by_id: BTreeMap::new(),
             expiry_queue: BTreeSet::new(),
-            ended: EndedSessions::default(),
+            ended: EndedSessions::new(&Limits::DEFAULT),
             owned: Shares::default(),
             hash_sum: 0,
             cached_bytes: 0,

@@ -94,6 +94,9 @@ pub const LOWERED: &[LoweredLimit] = &[
     limit("gateway_inbox_bytes_max", 128..=192, Cost::RefusedCalls),
     limit("gateway_reply_bytes_max", 64..=1024, Cost::ShortReplies),
     limit("gateway_work_per_turn", 1..=16_384, Cost::Nothing),
+    limit("debt_work", 1..=1024, Cost::Refusals),
+    limit("ended_sessions", 1..=2, Cost::Refusals),
+    limit("large_snapshot_bytes", 1..=2048, Cost::Nothing),
 ];
 
 /// The key of a gateway's limit consists of this prefix, followed by the name of the field.

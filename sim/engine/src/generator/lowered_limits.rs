@@ -7,7 +7,7 @@ use crate::{
     coverage::lowered::{Cost, GATEWAY_PREFIX, LOWERED},
     scenario::{
         Action, ClientId, Cluster, Command, Delivery, Endpoint, Order, Override, Percent, Scenario, Target,
-        faults::{CrashClient, Inspect, Isolate, Partition, Pause, PauseClient, Sides},
+        faults::{CloseClient, CrashClient, Inspect, Isolate, Partition, Pause, PauseClient, Sides},
         fields::Record,
     },
 };
@@ -70,6 +70,11 @@ pub(super) fn lower_limits(draw: &mut Draw, scenario: &mut Scenario) {
         }
     }
     lower_dependent_limits(&mut scenario.cluster);
+    let options = &mut scenario.cluster.options;
+    if options.limits.large_snapshot_bytes < Limits::DEFAULT.large_snapshot_bytes {
+        // Only the growth of the log makes a large snapshot due. By default, the two sizes are equal too.
+        options.snapshot_growth = options.snapshot_growth.min(options.limits.large_snapshot_bytes as u64);
+    }
     add_faults_that_reach_limits(draw, scenario);
 }
 
@@ -114,6 +119,9 @@ fn add_faults_that_reach_limits(draw: &mut Draw, scenario: &mut Scenario) {
     if limits.sessions < default.sessions {
         abandon_sessions(draw, scenario);
     }
+    if limits.ended_sessions < default.ended_sessions {
+        close_sessions(draw, scenario);
+    }
     let may_lose_messages = !rare::has_long_timeouts(scenario);
     if limits.cached_reply_bytes < default.cached_reply_bytes && may_lose_messages {
         lose_responses(draw, scenario);
@@ -145,6 +153,14 @@ fn abandon_sessions(draw: &mut Draw, scenario: &mut Scenario) {
             first + draw.uniform_nanos(period / 8, period),
             CrashClient { client: ClientId((nth % clients) as u8) },
         );
+    }
+}
+
+/// Clients close their sessions, while others hold offers that are older.
+fn close_sessions(draw: &mut Draw, scenario: &mut Scenario) {
+    for nth in 0..4 {
+        let at = draw.uniform_nanos(scenario.run.0 / 8, scenario.run.0 * 3 / 4);
+        add(scenario, at, CloseClient { client: ClientId(nth % scenario.cluster.clients) });
     }
 }
 

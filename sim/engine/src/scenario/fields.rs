@@ -283,6 +283,9 @@ record! { Cluster {
     "log_memory_bytes" => options.limits.log_memory_bytes;
     "cached_reply_bytes" => options.limits.cached_reply_bytes;
     "batch_reply_bytes" => options.limits.batch_reply_bytes;
+    "debt_work" => options.limits.debt_work;
+    "ended_sessions" => options.limits.ended_sessions;
+    "large_snapshot_bytes" => options.limits.large_snapshot_bytes;
     "reply_bytes" => store_limits.reply_bytes;
     "range_keys" => store_limits.range_keys;
     "request_keys" => store_limits.request_keys;
