@@ -119,6 +119,8 @@ const KEEP_ADVICE: &str = "Keep this data directory, and report this as a fault 
 const INLINE_APPLY_MAX: usize = 8;
 /// A batch that waits for execution counts as at least this many bytes, so that their number is bounded too.
 const WAITING_BATCH_BYTES_MIN: usize = 4 << 10;
+/// After the work of this many steps, execution pauses even if it has a backlog.
+const LONG_TURN_STEPS: Work = 8;
 
 /// One member: a replica with its journal, sessions and service. It can be cloned between steps.
 #[derive(Clone, Debug)]
@@ -814,7 +816,7 @@ impl<S: Service> Node<S> {
     }
 
     fn is_turn_long(&self) -> bool {
-        self.batch_work >= 8 * self.config.options.limits.work_per_step as Work
+        self.batch_work >= LONG_TURN_STEPS * self.config.options.limits.work_per_step as Work
     }
 
     fn has_execution_backlog(&self) -> bool {

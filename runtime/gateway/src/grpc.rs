@@ -20,6 +20,10 @@ pub(crate) const PREFIX_LENGTH: usize = 5;
 
 /// The longest message that gRPC libraries accept.
 pub(crate) const LENGTH_MAX: usize = i32::MAX as usize;
+/// A compressed message may have this many blocks, and one more for each KiB of output.
+const SHORT_BLOCKS_MAX: usize = 16;
+/// The protocol allows no more digits in `grpc-timeout`.
+const TIMEOUT_DIGITS_MAX: usize = 8;
 
 /// What a client asks for in the headers of a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -42,7 +46,7 @@ impl CallOptions {
 }
 
 fn parse_timeout(text: &[u8]) -> Option<Span> {
-    let (unit, digits) = text.split_last().filter(|(_, digits)| digits.len() <= 8)?;
+    let (unit, digits) = text.split_last().filter(|(_, digits)| digits.len() <= TIMEOUT_DIGITS_MAX)?;
     let unit = match unit {
         b'H' => Span::secs(3600),
         b'M' => Span::secs(60),
@@ -99,7 +103,7 @@ pub(crate) fn gunzip(message: &[u8], limit: usize, plain: &mut Vec<u8>) -> Resul
             TINFLStatus::Done => break,
             TINFLStatus::HasMoreOutput => plain.resize((2 * length + 256).min(limit + 1), 0),
             // A block of ten bits costs as much as a kilobyte of output. Real compressors make far longer blocks.
-            TINFLStatus::BlockBoundary if blocks < 16 + length / 1024 => blocks += 1,
+            TINFLStatus::BlockBoundary if blocks < SHORT_BLOCKS_MAX + length / 1024 => blocks += 1,
             TINFLStatus::BlockBoundary => return Err(failed("too many short blocks")),
             _ => return Err(failed("corrupt deflate stream")),
         }
@@ -159,5 +163,10 @@ mod tests {
         for bad in ["%", "%2", "%g0"] {
             assert_eq!(percent_decoded(bad), None, "{bad}");
         }
+    }
+
+    #[test]
+    fn a_timeout_has_at_most_eight_digits() {
+        assert_eq!([&b"00000001S"[..], b"000000001S"].map(parse_timeout), [Some(Span::secs(1)), None]);
     }
 }

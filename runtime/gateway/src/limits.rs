@@ -19,6 +19,9 @@ pub(crate) const SMALL_REQUEST_BYTES: usize = 4 << 10;
 /// even if JSON escapes each of its bytes.
 pub(crate) const STRANGER_BYTES_MAX: usize = 8 << 10;
 
+/// A queue frees spare capacity once it uses less than this part.
+const SHRINK_DIVISOR: usize = 4;
+
 /// Limits for all clients together, and for each of their streams. When the limit of calls or of sessions is reached,
 /// tenants with low usage can still draw on a small [reserve](iosdb_core::fair::has_room).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -98,7 +101,7 @@ impl Default for Limits {
 /// Takes the first item of a queue that belongs to one stream. Only its items count as memory, so it must not keep the
 /// capacity of a past burst.
 pub(crate) fn pop_and_shrink<T>(queue: &mut VecDeque<T>) -> Option<T> {
-    if queue.capacity() > 4 * (queue.len() + 1) {
+    if queue.capacity() > SHRINK_DIVISOR * (queue.len() + 1) {
         queue.shrink_to(2 * queue.len());
     }
     queue.pop_front()

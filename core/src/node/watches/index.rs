@@ -13,6 +13,10 @@ use alloc::{collections::BTreeSet, vec::Vec};
 
 /// The index compares bounds with each other at every change, so it gets only this many bytes of them.
 const BOUND_BYTES_MAX: usize = 1 << 10;
+/// An insertion never rebuilds the index for this many recent intervals.
+const RECENT_MIN: usize = 8;
+/// A rebuild costs as much as this many visits for each interval.
+const REBUILD_VISITS: usize = 8;
 
 /// An interval with short bounds that contains `keys`. A watch that is woken in vain finds no events.
 pub(super) fn widened(keys: &KeyRange) -> KeyRange {
@@ -93,7 +97,7 @@ impl<W: Ord + Copy> KeyIndex<W> {
             self.recent.push(Interval { keys, watchers, last_ending: 0, last_found_by: 0, last_ending_unfound });
             // Rebuild once the length of `recent` exceeds four square roots of the index size. That threshold keeps
             // both the linear search of `recent` cheap and rebuilds rare.
-            if self.recent.len() > 8 && self.recent.len().pow(2) > 16 * self.sorted.len() {
+            if self.recent.len() > RECENT_MIN && self.recent.len().pow(2) > 16 * self.sorted.len() {
                 self.rebuild();
             }
         }
@@ -192,7 +196,7 @@ impl<W: Ord + Copy> Search<'_, W> {
     pub fn find(&mut self, key: &[u8], visit: &mut impl FnMut(W)) {
         // A rebuild is due once the visits that it would save have cost as much.
         self.index.avoidable_visits += self.index.recent.len();
-        if self.index.avoidable_visits > 8 * self.index.sorted.len() {
+        if self.index.avoidable_visits > REBUILD_VISITS * self.index.sorted.len() {
             self.index.rebuild();
         }
         self.find_in(0, self.index.sorted.len(), key, visit);

@@ -68,6 +68,8 @@ const PROGRESS_INTERVAL: Span = Span::secs(1);
 const RIGHTS_PAUSE_PER_WATCH: Span = Span::micros(50);
 /// A watch leaves the index when it is found this often while it is behind. Leaving and returning cost about as much.
 const IDLE_FINDS_MAX: u8 = 4;
+/// Removed watches stay in the queues until there is more than one for this many open watches.
+const REMOVED_DIVISOR: usize = 8;
 
 /// For each [`ChangeKind`], whether a watch wants it.
 type Filter = [bool; 2];
@@ -361,7 +363,7 @@ impl Watches {
             if watch.is_queued {
                 self.removed.insert(id);
             }
-            if self.removed.len() * 8 > self.watches.len() {
+            if self.removed.len() * REMOVED_DIVISOR > self.watches.len() {
                 self.dequeue_removed();
             }
         }

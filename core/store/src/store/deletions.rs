@@ -9,6 +9,8 @@ use alloc::vec::Vec;
 
 /// A node is split when it has this many items. Nodes are not merged, but removed when they are empty.
 const FANOUT: usize = 32;
+/// A node frees its spare capacity once it uses less than this part.
+const SHRINK_DIVISOR: usize = 4;
 
 /// A node of the tree. Only the root may be empty.
 #[derive(Clone, Debug, Default)]
@@ -58,7 +60,7 @@ impl Deletions {
 
     pub fn remove(&mut self, key: &Key) -> Option<Position> {
         let index = self.count_up_to(key).checked_sub(1)?;
-        if self.items.len() * 4 < self.items.capacity() {
+        if self.items.len() * SHRINK_DIVISOR < self.items.capacity() {
             self.items.shrink_to_fit();
             self.children.shrink_to_fit();
         }
