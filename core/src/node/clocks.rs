@@ -164,4 +164,28 @@ mod tests {
             assert_eq!(median.time, UnixTime::from_nanos(unix_ns + remaining_error));
         }
     }
+
+    #[test]
+    fn a_very_late_reading_is_ignored() {
+        for (delay, readings) in [(ROUND_TRIP_MAX, 1), (ROUND_TRIP_MAX + Span::nanos(1), 0)] {
+            let answer = ClockReading { unix_ns: 1, steady_for: Span::ZERO, sent: None, echo: Some(Time::ZERO) };
+            let mut clocks = Clocks::default();
+            clocks.receive(Time::ZERO + delay, NodeId(1), &answer, Span::secs(30), &mut Vec::new());
+            assert_eq!(clocks.peers.len(), readings);
+        }
+    }
+
+    #[test]
+    fn a_comparison_is_due_after_its_interval_or_after_a_step_of_the_clock() {
+        let is_due = |(elapsed, step): (Span, Span)| {
+            let (mut clocks, mut out) = (Clocks::default(), Vec::new());
+            let answer = ClockReading { unix_ns: 0, steady_for: Span::ZERO, sent: None, echo: Some(Time::ZERO) };
+            clocks.receive(Time::ZERO, NodeId(1), &answer, Span::secs(1), &mut out);
+            clocks.set(Time::ZERO + elapsed, elapsed.0 + step.0);
+            clocks.compare(Time::ZERO + elapsed, NodeSet::only(NodeId(1)), &mut out);
+            !out.is_empty()
+        };
+        let cases = [(999, 0), (1000, 0), (0, 99), (0, 101)].map(|(a, b)| (Span::millis(a), Span::millis(b)));
+        assert_eq!(cases.map(is_due), [false, true, false, true]);
+    }
 }

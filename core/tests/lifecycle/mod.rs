@@ -103,3 +103,26 @@ fn a_takeover_is_believed_only_at_the_address_of_its_disk() {
         ],
     );
 }
+
+#[test]
+fn a_few_foreign_members_are_reported_for_a_minute() {
+    let (cluster, Call { metadata, other, now, .. }) = cluster_and_call(3);
+    let (mut gate, node) = (Gate::new(metadata), cluster.node(N0).unwrap());
+    for id in (1..=9).map(NodeId) {
+        gate.admits(node, now, &Introduction { node: id, addresses: addresses(id), ..other.clone() }, None, &|_| true);
+    }
+    for (seconds, expected) in [(59, 2..10), (60, 0..0)] {
+        gate.observe(node, now + Span::secs(seconds));
+        assert!(gate.foreigners().iter().map(|(_, member)| member.node.0).eq(expected), "after {seconds} s");
+    }
+}
+
+#[test]
+fn the_token_and_the_ancestors_of_an_introduction_are_bounded() {
+    let is_valid = |(token_bytes, ancestors)| {
+        let ancestors = vec![(ClusterId(1), DiskNonce(1)); ancestors];
+        let ancestry = Ancestry { token: Some("t".repeat(token_bytes)), ancestors };
+        Introduction { ancestry, ..Introduction::default() }.is_valid()
+    };
+    assert_eq!([(512, 8), (513, 8), (512, 9)].map(is_valid), [true, false, false]);
+}

@@ -323,4 +323,23 @@ mod tests {
         let (jobs, ended) = run(passwords, Time::ZERO + WAIT_TIMEOUT);
         assert_eq!((jobs, ended.len(), passwords.deadline), (0, WAITING_OF_ADDRESS_MAX - 2, None));
     }
+
+    #[test]
+    fn once_many_jobs_wait_each_address_gets_one_place() {
+        let passwords = &mut Passwords::default();
+        (0..=WAITING_MAX as u64).for_each(|id| submit(passwords, id, (id % 16) as u8, &id.to_string()));
+        assert!(passwords.done.is_empty(), "one job runs, and the others wait");
+        (5000..5002).for_each(|id| submit(passwords, id, 99, &id.to_string()));
+        assert!(passwords.done.iter().map(|(request, _)| request.0).eq([5001]));
+    }
+
+    #[test]
+    fn the_cache_of_verified_passwords_is_bounded() {
+        let passwords = &mut Passwords::default();
+        for id in 0..=VERIFIED_MAX {
+            submit_as(passwords, 0, (1, &id.to_string()), "right");
+            run(passwords, Time::ZERO);
+            assert_eq!(passwords.verified.len(), VERIFIED_MAX.min(id + 1));
+        }
+    }
 }

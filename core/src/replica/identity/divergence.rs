@@ -111,3 +111,19 @@ impl Replica {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::message::lineage::RecoveredVotes;
+
+    #[test]
+    fn only_the_newest_checkpoints_are_kept() {
+        let (mut witness, last) = (Witness::new(RecoveredVotes::NONE), CHECKPOINT_EVERY * CHECKPOINTS_MAX as u64);
+        let oldest = |witness: &Witness| [1, 2].map(|nth| witness.checkpoints.at(Index(nth * CHECKPOINT_EVERY)));
+        (1..last + CHECKPOINT_EVERY).for_each(|index| witness.record_state_hash(Index(index), index));
+        assert_eq!((oldest(&witness), witness.checkpoint()), ([Some(64), Some(128)], Some((Index(last), last))));
+        witness.record_state_hash(Index(last + CHECKPOINT_EVERY), 0);
+        assert_eq!(oldest(&witness), [None, Some(128)]);
+    }
+}

@@ -13,7 +13,7 @@ use crate::{
         request_op::Request,
         response_op::Response,
     },
-    messages::iospb::{LocksRequest, LocksResponse, UndoRequest, UndoResponse},
+    messages::iospb::{LeasesRequest, LeasesResponse, LocksRequest, LocksResponse, UndoRequest, UndoResponse},
 };
 use iosdb_core::{
     Caller, LeaseId, Span,
@@ -324,4 +324,58 @@ fn a_page_of_locks_is_bounded_for_many_holders_and_for_nested_names() {
     let (first, last) = (page(String::new()), page(format!("s{}", "/".repeat(99))));
     assert!(first.more && first.locks.len() < 50);
     assert_eq!((last.locks[0].holders.len(), last.locks[0].holder_count, last.locks[0].waiter_count), (100, 2901, 0));
+}
+
+#[test]
+fn an_undo_of_many_keys_takes_several_writes_and_lists_only_the_first_keys() {
+    for (keys, writes) in [(1000_u32, 1), (1001, 2)] {
+        let mut world = World::new();
+        let keys: Vec<_> = (0..keys).map(u32::to_be_bytes).collect();
+        let puts: Vec<_> = keys.iter().map(|key| Operation::put(key, b"")).collect();
+        world.execute(Access::Write, &encode_list(&puts)).unwrap();
+        let undo = UndoRequest { revision: 2, ..Default::default() };
+        let undone: UndoResponse = world.call("/iospb.Undo/Undo", &undo).unwrap();
+        assert_eq!((undone.deleted as usize, undone.steps.len(), undone.revision), (keys.len(), 100, 2 + writes));
+    }
+}
+
+#[test]
+fn an_undo_of_large_values_takes_several_writes() {
+    for (length, writes) in [(90_000, 1), (110_000, 2)] {
+        let mut world = world_with(2, length);
+        world.execute(Access::Write, &encode_list(&[Operation::delete(b"k00"), Operation::delete(b"k01")])).unwrap();
+        let undo = UndoRequest { revision: 4, ..Default::default() };
+        let undone: UndoResponse = world.call("/iospb.Undo/Undo", &undo).unwrap();
+        assert_eq!((undone.restored, undone.revision), (2, 4 + writes));
+    }
+}
+
+#[test]
+fn a_slow_undo_returns_a_cursor() {
+    for (millis, more) in [(299, false), (300, true)] {
+        let mut world = World::new();
+        world.store = Store::with_work_limits(Default::default(), WorkLimits { range_keys: 1, ..WorkLimits::DEFAULT });
+        let puts = [b"a", b"b", b"c", b"d"].map(|key| Operation::put(key, b""));
+        world.execute(Access::Write, &encode_list(&puts)).unwrap();
+        world.stalled_requests = Some(Vec::new());
+        let mut call = world.open("/iospb.Undo/Undo", &[]);
+        call.send(&UndoRequest { revision: 2, ..Default::default() });
+        world.run();
+        world.wait(Span::millis(millis));
+        world.resume_requests();
+        assert_eq!(call.next::<UndoResponse>(&mut world).unwrap().more, more);
+    }
+}
+
+#[test]
+fn a_page_of_leases_is_bounded() {
+    let mut world = World::new();
+    for lease in (1..=1001).map(LeaseId) {
+        world.execute(Access::Write, &encode_list(&[Operation::Grant { lease, ttl: Span::secs(60) }])).unwrap();
+    }
+    let pages = [1, 2].map(|cursor| {
+        let query = LeasesRequest { cursor, limit: 5000 };
+        world.call("/iospb.Holders/Leases", &query).map(|page: LeasesResponse| (page.leases.len(), page.more))
+    });
+    assert_eq!(pages, [Ok((1000, true)), Ok((1000, false))]);
 }

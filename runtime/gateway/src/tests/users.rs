@@ -229,3 +229,18 @@ fn a_long_body_waits_for_the_check_of_its_caller_and_is_discarded_if_that_fails(
         );
     }
 }
+
+#[test]
+#[ignore = "nightly"]
+fn the_cache_of_tokens_is_bounded() {
+    let world = &mut world();
+    let mut secrets: Vec<String> = (0..=4096).map(|number| format!("secret{number}")).collect();
+    secrets.sort_by_cached_key(|secret| Sha256::digest(secret));
+    for secret in &secrets {
+        let request = AuthRequest::IssueToken { name: "root", version: 1, hash: Sha256::digest(secret).into() };
+        world.execute(Access::Write, &request.to_bytes()).unwrap();
+    }
+    let mut is_cached = |secret: &String| read_with(world, &format!("{secret}.4")).1.is_none();
+    assert!(!secrets[..4096].iter().any(&mut is_cached));
+    assert_eq!([0, 4096, 0].map(|nth| is_cached(&secrets[nth])), [true, false, false]);
+}

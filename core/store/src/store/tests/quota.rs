@@ -125,3 +125,21 @@ fn an_alarm_blocks_writes_until_it_is_cleared_and_is_part_of_snapshots() {
     }
     assert_eq!(admit(&harness, &[put(b"k", b"")]), Ok(()));
 }
+
+#[test]
+fn alarms_are_bounded() {
+    let mut harness = Harness::default();
+    for member in 0..=ALARMS_MAX as u64 {
+        let alarm = Alarm { member, kind: AlarmKind::NoSpace };
+        assert_eq!(harness.run_one(Operation::Alarm { alarm, is_active: true }) == "done", member < ALARMS_MAX as u64);
+    }
+}
+
+#[test]
+fn only_the_first_keys_of_a_deletion_make_room() {
+    let mut harness = full_store(0);
+    (0..200).for_each(|number| _ = harness.run(&[put(&[b'j', number], b"")]));
+    let delete = Operation::Delete { keys: Keys::ALL, limit: u32::MAX, previous: false };
+    let admit_value = |length| admit(&harness, &[delete, put(b"new", &vec![0; length])]);
+    assert_eq!([127 * 202, 129 * 202].map(admit_value), [Ok(()), FULL]);
+}

@@ -9,7 +9,7 @@ use crate::{
     stream::BackupRequest,
     undo::{PlanQuery, Scope},
 };
-use alloc::{vec, vec::Vec};
+use alloc::{string::ToString, vec, vec::Vec};
 use iosdb_core::{
     Caller, Index, LeaseId, Revision, Span, Time, UnixTime,
     backup::RestoredLeases,
@@ -590,4 +590,56 @@ fn an_operation_gets_the_same_verdict_after_the_roles_are_merged() {
     for last in (0..1000).map(|_| random.operations(&KEYS, 0)) {
         assert_eq!(verdict(&[&allowed[..], &last].concat()), verdict(&last));
     }
+}
+
+#[test]
+fn users_roles_and_permissions_are_bounded() {
+    /// How often `add` succeeds, each time with a new name, before it is refused as too large.
+    fn room(mut add: impl FnMut(&mut Harness, &str) -> Result<AuthReply, AuthError>) -> usize {
+        let mut it = Harness::new();
+        let refused = (0..5000).find_map(|count| Some((count, add(&mut it, &count.to_string()).err()?)));
+        refused.filter(|(_, error)| *error == AuthError::TooLarge).expect("a limit is reached").0
+    }
+    fn grant(key: &[u8]) -> AuthRequest<'_> {
+        AuthRequest::GrantPermission { role: "ada", key, end: b"", allow: Allow::Read }
+    }
+    assert_eq!(room(|it, name| it.manage(AuthRequest::AddUser { name, password: None })), 4096 - 3);
+    assert_eq!(room(|it, name| it.manage(AuthRequest::AddRole { name })), 4096 - 3);
+    let roles = room(|it, role| {
+        it.manage(AuthRequest::AddRole { name: role })?;
+        it.manage(AuthRequest::GrantRole { user: "ada", role })
+    });
+    assert_eq!(roles, 64 - 1);
+    assert_eq!(room(|it, key| it.manage(grant(key.as_bytes()))), 1000);
+    assert_eq!([1024, 1025].map(|length| Harness::new().manage(grant(&vec![1; length])).is_ok()), [true, false]);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn the_bytes_of_all_roles_are_bounded() {
+    let (mut it, end) = (Harness::new(), [u8::MAX; 1024]);
+    let granted = (0..9000_u32).take_while(|number| {
+        let (role, key) = ((number / 4).to_string(), number.to_be_bytes().repeat(256));
+        _ = it.manage(AuthRequest::AddRole { name: &role });
+        it.manage(AuthRequest::GrantPermission { role: &role, key: &key, end: &end, allow: Allow::Read }).is_ok()
+    });
+    assert!((7000..=8192).contains(&granted.count()), "16 MiB hold that many permissions of 2 KiB");
+}
+
+#[test]
+fn tokens_expire_in_steps_and_a_full_table_leaves_a_few_to_each_user() {
+    let mut it = Harness::new();
+    for number in 0..1500_u32 {
+        let hash = [number.to_le_bytes(); 8].as_flattened().try_into().unwrap();
+        it.ask(&Caller::member(), AuthRequest::IssueToken { name: "bob", version: 7, hash }).unwrap();
+    }
+    it.store.users.tokens.bytes_max = Some(1500 * 300);
+    (1..=65).for_each(|number| _ = it.issue(number).unwrap());
+    assert_eq!((it.has_token(1), it.has_token(2)), (false, true));
+    it.now = Time(DEFAULT_TOKEN_TTL.0);
+    let left = [(); 2].map(|()| {
+        it.manage(AuthRequest::Status).unwrap();
+        it.store.users.tokens.table.len()
+    });
+    assert_eq!(left, [564, 0]);
 }
