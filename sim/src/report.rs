@@ -376,10 +376,6 @@ fn parse_shards(text: &str) -> Result<(Vec<u64>, u64), String> {
 /// The coverage goals, counters and actions of the model that no run in these reports has reached, with their
 /// descriptions.
 pub fn uncovered(reports: &[Summary]) -> Vec<(String, &'static str)> {
-    let is_reached = |name: &str| {
-        let count_in = |report: &Summary| report.marks.get(name).or(report.counters.get(name)).copied();
-        reports.iter().any(|report| count_in(report).is_some_and(|count| count > 0))
-    };
     let counters = Counter::ALL.iter().filter(|counter| counter.should_occur());
     let counters = counters.map(|counter| (counter.name().to_string(), counter.about()));
     let actions = action_names().map(|name| (format!("{ACTION_PREFIX}{name}"), "An action of the proved model."));
@@ -388,7 +384,18 @@ pub fn uncovered(reports: &[Summary]) -> Vec<(String, &'static str)> {
         |mark: &coverage::Mark| long_reports().all(|it| it.marks.get(mark.name()).is_none_or(|runs| *runs == 0));
     let lifetimes = coverage::LIFETIMES.into_iter().filter(never_ends);
     let lifetimes = lifetimes.map(|mark| (format!("long:{}", mark.name()), mark.about()));
-    coverage::all().chain(counters).chain(actions).filter(|(name, _)| !is_reached(name)).chain(lifetimes).collect()
+    coverage::all()
+        .chain(counters)
+        .chain(actions)
+        .filter(|(name, _)| !is_reached(reports, name))
+        .chain(lifetimes)
+        .collect()
+}
+
+/// Whether some run has reached the coverage goal, or raised the counter, with this name.
+pub fn is_reached(reports: &[Summary], name: &str) -> bool {
+    let count_in = |report: &Summary| report.marks.get(name).or(report.counters.get(name)).copied();
+    reports.iter().any(|report| count_in(report).is_some_and(|count| count > 0))
 }
 
 #[cfg(test)]

@@ -129,6 +129,9 @@ fn situations_that_no_report_has_reached_are_listed() {
     apart["marks"]["rot+undo"] = 0.into();
     std::fs::write(folder.join("apart.json"), apart.to_string()).unwrap();
     check(folder, &["covers", "apart.json"], 1, "never met: rot+undo");
+    apart["marks"]["limit_reached:debt_work"] = 0.into();
+    std::fs::write(folder.join("below.json"), apart.to_string()).unwrap();
+    check(folder, &["covers", "below.json"], 1, "no seed crosses core/src/limits.rs debt_work");
     all["counters"]["runs_check_availability"] = 27.into();
     std::fs::write(folder.join("rare.json"), all.to_string()).unwrap();
     check(folder, &["covers", "rare.json"], 1, "67.5 %   70.0 %  TOO RARE");
