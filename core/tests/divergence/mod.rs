@@ -3,6 +3,7 @@
 use crate::fixture::*;
 use iosdb_core::{
     Configuration, ConfigurationDraft, Fault, Index, LeaseId, NodeId, Options, QuorumSpec, Revision, Span, Time,
+    message::{Body, PeerMessage},
     service::{ApplyContext, Service},
 };
 use iosdb_store::{Operation, Store};
@@ -60,20 +61,28 @@ fn only_the_member_with_a_wrong_state_stops_whatever_the_quorum_system() {
             Configuration::new(ConfigurationDraft { members, quorum: quorum.clone(), ..Default::default() });
         let options = Options { snapshot_interval: 16, length: 32, ..options() };
         let cluster = &mut Cluster::formatted(configuration.unwrap(), options, Store::default(), Seen::default());
-        cluster.start_all();
+        // The wrong member has room for one session only, so it alone refuses a second one.
+        let start = |cluster: &mut Cluster, id: u8| {
+            cluster.options.limits.sessions = if id == *wrong { 1 } else { 2 };
+            cluster.start(NodeId(id)).unwrap();
+        };
+        (0..*size).for_each(|id| start(cluster, id));
         leader(cluster);
         // Neither an earlier agreement nor a restart with a snapshot may hide the difference.
         absent.iter().for_each(|id| cluster.stop(NodeId(*id)));
         write_until_comparison(cluster);
-        absent.iter().for_each(|id| cluster.start(NodeId(*id)).unwrap());
+        absent.iter().for_each(|id| start(cluster, *id));
         run_timeouts(cluster, 2);
         assert_eq!(cluster.observer.faults, []);
 
-        apply(cluster.member(NodeId(*wrong)).node.as_mut().unwrap().service_to_damage(), GRANT);
+        assert_eq!(leader(cluster).id(), NodeId(0));
+        ask(cluster, Body::Register);
         write_until_comparison(cluster);
         run_timeouts(cluster, 1);
         let faults = &cluster.observer.faults;
         assert!(matches!(faults[..], [(id, Fault::State { .. })] if id.0 == *stops), "{faults:?}");
+        let accuses = cluster.observer.messages.iter().any(|it| matches!(it, PeerMessage::Diverged { .. }));
+        assert_eq!(accuses, *stops != 0, "a leader with a wrong state tells nobody to stop");
         audit(cluster);
     }
 }

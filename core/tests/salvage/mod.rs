@@ -89,7 +89,7 @@ fn fsck_finds_damaged_copies_of_headers_and_nothing_on_an_intact_disk() {
     let segments = files.filter(|file| matches!(file, FileId::Segment(_))).map(|file| (file, 16));
     let half = identity_of(disk).len() as u64 / 2;
     for (file, offset) in segments.chain([(FileId::Identity, 16), (FileId::Identity, half + 16)]) {
-        disk.perform(&DiskAction::Write { file, writes: vec![(offset, vec![0x55; 8].into())] });
+        disk.perform(&DiskAction::Write { file, writes: vec![(offset, offset.to_le_bytes().to_vec().into())] });
     }
     assert_eq!(damage(disk), (2, true));
 }

@@ -13,6 +13,7 @@ use iosdb_core::{
     Revision, Span,
     message::{ClientResponse, Refusal, Role},
 };
+use iosdb_store::{Store, WorkLimits};
 
 fn open(world: &mut World) -> TestCall {
     world.open("/etcdserverpb.Watch/Watch", &[])
@@ -332,6 +333,7 @@ fn requested_progress_is_that_of_the_slowest_watch() {
 #[test]
 fn watch_that_is_reopened_inside_a_revision_repeats_no_event() {
     let mut world = World::new();
+    world.store = Store::with_work_limits(Default::default(), WorkLimits { reply_bytes: 1024, ..WorkLimits::DEFAULT });
     let mut stream = open(&mut world);
     create(&mut stream, WatchCreateRequest { range_end: bytes("\0"), ..watch("a", 2) });
     assert_eq!(responses(&mut stream, &mut world), ["0 created r1"]);

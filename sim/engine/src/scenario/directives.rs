@@ -18,7 +18,7 @@ pub(super) const DIRECTIVES: &[(&str, &str, &str)] = &[
     ),
     (
         "reaches",
-        "isolate leader\nreaches two_leaders view_changes=2",
+        "transfer leader\nreaches transfers view_changes=2",
         "[Asserts](#assertions) that the run reaches these situations, or counts at least this many.",
     ),
     ("unsafe", "unsafe", "Allows [more than a cluster survives](#more-than-a-cluster-survives)."),

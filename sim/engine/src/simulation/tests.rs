@@ -145,7 +145,7 @@ fn nondeterminism_is_replayed_explained_and_shrunk_from_its_file_alone() {
     assert_eq!(simulation.run(&file).violation.map(|it| it.oracle), Some(Oracle::Determinism));
     let story = simulation.explain(&file);
     assert!(story.contains("VIOLATION of determinism") && story.contains("in one trace"), "{story}");
-    let shrunk = shrink::shrink(&file, 1, &mut simulation.world()).unwrap();
+    let shrunk = shrink::shrink(&file, 5000, &mut simulation.world()).unwrap();
     assert!(shrunk.violation.oracle == Oracle::Determinism && shrunk.sizes.1 < shrunk.sizes.0);
 }
 

@@ -4,6 +4,7 @@ use super::{World, trace_event::TraceEvent};
 use crate::{
     choice::Stream,
     oracles::wall_clocks::{JITTER, START},
+    scenario::Expect,
 };
 use iosdb_core::{NodeId, Span};
 
@@ -25,13 +26,13 @@ impl World {
         };
         let start = START.0.saturating_add_signed(self.processes[usize::from(id.0)].impairment.date_error_ns);
         let unix_ns = start + self.now().0 + draw(2 * error_max.0, 1) - error_max.0;
-        if self.listener.is_some() && self.scenario.workload.ops > 0 {
+        if self.listener.is_some() && self.scenario.workload.ops > 0 && self.scenario.expect != Expect::Ok {
             self.trace_stray_clock(id, error_max > JITTER);
         }
         unix_ns
     }
 
-    /// No line of the scenario shows this fault, so the story does.
+    /// No line of the scenario shows this fault, so the story of a failure does.
     fn trace_stray_clock(&mut self, id: NodeId, is_off: bool) {
         if is_off != self.stray_clocks.contains(id) {
             self.stray_clocks = if is_off { self.stray_clocks.with(id) } else { self.stray_clocks.without(id) };
