@@ -17,7 +17,7 @@ use crate::{
     oracles::Event,
     outcome::Counter,
 };
-use iosdb_core::Time;
+use iosdb_core::{Limits, Time};
 use iosdb_gateway::messages::{
     etcdserverpb::{WatchCreateRequest, WatchResponse},
     mvccpb::Event as WatchEvent,
@@ -181,7 +181,7 @@ impl EtcdCheck {
     }
 
     /// Checks that the watch has ended for a valid reason: its client canceled it, its events were compacted, its user
-    /// lacks permission, or a reply exceeded the length limit.
+    /// lacks permission or has caused too much work, or a reply exceeded the length limit.
     fn check_watch_ended(
         &mut self,
         event: &Event<'_>,
@@ -193,8 +193,11 @@ impl EtcdCheck {
             let is_too_long =
                 limits_replies(event.scenario) && Reason::of(&response.cancel_reason) == Reason::EventsTooLong;
             let is_denied = context.is_tenant && Reason::of(&response.cancel_reason).is_denial();
+            // A member refuses to open a watch for a tenant in debt. Simulated work reaches only a lowered limit.
+            let is_in_debt = event.scenario.cluster.options.limits.debt_work < Limits::DEFAULT.debt_work
+                && Reason::of(&response.cancel_reason) == Reason::TooManyRequests;
             ensure!(
-                watch.is_canceled || is_too_long || is_denied,
+                watch.is_canceled || is_too_long || is_denied || is_in_debt,
                 "a watch ends without a cause: {:?}",
                 response.cancel_reason
             );
