@@ -274,3 +274,20 @@ impl GivenEndpoint {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_foreign_endpoints_are_remembered() {
+        let mut choice = ClusterChoice::new(&[]);
+        choice.choose(ClusterId(1));
+        let foreign = ClusterInfo { id: ClusterId(2), members: 1, quorum: 1 };
+        for number in 0..=FOREIGN_ENDPOINTS_MAX {
+            let address = format!("a{number}");
+            choice.record_response(&address, NodeId(0), Some(foreign), &BTreeMap::new());
+            assert_eq!(choice.foreign_endpoints.contains_key(&address), number < FOREIGN_ENDPOINTS_MAX);
+        }
+    }
+}

@@ -103,3 +103,18 @@ pub fn check_address(text: &str) -> Result<(), String> {
         _ => refuse("write host:port, such as \"127.0.0.1:8090\""),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_and_the_urls_share_one_limit() {
+        let are_valid = |length: usize| {
+            let client_urls = alloc::vec!["u".repeat(length)];
+            Addresses { name: Some("n".into()), client_urls, ..Addresses::default() }.are_valid()
+        };
+        // Each text counts one more byte.
+        assert_eq!([NAME_AND_URLS_MAX - 3, NAME_AND_URLS_MAX - 2].map(are_valid), [true, false]);
+    }
+}

@@ -413,4 +413,14 @@ mod tests {
         let renamed = ConfigurationDraft { application: "counter".to_string(), ..configuration.draft().clone() };
         assert_ne!(Configuration::new(renamed).unwrap().genesis_hash(), configuration.genesis_hash());
     }
+
+    #[test]
+    fn the_window_and_the_name_of_the_application_are_bounded() {
+        let application = "a".repeat(APPLICATION_NAME_MAX);
+        assert!(
+            Configuration::new(ConfigurationDraft { window: WINDOW_MAX, application, ..Default::default() }).is_ok()
+        );
+        assert_invalid(|draft| draft.window = WINDOW_MAX + 1, "window 4097");
+        assert_invalid(|draft| draft.application = "a".repeat(APPLICATION_NAME_MAX + 1), "bytes, not 65");
+    }
 }

@@ -178,4 +178,10 @@ mod tests {
         }
         assert_eq!(size("16777216TiB"), Err(UnitError::TooLarge));
     }
+
+    #[test]
+    fn a_fraction_has_at_most_eighteen_digits() {
+        assert_eq!(duration("0.500000000000000000s"), Ok(Span::millis(500)));
+        assert_eq!(duration("0.5000000000000000000s"), Err(UnitError::NotDuration));
+    }
 }

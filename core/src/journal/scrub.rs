@@ -424,3 +424,20 @@ impl Journal {
         (self.scrub.found, &self.scrub.damaged)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_snapshot_takes_several_reads_of_at_least_one_block() {
+        let first_read = |block: u64, length| {
+            let meta =
+                SnapshotMeta { index: Index(1), state_hash: 0, log_hash: 0, block: block as u32, length, checksum: 0 };
+            (blocks_from(&meta, 0), meta.blocks())
+        };
+        assert_eq!(first_read(SCRUB_BYTES / 4, SCRUB_BYTES), (0..4, 4));
+        assert_eq!(first_read(SCRUB_BYTES / 4, SCRUB_BYTES + 1), (0..4, 5));
+        assert_eq!(first_read(SCRUB_BYTES + 1, 2 * SCRUB_BYTES), (0..1, 2));
+    }
+}

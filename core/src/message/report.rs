@@ -446,3 +446,15 @@ impl Host {
     /// The period for [`Host::recent_elections`].
     pub const ELECTIONS_PERIOD: Span = Span::secs(600);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_texts_of_a_launch_share_one_limit() {
+        let launch = |length: usize| Launch { machine: "m".into(), start: "s".repeat(length), ..Launch::default() };
+        assert!(launch(Launch::BYTES_MAX - 1).is_printable());
+        assert!(!launch(Launch::BYTES_MAX).is_printable());
+    }
+}

@@ -36,3 +36,16 @@ impl SnapshotMeta {
         remaining.min(u64::from(self.block)) as usize
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::options::Options;
+
+    #[test]
+    fn a_block_above_the_limit_is_no_valid_option() {
+        let check =
+            |snapshot_block| Options { snapshot_block, ..Options::default() }.check().map_err(|error| error.name);
+        assert_eq!([SNAPSHOT_BLOCK_MAX, SNAPSHOT_BLOCK_MAX + 1].map(check), [Ok(()), Err("snapshot_block")]);
+    }
+}

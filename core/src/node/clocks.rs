@@ -188,4 +188,14 @@ mod tests {
         let cases = [(999, 0), (1000, 0), (0, 99), (0, 101)].map(|(a, b)| (Span::millis(a), Span::millis(b)));
         assert_eq!(cases.map(is_due), [false, true, false, true]);
     }
+
+    #[test]
+    fn a_clock_has_stepped_if_it_moves_by_more_than_the_tolerance() {
+        let now = Time::ZERO + Span::secs(5);
+        for (step, steady_since) in [(UnixTime::TOLERANCE.0, 0), (UnixTime::TOLERANCE.0 + 1, now.0)] {
+            let mut clocks = Clocks::default();
+            clocks.set(now, now.0 + step);
+            assert_eq!(clocks.own.steady_since, i128::from(steady_since));
+        }
+    }
 }

@@ -963,3 +963,6 @@ fn recovery_notes(recovered: &Recovered) -> Vec<Output> {
     };
     [opened].into_iter().chain(snapshot).map(Output::Note).collect()
 }
+
+#[cfg(test)]
+pub(crate) mod tests;

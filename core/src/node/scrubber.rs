@@ -102,3 +102,22 @@ impl<S: Service> Node<S> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::tests::cluster;
+
+    #[test]
+    fn a_long_pass_slows_down() {
+        let mut node = cluster().take(0);
+        let pause = node.config.options.scrub_pause;
+        node.scrubber = Scrubber::new(node.now, pause);
+        // No read ends, so the pass goes on.
+        for step in 1..=QUICK_STEPS {
+            node.scrub(&mut Vec::new());
+            let pauses = if step < QUICK_STEPS { 1 } else { PAUSES_PER_SLOW_STEP };
+            assert_eq!(node.scrub_due(), Some(node.now + pause.times(pauses)), "step {step}");
+        }
+    }
+}

@@ -14,6 +14,13 @@ use crate::{
 };
 use alloc::{collections::BTreeMap, vec::Vec};
 
+impl Paxos {
+    /// Spares a test the changes that lead to this epoch.
+    pub(crate) fn skip_to_epoch(&mut self, epoch: Epoch) {
+        self.epoch = epoch;
+    }
+}
+
 impl Recorder for Journal {
     fn journal(&mut self) -> &mut Journal {
         self

@@ -18,7 +18,7 @@ pub(crate) mod snapshot;
 mod sweep;
 pub mod work;
 #[cfg(test)]
-mod tape;
+pub(crate) mod tape;
 
 pub use capture::{Capture, Captured};
 pub use features::{Costs, Integrity, Rights, Timed, Watchable};

@@ -413,3 +413,17 @@ impl SmallPayloads {
         stored
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_payloads_share_a_chunk_until_it_is_full() {
+        let mut payloads = SmallPayloads::default();
+        let mut store = |byte: u8| (payloads.store(&[byte; SmallPayloads::SMALL_MAX]), payloads.chunk.capacity() >> 10);
+        let (stored, free_kib): (Vec<Bytes>, Vec<usize>) = (0..9).map(&mut store).unzip();
+        assert_eq!(free_kib, [7, 6, 5, 4, 3, 2, 1, 0, 7]);
+        assert!(stored.iter().zip(0_u8..).all(|(payload, byte)| payload[..] == [byte; SmallPayloads::SMALL_MAX]));
+    }
+}

@@ -285,3 +285,12 @@ fn unicast_and_broadcast_encodings_are_equal() {
         assert_eq!(bytes, encode(&request), "{length} bytes, with no leftovers from earlier frames");
     }
 }
+
+#[test]
+fn short_and_long_headers_round_trip() {
+    for length in 0..200 {
+        let response =
+            ClientResponse::Refused { request: RequestKey::Tag(1), refusal: Refusal::Invalid("x".repeat(length)) };
+        assert_eq!(decode_frame::<ClientResponse>(&encode(&response)), Ok(response));
+    }
+}

@@ -282,3 +282,14 @@ fn done_does_not_end_a_watch_that_was_not_cancelled() {
     harness.receive(0, "done", ClientResponse::Done { tag }).events(0, 1, (5, 6), "a");
     assert!(harness.script.ends_with("w1 events before 6: a\n"), "{}", harness.script);
 }
+
+#[test]
+fn fragments_of_more_than_a_gibibyte_end_the_watch() {
+    let mut harness = Harness::new(1);
+    harness.watch(1, 5).up(0).events(0, 1, (5, 5), "a");
+    assert!(!harness.script.contains("w1 ended"));
+    // Nothing touches these zeros, so they need no real memory.
+    let (tag, payload) = (harness.watch_tag(0, 1), Bytes::from(alloc::vec![0_u8; 1 << 30]));
+    harness.receive(0, "1 GiB", ClientResponse::Events { tag, from: Revision(5), next: Revision(5), payload });
+    assert!(harness.script.contains("w1 ended") && harness.script.contains("e0 <- unwatch"), "{}", harness.script);
+}

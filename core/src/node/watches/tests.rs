@@ -501,3 +501,19 @@ fn rights_are_checked_neither_for_each_event_nor_for_each_change_of_a_series() {
     assert!(world.now < Time::ZERO + Span::millis(100));
     assert_eq!(turn(&mut world), (2000, 0));
 }
+
+#[test]
+fn a_watch_that_stays_behind_leaves_the_index_until_it_is_served() {
+    let (mut world, id) = (World::new(1), (ConnectionId(0), 0));
+    world.watches.add(&world.service, id, Caller::ANONYMOUS, &ALL_KEYS, Revision(2), 1 << 20).unwrap();
+    for _ in 0..2 {
+        world.watches.observe_changes(&world.service);
+        (0..4).for_each(|_| _ = world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut Vec::new()));
+        // The first change only makes the watch fall behind.
+        for idle_finds in 0..=IDLE_FINDS_MAX + 1 {
+            world.write();
+            assert!(world.watches.observe_changes(&world.service) > 0, "the watch is in the index");
+            assert_eq!(world.watches.watches[&id].lookup == Lookup::Suspended, idle_finds > IDLE_FINDS_MAX);
+        }
+    }
+}

@@ -210,3 +210,32 @@ impl Replica {
         self.update_timeouts(turn.now);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ids::ConnectionId, message::RequestKey, node::tests::cluster};
+
+    #[test]
+    fn a_peer_with_a_very_slow_sync_counts_as_failed() {
+        cluster().take(0).in_turn(|replica, turn| {
+            let limit = replica.member.options.election_timeout.times(SLOWNESS_MAX);
+            let ping = Ping { incarnation: replica.member.incarnation, sent: turn.now, is_candidate: false };
+            for (sync, is_measured) in [(limit, true), (limit + Span::nanos(1), false)] {
+                replica.member.paces = Paces { pinged_at: turn.now, ..Paces::default() };
+                replica.pong_received(turn, NodeId(1), ping, Span::ZERO, Some(sync));
+                assert_eq!(replica.member.paces.peers.contains_key(&NodeId(1)), is_measured);
+            }
+        });
+    }
+
+    #[test]
+    fn only_the_oldest_reads_of_a_slow_cluster_count_as_pending() {
+        let mut node = cluster().take(0);
+        (1..=257).for_each(|tag| assert!(node.ask_to_read(tag).is_empty()));
+        node.in_turn(|replica, _| {
+            replica.member.paces.quorum.sync = replica.member.options.election_timeout;
+            assert_eq!([256, 257].map(|tag| replica.is_pending(ConnectionId(1), RequestKey::Tag(tag))), [true, false]);
+        });
+    }
+}

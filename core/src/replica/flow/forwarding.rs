@@ -596,3 +596,22 @@ pub(super) fn origin_of(options: &Options, waiter: Waiter) -> Option<NodeId> {
 fn redirects_while_lagging(member: &Member) -> bool {
     member.options.participant == Participant::Forward
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::tests::cluster;
+
+    #[test]
+    fn refusals_are_not_merged_across_many_notes() {
+        let mut node = cluster().take(0);
+        for (notes, messages) in [(MERGE_LOOKBACK_OUTPUTS - 1, 1), (MERGE_LOOKBACK_OUTPUTS, 2)] {
+            node.in_turn(|_, turn| {
+                report_refusal(turn, NodeId(1), (Incarnation(1), 1), 0, &Refusal::OVERLOADED);
+                (0..notes).for_each(|_| turn.ignore(Ignored::Unasked));
+                report_refusal(turn, NodeId(1), (Incarnation(1), 1), 1, &Refusal::OVERLOADED);
+                assert_eq!(turn.out.len(), notes + messages);
+            });
+        }
+    }
+}

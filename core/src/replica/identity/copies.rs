@@ -257,3 +257,42 @@ pub(crate) fn challenge_received(turn: &mut Turn, member: &Member, from: NodeId,
         turn.send_to(from, PeerMessage::ChallengeAck(newcomer));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::tests::cluster;
+
+    #[test]
+    fn a_newcomer_is_admitted_once_the_link_has_been_silent_for_long() {
+        let original = cluster();
+        let mut restarted = original.clone();
+        restarted.stop(NodeId(1));
+        restarted.start(NodeId(1)).unwrap();
+        let hello = restarted.take(1).in_turn(|replica, turn| replica.witness.hello(turn, &replica.member, true));
+        original.take(0).in_turn(|Replica { witness, member, .. }, turn| {
+            let retries = member.options.election_timeout.times(CHALLENGE_TIMEOUTS).0 / member.retry_interval().0;
+            for retry in 0..=retries {
+                witness.newcomer(turn, member, &hello);
+                let is_admitted = matches!(turn.out.last(), Some(Output::Newcomer { refusal: None, .. }));
+                assert_eq!(is_admitted, retry == retries, "retry {retry}");
+                witness.retry_challenges(turn, member);
+            }
+        });
+    }
+
+    #[test]
+    fn sightings_are_stored_after_a_delay() {
+        cluster().take(0).in_turn(|Replica { witness, member, .. }, turn| {
+            let due = turn.now + member.options.election_timeout.times(STORE_TIMEOUTS);
+            witness.copies.unstored_since = Some(turn.now);
+            // A pause at the start of the cluster would lengthen the delay.
+            member.paces = Default::default();
+            for (now, is_stored) in [(due - Span::nanos(1), false), (due, true)] {
+                turn.now = now;
+                witness.exchange_progress(turn, member);
+                assert_eq!(turn.out.iter().any(|output| matches!(output, Output::Disk { .. })), is_stored);
+            }
+        });
+    }
+}

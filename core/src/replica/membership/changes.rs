@@ -232,3 +232,30 @@ fn is_up_to_date(member: &Member, now: Time, leader: &Leader, id: NodeId) -> boo
             && (is_nearly_current || has_all_entries)
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ids::Epoch, node::tests::cluster};
+    use alloc::vec::Vec;
+
+    #[test]
+    fn the_last_epoch_that_a_view_can_encode_has_no_successor() {
+        cluster().take(0).in_turn(|Replica { member, .. }, _| {
+            let mut check_after = |epoch: Epoch| {
+                member.paxos.skip_to_epoch(epoch);
+                let change = Change {
+                    epoch: epoch.next(),
+                    level: member.options.level,
+                    draft: member.paxos.configuration().draft().clone(),
+                    disks: Vec::new(),
+                    addresses: Vec::new(),
+                    reservations: Default::default(),
+                };
+                check_change(member, member.role.leader(), &change).map(drop)
+            };
+            assert_eq!(check_after(Epoch(View::EPOCH_MAX.0 - 1)), Ok(()));
+            assert!(check_after(View::EPOCH_MAX).unwrap_err().contains("can change at most"));
+        });
+    }
+}

@@ -273,3 +273,22 @@ fn has_lost_reservation(member: &Member, forwards: &Forwards) -> bool {
         && member.paxos.epoch_boundary().is_none()
         && !member.paxos.has_lost_state()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::tests::cluster;
+
+    #[test]
+    fn a_learner_counts_as_lagging_only_for_a_while() {
+        let (mut cluster, id) = (cluster(), NodeId(3));
+        let bootstrap = cluster.node(NodeId(0)).unwrap().roster().bootstrapped.unwrap();
+        cluster.replace_disk(id, crate::journal::format_to_join(id, 100, &cluster.configuration, bootstrap).unwrap());
+        cluster.start(id).unwrap();
+        cluster.settle();
+        cluster.take(0).in_turn(|replica, turn| {
+            let end = turn.now + replica.member.options.election_timeout.times(LAG_MEMORY_TIMEOUTS);
+            assert_eq!([Time(end.0 - 1), end].map(|now| has_lagging_learner(&replica.member, now)), [true, false]);
+        });
+    }
+}

@@ -269,3 +269,18 @@ pub(crate) fn acked_recently(member: &Member, leader: &Leader, now: Time, node: 
 fn is_overloaded_by_forwards(member: &Member, requests: &RequestQueue, now: Time) -> bool {
     member.options.participant == Participant::Forward && requests.backlog.is_congested(now)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::tests::cluster;
+
+    #[test]
+    fn a_member_is_unhealthy_after_a_few_silent_heartbeats() {
+        cluster().take(0).in_turn(|replica, _| {
+            let (member, leader) = (&replica.member, replica.member.role.leader());
+            let end = leader.acks[&NodeId(1)].heard_at + member.options.heartbeat.times(UNHEALTHY_HEARTBEATS);
+            assert_eq!([Time(end.0 - 1), end].map(|now| acked_recently(member, leader, now, NodeId(1))), [true, false]);
+        });
+    }
+}

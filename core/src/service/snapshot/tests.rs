@@ -96,3 +96,12 @@ fn snapshot_with_overflowing_counter_is_rejected() {
         assert_eq!(restore(head(7, 0), &[part(4, &[index, number])]).is_ok(), is_valid, "origin {index}, {number}");
     }
 }
+
+#[test]
+fn an_oversized_part_is_rejected_by_its_length() {
+    let fixture = Fixture::new();
+    let feed = |length: usize| {
+        Restorer::begin(&fixture.machine, fixture.history.latest()).feed(&(length as u32).to_le_bytes())
+    };
+    assert_eq!([SNAPSHOT_PART_MAX, SNAPSHOT_PART_MAX + 1].map(feed), [Ok(()), Err(SnapshotError)]);
+}

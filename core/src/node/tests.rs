@@ -1,0 +1,83 @@
+//! Tests that look into a running node, and the means to do so for the tests of the replica.
+
+use super::*;
+use crate::{
+    message::{Admin, ClientRequest, ClientResponse, ReadMode, Refusal},
+    ram::cluster::RamCluster,
+    service::tape::Tape,
+};
+use bytes::Bytes;
+
+/// Three idle members. The first one leads.
+pub(crate) fn cluster() -> RamCluster<Tape> {
+    let mut cluster = RamCluster::new(3, Tape::default());
+    cluster.run_for(Span::secs(1));
+    cluster
+}
+
+impl RamCluster<Tape> {
+    /// Takes a node out, so that its outputs have no effect.
+    pub(crate) fn take(mut self, id: u8) -> Node<Tape> {
+        self.member(NodeId(id)).node.take().unwrap()
+    }
+}
+
+impl Node<Tape> {
+    pub(crate) fn in_turn<R>(&mut self, act: impl FnOnce(&mut Replica, &mut Turn) -> R) -> R {
+        let mut out = Vec::new();
+        act(
+            &mut self.replica,
+            &mut Turn { now: self.now, rng: &mut self.rng, journal: &mut self.journal, out: &mut out },
+        )
+    }
+
+    /// Returns the immediate responses to a request of connection 1.
+    pub(crate) fn ask(&mut self, tag: u64, body: impl Into<Body>) -> Vec<ClientResponse> {
+        let (request, mut out) = (ClientRequest::new(tag, body.into()), Vec::new());
+        self.step(self.now, Input::Client { connection: ConnectionId(1), request }, &mut out);
+        let response = |output| if let Output::Reply { response, .. } = output { Some(response) } else { None };
+        out.into_iter().filter_map(response).collect()
+    }
+
+    pub(crate) fn ask_to_read(&mut self, tag: u64) -> Vec<ClientResponse> {
+        self.ask(tag, Body::Read { mode: ReadMode::Leader, payload: Bytes::new() })
+    }
+}
+
+#[test]
+fn the_fourth_forwarded_request_refers_the_client_to_the_leader() {
+    let mut node = cluster().take(1);
+    node.ask(1, Body::Members);
+    let is_referral =
+        |response: &ClientResponse| matches!(response, ClientResponse::Welcome { leader: Some(NodeId(0)), .. });
+    let referrals = [2, 3, 4, 5, 6].map(|tag| node.ask_to_read(tag).iter().any(is_referral));
+    assert_eq!(referrals, [false, false, false, true, false]);
+}
+
+#[test]
+fn a_long_turn_pauses_execution_despite_a_backlog() {
+    let mut cluster = cluster();
+    cluster.register(NodeId(0));
+    let mut node = cluster.take(0);
+    (node.applied, node.config.options.limits.log_memory_bytes) = (node.applied.minus(1), 1);
+    let long = LONG_TURN_STEPS * node.config.options.limits.work_per_step as Work;
+    for (work, pauses) in [(long - 1, false), (long, true)] {
+        node.batch_work = work;
+        assert_eq!(node.pauses_execution(), pauses);
+    }
+}
+
+#[test]
+fn clients_read_at_most_four_blocks_at_once() {
+    let mut cluster = cluster();
+    cluster.options.snapshot_interval = 1;
+    cluster.stop(NodeId(1));
+    cluster.start(NodeId(1)).unwrap();
+    (0..3).for_each(|_| _ = cluster.register(NodeId(0)));
+    cluster.run_for(Span::secs(1));
+    let mut node = cluster.take(1);
+    let meta = node.durable_snapshot().unwrap().meta;
+    let responses = [1, 2, 3, 4, 5].map(|tag| node.ask(tag, Admin::SnapshotBlock { meta, number: 0 }));
+    assert!(responses[..4].iter().all(Vec::is_empty), "{responses:?}");
+    assert!(matches!(responses[4][..], [ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. }]));
+}
