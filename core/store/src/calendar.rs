@@ -200,4 +200,15 @@ mod tests {
         assert_eq!(calendar.steps.len(), STEPS_MAX);
         assert_eq!([101, 300].map(|steady| calendar.time_of_day(at(steady))), [at(DAY), at(DAY + 1990)]);
     }
+
+    #[test]
+    fn steady_time_does_not_follow_a_clock_to_an_implausible_date() {
+        let too_late = IMPLAUSIBLE + Span::millis(1);
+        for (time, steady) in [(IMPLAUSIBLE, IMPLAUSIBLE), (too_late, at(0) + Span::millis(1))] {
+            let mut calendar = Calendar::default();
+            calendar.set(at(0), None);
+            calendar.set(time, None);
+            assert_eq!((calendar.now(), calendar.time_of_day(steady)), (steady, time));
+        }
+    }
 }

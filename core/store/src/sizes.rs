@@ -124,3 +124,18 @@ impl<'a> Codec<'a> for SizeRow<'a> {
         Some(Self { name: from.bytes()?, is_prefix: from.flag()?, count: from.u64()?, bytes: from.u64()? })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_search_text_is_invalid() {
+        let is_valid = |length| {
+            let (text, mut bytes) = (alloc::vec![b'a'; length], Vec::new());
+            SizeQuery { prefix: b"", measure: Measure::Matches(&text), cursor: b"", limit: 1 }.encode(&mut bytes);
+            SizeQuery::decode(&mut Cursor::new(&bytes)).is_some()
+        };
+        assert_eq!([SEARCH_BYTES_MAX, SEARCH_BYTES_MAX + 1].map(is_valid), [true, false]);
+    }
+}

@@ -278,4 +278,15 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn an_oversized_frame_is_not_buffered() {
+        let passed_bytes = |length: usize| {
+            let header = [&(length as u32).to_be_bytes()[1..], &[HEADERS, 0, 0, 0, 0, 1]].concat();
+            let mut out = BytesMut::new();
+            AuthorityFilter::default().process(&[&[0; PREFACE_LENGTH][..], &header, b"x"].concat(), &mut out);
+            out.len() - PREFACE_LENGTH
+        };
+        assert_eq!([PAYLOAD_MAX, PAYLOAD_MAX + 1].map(passed_bytes), [0, FRAME_HEADER_LENGTH + 1]);
+    }
 }

@@ -337,3 +337,18 @@ fn error_line(error: &Error) -> String {
     });
     format!("{}\n", json!({"error": error}))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_simple_body_is_decoded_at_once() {
+        let is_decoded = |elements: usize| {
+            let body = format!(r#"{{"unknown": [{}0]}}"#, "0,".repeat(elements - 1));
+            let request = Request::post("/v3/kv/put").header("host", "h").body(Bytes::from(body)).unwrap();
+            decode(json::find(request.uri()).unwrap(), &request, &AllowedHosts::default()).unwrap().1.is_some()
+        };
+        assert_eq!([SIMPLE_ELEMENTS_MAX, SIMPLE_ELEMENTS_MAX + 1].map(is_decoded), [true, false]);
+    }
+}

@@ -54,4 +54,10 @@ mod tests {
         assert_eq!(claim("/locks/a", 31), Some(("/locks/a", 1)));
         assert_eq!(["a/1e", "1f", "a/1f-of-", "a/", ""].map(|key| claim(key, 31)), [None; 5]);
     }
+
+    #[test]
+    fn a_key_with_a_long_suffix_is_no_claim() {
+        let is_claim = |digits: usize| claim_of(alloc::format!("a/{:0digits$}", 7).as_bytes(), LeaseId(7)).is_some();
+        assert_eq!([SUFFIX_BYTES_MAX - 1, SUFFIX_BYTES_MAX].map(is_claim), [true, false]);
+    }
 }

@@ -818,3 +818,11 @@ fn a_contender_wins_once_its_key_is_first_in_the_queue_and_has_the_new_value() {
     assert_eq!(states, [ContenderState::Queued, ContenderState::Queued, won]);
     assert_eq!((harness.store.get(b"e/7").unwrap().0, contender.deadline()), (&b"new"[..], None));
 }
+
+#[test]
+#[should_panic(expected = "permits, not 1001")]
+fn a_semaphore_has_at_most_a_thousand_permits() {
+    for permits in [1000, 1001] {
+        claim(Some(Target::semaphore("pool", permits)), 1);
+    }
+}

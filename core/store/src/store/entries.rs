@@ -285,4 +285,19 @@ mod tests {
         }
         assert_eq!(count_hinted(&entries), BUCKET_SIZE);
     }
+
+    #[test]
+    fn the_table_of_hints_stops_growing() {
+        // Only the number of the other keys matters, so they get no entries.
+        let count = BUCKETS_MAX * BUCKET_SIZE / 2;
+        let mut entries = Entries {
+            slot_by_key: (0..count as u32).map(|slot| (Key::new(&slot.to_be_bytes()), slot)).collect(),
+            slots: alloc::vec![Vec::new(); count / CHUNK_SIZE],
+            hints: alloc::vec![Default::default(); BUCKETS_MAX / 2],
+        };
+        for key in ["doubles the table", "finds it at its limit"] {
+            entries.insert(Key::new(key.as_bytes()), xxh3_64(key.as_bytes()), entry(key, 1));
+            assert!(entries.hints.len() == BUCKETS_MAX && entries.get_hinted(key.as_bytes()).is_some(), "{key}");
+        }
+    }
 }

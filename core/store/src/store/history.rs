@@ -607,3 +607,23 @@ impl Summed for History {
         self.unwritten_sum
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn too_many_changes_are_trimmed_whatever_their_bytes() {
+        let first_after_trim = |end| {
+            let mut history = History::default();
+            for revision in [1, 2] {
+                history.push(Revision(revision), Key::new(&[revision as u8]), None, false, PackedStamp::default());
+            }
+            // Trimming visits only the oldest changes, so the others need not exist.
+            history.end = end;
+            history.trim(u64::MAX, Revision(2));
+            history.first
+        };
+        assert_eq!([CHANGES_MAX, CHANGES_MAX + 1].map(first_after_trim), [0, 1]);
+    }
+}

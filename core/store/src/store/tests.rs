@@ -745,3 +745,16 @@ fn only_refreshes_skip_the_queue_of_an_overloaded_leader() {
     let is_urgent = |operations: &[Operation<'_>]| Store::default().is_urgent(&encode(operations).unwrap());
     assert!(is_urgent(&[refresh]) && !is_urgent(&[put]));
 }
+
+#[test]
+fn a_page_of_sizes_lists_only_the_ten_largest_keys() {
+    let mut harness = Harness::default();
+    let query = SizeQuery { prefix: b"", measure: Measure::Keys { depth: 0 }, cursor: b"", limit: 1 };
+    for key in 1..=12 {
+        harness.run(&[put(&[key], &vec![0; key.into()])]);
+        let mut reply = Vec::new();
+        harness.store.query(&encode_list(&[Operation::Sizes(query)]), &mut reply);
+        let Ok(OperationReply::Sizes(page)) = Reply::only_outcome(&reply) else { panic!("{}", show(&reply)) };
+        assert!(page.largest.items().map(|row| row.name[0]).eq((1..=key).rev().take(10)), "{key} keys");
+    }
+}

@@ -314,4 +314,30 @@ mod tests {
             assert!(read == rows, "{count} rows");
         }
     }
+
+    #[test]
+    fn a_tree_that_is_too_deep_is_damaged() {
+        let is_read = |levels: usize| {
+            let mut pages = Pages::default();
+            let leaf = pages.write(LEAF, false, &[]);
+            let root =
+                (1..levels).fold(leaf, |id, _| pages.write(BRANCH, false, &[(vec![1], id.to_le_bytes().into())]));
+            let file = [pages.finish([]), pages.unsent].concat();
+            let mut reader = Reader { page_budget: 100, ..Reader::open(std::io::Cursor::new(file)).unwrap() };
+            reader.walk(root, 0, &mut |_, _| Ok(())).is_ok()
+        };
+        assert_eq!([DEPTH_MAX, DEPTH_MAX + 1].map(is_read), [true, false]);
+    }
+
+    #[test]
+    fn a_node_that_is_too_large_is_refused_before_it_is_read() {
+        let read = |pages: u64| {
+            let file = std::io::Cursor::new((u128::from(pages - 1) << 96).to_le_bytes());
+            let meta = Meta { page_bytes: PAGE_BYTES as u64, root: 0, pages, transaction: 0 };
+            Reader { file, meta, page_budget: pages }.read_node(0)
+        };
+        let pages = NODE_BYTES_MAX / PAGE_BYTES as u64;
+        assert!(matches!(read(pages), Err(DatabaseError::CutOff)));
+        assert!(matches!(read(pages + 1), Err(DatabaseError::Damaged(_))));
+    }
 }

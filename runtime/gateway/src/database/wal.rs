@@ -81,3 +81,20 @@ impl Wal {
         Some(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_that_is_too_long_is_invalid() {
+        let is_read = |length: u64| {
+            // The record is one unknown field, whose tag and length take five bytes.
+            let mut head = [&length.to_le_bytes()[..], &[0x12]].concat();
+            prost::encoding::encode_varint(length - 5, &mut head);
+            let zeros = vec![0; length as usize + 16];
+            Wal::default().read(Read::chain(&head[..], &zeros[..])).is_ok()
+        };
+        assert_eq!([RECORD_BYTES_MAX, RECORD_BYTES_MAX + 1].map(is_read), [true, false]);
+    }
+}

@@ -149,3 +149,13 @@ impl LongMessage {
 fn check_length(length: usize) -> Result<(), Error> {
     if length > grpc::LENGTH_MAX { Err(Error::reply_too_long(Limit::ReplyBytes, grpc::LENGTH_MAX)) } else { Ok(()) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_message_of_two_gibibytes_is_refused() {
+        assert_eq!([(2 << 30) - 1, 2 << 30].map(|length| check_length(length).is_ok()), [true, false]);
+    }
+}

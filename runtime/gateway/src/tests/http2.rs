@@ -197,3 +197,13 @@ fn headers_and_streams_count_as_memory() {
     assert!(client.world.gateway.memory() >= 16 << 10);
     assert_eq!(client.round_trip("GET /metrics", &[("a", "b"); 101], "").0, 431);
 }
+
+#[test]
+fn an_oversized_body_is_discarded_only_up_to_a_limit() {
+    let mut client = Http2Client::new();
+    let (mut response, mut stream) = client.begin("POST /v3/kv/put", &[], &" ".repeat(64 << 20));
+    client.run();
+    assert!(Pin::new(&mut response).poll(&mut context()).is_pending());
+    stream.send_data(" ".into(), false).unwrap();
+    assert_eq!(client.head(response).status(), 413);
+}

@@ -227,3 +227,45 @@ fn a_reply_counts_in_full_until_its_last_byte_is_sent() {
     world.run();
     assert!(world.gateway.memory() > 1_000_000);
 }
+
+#[test]
+fn the_client_refuses_a_long_reply_by_its_prefix() {
+    let failures = [64 * MIB, 64 * MIB + 1].map(|length| {
+        let mut world = World::new();
+        let mut call = world.open("/etcdserverpb.KV/Range", &[]);
+        call.buffer.extend_from_slice(&crate::grpc::prefix(length));
+        assert_eq!(call.next::<()>(&mut world), None);
+        call.failure().map(|(code, _)| code)
+    });
+    assert_eq!(failures, [None, Some(Code::ResourceExhausted)]);
+}
+
+#[test]
+fn replies_wait_for_the_windows_of_the_client() {
+    for (count, window) in [(1, MIB), (9, 8 * MIB)] {
+        let mut world = World::new();
+        put(&mut world, "a", MIB);
+        let mut calls: Vec<_> = (0..count).map(|_| world.open("/etcdserverpb.KV/Range", &[])).collect();
+        calls.iter_mut().for_each(|call| call.send(&RangeRequest { key: bytes("a"), ..Default::default() }));
+        world.run();
+        assert!(calls.iter_mut().all(|call| call.poll_encoded().is_pending()));
+        assert_eq!(calls.iter().map(|call| call.buffer.len()).sum::<usize>(), window);
+        assert!(calls.iter_mut().all(|call| call.next::<()>(&mut world).is_some()));
+    }
+}
+
+#[test]
+fn requests_wait_for_the_windows_of_the_gateway() {
+    for (count, window) in [(1, MIB), (9, 8 * MIB)] {
+        let mut world = World::new();
+        world.run();
+        let request = PutRequest { key: bytes("a"), value: vec![0; MIB + MIB / 4].into(), ..Default::default() };
+        let mut calls: Vec<_> = (0..count).map(|_| world.open("/etcdserverpb.KV/Put", &[])).collect();
+        calls.iter_mut().for_each(|call| call.send(&request));
+        let pieces = std::iter::repeat_with(|| world.client.advance().map(|()| world.client.take_output()).unwrap());
+        let sent = pieces.take_while(|piece| !piece.is_empty()).collect::<Vec<_>>().concat();
+        assert!((window..window + MIB / 100).contains(&sent.len()), "{} bytes with frame headers", sent.len());
+        world.gateway.receive(CONNECTION, &sent);
+        assert!(calls.iter_mut().all(|call| call.next::<PutResponse>(&mut world).is_some()));
+    }
+}

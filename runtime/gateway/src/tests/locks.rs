@@ -238,3 +238,20 @@ fn delayed_release_deletes_a_newer_key_only_while_its_caller_waits() {
         assert_eq!(world.store.get(b"m/a").is_some(), is_cancelled);
     }
 }
+
+#[test]
+fn a_cancelled_lock_call_tries_to_delete_its_key_for_ten_minutes() {
+    let mut world = world();
+    world.call::<LockResponse>("/v3lockpb.Lock/Lock", &lock(0xa)).unwrap();
+    let mut waiting = start_pending_call(&mut world, "/v3lockpb.Lock/Lock", &lock(0xb));
+    world.stalled_requests = Some(Vec::new());
+    waiting.sender.send_reset(h2::Reason::CANCEL);
+    world.run();
+    let asks_the_node = [570, 10].map(|seconds| {
+        world.wait(Span::secs(seconds));
+        world.requests.clear();
+        world.wait(Span::secs(25));
+        !world.requests.is_empty()
+    });
+    assert_eq!(asks_the_node, [true, false]);
+}

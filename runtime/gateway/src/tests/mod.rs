@@ -66,6 +66,7 @@ struct World {
     roster: Roster,
     /// Whether the node accepts the next membership change and then loses it, as in a failover.
     loses_next_change: bool,
+    refuses_changes: bool,
     /// While this is `Some`, store requests are held here instead of being executed.
     pub stalled_requests: Option<Vec<(ConnectionId, ClientRequest)>>,
     watches: BTreeMap<u64, OpenWatch>,
@@ -73,6 +74,7 @@ struct World {
     paused: Vec<ConnectionId>,
     /// The progress of the snapshot that the node is writing. `None` once the snapshot is durable.
     snapshot_written: Option<u64>,
+    snapshot_bytes: u64,
     applied: u64,
     /// Everything that the node has received.
     requests: Vec<(ConnectionId, ClientRequest)>,
@@ -100,10 +102,12 @@ impl World {
             storage: Storage::Writable,
             roster: members::roster(),
             loses_next_change: false,
+            refuses_changes: false,
             stalled_requests: None,
             watches: BTreeMap::new(),
             paused: Vec::new(),
             snapshot_written: None,
+            snapshot_bytes: 2500,
             applied: 0,
             requests: Vec::new(),
             checks_readiness: false,
@@ -259,8 +263,8 @@ impl World {
             // The content of a snapshot is opaque to the gateway.
             ClientRequest { tag, body: Body::Admin(Admin::Snapshot { above }), .. } => {
                 assert_eq!(above, Index(self.applied));
-                let meta =
-                    SnapshotMeta { index: above, state_hash: 7, log_hash: 0, block: 1000, length: 2500, checksum: 0 };
+                let length = self.snapshot_bytes;
+                let meta = SnapshotMeta { index: above, state_hash: 7, log_hash: 0, block: 1000, length, checksum: 0 };
                 let taken = DurableSnapshot { meta, revision: self.store.revision() };
                 let snapshot = self.snapshot_written.is_none().then_some(Box::new(taken));
                 ClientResponse::Snapshot { tag, snapshot, written: self.snapshot_written.unwrap_or(0) }
@@ -275,6 +279,9 @@ impl World {
             }
             ClientRequest { tag, body: Body::Admin(Admin::Roster), .. } => {
                 ClientResponse::Roster { tag, roster: Box::new(self.roster.clone()) }
+            }
+            ClientRequest { tag, body: Body::Admin(Admin::ChangeMembers { .. }), .. } if self.refuses_changes => {
+                ClientResponse::Refused { request: RequestKey::Tag(tag), refusal: Refusal::NoChange("not yet".into()) }
             }
             ClientRequest { tag, body: Body::Admin(Admin::ChangeMembers { change, .. }), .. } => {
                 if !std::mem::take(&mut self.loses_next_change) {

@@ -2,7 +2,7 @@
 
 use super::{CONNECTION, World, bytes, failure};
 use crate::{
-    Code,
+    Code, Scope,
     database::Database,
     messages::etcdserverpb::{
         HashKvRequest, HashKvResponse, MemberAddRequest, MemberAddResponse, MoveLeaderRequest, MoveLeaderResponse,
@@ -338,11 +338,12 @@ fn learner_serves_only_serializable_reads() {
     assert_eq!(read, failure(Code::FailedPrecondition, "etcdserver: rpc not supported for learner"));
 }
 
+fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
+
 #[test]
 fn floods_of_resets_continuations_and_settings_close_the_connection() {
-    let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
-        [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
-    };
     // POST, http, the path `/`, and the authority `h`.
     let headers = b"\x83\x86\x84\x01\x01h";
     let open_and_reset = |stream| [frame(1, 4, stream, headers), frame(3, 0, stream, &[0, 0, 0, 8])].concat();
@@ -366,4 +367,29 @@ fn floods_of_resets_continuations_and_settings_close_the_connection() {
         assert_eq!(world.gateway.take_closed().len(), closed_count, "{} bytes", frames.len());
         assert_eq!(world.put("a", "1"), 2);
     }
+}
+
+#[test]
+fn a_stream_beyond_the_limit_of_its_connection_is_refused() {
+    for (scope, streams_max) in [(Scope::Monitoring, 32), (Scope::Full, 1 << 16)] {
+        let mut world = World::new();
+        world.gateway.set_scope(CONNECTION, scope);
+        let mut sent = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(4, 0, 0, b"")[..]].concat();
+        (0..=streams_max).for_each(|number| sent.extend(frame(1, 4, 2 * number + 1, b"\x83\x86\x84\x01\x01h")));
+        world.gateway.receive(CONNECTION, &sent);
+        world.gateway.turn(world.now, world.member());
+        let output = world.gateway.take_output(CONNECTION);
+        let refusals = [streams_max - 1, streams_max].map(|number| frame(3, 0, 2 * number + 1, &[0, 0, 0, 7]));
+        assert_eq!(refusals.map(|refusal| output.windows(refusal.len()).any(|it| it == refusal)), [false, true]);
+    }
+}
+
+#[test]
+fn a_large_part_of_a_snapshot_is_sent_in_several_messages() {
+    let mut world = World { snapshot_bytes: 1_100_000, ..World::new() };
+    let mut call = world.open("/etcdserverpb.Maintenance/Snapshot", &[]);
+    call.send(&SnapshotRequest {});
+    let blobs: Vec<_> = std::iter::from_fn(|| call.next::<SnapshotResponse>(&mut world)).map(|it| it.blob).collect();
+    assert_eq!(blobs.iter().map(|blob| blob.len()).max(), Some(1 << 20));
+    assert!(Database::open(Cursor::new(blobs.concat())).unwrap().verify().unwrap());
 }

@@ -4,7 +4,7 @@ use super::{CONNECTION, World, limits::put, transport::gzipped};
 use crate::{
     Gateway, Limit, Limits, Retention, Scope, error,
     messages::{
-        etcdserverpb::{AuthenticateRequest, RangeRequest, RangeResponse},
+        etcdserverpb::{AuthUserAddRequest, AuthenticateRequest, RangeRequest, RangeResponse},
         v3electionpb::LeaderRequest,
     },
     services::health::HealthCheckRequest,
@@ -243,4 +243,17 @@ fn the_cache_of_tokens_is_bounded() {
     let mut is_cached = |secret: &String| read_with(world, &format!("{secret}.4")).1.is_none();
     assert!(!secrets[..4096].iter().any(&mut is_cached));
     assert_eq!([0, 4096, 0].map(|nth| is_cached(&secrets[nth])), [true, false, false]);
+}
+
+#[test]
+fn a_long_password_is_refused_before_it_is_hashed() {
+    let failures = [1024, 1025].map(|length| {
+        let world = &mut World::new();
+        world.gateway.set_confidential(CONNECTION);
+        let mut call = world.open("/etcdserverpb.Auth/UserAdd", &[]);
+        call.send(&AuthUserAddRequest { name: "ada".into(), password: "p".repeat(length), ..Default::default() });
+        assert_eq!(call.next::<()>(world), None);
+        call.failure().map(|(_, text)| text)
+    });
+    assert_eq!(failures, [None, Some(error::PASSWORD_TOO_LONG.text.to_string())]);
 }

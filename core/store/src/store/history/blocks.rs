@@ -127,3 +127,24 @@ impl History {
         (matches.len() <= MATCHES_MAX).then_some(matches)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Keys, store::key::Key};
+    use iosdb_core::Revision;
+
+    #[test]
+    fn a_block_with_many_matches_is_left_to_smaller_blocks() {
+        let found = |matches: usize| {
+            let (mut history, meter) = (History::default(), Meter::default());
+            for offset in 0..128 {
+                let key = Key::new(if (1..=matches).contains(&offset) { b"a" } else { b"b" });
+                history.push(Revision(1), key, None, false, Default::default());
+            }
+            (0..8).for_each(|_| history.pass_block(0, 7, Work::MAX, &meter));
+            history.search_block(0, 7, &Watch::new(Keys::One(b"a")), &meter).map(|positions| positions.len())
+        };
+        assert_eq!([MATCHES_MAX, MATCHES_MAX + 1].map(found), [Some(MATCHES_MAX), None]);
+    }
+}

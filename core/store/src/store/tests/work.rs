@@ -114,3 +114,15 @@ fn a_batch_of_puts_that_keep_a_large_value_is_bounded() {
     let refused = |index| apply(index, &puts).iter().filter(|answer| **answer == CommandResult::Overloaded).count();
     assert_eq!([2, 3, 4].map(refused), [20, 10, 0]);
 }
+
+#[test]
+fn a_request_with_a_long_dry_run_is_expected_to_reach_the_limit() {
+    let store = filled(4000, 100_000_000).store;
+    let compares =
+        encode_list(&[Compare { keys: Keys::ALL, relation: Relation::NotEqual, target: Target::Value(&[0; 4000]) }]);
+    let compare = Operation::If { compares: List::new(&compares), then: List::new(b""), otherwise: List::new(b"") };
+    // A unit of work is expected to take 12 ns.
+    let work = |count: u64| store.request_time(Default::default(), &encode_list(&vec![compare; count as usize])).0 / 12;
+    let count = cost::DRY_RUN_WORK_MAX / work(1);
+    assert_eq!([work(count), work(count + 1)], [count * work(1), 100_000_000]);
+}

@@ -1,10 +1,11 @@
 //! The operations of the table, by etcd's protocol.
 
-use super::{Cluster, Kind, PASSWORD, PAUSE, Protocol, TTL, check_time_left};
+use super::{Cluster, Kind, PASSWORD, PAUSE, Protocol, SETUP, TTL, check_time_left};
 use crate::{
     client::ClientCall,
     messages::{
         etcdserverpb::{self as pb, request_op::Request, watch_request::RequestUnion},
+        v3electionpb::{CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse, ProclaimRequest},
         v3lockpb::{LockRequest, LockResponse, UnlockRequest},
     },
 };
@@ -125,4 +126,22 @@ impl Etcd {
 fn next_reply<R: Message + Default>(call: &mut ClientCall, cluster: &mut Cluster) -> R {
     let reply = cluster.wait(|_| if let Poll::Ready(reply) = call.poll_next() { Some(reply) } else { None });
     reply.unwrap().expect("a call has a reply")
+}
+
+/// The other tests of elections have a fake node, which ignores the credit of a watch.
+#[test]
+fn an_observer_gets_values_that_exceed_the_credit_of_its_watch() {
+    let cluster = &mut SETUP.start(Kind::Put);
+    let member = cluster.leader();
+    let client = Etcd::connect(cluster, member, false);
+    let campaign = CampaignRequest { name: KEY, lease: client.lease, value: Bytes::new() };
+    let CampaignResponse { leader, .. } = client.call(cluster, "/v3electionpb.Election/Campaign", campaign);
+    let observer = &mut client.open(cluster, "/v3electionpb.Election/Observe", LeaderRequest { name: KEY });
+    next_reply::<()>(observer, cluster);
+    for length in [10, 100_000, 20] {
+        cluster.run_for(PAUSE);
+        let proclaim = ProclaimRequest { leader: leader.clone(), value: vec![0; length].into() };
+        client.call::<()>(cluster, "/v3electionpb.Election/Proclaim", proclaim);
+        assert_eq!(next_reply::<LeaderResponse>(observer, cluster).kv.unwrap().value.len(), length);
+    }
 }
