@@ -103,7 +103,6 @@ fn compare(list: &str, Sources { mut numbers, tests }: Sources, is_reached: impl
             defects.extend(match claim.split_once(' ') {
                 Some(("test", test)) => (!tests.contains(test)).then(|| format!("{number}: there is no test {test}")),
                 Some(("seeds", goal)) => seeds(goal),
-                Some(("uncrossed", _reason)) => None,
                 None if claim == "lowered" => seeds(&lowered),
                 None if REASONS.contains(&claim) => None,
                 _ => Some(format!("{number}: `{claim}` is no claim")),

@@ -508,7 +508,7 @@ fn a_watch_that_stays_behind_leaves_the_index_until_it_is_served() {
     world.watches.add(&world.service, id, Caller::ANONYMOUS, &ALL_KEYS, Revision(2), 1 << 20).unwrap();
     for _ in 0..2 {
         world.watches.observe_changes(&world.service);
-        (0..4).for_each(|_| _ = world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut Vec::new()));
+        (0..4).for_each(|_| world.watches.serve(&mut world.service, &Limits::DEFAULT, &mut Vec::new()));
         // The first change only makes the watch fall behind.
         for idle_finds in 0..=IDLE_FINDS_MAX + 1 {
             world.write();

@@ -22,14 +22,16 @@ impl Divergence {
     #[inline(always)]
     pub fn observe(&mut self, event: &Event<'_>) -> Verdict {
         match event.kind {
-            Kind::StepBegins { id, input: Input::Peer { from, message }, .. } => {
-                if let PeerMessage::HeartbeatAck { checkpoint: Some(checkpoint), .. } = message {
-                    let reports = self.0.entry((id, *from)).or_default();
-                    if event.ghost.outcome(checkpoint.0).is_some_and(|it| it.state_hash == checkpoint.1) {
-                        reports.agreed = reports.agreed.max(checkpoint.0);
-                    } else {
-                        reports.differed_among = event.cluster.node(id).map(|node| node.status().members.len());
-                    }
+            Kind::StepBegins {
+                id,
+                input: Input::Peer { from, message: PeerMessage::HeartbeatAck { checkpoint: Some(checkpoint), .. } },
+                ..
+            } => {
+                let reports = self.0.entry((id, *from)).or_default();
+                if event.ghost.outcome(checkpoint.0).is_some_and(|it| it.state_hash == checkpoint.1) {
+                    reports.agreed = reports.agreed.max(checkpoint.0);
+                } else {
+                    reports.differed_among = event.cluster.node(id).map(|node| node.status().members.len());
                 }
             }
             Kind::Sent { from, to, message: PeerMessage::Diverged { index, .. }, .. } => {

@@ -61,7 +61,7 @@ impl Called {
         self.sees(Kind::EtcdReplied { context: &{ self.context }, reply: &reply })
     }
 
-    fn is_refused(mut self, refusal: Refusal) -> Self {
+    fn gets_refusal(mut self, refusal: Refusal) -> Self {
         let response = &ClientResponse::Refused { request: RequestKey::Tag(1), refusal };
         self.sees(Kind::Replied { id: NodeId(0), connection: ConnectionId(ConnectionId::FIRST_LOCAL), response });
         self
@@ -79,7 +79,7 @@ fn accepts(path: &'static str, question: &Question, reply: impl Message) -> bool
 
 #[test]
 fn a_gateway_is_idle_only_while_it_backs_off_or_has_no_news() {
-    let refused = || Called::new("", &Question::ListLeases).is_refused(Refusal::Expired);
+    let refused = || Called::new("", &Question::ListLeases).gets_refusal(Refusal::Expired);
     assert_eq!([refused().waits(500), refused().waits(501)], [None, Some(Oracle::Availability)]);
     let mut watching = Called::new("", &Question::Watch);
     watching.sees(Kind::EtcdWatchRequested { client: 0, request: &Default::default() });
@@ -92,7 +92,7 @@ fn a_failure_needs_a_cause() {
     for reason in [Reason::NoLeader, Reason::TooManyRequests, Reason::TimedOut] {
         let failure = || Err(Failure::Unknown(reason, String::new()));
         assert_eq!(called().gets(failure()), Some(Oracle::Availability));
-        assert_eq!(called().is_refused(Refusal::OVERLOADED).gets(failure()), None);
+        assert_eq!(called().gets_refusal(Refusal::OVERLOADED).gets(failure()), None);
     }
     assert_eq!(called().gets(Err(Failure::call_ended())), Some(Oracle::Availability));
     for (is_wrong, expected) in [(true, None), (false, Some(Oracle::Etcd))] {

@@ -85,7 +85,7 @@ impl Run {
         self.notes(Note::Committed { index: Index(index), digest: digest(1), how })
     }
 
-    fn is_asked(self, body: Body) -> Self {
+    fn gets_request(self, body: Body) -> Self {
         self.steps(Span(1), Input::Client { connection: ConnectionId(0), request: ClientRequest::new(1, body) })
     }
 
@@ -304,10 +304,10 @@ fn a_follower_reads_once_it_has_executed_the_answer_to_a_later_request() {
         (PeerMessage::HighWaterAsk { nonce, prefix }, [0, 1].map(mark)),
     ];
     for (ask, [reached, ahead]) in rounds {
-        let asked = || Run::follower().is_asked(read()).sends(ask.clone());
+        let asked = || Run::follower().gets_request(read()).sends(ask.clone());
         asked().gets(reached.clone()).replies(reply()).passes();
         asked().gets(ahead).replies(reply()).fails("no round since");
-        let late = Run::follower().sends(ask.clone()).is_asked(read()).sends(ask.clone());
+        let late = Run::follower().sends(ask.clone()).gets_request(read()).sends(ask.clone());
         late.gets(reached).replies(reply()).fails("no round since");
     }
 }
@@ -326,7 +326,7 @@ fn a_forwarded_write_is_queued_once_and_is_not_done_only_if_the_leader_says_so()
     queues(Run::leader(), OLD).fails("does not lead");
 
     let write = || Body::Write { session, sequence, acked, timeout: Span::FOREVER, payload: "w".into() };
-    let sent = || Run::follower().is_asked(write()).sends(forward(OLD));
+    let sent = || Run::follower().gets_request(write()).sends(forward(OLD));
     let refusal =
         || ClientResponse::Refused { request: RequestKey::Write(session, sequence), refusal: Refusal::OVERLOADED };
     let outcome = ForwardOutcome::Overloaded { first: 0, count: 1, retry_after: Span::ZERO };
