@@ -26,7 +26,7 @@ use State::*;
 
 #[derive(Clone, Debug)]
 struct Case {
-    /// `N0` leads.
+    /// The first of them leads.
     members: &'static [State],
     /// A new disk. It replaces the member with that id, or is added.
     joins: Option<(u8, State)>,

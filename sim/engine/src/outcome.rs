@@ -461,7 +461,7 @@ impl Outcome {
 pub fn expectation_mismatch(scenario: &Scenario, outcome: &Outcome) -> Option<String> {
     match (&scenario.expect, &outcome.violation) {
         (Expect::Ok, None) => scenario.reaches.iter().find_map(|(name, least)| match outcome.count_of(name) {
-            0 => Some(format!("the run does not reach {name}")),
+            0 => Some(format!("the run does not reach {name}; `sim list` prints the known names")),
             count => (count < *least).then(|| format!("the run reaches {name}={count}, and not {least}")),
         }),
         (Expect::Violation(oracle), Some(violation)) if *oracle == violation.oracle => None,

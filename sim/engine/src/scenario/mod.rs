@@ -74,8 +74,7 @@ pub const QUEUE_MAX: u32 = 4096;
 pub struct Scenario {
     /// The expected result.
     pub expect: Expect,
-    /// The directive `reaches`: situations and counters, each with the [count](crate::Outcome::count_of) that a passing
-    /// run must reach.
+    /// The directive `reaches`: situations and counters, each with the count that a passing run must reach.
     pub reaches: Vec<(String, u64)>,
     /// The directive `generated`: the plan was drawn from a seed, so some of its lines may have no effect.
     pub is_generated: bool,

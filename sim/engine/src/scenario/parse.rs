@@ -11,7 +11,7 @@ use super::{
     line, order,
     words::{Word, split},
 };
-use crate::{coverage, oracle::Oracle, outcome::Counter, scenario::Action};
+use crate::{oracle::Oracle, scenario::Action};
 use iosdb_core::{Epoch, NodeId, Span, Time, View};
 use std::str::FromStr;
 
@@ -334,11 +334,6 @@ fn situations(rest: &mut Words<'_>) -> Result<Vec<(String, u64)>, String> {
         let (name, count) = word.split_once('=').unwrap_or((word, "1"));
         let count = count.parse().ok().filter(|count| *count > 0);
         let count = count.ok_or_else(|| format!("{word}: expected a count of at least 1"))?;
-        if Counter::ALL.iter().all(|counter| counter.name() != name) {
-            let is_known = coverage::all().any(|(known, _)| known == name);
-            check::require(is_known, || format!("unknown situation or counter \"{name}\"; `sim list` prints them"))?;
-            check::require(count == 1, || format!("the situation {name} is not counted; remove \"={count}\""))?;
-        }
         situations.push((name.to_string(), count));
     }
     Ok(situations)
