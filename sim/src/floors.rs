@@ -25,7 +25,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         Oracle::Restore | Oracle::Copies => 3.0,
         Oracle::Lifecycle => 5.0,
         Oracle::Change => 30.0,
-        Oracle::Divergence => 1.2,
+        Oracle::Divergence => 0.6,
         // Only people write assertions.
         Oracle::Assertion => 0.0,
         _ => 70.0,
