@@ -342,3 +342,24 @@ fn the_long_read_of_an_unknown_user_is_denied_unparsed() {
     assert_eq!(world.ask(N0, "eve", read.clone()), Err(Refusal::Denied(Denial::Forbidden)));
     assert!(matches!(world.ask(N0, "ada", read), Err(Refusal::Invalid(_))));
 }
+
+/// A denial would fail all calls that wait for the gateway's session, even those of `root`.
+#[test]
+fn a_gateway_that_registers_as_authentication_begins_is_told_to_retry() {
+    for (connection, expected) in
+        [(2, Refusal::Denied(Denial::NoUser)), (ConnectionId::FIRST_LOCAL, Refusal::OVERLOADED)]
+    {
+        let mut world = World::new();
+        world.manage(N0, AuthRequest::Disable);
+        let (session, payload) = (world.register(N0, "root"), AuthRequest::Enable.to_bytes());
+        let enable =
+            Body::Write { session, sequence: Sequence(1), acked: Sequence(0), timeout: Span::FOREVER, payload };
+        let request = ClientRequest::new(1, enable).by(Caller::ANONYMOUS.with_user("root").unwrap());
+        world.cluster.step(N0, Input::Client { connection: ConnectionId(1), request });
+        let request = ClientRequest::new(2, Body::Register);
+        world.cluster.step(N0, Input::Client { connection: ConnectionId(connection), request });
+        world.cluster.run_for(Span::millis(100));
+        let Some(ClientResponse::Refused { refusal, .. }) = world.cluster.last_response else { panic!() };
+        assert_eq!(discriminant(&refusal), discriminant(&expected), "{refusal}");
+    }
+}

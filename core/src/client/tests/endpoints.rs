@@ -413,3 +413,21 @@ fn silent_node_causes_failover_even_if_deadlines_are_shorter_than_the_timeout() 
           o3 not done: no member answered in time
     "#]]);
 }
+
+/// While n2 was no member, n0 has answered at its address. Then n2 joins again, and leads.
+#[test]
+fn a_redirect_tries_the_leaders_reported_address_although_another_member_has_answered_there() {
+    let (current, reported) = (EndpointId(0), EndpointId(1));
+    for is_connected in [false, true] {
+        let mut links = Links::new(addresses(2), current, Span::secs(1), Time::ZERO);
+        links.confirm(reported, Tag(1), NodeId(0));
+        if !is_connected {
+            links.record_disconnect(reported);
+        }
+        links.learn(NodeId(2), "a1");
+        links.redirect(NodeId(2));
+        // The open connection leads to n0, so only a new one helps.
+        let expected = if is_connected { (current, Some(reported)) } else { (reported, None) };
+        assert_eq!((links.current(), links.take_misleading()), expected);
+    }
+}

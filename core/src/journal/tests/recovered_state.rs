@@ -292,6 +292,28 @@ fn a_loss_among_the_newest_records_is_remembered_across_restarts() {
     }
 }
 
+/// A segment with a lost tail stays open, so no count of records cuts the torn write off.
+#[test]
+fn a_record_behind_a_torn_one_stays_dropped_in_a_segment_with_a_lost_tail() {
+    let options = options(32, 4096);
+    let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
+    harness.append_in_rounds([accepted(1, 1)]);
+    harness.run_until_idle();
+    harness.append(accepted(1, 2));
+    harness.append(accepted(1, 3));
+    harness.settle();
+    destroy_record(&mut harness.disk, 1, 32, 0);
+    let second_record = data_offset(32) + footprint(batch(1001, 8).bytes().len() as u64);
+    harness.disk.write(FileId::Segment(1), second_record, &[0; 8]);
+    for loses_successor in [false, false, true] {
+        if loses_successor {
+            harness.disk.files.remove(&FileId::Segment(2)).expect("the log continues in a new segment");
+        }
+        harness = harness.reopen(&options);
+        assert_eq!(describe(&harness.recovered), "commit index 0, loss");
+    }
+}
+
 #[test]
 fn missing_segments_are_a_bounded_loss_until_they_come_back() {
     let options = options(2, 4096);

@@ -159,6 +159,18 @@ fn command_is_refused_if_the_delay_exceeds_half_its_timeout() {
     }
 }
 
+/// Two large writes may take an election timeout on a healthy path.
+#[test]
+fn only_a_path_slower_than_two_election_timeouts_gets_a_longer_queue() {
+    for (latency, is_refused) in [(1000, true), (1001, false)] {
+        let mut test = Fixture::new([write(1, KIB)]);
+        test.send(0, 1);
+        test.backlog.acknowledge(at(latency), 1);
+        test.admit(latency, write(2, KIB));
+        assert_eq!(test.admit(latency + 2001, write(3, KIB)).is_some(), is_refused, "{latency} ms");
+    }
+}
+
 #[test]
 fn full_queue_refuses_and_urgent_commands_have_their_own_limit() {
     let mut test = Fixture::new([]);
