@@ -10,6 +10,7 @@ mod false_peers;
 mod fixture;
 mod forwarding;
 mod golden;
+mod guards;
 mod levels;
 mod lifecycle;
 mod rare_orders;
