@@ -81,3 +81,15 @@ fn clients_read_at_most_four_blocks_at_once() {
     assert!(responses[..4].iter().all(Vec::is_empty), "{responses:?}");
     assert!(matches!(responses[4][..], [ClientResponse::Refused { refusal: Refusal::Overloaded { .. }, .. }]));
 }
+
+#[test]
+fn a_disk_with_two_committed_batches_at_an_index_or_an_impossible_promise_is_refused() {
+    let mut cluster = cluster();
+    let (genesis, options) = (cluster.configuration.genesis_hash(), cluster.options.journal.clone());
+    let (_, mut recovered) = Journal::open(NodeId(1), genesis, options, &mut cluster.member(NodeId(1)).disk).unwrap();
+    assert_eq!(check_recovered(&recovered), Ok(()));
+    let diverged = Recovered { divergence: Some(Index(1)), ..recovered.clone() };
+    assert_eq!(check_recovered(&diverged), Err(OpenError::Diverged(Index(1))));
+    recovered.identity.promised.round = 2 * View::ROUND_MAX + 1;
+    assert_eq!(check_recovered(&recovered), Err(OpenError::Promise(recovered.identity.promised)));
+}

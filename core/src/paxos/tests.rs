@@ -248,3 +248,26 @@ fn only_a_leader_of_the_promised_view_or_a_later_one_bounds_a_loss() {
         assert_eq!(n1.paxos.incomplete_until(), bound);
     }
 }
+
+/// n1 of [`chosen`], after a loss that may hide a newer record than its acceptance.
+fn in_doubt() -> Voter {
+    let [_, n1, _] = chosen();
+    n1.restart(|found| (found.entries[0].certain, found.lost_through) = (false, Index(1)))
+}
+
+#[test]
+fn repeated_proposal_ends_the_doubt_about_its_index() {
+    let mut n1 = in_doubt();
+    let before = n1.journal.ticket();
+    n1.accept(view(1, 0), 7).unwrap();
+    assert!(n1.journal.ticket() > before && n1.paxos.log().at(Index(1)).certain);
+}
+
+#[test]
+fn commit_of_an_entry_in_doubt_writes_its_batch_again() {
+    let mut n1 = in_doubt();
+    let chosen = Proposal { view: view(1, 0), index: Index(1), digest: batch(7).digest() };
+    n1.paxos.commit_chosen(&mut n1.journal, chosen, Learned::Chosen);
+    n1.sync(AfterSync::new(()));
+    assert_eq!(n1.restart(|_| {}).paxos.log().committed(Index(1)), Some(&batch(7)));
+}

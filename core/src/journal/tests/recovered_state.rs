@@ -368,6 +368,24 @@ fn an_old_spare_in_place_of_the_newest_segment_is_a_loss() {
     }
 }
 
+/// The clone's file has the same id and as many intact records. Only the hash in the manifest tells the two apart.
+#[test]
+fn the_segment_of_a_clone_is_a_loss() {
+    let options = options(32, 4096);
+    let common = Harness::open_until_ready(Disk::formatted(), &options);
+    let [clone, mut harness] = [1, 2].map(|round| {
+        let mut harness = common.clone();
+        harness.append_in_rounds([accepted(round, 1)]);
+        harness.close();
+        harness
+    });
+    harness.disk.files.insert(FileId::Segment(1), clone.disk.files[&FileId::Segment(1)].clone());
+    assert_eq!(
+        describe(&harness.reopen(&options).recovered),
+        "commit index 0, loss through 1\n1: 1001 in 1.n1 uncertain"
+    );
+}
+
 /// With the old identity, the member would take its newest segment for a leftover, and overwrite it.
 #[test]
 fn an_identity_from_before_the_newest_used_segment_is_refused() {

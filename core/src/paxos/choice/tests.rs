@@ -133,3 +133,22 @@ fn one_intact_member_of_two_suffices_if_both_have_answered() {
         assert_eq!(pick(K, &quorums, Phase1Quorum, K, &answers, None), decision);
     }
 }
+
+#[test]
+fn answer_skips_no_chunk_and_keeps_the_doubts_of_each() {
+    let chunk = |from, compacted_through, lost_through| Promise {
+        view: view(1),
+        from: Index(from),
+        to: Index(from + 2),
+        end: Index(5),
+        compacted_through: Index(compacted_through),
+        commit_index: Index::ZERO,
+        lost_through: Index(lost_through),
+        entries: Vec::new(),
+    };
+    let mut answer = Answer { covered: Index(1), ..Answer::default() };
+    // The member repairs and compacts its log between the two chunks.
+    let results = [chunk(3, 4, 0), chunk(1, 0, 2), chunk(3, 4, 0)].map(|chunk| answer.add(chunk));
+    assert_eq!(results, [Err(Ignored::Duplicate), Ok(()), Ok(())]);
+    assert_eq!((answer.complete, answer.compacted_through, answer.lost_through), (true, Index(4), Index(2)));
+}
