@@ -370,6 +370,8 @@ pub struct Journal {
     last_sync: Span,
     /// The same for the identity alone. That write is small, so it shows the latency, not the throughput.
     last_identity_sync: Span,
+    /// The least time that a write of records or blocks has needed for each KiB. At most [`TIME_PER_KIB`].
+    best_time_per_kib: Span,
 
     /// Records that wait for a round. Callers limit their total size by checking [`Journal::backlog`].
     staged: Vec<Record>,
@@ -465,6 +467,7 @@ impl Journal {
             is_disk_blocked: false,
             last_sync: Span::ZERO,
             last_identity_sync: Span::ZERO,
+            best_time_per_kib: TIME_PER_KIB,
             staged: Vec::new(),
             staged_bytes: 0,
             round: None,
@@ -764,6 +767,19 @@ impl Journal {
         let blocks =
             self.snapshots.draft.as_ref().map_or(0, |it| it.blocks_in_write().max(1) * it.meta().block as usize);
         TIME_PER_KIB.times((self.round_bytes() + blocks) as u64 >> 10)
+    }
+
+    /// If the current group commit began behind blocks of a snapshot: the time that this disk needs for both at its
+    /// best rate. Zero otherwise.
+    pub fn time_behind_snapshot(&self) -> Span {
+        let round = self.round.as_ref().filter(|round| round.snapshot_bytes_ahead > 0);
+        self.best_time_per_kib.times(round.map_or(0, |round| round.snapshot_bytes_ahead + round.bytes as u64) >> 10)
+    }
+
+    fn measure_write(&mut self, bytes: u64, time: Span) {
+        if let Some(time_per_kib) = time.0.saturating_mul(1 << 10).checked_div(bytes) {
+            self.best_time_per_kib = self.best_time_per_kib.min(Span(time_per_kib));
+        }
     }
 
     /// Bytes appended and not durable yet.

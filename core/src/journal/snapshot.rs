@@ -209,6 +209,14 @@ impl Snapshots {
         snapshots
     }
 
+    /// The bytes of the blocks that the disk is writing or reading.
+    pub(super) fn bytes_in_progress(&self) -> u64 {
+        let written =
+            self.draft.iter().filter_map(|draft| Some(extent_of_all(&draft.meta, &draft.writing.as_ref()?.0)));
+        let read = self.reads.iter().map(|(_, meta, number)| extent_of(meta, *number));
+        written.chain(read).map(|extent| extent.end - extent.start).sum()
+    }
+
     /// The file of operation `op`, if it belongs to a snapshot or an obsolete file.
     pub(super) fn file_of_op(&self, op: OpId) -> Option<FileId> {
         let draft = self.draft.as_ref().filter(|draft| draft.op == Some(op));
@@ -422,7 +430,9 @@ impl Journal {
         if let Some(draft) = self.snapshots.draft.as_mut().filter(|draft| draft.op.is_none())
             && let Some((blocks, since)) = draft.writing.take()
         {
+            let extent = extent_of_all(&draft.meta, &blocks);
             draft.pipeline.observe(blocks.count(), now.since(since), Span::ZERO);
+            self.measure_write(extent.end - extent.start, now.since(since));
         }
         let meta_change = self.snapshots.draft.as_ref().and_then(|draft| draft.meta_change);
         if meta_change.is_some_and(|change| self.identity.is_durable(change)) {

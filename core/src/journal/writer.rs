@@ -76,7 +76,9 @@ pub(super) struct Round {
     records: u64,
     /// The total number of sealed records once this write has completed, including those sealed earlier.
     sealed_records: u64,
-    bytes: usize,
+    pub(super) bytes: usize,
+    /// The bytes of snapshots that the disk was writing or reading when this write began.
+    pub(super) snapshot_bytes_ahead: u64,
     /// The headers of the records in this write, to be written as slots later.
     headers: Vec<Header>,
     /// The headers of the records that this write seals.
@@ -185,7 +187,17 @@ impl Journal {
         };
         let (op, file, headers, slots) = (self.next_op(), action.file(), Vec::new(), Vec::new());
         out.push(Output::Disk { op, action });
-        self.round = Some(Round { op, since: now, file, records: 0, sealed_records: 0, bytes: 0, headers, slots });
+        self.round = Some(Round {
+            op,
+            since: now,
+            file,
+            records: 0,
+            sealed_records: 0,
+            bytes: 0,
+            snapshot_bytes_ahead: 0,
+            headers,
+            slots,
+        });
         self.stage = WriterStage::Syncing;
     }
 
@@ -319,7 +331,9 @@ impl Journal {
         self.submitted += count as u64;
         let (op, file) = (self.next_op(), self.segment().file());
         out.push(Output::Disk { op, action: pieces.write(file) });
-        self.round = Some(Round { op, since: now, file, records: count as u64, sealed_records, bytes, headers, slots });
+        let (records, snapshot_bytes_ahead) = (count as u64, self.snapshots.bytes_in_progress());
+        self.round =
+            Some(Round { op, since: now, file, records, sealed_records, bytes, snapshot_bytes_ahead, headers, slots });
         self.deferred_since = None;
     }
 
@@ -364,6 +378,7 @@ impl Journal {
     pub(super) fn complete_round(&mut self, now: Time) {
         let round = self.round.take().expect("a round is under way");
         self.last_sync = now.since(round.since);
+        self.measure_write(round.bytes as u64, self.last_sync);
         self.sealed = round.sealed_records;
         self.synced += round.records;
         round.slots.iter().for_each(|header| self.segment_mut().push(header));

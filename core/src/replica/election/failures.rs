@@ -224,6 +224,9 @@ pub fn is_disk_stalled(turn: &Turn, member: &Member, catch_up: &CatchUp) -> bool
 /// (group commit) was already committed a vote timeout ago. Then the other members'
 /// disks are faster, whatever the size of the write. It is not enough that some of those entries were committed,
 /// because members group their records into writes differently.
+///
+/// Members write their snapshots at different times, so a wait behind a snapshot is no sign of a slower disk. That wait
+/// is measured at this disk's best rate, so that a quick disk that hangs during a snapshot is still noticed soon.
 pub(super) fn is_disk_lagging(
     turn: &Turn,
     member: &Member,
@@ -235,7 +238,8 @@ pub(super) fn is_disk_lagging(
     // its delegate is accepted a second time, and that acceptance waits for the disk although the proposal is
     // already durable.
     let is_unsynced = |index| index > requests.durable() && withheld.holds_acceptance(index);
-    turn.journal.waiting_since().is_some_and(|since| turn.now.since(since) >= member.vote_timeout())
+    let is_late = |since| turn.now.since(since + turn.journal.time_behind_snapshot()) >= member.vote_timeout();
+    turn.journal.waiting_since().is_some_and(is_late)
         && leader
             .earlier_commit_index()
             .is_some_and(|index| is_unsynced(index) && index >= turn.journal.last_index_in_group_commit())
