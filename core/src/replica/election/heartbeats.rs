@@ -26,6 +26,7 @@ impl Replica {
         if is_stalled && self.withheld.holds_acceptance(commit_index)
             || is_disk_lagging(turn, &self.member, &self.requests, &self.withheld)
         {
+            self.election.give_way(&self.member, turn.now);
             return self.become_follower(turn, StepDown::DiskStalled);
         }
         let (is_alone, vote_timeout) = (self.member.others().is_empty(), self.member.vote_timeout());

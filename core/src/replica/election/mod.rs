@@ -14,6 +14,10 @@
 //! Unlike in Raft, a member with a short log can collect promises. But it must catch up before it leads, and that time
 //! grows with the data. So a pre-vote carries the commit index. A member that is far ahead and can lead says so, and
 //! starts its own pre-vote. The asker yields, but only once until there is a leader, because the other may fail.
+//!
+//! # After a leader has stepped down for its disk
+//! A slow disk may store a promise in time, and then lag again. So that member *gives way*: for a while, its pre-votes
+//! lead to no candidacy. It still sends them, so that its followers stop counting its bulk data as contact.
 
 pub(crate) mod failures;
 mod heartbeats;
@@ -42,6 +46,10 @@ use rand_chacha::ChaCha8Rng;
 use timer::{ElectionTimer, Evidence};
 use transfer::Handover;
 
+/// For how many answer timeouts a member gives way. Its first pre-vote takes up to two, and so does the followers' wait
+/// after it. Then the member may campaign again, because the others may be unable to lead.
+const GIVE_WAY_TIMEOUTS: u64 = 4;
+
 #[derive(Clone, Debug)]
 pub(crate) struct Election {
     timer: ElectionTimer,
@@ -50,6 +58,8 @@ pub(crate) struct Election {
     highest_round: u64,
     /// Whether this member has left an election to another since there last was a leader.
     has_yielded: bool,
+    /// Until this time, or until there is a leader, this member leaves elections to members with quicker disks.
+    gives_way_until: Time,
     /// When this leader last renewed its leadership by campaigning for a higher view.
     renewed_at: Option<Time>,
     handover: Option<Handover>,
@@ -68,12 +78,22 @@ pub(crate) struct PreCandidate {
 impl Election {
     pub(super) fn new(options: &Options, promised: View, now: Time, rng: &mut ChaCha8Rng) -> Self {
         let (timer, progress) = (ElectionTimer::new(options, now, rng), LeaderProgress::new(now));
-        Self { timer, progress, highest_round: promised.round, has_yielded: false, renewed_at: None, handover: None }
+        Self {
+            timer,
+            progress,
+            highest_round: promised.round,
+            has_yielded: false,
+            gives_way_until: Time::ZERO,
+            renewed_at: None,
+            handover: None,
+        }
     }
 
     #[inline]
     pub(super) fn observe(&mut self, turn: &mut Turn, evidence: Evidence) {
-        self.has_yielded &= evidence != Evidence::ElectionEnded;
+        if evidence == Evidence::ElectionEnded {
+            (self.has_yielded, self.gives_way_until) = (false, Time::ZERO);
+        }
         self.timer.observe(turn.now, turn.rng, evidence);
     }
 
@@ -84,6 +104,14 @@ impl Election {
 
     pub(super) fn note_view(&mut self, view: View) {
         self.highest_round = self.highest_round.max(view.round);
+    }
+
+    fn give_way(&mut self, member: &Member, now: Time) {
+        self.gives_way_until = now + member.answer_timeout().times(GIVE_WAY_TIMEOUTS);
+    }
+
+    fn gives_way(&self, now: Time) -> bool {
+        now < self.gives_way_until
     }
 
     fn next_view(&self, member: &Member) -> View {
@@ -129,7 +157,8 @@ impl Replica {
         let Self { member, election, catch_up, reads, .. } = self;
         let is_leased = turn.now < reads.promise_blocked_until(member, from);
         let missing_leader = election.misses_leader(member, turn.now) && !is_leased;
-        let is_far_ahead = missing_leader && can_lead(turn, member, catch_up) && is_far_ahead_of(member, commit_index);
+        let would_lead = missing_leader && can_lead(turn, member, catch_up) && !election.gives_way(turn.now);
+        let is_far_ahead = would_lead && is_far_ahead_of(member, commit_index);
         let is_silent = election.timer.is_leader_silent(turn.now, member.answer_timeout());
         if is_far_ahead && (member.followed_leader.is_none() || is_silent) && !member.is_leader_or_candidate() {
             election.observe(turn, Evidence::NoLeader);
@@ -173,7 +202,8 @@ impl Replica {
     fn conclude_pre_vote(&mut self, turn: &mut Turn) {
         let Role::PreCandidate(pre_vote) = &self.member.role else { return };
         let quorums = self.member.quorums();
-        if quorums.has_phase1_quorum(pre_vote.missing) && quorums.has_phase2_quorum(pre_vote.replied) {
+        let has_won = quorums.has_phase1_quorum(pre_vote.missing) && quorums.has_phase2_quorum(pre_vote.replied);
+        if has_won && !self.election.gives_way(turn.now) {
             self.campaign(turn, pre_vote.view);
         }
     }
