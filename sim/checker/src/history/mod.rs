@@ -285,6 +285,15 @@ impl History {
         self.operations.len() - 1
     }
 
+    /// Records that the store has answered operation `id` with at most `keys_max` keys for each `List`.
+    pub fn limit_pages(&mut self, id: usize, keys_max: u32) {
+        for verb in &mut self.operations[id].request {
+            if let Verb::List { limit, .. } = verb {
+                *limit = keys_max.min(*limit);
+            }
+        }
+    }
+
     /// Ends operation `id`.
     pub fn end(&mut self, time: u64, id: usize, outcome: Outcome) {
         let ended = self.next_moment(time);

@@ -16,6 +16,7 @@ use iosdb_core::{
     ConnectionId, NodeId, Revision, Time,
     client::{Client, ClientInput, EndpointId, Outcome, WatchId},
 };
+use iosdb_store::{ExecutionError, WorkLimits};
 use std::collections::BTreeMap;
 
 pub use crate::oracles::view::{OperationRecord, Origin};
@@ -113,6 +114,31 @@ pub fn encode(operation: &Operation) -> Bytes {
 /// Converts an operation to the form used in the history.
 pub fn to_history_verbs(operation: &Operation) -> Vec<history::Verb> {
     operation.verbs.iter().map(Verb::to_history).collect()
+}
+
+/// Tells the history of a lowered `range_keys`, which the checker's model does not know. A page of a native client ends
+/// after that many keys. A request in the log cannot have pages, so it is refused if it asks for more. The oracle
+/// `model` checks that this refusal has its cause.
+pub fn apply_range_limit(
+    history: &mut history::History,
+    position: usize,
+    range_keys: usize,
+    outcome: history::Outcome,
+) -> history::Outcome {
+    let is_above =
+        |verb: &history::Verb| matches!(verb, history::Verb::List { limit, .. } if *limit as usize > range_keys);
+    if range_keys >= WorkLimits::DEFAULT.range_keys || !history.operations()[position].request.iter().any(is_above) {
+        return outcome;
+    }
+    history.limit_pages(position, range_keys as u32);
+    match outcome {
+        history::Outcome::Done { answers, .. }
+            if answers == [history::Answer::Error(ExecutionError::TooLarge.to_string())] =>
+        {
+            history::Outcome::NotDone
+        }
+        outcome => outcome,
+    }
 }
 
 /// Converts the outcome of a request to the form used in the history. Returns `None` if the reply cannot be decoded.

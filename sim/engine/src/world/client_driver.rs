@@ -9,7 +9,8 @@ use super::{
     Phase, World,
     claims::Recipes,
     client::{
-        EndpointState, OperationRecord, Origin, SimClient, SimConnection, encode, history_outcome, to_history_verbs,
+        EndpointState, OperationRecord, Origin, SimClient, SimConnection, apply_range_limit, encode, history_outcome,
+        to_history_verbs,
     },
     driver::request_key,
     event_queue::Class,
@@ -666,6 +667,8 @@ impl World {
             if let history::Outcome::Done { answers, .. } = &outcome {
                 answers.iter().for_each(|answer| self.outcome.marks.record_variant(answer));
             }
+            let range_keys = self.scenario.cluster.store_limits.range_keys;
+            let outcome = apply_range_limit(&mut self.history, position, range_keys, outcome);
             self.history.end(now.0, position, outcome);
         }
         self.emit(Kind::WaitEnded { position, is_done });

@@ -32,6 +32,15 @@ fn a_healthy_cluster_elects_one_leader_and_answers_every_client() {
 }
 
 #[test]
+fn a_lowered_range_limit_is_no_violation() {
+    // The first seed has a refused request with a write and a range, and the second a page that ends early.
+    for seed in [1, 3] {
+        let text = "cluster range_keys=1\nworkload ops=300 reads=70% multi=60% think=0s..1ms\nliveness off\n";
+        assert_eq!(run(&Scenario { seed, ..text.parse().unwrap() }).violation, None, "seed {seed}");
+    }
+}
+
+#[test]
 fn reused_world_is_deterministic() {
     let mut world = World::default();
     for seed in 0..6 {
