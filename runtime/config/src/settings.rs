@@ -178,7 +178,8 @@ settings! {
     /// leader waits only for clients that were recently active. It waits for at most 1 ms, or for at most 4 ms if
     /// recent batches were large.
     advanced batch_interval: duration() => file.options.batch_interval;
-    /// Backpressure: the maximum number of requests that wait to be proposed. Further ones are refused as overloaded.
+    /// Backpressure: the maximum number of requests that wait to be proposed. Further ones are refused as overloaded,
+    /// but an eighth more is reserved for other users. Refreshes of leases and sessions are counted separately.
     advanced queue_max: number() => file.options.queue_max;
     /// The maximum number of reads in each of three groups: waiting leader reads, waiting quorum reads, and all reads
     /// that are ready to be answered. A read waits until it is confirmed and enough of the log is applied.

@@ -188,6 +188,17 @@ fn full_queue_refuses_and_urgent_commands_have_their_own_limit() {
 }
 
 #[test]
+fn queue_of_one_command_has_a_reserve_for_one_other_user() {
+    let mut test = Fixture::new([]);
+    test.options.queue_max = 1;
+    let is_admitted = [(1, "ada"), (2, "ada"), (3, "bob"), (4, "bob"), (5, "eve")].map(|(sequence, user)| {
+        let caller = Caller::ANONYMOUS.with_user(user).unwrap();
+        test.admit(0, Request { caller, ..write(sequence, 50) }).is_none()
+    });
+    assert_eq!(is_admitted, [true, false, true, false, false]);
+}
+
+#[test]
 fn command_expires_after_three_quarters_of_its_timeout() {
     let requests = [with_deadline(400, write(1, KIB)), write(2, KIB), with_deadline(400, write(3, KIB))];
     let mut test = Fixture::new(requests);
