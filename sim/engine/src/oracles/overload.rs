@@ -44,6 +44,8 @@ const RESUME_TIMEOUTS: u64 = 10;
 /// While a learner catches up, writes get the rate of the bottleneck divided by this number. See `Throttle` in
 /// `core/src/replica/flow/request_queue.rs`.
 const CATCH_UP_RATE_DIVISOR: u64 = 3;
+/// The syncs of a journal for each segment: one for records, one for the seal, and two for the identity.
+const SYNCS_PER_SEGMENT: u64 = 4;
 /// The `amplification` oracle ignores frames and requests below this size: they may be resent any number of times.
 const LARGE_BYTES: u64 = iosdb_core::LARGE_PAYLOAD_BYTES as u64;
 /// A link may carry each request this many times: in a proposal, in a fetch, and in a snapshot.
@@ -599,7 +601,8 @@ impl Overload {
             *measurement = starting_at(measurement.from);
             return Ok(());
         }
-        measurement.capacity += bytes_in(interval, rate) / if has_learner { CATCH_UP_RATE_DIVISOR } else { 1 };
+        let usable_rate = lowest_rate([rate, segment_rate(event.scenario)]);
+        measurement.capacity += bytes_in(interval, usable_rate) / if has_learner { CATCH_UP_RATE_DIVISOR } else { 1 };
         if queued_bytes > previous + value_bytes {
             measurement.growing_queue_bytes = measurement.growing_queue_bytes.max(older.min(previous));
         }
@@ -679,6 +682,14 @@ impl Overload {
 fn rate_without_faults(scenario: &Scenario) -> u64 {
     let Scenario { network, disk, processor, .. } = scenario;
     lowest_rate([network.bandwidth, disk.throughput, processor.throughput])
+}
+
+/// The rate at which a journal fills segments if only its syncs take time; zero if they take none. A segment is at
+/// least half full. This is the bottleneck only if segments are far smaller than those of a real member, as with the
+/// default of 64 KiB, values of 50 kB and syncs of 5 ms.
+fn segment_rate(Scenario { cluster, disk, .. }: &Scenario) -> u64 {
+    let bytes = cluster.options.journal.segment_bytes / 2;
+    (bytes * Span::secs(1).0).checked_div(disk.latency.1.times(SYNCS_PER_SEGMENT).0).unwrap_or(0)
 }
 
 fn bandwidth(event: &Event<'_>, from: NodeId, to: NodeId) -> u64 {

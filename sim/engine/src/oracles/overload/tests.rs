@@ -74,6 +74,22 @@ fn goodput_under_overload_must_reach_half_of_the_bottleneck_rate() {
 }
 
 #[test]
+fn small_segments_on_slow_disks_are_a_bottleneck() {
+    // Between two samples, the link moves 125,000 bytes, and the journal fills 51,200 bytes of small segments.
+    let violation = Some(Oracle::Goodput);
+    for (segment_bytes, goodput_bytes, verdict) in
+        [(64 << 10, 30_000, None), (64 << 10, 20_000, violation), (64 << 20, 30_000, violation)]
+    {
+        let mut run = loaded();
+        let resources = "network bandwidth=1000000\ndisk latency=10ms..20ms";
+        run.fixture = Fixture::new(&format!("cluster segment_bytes={segment_bytes}\n{resources}"));
+        run.emit(Kind::LoadBegan(Writes { writes: 10_000, value: 2000, over: Span::secs(10) }));
+        run.advance(SETTLE_TIMEOUTS + MEASURED_TIMEOUTS + 1, goodput_bytes);
+        assert_eq!(run.violated, verdict);
+    }
+}
+
+#[test]
 fn goodput_is_checked_again_once_a_fault_has_settled() {
     let mut run = loaded();
     // The members of a fixture follow nobody, so the leader must be a quorum by itself.
