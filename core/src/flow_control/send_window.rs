@@ -30,6 +30,9 @@ use alloc::collections::VecDeque;
 pub const SEND_WINDOW_MIN: u64 = 4 << 10;
 /// The send window before the first acknowledgement, in bytes.
 const INITIAL_WINDOW: u64 = 32 << 10;
+/// A new link is assumed to carry this many bytes per second. A heartbeat may wait behind a whole piece, which is a
+/// quarter of the window. So the first window is at most two election timeouts of this rate.
+const SLOW_LINK_RATE: u64 = 50_000;
 /// A send window drains at most once in a *period* of this many election timeouts.
 const PERIOD_TIMEOUTS: u64 = 4;
 /// At least this many base delays lie between two drains, because each leaves the bottleneck idle for two.
@@ -103,13 +106,18 @@ struct Flight {
 
 impl SendWindow {
     pub fn new(path: Path, target: Span, election_timeout: Span, limit_max: u64) -> Self {
+        let initial = match path {
+            Path::Link => scale(SLOW_LINK_RATE, election_timeout.times(2).0, NANOS_PER_SECOND)
+                .clamp(SEND_WINDOW_MIN, INITIAL_WINDOW),
+            Path::Commit => INITIAL_WINDOW,
+        };
         Self {
             path,
             target: target.max(Span::nanos(1)),
             election_timeout,
             limit_max,
-            limit: INITIAL_WINDOW,
-            capacity: INITIAL_WINDOW,
+            limit: initial,
+            capacity: initial,
             bottleneck_rate: None,
             transit_min: i64::MAX,
             delay_min: Span(u64::MAX),
