@@ -288,6 +288,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a certificate lacks the member's address, or does not fit the CAs"
           runbook: docs/operations/runbook.md#certificate-unsuitable
+      - alert: IosTlsWithoutIdentity
+        expr: ios_condition{name="tls-without-identity"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: TLS encrypts, but identifies nobody"
+          runbook: docs/operations/runbook.md#tls-without-identity
 
   - name: ios-cluster
     rules:

@@ -242,7 +242,9 @@ impl<S: Service> EventLoop<S> {
     /// Passes the node's current members and their addresses to the peer links.
     #[cold]
     fn update_members(&mut self) {
-        let members = self.node.addresses().into_iter().map(|(id, addresses)| (id, addresses.peer)).collect();
+        let members = self.node.addresses();
+        self.peers.note_schemes(&members);
+        let members = members.into_iter().map(|(id, addresses)| (id, addresses.peer)).collect();
         self.peers.set_members(self.clock.now(), &members, self.node.roster().reservations, self.node.votes());
         self.peers.set_catching_up(self.node.is_catching_up());
         self.host_info.peers = members.into_iter().filter_map(|(id, peer)| Some((id, peer?))).collect();

@@ -28,10 +28,10 @@ use iosdb_core::{
 };
 use iosdb_gateway::{Gateway, Scope, browsers::AllowedHosts};
 use iosdb_net::{
-    BoundSocket, ListenError, Listener, Port, Timer,
+    BoundSocket, ListenError, Listener, Port, Scheme, Timer,
     clock::{Clock, unix_ns},
     random,
-    tls::{Certificates, TlsFileError, TlsMode, TlsSettings},
+    tls::{Certificates, Plaintext, TlsFileError, TlsMode, TlsSettings},
 };
 use mio::{Poll, Waker};
 use std::{
@@ -120,7 +120,7 @@ pub struct ClientPorts {
     pub etcd: Vec<Port>,
     /// Serves only health checks and metrics.
     pub metrics: Vec<Port>,
-    /// TLS at all these ports, except those with [`Port::is_plaintext`].
+    /// TLS at all these ports, as far as their [`Port::scheme`] asks for it.
     pub tls: Option<TlsSettings>,
     /// Additional addresses of this member. Requests from browsers may use the host names of these addresses.
     pub aliases: Vec<String>,
@@ -277,7 +277,7 @@ fn open<S: Service + Send>(
     host_info::declare_process_metrics(&metrics);
     let new_clients = client_side_builder(config, limits, !seed, &metrics);
     let mut clients = new_clients(0);
-    clients.certificates = certificates.clone();
+    clients.certificates = certificates_in_use(config, &certificates);
     clients.password_worker.waker = Some(waker.clone());
     let host_info = HostInfo {
         usage_sampler: UsageSampler::start(&config.data).map_err(system_error("start a thread"))?,
@@ -341,10 +341,29 @@ fn merge_metadata(config: &mut ServerConfig, directory: &mut Directory) -> Metad
     config.options.is_successor = !metadata.ancestry.ancestors.is_empty();
     metadata.addresses.extend(config.options.addresses.get(&me).map(|own| (me, own.clone())));
     metadata.genesis = directory.genesis(&config.configuration).encode();
-    let text = |path: &PathBuf| Some(std::path::absolute(path).ok()?.to_str()?.to_owned());
-    let tls = config.peer_tls.as_ref().filter(|tls| tls.mode >= TlsMode::Prefer);
-    metadata.peer_tls = tls.and_then(|tls| Some([text(&tls.certificate)?, text(&tls.key)?, text(tls.ca.as_ref()?)?]));
+    metadata.peer_tls = settled_peer_tls(config).filter(|tls| tls.mode >= TlsMode::Prefer).and_then(dialing_files);
     metadata
+}
+
+/// The settings for peers, unless the member has them only to dial those that have moved to TLS before it.
+fn settled_peer_tls(config: &ServerConfig) -> Option<&TlsSettings> {
+    config.peer_tls.as_ref().filter(|tls| tls.peers.as_ref().is_none_or(|rules| rules.plaintext != Plaintext::Anywhere))
+}
+
+/// Certificates that wait for a move to TLS must not make a member unhealthy.
+fn certificates_in_use(config: &ServerConfig, all: &PortCertificates) -> PortCertificates {
+    PortCertificates { peers: all.peers.clone().filter(|_| settled_peer_tls(config).is_some()), ..all.clone() }
+}
+
+/// The value of [`Metadata::peer_tls`].
+fn dialing_files(tls: &TlsSettings) -> Option<[String; 3]> {
+    if tls.generated.is_some() {
+        return Some(Default::default());
+    }
+    let text = |path: &PathBuf| Some(std::path::absolute(path).ok()?.to_str()?.to_owned());
+    let [certificate, key] =
+        tls.peers.as_ref()?.dialing_pair.as_ref().map_or([&tls.certificate, &tls.key], <[_; 2]>::each_ref);
+    Some([text(certificate)?, text(key)?, tls.ca.as_ref().map_or(Some(String::new()), text)?])
 }
 
 pub(crate) fn bind_peers(config: &ServerConfig) -> Result<Vec<BoundSocket>, ServerError> {
@@ -429,7 +448,8 @@ fn bind(
     tls: &Option<TlsSettings>,
 ) -> Result<BoundSocket, ServerError> {
     let socket = port.bind(kind)?;
-    let requires_tls = !port.is_plaintext && tls.as_ref().is_some_and(|tls| tls.mode == TlsMode::Require);
+    let requires_tls = port.scheme == Scheme::Tls
+        && tls.as_ref().is_some_and(|tls| tls.mode == TlsMode::Require && (tls.peers.is_none() || tls.ca.is_some()));
     if requires_tls || config.insecure || socket.address.ip().to_canonical().is_loopback() {
         return Ok(socket);
     }
@@ -447,10 +467,10 @@ pub(crate) fn listen(
 
 /// Listens on a socket from [`bind`]. Warns if remote hosts can connect without a certificate.
 fn listen_at(socket: BoundSocket, certificates: Option<&Certificates>) -> Result<Listener, ServerError> {
-    let warning = match certificates.filter(|certificates| !socket.is_plaintext && !certificates.accepts_plaintext()) {
+    let warning = match certificates.filter(|it| socket.scheme == Scheme::Tls && !it.accepts_plaintext()) {
         None => Some("without requiring TLS: anyone who reaches it may use it"),
         Some(certificates) if certificates.needs_certificates() => None,
-        Some(_) => Some("with TLS, but without client_ca: a client needs no certificate"),
+        Some(_) => Some("with TLS, but without an authority such as client_ca: nobody needs a certificate"),
     };
     Ok(socket.listen(warning)?.with_tls(certificates.cloned()))
 }

@@ -1,6 +1,6 @@
 //! `ios etcd`, or this program under the name `etcd`, runs a member with the flags of etcd.
 
-use super::{etcd_data::Source, serve};
+use super::{auto_tls, etcd_data::Source, serve};
 use crate::{
     exit::{CommandError, Exit},
     process::{logging, nonblocking_output, output},
@@ -77,16 +77,17 @@ impl Member {
         };
         let file = flags.cluster_file(id, &cluster)?;
         // A cluster may have moved to TLS since its first start. A dropped flag must not move it back.
-        let (advertised, listed) = (flags.own_peer()?.urls.swap_remove(0), &cluster.0[&id].urls[0]);
-        // `etcdctl member update` may come before the flags for TLS.
-        let has_not_moved = matches!(contents, Contents::Disk(_, stored) if stored.peer_tls.is_none())
-            && flags.given("peer-cert-file").is_none();
-        let url = if advertised.starts_with("https:") || has_not_moved { &advertised } else { listed };
-        Ok(Self { id, file, ports: flags.ports(url)? })
+        let needs_peer_tls = flags.own_peer()?.is_https()
+            || match contents {
+                // `etcdctl member update` may come before the flags for TLS.
+                Contents::Disk(_, stored) => stored.peer_tls.is_some() && cluster.0[&id].is_https(),
+                Contents::Empty | Contents::Backup => cluster.0.values().any(Peer::is_https),
+            };
+        Ok(Self { id, file, ports: flags.ports(needs_peer_tls, &|wanted| auto_tls::provide(&flags.data(), wanted))? })
     }
 
     fn config(self, flags: &Flags) -> Result<ServerConfig, CommandError> {
-        let Self { id, file, ports: Ports { clients, peers: listen_peers, peer_tls } } = self;
+        let Self { id, file, ports: Ports { clients, peers: listen_peers, peer_tls, .. } } = self;
         let mut config = file.server_config(&serve::reservations(&file)?, id, flags.data());
         // The member may have moved since its first start, and its certificate is checked against this address.
         if flags.given("initial-advertise-peer-urls").is_some() {
@@ -135,7 +136,7 @@ impl Program for EtcdProgram<'_> {
     fn find_place(&mut self) -> Result<Place, CommandError> {
         let Member { id, file, ports } = Member::new(self.0, &Contents::Empty)?;
         let peers: Vec<_> =
-            file.members.iter().filter(|other| other.id != id).map(|other| other.peer.clone()).collect();
+            file.options.addresses.iter().filter(|(other, _)| **other != id).map(|(_, it)| it.clone()).collect();
         if peers.is_empty() {
             return Err(self
                 .0
@@ -186,6 +187,7 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
         intent.when_empty = WhenEmpty::Bootstrap;
     }
     let mut member = Member::new(flags, &lifecycle::prepare(&mut EtcdProgram(flags), data, intent)?)?;
+    member.ports.warnings.iter().for_each(|line| tracing::warn!("{line}"));
     let file = &mut member.file;
     serve::prepare_memory(file)?;
     serve::warn_if_readable_by_all(data);

@@ -1,5 +1,6 @@
 //! The commands that configure and run members, and look into their data directories.
 
+pub mod auto_tls;
 pub mod config;
 pub mod dev;
 pub mod etcd;

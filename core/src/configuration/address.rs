@@ -48,6 +48,11 @@ impl Addresses {
         self.peer.is_some() && self.peer == other.peer || self.peer_urls.iter().any(|url| other.peer_urls.contains(url))
     }
 
+    /// Whether the peer URL that members dial asks for TLS.
+    pub fn is_https(&self) -> bool {
+        self.peer_urls.first().is_some_and(|url| url.starts_with("https:"))
+    }
+
     /// The addresses that are known.
     pub fn iter(&self) -> impl Iterator<Item = &String> {
         [&self.peer, &self.client, &self.etcd].into_iter().flatten()

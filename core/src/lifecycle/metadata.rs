@@ -38,6 +38,7 @@ pub struct Metadata {
     /// The cluster that an operator has decided against, by lifting a quarantine.
     pub dismissed: Option<ClusterId>,
     /// The paths of the certificate, key and authority with which the member last dialed. A takeover needs them.
+    /// All are empty for a generated certificate, and the last one is if there was no authority.
     pub peer_tls: Option<[String; 3]>,
 }
 

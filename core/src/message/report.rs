@@ -344,10 +344,15 @@ pub struct Certificate {
     pub shares_authority: Option<bool>,
     /// The authorities in use, the revocation lists and the recent clients: the most urgent few of each.
     pub others: Vec<Expiry>,
+    /// Whether clients get a certificate that the member has made itself.
+    pub is_generated: bool,
+    /// Whether TLS between members has no authority.
+    pub has_anonymous_peers: bool,
 }
 
 tagged!(Certificate {
     1 not_before, 2 not_after, 3 reload_error, 4 is_for_servers, 5 defect, 6 shares_authority, 7 others,
+    8 is_generated, 9 has_anonymous_peers,
 });
 
 /// What an [`Expiry`] belongs to.

@@ -240,7 +240,8 @@ impl ClusterFile {
         }
         let member = self.member(id).expect("checked by the caller");
         let client = member.http_listen_address().into_iter().chain([member.client_listen_address()]);
-        let metrics = member.metrics_listen_address().map(|at| Port { is_plaintext: true, ..Port::tcp(at) });
+        let metrics =
+            member.metrics_listen_address().map(|at| Port { scheme: iosdb_net::Scheme::Plaintext, ..Port::tcp(at) });
         let clients = ClientPorts {
             client: client.map(Port::tcp).collect(),
             etcd: Vec::from_iter(member.etcd_listen_address().map(Port::tcp)),

@@ -473,7 +473,7 @@ fn tls_paths_expand_the_member_id_and_are_relative_to_the_config_file() {
     assert_eq!((clients.ca, clients.revoked), (Some(path("c.pem")), Some(path("d.pem"))));
     let peers = tls.for_peers(NodeId(2)).unwrap();
     assert_eq!((peers.mode, peers.certificate, peers.key), (TlsMode::Accept, path("e.pem"), path("f.pem")));
-    let rules = PeerRules { names: vec!["h".to_owned(), "i".to_owned()] };
+    let rules = PeerRules { names: vec!["h".to_owned(), "i".to_owned()], ..PeerRules::default() };
     assert_eq!((peers.ca, peers.peers), (Some(path("g.pem")), Some(rules)));
 }
 

@@ -82,7 +82,7 @@ impl TlsTable {
             ca: self.path(id, &self.peer_ca),
             revoked: self.path(id, &self.revoked),
             unrelated_ca: self.path(id, &self.client_ca).filter(|_| names.is_empty()),
-            peers: Some(PeerRules { names }),
+            peers: Some(PeerRules { names, ..PeerRules::default() }),
             ..TlsSettings::default()
         })
     }

@@ -35,7 +35,7 @@ mod timer;
 pub mod tls;
 mod tls_error;
 
-pub use listener::{BoundSocket, ListenError, Listener, Port};
+pub use listener::{BoundSocket, ListenError, Listener, Port, Scheme};
 pub use log_limiter::LogLimiter;
 pub use pipe::{Pipe, PipeError};
 pub use read_buffer::ReadBuffer;

@@ -40,23 +40,31 @@ pub struct Port {
     /// `host:port`, or the path of a Unix socket.
     pub address: String,
     pub is_unix: bool,
-    /// The port serves only plaintext, even if its listener has certificates.
-    pub is_plaintext: bool,
+    pub scheme: Scheme,
+}
+
+/// What a port serves if its listener has certificates.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scheme {
+    /// TLS, and plaintext only if the mode of the certificates accepts it.
+    Tls,
+    Plaintext,
+    Both,
 }
 
 impl Port {
     pub fn tcp(address: impl Into<String>) -> Self {
-        Self { address: address.into(), is_unix: false, is_plaintext: false }
+        Self { address: address.into(), is_unix: false, scheme: Scheme::Tls }
     }
 
     /// Waits for a TCP address to exist, as [`Listener::bind`] does.
     pub fn bind(&self, kind: &'static str) -> Result<BoundSocket, ListenError> {
-        let Self { ref address, is_unix, is_plaintext } = *self;
+        let Self { ref address, is_unix, scheme } = *self;
         if !is_unix {
-            return Ok(BoundSocket { is_plaintext, ..Listener::bind(address, kind)? });
+            return Ok(BoundSocket { scheme, ..Listener::bind(address, kind)? });
         }
         let socket = bind_to_path(address).map_err(|error| ListenError::Path { path: address.clone(), kind, error })?;
-        Ok(BoundSocket { socket, address: UNIX_ADDRESS, kind, is_unix, is_plaintext })
+        Ok(BoundSocket { socket, address: UNIX_ADDRESS, kind, is_unix, scheme })
     }
 }
 
@@ -91,13 +99,13 @@ pub struct BoundSocket {
     pub address: SocketAddr,
     kind: &'static str,
     is_unix: bool,
-    pub is_plaintext: bool,
+    pub scheme: Scheme,
 }
 
 impl BoundSocket {
     /// Starts to accept connections. Logs `security_warning`, unless the socket is bound to a loopback address.
     pub fn listen(self, security_warning: Option<&str>) -> Result<Listener, ListenError> {
-        let Self { socket, address, kind, is_unix, is_plaintext } = self;
+        let Self { socket, address, kind, is_unix, scheme } = self;
         if let Some(security_warning) = security_warning.filter(|_| !address.ip().is_loopback()) {
             tracing::warn!(%address, "listening for {kind} beyond this machine, {security_warning}");
         }
@@ -108,7 +116,7 @@ impl BoundSocket {
         };
         let socket = listen().map_err(|error| ListenError::Socket { address, kind, error })?;
         Ok(Listener {
-            sockets: vec![(socket, is_plaintext)],
+            sockets: vec![(socket, scheme)],
             kind,
             certificates: None,
             next_accept_at: Some(Time::ZERO),
@@ -138,8 +146,8 @@ impl Socket {
 /// One or more listening sockets. Creates a [`Pipe`] for each connection.
 #[derive(Debug)]
 pub struct Listener {
-    /// Each with its [`Port::is_plaintext`]. Never empty.
-    sockets: Vec<(Socket, bool)>,
+    /// Each with its [`Port::scheme`]. Never empty.
+    sockets: Vec<(Socket, Scheme)>,
     /// Who the socket is for, such as "peers". Used in log messages.
     kind: &'static str,
     certificates: Option<Certificates>,
@@ -159,7 +167,7 @@ impl Listener {
             let (address, error) = match names::resolve(name) {
                 Ok(address) => match bind_to(address) {
                     Ok(socket) => {
-                        return Ok(BoundSocket { socket, address, kind, is_unix: false, is_plaintext: false });
+                        return Ok(BoundSocket { socket, address, kind, is_unix: false, scheme: Scheme::Tls });
                     }
                     Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => (Some(address), error),
                     Err(error) => return Err(ListenError::Socket { address, kind, error }),
@@ -230,9 +238,9 @@ impl Listener {
     /// Returns when to accept at this socket again.
     fn accept_at(&mut self, index: usize, now: Time, accepted: &mut Vec<(Pipe, SocketAddr)>) -> Option<Time> {
         for _ in 0..ACCEPTS_PER_ITERATION {
-            let (socket, is_plaintext) = &self.sockets[index];
+            let (socket, scheme) = &self.sockets[index];
             match socket.accept() {
-                Ok((pipe, address)) => match self.set_up(pipe, *is_plaintext) {
+                Ok((pipe, address)) => match self.set_up(pipe, *scheme) {
                     Ok(pipe) => accepted.push((pipe, address)),
                     Err(error) => self.log_failure(now, &error),
                 },
@@ -247,10 +255,12 @@ impl Listener {
         Some(Time::ZERO)
     }
 
-    fn set_up(&self, pipe: Pipe, is_plaintext: bool) -> io::Result<Pipe> {
+    fn set_up(&self, pipe: Pipe, scheme: Scheme) -> io::Result<Pipe> {
         pipe.set_nodelay()?;
-        Ok(match self.certificates.as_ref().filter(|_| !is_plaintext) {
-            Some(certificates) if certificates.accepts_plaintext() => pipe.with_optional_tls(certificates.session()?),
+        Ok(match self.certificates.as_ref().filter(|_| scheme != Scheme::Plaintext) {
+            Some(certificates) if scheme == Scheme::Both || certificates.accepts_plaintext() => {
+                pipe.with_optional_tls(certificates.session()?)
+            }
             Some(certificates) => pipe.with_tls(certificates.session()?),
             None => pipe,
         })

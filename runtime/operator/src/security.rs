@@ -60,7 +60,15 @@ pub fn check_members(
             (None, Some(why)) => vec![("-", "the member says where its files are", Verdict::Unknown(why))],
             (None, None) => Vec::new(),
         };
-        let checks = port_checks(member, anonymous_tls, timeout).into_iter().chain([login_check(polled)]).chain(files);
+        let mut ports = port_checks(member, anonymous_tls, timeout);
+        if polled
+            .and_then(|it| it.answer.as_ref().ok()?.host.certificate.as_ref())
+            .is_some_and(|it| it.has_anonymous_peers)
+        {
+            ports[2].2 = Verdict::Fail("a member needs no certificate; set --peer-trusted-ca-file".to_owned());
+        }
+        let checks = ports.into_iter().chain([login_check(polled)]).chain(files);
+        let checks = checks.chain(polled.into_iter().flat_map(identity_checks));
         all.extend(checks.chain(polled.and_then(authority_check)).map(|check| (member.id, check)));
     }
     all
@@ -71,6 +79,18 @@ fn authority_check(member: &PolledMember) -> Option<Check> {
     let why = "clients have the same authority, so a client's certificate for the host of a member or reservation \
         passes as that member, unless peer_names or --peer-cert-allowed-cn excludes it";
     Some(("2.7", "members have their own CA", Verdict::fail_if(is_shared, why.to_owned())))
+}
+
+/// A probe cannot tell TLS that identifies nobody from any other. Only failures are listed.
+fn identity_checks(member: &PolledMember) -> impl Iterator<Item = Check> {
+    let certificate = member.answer.as_ref().ok().and_then(|report| report.host.certificate.as_ref());
+    let (is_generated, is_anonymous) =
+        certificate.map_or((false, false), |it| (it.is_generated, it.has_anonymous_peers));
+    let controls = [
+        (is_generated, "2.3", "clients can verify the member", "replace --auto-tls with --cert-file and --key-file"),
+        (is_anonymous, "2.6", "members verify each other", "set --peer-cert-file and --peer-trusted-ca-file"),
+    ];
+    controls.into_iter().filter(|it| it.0).map(|(_, id, name, remedy)| (id, name, Verdict::Fail(remedy.to_owned())))
 }
 
 fn login_check(member: Option<&PolledMember>) -> Check {

@@ -110,6 +110,7 @@ conditions! {
     CERTIFICATE_EXPIRING = warning("certificate-expiring", certificate_expiring);
     CERTIFICATE_REJECTED = warning("certificate-rejected", certificate_rejected);
     CERTIFICATE_UNSUITABLE = warning("certificate-unsuitable", certificate_unsuitable);
+    TLS_WITHOUT_IDENTITY = warning("tls-without-identity", tls_without_identity);
 }
 
 /// The members to which this one has no connection.
@@ -448,6 +449,15 @@ fn certificate_expiring(report: &Report) -> Option<String> {
 fn certificate_rejected(report: &Report) -> Option<String> {
     let error = report.host.certificate.as_ref()?.reload_error.as_ref()?;
     Some(format!("it keeps its old TLS certificate, because the new files are not valid: {error}"))
+}
+
+fn tls_without_identity(report: &Report) -> Option<String> {
+    let &Certificate { is_generated, has_anonymous_peers, .. } = report.host.certificate.as_ref()?;
+    let faults = [
+        (has_anonymous_peers, "its TLS between members has no authority, so anyone who reaches it can act as a member"),
+        (is_generated, "it has made its own certificate for clients, so they cannot tell it from an impostor"),
+    ];
+    faults.into_iter().filter(|(holds, _)| *holds).map(|(_, it)| it.to_owned()).reduce(|all, it| format!("{all}; {it}"))
 }
 
 fn certificate_unsuitable(report: &Report) -> Option<String> {

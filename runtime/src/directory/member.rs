@@ -83,6 +83,13 @@ impl MemberFolder {
         Self { data: data.to_owned(), folder, lock: None }.lock(super::LOCK_TIMEOUT)
     }
 
+    /// Writes files into the folder at `path` in the data directory, beside `member/`. Each is replaced atomically.
+    pub fn write_beside(&self, path: &[&str], files: &[(&str, &str)]) -> Result<(), DirectoryError> {
+        let top = retry_on_shortage(|| Folder::open(&self.data)).map_err(unusable(&self.data, "open"))?;
+        let folder = path.iter().try_fold(top, |folder, name| folder.create_child(name))?;
+        files.iter().try_for_each(|(name, content)| folder.replace(name, content.as_bytes()))
+    }
+
     pub fn contents(&self) -> Result<Found, DirectoryError> {
         if self.folder.has(COMMITTED)? {
             return Ok(Found::Disk);

@@ -56,8 +56,10 @@ impl<S: Service + Default + Send> Takeover<S> {
             peer_urls.iter_mut().for_each(|url| *url = url.replace(old.as_str(), new));
             old.clone_from(new);
         }
+        let mut config = config.clone();
+        config.options.addresses.clone_from(&metadata.addresses);
         let survivor = Survivor::new(disk, &genesis, metadata)?;
-        let callers = Callers::meet(config, sockets, Some(survivor.introduction.clone()), survivor.peers())?;
+        let callers = Callers::meet(&config, sockets, Some(survivor.introduction.clone()), survivor.peers())?;
         Ok(Self { survivor, data, directory, callers })
     }
 

@@ -2,12 +2,12 @@
 
 use super::peer_stream::{LinkEvent, PeerStream};
 use crate::source::poll;
-use iosdb_core::{Options, Roster, Span, message::SurveyMessage};
+use iosdb_core::{Addresses, Options, Roster, Span, message::SurveyMessage};
 use iosdb_net::{
     Pipe, ReadBuffer,
     clock::Clock,
     names::{Address, host_of},
-    tls::{Certificates, TlsFileError, TlsMode, TlsSettings},
+    tls::{Certificates, TlsFileError, TlsSettings},
 };
 use mio::{Events, Poll, Token, net::TcpStream};
 use std::{error::Error, net::SocketAddr, time::Duration};
@@ -15,16 +15,15 @@ use std::{error::Error, net::SocketAddr, time::Duration};
 /// The time to resolve a name, and the time for one address to answer.
 const TIMEOUT: Span = Span::secs(3);
 
-/// Asks `peers`, each a `host:port`, for their rosters. Also returns why the others gave none. Blocks.
+/// Asks `members` for their rosters. Also returns why the others gave none. Blocks.
 pub fn ask_for_rosters(
-    peers: &[String],
+    members: &[Addresses],
     tls: Option<&TlsSettings>,
 ) -> Result<(Vec<Roster>, Vec<String>), TlsFileError> {
-    let tls = tls.filter(|tls| tls.mode >= TlsMode::Prefer);
     let certificates = tls.map(|tls| Certificates::watch(tls.clone(), None)).transpose()?;
     let (mut rosters, mut failures) = (Vec::new(), Vec::new());
-    for peer in peers {
-        match ask(peer, certificates.as_ref()) {
+    for (peer, is_https) in members.iter().filter_map(|it| Some((it.peer.as_ref()?, it.is_https()))) {
+        match ask(peer, certificates.as_ref().filter(|it| it.dials_with_tls(peer, is_https))) {
             Ok(Some(roster)) => rosters.push(*roster),
             Ok(None) => failures.push(format!("{peer} expects no member on the host of this peer certificate")),
             Err(why) => failures.push(format!("{peer}: {why}")),
@@ -66,7 +65,8 @@ fn ask_at(peer: &str, address: SocketAddr, certificates: Option<&Certificates>) 
         }
         let mut received = Vec::new();
         let read = stream.read(clock.now(), true, &mut buffer, &mut received);
-        if stream.pipe.tls().is_some_and(|tls| !tls.is_handshaking() && !tls.is_valid_for(host_of(peer))) {
+        let tls = stream.pipe.tls().filter(|tls| tls.identifies());
+        if tls.is_some_and(|tls| !tls.is_handshaking() && !tls.is_valid_for(host_of(peer))) {
             return Err(format!("its certificate is not valid for {}", host_of(peer)).into());
         }
         if let Some(SurveyMessage::Roster(roster)) = received.first().and_then(LinkEvent::as_survey) {

@@ -34,7 +34,7 @@ use crate::{
 };
 use bytes::Bytes;
 use iosdb_core::{
-    Input, NodeId, NodeSet, Options, Reservation, Roster, Span, Start, Time,
+    Addresses, Input, NodeId, NodeSet, Options, Reservation, Roster, Span, Start, Time,
     lifecycle::Route,
     message::{Hello, PeerMessage, SurveyMessage},
     wire::{Encoder, FrameError, Kind},
@@ -44,7 +44,6 @@ use iosdb_net::{
     clock::unix_seconds,
     enqueue_once,
     names::{Address, Resolver},
-    tls::TlsMode,
 };
 use mio::{Registry, Waker, event::Event, net::TcpStream};
 use std::{
@@ -87,6 +86,8 @@ pub(crate) struct Peers {
     options: Options,
     listener: Listener,
     admission: Admission,
+    /// The peers whose URL was `https` at some time since the start. They are never dialed without TLS again.
+    https: NodeSet,
     /// All connections. A connection is known by its key in this slab, called its `number`.
     sockets: Slab<Socket>,
     /// Connections with an event, unread data or an expired deadline. Each is listed once, and may have been closed.
@@ -183,6 +184,7 @@ impl Peers {
             options: options.clone(),
             listener,
             admission: Admission::new(addresses.clone()),
+            https: NodeSet::EMPTY,
             sockets: Slab::default(),
             ready: Vec::new(),
             unsent: Vec::new(),
@@ -202,6 +204,7 @@ impl Peers {
             refusal_log: LogLimiter::with_burst(REFUSAL_LOG_BURST),
             setup_failure_log: LogLimiter::default(),
         };
+        peers.note_schemes(&options.addresses);
         peers.set_dials(now, &addresses.keys().map(|id| (*id, None)).collect(), true);
         peers
     }
@@ -219,6 +222,10 @@ impl Peers {
         let reserved = reservations.into_iter().map(|(id, reservation)| (id, reservation.addresses.peer));
         self.admission.set_members(&reserved.chain(members.clone()).collect());
         self.set_dials(now, members, is_voter);
+    }
+
+    pub(crate) fn note_schemes(&mut self, members: &BTreeMap<NodeId, Addresses>) {
+        self.https = self.https.union(members.iter().filter(|(_, it)| it.is_https()).map(|(id, _)| *id).collect());
     }
 
     pub(crate) fn admit_hosts(&mut self, hosts: &[String]) {
@@ -305,7 +312,7 @@ impl Peers {
     /// On a TLS connection, checks that the remote certificate is valid and is admitted for the member `peer`.
     fn check_certificate(&mut self, now: Time, number: u64, peer: NodeId) -> Result<(), String> {
         let socket = self.sockets.get_mut(number).expect("the caller checked that the socket exists");
-        let Some(tls) = socket.stream.pipe.tls() else {
+        let Some(tls) = socket.stream.pipe.tls().filter(|tls| tls.identifies()) else {
             return Ok(());
         };
         let (unix_seconds, remote) = (unix_seconds(), socket.remote);
@@ -553,7 +560,7 @@ impl Peers {
 
     fn connect_to(&mut self, now: Time, peer: NodeId, name: &str, address: SocketAddr, registry: &Registry) {
         self.dials.entry(peer).and_modify(|dial| dial.last_address = Some(address));
-        let certificates = self.listener.certificates().filter(|certificates| certificates.mode() >= TlsMode::Prefer);
+        let certificates = self.listener.certificates().filter(|it| it.dials_with_tls(name, self.https.contains(peer)));
         let pipe = TcpStream::connect(address).map(Pipe::new).and_then(|pipe| match certificates {
             Some(certificates) => Ok(pipe.with_tls(certificates.session_to(name)?)),
             None => Ok(pipe),
@@ -672,12 +679,27 @@ impl Peers {
             }
             self.log_refusal(now, remote, &why.to_string());
         }
+        if read.is_err() {
+            self.note_other_scheme(number);
+        }
         let handled = received.drain(..).try_for_each(|event| self.handle_event(now, number, event, inputs));
         self.received = received;
         if let Some(Socket { state: LinkState::Up { peer }, stream, .. }) = self.sockets.get(number) {
             self.traffic.of(*peer).received_bytes.inc_by(stream.last_read_bytes as u64);
         }
         handled.and(read.map_err(|error| error.to_string()))
+    }
+
+    /// While a cluster moves to TLS, a member that hangs up may only expect the other scheme. A takeover counts it.
+    fn note_other_scheme(&mut self, number: u64) {
+        if let Some(Socket { state: LinkState::Dialing { peer, .. }, dialed: Some(address), stream, .. }) =
+            self.sockets.get_mut(number)
+            && self.options.addresses.get(peer).is_some_and(|it| !it.peer_urls.is_empty())
+            && self.https.contains(*peer) != stream.pipe.tls().is_some()
+        {
+            let why = || format!("{address}: only one of its URL and this member's asks for TLS");
+            self.introductions.tls_failure.get_or_insert_with(why);
+        }
     }
 
     /// Handles one received event. An error means that the sender is not the expected peer, and closes the connection.
@@ -772,7 +794,8 @@ impl Peers {
                 continue;
             }
             let Socket { mut stream, remote, .. } = self.sockets.remove(number).expect("the socket was just found");
-            let is_known = stream.pipe.tls().is_none_or(|tls| self.admission.knows_host(|host| tls.is_valid_for(host)));
+            let tls = stream.pipe.tls().filter(|tls| tls.identifies());
+            let is_known = tls.is_none_or(|tls| self.admission.knows_host(|host| tls.is_valid_for(host)));
             stream.push_survey(SurveyMessage::Roster(is_known.then(|| Box::new(roster.clone()))));
             if let Err(error) = stream.pipe.flush() {
                 tracing::debug!(%remote, %error, "cannot send the roster to a new member");

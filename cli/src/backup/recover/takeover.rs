@@ -6,6 +6,7 @@ use crate::{
     exit::{CommandError, Exit},
     options::Global,
     process::output::{line, notice},
+    server::auto_tls,
     server::serve::report_owner,
 };
 use iosdb_config::shell_commands::{move_aside, program, quoted};
@@ -26,7 +27,10 @@ use iosdb_server::{
 };
 use iosdb_store::Store;
 use serde_json::json;
-use std::{net::TcpListener, path::Path};
+use std::{
+    net::TcpListener,
+    path::{Path, PathBuf},
+};
 
 pub fn run(global: &Global, data: &Path, Loss { accept_loss, dead }: &Loss) -> Result<Exit, CommandError> {
     let (id, metadata) = open(data).map(|mut disk| (identity_in(&mut disk).ok().map(|it| it.node), disk.metadata()))?;
@@ -77,16 +81,24 @@ fn already_done(global: &Global, data: &Path, id: Option<NodeId>, metadata: &Met
 fn config(global: &Global, data: &Path, metadata: &Metadata) -> Result<ServerConfig, CommandError> {
     let mut file = connection::file(global)?;
     file.options.addresses.retain(|_, _| global.config.is_some());
-    let peer_tls = metadata.peer_tls.clone().map(|[certificate, key, ca]| TlsSettings {
-        certificate: certificate.into(),
-        key: key.into(),
-        ca: Some(ca.into()),
-        peers: Some(PeerRules { names: Vec::new() }),
-        ..TlsSettings::default()
-    });
+    let peer_tls = metadata.peer_tls.clone().map(dialing_settings).transpose()?;
     let peers = file.members.into_iter().map(|member| (member.id, member.peer)).collect();
     let config = ServerConfig::new(NodeId(0), file.configuration, peers, String::new(), data.to_owned());
     Ok(ServerConfig { options: file.options, peer_tls, ..config })
+}
+
+/// `files` is the value of [`Metadata::peer_tls`].
+fn dialing_settings(files: [String; 3]) -> Result<TlsSettings, CommandError> {
+    let [certificate, key, ca] = files.map(|path| (!path.is_empty()).then(|| PathBuf::from(path)));
+    let generated = certificate.is_none().then(auto_tls::for_peers).transpose();
+    Ok(TlsSettings {
+        certificate: certificate.unwrap_or("the generated certificate".into()),
+        key: key.unwrap_or("the generated key".into()),
+        generated: generated.map_err(|why| CommandError::new(Exit::Error, why))?,
+        peers: Some(PeerRules { is_anonymous: ca.is_none(), ..PeerRules::default() }),
+        ca,
+        ..TlsSettings::default()
+    })
 }
 
 fn refusal(global: &Global, data: &Path, error: TakeoverError) -> CommandError {

@@ -140,6 +140,10 @@ impl Flags {
         self.text(name).split(',').map(str::trim).filter(|item| !item.is_empty())
     }
 
+    pub(super) fn strings(&self, name: &str) -> Vec<String> {
+        self.list(name).map(String::from).collect()
+    }
+
     pub(super) fn number<T: FromStr>(&self, name: &str) -> Result<T, ConfigError> {
         self.text(name).parse().map_err(|_| self.error(name, format!("{:?} is not a valid number", self.text(name))))
     }

@@ -25,6 +25,10 @@ impl Peer {
     pub fn address(&self) -> String {
         self.urls[0].split_once("://").expect("checked by the parser").1.to_owned()
     }
+
+    pub fn is_https(&self) -> bool {
+        self.urls[0].starts_with("https:")
+    }
 }
 
 /// Members by their ids. The parser numbers them by their names, because each member may list them in another order.
@@ -35,14 +39,12 @@ impl FromStr for InitialCluster {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (mut members, mut addresses, mut schemes) =
-            (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new(), BTreeSet::new());
+        let (mut members, mut addresses) = (BTreeMap::<_, Vec<_>>::new(), BTreeSet::new());
         for entry in text.split(',').map(str::trim).filter(|entry| !entry.is_empty()) {
             let (name, url) = entry.split_once('=').ok_or_else(|| format!("{entry:?} is not of the form NAME=URL"))?;
             let port = parse_url(url)?;
-            schemes.insert(port.is_plaintext);
-            if port.is_unix || schemes.len() > 1 {
-                return Err(format!("{url}: either all members must use http://, or all https://"));
+            if port.is_unix {
+                return Err(format!("{url}: members must use http:// or https://"));
             }
             if !addresses.insert(port.address) {
                 return Err(format!("{url} is listed twice"));

@@ -11,7 +11,7 @@ mod tests;
 
 pub use flags::Flags;
 pub use members::{InitialCluster, Peer};
-pub use ports::Ports;
+pub use ports::{AutoTls, Ports};
 pub use table::help;
 
 use crate::{ClusterFile, ConfigError, MemberConfig, REQUEST_BYTES_MAX, TXN_OPS_MAX, single_member_file, variables};
@@ -90,7 +90,7 @@ impl Flags {
             let reachable =
                 self.urls(ADVERTISED)?.into_iter().find(|port| !port.is_unix && !is_wildcard(&port.address));
             addresses.client = reachable.map(|port| port.address);
-            addresses.client_urls = self.list(ADVERTISED).map(String::from).collect();
+            addresses.client_urls = self.strings(ADVERTISED);
         }
         if !addresses.are_valid() {
             return Err(self.error("name", format!("the name and URLs of {:?} are too long or unprintable", peer.name)));

@@ -8,7 +8,7 @@ pub(super) enum Treatment {
     Honoured,
     /// Accepted, with a line in the log.
     Needless,
-    /// An error, unless the flag has its default value. No flag of security is ever needless.
+    /// An error, unless the flag has its default value. No flag that restricts access is ever needless.
     Refused,
 }
 
@@ -22,18 +22,24 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
         "Like `ios recover takeover` with any loss accepted. It acts only if the previous start lacked it"),
     (Honoured, "config-file", "A YAML file, which replaces all other flags and `ETCD_` variables"),
     (Honoured, "listen-client-urls=http://localhost:2379 listen-client-http-urls",
-        "Each URL serves gRPC, HTTP and the commands of `ios`. The schemes are `http`, `https`, `unix` and `unixs`"),
+        "Each URL serves gRPC, HTTP and the commands of `ios`. The schemes are `http`, `https`, `unix` and `unixs`. \
+        One address may have two"),
     (Honoured, "listen-metrics-urls", "These serve only health checks and metrics"),
     (Honoured, "advertise-client-urls=http://localhost:2379", "The member list shows them as given"),
     (Honoured, "listen-peer-urls=http://localhost:2380 initial-advertise-peer-urls=http://localhost:2380",
-        "Members connect to the first advertised URL: all by `http`, or all by `https`"),
+        "Members connect to the first advertised URL"),
     (Honoured, "initial-cluster initial-cluster-state=new",
         "With `new`, an empty directory bootstraps a cluster. With `existing`, it joins one"),
-    (Honoured, "cert-file key-file trusted-ca-file client-crl-file",
+    (Honoured, "cert-file key-file trusted-ca-file client-crl-file client-cert-allowed-hostname",
         "TLS for clients. With an authority, each client needs a certificate"),
     (Honoured, "client-cert-auth=false", "The common name of a client's certificate is its user"),
     (Honoured, "peer-cert-file peer-key-file peer-trusted-ca-file peer-client-cert-auth=false peer-crl-file \
-        peer-cert-allowed-cn", "TLS between members. It is always mutual, so it needs the authority"),
+        peer-cert-allowed-cn peer-cert-allowed-hostname", "TLS between members. With an authority it is always mutual"),
+    (Honoured, "peer-client-cert-file peer-client-key-file", "The certificate with which a member dials"),
+    (Honoured, "peer-skip-client-san-verification=false",
+        "The certificate of a member that calls need not be valid for the host of its URL"),
+    (Honoured, "auto-tls=false peer-auto-tls=false self-signed-cert-validity=1",
+        "Self-signed certificates, unless others are given. They encrypt, but identify nobody"),
     (Honoured, "tls-min-version=TLS1.2 tls-max-version=TLS1.3 cipher-suites",
         "Of the listed suites of TLS 1.2, Ios has those with ECDHE and either GCM or ChaCha20"),
     (Honoured, "bcrypt-cost=10", "For the hashes of new passwords; at most 14"),
@@ -52,6 +58,7 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
     (Honoured, "help=false h=false version=false", "Print and exit"),
 
     (Needless, "enable-v2=false", "Ios serves only version 3 of the API, so requests to `/v2` fail"),
+    (Needless, "client-cert-file client-key-file", "A member never connects to its own client URLs"),
     (Needless, "snapshot-count snapshot-catchup-entries max-snapshots max-wals",
         "Ios takes snapshots and trims its log by their sizes"),
     (Needless, "backend-batch-interval backend-batch-limit backend-bbolt-freelist-type memory-mlock=false \
@@ -83,13 +90,6 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
         "List the members in `--initial-cluster`"),
     (Refused, "enable-v2v3 proxy=off", "Ios serves only version 3 of the API"),
     (Refused, "enable-grpc-gateway=true", "Every client URL serves JSON, with the same access control as gRPC"),
-    (Refused, "auto-tls=false peer-auto-tls=false self-signed-cert-validity=1",
-        "To make certificates that can be verified, see `ios tls init --help`"),
-    (Refused, "client-cert-file client-key-file peer-client-cert-file peer-client-key-file",
-        "A member uses `--peer-cert-file` as a server and as a client"),
-    (Refused, "peer-cert-allowed-hostname peer-skip-client-san-verification=false",
-        "A peer's certificate must be valid for the host of its URL. To allow fewer, use `--peer-cert-allowed-cn`"),
-    (Refused, "client-cert-allowed-hostname", "Restrict clients by users, or by an authority of their own"),
     (Refused, "cors=* host-whitelist=*", "Ios refuses all requests that a browser sends for another site"),
     (Refused, "auth-token=simple", "Tokens are replicated, so they are valid at all members without JWT"),
 ];

@@ -78,10 +78,12 @@ pub async fn remove(call: &Call, remove: MemberRemoveRequest) -> Result<MemberRe
 
 pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUpdateResponse, Error> {
     let addresses = peer_addresses(update.peer_ur_ls)?;
-    if addresses.peer_urls[0].starts_with("https:") && call.peer_scheme() != "https" {
-        return Err(change_refused("the members would still connect without TLS; restart them all with TLS first"));
-    }
     let edit = |roster: &Roster| {
+        if addresses.is_https() && call.peer_scheme() != "https" && listed(roster).len() > 1 {
+            return Err(change_refused(
+                "the members would still connect without TLS; give all of them certificates first",
+            ));
+        }
         let (id, addresses) = (configured_id(roster, update.id)?, addresses.clone());
         check_not_for_clients(roster, &addresses)?;
         if listed(roster).iter().any(|(other, theirs)| *other != id && theirs.shares_peer_with(&addresses)) {

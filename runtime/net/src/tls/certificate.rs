@@ -13,7 +13,7 @@ use x509_parser::{
 };
 
 /// The end of the year 9999, which stands for "never" in RFC 5280.
-const NO_END: u64 = 253_402_300_799;
+pub const NO_END: u64 = 253_402_300_799;
 const SHOWN_NAME_MAX: usize = 128;
 
 /// An extended key usage: `serverAuth` or `clientAuth`.

@@ -15,9 +15,10 @@ mod session;
 mod tests;
 mod verify;
 
+pub use certificate::NO_END;
 pub use client::{ClientTls, client_config, connect};
 pub use expiry::Description;
-pub use peers::PeerRules;
+pub use peers::{PeerRules, Plaintext};
 pub use provider::cipher_suites;
 pub use reload::{Certificates, TlsStatus};
 pub use session::Session;
@@ -33,6 +34,7 @@ use rustls::{
 };
 use std::{
     collections::BTreeMap,
+    fmt,
     fs::File,
     io::Read,
     path::{Path, PathBuf},
@@ -70,6 +72,8 @@ pub struct TlsSettings {
     pub certificate: PathBuf,
     /// The private key of `certificate`.
     pub key: PathBuf,
+    /// Stands in for the files `certificate` and `key`, whose paths then serve only in messages.
+    pub generated: Option<GeneratedPair>,
     /// CA certificates. If set, the other side must present a certificate issued by one of these CAs.
     pub ca: Option<PathBuf>,
     /// Revocation lists for the certificates of the other side. A single list may also be in DER format.
@@ -82,10 +86,35 @@ pub struct TlsSettings {
     pub member_names: Vec<String>,
     /// For client ports: no certificate authenticates a user.
     pub ignores_common_names: bool,
+    /// If not empty, the certificate of the other side must be valid for one of these hosts.
+    pub allowed_hosts: Vec<String>,
     /// Some of [`cipher_suites`]. A version of TLS is off if all its suites are.
     pub disabled_suites: Vec<&'static str>,
-    /// Set only for the peer port. Requires `ca`.
+    /// Set only for the peer port. Requires `ca`, or [`PeerRules::is_anonymous`].
     pub peers: Option<PeerRules>,
+}
+
+/// A self-signed certificate and its key, in PEM format.
+#[derive(Clone, PartialEq, Eq)]
+pub struct GeneratedPair {
+    pub certificate: String,
+    pub key: String,
+}
+
+impl fmt::Debug for GeneratedPair {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("GeneratedPair").finish_non_exhaustive()
+    }
+}
+
+impl GeneratedPair {
+    /// Whether the key fits the certificate, and that is valid at this Unix time.
+    pub fn is_usable(&self, now: u64) -> bool {
+        let path = Path::new("");
+        certificates(path, self.certificate.as_bytes()).is_ok_and(|chain| {
+            chain[0].validity_error(now).is_none() && identity((path, &chain), (path, self.key.as_bytes())).is_ok()
+        })
+    }
 }
 
 /// A file that cannot be used.
@@ -109,6 +138,8 @@ struct LoadedFiles {
     verifier: Option<Arc<ClientVerifier>>,
     /// The certificate chain. The member's own certificate comes first.
     chain: Vec<Certificate>,
+    /// The chain of [`PeerRules::dialing_pair`].
+    dialing_chain: Option<Vec<Certificate>>,
     /// The certificates in [`TlsSettings::ca`].
     authorities: Vec<Certificate>,
     /// The common names of members, which never authenticate a user.
@@ -118,15 +149,34 @@ struct LoadedFiles {
 
 impl TlsSettings {
     fn read(&self) -> Result<Contents, TlsFileError> {
-        let optional = [self.ca.as_ref(), self.revoked.as_ref(), self.unrelated_ca.as_ref()];
-        let paths = [&self.certificate, &self.key].into_iter().chain(optional.into_iter().flatten());
-        paths.map(|path| Ok((path.clone(), read(path)?))).collect()
+        let mut contents = Contents::new();
+        if let Some(GeneratedPair { certificate, key }) = self.generated.clone() {
+            contents.extend([(self.certificate.clone(), certificate.into()), (self.key.clone(), key.into())]);
+        }
+        let optional = [self.ca.as_ref(), self.revoked.as_ref(), self.unrelated_ca.as_ref()].into_iter().flatten();
+        let paths = [&self.certificate, &self.key].into_iter().chain(optional);
+        for path in paths.chain(self.dialing_pair().into_iter().flatten()) {
+            if !contents.contains_key(path) {
+                contents.insert(path.clone(), read(path)?);
+            }
+        }
+        Ok(contents)
+    }
+
+    fn dialing_pair(&self) -> Option<&[PathBuf; 2]> {
+        self.peers.as_ref()?.dialing_pair.as_ref()
     }
 
     fn load(&self, contents: &Contents) -> Result<LoadedFiles, TlsFileError> {
-        let chain = certificates(&self.certificate, &contents[&self.certificate])?;
-        let identity = identity((&self.certificate, &chain), (&self.key, &contents[&self.key]))?;
-        let verifier = self.ca.as_ref().map(|ca| self.verifier(ca, contents)).transpose()?;
+        let load_pair = |certificate: &PathBuf, key: &PathBuf| {
+            let chain = certificates(certificate, &contents[certificate])?;
+            identity((certificate, &chain), (key, &contents[key])).map(|identity| (chain, identity))
+        };
+        let (chain, identity) = load_pair(&self.certificate, &self.key)?;
+        let dialing = self.dialing_pair().map(|[certificate, key]| load_pair(certificate, key));
+        let (dialing_chain, dialing_identity) = dialing.transpose()?.unzip();
+        let dials_without_host = dialing_chain.as_ref().is_some_and(|chain| chain[0].names.is_empty());
+        let verifier = self.ca.as_ref().map(|ca| self.verifier(ca, contents, dials_without_host)).transpose()?;
         let provider = provider_without(&self.disabled_suites);
         let config = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions();
         let config = config.map_err(|error| file_error(&self.certificate, error.to_string()))?;
@@ -135,13 +185,9 @@ impl TlsSettings {
             None => config.with_no_client_auth(),
         };
         let mut config = config.with_cert_resolver(identity.clone());
-        let dialer = match (&self.peers, &verifier) {
-            (None, _) => None,
-            (Some(_), Some(verifier)) => Some(peers::dialer(provider, verifier.clone(), identity)),
-            (Some(_), None) => {
-                return Err(file_error(&self.certificate, "is used for the peer port, which requires a CA".to_owned()));
-            }
-        };
+        let listening_peer = self.peers.as_ref().map(|rules| self.listening_peer(rules, verifier.as_ref()));
+        let dialer =
+            listening_peer.transpose()?.map(|it| peers::dialer(provider, it, dialing_identity.unwrap_or(identity)));
         config.alpn_protocols = match self.peers {
             Some(_) => vec![peers::PEER_ALPN.to_vec()],
             None => vec![b"h2".to_vec(), b"http/1.1".to_vec(), NATIVE_ALPN.to_vec()],
@@ -155,22 +201,38 @@ impl TlsSettings {
             dialer,
             verifier,
             chain,
+            dialing_chain,
             authorities,
             member_names,
             ignores_common_names: self.ignores_common_names,
         })
     }
 
-    fn verifier(&self, ca: &Path, contents: &Contents) -> Result<Arc<ClientVerifier>, TlsFileError> {
+    fn verifier(
+        &self,
+        ca: &Path,
+        contents: &Contents,
+        dials_without_host: bool,
+    ) -> Result<Arc<ClientVerifier>, TlsFileError> {
         let trusted = certificates(ca, &contents[ca])?;
         self.check_unrelated(&trusted, contents)?;
-        let standard = WebPkiClientVerifier::builder_with_provider(roots(ca, &trusted)?, provider());
+        let roots = roots(ca, &trusted)?;
+        let standard = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
         let standard = standard.build().map_err(|error| file_error(ca, error.to_string()))?;
         let revoked = self.revoked.as_ref().map(|path| parse_revoked(path, &contents[path])).transpose()?;
-        let peer_names = self.peers.as_ref().map(|rules| rules.names.clone());
+        let (peers, allowed_hosts) = (self.peers.clone(), self.allowed_hosts.clone());
         let lists = revoked.iter().flatten().map(|list| list.expiry.clone()).collect();
         let revoked = revoked.into_iter().flatten().flat_map(|list| list.serials).collect();
-        Ok(Arc::new(ClientVerifier { standard, trusted, revoked, lists, peer_names }))
+        Ok(Arc::new(ClientVerifier {
+            standard,
+            roots,
+            trusted,
+            revoked,
+            lists,
+            peers,
+            allowed_hosts,
+            dials_without_host,
+        }))
     }
 }
 

@@ -2,23 +2,30 @@
 //!
 //! The handshake does not check host names, because the mapping from hosts to members changes with the cluster's
 //! configuration. Instead, both ends call [`Session::is_valid_for`](super::Session::is_valid_for) afterwards.
+//!
+//! With etcd's flags, members may lack an authority. Their links are encrypted, but
+//! [identify nobody](super::Session::identifies).
 
 use super::{
-    Certificates, Contents, TlsFileError, TlsSettings, certificate::Certificate, certificates, file_error,
-    provider::provider, verify::ClientVerifier,
+    Certificates, Contents, TlsFileError, TlsSettings,
+    certificate::{Certificate, Usage},
+    certificates, file_error,
+    provider::provider,
+    verify::ClientVerifier,
 };
 use rustls::{
-    ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
+    ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     client::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+        verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
-    crypto::CryptoProvider,
+    crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature},
     pki_types::{CertificateDer, ServerName, UnixTime},
-    server::danger::ClientCertVerifier,
+    server::ParsedCertificate,
     sign::SingleCertAndKey,
 };
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 /// The ALPN identifier of the peer protocol.
 pub(super) const PEER_ALPN: &[u8] = b"ios-peer";
@@ -28,9 +35,47 @@ pub(super) const PEER_ALPN: &[u8] = b"ios-peer";
 pub struct PeerRules {
     /// Allowlist of common names for peer certificates. An empty list allows any name.
     pub names: Vec<String>,
+    /// A certificate and a key for outgoing connections. With them, each certificate of a peer needs only the key usage
+    /// of its role. If this certificate names no host, a caller's need not either.
+    pub dialing_pair: Option<[PathBuf; 2]>,
+    /// The certificate of a caller counts for every host.
+    pub ignores_hosts_of_callers: bool,
+    /// Permits a port without an authority, at which callers need no certificate.
+    pub is_anonymous: bool,
+    pub plaintext: Plaintext,
+}
+
+/// Where a member with certificates may dial without TLS. It never does so for a peer whose URL is `https`.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum Plaintext {
+    #[default]
+    Nowhere,
+    /// Each is a `host:port`.
+    At(Vec<String>),
+    /// The member itself has not moved to TLS.
+    Anywhere,
 }
 
 impl TlsSettings {
+    pub(super) fn listening_peer(
+        &self,
+        rules: &PeerRules,
+        verifier: Option<&Arc<ClientVerifier>>,
+    ) -> Result<ListeningPeer, TlsFileError> {
+        match verifier {
+            Some(verifier) => Ok(ListeningPeer::Member(verifier.clone())),
+            None if !rules.is_anonymous => {
+                Err(file_error(&self.certificate, "is used for the peer port, which requires a CA".to_owned()))
+            }
+            None if self.generated.is_some() => Ok(ListeningPeer::Anyone),
+            None => {
+                let mut roots = RootCertStore::empty();
+                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+                Ok(ListeningPeer::Public(roots))
+            }
+        }
+    }
+
     /// Fails if a CA in [`TlsSettings::unrelated_ca`] and a `trusted` CA are the same, or one has issued the other.
     /// With such related CAs, a client certificate could be used as a member certificate, or vice versa.
     pub(super) fn check_unrelated(&self, trusted: &[Certificate], contents: &Contents) -> Result<(), TlsFileError> {
@@ -62,31 +107,46 @@ impl Certificates {
 /// The TLS configuration for outgoing peer connections.
 pub(super) fn dialer(
     provider: Arc<CryptoProvider>,
-    verifier: Arc<ClientVerifier>,
+    listener: ListeningPeer,
     identity: Arc<SingleCertAndKey>,
 ) -> Arc<ClientConfig> {
     let config = ClientConfig::builder_with_provider(provider);
     let config = config.with_safe_default_protocol_versions().expect("the listener has the same provider");
-    let config = config.dangerous().with_custom_certificate_verifier(Arc::new(ListeningPeer(verifier)));
+    let config = config.dangerous().with_custom_certificate_verifier(Arc::new(listener));
     let mut config = config.with_client_cert_resolver(identity);
     (config.alpn_protocols, config.resumption) = (vec![PEER_ALPN.to_vec()], Resumption::disabled());
     Arc::new(config)
 }
 
-/// Verifies a peer's server certificate by the same rules as a peer's client certificate.
+/// Which certificate a dialed peer needs.
 #[derive(Debug)]
-struct ListeningPeer(Arc<ClientVerifier>);
+pub(super) enum ListeningPeer {
+    Member(Arc<ClientVerifier>),
+    /// One for the dialed host, from an authority of the operating system.
+    Public(RootCertStore),
+    Anyone,
+}
 
 impl ServerCertVerifier for ListeningPeer {
     fn verify_server_cert(
         &self,
         der: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
+        host: &ServerName<'_>,
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.0.verify_client_cert(der, intermediates, now).map(|_| ServerCertVerified::assertion())
+        match self {
+            Self::Member(verifier) => verifier.verify(der, intermediates, now, Usage::Server)?,
+            Self::Public(roots) => {
+                let (parsed, algorithms) =
+                    (ParsedCertificate::try_from(der)?, provider().signature_verification_algorithms);
+                verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms.all)?;
+                verify_server_name(&parsed, host)?;
+            }
+            Self::Anyone => {}
+        }
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -95,7 +155,7 @@ impl ServerCertVerifier for ListeningPeer {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, der, signed)
+        verify_tls12_signature(message, der, signed, &provider().signature_verification_algorithms)
     }
 
     fn verify_tls13_signature(
@@ -104,10 +164,10 @@ impl ServerCertVerifier for ListeningPeer {
         der: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, der, signed)
+        verify_tls13_signature(message, der, signed, &provider().signature_verification_algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }

@@ -6,7 +6,7 @@
 //! because there are no older files to fall back on, and the member must run: it is needed for the quorum.
 
 use super::{
-    Contents, LoadedFiles, Session, TlsFileError, TlsMode, TlsSettings,
+    Contents, LoadedFiles, Plaintext, Session, TlsFileError, TlsMode, TlsSettings,
     certificate::{Certificate, Usage, date},
     connect,
     expiry::RecentClients,
@@ -22,7 +22,6 @@ use iosdb_core::Time;
 use rustls::{
     ServerConnection,
     pki_types::{CertificateDer, ServerName, UnixTime},
-    server::danger::ClientCertVerifier,
 };
 use std::{
     collections::BTreeMap,
@@ -70,7 +69,7 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
 /// The certificates of a server, which a thread reloads when their files change.
 #[derive(Clone, Debug)]
 pub struct Certificates {
-    mode: TlsMode,
+    settings: Arc<TlsSettings>,
     shared: Arc<Mutex<Shared>>,
     pub(super) clients: Arc<Mutex<RecentClients>>,
     /// Dropping the last clone ends the thread.
@@ -81,7 +80,7 @@ impl Certificates {
     /// Reads the files, and starts the thread that reads them again. `address` is the address at which clients reach
     /// this member.
     pub fn watch(files: TlsSettings, address: Option<&str>) -> Result<Self, TlsFileError> {
-        let (mode, certificate) = (files.mode, files.certificate.clone());
+        let settings = Arc::new(files.clone());
         let mut reloader = Reloader::new(files, address, unix_seconds())?;
         let (shared, (_stop, stop_signal)) = (reloader.shared.clone(), channel());
         let watch = move || {
@@ -91,17 +90,32 @@ impl Certificates {
             }
         };
         let started = thread::Builder::new().name("certificates".to_owned()).spawn(watch);
-        started.map_err(|error| file_error(&certificate, format!("cannot start the reload thread: {error}")))?;
-        Ok(Self { mode, shared, clients: Arc::default(), _stop })
+        started
+            .map_err(|error| file_error(&settings.certificate, format!("cannot start the reload thread: {error}")))?;
+        Ok(Self { settings, shared, clients: Arc::default(), _stop })
     }
 
     pub fn mode(&self) -> TlsMode {
-        self.mode
+        self.settings.mode
+    }
+
+    pub fn is_generated(&self) -> bool {
+        self.settings.generated.is_some()
+    }
+
+    /// Whether a connection to the peer at `address` uses TLS. `is_https` says whether its URL asks for that.
+    pub fn dials_with_tls(&self, address: &str, is_https: bool) -> bool {
+        let may_be_plain = match self.settings.peers.as_ref().map(|rules| &rules.plaintext) {
+            None | Some(Plaintext::Nowhere) => false,
+            Some(Plaintext::At(addresses)) => addresses.iter().any(|plain| plain == address),
+            Some(Plaintext::Anywhere) => true,
+        };
+        self.mode() >= TlsMode::Prefer && (is_https || !may_be_plain)
     }
 
     /// Whether the port also serves connections without TLS.
     pub fn accepts_plaintext(&self) -> bool {
-        self.mode != TlsMode::Require
+        self.mode() != TlsMode::Require
     }
 
     /// Whether the other side of a TLS connection needs a certificate.
@@ -167,12 +181,20 @@ impl Reloader {
     pub fn new(files: TlsSettings, address: Option<&str>, unix_seconds: u64) -> Result<Self, TlsFileError> {
         let contents_in_use = files.read()?;
         let loaded = Arc::new(files.load(&contents_in_use)?);
-        let host = address.and_then(|address| ServerName::try_from(host_of(address).to_owned()).ok());
+        let host = address
+            .filter(|_| files.generated.is_none())
+            .and_then(|address| ServerName::try_from(host_of(address).to_owned()).ok());
         let shared = Arc::new(Mutex::new(Shared { loaded: loaded.clone(), status: TlsStatus::default() }));
         let failure_log = LogLimiter::default();
         let reloader = Self { files, host, contents_in_use, loaded, last_read: None, shared, failure_log };
         reloader.publish(unix_seconds);
         reloader.warn_of_defects(unix_seconds);
+        if reloader.loaded.verifier.as_ref().is_some_and(|verifier| verifier.dials_without_host) {
+            tracing::warn!(
+                "the certificate with which this member dials names no host, so any such certificate of the authority \
+                 passes as a member, unless its common name is excluded"
+            );
+        }
         Ok(reloader)
     }
 
@@ -324,14 +346,18 @@ impl LoadedFiles {
     /// reject the certificate.
     fn refusal_by_peers(&self, unix_seconds: u64) -> Option<String> {
         let verifier = self.verifier.as_ref().filter(|_| self.dialer.is_some())?;
-        let chain: Vec<CertificateDer<'_>> = self.chain.iter().map(|certificate| certificate.der[..].into()).collect();
         let now = UnixTime::since_unix_epoch(Duration::from_secs(unix_seconds));
-        verifier.verify_client_cert(&chain[0], &chain[1..], now).err().map(|error| explain(&error, Side::Peer))
+        let roles = [(&self.chain, Usage::Server), (self.dialing_chain.as_ref().unwrap_or(&self.chain), Usage::Client)];
+        roles.into_iter().find_map(|(chain, role)| {
+            let chain: Vec<CertificateDer<'_>> = chain.iter().map(|certificate| certificate.der[..].into()).collect();
+            verifier.verify(&chain[0], &chain[1..], now, role).err().map(|error| explain(&error, Side::Peer))
+        })
     }
 
     fn first_to_expire(&self) -> &Certificate {
         self.certification_path()
             .into_iter()
+            .chain(self.dialing_chain.as_ref().map(|chain| &chain[0]))
             .min_by_key(|cert| cert.not_after)
             .expect("a path starts with the leaf certificate")
     }

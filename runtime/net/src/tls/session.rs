@@ -2,7 +2,7 @@
 
 use super::{
     Certificates, LoadedFiles,
-    certificate::Certificate,
+    certificate::{Certificate, Usage},
     expiry::ClientCertificate,
     verify::{self, Side},
 };
@@ -10,7 +10,6 @@ use crate::{clock::unix_seconds, tls_error::TlsError};
 use rustls::{
     Connection, Error,
     pki_types::{CertificateDer, ServerName, UnixTime},
-    server::danger::ClientCertVerifier,
 };
 use std::{
     io::{BufRead, IoSlice, Write},
@@ -86,6 +85,7 @@ impl Session {
     /// Checks the other side's certificate with the files now in use. If the check fails, the caller must end the
     /// connection, and the error says why.
     pub fn check_again(&mut self, unix_seconds: u64) -> Result<(), String> {
+        let role = self.role_of_other_side();
         let (Some(check), Some(chain @ [leaf, intermediates @ ..])) =
             (&mut self.last_check, self.connection.peer_certificates())
         else {
@@ -94,7 +94,7 @@ impl Session {
         let files = check.certificates.loaded();
         let verifier = files.verifier.as_ref().expect("a port with a CA keeps its verifier across reloads");
         let now = UnixTime::since_unix_epoch(Duration::from_secs(unix_seconds));
-        verifier.verify_client_cert(leaf, intermediates, now).map_err(|error| verify::explain(&error, self.side))?;
+        verifier.verify(leaf, intermediates, now, role).map_err(|error| verify::explain(&error, self.side))?;
         (check.files, check.expires) = (Arc::downgrade(&files), Some(next_expiry(&parse_chain(chain), unix_seconds)));
         Ok(())
     }
@@ -112,8 +112,17 @@ impl Session {
         self.has_received_data
     }
 
+    fn role_of_other_side(&self) -> Usage {
+        if matches!(self.connection, Connection::Client(_)) { Usage::Server } else { Usage::Client }
+    }
+
+    /// Whether the other side has to prove who it is. If not, the session deserves no more trust than plaintext.
+    pub fn identifies(&self) -> bool {
+        self.last_check.is_some() || self.side == Side::Client
+    }
+
     fn verified_certificate(&self) -> Option<&CertificateDer<'static>> {
-        self.connection.peer_certificates().filter(|_| !self.is_handshaking())?.first()
+        self.connection.peer_certificates().filter(|_| self.identifies() && !self.is_handshaking())?.first()
     }
 
     /// The common name in the verified certificate of the other side. `None` if that name is [a member's
@@ -126,8 +135,12 @@ impl Session {
 
     /// Whether the other side has a verified certificate for `host`, a name or an IP address.
     pub fn is_valid_for(&self, host: &str) -> bool {
-        let certificate_and_host = self.verified_certificate().zip(ServerName::try_from(host).ok());
-        certificate_and_host.is_some_and(|(certificate, host)| Certificate::covers(certificate, &host))
+        let Some(der) = self.verified_certificate() else { return false };
+        let counts_for_all = || {
+            let verifier = self.last_check.as_ref()?.certificates.loaded().verifier.clone()?;
+            Some(verifier.ignores_hosts_of(&Certificate::parse(der)?, self.role_of_other_side()))
+        };
+        ServerName::try_from(host).is_ok_and(|host| Certificate::covers(der, &host)) || counts_for_all() == Some(true)
     }
 
     /// Why the handshake has failed. Call this when the connection ends. A failure is returned only once.

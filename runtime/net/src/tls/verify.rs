@@ -5,7 +5,7 @@
 //!   its signature and its dates are all there is to check.
 
 use super::{
-    HOW_TO_ISSUE, SERVER_NAME_OPTION,
+    HOW_TO_ISSUE, PeerRules, SERVER_NAME_OPTION,
     certificate::{Certificate, Serial, Usage, date},
     provider::provider,
 };
@@ -13,10 +13,10 @@ use crate::TlsError;
 use iosdb_core::message::Expiry;
 use rustls::{
     AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, Error, InvalidMessage, OtherError,
-    SignatureScheme,
+    RootCertStore, SignatureScheme,
     client::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_name,
+        verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
     crypto::verify_tls13_signature_with_raw_key,
     pki_types::{CertificateDer, ServerName, UnixTime},
@@ -32,13 +32,16 @@ use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     pub standard: Arc<dyn ClientCertVerifier>,
+    pub roots: Arc<RootCertStore>,
     pub trusted: Vec<Certificate>,
     pub revoked: BTreeSet<Serial>,
     /// The dates of the revocation lists.
     pub lists: Vec<Expiry>,
-    /// The allowed common names. Present only if the other side must be a member: see
-    /// [`PeerRules::names`](super::PeerRules::names).
-    pub peer_names: Option<Vec<String>>,
+    /// Present only if the other side must be a member.
+    pub peers: Option<PeerRules>,
+    pub allowed_hosts: Vec<String>,
+    /// Whether the certificate of [`PeerRules::dialing_pair`] names no host.
+    pub dials_without_host: bool,
 }
 
 /// Like [`ClientVerifier`], for servers.
@@ -91,17 +94,62 @@ fn is_among(trusted: &[Certificate], certificate: &Certificate) -> bool {
 }
 
 impl ClientVerifier {
-    /// Additional checks for a member's certificate, which must be valid for both client and server authentication.
-    fn check_peer(&self, certificate: &Certificate, now: UnixTime) -> Result<(), Error> {
-        let Some(names) = &self.peer_names else { return Ok(()) };
+    /// Checks the certificate of the other side, which has the `role` in the handshake.
+    pub fn verify(
+        &self,
+        der: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+        role: Usage,
+    ) -> Result<(), Error> {
+        let certificate = parse(der)?;
+        let has_two_certificates = self.peers.as_ref().is_some_and(|rules| rules.dialing_pair.is_some());
+        let usage = if has_two_certificates { role } else { Usage::Client };
+        check_dates_and_usage(&certificate, usage, now)?;
+        if let Some(rules) = &self.peers {
+            self.check_peer(rules, &certificate, role)?;
+            check_dates_and_usage(&certificate, if has_two_certificates { role } else { Usage::Server }, now)?;
+        }
+        self.check_allowed_hosts(der)?;
+        self.check_revocation(&Vec::from_iter([der].into_iter().chain(intermediates)))?;
+        if is_among(&self.trusted, &certificate) {
+            Ok(())
+        } else if certificate.is_version_1 {
+            self.verify_version_1(&certificate)
+        } else if certificate.is_ca {
+            refuse(format_args!("belongs to an authority (CA:true), and is not itself a trusted one. {HOW_TO_ISSUE}"))
+        } else if usage == Usage::Server {
+            let (parsed, algorithms) =
+                (ParsedCertificate::try_from(der)?, provider().signature_verification_algorithms);
+            verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, intermediates, now, algorithms.all)
+        } else {
+            self.standard.verify_client_cert(der, intermediates, now).map(drop)
+        }
+    }
+
+    /// Whether the certificate of a peer with this `role` counts for every host.
+    pub fn ignores_hosts_of(&self, certificate: &Certificate, role: Usage) -> bool {
+        let is_like_own = self.dials_without_host && certificate.names.is_empty();
+        role == Usage::Client && self.peers.as_ref().is_some_and(|rules| rules.ignores_hosts_of_callers || is_like_own)
+    }
+
+    fn check_peer(&self, rules: &PeerRules, certificate: &Certificate, role: Usage) -> Result<(), Error> {
         let name = certificate.common_name().unwrap_or_default();
-        if certificate.is_version_1 || certificate.names.is_empty() {
+        if certificate.names.is_empty() && !self.ignores_hosts_of(certificate, role) {
             refuse("names no host, so it cannot belong to a member")
-        } else if !names.is_empty() && !names.contains(&name) {
+        } else if !rules.names.is_empty() && !rules.names.contains(&name) {
             refuse(format_args!("has the common name {name:?}, which is not in peer_names"))
         } else {
-            check_dates_and_usage(certificate, Usage::Server, now)
+            Ok(())
         }
+    }
+
+    fn check_allowed_hosts(&self, der: &CertificateDer<'_>) -> Result<(), Error> {
+        let covers = |host: &String| ServerName::try_from(&host[..]).is_ok_and(|host| Certificate::covers(der, &host));
+        if self.allowed_hosts.is_empty() || self.allowed_hosts.iter().any(covers) {
+            return Ok(());
+        }
+        refuse(format_args!("is valid for none of the allowed hosts: {}", self.allowed_hosts.join(", ")))
     }
 
     fn check_revocation(&self, chain: &[&CertificateDer<'_>]) -> Result<(), Error> {
@@ -142,19 +190,7 @@ impl ClientCertVerifier for ClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let certificate = parse(der)?;
-        check_dates_and_usage(&certificate, Usage::Client, now)?;
-        self.check_peer(&certificate, now)?;
-        self.check_revocation(&Vec::from_iter([der].into_iter().chain(intermediates)))?;
-        if is_among(&self.trusted, &certificate) {
-            Ok(ClientCertVerified::assertion())
-        } else if certificate.is_version_1 {
-            self.verify_version_1(&certificate).map(|()| ClientCertVerified::assertion())
-        } else if certificate.is_ca {
-            refuse(format_args!("belongs to an authority (CA:true), and is not itself a trusted one. {HOW_TO_ISSUE}"))
-        } else {
-            self.standard.verify_client_cert(der, intermediates, now)
-        }
+        self.verify(der, intermediates, now, Usage::Client).map(|()| ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

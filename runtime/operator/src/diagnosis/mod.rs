@@ -146,6 +146,7 @@ const INDEPENDENT_CHECKS: &[Check] = &[
     Local(&conditions::CERTIFICATE_EXPIRING, remedies::expiring_certificate),
     Local(&conditions::CERTIFICATE_REJECTED, remedies::certificate),
     Local(&conditions::CERTIFICATE_UNSUITABLE, remedies::unsuitable_certificate),
+    Local(&conditions::TLS_WITHOUT_IDENTITY, remedies::tls_without_identity),
     CrossMember("versions-differ", version_mismatch),
     CrossMember(addresses::ADDRESSES_DIFFER, addresses::harmless_mismatch),
     CrossMember(conditions::LISTENS_ON_LOOPBACK.name, addresses::harmless_loopback),

@@ -275,6 +275,12 @@ pub(super) fn expiring_certificate(_: &Subject<'_>) -> Advice {
     format!("{RENEWAL_ADVICE}. {users}").into()
 }
 
+pub(super) fn tls_without_identity(_: &Subject<'_>) -> Advice {
+    "issue certificates with an authority. Pass them in --cert-file and --key-file, and in --peer-cert-file, \
+     --peer-key-file and --peer-trusted-ca-file"
+        .into()
+}
+
 pub(super) fn unsuitable_certificate(_: &Subject<'_>) -> Advice {
     "replace that file, and also the key file if the key changes: the member reads the new files within seconds".into()
 }

@@ -54,7 +54,7 @@ impl Peers {
         let has_news = !self.introductions.received.is_empty();
         while let Some((number, other)) = self.introductions.received.pop() {
             let Some(socket) = self.sockets.get_mut(number) else { continue };
-            let tls = socket.stream.pipe.tls();
+            let tls = socket.stream.pipe.tls().filter(|tls| tls.identifies());
             let certifies = |address: &str| tls.as_ref().is_none_or(|tls| tls.is_valid_for(host_of(address)));
             let is_admitted = greeter.admits(&other, socket.dialed.as_deref(), &certifies);
             socket.is_admitted = Some(is_admitted);
