@@ -79,7 +79,7 @@ pub use connection::Scope;
 pub use gateway::{Gateway, HttpRequest};
 pub use grpc::percent_decoded;
 pub use ids::HttpRequestId;
-pub use limits::Limits;
+pub use limits::{Limits, TokenTtl};
 pub use passwords::{BCRYPT_COSTS, PASSWORD_BYTES_MAX, PasswordJob, PasswordResult};
 pub use refusals::{Limit, REFUSALS_METRIC, Refusals};
 pub use services::METHODS;

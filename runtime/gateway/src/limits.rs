@@ -48,7 +48,7 @@ pub struct Limits {
     /// How often a watch with `progress_notify` gets a notification while it has no events.
     pub progress_interval: Span,
     /// The lifetime of tokens that a login at this member sets for the cluster.
-    pub token_ttl: Option<Span>,
+    pub token_ttl: Option<TokenTtl>,
     /// Streams that wait for their client are aborted once their HTTP/2 connection has made no progress for this long.
     pub stall_timeout: Span,
     /// How long a call waits for memory, or for its member to get on with a snapshot. Clients that stop reading keep
@@ -70,6 +70,22 @@ pub struct Limits {
     /// The [work](iosdb_core::work) of one turn for calls, and again for gzip and JSON. The last item may exceed
     /// the limit.
     pub work_per_turn: usize,
+}
+
+/// How long the token of a login lasts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TokenTtl {
+    /// Use renews the token.
+    Idle(Span),
+    /// The token ends this long after the login, by the time of day. The member accepts no other kind of token.
+    Fixed(Span),
+}
+
+impl TokenTtl {
+    pub fn span(self) -> Span {
+        let (Self::Idle(span) | Self::Fixed(span)) = self;
+        span
+    }
 }
 
 impl Default for Limits {

@@ -33,7 +33,7 @@ use iosdb_core::{
     fair::{Shares, Tenant},
     message::{Refusals, Utilization},
 };
-use iosdb_gateway::{Gateway, Limits, Scope};
+use iosdb_gateway::{Gateway, Limits, Scope, TokenTtl};
 use iosdb_net::{LogLimiter, Pipe, Slab};
 use std::{
     cmp::Reverse,
@@ -96,7 +96,7 @@ pub struct ClientLimits {
     /// How often an idle etcd watch gets a notification, if it asks for that.
     pub progress_interval: Span,
     /// The lifetime of tokens that a login at this member sets for the cluster.
-    pub token_ttl: Option<Span>,
+    pub token_ttl: Option<TokenTtl>,
     /// Number of worker threads, which share the limits on connections and memory. With zero, the node's thread serves
     /// the clients.
     pub threads: usize,

@@ -178,7 +178,7 @@ fn scalar(value: &Yaml) -> Option<String> {
     }
 }
 
-fn parse_duration(mut text: &str) -> Option<Span> {
+pub(super) fn parse_duration(mut text: &str) -> Option<Span> {
     const UNITS: [(&str, f64); 7] =
         [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.), ("m", 60.), ("h", 3600.)];
     let mut seconds = 0.;

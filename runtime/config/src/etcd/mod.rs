@@ -8,6 +8,7 @@ mod ports;
 mod table;
 #[cfg(test)]
 mod tests;
+mod tokens;
 
 pub use flags::Flags;
 pub use members::{InitialCluster, Peer};
@@ -17,7 +18,6 @@ pub use table::help;
 use crate::{ClusterFile, ConfigError, MemberConfig, REQUEST_BYTES_MAX, TXN_OPS_MAX, single_member_file, variables};
 use iosdb_core::{Addresses, Configuration, ConfigurationDraft, NodeId, Span, message::is_wildcard};
 use iosdb_server::ClientLimits;
-use iosdb_store::auth::VALID_TOKEN_TTLS;
 use std::path::PathBuf;
 
 /// With `--auto-compaction-mode revision`, etcd compacts at this interval. Ios keeps revisions at least this long.
@@ -62,13 +62,13 @@ impl Flags {
         let granted = [
             ("max-request-bytes", file.limits.request_bytes as u64),
             ("max-txn-ops", file.limits.transaction_operations as u64),
-            ("auth-token-ttl", file.limits.token_ttl.map_or(0, |ttl| ttl.0 / Span::secs(1).0)),
         ];
         let lowered = granted.into_iter().filter(|(flag, value)| self.number(flag).is_ok_and(|it: u64| it > *value));
         let v2 = self.is_on("enable-v2").then(|| self.error("enable-v2", "clients of version 2 will fail"));
         lowered
             .map(|(flag, value)| self.error(flag, format!("lowered to {value}; see `ios etcd --help`")))
             .chain(v2)
+            .chain(self.token_shortfall())
             .collect()
     }
 
@@ -133,11 +133,7 @@ impl Flags {
                 None => error,
             }
         })?;
-        file.limits.token_ttl = match Span::secs(self.number::<u32>("auth-token-ttl")?.into()) {
-            Span::ZERO => None,
-            ttl if ttl < *VALID_TOKEN_TTLS.start() => return Err(self.error("auth-token-ttl", "must be at least 2")),
-            ttl => Some(ttl.min(*VALID_TOKEN_TTLS.end())),
-        };
+        file.limits.token_ttl = self.token_ttl()?;
         file.history_revisions = Some(revisions);
         file.limits.progress_interval = match self.duration("watch-progress-notify-interval", "ns")? {
             Span::ZERO => PROGRESS_INTERVAL_DEFAULT,

@@ -45,6 +45,8 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
     (Honoured, "bcrypt-cost=10", "For the hashes of new passwords; at most 14"),
     (Honoured, "auth-token-ttl=0",
         "In seconds, from 2 to a day. A login stores it for the cluster, like `ios auth token-ttl`; 0 leaves that"),
+    (Honoured, "auth-token=simple",
+        "With `jwt`, a token ends `ttl` after the login, at most a day. It is no JWT, and no JWT is accepted"),
     (Honoured, "heartbeat-interval=100 election-timeout=1000", "In milliseconds"),
     (Honoured, "quota-backend-bytes=0", "It can only lower the quota, which follows from memory and disk"),
     (Honoured, "auto-compaction-mode=periodic auto-compaction-retention=0",
@@ -91,7 +93,6 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
     (Refused, "enable-v2v3 proxy=off", "Ios serves only version 3 of the API"),
     (Refused, "enable-grpc-gateway=true", "Every client URL serves JSON, with the same access control as gRPC"),
     (Refused, "cors=* host-whitelist=*", "Ios refuses all requests that a browser sends for another site"),
-    (Refused, "auth-token=simple", "Tokens are replicated, so they are valid at all members without JWT"),
 ];
 
 #[derive(Clone, Copy, Debug)]

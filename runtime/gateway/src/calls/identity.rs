@@ -7,6 +7,7 @@
 use super::{Call, inbox::Completion};
 use crate::{
     error::{self, Error},
+    limits::TokenTtl,
     passwords::{PASSWORD_BYTES_MAX, PasswordJob},
     refusals::Limit,
 };
@@ -21,7 +22,7 @@ use iosdb_core::{
     rights::{AuthStatus, Right},
     tick_interval,
 };
-use iosdb_store::auth::{AuthError, AuthReply, AuthRequest, TokenHash};
+use iosdb_store::auth::{AuthError, AuthReply, AuthRequest, TokenHash, VALID_TOKEN_TTLS};
 use sha2::{Digest, Sha256};
 
 const CACHED_TOKENS_MAX: usize = 4096;
@@ -184,7 +185,7 @@ impl Call {
     }
 
     /// Verifies a password and issues a token. A token consists of a secret and the log index at which the secret's
-    /// hash was stored.
+    /// hash was stored. A fixed end is part of the secret, so the hash covers it, and every member keeps to it.
     pub async fn issue_token(&self, credentials: &Credentials) -> Result<String, Error> {
         let is_off = |reply| matches!(reply, Ok(AuthReply::Status(AuthStatus { is_enabled: false, .. })));
         if !self.auth_status().is_enabled {
@@ -202,13 +203,17 @@ impl Call {
         let rate_check =
             self.with_caller(caller.clone()).execute(STALE, AuthRequest::Check(Right::User).to_bytes()).await;
         rate_check.map_err(|error| if error.is_denial() { error::AUTH_FAILED } else { error })?;
-        if let Some(ttl) = self.limits().token_ttl
+        let token_ttl = self.limits().token_ttl;
+        if let Some(ttl) = token_ttl.map(|ttl| ttl.span().max(*VALID_TOKEN_TTLS.start()))
             && self.read_as_member(AuthRequest::TokenTtl, false).await? != Ok(AuthReply::TokenTtl(ttl))
         {
             let request = AuthRequest::SetTokenTtl(ttl).to_bytes();
             auth_reply(&self.as_member().execute(ExecutionMode::Write, request).await?.1)??;
         }
-        let secret = format!("{:032x}", self.shared.borrow_mut().passwords.next_secret());
+        let mut secret = format!("{:032x}", self.shared.borrow_mut().passwords.next_secret());
+        if let Some(TokenTtl::Fixed(ttl)) = token_ttl {
+            secret += &format!("-{}", self.with_member(|member| member.unix_ns).saturating_add(ttl.0));
+        }
         let request =
             AuthRequest::IssueToken { name: &credentials.user, version, hash: Sha256::digest(&secret).into() };
         match auth_reply(&self.as_member().execute(ExecutionMode::Write, request.to_bytes()).await?.1)?? {
@@ -220,10 +225,19 @@ impl Call {
         }
     }
 
-    /// Resolves a token to a caller, and renews the token so that it lasts half of its TTL after each use.
+    /// Resolves a token to a caller, and renews one without a fixed end, so that it lasts half of its TTL after
+    /// each use.
     async fn identify_by_token(&self, token: &str) -> Result<Caller, Error> {
         let parts = token.split_once('.').and_then(|(secret, index)| Some((secret, Index(index.parse().ok()?))));
         let Some((secret, index)) = parts else { return Ok(self.caller.rejected()) };
+        let fixed_end = secret.split_once('-').map(|(_, end)| end.parse().unwrap_or(0));
+        let has_ended = match fixed_end {
+            Some(end) => self.with_member(|member| member.unix_ns) >= end,
+            None => matches!(self.limits().token_ttl, Some(TokenTtl::Fixed(_))),
+        };
+        if has_ended {
+            return Ok(self.caller.rejected());
+        }
         let hash: TokenHash = Sha256::digest(secret).into();
         let (revision, now, applied) = self.with_member(|it| (it.auth.revision, it.status.log_time, it.status.applied));
         if let Some(cached) =
@@ -238,7 +252,7 @@ impl Call {
         let cache_ttl = Span(ttl.0 / CACHE_TTL_DIVISOR);
         // The cache entry lasts until log time moves, which it may not do for a whole interval between two ticks.
         let left = end.since(now + cache_ttl);
-        if left < Span(ttl.0 / 2) + tick_interval(left) {
+        if fixed_end.is_none() && left < Span(ttl.0 / 2) + tick_interval(left) {
             let deadline = self.request_deadline();
             self.as_member().execute_detached(AuthRequest::RenewToken { hash }.to_bytes(), deadline);
         }
