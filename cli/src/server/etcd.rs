@@ -1,6 +1,10 @@
 //! `ios etcd`, or this program under the name `etcd`, runs a member with the flags of etcd.
 
-use super::{auto_tls, etcd_data::Source, serve};
+use super::{
+    auto_tls,
+    etcd_data::{self, Source},
+    serve,
+};
 use crate::{
     exit::{CommandError, Exit},
     process::{logging, nonblocking_output, output},
@@ -182,9 +186,11 @@ impl Program for EtcdProgram<'_> {
 
 fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), CommandError> {
     let (data, stopper, mut intent) = (&flags.data(), serve::prepare_process()?, flags.intent()?);
-    // As in etcd, the result of `etcdutl snapshot restore` names the members, whatever the flags say.
-    if matches!(Directory::inspect(data), Ok(Found::Etcd)) {
-        intent.when_empty = WhenEmpty::Bootstrap;
+    match Directory::inspect(data) {
+        // As in etcd, the result of `etcdutl snapshot restore` names the members, whatever the flags say.
+        Ok(Found::Etcd) => intent.when_empty = WhenEmpty::Bootstrap,
+        Ok(Found::Nothing) => etcd_data::check_no_wal(flags)?,
+        _ => {}
     }
     let mut member = Member::new(flags, &lifecycle::prepare(&mut EtcdProgram(flags), data, intent)?)?;
     member.ports.warnings.iter().for_each(|line| tracing::warn!("{line}"));

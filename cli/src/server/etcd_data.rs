@@ -16,6 +16,7 @@ use iosdb_server::{Directory, DirectoryError, Found, GuardedPath, MemberFolder};
 use iosdb_store::Store;
 use rustix::fs::OFlags;
 use std::{
+    fs, io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -66,7 +67,8 @@ impl Source {
         }
         let (member, data) = (flags.data().join(MEMBER), flags.data());
         let data = quoted(&data.display().to_string());
-        let Some(peers) = etcd::restored_cluster(&member) else {
+        let wal = separate_wal(flags)?.unwrap_or_else(|| member.join("wal"));
+        let Some(peers) = etcd::restored_cluster(&member, &wal) else {
             return Err(usage(format!(
                 "{data} holds the data of etcd. To convert it: ios restore {data}/{MEMBER}/{DATABASE} --data {data} \
                  --for-etcd\nWith several members, give each the same file of `etcdctl snapshot save` instead"
@@ -94,6 +96,29 @@ impl Source {
         tracing::info!(%file, keys, revision, "restoring: a new cluster begins when all members have started");
         Ok(state)
     }
+}
+
+/// The folder of `--wal-dir`, if it holds a WAL of etcd.
+fn separate_wal(flags: &Flags) -> Result<Option<PathBuf>, CommandError> {
+    let Some(folder) = flags.given("wal-dir") else { return Ok(None) };
+    let entries: Vec<_> = match fs::read_dir(folder).and_then(Iterator::collect) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        entries => entries.map_err(|error| flags.error("wal-dir", format!("cannot read {folder}: {error}")))?,
+    };
+    let has_wal = entries.iter().any(|entry| entry.path().extension().is_some_and(|it| it == "wal"));
+    Ok(has_wal.then(|| folder.into()))
+}
+
+/// An empty data directory must not start afresh while a WAL shows that etcd has run here.
+pub fn check_no_wal(flags: &Flags) -> Result<(), CommandError> {
+    let Some(folder) = separate_wal(flags)? else { return Ok(()) };
+    let why = format!(
+        "{} holds the data of etcd, but {} has none. To keep it, restore a snapshot with `ios restore --for-etcd`. To \
+         start without it, move the WAL away",
+        folder.display(),
+        flags.data().display()
+    );
+    Err(flags.error("wal-dir", why).into())
 }
 
 fn usage(why: String) -> CommandError {

@@ -62,7 +62,7 @@ fn load(
 ) -> Result<State, BackupError> {
     let mut database = Database::open(content).map_err(invalid(file))?;
     if !database.verify().map_err(invalid(file))? {
-        let wal = member.map(read_wal).transpose()?.filter(|wal| wal.last_index > 0);
+        let wal = member.map(|member| read_wal(&member.join("wal"))).transpose()?.filter(|wal| wal.last_index > 0);
         let logged = wal.ok_or_else(|| file.defective(Defect::NoChecksum))?.last_request;
         let applied = database.applied_index().map_err(invalid(file))?;
         if applied < logged {
@@ -74,17 +74,17 @@ fn load(
 
 /// If `etcdutl snapshot restore` has made the folder `member`, and no cluster has run on it since, returns the names
 /// and peer URLs that it was given.
-pub fn restored_cluster(member: &Path) -> Option<Vec<(String, String)>> {
-    let Wal { last_index, last_term, initial_cluster, .. } = read_wal(member).ok()?;
+pub fn restored_cluster(member: &Path, wal: &Path) -> Option<Vec<(String, String)>> {
+    let Wal { last_index, last_term, initial_cluster, .. } = read_wal(wal).ok()?;
     // Only a restore takes a snapshot before the first election. Any other one may have come from a leader.
     let mut snapshots = Location::Local(member.join("snap")).list().ok()?;
     snapshots.retain(|name| name.ends_with(".snap"));
     (last_term == 1 && snapshots == [format!("{last_term:016x}-{last_index:016x}.snap")]).then_some(initial_cluster)
 }
 
-fn read_wal(member: &Path) -> Result<Wal, BackupError> {
-    let (folder, mut wal) = (member.join("wal"), Wal::default());
-    let mut names = Location::Local(folder.clone()).list()?;
+fn read_wal(folder: &Path) -> Result<Wal, BackupError> {
+    let mut wal = Wal::default();
+    let mut names = Location::Local(folder.to_owned()).list()?;
     names.sort();
     for path in names.iter().filter(|name| name.ends_with(".wal")).map(|name| folder.join(name)) {
         let file = open_file(&path, OFlags::RDONLY).map_err(io_error("read", &path))?;

@@ -65,9 +65,11 @@ impl Flags {
         ];
         let lowered = granted.into_iter().filter(|(flag, value)| self.number(flag).is_ok_and(|it: u64| it > *value));
         let v2 = self.is_on("enable-v2").then(|| self.error("enable-v2", "clients of version 2 will fail"));
+        let wal = self.given("wal-dir").map(|_| self.error("wal-dir", "stays unused: the journal is in --data-dir"));
         lowered
             .map(|(flag, value)| self.error(flag, format!("lowered to {value}; see `ios etcd --help`")))
             .chain(v2)
+            .chain(wal)
             .chain(self.token_shortfall())
             .collect()
     }

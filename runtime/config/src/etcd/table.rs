@@ -16,6 +16,7 @@ pub(super) enum Treatment {
 #[rustfmt::skip]
 pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
     (Honoured, "name=default data-dir", "The directory is `NAME.etcd` by default"),
+    (Honoured, "wal-dir", "The journal stays in `--data-dir`. A WAL of etcd in this folder counts as the data of etcd"),
     (Honoured, "initial-cluster-token=etcd-cluster",
         "Stored at a bootstrap or restore, and inherited by joiners. Members with another token are ignored"),
     (Honoured, "force-new-cluster=false",
@@ -85,7 +86,6 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
         proxy-read-timeout discovery-fallback discovery-dial-timeout discovery-request-timeout \
         discovery-keepalive-time discovery-keepalive-timeout", "This tunes a feature that is off"),
 
-    (Refused, "wal-dir", "Ios keeps its log in `--data-dir`"),
     (Refused, "discovery discovery-proxy discovery-srv discovery-srv-name discovery-token discovery-endpoints \
         discovery-cacert discovery-cert discovery-key discovery-user discovery-password \
         discovery-insecure-transport=true discovery-insecure-skip-tls-verify=false",
