@@ -26,7 +26,7 @@ use iosdb_core::{
     recover::identity_in,
     service::Service,
 };
-use iosdb_gateway::{Gateway, Scope, browsers::AllowedHosts};
+use iosdb_gateway::{Gateway, Scope, browsers::HttpRules};
 use iosdb_net::{
     BoundSocket, ListenError, Listener, Port, Scheme, Timer,
     clock::{Clock, unix_ns},
@@ -396,7 +396,7 @@ fn client_side_builder(
         let scheme = if tls.as_ref().is_some_and(|tls| tls.mode >= TlsMode::Prefer) { "https" } else { "http" };
         let limits = if thread == 0 { limits } else { limits.of_worker() };
         let gateway = Gateway::new(scheme, limits.of_gateway(), seed ^ (thread as u64) << 32);
-        let gateway = gateway.with_allowed_hosts(AllowedHosts::from_addresses(names)).with_version(config.etcd_version);
+        let gateway = gateway.with_http_rules(HttpRules::from_addresses(names)).with_version(config.etcd_version);
         let has_peer_tls = config.peer_tls.as_ref().is_some_and(|tls| tls.mode >= TlsMode::Prefer);
         let gateway = gateway.with_peer_scheme(if has_peer_tls { "https" } else { "http" });
         let gateway = if thread == 0 { gateway.with_retention(config.retention) } else { gateway };

@@ -20,9 +20,9 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 /// Host names by which browsers may address this member, besides `localhost` and IP addresses.
 #[derive(Clone, Default, Debug)]
-pub struct AllowedHosts(BTreeSet<String>);
+pub struct HttpRules(BTreeSet<String>);
 
-impl AllowedHosts {
+impl HttpRules {
     /// Takes the names from addresses of the form `host:port`.
     pub fn from_addresses<'a>(addresses: impl Iterator<Item = &'a String>) -> Self {
         Self(addresses.map(|address| host_name(address)).collect())
@@ -71,13 +71,13 @@ fn is_from_browser<B>(request: &Request<B>) -> bool {
 }
 
 /// Refuses a read or write that a browser may have sent on behalf of another site's page. The error gives the reason.
-pub fn check<B>(request: &Request<B>, allowed_hosts: &AllowedHosts, access: Access) -> Result<(), String> {
+pub fn check<B>(request: &Request<B>, http_rules: &HttpRules, access: Access) -> Result<(), String> {
     if !is_from_browser(request) {
         return Ok(());
     }
     let headers = request.headers();
     let host = host_of(request);
-    if !allowed_hosts.contains(host) {
+    if !http_rules.contains(host) {
         let why = "is neither an IP address nor a name in this member's configuration. Use an IP address; or, if the \
                    name is yours, use it in an address of this member in ios.toml";
         return Err(format!("a browser asks for {host:?}, which {why}"));
@@ -116,15 +116,14 @@ mod tests {
 
     /// Whether a read and a write are permitted.
     fn permitted(method: &str, headers: &str) -> (bool, bool) {
-        let allowed_hosts =
-            AllowedHosts::from_addresses(["ios-0.ios:12345".to_owned(), "10.0.0.1:7100".to_owned()].iter());
+        let http_rules = HttpRules::from_addresses(["ios-0.ios:12345".to_owned(), "10.0.0.1:7100".to_owned()].iter());
         let mut request = Request::builder().method(method).uri("/keys/a");
         for line in headers.lines() {
             let (name, value) = line.split_once(": ").unwrap();
             request = request.header(name, value);
         }
         let request = request.body(()).unwrap();
-        let check = |access| check(&request, &allowed_hosts, access).is_ok();
+        let check = |access| check(&request, &http_rules, access).is_ok();
         (check(Access::Read), check(Access::Write))
     }
 

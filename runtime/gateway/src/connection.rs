@@ -1,7 +1,7 @@
 //! A client connection. Its first bytes determine whether it speaks HTTP/2 or HTTP/1.1.
 
 use crate::{
-    browsers::AllowedHosts,
+    browsers::HttpRules,
     exchange::MONITORING_BODY_MAX,
     http1::Http1Connection,
     http2::{Http2Connection, MONITORING_STREAMS_MAX, STREAMS_MAX},
@@ -49,7 +49,7 @@ pub(crate) struct Connection {
     pub waits_for_conversion: bool,
     /// Time of the first [`Connection::advance`].
     opened_at: Option<Time>,
-    allowed_hosts: Rc<AllowedHosts>,
+    http_rules: Rc<HttpRules>,
     output_bytes_max: usize,
     message_bytes_max: usize,
     stall_timeout: Span,
@@ -60,7 +60,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub fn new(allowed_hosts: Rc<AllowedHosts>, limits: &Limits) -> Self {
+    pub fn new(http_rules: Rc<HttpRules>, limits: &Limits) -> Self {
         Self {
             scope: Scope::Full,
             caller: Caller::ANONYMOUS,
@@ -71,7 +71,7 @@ impl Connection {
             memory: 0,
             waits_for_conversion: false,
             opened_at: None,
-            allowed_hosts,
+            http_rules,
             output_bytes_max: limits.output_bytes_max,
             message_bytes_max: limits.message_bytes_max,
             stall_timeout: limits.stall_timeout,
@@ -143,10 +143,10 @@ impl Connection {
             Scope::Full | Scope::Surplus => (message_max / 2 * 3, STREAMS_MAX),
         };
         let mut protocol: Box<dyn Protocol> = if self.first_bytes.starts_with(HTTP2_PREFIX) {
-            let hosts = self.allowed_hosts.clone();
+            let hosts = self.http_rules.clone();
             Box::new(Http2Connection::new(opened_at, hosts, body_max, message_max, streams_max, self.stall_timeout))
         } else {
-            Box::new(Http1Connection::new(opened_at, self.allowed_hosts.clone(), body_max))
+            Box::new(Http1Connection::new(opened_at, self.http_rules.clone(), body_max))
         };
         protocol.receive(&std::mem::take(&mut self.first_bytes));
         if self.has_input_ended {

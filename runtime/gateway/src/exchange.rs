@@ -4,7 +4,7 @@
 //! A request to the JSON gateway becomes a call. The driver answers all other requests.
 
 use crate::{
-    browsers::{self, AllowedHosts},
+    browsers::{self, HttpRules},
     calls::credentials_of,
     error::{self, Code, Error},
     grpc::CallOptions,
@@ -110,17 +110,11 @@ pub(crate) struct Exchange {
 
 impl Exchange {
     /// Starts to serve a complete request.
-    pub fn serve(
-        &mut self,
-        stream: u32,
-        request: Request<Bytes>,
-        allowed_hosts: &AllowedHosts,
-        events: &mut Vec<Event>,
-    ) {
+    pub fn serve(&mut self, stream: u32, request: Request<Bytes>, http_rules: &HttpRules, events: &mut Vec<Event>) {
         let Some(method) = json::find(request.uri()) else {
             return events.push(Event::Request { stream, request });
         };
-        match decode(method, &request, allowed_hosts) {
+        match decode(method, &request, http_rules) {
             Ok((method, messages)) => {
                 self.method = Some(method);
                 // etcd's gateway forwards headers with the prefix `grpc-metadata-` as gRPC metadata.
@@ -283,7 +277,7 @@ impl Exchange {
 fn decode(
     method: Result<&'static Method, Error>,
     request: &Request<Bytes>,
-    allowed_hosts: &AllowedHosts,
+    http_rules: &HttpRules,
 ) -> Result<(&'static Method, Option<Vec<Bytes>>), Response<Bytes>> {
     let method = method.map_err(|why| refusal(StatusCode::NOT_FOUND, &why))?;
     if request.method() != http::Method::POST {
@@ -292,7 +286,7 @@ fn decode(
         return Err(response);
     }
     let refuse = |why| refusal(StatusCode::FORBIDDEN, &Error::with_text(Code::PermissionDenied, why));
-    browsers::check(request, allowed_hosts, Access::Write).map_err(refuse)?;
+    browsers::check(request, http_rules, Access::Write).map_err(refuse)?;
     let is_long = request.body().len() > STRANGER_BYTES_MAX;
     if is_long && services::is_public(&method.path) {
         return Err(refusal(StatusCode::BAD_REQUEST, &error::REQUEST_TOO_LARGE));
@@ -347,7 +341,7 @@ mod tests {
         let is_decoded = |elements: usize| {
             let body = format!(r#"{{"unknown": [{}0]}}"#, "0,".repeat(elements - 1));
             let request = Request::post("/v3/kv/put").header("host", "h").body(Bytes::from(body)).unwrap();
-            decode(json::find(request.uri()).unwrap(), &request, &AllowedHosts::default()).unwrap().1.is_some()
+            decode(json::find(request.uri()).unwrap(), &request, &HttpRules::default()).unwrap().1.is_some()
         };
         assert_eq!([SIMPLE_ELEMENTS_MAX, SIMPLE_ELEMENTS_MAX + 1].map(is_decoded), [true, false]);
     }

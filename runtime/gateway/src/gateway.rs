@@ -2,7 +2,7 @@
 //! method, over gRPC or JSON. Any other HTTP request is just called a *request* here, and the driver answers it.
 
 use crate::{
-    browsers::AllowedHosts,
+    browsers::HttpRules,
     call_counts::{CallCounts, StartedCall},
     calls::{Call, CallEvent, CallOutput, Calls, Need, credentials_of},
     compaction::{CompactionCause, Compactor, Retention},
@@ -81,7 +81,7 @@ impl Unverified {
 pub struct Gateway {
     limits: Limits,
     reached_limits: ReachedLimits,
-    allowed_hosts: Rc<AllowedHosts>,
+    http_rules: Rc<HttpRules>,
     connections: BTreeMap<ConnectionId, Connection>,
     /// Connections that may have pending work.
     active_connections: BTreeSet<ConnectionId>,
@@ -116,7 +116,7 @@ impl Gateway {
         Self {
             limits,
             reached_limits: reached_limits.clone(),
-            allowed_hosts: Rc::default(),
+            http_rules: Rc::default(),
             connections: BTreeMap::new(),
             active_connections: BTreeSet::new(),
             connections_with_output: BTreeSet::new(),
@@ -139,9 +139,9 @@ impl Gateway {
         }
     }
 
-    /// Allows browsers to reach this member under the host names in `allowed_hosts`.
-    pub fn with_allowed_hosts(self, allowed_hosts: AllowedHosts) -> Self {
-        Self { allowed_hosts: Rc::new(allowed_hosts), ..self }
+    /// Allows browsers to reach this member under the host names in `http_rules`.
+    pub fn with_http_rules(self, http_rules: HttpRules) -> Self {
+        Self { http_rules: Rc::new(http_rules), ..self }
     }
 
     /// Reports this version of etcd to clients.
@@ -167,15 +167,15 @@ impl Gateway {
         self.calls.compactor.as_ref().map_or(0, |compactor| compactor.count(cause))
     }
 
-    pub fn allowed_hosts(&self) -> &AllowedHosts {
-        &self.allowed_hosts
+    pub fn http_rules(&self) -> &HttpRules {
+        &self.http_rules
     }
 
     // ---- Connections.
 
     /// Adds a new connection. Its id must not have been used before.
     pub fn connect(&mut self, connection: ConnectionId) {
-        self.connections.insert(connection, Connection::new(self.allowed_hosts.clone(), &self.limits));
+        self.connections.insert(connection, Connection::new(self.http_rules.clone(), &self.limits));
         self.active_connections.insert(connection);
     }
 

@@ -4,7 +4,7 @@
 //! request's [`Exchange`] has a response. Requests on one connection are served one after the other.
 
 use crate::{
-    browsers::AllowedHosts,
+    browsers::HttpRules,
     error::{self, Error},
     exchange::{Exchange, PartialBody, head_bytes, refusal},
     limits::pop_and_shrink,
@@ -183,7 +183,7 @@ pub(crate) struct Http1Connection {
     http: http1::Connection<Pipe, Handler>,
     current: Rc<RefCell<CurrentRequest>>,
     wake_flag: Arc<WakeFlag>,
-    allowed_hosts: Rc<AllowedHosts>,
+    http_rules: Rc<HttpRules>,
     phase: RequestPhase,
     phase_started_at: Time,
     /// Whether the next request has begun to arrive. Also true on a new connection, so that `RECEIVE_TIMEOUT` applies.
@@ -192,7 +192,7 @@ pub(crate) struct Http1Connection {
 }
 
 impl Http1Connection {
-    pub fn new(opened_at: Time, allowed_hosts: Rc<AllowedHosts>, body_max: usize) -> Self {
+    pub fn new(opened_at: Time, http_rules: Rc<HttpRules>, body_max: usize) -> Self {
         let (pipe, current) = (Pipe::default(), Rc::<RefCell<CurrentRequest>>::default());
         let http = http1::Builder::new()
             .half_close(true)
@@ -207,7 +207,7 @@ impl Http1Connection {
             http,
             current,
             wake_flag: Arc::default(),
-            allowed_hosts,
+            http_rules,
             phase: RequestPhase::Receiving,
             phase_started_at: opened_at,
             has_request_begun: true,
@@ -222,7 +222,7 @@ impl Http1Connection {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             return exchange.respond(response);
         }
-        exchange.serve(*number, request, &self.allowed_hosts, events);
+        exchange.serve(*number, request, &self.http_rules, events);
     }
 
     /// The exchange of the request with the number `stream`, or `None` if a later request has begun.

@@ -16,7 +16,7 @@ use http::{Method, Request, Uri};
 use iosdb_core::{message::Report, rights::Right, service::Access};
 use iosdb_gateway::{
     CallCounts, Scope, Version,
-    browsers::{self, AllowedHosts},
+    browsers::{self, HttpRules},
 };
 
 /// How to handle a request. Each route that exposes node state specifies the authorization it requires.
@@ -46,7 +46,7 @@ pub(super) fn route(
     request: &Request<Bytes>,
     scope: Scope,
     lacks_login: bool,
-    allowed_hosts: &AllowedHosts,
+    http_rules: &HttpRules,
     etcd_version: Version,
 ) -> Route {
     let path = request.uri().path();
@@ -62,7 +62,7 @@ pub(super) fn route(
     }
     if is_key || is_command {
         let check_browser =
-            |access| browsers::check(request, allowed_hosts, access).map_err(|why| Response::text(403, why));
+            |access| browsers::check(request, http_rules, access).map_err(|why| Response::text(403, why));
         // Refusals come before the parser, whose work grows with the body.
         let is_long = !request.body().is_empty() || path.len() > STRANGER_PATH_BYTES_MAX;
         let command = check_scope(scope).and_then(|()| check_browser(Access::Read)).and_then(|()| match is_key {
@@ -94,7 +94,7 @@ pub(super) fn route(
         "/metrics" | "/readyz" | "/health" => return Route::Render(None),
         "/livez" => probes::livez(request.uri()),
         "/version" => version(etcd_version),
-        "/overview" => match browsers::check(request, allowed_hosts, Access::Read) {
+        "/overview" => match browsers::check(request, http_rules, Access::Read) {
             Ok(()) => return Route::Render(Some(Right::Monitor)),
             Err(why) => Response::text(403, why),
         },

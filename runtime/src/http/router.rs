@@ -65,7 +65,7 @@ impl Router {
         for HttpRequest { id, scope, caller, request } in gateway.take_requests() {
             let lacks_login = gateway.is_auth_enabled() && caller.borrowed().user().is_none();
             let is_public = self.has_public_metrics && request.uri().path() == "/metrics";
-            match pages::route(&request, scope, lacks_login, gateway.allowed_hosts(), self.version) {
+            match pages::route(&request, scope, lacks_login, gateway.http_rules(), self.version) {
                 Route::Respond(response) => gateway.respond_to(id, response.into_http()),
                 Route::Render(Some(right)) if gateway.is_auth_enabled() && !is_public => {
                     self.unchecked_pages.insert(id, request.uri().clone());

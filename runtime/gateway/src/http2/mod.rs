@@ -18,7 +18,7 @@ mod plain;
 
 use crate::{
     authority,
-    browsers::AllowedHosts,
+    browsers::HttpRules,
     error::{self, Error},
     json,
     shared_replies::SharedReplies,
@@ -74,7 +74,7 @@ pub(crate) struct Http2Connection {
     pipe: Pipe,
     filter: authority::AuthorityFilter,
     phase: ConnectionPhase,
-    allowed_hosts: Rc<AllowedHosts>,
+    http_rules: Rc<HttpRules>,
     body_max: usize,
     message_max: usize,
     /// The calls that are polled, by stream number.
@@ -97,7 +97,7 @@ pub(crate) struct Http2Connection {
 impl Http2Connection {
     pub fn new(
         opened_at: Time,
-        allowed_hosts: Rc<AllowedHosts>,
+        http_rules: Rc<HttpRules>,
         body_max: usize,
         message_max: usize,
         streams_max: u32,
@@ -119,7 +119,7 @@ impl Http2Connection {
             pipe,
             filter,
             phase,
-            allowed_hosts,
+            http_rules,
             body_max,
             message_max,
             calls: BTreeMap::new(),
@@ -178,7 +178,7 @@ impl Http2Connection {
             if !is_for_driver || driver_requests < DRIVER_REQUESTS_MAX {
                 driver_requests += usize::from(is_for_driver);
                 stream.is_for_driver = is_for_driver;
-                stream.serve(*number, &self.allowed_hosts, events);
+                stream.serve(*number, &self.http_rules, events);
             }
         }
     }

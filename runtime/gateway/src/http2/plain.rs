@@ -3,7 +3,7 @@
 
 use super::send_part;
 use crate::{
-    browsers::AllowedHosts,
+    browsers::HttpRules,
     exchange::{Exchange, HEADER_COUNT_MAX, PartialBody, head_bytes},
     limits::pop_and_shrink,
     transport::Event,
@@ -129,10 +129,10 @@ impl Stream {
     }
 
     /// Starts to serve the waiting request.
-    pub fn serve(&mut self, stream: u32, allowed_hosts: &AllowedHosts, events: &mut Vec<Event>) {
+    pub fn serve(&mut self, stream: u32, http_rules: &HttpRules, events: &mut Vec<Event>) {
         let request = self.request.take().expect("a request is waiting");
         match self.partial_body.take() {
-            Ok(body) => self.exchange.serve(stream, Request::from_parts(request, body), allowed_hosts, events),
+            Ok(body) => self.exchange.serve(stream, Request::from_parts(request, body), http_rules, events),
             Err(refusal) => self.exchange.respond(*refusal),
         }
     }
