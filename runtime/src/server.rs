@@ -124,6 +124,7 @@ pub struct ClientPorts {
     pub tls: Option<TlsSettings>,
     /// Additional addresses of this member. Requests from browsers may use the host names of these addresses.
     pub aliases: Vec<String>,
+    pub http_rules: HttpRules,
     /// If set, native clients on this machine act as `root` unless they log in. Used to recover from a lost password.
     pub root_on_loopback: bool,
     /// As in etcd, `/metrics` needs no login at any port.
@@ -396,7 +397,9 @@ fn client_side_builder(
         let scheme = if tls.as_ref().is_some_and(|tls| tls.mode >= TlsMode::Prefer) { "https" } else { "http" };
         let limits = if thread == 0 { limits } else { limits.of_worker() };
         let gateway = Gateway::new(scheme, limits.of_gateway(), seed ^ (thread as u64) << 32);
-        let gateway = gateway.with_http_rules(HttpRules::from_addresses(names)).with_version(config.etcd_version);
+        let gateway = gateway
+            .with_http_rules(config.clients.http_rules.clone().with_addresses(names))
+            .with_version(config.etcd_version);
         let has_peer_tls = config.peer_tls.as_ref().is_some_and(|tls| tls.mode >= TlsMode::Prefer);
         let gateway = gateway.with_peer_scheme(if has_peer_tls { "https" } else { "http" });
         let gateway = if thread == 0 { gateway.with_retention(config.retention) } else { gateway };

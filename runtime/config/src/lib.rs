@@ -243,6 +243,7 @@ impl ClusterFile {
         let metrics =
             member.metrics_listen_address().map(|at| Port { scheme: iosdb_net::Scheme::Plaintext, ..Port::tcp(at) });
         let clients = ClientPorts {
+            http_rules: Default::default(),
             client: client.map(Port::tcp).collect(),
             etcd: Vec::from_iter(member.etcd_listen_address().map(Port::tcp)),
             metrics: Vec::from_iter(metrics),

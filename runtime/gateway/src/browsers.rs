@@ -14,23 +14,52 @@
 //! Browsers are recognized by `Accept-Language`, which every browser sends and a page cannot remove. `fetch` in Node.js
 //! and Deno also sends browser headers, but in combinations that a web page cannot produce.
 
-use http::{HeaderValue, Method, Request, header::HOST};
+use http::{
+    HeaderValue, Method, Request,
+    header::{HOST, ORIGIN},
+};
 use iosdb_core::service::Access;
 use std::{collections::BTreeSet, net::IpAddr};
 
-/// Host names by which browsers may address this member, besides `localhost` and IP addresses.
-#[derive(Clone, Default, Debug)]
-pub struct HttpRules(BTreeSet<String>);
+/// Which HTTP requests a member serves. The rules do not apply to gRPC.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct HttpRules {
+    /// Host names by which browsers may address this member, besides `localhost` and IP addresses.
+    pub names: BTreeSet<String>,
+    /// The origins of other sites whose pages may use this member.
+    pub origins: Vec<String>,
+    /// If not empty, a request without TLS must address one of these hosts, whoever sends it.
+    pub plaintext_hosts: Vec<String>,
+    /// Only health checks, metrics and the version are served.
+    pub is_monitoring_only: bool,
+}
 
 impl HttpRules {
-    /// Takes the names from addresses of the form `host:port`.
-    pub fn from_addresses<'a>(addresses: impl Iterator<Item = &'a String>) -> Self {
-        Self(addresses.map(|address| host_name(address)).collect())
+    /// Adds the names in addresses of the form `host:port`.
+    pub fn with_addresses<'a>(mut self, addresses: impl Iterator<Item = &'a String>) -> Self {
+        self.names.extend(addresses.map(|address| host_name(address)));
+        self.names.extend(self.plaintext_hosts.iter().map(|host| host.to_ascii_lowercase()));
+        self
     }
 
     fn contains(&self, authority: &str) -> bool {
         let name = host_name(authority);
-        name == "localhost" || name.parse::<IpAddr>().is_ok() || self.0.contains(&name)
+        name == "localhost" || name.parse::<IpAddr>().is_ok() || self.names.contains(&name)
+    }
+
+    /// The header `Origin`, if it is one of [`HttpRules::origins`]. No page can forge it.
+    pub(crate) fn listed_origin<'r, B>(&self, request: &'r Request<B>) -> Option<&'r HeaderValue> {
+        request.headers().get(ORIGIN).filter(|origin| self.origins.iter().any(|listed| *origin == listed))
+    }
+
+    pub(crate) fn admits_host<B>(&self, request: &Request<B>) -> bool {
+        let is_addressed = |host: &String| host.eq_ignore_ascii_case(&host_name(host_of(request)));
+        self.plaintext_hosts.is_empty() || self.plaintext_hosts.iter().any(is_addressed)
+    }
+
+    pub(crate) fn serves_path(&self, path: &str) -> bool {
+        !self.is_monitoring_only
+            || matches!(path.split('/').nth(1), Some("health" | "livez" | "readyz" | "metrics" | "version"))
     }
 }
 
@@ -77,7 +106,8 @@ pub fn check<B>(request: &Request<B>, http_rules: &HttpRules, access: Access) ->
     }
     let headers = request.headers();
     let host = host_of(request);
-    if !http_rules.contains(host) {
+    let is_listed = http_rules.listed_origin(request).is_some();
+    if !is_listed && !http_rules.contains(host) {
         let why = "is neither an IP address nor a name in this member's configuration. Use an IP address; or, if the \
                    name is yours, use it in an address of this member in ios.toml";
         return Err(format!("a browser asks for {host:?}, which {why}"));
@@ -85,7 +115,8 @@ pub fn check<B>(request: &Request<B>, http_rules: &HttpRules, access: Access) ->
     let same_origin = |value: &HeaderValue| value.to_str().is_ok_and(|origin| is_same_origin(origin, host));
     let mut sites = headers.get_all("sec-fetch-site").iter();
     let mut pages = headers.get_all("origin").iter().chain(headers.get_all("referer"));
-    if !sites.all(|site| site == "none" || site == "same-origin") || !pages.all(same_origin) {
+    let is_own = sites.all(|site| site == "none" || site == "same-origin") && pages.all(same_origin);
+    if !is_own && !is_listed {
         return Err("a page of another site must not use this member through a browser".to_owned());
     }
     if access == Access::Write && request.method().is_safe() {
@@ -116,7 +147,8 @@ mod tests {
 
     /// Whether a read and a write are permitted.
     fn permitted(method: &str, headers: &str) -> (bool, bool) {
-        let http_rules = HttpRules::from_addresses(["ios-0.ios:12345".to_owned(), "10.0.0.1:7100".to_owned()].iter());
+        let http_rules =
+            HttpRules::default().with_addresses(["ios-0.ios:12345".to_owned(), "10.0.0.1:7100".to_owned()].iter());
         let mut request = Request::builder().method(method).uri("/keys/a");
         for line in headers.lines() {
             let (name, value) = line.split_once(": ").unwrap();

@@ -49,7 +49,8 @@ pub(crate) struct Connection {
     pub waits_for_conversion: bool,
     /// Time of the first [`Connection::advance`].
     opened_at: Option<Time>,
-    http_rules: Rc<HttpRules>,
+    /// A change takes effect only before the protocol is known.
+    pub http_rules: Rc<HttpRules>,
     output_bytes_max: usize,
     message_bytes_max: usize,
     stall_timeout: Span,

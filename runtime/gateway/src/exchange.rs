@@ -17,7 +17,10 @@ use crate::{
 use bytes::Bytes;
 use http::{
     HeaderValue, Request, Response, StatusCode,
-    header::{ALLOW, CONTENT_TYPE, WWW_AUTHENTICATE},
+    header::{
+        ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, ALLOW, CONTENT_TYPE,
+        VARY, WWW_AUTHENTICATE,
+    },
 };
 use iosdb_core::{service::Access, work::Work};
 use serde_json::json;
@@ -87,6 +90,8 @@ pub(crate) struct Exchange {
     /// The status and the headers.
     pub head: Option<Response<()>>,
     has_queued_head: bool,
+    /// The other site whose page may read the response.
+    origin: Option<HeaderValue>,
     /// Parts of the body. Each comes with the number of protobuf bytes that it was converted from, which the transport
     /// reports as consumed once the part is sent. The number is 0 for a body that is queued as a whole.
     pub parts: VecDeque<(Bytes, usize)>,
@@ -111,6 +116,10 @@ pub(crate) struct Exchange {
 impl Exchange {
     /// Starts to serve a complete request.
     pub fn serve(&mut self, stream: u32, request: Request<Bytes>, http_rules: &HttpRules, events: &mut Vec<Event>) {
+        self.origin = http_rules.listed_origin(&request).cloned();
+        if let Some(response) = answer_by_rules(&request, http_rules) {
+            return self.respond(response);
+        }
         let Some(method) = json::find(request.uri()) else {
             return events.push(Event::Request { stream, request });
         };
@@ -170,8 +179,16 @@ impl Exchange {
     }
 
     /// Queues the head of the response, unless it was queued before.
-    fn queue_head(&mut self, head: Response<()>) {
+    fn queue_head(&mut self, mut head: Response<()>) {
         if !self.has_queued_head {
+            if let Some(origin) = self.origin.take() {
+                head.headers_mut().extend([
+                    (ACCESS_CONTROL_ALLOW_ORIGIN, origin),
+                    (ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, PUT, DELETE")),
+                    (ACCESS_CONTROL_ALLOW_HEADERS, HeaderValue::from_static("authorization, content-type")),
+                    (VARY, HeaderValue::from_static("origin")),
+                ]);
+            }
             (self.head, self.has_queued_head) = (Some(head), true);
         }
     }
@@ -269,6 +286,27 @@ impl Exchange {
             // it for a complete reply.
             Err(error) => self.respond(refusal(error.code.http_status(), &error)),
         }
+    }
+}
+
+/// The response to a request that `rules` refuse, or to the preflight request of a page that they allow.
+fn answer_by_rules(request: &Request<Bytes>, rules: &HttpRules) -> Option<Response<Bytes>> {
+    let refuse = |status, code, why: &str| Some(refusal(status, &Error::with_text(code, why.to_owned())));
+    if !rules.admits_host(request) {
+        refuse(
+            StatusCode::MISDIRECTED_REQUEST,
+            Code::PermissionDenied,
+            "without TLS, the host must be in --host-whitelist",
+        )
+    } else if !rules.serves_path(request.uri().path()) {
+        refuse(
+            StatusCode::NOT_FOUND,
+            Code::NotFound,
+            "--enable-grpc-gateway is off, so HTTP serves only health and metrics",
+        )
+    } else {
+        let is_preflight = request.method() == http::Method::OPTIONS && rules.listed_origin(request).is_some();
+        is_preflight.then(|| response(StatusCode::OK, "{}"))
     }
 }
 

@@ -139,7 +139,6 @@ impl Gateway {
         }
     }
 
-    /// Allows browsers to reach this member under the host names in `http_rules`.
     pub fn with_http_rules(self, http_rules: HttpRules) -> Self {
         Self { http_rules: Rc::new(http_rules), ..self }
     }
@@ -197,6 +196,14 @@ impl Gateway {
     /// Allows passwords on a connection, for example because it uses TLS or loopback.
     pub fn set_confidential(&mut self, connection: ConnectionId) {
         self.connections.entry(connection).and_modify(|open| open.is_confidential = true);
+    }
+
+    /// Exempts a new connection from [`HttpRules::plaintext_hosts`].
+    pub fn allow_any_host(&mut self, connection: ConnectionId) {
+        if let Some(open) = self.connections.get_mut(&connection).filter(|it| !it.http_rules.plaintext_hosts.is_empty())
+        {
+            Rc::make_mut(&mut open.http_rules).plaintext_hosts.clear();
+        }
     }
 
     fn is_confidential(&self, connection: ConnectionId) -> bool {

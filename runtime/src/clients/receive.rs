@@ -267,6 +267,9 @@ impl Clients {
                 gateway.connect(id);
                 gateway.set_caller(id, connection.caller.clone());
                 gateway.set_scope(id, connection.scope());
+                if connection.pipe.tls().is_some() || connection.listener_scope == Scope::Monitoring {
+                    gateway.allow_any_host(id);
+                }
                 if connection.is_confidential() {
                     gateway.set_confidential(id);
                 }

@@ -2,6 +2,7 @@
 
 use super::{Flags, InitialCluster};
 use crate::{ConfigError, check_address};
+use iosdb_gateway::browsers::HttpRules;
 use iosdb_net::{
     Port, Scheme,
     names::{host_of, is_loopback},
@@ -78,8 +79,28 @@ impl Flags {
         if !self.own_peer()?.is_https() && peers.iter().all(|port| port.scheme == Scheme::Tls) {
             warnings.push(self.error("initial-advertise-peer-urls", "is http, but --listen-peer-urls requires TLS"));
         }
-        let clients = ClientPorts { etcd, metrics, tls, has_public_metrics: true, ..ClientPorts::default() };
+        if self.given("cors").is_some() && self.list("cors").any(|origin| origin == "*") {
+            warnings.push(self.error("cors", "`*` lets no page of another site in; list the origins"));
+        }
+        let clients = ClientPorts {
+            etcd,
+            metrics,
+            tls,
+            http_rules: self.http_rules(),
+            has_public_metrics: true,
+            ..ClientPorts::default()
+        };
         Ok(Ports { clients, peers, peer_tls, warnings })
+    }
+
+    fn http_rules(&self) -> HttpRules {
+        let allows_any_host = self.list("host-whitelist").any(|host| host == "*");
+        HttpRules {
+            origins: self.list("cors").filter(|origin| *origin != "*").map(String::from).collect(),
+            plaintext_hosts: if allows_any_host { Vec::new() } else { self.strings("host-whitelist") },
+            is_monitoring_only: !self.is_on("enable-grpc-gateway"),
+            ..HttpRules::default()
+        }
     }
 
     fn first_set<'a>(&self, names: &[&'a str]) -> Option<&'a str> {

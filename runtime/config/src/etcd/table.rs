@@ -43,6 +43,9 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
         "Self-signed certificates, unless others are given. They encrypt, but identify nobody"),
     (Honoured, "tls-min-version=TLS1.2 tls-max-version=TLS1.3 cipher-suites",
         "Of the listed suites of TLS 1.2, Ios has those with ECDHE and either GCM or ChaCha20"),
+    (Honoured, "enable-grpc-gateway=true", "With `false`, HTTP serves only health checks, metrics and the version"),
+    (Honoured, "cors=*", "Pages of the listed origins may use the member. Unlike in etcd, `*` lets no other site in"),
+    (Honoured, "host-whitelist=*", "HTTP requests without TLS must address one of these hosts"),
     (Honoured, "bcrypt-cost=10", "For the hashes of new passwords; at most 14"),
     (Honoured, "auth-token-ttl=0",
         "In seconds, from 2 to a day. A login stores it for the cluster, like `ios auth token-ttl`; 0 leaves that"),
@@ -91,8 +94,6 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
         discovery-insecure-transport=true discovery-insecure-skip-tls-verify=false",
         "List the members in `--initial-cluster`"),
     (Refused, "enable-v2v3 proxy=off", "Ios serves only version 3 of the API"),
-    (Refused, "enable-grpc-gateway=true", "Every client URL serves JSON, with the same access control as gRPC"),
-    (Refused, "cors=* host-whitelist=*", "Ios refuses all requests that a browser sends for another site"),
 ];
 
 #[derive(Clone, Copy, Debug)]
