@@ -39,6 +39,15 @@ pub fn is_ignored(signal: i32) -> bool {
     mask.is_some_and(|mask| (mask >> (signal - 1)) & 1 == 1)
 }
 
+/// Lets [`handle`] take a signal that was ignored at the start. Only for the program `etcd`, whose scripts expect that.
+pub fn stop_ignoring(signal: i32) -> Result<(), CommandError> {
+    if is_ignored(signal) {
+        signal_hook::flag::register(signal, Arc::default())
+            .map_err(|error| CommandError::system("handle signals", error))?;
+    }
+    Ok(())
+}
+
 /// Starts a thread that calls `handler` whenever one of these signals arrives. Ignored signals stay ignored.
 pub fn handle(signals: &[i32], handler: impl FnMut(i32) + Send + 'static) -> Result<(), CommandError> {
     LazyLock::force(&HAS_TERMINAL);

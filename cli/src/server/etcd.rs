@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, Exit},
-    process::{logging, nonblocking_output, output},
+    process::{logging, nonblocking_output, output, signals},
 };
 use iosdb_config::{
     ClusterFile,
@@ -27,6 +27,7 @@ use iosdb_server::{
     lifecycle::{self, Place, Program},
 };
 use iosdb_store::Store;
+use signal_hook::consts::SIGINT;
 use std::{env, ffi::OsString, io, path::Path};
 
 const REPLACEMENT_ADVICE: &str = "\nIf the other members work, replace this one: run `etcdctl member remove` and \
@@ -61,6 +62,7 @@ pub fn run(words: Vec<OsString>) -> Result<Exit, CommandError> {
         // Variables that are no flags, such as ETCD_ROOT_PASSWORD, may be secrets.
         let has_file = !flags.text("config-file").is_empty();
         variables.retain(|(name, _)| if has_file { name == "ETCD_CONFIG_FILE" } else { !flags.unknown.contains(name) });
+        signals::stop_ignoring(SIGINT)?;
         run_member(&flags, &variables)?;
     }
     Ok(Exit::Ok)
