@@ -52,6 +52,9 @@ impl Flags {
     }
 
     fn read_words(&mut self, words: &[String]) -> Result<(), ConfigError> {
+        if let Some(command @ ("grpc-proxy" | "gateway")) = words.first().map(String::as_str) {
+            return Err(error(command, "Ios has no such command. Run it with etcd's own program, in front of Ios"));
+        }
         let mut words = words.iter().map(String::as_str);
         while let Some(word) = words.next() {
             let (source, text) = word.split_once('=').map_or((word, None), |(source, text)| (source, Some(text)));

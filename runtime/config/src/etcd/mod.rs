@@ -17,12 +17,14 @@ pub use table::help;
 
 use crate::{ClusterFile, ConfigError, MemberConfig, REQUEST_BYTES_MAX, TXN_OPS_MAX, single_member_file, variables};
 use iosdb_core::{Addresses, Configuration, ConfigurationDraft, NodeId, Span, message::is_wildcard};
+use iosdb_gateway::BCRYPT_COSTS;
 use iosdb_server::ClientLimits;
 use std::path::PathBuf;
 
 /// With `--auto-compaction-mode revision`, etcd compacts at this interval. Ios keeps revisions at least this long.
 const REVISION_MODE_TIME: Span = Span::secs(300);
 const REQUEST_BYTES_VARIABLE: &str = "IOS_NODE_MAX_REQUEST_BYTES";
+const BCRYPT_COST_DEFAULT: u32 = 10;
 const PROGRESS_INTERVAL_MIN: Span = Span::millis(100);
 const PROGRESS_INTERVAL_DEFAULT: Span = Span::secs(600);
 
@@ -33,7 +35,10 @@ impl Flags {
 
     pub fn log_level(&self) -> Result<&'static str, ConfigError> {
         let levels = ["debug", "info", "warn", "error"].map(|level| (level, level));
-        self.choice("log-level", &[&levels[..], &[("panic", "error"), ("fatal", "error")]].concat())
+        self.choice(
+            "log-level",
+            &[&levels[..], &[("dpanic", "error"), ("panic", "error"), ("fatal", "error")]].concat(),
+        )
     }
 
     /// The configuration of the member `id` of `cluster`, apart from its [`Flags::ports`].
@@ -100,11 +105,19 @@ impl Flags {
         Ok(addresses)
     }
 
+    fn bcrypt_cost(&self) -> Result<u32, ConfigError> {
+        self.number("bcrypt-cost").map(|cost| if cost < *BCRYPT_COSTS.start() { BCRYPT_COST_DEFAULT } else { cost })
+    }
+
     /// The settings that do not depend on the members. They pass the same checks as those of `ios.toml`.
     fn settings(&self) -> Result<ClusterFile, ConfigError> {
         const RETENTION: &str = "auto-compaction-retention";
         let (time, revisions) = match self.choice("auto-compaction-mode", &[("periodic", false), ("revision", true)])? {
-            true if self.text(RETENTION) != "0" => (REVISION_MODE_TIME, self.number(RETENTION)?),
+            true if self.text(RETENTION) != "0" => match self.number(RETENTION) {
+                Ok(revisions) => (REVISION_MODE_TIME, revisions),
+                // etcd takes the nanoseconds of a duration for revisions, so it never compacts.
+                Err(error) => self.duration(RETENTION, "h").map(|_| (Span::ZERO, 0)).or(Err(error))?,
+            },
             _ => (self.duration(RETENTION, "h")?, 0),
         };
         let duration = |flag, unit, variable| self.duration(flag, unit).map(|it| (flag, variable, it.to_string()));
@@ -115,7 +128,7 @@ impl Flags {
             duration("warning-unary-request-duration", "ns", "IOS_NODE_SLOW_REQUEST")?,
             number("max-request-bytes", ClientLimits::default().request_bytes, REQUEST_BYTES_VARIABLE)?,
             number("max-txn-ops", TXN_OPS_MAX, "IOS_NODE_MAX_TXN_OPS")?,
-            number("bcrypt-cost", usize::MAX, "IOS_NODE_BCRYPT_COST")?,
+            ("bcrypt-cost", "IOS_NODE_BCRYPT_COST", self.bcrypt_cost()?.to_string()),
             (RETENTION, "IOS_NODE_HISTORY_TIME", time.to_string()),
         ];
         if self.is_on("unsafe-no-fsync") {

@@ -46,7 +46,7 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
     (Honoured, "enable-grpc-gateway=true", "With `false`, HTTP serves only health checks, metrics and the version"),
     (Honoured, "cors=*", "Pages of the listed origins may use the member. Unlike in etcd, `*` lets no other site in"),
     (Honoured, "host-whitelist=*", "HTTP requests without TLS must address one of these hosts"),
-    (Honoured, "bcrypt-cost=10", "For the hashes of new passwords; at most 14"),
+    (Honoured, "bcrypt-cost=10", "For the hashes of new passwords; at most 14. As in etcd, less than 4 means 10"),
     (Honoured, "auth-token-ttl=0",
         "In seconds, from 2 to a day. A login stores it for the cluster, like `ios auth token-ttl`; 0 leaves that"),
     (Honoured, "auth-token=simple",
@@ -63,7 +63,7 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
     (Honoured, "unsafe-no-fsync=false", "Acknowledged writes do not survive a power loss"),
     (Honoured, "help=false h=false version=false", "Print and exit"),
 
-    (Needless, "enable-v2=false", "Ios serves only version 3 of the API, so requests to `/v2` fail"),
+    (Needless, "enable-v2=false enable-v2v3", "Ios serves only version 3 of the API, so requests to `/v2` fail"),
     (Needless, "client-cert-file client-key-file", "A member never connects to its own client URLs"),
     (Needless, "snapshot-count snapshot-catchup-entries max-snapshots max-wals",
         "Ios takes snapshots and trims its log by their sizes"),
@@ -87,13 +87,12 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
         "Ios always has all its metrics, and has neither profiles nor traces; see `ios top`"),
     (Needless, "v2-deprecation proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-write-timeout \
         proxy-read-timeout discovery-fallback discovery-dial-timeout discovery-request-timeout \
-        discovery-keepalive-time discovery-keepalive-timeout", "This tunes a feature that is off"),
+        discovery-keepalive-time discovery-keepalive-timeout discovery-proxy discovery-srv-name discovery-cacert \
+        discovery-cert discovery-key discovery-user discovery-password discovery-insecure-transport=true \
+        discovery-insecure-skip-tls-verify=false", "This tunes a feature that is off"),
 
-    (Refused, "discovery discovery-proxy discovery-srv discovery-srv-name discovery-token discovery-endpoints \
-        discovery-cacert discovery-cert discovery-key discovery-user discovery-password \
-        discovery-insecure-transport=true discovery-insecure-skip-tls-verify=false",
-        "List the members in `--initial-cluster`"),
-    (Refused, "enable-v2v3 proxy=off", "Ios serves only version 3 of the API"),
+    (Refused, "discovery discovery-srv discovery-token discovery-endpoints", "List the members in `--initial-cluster`"),
+    (Refused, "proxy=off", "Ios serves only version 3 of the API"),
 ];
 
 #[derive(Clone, Copy, Debug)]
