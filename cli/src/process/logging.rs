@@ -24,7 +24,7 @@ pub fn start(filter: &str) -> Result<(), CommandError> {
 
 /// Parses the value of `--log`. The audit log stays on unless the filter names the target `audit`. Otherwise a quieter
 /// level such as `error` would silently turn the audit log off.
-fn parse(filter: &str) -> Result<Targets, CommandError> {
+pub fn parse(filter: &str) -> Result<Targets, CommandError> {
     let targets = filter.parse::<Targets>().map_err(|error| {
         CommandError::new(Exit::Usage, format!("--log {filter}: {error}; use a level such as debug"))
     })?;

@@ -21,6 +21,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 static STDOUT: OnceLock<Stream> = OnceLock::new();
 static STDERR: OnceLock<Stream> = OnceLock::new();
+static FILES: Mutex<Vec<&Stream>> = Mutex::new(Vec::new());
 
 /// The buffer of one output stream.
 #[derive(Debug, Default)]
@@ -52,6 +53,14 @@ pub fn start() -> io::Result<()> {
     spawn_writer(&STDERR, "stderr", |bytes| write_to(io::stderr().lock(), bytes))
 }
 
+/// A further stream, whose thread passes the lines to `write`.
+pub fn start_file(write: impl FnMut(&[u8]) + Send + 'static) -> io::Result<&'static Stream> {
+    let stream: &Stream = Box::leak(Box::default());
+    thread::Builder::new().name("log file".to_owned()).spawn(move || stream.run_writer(write))?;
+    FILES.lock().unwrap_or_else(PoisonError::into_inner).push(stream);
+    Ok(stream)
+}
+
 /// Standard output, if [`start`] was called.
 pub fn stdout() -> Option<&'static Stream> {
     STDOUT.get()
@@ -64,7 +73,8 @@ pub fn stderr() -> Option<&'static Stream> {
 
 /// Waits until all lines are written, but no longer than [`FLUSH_TIMEOUT`] for each stream.
 pub fn finish() {
-    [stderr(), stdout()].into_iter().flatten().for_each(|stream| stream.finish(FLUSH_TIMEOUT));
+    let files = FILES.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    [stderr(), stdout()].into_iter().flatten().chain(files).for_each(|stream| stream.finish(FLUSH_TIMEOUT));
 }
 
 /// Calls [`finish`] and exits the process. Any thread may do this.
@@ -86,7 +96,7 @@ impl Stream {
     }
 
     /// Loops for ever, and writes out the buffer whenever it has lines.
-    fn run_writer(&self, write: impl Fn(&[u8])) {
+    fn run_writer(&self, mut write: impl FnMut(&[u8])) {
         let mut state = self.lock();
         loop {
             state = self.changed.wait_while(state, |state| state.is_idle()).unwrap_or_else(PoisonError::into_inner);
@@ -116,7 +126,7 @@ impl Stream {
 
 /// Writes all bytes. Gives up silently on a permanent error, such as a closed pipe or a full disk, because there is
 /// nowhere to report it.
-fn write_to(mut writer: impl Write, mut bytes: &[u8]) {
+pub fn write_to(mut writer: impl Write, mut bytes: &[u8]) {
     while !bytes.is_empty() {
         match writer.write(bytes) {
             Ok(0) => return,

@@ -3,11 +3,11 @@
 use super::{
     auto_tls,
     etcd_data::{self, Source},
-    serve,
+    etcd_log, serve,
 };
 use crate::{
     exit::{CommandError, Exit},
-    process::{logging, nonblocking_output, output, signals},
+    process::{nonblocking_output, output, signals},
 };
 use iosdb_config::{
     ClusterFile,
@@ -56,7 +56,7 @@ pub fn run(words: Vec<OsString>) -> Result<Exit, CommandError> {
         output::line(format_args!("Ios Version: {}", env!("CARGO_PKG_VERSION")))?;
     } else {
         nonblocking_output::start().map_err(|error| CommandError::system("start a thread", error))?;
-        logging::start(flags.log_level()?)?;
+        etcd_log::start(&flags.log()?)?;
         flags.needless().for_each(|line| tracing::info!("{line}"));
         flags.unknown.iter().for_each(|name| tracing::warn!("{name} is ignored: etcd has no such flag"));
         // Variables that are no flags, such as ETCD_ROOT_PASSWORD, may be secrets.

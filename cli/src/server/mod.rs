@@ -5,5 +5,6 @@ pub mod config;
 pub mod dev;
 pub mod etcd;
 pub mod etcd_data;
+mod etcd_log;
 pub mod inspect;
 pub mod serve;

@@ -3,6 +3,7 @@
 //! Variables such as `IOS_NODE_MEMORY` apply too, and override flags.
 
 mod flags;
+mod log;
 mod members;
 mod ports;
 mod table;
@@ -11,6 +12,7 @@ mod tests;
 mod tokens;
 
 pub use flags::Flags;
+pub use log::{LogSettings, Rotation};
 pub use members::{InitialCluster, Peer};
 pub use ports::{AutoTls, Ports};
 pub use table::help;
@@ -31,14 +33,6 @@ const PROGRESS_INTERVAL_DEFAULT: Span = Span::secs(600);
 impl Flags {
     pub fn data(&self) -> PathBuf {
         self.given("data-dir").map_or_else(|| format!("{}.etcd", self.text("name")).into(), PathBuf::from)
-    }
-
-    pub fn log_level(&self) -> Result<&'static str, ConfigError> {
-        let levels = ["debug", "info", "warn", "error"].map(|level| (level, level));
-        self.choice(
-            "log-level",
-            &[&levels[..], &[("dpanic", "error"), ("panic", "error"), ("fatal", "error")]].concat(),
-        )
     }
 
     /// The configuration of the member `id` of `cluster`, apart from its [`Flags::ports`].

@@ -60,6 +60,10 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
         allows, and to 10000"),
     (Honoured, "watch-progress-notify-interval=10m", "For watches that ask for notifications"),
     (Honoured, "log-level=info warning-unary-request-duration=300ms", "Slower requests are logged"),
+    (Honoured, "log-format=json log-outputs=default",
+        "JSON has `level`, `ts`, `caller` and `msg`. `default` and `systemd/journal` mean `stderr`"),
+    (Honoured, "enable-log-rotation=false log-rotation-config-json",
+        "By `maxsize`, `maxbackups` and `maxage`. Old files are not compressed"),
     (Honoured, "unsafe-no-fsync=false", "Acknowledged writes do not survive a power loss"),
     (Honoured, "help=false h=false version=false", "Print and exit"),
 
@@ -80,8 +84,7 @@ pub(super) const TABLE: &[(Treatment, &str, &str)] = &[
     (Needless, "grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout max-concurrent-streams \
         raft-read-timeout raft-write-timeout socket-reuse-address=false socket-reuse-port=false",
         "Ios has its own limits and socket options for connections"),
-    (Needless, "logger log-format log-outputs enable-log-rotation=false log-rotation-config-json \
-        warning-apply-duration", "The log goes to stderr: as text on a terminal, and otherwise as JSON"),
+    (Needless, "logger warning-apply-duration", "Ios has one logger, and its own limit for slow steps"),
     (Needless, "metrics enable-pprof=false enable-distributed-tracing=false distributed-tracing-address \
         distributed-tracing-service-name distributed-tracing-instance-id distributed-tracing-sampling-rate",
         "Ios always has all its metrics, and has neither profiles nor traces; see `ios top`"),
