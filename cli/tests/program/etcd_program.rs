@@ -1,5 +1,7 @@
 //! The program under the name `etcd`.
 
+mod flags;
+
 use crate::fixture::{
     IOS, Process, TIMEOUT,
     certificates::write_certificates,
@@ -242,9 +244,10 @@ fn a_restored_state_is_refused_with_the_flags_of_a_joiner() {
 
 #[test]
 fn checks_of_certificates_are_refused_without_tls() {
-    for flag in
-        ["client-cert-auth", "client-crl-file a", "peer-client-cert-auth", "peer-cert-allowed-cn a", "peer-crl-file a"]
-    {
+    let of_peers = ["client-cert-auth", "cert-allowed-cn a", "cert-allowed-hostname a", "crl-file a"];
+    let of_peers = of_peers.map(|flag| format!("peer-{flag} --listen-peer-urls http://0.0.0.0:2380"));
+    let of_clients = ["client-cert-auth", "client-crl-file a", "client-cert-allowed-hostname a"].map(String::from);
+    for flag in of_peers.into_iter().chain(of_clients) {
         let (code, text) = code_and_text(&mut Hosts::new().command(&format!("etcd --{flag}")));
         assert!(code == 2 && text.contains("would check nobody"), "{text}");
     }
@@ -257,7 +260,7 @@ fn peers_move_to_tls_by_a_restart_and_are_not_listed_so_before() {
     let before = [0, 1].map(|member| {
         let (url, all) = (plain(member), format!("m0={},m1={}", plain(0), plain(1)));
         let flags = format!("--listen-peer-urls {url} --initial-advertise-peer-urls {url} --initial-cluster {all}");
-        hosts.start(member, &[], &flags)
+        hosts.start(member, &[], &format!("{flags} --peer-cert-file="))
     });
     hosts.call(0, "kv/put", r#"{"key": "YQ=="}"#);
     let update = format!(r#"{{"ID": 1, "peerURLs": ["{}"]}}"#, hosts.peer_url(0));

@@ -1,0 +1,230 @@
+//! etcd's flags for security, for the log and for the WAL. Each check must also turn the wrong caller away.
+
+use super::{CLIENT_TLS, Hosts};
+use crate::fixture::{
+    IOS, Process, clean, code_and_text, eventually,
+    http::{ask, get},
+};
+use iosdb_core::Addresses;
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType,
+    ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth},
+    IsCa, KeyPair,
+};
+use rustix::process::Signal;
+use serde_json::Value;
+use std::{fs, process::Command};
+
+const KEY: &[u8] = br#"{"key": "YQ=="}"#;
+const AUTO_TLS: &str = "--auto-tls --cert-file= --key-file= --trusted-ca-file= \
+    --peer-auto-tls --peer-cert-file= --peer-key-file= --peer-trusted-ca-file=";
+
+impl Hosts {
+    /// Makes a new authority for peers, and the files `NAME.crt` and `NAME.key` for each name, hosts and usages.
+    fn issue(&self, certificates: &[(&str, &[&str], &[ExtendedKeyUsagePurpose])]) {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, "peers");
+        let authority = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        fs::write(self.path("peer-ca"), authority.pem()).unwrap();
+        for (name, hosts, usages) in certificates {
+            let mut params = CertificateParams::new(Vec::from_iter(hosts.iter().map(|it| it.to_string()))).unwrap();
+            params.extended_key_usages = usages.to_vec();
+            let key = KeyPair::generate().unwrap();
+            fs::write(self.path(&format!("{name}.crt")), params.signed_by(&key, &authority).unwrap().pem()).unwrap();
+            fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
+        }
+    }
+
+    /// Starts a cluster of two, whose members have the certificates `m0` and `m1` of [`Hosts::issue`].
+    fn start_pair(&self, more: &str) -> [Process; 2] {
+        [0, 1].map(|member| {
+            let files = format!("--peer-cert-file m{member}.crt --peer-key-file m{member}.key");
+            self.start(member, &[0, 1], &format!("{files} --peer-trusted-ca-file peer-ca {more}"))
+        })
+    }
+
+    fn await_refusal(&self, member: usize, why: &str) {
+        let is_refusal = |line: &str| line.contains("TLS has refused a connection") && line.contains(why);
+        eventually(why, || self.log(member).lines().any(is_refusal));
+    }
+
+    fn answers_peers_in_plaintext(&self, member: usize) -> bool {
+        let addresses = Addresses { peer: Some(format!("{}:7100", self.hosts[member])), ..Addresses::default() };
+        !iosdb_server::ask_for_rosters(&[addresses], None).unwrap().0.is_empty()
+    }
+
+    fn plain_peer_flags(&self, member: usize) -> String {
+        let url = self.peer_url(member).replace("https", "http");
+        format!("--listen-peer-urls {url} --initial-advertise-peer-urls {url}")
+    }
+}
+
+#[test]
+fn generated_certificates_encrypt_and_the_doctor_says_that_they_identify_nobody() {
+    let hosts = Hosts::new();
+    let first = hosts.start(0, &[0], AUTO_TLS);
+    hosts.call(0, "cluster/member/add", &format!(r#"{{"peerURLs": ["{}"]}}"#, hosts.peer_url(1)));
+    let second = hosts.start(1, &[0, 1], &format!("{AUTO_TLS} --initial-cluster-state existing"));
+    eventually("the member votes", || get(hosts.plain(1), "/readyz").0 == 200);
+    assert!(!hosts.answers_peers_in_plaintext(0));
+    fs::copy(hosts.path("m0.etcd/fixtures/client/cert.pem"), hosts.path("pinned")).unwrap();
+    drop(first);
+    let _first = hosts.start(0, &[0], AUTO_TLS);
+    hosts.write(0);
+    assert_eq!(["--cacert pinned", "--cacert ca"].map(|options| hosts.put(0, options).0 == 0), [true, false]);
+    let doctor = |more| format!("doctor {more} --endpoints {}:7200 --cacert pinned", hosts.hosts[0]);
+    for (more, words) in [("", "can act as a member"), ("", "an impostor"), ("--security", "needs no certificate")] {
+        eventually(words, || code_and_text(&mut hosts.command(&doctor(more))).1.contains(words));
+    }
+    drop(second);
+    let (code, text) = code_and_text(&mut hosts.command("recover takeover m1.etcd"));
+    assert!(code != 0 && text.contains("n0") && !text.contains("TLS"), "{text}");
+}
+
+#[test]
+fn given_certificates_win_over_generated_ones_and_keep_those_out() {
+    let hosts = Hosts::new();
+    let _members = (hosts.start(0, &[0, 1], "--auto-tls --peer-auto-tls"), hosts.start(1, &[0, 1], AUTO_TLS));
+    hosts.await_refusal(0, "the issuer is not in peer_ca");
+    assert!(!hosts.path("m0.etcd/fixtures").exists());
+}
+
+#[test]
+fn without_an_authority_a_dialed_member_needs_a_certificate_that_the_system_trusts() {
+    let mut hosts = Hosts::new();
+    let start = |hosts: &Hosts| [0, 1].map(|member| hosts.start(member, &[0, 1], "--peer-trusted-ca-file="));
+    drop((start(&hosts), hosts.await_refusal(1, "the issuer")));
+    hosts.variables = &[("SSL_CERT_FILE", "ca")];
+    let _members = start(&hosts);
+    hosts.write(0);
+    assert!(get(hosts.plain(0), "/metrics").1.contains("ios_condition{name=\"tls-without-identity\"} 1"));
+}
+
+#[test]
+fn allowed_hostnames_keep_other_peers_and_clients_out() {
+    let hosts = Hosts::new();
+    let [first, second, _] = hosts.hosts.map(|host| host.to_string());
+    hosts.issue(&[("m0", &[&first, "a.example"], &[]), ("m1", &[&second, "b.example"], &[])]);
+    drop((hosts.start_pair("--peer-cert-allowed-hostname a.example"), hosts.await_refusal(0, "allowed hosts")));
+    let _members = hosts.start_pair(
+        "--peer-cert-allowed-hostname a.example,b.example --trusted-ca-file peer-ca \
+         --client-cert-allowed-hostname b.example",
+    );
+    hosts.write(0);
+    let is_served = |name| hosts.put(0, &format!("--cacert ca --cert {name}.crt --cert-key {name}.key")).0 == 0;
+    assert_eq!(["m0", "m1"].map(is_served), [false, true]);
+}
+
+#[test]
+fn a_member_dials_with_a_certificate_of_its_own_whose_host_counts_unless_that_is_skipped() {
+    let hosts = Hosts::new();
+    let [first, second, _] = hosts.hosts.map(|host| host.to_string());
+    hosts.issue(&[
+        ("m0", &[&first], &[ServerAuth]),
+        ("m1", &[&second], &[ServerAuth]),
+        ("nameless", &[], &[ClientAuth]),
+        ("elsewhere", &["elsewhere.example"], &[ClientAuth]),
+    ]);
+    let start = |name: &str, more: &str| {
+        hosts.start_pair(&format!("--peer-client-cert-file {name}.crt --peer-client-key-file {name}.key {more}"))
+    };
+    drop((start("m0", ""), hosts.await_refusal(0, "clientAuth")));
+    drop((start("elsewhere", ""), hosts.await_refusal(0, "is not valid for")));
+    drop((start("elsewhere", "--experimental-peer-skip-client-san-verification"), hosts.write(0)));
+    drop((start("nameless", ""), hosts.write(0)));
+}
+
+#[test]
+fn peers_move_to_tls_one_by_one() {
+    let hosts = Hosts::new();
+    let all = [0, 1, 2].map(|it| format!("m{it}={}", hosts.peer_url(it).replace("https", "http"))).join(",");
+    let start = |member, more: &str| Some(hosts.start(member, &[], &format!("--initial-cluster {all} {more}")));
+    let mut members = [0, 1, 2].map(|member| start(member, &hosts.plain_peer_flags(member)));
+    // The member with the highest id goes first, because it usually is the one that dials.
+    for member in [2, 1, 0] {
+        let update = format!(r#"{{"ID": {}, "peerURLs": ["{}"]}}"#, member + 1, hosts.peer_url(member));
+        hosts.call(member, "cluster/member/update", &update);
+        assert!(hosts.answers_peers_in_plaintext(member));
+        members[member] = None;
+        members[member] = start(member, "");
+        (0..3).for_each(|member| hosts.write(member));
+        assert!(!hosts.answers_peers_in_plaintext(member));
+    }
+}
+
+#[test]
+fn a_member_with_tls_joins_members_without_it() {
+    let hosts = Hosts::new();
+    let _first = hosts.start(0, &[], &hosts.plain_peer_flags(0));
+    hosts.call(0, "cluster/member/add", &format!(r#"{{"peerURLs": ["{}"]}}"#, hosts.peer_url(1)));
+    let all = format!("m0={},m1={}", hosts.peer_url(0).replace("https", "http"), hosts.peer_url(1));
+    let _second = hosts.start(1, &[], &format!("--initial-cluster {all} --initial-cluster-state existing"));
+    hosts.write(1);
+}
+
+#[test]
+fn a_token_in_place_of_a_jwt_ends_although_it_is_used() {
+    let (hosts, root) = (Hosts::new(), r#"{"name": "root", "password": "secret"}"#);
+    let start = |ttl| hosts.start(0, &[], &format!("--auth-token jwt,priv-key=key,sign-method=ES256,ttl={ttl}"));
+    let log_in = || hosts.call(0, "auth/authenticate", root)["token"].as_str().unwrap().to_owned();
+    let read = |token: &str| ask(hosts.plain(0), "POST /v3/kv/range", &format!("Authorization: {token}\r\n"), KEY).0;
+    let member = start("1h");
+    hosts.call(0, "auth/user/add", root);
+    hosts.call(0, "auth/user/grant", r#"{"user": "root", "role": "root"}"#);
+    hosts.call(0, "auth/enable", "{}");
+    let token = log_in();
+    assert_eq!([read(&token), read(&token.replace("-1", "-2"))], [200, 401]);
+    drop(member);
+    let _member = start("4s");
+    let token = log_in();
+    eventually("the token ends", || read(&token) == 401);
+}
+
+#[test]
+fn rules_for_http_apply_and_one_port_serves_two_schemes() {
+    let hosts = Hosts::new();
+    let (host, plain) = (hosts.hosts[0], hosts.plain(0));
+    let rules = format!("--cors http://app.example --host-whitelist {host}");
+    let member = hosts.start(0, &[], &format!("{rules} --listen-client-urls http://{plain},https://{plain}"));
+    hosts.write(0);
+    assert_eq!(code_and_text(&mut hosts.command(&format!("put a 1 --endpoints {plain} {CLIENT_TLS}"))).0, 0);
+    assert_eq!(get(plain, "/keys/a").0, 421);
+    let from = |method: &str, origin: &str| {
+        let (status, head, _) = ask(plain, &format!("{method} /v3/kv/range"), &format!("Origin: {origin}\r\n"), KEY);
+        (status, head.to_lowercase().contains(&format!("access-control-allow-origin: {origin}")))
+    };
+    assert_eq!(["OPTIONS", "POST"].map(|method| from(method, "http://app.example")), [(200, true); 2]);
+    assert_eq!(from("POST", "http://evil.example"), (403, false));
+    drop(member);
+    let _member = hosts.start(0, &[], "--enable-grpc-gateway=false");
+    eventually("the member is ready", || get(plain, "/readyz").0 == 200);
+    let lines = ["POST /v3/kv/range", "PUT /keys/a", "POST /request"];
+    assert_eq!(lines.map(|line| ask(plain, line, "", KEY).0), [404; 3]);
+    assert_eq!(hosts.put(0, CLIENT_TLS).0, 0);
+}
+
+#[test]
+fn a_wal_in_its_own_folder_counts_as_the_data_of_etcd() {
+    let hosts = Hosts::new();
+    drop((hosts.start(0, &[], "--wal-dir wal"), hosts.write(0)));
+    fs::create_dir(hosts.path("wal")).and_then(|()| fs::write(hosts.path("wal/0.wal"), "")).unwrap();
+    let (code, text) = code_and_text(&mut hosts.command("etcd --data-dir d --wal-dir wal"));
+    assert!(code == 2 && text.contains("holds the data of etcd") && !hosts.path("d").exists(), "{text}");
+}
+
+#[test]
+fn a_background_job_logs_to_its_file_and_stops_at_sigint() {
+    let hosts = Hosts::new();
+    let (clients, mut shell) = (format!("http://{}", hosts.plain(0)), Command::new("sh"));
+    let flags =
+        format!("--listen-client-urls {clients} --advertise-client-urls {clients} {}", hosts.plain_peer_flags(0));
+    clean(&mut shell);
+    shell.args(["-c", &format!("trap '' INT; exec \"$0\" etcd {flags} --log-outputs m0.log"), IOS]);
+    let mut member = Process::start(shell.current_dir(&hosts.root));
+    hosts.write(0);
+    assert_eq!(member.stop(Signal::INT).0, Some(0));
+    let lines: Vec<Value> = hosts.log(0).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    assert!(lines.iter().all(|line| ["level", "ts", "caller", "msg"].iter().all(|key| line[key].is_string())));
+    assert!(lines.iter().any(|line| line["level"] == "info" && line["msg"] == "stopped"));
+}
