@@ -8,6 +8,7 @@ pub use takeover::{Takeover, TakeoverError};
 
 use crate::{
     Directory, Found, ServerConfig, ServerError,
+    links::markers::nobody_dials,
     server::{answer_probes_during, bind_peers},
 };
 use callers::Callers;
@@ -153,6 +154,10 @@ impl<P: Program> Driver<'_, P> {
                     "--force-new-cluster is ignored, because the previous start had it too. Remove it. To take over \
                      again, start once without it, and then with it"
                 );
+                Ok(())
+            }
+            Step::Listen if config.peers.get(&config.node).is_some_and(|own| nobody_dials(own)) => {
+                self.startup.heard(Vec::new());
                 Ok(())
             }
             Step::Listen => bind_peers(&config)

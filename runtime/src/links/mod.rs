@@ -2,6 +2,7 @@
 
 mod admission;
 pub(crate) mod joining;
+pub(crate) mod markers;
 mod peer_stream;
 pub(crate) mod peers;
 mod reachability;

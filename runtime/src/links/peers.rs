@@ -24,6 +24,7 @@ pub(crate) use introductions::{Greeter, Introductions};
 
 use super::{
     admission::Admission,
+    markers::Marker,
     peer_stream::{LinkEvent, PeerStream},
     reachability::Reachability,
     traffic::Traffic,
@@ -154,6 +155,7 @@ enum Stage {
 struct Dial {
     /// Connection attempts use these addresses round-robin. The list is never empty.
     addresses: Vec<Address>,
+    _markers: Vec<Marker>,
     /// Target of the last attempt, once its name was resolved.
     last_address: Option<SocketAddr>,
     attempts: usize,
@@ -260,6 +262,7 @@ impl Peers {
             if is_up {
                 self.reachability.record_hello(now, peer);
             }
+            let _markers = address_texts.iter().filter_map(|text| Marker::set(text)).collect();
             let addresses: Vec<Address> = address_texts.into_iter().map(|text| Address::from(text.as_str())).collect();
             if !addresses.is_empty() {
                 // Even the lower id dials at once, to learn of a takeover before the first election.
@@ -271,7 +274,7 @@ impl Peers {
                 let next_at = next_at.filter(|_| !is_up);
                 self.dials.insert(
                     peer,
-                    Dial { addresses, last_address, attempts: 0, links_from, backoff: BACKOFF_MIN, next_at },
+                    Dial { addresses, _markers, last_address, attempts: 0, links_from, backoff: BACKOFF_MIN, next_at },
                 );
             }
         }
@@ -279,6 +282,7 @@ impl Peers {
             let (addresses, next_at) = (vec![Address::from(address.as_str())], Some(now));
             let probe = Dial {
                 addresses,
+                _markers: Marker::set(address).into_iter().collect(),
                 last_address: None,
                 attempts: 0,
                 links_from: Time::NEVER,

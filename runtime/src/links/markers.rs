@@ -1,0 +1,64 @@
+//! Shows a new member on loopback whether anyone will dial it, so that it need not wait to find out.
+//!
+//! Whoever dials a loopback address also binds it as a UDP port, which carries no traffic. Any number of members can
+//! share that port, and the kernel frees it when the last one ends.
+
+use iosdb_net::names::{host_of, is_loopback};
+use socket2::{Domain, Socket, Type};
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddrV4, UdpSocket},
+};
+
+/// Says for as long as it lives that a member dials an address.
+pub(crate) struct Marker {
+    _socket: Socket,
+}
+
+impl Marker {
+    /// `None` unless `address` is on loopback.
+    pub(crate) fn set(address: &str) -> Option<Self> {
+        let port = udp_port(address)?;
+        let bind = || {
+            let socket = Socket::new(Domain::IPV4, Type::DGRAM, None)?;
+            socket.set_reuse_address(true)?;
+            socket.bind(&port.into())?;
+            io::Result::Ok(Self { _socket: socket })
+        };
+        // Whatever refuses this port also refuses it to `nobody_dials`.
+        bind().inspect_err(|error| tracing::debug!(address, %error, "cannot mark the address of a peer")).ok()
+    }
+}
+
+/// Whether `address` is on loopback, and no running member has it as the address of a peer.
+pub(crate) fn nobody_dials(address: &str) -> bool {
+    udp_port(address).is_some_and(|port| UdpSocket::bind(port).is_ok())
+}
+
+/// `localhost` and `::1` share the port of `127.0.0.1`.
+fn udp_port(address: &str) -> Option<SocketAddrV4> {
+    let port = address.rsplit_once(':')?.1.parse().ok().filter(|_| is_loopback(address))?;
+    Some(SocketAddrV4::new(host_of(address).parse().unwrap_or(Ipv4Addr::LOCALHOST), port))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_is_marked_until_its_last_dialer_ends() {
+        // No other test has this host, and the kernel hands out no such port.
+        let address = "127.255.0.102:2380";
+        let [first, second] = [(); 2].map(|()| Marker::set(address).unwrap());
+        drop(first);
+        assert!(!nobody_dials(address) && nobody_dials("127.255.0.102:2381"));
+        drop(second);
+        assert!(nobody_dials(address));
+    }
+
+    #[test]
+    fn members_of_other_machines_may_dial_any_other_address() {
+        assert!(!nobody_dials("10.0.0.1:2380") && !nobody_dials("etcd:2380"));
+        assert_eq!(["localhost:1", "[::1]:1"].map(udp_port), [udp_port("127.0.0.1:1"); 2]);
+    }
+}
