@@ -14,6 +14,7 @@
 //! The loop does not know which protocols clients speak. It exchanges only the values listed in [`crate::seam`] with
 //! the client side, which runs on this thread or on [workers](crate::clients::Workers).
 
+pub(crate) mod first_service;
 pub(crate) mod gate;
 mod relays;
 mod surveys;
@@ -101,6 +102,8 @@ pub(crate) struct EventLoop<S> {
     pub(crate) note_log: NoteLog,
     pub(crate) event_log: EventLog,
     pub(crate) leaders: LeaderPublisher,
+    /// `None` once the member has begun to serve.
+    pub(crate) first_service: Option<first_service::FirstService>,
     slow_log: SlowLog,
     host_info: HostInfo,
     monitor: Monitor,
@@ -194,6 +197,7 @@ impl<S: Service> EventLoop<S> {
             note_log,
             event_log,
             leaders: LeaderPublisher::default(),
+            first_service: None,
             slow_log,
             host_info,
             monitor: Monitor::new(),
@@ -226,7 +230,12 @@ impl<S: Service> EventLoop<S> {
                 self.perform_outputs()
             });
             match end {
-                None => self.leaders.observe(self.node.leader()),
+                None => {
+                    self.leaders.observe(self.node.leader());
+                    if self.first_service.is_some() && self.node.leader().is_some() {
+                        self.check_first_service();
+                    }
+                }
                 Some(End::Stopped) => {
                     let now = self.clock.now();
                     self.publish_status(now);

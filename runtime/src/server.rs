@@ -5,10 +5,10 @@ use crate::{
     clients::{ClientLimits, ClientMetrics, Clients, Workers},
     directory::{Directory, DirectoryError},
     disk::{Disk, Persistence},
-    event_loop::{End, EventLoop, Resources, gate::GateDriver, member_status},
+    event_loop::{End, EventLoop, Resources, first_service::FirstService, gate::GateDriver, member_status},
     events::EventLog,
     host_info::{self, ElectionCounter, HostInfo, UsageSampler},
-    http::Router,
+    http::{Router, is_serving},
     leaders::Leaders,
     links::peers::Peers,
     metrics::{GatewayMetrics, Registry, declare_etcd_version},
@@ -172,6 +172,7 @@ pub struct Server {
     thread: JoinHandle<End>,
     stopper: Stopper,
     leaders: Leaders,
+    first_service: mpsc::Receiver<()>,
 }
 
 /// A handle that stops a server from any thread.
@@ -205,7 +206,7 @@ impl Server {
         service: S,
         doctor: Doctor,
     ) -> Result<Self, ServerError> {
-        let (opened, result) = mpsc::channel();
+        let ((opened, result), (serves, first_service)) = (mpsc::channel(), mpsc::channel());
         let thread = std::thread::Builder::new().name(format!("node-{}", config.node)).spawn(move || {
             let stop = Arc::<AtomicBool>::default();
             // The gateway cannot move to another thread, so it is created on this thread.
@@ -219,6 +220,7 @@ impl Server {
                     return End::Stopped;
                 }
             };
+            event_loop.first_service = Some(FirstService::new(serves, is_serving));
             let end = event_loop.run();
 
             event_loop.event_log.record_stop(match &end {
@@ -234,7 +236,7 @@ impl Server {
         });
         let thread = thread.map_err(system_error("start a node's thread"))?;
         match result.recv() {
-            Ok(Ok((stopper, leaders))) => Ok(Self { thread, stopper, leaders }),
+            Ok(Ok((stopper, leaders))) => Ok(Self { thread, stopper, leaders, first_service }),
             Ok(Err(error)) => {
                 let _ = thread.join();
                 Err(error)
@@ -249,6 +251,12 @@ impl Server {
 
     pub fn leaders(&self) -> Leaders {
         self.leaders.clone()
+    }
+
+    /// Waits until the member has a leader and has caught up with it, for the first time. Returns false if the member
+    /// stops before that, and for a second call.
+    pub fn await_first_service(&self) -> bool {
+        self.first_service.recv().is_ok()
     }
 
     /// Waits until the server has stopped. An error means that its thread panicked.

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     exit::{CommandError, Exit},
-    process::{nonblocking_output, output, signals},
+    process::{nonblocking_output, output, signals, systemd},
 };
 use iosdb_config::{
     ClusterFile,
@@ -211,8 +211,11 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
         tracing::info!("even without --auto-compaction-retention, Ios compacts a history that outgrows its memory");
     }
     let server = serve::start(member.config(flags)?, &reserved, &stopper, |error| start_error(error, data))?;
-    // Test libraries wait for these words of etcd.
-    tracing::info!("ready to serve client requests");
+    if server.await_first_service() {
+        // Test libraries wait for these words of etcd.
+        tracing::info!("ready to serve client requests");
+        systemd::notify_ready("this member has joined a quorum");
+    }
     match server.join().map_err(|_| CommandError::new(Exit::Invariant, "the member panicked"))? {
         End::Stopped => {}
         End::Fenced(fault @ Fault::Removed { .. }) => tracing::info!("{fault}"),

@@ -145,6 +145,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
         config.options.participant = iosdb_core::Participant::Forward;
     }
     let server = start(config, &reserved, &stopper, |error| start_error(error, &file, &command))?;
+    systemd::notify_ready(&format!("{id} has read its data and listens"));
     if Directory::is_joining(&data) {
         let (id, wait) =
             (id.0, file.options.replace_after.map(|wait| format!(", or once the old disk has been silent for {wait}")));
@@ -172,10 +173,8 @@ pub(super) fn start(
     stopper: &OnceLock<Stopper>,
     explain: impl FnOnce(ServerError) -> CommandError,
 ) -> Result<Server, CommandError> {
-    let id = config.node;
     let server = Server::start_with_doctor(config, Store::new(reserved.store), doctor::examine).map_err(explain)?;
     stopper.set(server.stopper()).expect("there is one server");
-    systemd::notify_ready(&format!("{id} has read its data and listens"));
     spawn_thread("free memory", allocator::return_free_memory)?;
     Ok(server)
 }

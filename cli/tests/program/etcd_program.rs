@@ -25,6 +25,8 @@ use std::{
 };
 
 const CLIENT_TLS: &str = "--cacert ca --cert cert --cert-key key";
+const OPENS: &str = "\"starting\"";
+const READY: &str = "ready to serve client requests";
 
 /// Members with one certificate for everything. Each also serves plaintext, at [`Hosts::plain`].
 struct Hosts {
@@ -152,6 +154,45 @@ fn each_url_has_its_own_scheme() {
     socket.write_all(b"GET /keys/a HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n").unwrap();
     socket.read_to_string(&mut response).unwrap();
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+}
+
+#[test]
+fn a_member_says_that_it_is_ready_only_once_it_serves() {
+    let hosts = Hosts::new();
+    let systemd = UnixDatagram::bind(hosts.path("notify")).unwrap();
+    systemd.set_nonblocking(true).unwrap();
+    let is_told = || systemd.recv(&mut [0; 7]).is_ok();
+    let serves_after_the_line = |member| {
+        hosts.await_log(member, READY);
+        assert_eq!(get(hosts.plain(member), "/health").0, 200);
+        eventually("systemd is told", is_told);
+    };
+    // The second round restarts. The long timeout keeps a busy machine from causing an election.
+    for _ in 0..2 {
+        let start = |member| hosts.start(member, &[0, 1], "--election-timeout 3000");
+        let _first = start(0);
+        eventually("the member answers", || ask(hosts.plain(0), "POST /v3/maintenance/status", "", b"{}").0 == 200);
+        assert!(!hosts.log(0).contains(READY) && !is_told());
+        let _second = start(1);
+        (0..2).for_each(serves_after_the_line);
+    }
+}
+
+#[test]
+fn a_new_voter_is_ready_once_it_votes_and_a_learner_once_it_has_caught_up() {
+    let hosts = Hosts::new();
+    let _first = hosts.start(0, &[0], "");
+    hosts.write(0);
+    let _joined = [(1, true), (2, false)].map(|(member, is_learner)| {
+        let added = format!(r#"{{"peerURLs": ["{}"], "isLearner": {is_learner}}}"#, hosts.peer_url(member));
+        hosts.call(0, "cluster/member/add", &added);
+        let process = hosts.start(member, &[0, member], "--initial-cluster-state existing");
+        hosts.await_log(member, READY);
+        let read = format!(r#"{{"key": "YQ==", "serializable": {is_learner}}}"#);
+        let (status, _, body) = ask(hosts.plain(member), "POST /v3/kv/range", "", read.as_bytes());
+        assert!(status == 200 && String::from_utf8_lossy(&body).contains("kvs"), "{status}");
+        process
+    });
 }
 
 #[test]
@@ -342,7 +383,7 @@ fn force_new_cluster_acts_once_and_never_at_all_members() {
     }
     (0..3).for_each(|member| hosts.await_log(member, "--force-new-cluster is refused"));
     drop((start(2, force), hosts.await_log(2, "start once without it")));
-    drop((start(2, ""), hosts.await_log(2, "ready to serve")));
+    drop((start(2, ""), hosts.await_log(2, OPENS)));
     let survivor = start(2, force);
     assert!(size(2) == 1 && hosts.writes(2) >= 6);
     drop((start(0, ""), hosts.await_quarantine(0)));
@@ -351,7 +392,7 @@ fn force_new_cluster_acts_once_and_never_at_all_members() {
 
     // The flag was left in place, and the peer is down.
     let _survivor = start(2, force);
-    hosts.await_log(2, "ready to serve");
+    hosts.await_log(2, OPENS);
     let _peer = start(0, "");
     hosts.write(0);
     assert_eq!(size(2), 2);

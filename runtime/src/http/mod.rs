@@ -13,4 +13,5 @@ mod response;
 mod router;
 
 pub use console::console_file;
+pub(crate) use probes::is_serving;
 pub(crate) use router::Router;

@@ -28,6 +28,12 @@ fn group(check: &Check, report: &Report) -> Option<&'static str> {
     }
 }
 
+/// Whether the checks that etcd knows pass. A learner may serve too.
+pub(crate) fn is_serving(report: &Report) -> bool {
+    let passes = |check: &Check| check.failure.is_none() || matches!(group(check, report), None | Some(NON_LEARNER));
+    checks::readiness(report).iter().all(passes)
+}
+
 /// The values of a parameter in the query. A parameter without `=` has the empty value.
 fn query_values<'a>(uri: &'a Uri, name: &'a str) -> impl Iterator<Item = &'a str> {
     let pairs = uri.query().unwrap_or_default().split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
