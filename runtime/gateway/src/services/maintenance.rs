@@ -115,10 +115,12 @@ pub async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse, Error> {
 
 pub async fn hash_kv(call: &Call, query: HashKvRequest) -> Result<HashKvResponse, Error> {
     let (hash, at, current) = hash_at(call, Revision(query.revision.max(0).cast_unsigned())).await?;
+    let compacted = call.with_member(|member| member.oldest_revision);
     Ok(HashKvResponse {
         header: call.header(current),
         hash,
-        compact_revision: call.with_member(|member| member.oldest_revision.0.cast_signed()),
+        // etcd says -1 until the first compaction. JSON would leave a 0 out.
+        compact_revision: if compacted == Revision(0) { -1 } else { compacted.0.cast_signed() },
         hash_revision: at.0.cast_signed(),
     })
 }

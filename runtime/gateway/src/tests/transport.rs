@@ -5,9 +5,10 @@ use crate::{
     Code, Scope,
     database::Database,
     messages::etcdserverpb::{
-        HashKvRequest, HashKvResponse, MemberAddRequest, MemberAddResponse, MoveLeaderRequest, MoveLeaderResponse,
-        PutRequest, PutResponse, RangeRequest, RangeResponse, SnapshotRequest, SnapshotResponse, StatusRequest,
-        StatusResponse, WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
+        CompactionRequest, CompactionResponse, HashKvRequest, HashKvResponse, MemberAddRequest, MemberAddResponse,
+        MoveLeaderRequest, MoveLeaderResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, SnapshotRequest,
+        SnapshotResponse, StatusRequest, StatusResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+        watch_request::RequestUnion,
     },
     services::health::{HealthCheckRequest, HealthCheckResponse, HealthListResponse},
 };
@@ -171,6 +172,20 @@ fn the_hash_of_a_revision_does_not_change_with_later_writes() {
     world.put("a", "2");
     assert_eq!((hash(&mut world, 2), before.1), (before, 2));
     assert_ne!(hash(&mut world, 0).0, before.0);
+}
+
+#[test]
+fn a_hash_has_the_compacted_revision_minus_one_until_the_first_compaction() {
+    let mut world = World::new();
+    world.put("a", "1");
+    let compacted = |world: &mut World| {
+        let response = world.call("/etcdserverpb.Maintenance/HashKV", &HashKvRequest { revision: 0 });
+        response.map(|response: HashKvResponse| response.compact_revision).unwrap()
+    };
+    assert_eq!(compacted(&mut world), -1);
+    let request = CompactionRequest { revision: 2, physical: false };
+    let _: CompactionResponse = world.call("/etcdserverpb.KV/Compact", &request).unwrap();
+    assert_eq!(compacted(&mut world), 2);
 }
 
 #[test]
