@@ -136,7 +136,7 @@ pub(crate) const PASSWORD_TOO_LONG: Error = Error::new(InvalidArgument, "a passw
 // The next three errors concern elections among clients, not the leader of the cluster.
 pub(crate) const NO_LEADER_ELECTED: Error = Error::new(Code::Unknown, "election: no leader");
 pub(crate) const NOT_ELECTED: Error = Error::new(Code::Unknown, "election: not leader");
-pub(crate) const MISSING_LEADER_KEY: Error = Error::new(InvalidArgument, "\"leader\" field must be provided");
+pub(crate) const MISSING_LEADER_KEY: Error = Error::new(Code::Unknown, "\"leader\" field must be provided");
 pub(crate) const SESSION_EXPIRED: Error = Error::new(Code::Unknown, "mutex: session is expired");
 pub(crate) const CANCELLED: Error = Error::new(Code::Cancelled, "cancelled by the client").of_kind(Kind::Unanswered);
 pub(crate) const UNKNOWN_METHOD: Error = Error::new(Unimplemented, "this method is not served");

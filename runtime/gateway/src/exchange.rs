@@ -343,9 +343,10 @@ fn response(status: StatusCode, body: impl Into<Bytes>) -> Response<Bytes> {
     response
 }
 
-/// The response to a request that has failed.
+/// The response to a request that has failed. The fields have etcd's order, because scripts compare the text.
 pub(crate) fn refusal(status: StatusCode, error: &Error) -> Response<Bytes> {
-    response(status, json!({"error": error.text, "code": error.code as u32, "message": error.text}).to_string())
+    let (text, code) = (json!(error.text), error.code as u32);
+    response(status, format!(r#"{{"error":{text},"code":{code},"message":{text}}}"#))
 }
 
 /// The response to a long request whose caller has not passed the check. It has the status that a short one gets.
@@ -361,13 +362,9 @@ pub(crate) fn refusal_of_stranger(error: &Error, is_json: bool) -> Response<Byte
 /// The last line of a stream that has failed.
 fn error_line(error: &Error) -> String {
     let status = error.code.http_status();
-    let error = json!({
-        "grpc_code": error.code as u32,
-        "http_code": status.as_u16(),
-        "message": error.text,
-        "http_status": status.canonical_reason(),
-    });
-    format!("{}\n", json!({"error": error}))
+    let (code, text) = (error.code as u32, json!(error.text));
+    let (status, reason) = (status.as_u16(), json!(status.canonical_reason()));
+    format!(r#"{{"error":{{"grpc_code":{code},"http_code":{status},"message":{text},"http_status":{reason}}}}}"#) + "\n"
 }
 
 #[cfg(test)]

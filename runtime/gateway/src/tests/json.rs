@@ -105,7 +105,7 @@ fn requests_accept_json_numbers_camel_case_and_unknown_fields() {
 #[test]
 fn errors_have_the_status_of_their_code() {
     let mut client = JsonClient::new();
-    let failure = |code: Code, text: &str| json!({"error": text, "code": code as i32, "message": text}).to_string();
+    let failure = |code: Code, text: &str| format!(r#"{{"error":{text:?},"code":{},"message":{text:?}}}"#, code as i32);
     let future_revision = "etcdserver: mvcc: required revision is a future revision";
     for (path, body, status, answer) in [
         ("/v3/kv/range", r#"{"key": "YQ==", "revision": 99}"#, 400, failure(Code::OutOfRange, future_revision)),
@@ -118,6 +118,8 @@ fn errors_have_the_status_of_their_code() {
             404,
             failure(Code::NotFound, "etcdserver: requested lease not found"),
         ),
+        ("/v3/election/proclaim", "{}", 500, failure(Code::Unknown, "\"leader\" field must be provided")),
+        ("/v3/election/resign", "{}", 500, failure(Code::Unknown, "\"leader\" field must be provided")),
         ("/v3/kv/nothing", "{}", 404, failure(Code::NotFound, "Not Found")),
         (
             "/v3/auth/authenticate",
