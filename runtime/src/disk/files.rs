@@ -30,6 +30,9 @@ const FAST_PIECE_TIME: Span = Span::millis(25);
 /// makes later syncs faster, because those syncs need not change the file's extents. But if a disk is too slow to
 /// finish in time, the remaining zeros would gain little, and would keep the log waiting for its next segment.
 const ZEROING_TIMEOUT: Span = Span::secs(1);
+/// If the file system cannot allocate zeros, they have to be written even after [`ZEROING_TIMEOUT`]. That takes at most
+/// this many more pieces, because on a network file system a sync costs much the same for any small piece.
+const LATE_PIECES_MAX: u64 = 16;
 /// If the average group commit is larger than this, the data area of a new segment is allocated but not zeroed. Zeroing
 /// doubles the bytes written for the log. In return, zeroing saves only one metadata update per sync, and such an
 /// update writes about 4 KiB.
@@ -199,7 +202,7 @@ impl Files {
             _ => {}
         }
         let mut clock = Clock::default();
-        self.write_in_pieces(&mut file, head, size, || clock.now())?;
+        self.write_in_pieces(&mut file, head, size, allocate_zeros, || clock.now())?;
         self.sync_directory(id)
     }
 
@@ -209,10 +212,10 @@ impl Files {
         file: &mut File,
         head: &[u8],
         size: u64,
+        allocate_zeros: fn(&File, &Range<u64>) -> io::Result<bool>,
         mut clock: impl FnMut() -> Time,
     ) -> io::Result<()> {
         let (mut head, mut zero_range) = (head, head.len() as u64..size);
-        let zeros = vec![0; (*ZERO_PIECE_SIZES.end()).min(size as usize)];
         let (start, mut piece_max) = (clock(), *ZERO_PIECE_SIZES.start());
         let has_large_commits = self.health.state().average_commit_bytes > ZEROING_COMMIT_BYTES_MAX;
         loop {
@@ -227,9 +230,10 @@ impl Files {
                 if (is_late || has_large_commits) && allocate_zeros(file, &zero_range)? {
                     return self.sync_piece(file);
                 }
-                let length = piece_max.min((zero_range.end - zero_range.start) as usize);
-                zeros[..length].chunks(FOLIO_BYTES).try_for_each(|folio| file.write_all(folio))?;
-                zero_range.start += length as u64;
+                let length_min = if is_late { size.div_ceil(LATE_PIECES_MAX) } else { 0 };
+                let length = length_min.max(piece_max as u64).min(zero_range.end - zero_range.start);
+                write_zeros(file, length as usize)?;
+                zero_range.start += length;
             }
             self.sync_piece(file)?;
             if head.is_empty() && zero_range.is_empty() {
@@ -268,7 +272,7 @@ impl Files {
         self.folder.rename(old, id)?;
         let write_head = || {
             let (mut file, mut clock) = (self.folder.file(id, OFlags::WRONLY)?, Clock::default());
-            self.write_in_pieces(&mut file, head, head.len() as u64, || clock.now())?;
+            self.write_in_pieces(&mut file, head, head.len() as u64, allocate_zeros, || clock.now())?;
             self.sync_directory(id)
         };
         if let Err(error) = write_head() {
@@ -343,7 +347,7 @@ impl Files {
     }
 
     fn sync_directory(&self, id: FileId) -> io::Result<()> {
-        self.persistence.sync_with_length(&self.folder.parent_of(id)?)
+        self.persistence.sync_directory(&self.folder.parent_of(id)?)
     }
 
     /// Takes the open file out of the shared list, or opens it.
@@ -387,6 +391,11 @@ fn write_run(file: &mut File, run: &[(u64, Bytes)]) -> io::Result<()> {
     Ok(())
 }
 
+fn write_zeros(file: &mut File, length: usize) -> io::Result<()> {
+    static ZEROS: [u8; FOLIO_BYTES] = [0; FOLIO_BYTES];
+    (0..length).step_by(FOLIO_BYTES).try_for_each(|start| file.write_all(&ZEROS[..FOLIO_BYTES.min(length - start)]))
+}
+
 /// Reserves `size` bytes in one call, without changing the file's length or content. Otherwise each synced piece of
 /// zeros can become an extent of its own. An ext4 inode holds four extents. If a file has more, each later sync also
 /// writes an extent block.
@@ -411,11 +420,15 @@ fn preallocate(_: &File, _: u64) -> io::Result<()> {
 #[cfg(target_os = "linux")]
 fn allocate_zeros(file: &File, range: &Range<u64>) -> io::Result<bool> {
     use rustix::{fs::FallocateFlags, io::Errno};
-    match rustix::fs::fallocate(file, FallocateFlags::ZERO_RANGE, range.start, range.end - range.start) {
+    let allocate = |flags| match rustix::fs::fallocate(file, flags, range.start, range.end - range.start) {
         Ok(()) => Ok(true),
-        Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),
-        Err(error) => Err(error.into()),
-    }
+        // The range is valid, so `EINVAL` is about the flags.
+        Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Ok(false),
+        Err(error) => Err(io::Error::from(error)),
+    };
+    // NFS 4.2 and tmpfs only allocate. That keeps old content, so it gives zeros only beyond the end of the file.
+    Ok(allocate(FallocateFlags::ZERO_RANGE)?
+        || file.metadata()?.len() <= range.start && allocate(FallocateFlags::empty())?)
 }
 
 #[cfg(not(target_os = "linux"))]

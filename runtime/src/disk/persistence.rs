@@ -25,11 +25,20 @@ impl Persistence {
         }
     }
 
-    /// Makes a new file or directory durable, including its length.
+    /// Makes a new file durable, including its length.
     pub(super) fn sync_with_length(self, file: &File) -> io::Result<()> {
         match self {
             Persistence::None => Ok(()),
             Persistence::Dsync => file.sync_all(),
+        }
+    }
+
+    /// Makes the names in a directory durable. A file system that cannot sync a directory is synced whole.
+    pub(super) fn sync_directory(self, directory: &File) -> io::Result<()> {
+        match self.sync_with_length(directory) {
+            #[cfg(target_os = "linux")]
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(rustix::fs::syncfs(directory)?),
+            result => result,
         }
     }
 }

@@ -134,8 +134,8 @@ impl Watcher {
             let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
             futimens(&directory, &Timestamps { last_access: now, last_modification: now })?;
         }
-        directory.sync_all()?;
-        direct::read_first_block(&self.folder, FileId::Identity)
+        // A file system may lack either of the two.
+        directory.sync_all().and(direct::read_first_block(&self.folder, FileId::Identity))
     }
 }
 

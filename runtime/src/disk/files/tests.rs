@@ -218,22 +218,47 @@ fn writing_to_a_missing_file_fails_and_removing_twice_succeeds() {
 }
 
 #[test]
-fn old_content_is_zeroed_even_on_a_slow_disk() {
+fn old_content_is_zeroed_in_few_pieces_on_a_slow_disk() {
     let (root, files) = fixture();
     let path = path_of(&root, SEGMENT);
-    fs::write(&path, vec![7; 3 << 20]).unwrap();
-    let mut file = File::options().write(true).open(&path).unwrap();
-    let can_allocate = allocate_zeros(&file, &(0..1)).unwrap();
-    let mut clock_reads = 0;
-    let slow_clock = || {
-        clock_reads += 1;
-        Time::ZERO + Span::millis(200 * clock_reads)
-    };
-    files.write_in_pieces(&mut file, &vec![0; 1 << 20], 4 << 20, slow_clock).unwrap();
-    assert!(fs::read(&path).unwrap() == vec![0; 4 << 20]);
-    // The clock is read once at the start, and twice for each piece of zeros. If the file system can allocate zeros,
-    // writing stops at a timeout after 3 pieces. Otherwise 48 more pieces of the smallest size are written.
-    assert_eq!(clock_reads, if can_allocate { 1 + 2 * 3 + 1 } else { 2 * (3 + 48) });
+    for allocate in [allocate_zeros, |_: &File, _: &Range<u64>| Ok(false)] {
+        fs::write(&path, vec![7; 3 << 20]).unwrap();
+        let mut file = File::options().write(true).open(&path).unwrap();
+        let can_allocate = allocate(&file, &(0..1)).unwrap();
+        let mut clock_reads = 0;
+        let slow_clock = || {
+            clock_reads += 1;
+            Time::ZERO + Span::millis(200 * clock_reads)
+        };
+        files.write_in_pieces(&mut file, &vec![0; 1 << 20], 16 << 20, allocate, slow_clock).unwrap();
+        assert!(fs::read(&path).unwrap() == vec![0; 16 << 20]);
+        // The clock is read once at the start, and twice for each piece. The time is up after 3 pieces. If the file
+        // system cannot allocate zeros, the 15 MiB after the head follow in pieces of a sixteenth of the file.
+        assert_eq!(clock_reads, if can_allocate { 1 + 2 * 3 + 1 } else { 2 * (3 + 15) });
+    }
+}
+
+/// Files in memory are on tmpfs, which allocates, but lacks `FALLOC_FL_ZERO_RANGE`.
+#[test]
+#[cfg(target_os = "linux")]
+fn a_plain_allocation_stands_for_zeros_only_beyond_the_end() {
+    let mut file = File::from(rustix::fs::memfd_create("segment", rustix::fs::MemfdFlags::CLOEXEC).unwrap());
+    file.write_all(b"old").unwrap();
+    let is_allocated = allocate_zeros(&file, &(2..1 << 20)).unwrap();
+    let mut last = [1];
+    file.read_exact_at(&mut last, 2).unwrap();
+    assert_eq!(&last, if is_allocated { b"\0" } else { b"d" });
+    assert!(allocate_zeros(&file, &(3..1 << 20)).unwrap());
+    let metadata = file.metadata().unwrap();
+    assert!(metadata.len() == 1 << 20 && metadata.blocks() * 512 >= 1 << 20);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_file_system_that_cannot_sync_a_directory_is_synced_whole() {
+    let directory = File::open("/proc").unwrap();
+    assert_eq!(directory.sync_all().unwrap_err().kind(), io::ErrorKind::InvalidInput);
+    Persistence::Dsync.sync_directory(&directory).unwrap();
 }
 
 #[test]
@@ -266,7 +291,7 @@ fn only_the_id_table_is_zeroed_while_group_commits_are_large() {
         fs::write(&path, vec![7; 1 << 20]).unwrap();
         let mut file = File::options().write(true).open(&path).unwrap();
         let can_allocate = allocate_zeros(&file, &(0..1)).unwrap();
-        files.write_in_pieces(&mut file, &vec![0; TABLE_END as usize], 2 << 20, || Time::ZERO).unwrap();
+        files.write_in_pieces(&mut file, &vec![0; TABLE_END as usize], 2 << 20, allocate_zeros, || Time::ZERO).unwrap();
         assert!(fs::read(&path).unwrap() == vec![0; 2 << 20]);
         assert_eq!(file.stream_position().unwrap(), if is_large && can_allocate { TABLE_END } else { 2 << 20 });
     }
