@@ -128,8 +128,10 @@ fn each_alert_fires_only_while_its_condition_holds() {
 #[test]
 fn promtool_accepts_metrics_and_rules() {
     let page = tempfile::NamedTempFile::new().unwrap();
-    // etcd has given this gauge the name of a counter.
-    fs::write(&page, complete_metrics().replace("mvcc_keys_total", "mvcc_keys")).unwrap();
+    // etcd has given these gauges the names of counters.
+    let gauges = ["mvcc_keys", "watcher", "watch_stream", "pending_events"];
+    let rename = |text: String, name: &&str| text.replace(&format!("{name}_total"), name);
+    fs::write(&page, gauges.iter().fold(complete_metrics(), rename)).unwrap();
     let output = tool("promtool").args(["check", "metrics"]).stdin(File::open(&page).unwrap()).output().unwrap();
     assert_success(&output);
     assert!(output.stderr.is_empty(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -30,7 +30,7 @@ use crate::{
     links::peers::Peers,
     notes::{NoteLog, log_shortened_heartbeat},
     overview::Collector,
-    seam::{ClientUsage, Detail, Diagnostics, MemberStatus, NodeStatus},
+    seam::{ClientUsage, Detail, Diagnostics, MemberStatus, NodeStatus, WatchCounts},
     slow::{SlowLog, timed_step},
     source::{Source, poll},
     survey::Surveys,
@@ -48,6 +48,7 @@ use iosdb_net::{
 };
 use mio::{Events, Poll};
 use std::{
+    cell::Cell,
     collections::VecDeque,
     io,
     sync::{
@@ -75,6 +76,8 @@ const RESPONSE_BYTES_PER_ITERATION: usize = 1 << 20;
 /// If more connections than this have answers waiting, disk operations are submitted first, because sending that many
 /// answers takes about as long as a sync.
 const DISK_FIRST_CONNECTIONS: usize = 64;
+/// After the watches are counted, the next count waits this long for each. So probes take a small share of the time.
+const COUNT_PAUSE_PER_WATCH: Span = Span::micros(10);
 
 /// Why the event loop ended.
 #[derive(Debug)]
@@ -156,6 +159,8 @@ struct LoopState {
     shutdown_due: Option<Time>,
     /// The node has been told that its disk refuses writes.
     is_disk_blocked: bool,
+    /// The last count of the watches, and the time from which they may be counted again.
+    watch_counts: Cell<(WatchCounts, Time)>,
 }
 
 impl<S: Service> EventLoop<S> {
@@ -169,6 +174,7 @@ impl<S: Service> EventLoop<S> {
         let state = LoopState {
             inputs: VecDeque::new(),
             has_backlog: false,
+            watch_counts: Cell::new((WatchCounts::default(), Time::ZERO)),
             has_skipped_clients: false,
             out: Vec::new(),
             operations: Vec::new(),
@@ -359,7 +365,22 @@ impl<S: Service> EventLoop<S> {
             latencies: self.node.latencies().clone(),
             refusals: self.usage().refusals,
             overview: self.overview.latest.clone(),
+            activity: self.node.service().activity(),
+            compacted: self.node.service().oldest(),
+            watches: self.count_watches(now),
         }
+    }
+
+    fn count_watches(&self, now: Time) -> WatchCounts {
+        let (mut counts, due) = self.state.watch_counts.get();
+        if due <= now {
+            counts = self.node.watches().fold(WatchCounts::default(), |sum, watch| WatchCounts {
+                open: sum.open + 1,
+                behind: sum.behind + u64::from(watch.behind > 0),
+            });
+            self.state.watch_counts.set((counts, now + COUNT_PAUSE_PER_WATCH.times(counts.open)));
+        }
+        counts
     }
 
     /// Feeds the collected inputs to the node, then wakes it until nothing is due. Clients beyond the budgets wait for

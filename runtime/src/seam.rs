@@ -10,8 +10,9 @@
 
 use crate::overview::Overview;
 use iosdb_core::{
-    Caller, Input, Latencies, Output, SessionId, Span,
+    Caller, Input, Latencies, Output, Revision, SessionId, Span,
     message::{Certificate, Refusals, Report, Utilization},
+    service::Activity,
 };
 pub(crate) use iosdb_gateway::MemberStatus;
 use std::sync::Arc;
@@ -39,6 +40,17 @@ pub(crate) struct Diagnostics {
     /// Counts of refusals since the member started.
     pub(crate) refusals: Refusals,
     pub(crate) overview: Option<Arc<Overview>>,
+    pub(crate) activity: Activity,
+    /// The oldest revision that can be read.
+    pub(crate) compacted: Revision,
+    pub(crate) watches: WatchCounts,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WatchCounts {
+    pub(crate) open: u64,
+    /// Those that have not been sent all events of the current revision.
+    pub(crate) behind: u64,
 }
 
 /// The part of a member's report that only the client side knows.

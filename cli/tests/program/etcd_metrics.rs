@@ -45,6 +45,7 @@ fn calls_are_counted_by_method_and_code() {
     assert_eq!(value("grpc_server_handling_seconds_count", put), 3.0);
     assert!(value("grpc_server_handling_seconds_sum", put) > 0.0);
     assert_eq!(value("etcd_server_proposals_failed_total", ""), 0.0);
+    assert_eq!(["grpc_server_msg_received_total", "grpc_server_msg_sent_total"].map(|it| value(it, put)), [3.0, 2.0]);
     // Two puts had a one-byte key and a one-byte value. Each of these four fields takes 3 bytes, including its protobuf
     // tag and length.
     assert_eq!(value("etcd_network_client_grpc_received_bytes_total", ""), 12.0);
@@ -80,6 +81,44 @@ fn operations_count_in_transactions_too_and_a_lock_has_no_duration() {
     assert_eq!(call(&cluster, 0, "lease/grant", r#"{"ID": 1, "TTL": 60}"#), 200);
     assert_eq!(call(&cluster, 0, "lock/lock", r#"{"name": "bA==", "lease": 1}"#), 200);
     assert_eq!(value("grpc_server_handling_seconds_count", ""), value("grpc_server_handled_total", "") - 1.0);
+}
+
+#[test]
+fn leases_and_compactions_are_counted() {
+    let cluster = Cluster::start(1, "");
+    cluster.leader();
+    let value = |name: &str| value(&cluster, 0, &format!("etcd_debugging_{name}"), "");
+    let history = || ["mvcc_current_revision", "mvcc_compact_revision", "mvcc_db_compaction_keys_total"].map(value);
+    (0..5).for_each(|_| assert_eq!(call(&cluster, 0, "kv/put", PUT), 200));
+    assert_eq!(history(), [6.0, 0.0, 0.0]);
+    assert_eq!(call(&cluster, 0, "kv/compaction", r#"{"revision": 5}"#), 200);
+    assert_eq!(history(), [6.0, 5.0, 3.0]);
+
+    let grants = [(1, 600), (1, 600), (2, 600), (3, 1)].map(|(id, ttl)| format!(r#"{{"ID": {id}, "TTL": {ttl}}}"#));
+    assert_eq!(grants.map(|grant| call(&cluster, 0, "lease/grant", &grant) == 200), [true, false, true, true]);
+    assert_eq!(call(&cluster, 0, "lease/revoke", r#"{"ID": 2}"#), 200);
+    eventually("a lease expires", || value("server_lease_expired_total") > 0.0);
+    assert_eq!(["lease_granted_total", "server_lease_expired_total"].map(value), [3.0, 1.0]);
+}
+
+#[test]
+fn a_watch_whose_client_does_not_read_is_slow_and_has_pending_events() {
+    let cluster = Cluster::start(1, "");
+    cluster.leader();
+    let value = |name: &str| value(&cluster, 0, &format!("etcd_debugging_mvcc_{name}_total"), "");
+    let watches = || ["watch_stream", "watcher", "slow_watcher"].map(value);
+    let create = ["YQ==", "Yg=="].map(|key| format!(r#"{{"create_request": {{"key": "{key}"}}}}"#));
+    let socket = start_call(&cluster, 0, "watch", &create.join("\n"));
+    eventually("the watches are open", || watches() == [1.0, 2.0, 0.0]);
+    assert_eq!(value("pending_events"), 0.0);
+    let (put, mut puts) = (format!(r#"{{"key": "YQ==", "value": "{}"}}"#, "AAAA".repeat(50_000)), 0.0);
+    while watches() != [1.0, 2.0, 1.0] || value("pending_events") == 0.0 {
+        assert!(puts < 500.0 && call(&cluster, 0, "kv/put", &put) == 200);
+        puts += 1.0;
+    }
+    assert!(value("pending_events") < puts);
+    drop(socket);
+    eventually("the watches have ended", || watches() == [0.0; 3] && value("pending_events") == 0.0);
 }
 
 #[test]
@@ -131,6 +170,10 @@ fn member_failures_update_leader_and_peer_metrics() {
     for (id, (changes, failures)) in before {
         eventually("the change of leader is counted", || counts(&cluster, id).0 > changes);
         eventually("failures to reach the old leader are counted", || counts(&cluster, id).1 > failures);
+    }
+    for id in others {
+        let failures = || value(&cluster, id, "etcd_network_peer_received_failures_total", &label("From", old_leader));
+        eventually("the broken link is counted", || failures() > 0.0);
     }
     let new_leader = cluster.leader();
     assert_eq!(value(&cluster, new_leader, "etcd_server_is_leader", ""), 1.0);

@@ -50,7 +50,7 @@ fn parse_metrics(page: &str) -> Families {
             assert!(is_valid_name(name) && has_known_prefix && text.ends_with('.'), "{line}");
             let kind = lines.next().unwrap().strip_prefix(&format!("# TYPE {name} ")).expect("TYPE follows HELP");
             assert!(["gauge", "counter", "histogram"].contains(&kind), "{line}: {kind}");
-            let is_gauge_in_etcd = name == "etcd_debugging_mvcc_keys_total";
+            let is_gauge_in_etcd = name.starts_with("etcd_debugging_mvcc_") && !name.contains("compaction");
             assert_eq!(kind == "counter", name.ends_with("_total") && !is_gauge_in_etcd, "{name} is a {kind}");
             current = name.to_owned();
             let previous = families.insert(current.clone(), (kind.to_owned(), BTreeMap::new()));

@@ -180,6 +180,11 @@ pub trait Costs {
         Usage { state: Utilization { used: self.size(), limit: 0 }, ..Usage::default() }
     }
 
+    /// Counts for metrics.
+    fn activity(&self) -> Activity {
+        Activity::default()
+    }
+
     /// Whether [`Costs::free_garbage`] has something to do.
     fn has_garbage(&self) -> bool {
         false
@@ -187,6 +192,15 @@ pub trait Costs {
 
     /// Frees a bounded amount of memory that the state no longer needs. This must not change the replicated state.
     fn free_garbage(&mut self) {}
+}
+
+/// What a service has done. Members may count from different starts, so no reply and no snapshot depends on it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Activity {
+    pub granted_leases: u64,
+    pub expired_leases: u64,
+    /// Changes of keys that have left the history.
+    pub compacted_changes: u64,
 }
 
 /// Log time and the time of day, for a state in which things expire.

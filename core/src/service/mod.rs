@@ -21,7 +21,7 @@ pub mod work;
 pub(crate) mod tape;
 
 pub use capture::{Capture, Captured};
-pub use features::{Costs, Integrity, Rights, Timed, Watchable};
+pub use features::{Activity, Costs, Integrity, Rights, Timed, Watchable};
 pub use session::{CommandResult, IN_FLIGHT_MAX, Machine, SnapshotPart, StampFilter, classify_snapshot_part};
 pub use snapshot::{Restorer, SNAPSHOT_COUNTER_MAX, SNAPSHOT_PART_MAX, SnapshotError, Snapshotter};
 pub use sweep::{Scrubbed, Sweep};

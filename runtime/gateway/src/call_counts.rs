@@ -41,6 +41,8 @@ pub struct CallCounts {
 #[derive(Clone, Debug, Default)]
 pub struct MethodCounts {
     pub started: u64,
+    pub received_messages: u64,
+    pub sent_messages: u64,
     /// Number of finished calls, indexed by status code.
     pub ended: [u64; CODE_COUNT],
     /// Call latency. The clock for this measurement advances only with each call of `Gateway::turn`.
@@ -71,6 +73,8 @@ impl CallCounts {
         self.nested_operations.iter_mut().zip(other.nested_operations).for_each(|(sum, count)| *sum += count);
         for (sum, counts) in self.methods.iter_mut().zip(&other.methods) {
             sum.started += counts.started;
+            sum.received_messages += counts.received_messages;
+            sum.sent_messages += counts.sent_messages;
             sum.ended.iter_mut().zip(counts.ended).for_each(|(sum, count)| *sum += count);
             sum.durations.add(&counts.durations);
         }
@@ -87,6 +91,11 @@ impl CallCounts {
             self.methods[method].started += 1;
         }
         StartedCall { method, at: self.now }
+    }
+
+    /// `None` for an unknown method.
+    pub(crate) fn of(&mut self, call: StartedCall) -> Option<&mut MethodCounts> {
+        self.methods.get_mut(call.method?)
     }
 
     /// `error` is `None` if the call has succeeded.

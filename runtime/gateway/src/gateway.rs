@@ -20,7 +20,7 @@ use crate::{
     sessions::StoreRequest,
     shared_replies::SharedReplies,
     status::MemberStatus,
-    transport::{Event, Protocol},
+    transport::{Event, Protocol, ReplyPart},
     version::Version,
 };
 use bytes::Bytes;
@@ -341,6 +341,11 @@ impl Gateway {
     /// Number of open watches at the member.
     pub fn watches(&self) -> usize {
         self.calls.watch_count()
+    }
+
+    /// Number of events that the member has sent for watches, and that wait for their streams.
+    pub fn pending_events(&self) -> u64 {
+        self.calls.pending_events()
     }
 
     /// Number of non-gRPC responses, by HTTP status.
@@ -780,7 +785,7 @@ impl Gateway {
                 self.open(stream_id(stream), &path, caller, credentials, options, undecoded);
             }
             Event::Message { stream, message } => {
-                self.call_counts.received_bytes += message.len() as u64;
+                self.count_received(stream_id(stream), &message);
                 self.deliver(stream_id(stream), CallEvent::Message(message));
             }
             Event::End { stream } => self.deliver(stream_id(stream), CallEvent::EndOfMessages),
@@ -809,6 +814,14 @@ impl Gateway {
                     self.reached_limits.count_refusal(Limit::MaxRequestBytes);
                 }
             }
+        }
+    }
+
+    fn count_received(&mut self, stream: StreamId, message: &[u8]) {
+        self.call_counts.received_bytes += message.len() as u64;
+        let call = self.call_by_stream.get(&stream).and_then(|call| self.stream_by_call.get(call));
+        if let Some(counts) = call.and_then(|(_, started)| self.call_counts.of(*started)) {
+            counts.received_messages += 1;
         }
     }
 
@@ -903,9 +916,13 @@ impl Gateway {
         for output in self.calls.take_outputs() {
             match output {
                 CallOutput::Message(call, message) => {
-                    let Some((StreamId { connection, number }, _)) = self.stream_by_call.get(&call).copied() else {
+                    let Some((StreamId { connection, number }, started)) = self.stream_by_call.get(&call).copied()
+                    else {
                         continue;
                     };
+                    if let Some(counts) = self.call_counts.of(started) {
+                        counts.sent_messages += u64::from(!matches!(message, ReplyPart::Next(_)));
+                    }
                     self.call_counts.sent_bytes += message.len() as u64;
                     if let Some(protocol) = self.connections.get_mut(&connection).and_then(Connection::protocol_mut) {
                         protocol.send(number, message, &mut self.shared_replies);

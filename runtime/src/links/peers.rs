@@ -689,7 +689,11 @@ impl Peers {
         let handled = received.drain(..).try_for_each(|event| self.handle_event(now, number, event, inputs));
         self.received = received;
         if let Some(Socket { state: LinkState::Up { peer }, stream, .. }) = self.sockets.get(number) {
-            self.traffic.of(*peer).received_bytes.inc_by(stream.last_read_bytes as u64);
+            let traffic = self.traffic.of(*peer);
+            traffic.received_bytes.inc_by(stream.last_read_bytes as u64);
+            if read.is_err() {
+                traffic.failed_reads.inc();
+            }
         }
         handled.and(read.map_err(|error| error.to_string()))
     }

@@ -12,6 +12,7 @@ pub(crate) struct Traffic {
     sent_bytes: ByPeer<Counter>,
     received_bytes: ByPeer<Counter>,
     failures: ByPeer<Counter>,
+    failed_reads: ByPeer<Counter>,
     round_trips: ByPeer<Histogram>,
     /// Cached metric handles per peer, to avoid a label lookup for each message.
     peers: BTreeMap<NodeId, PeerTraffic>,
@@ -21,6 +22,7 @@ pub(super) struct PeerTraffic {
     pub(super) sent_bytes: Counter,
     pub(super) received_bytes: Counter,
     pub(super) failures: Counter,
+    pub(super) failed_reads: Counter,
     round_trips: Histogram,
     /// The heartbeat that is being timed: its view, its round (the heartbeat's sequence number), and when it was sent.
     timed_heartbeat: Option<(View, u64, Time)>,
@@ -36,6 +38,10 @@ impl Traffic {
             failures: counters(
                 "etcd_network_peer_sent_failures_total",
                 "Failed attempts to connect to another member, and messages to it that found no link or a full queue",
+            ),
+            failed_reads: counters(
+                "etcd_network_peer_received_failures_total",
+                "Links that ended because a read from another member failed, also because that member had stopped",
             ),
             round_trips: registry.declare(
                 "etcd_network_peer_round_trip_time_seconds",
@@ -54,6 +60,7 @@ impl Traffic {
                 sent_bytes: self.sent_bytes.get_or_create_owned(&to),
                 received_bytes: self.received_bytes.get_or_create_owned(&from),
                 failures: self.failures.get_or_create_owned(&to),
+                failed_reads: self.failed_reads.get_or_create_owned(&from),
                 round_trips: self.round_trips.get_or_create_owned(&to),
                 timed_heartbeat: None,
             }

@@ -13,6 +13,7 @@ const CAUSES: [(&str, CompactionCause); 2] = [("age", CompactionCause::Age), ("m
 struct Counts {
     connections: u64,
     watches: u64,
+    pending_events: u64,
     responses: BTreeMap<u16, u64>,
     compactions: [u64; CAUSES.len()],
     refusals: Refusals,
@@ -26,6 +27,7 @@ pub(crate) struct GatewayMetrics {
     counts_by_thread: Arc<Mutex<BTreeMap<usize, Counts>>>,
     connections: Gauge,
     watches: Gauge,
+    pending_events: Gauge,
     responses: Family<[(&'static str, u16); 1], Counter>,
     compactions: Family<[(&'static str, &'static str); 1], Counter>,
     refusals: Family<[(&'static str, &'static str); 1], Counter>,
@@ -39,6 +41,10 @@ impl GatewayMetrics {
             counts_by_thread: Arc::default(),
             connections: metrics.gauge("ios_http_connections", "Client connections that speak HTTP or gRPC"),
             watches: metrics.gauge("ios_etcd_watches", "Open watches of etcd clients"),
+            pending_events: metrics.gauge(
+                "etcd_debugging_mvcc_pending_events_total",
+                "Events that were read from the history and wait for the stream of an etcd client",
+            ),
             responses: metrics.declare("ios_http_responses_total", "HTTP responses by status", Family::default()),
             compactions: metrics.declare(
                 "ios_automatic_compactions_total",
@@ -66,6 +72,7 @@ impl GatewayMetrics {
         let counts = Counts {
             connections: gateway.connections() as u64,
             watches: gateway.watches() as u64,
+            pending_events: gateway.pending_events(),
             responses: gateway.responses().clone(),
             compactions: CAUSES.map(|(_, cause)| gateway.compactions(cause)),
             refusals: gateway.refusals(),
@@ -82,6 +89,7 @@ impl GatewayMetrics {
         let store = |counter: &Counter, count| counter.inner().store(count, Ordering::Relaxed);
         self.connections.set(sum(&|counts| counts.connections));
         self.watches.set(sum(&|counts| counts.watches));
+        self.pending_events.set(sum(&|counts| counts.pending_events));
         store(&self.reload_failures, sum(&|counts| counts.reload_failures));
         for code in threads.values().flat_map(|counts| counts.responses.keys()) {
             let count = sum(&|counts| counts.responses.get(code).copied().unwrap_or(0));

@@ -73,6 +73,18 @@ const TABLE: &[Row] = &[
     ("etcd_server_is_leader", |it| (it.report.status.role == Role::Leader).into(), "1 if this member leads"),
     ("etcd_server_is_learner", |it| (it.report.status.role == Role::Learner).into(), "1 if this member has no vote"),
     ("etcd_debugging_mvcc_keys_total", |it| it.report.usage.keys, "The same as `ios_keys`"),
+    ("etcd_debugging_mvcc_current_revision", |it| it.report.status.revision.0, "The same as `ios_revision`"),
+    ("etcd_debugging_mvcc_compact_revision", |it| it.compacted.0,
+        "The revision of the last compaction; 0 before the first"),
+    ("etcd_debugging_mvcc_db_compaction_keys_total", |it| it.activity.compacted_changes,
+        "Changes of keys that compactions have removed from the history of the cluster"),
+    ("etcd_debugging_mvcc_watcher_total", |it| it.watches.open, "Open watches of all clients of this member"),
+    ("etcd_debugging_mvcc_slow_watcher_total", |it| it.watches.behind,
+        "Watches that lag behind the revision of this member"),
+    ("etcd_debugging_lease_granted_total", |it| it.activity.granted_leases,
+        "Grants of leases that this process has applied"),
+    ("etcd_debugging_server_lease_expired_total", |it| it.activity.expired_leases,
+        "Expiries of leases that this process has applied. In etcd, only the leader counts them"),
     ("etcd_server_proposals_committed_total", |it| it.report.status.commit_index.0,
         "The same as `ios_commit_index`. Unlike in etcd, a log entry holds a batch of writes"),
     ("etcd_server_proposals_applied_total", |it| it.report.status.applied.0, "The same as `ios_applied_index`"),
@@ -83,6 +95,10 @@ const TABLE: &[Row] = &[
     ("etcd_mvcc_db_total_size_in_use_in_bytes", |it| it.report.usage.state.used,
         "The same as `ios_state_bytes`, because no free space counts against the quota"),
 ];
+
+/// etcd has given these gauges the names of counters.
+const GAUGES_NAMED_TOTAL: [&str; 3] =
+    ["etcd_debugging_mvcc_keys_total", "etcd_debugging_mvcc_watcher_total", "etcd_debugging_mvcc_slow_watcher_total"];
 
 fn peers_connected(diagnostics: &Diagnostics) -> u64 {
     let status = &diagnostics.report.status;
@@ -99,8 +115,7 @@ impl Diagnostics {
         let (registry, report) = (Registry::default(), &self.report);
         let Report { status, host, .. } = report;
         for (name, value, help) in TABLE {
-            // etcd has one gauge with the name of a counter.
-            match name.ends_with("_total") && *name != "etcd_debugging_mvcc_keys_total" {
+            match name.ends_with("_total") && !GAUGES_NAMED_TOTAL.contains(name) {
                 true => registry.add(name, help, ConstCounter::new(value(self))),
                 false => registry.add(name, help, ConstGauge::new(value(self))),
             }

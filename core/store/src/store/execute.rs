@@ -353,6 +353,7 @@ impl Store {
         self.stamps.set_grant(lease, Some(self.stamps.current()));
         let (owner, id_counter) = (self.users.identify(execution.at.caller).ok().flatten(), self.leases.id_counter);
         self.record(StreamChange::Grant { lease, ttl, owner, id_counter }, self.revision);
+        self.lease_counts.granted += 1;
         writer.granted(lease, ttl);
         Ok(())
     }
@@ -380,6 +381,7 @@ impl Store {
             let revision = Revision(self.revision.0 + 1);
             self.stamps.begin_as(Stamp { time: self.stamps.now(), author: Author::LeaseExpiry });
             deleted_count += 1 + self.end_lease(lease, revision);
+            self.lease_counts.expired += 1;
             self.end_changes(start, revision, 0);
         }
     }

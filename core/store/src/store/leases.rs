@@ -70,6 +70,19 @@ impl Expiry {
     }
 }
 
+/// The leases that this process has seen begin and expire. They are no part of the state, so all counts are equal.
+#[derive(Clone, Copy, Eq, Debug, Default)]
+pub(super) struct LeaseCounts {
+    pub granted: u64,
+    pub expired: u64,
+}
+
+impl PartialEq for LeaseCounts {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
 impl Leases {
     pub fn fingerprint(&self) -> u64 {
         self.fingerprint.wrapping_add(self.id_counter)

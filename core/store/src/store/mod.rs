@@ -50,13 +50,13 @@ use iosdb_core::{
     message::{Alarm, Usage, Utilization},
     rights::{Action, AuthStatus, Denial, UserLimits},
     service::{
-        Access, ApplyContext, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange, RequestError, Rights,
-        Scrubbed, Service, Timed, Watchable, hash_words,
+        Access, Activity, ApplyContext, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange, RequestError,
+        Rights, Scrubbed, Service, Timed, Watchable, hash_words,
     },
     work::{self, Meter, Work},
 };
 use key::Key;
-use leases::Leases;
+use leases::{LeaseCounts, Leases};
 use stamps::{PackedStamp, Stamps};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -125,6 +125,7 @@ pub struct Store {
     entries: Entries,
     history: History,
     leases: Leases,
+    lease_counts: LeaseCounts,
     hash_sum: u64,
     bytes: u64,
     /// The part of `bytes` that counts against the [reserve](quota).
@@ -207,6 +208,7 @@ impl Store {
             entries: Entries::default(),
             history: History::default(),
             leases: Leases::default(),
+            lease_counts: LeaseCounts::default(),
             hash_sum: 0,
             bytes: 0,
             reserved_bytes: 0,
@@ -377,7 +379,8 @@ impl Service for Store {
     }
 
     fn blank(&self) -> Self {
-        Self { history_bytes: self.history_bytes, ..Self::with_work_limits(self.limits, self.work_limits) }
+        let Self { history_bytes, lease_counts, .. } = *self;
+        Self { history_bytes, lease_counts, ..Self::with_work_limits(self.limits, self.work_limits) }
     }
 
     fn restore(&mut self, part: &[u8]) -> bool {
@@ -527,6 +530,11 @@ impl Costs for Store {
             alarms: self.alarms.iter().copied().collect(),
             backup: self.stream.last_backup(self.calendar().shift()),
         }
+    }
+
+    fn activity(&self) -> Activity {
+        let LeaseCounts { granted, expired } = self.lease_counts;
+        Activity { granted_leases: granted, expired_leases: expired, compacted_changes: self.history.first().0 }
     }
 
     fn has_garbage(&self) -> bool {

@@ -7,6 +7,7 @@ use iosdb_core::{
     client::Outcome,
     message::{ClientResponse, Refusal},
 };
+use iosdb_store::{Event, List};
 use std::{
     cell::Cell,
     collections::{BTreeSet, VecDeque},
@@ -102,6 +103,8 @@ pub(super) struct Inbox {
     /// The call counts against the fair share of this tenant.
     pub tenant: iosdb_core::fair::Tenant,
     events: VecDeque<CallEvent>,
+    /// How many events of the store each of the first `events` holds. Filled only for metrics, and once for each.
+    store_event_counts: VecDeque<u32>,
     pub completions: Vec<(RequestId, Completion)>,
     pub memory: Memory,
     /// The part of `memory` that counts against the share of the tenant.
@@ -150,6 +153,7 @@ impl Inbox {
 
     pub fn pop(&mut self) -> Option<CallEvent> {
         let event = pop_and_shrink(&mut self.events)?;
+        pop_and_shrink(&mut self.store_event_counts);
         self.memory.remove(event.size());
         match event {
             CallEvent::Message(_) => self.message_bytes -= event.size(),
@@ -157,6 +161,16 @@ impl Inbox {
             _ => {}
         }
         Some(event)
+    }
+
+    /// Number of the store's events that wait here.
+    pub fn pending_events(&mut self) -> u64 {
+        let uncounted = self.events.range(self.store_event_counts.len()..);
+        self.store_event_counts.extend(uncounted.map(|event| match event {
+            CallEvent::WatchEvents { payload, .. } => List::<Event<'_>>::new(payload).into_iter().count() as u32,
+            _ => 0,
+        }));
+        self.store_event_counts.iter().copied().map(u64::from).sum()
     }
 
     /// The next event, if it is a message.

@@ -124,6 +124,10 @@ impl Calls {
         self.tasks.values().map(|task| task.inbox.borrow().watches.len()).sum()
     }
 
+    pub fn pending_events(&self) -> u64 {
+        self.tasks.values().map(|task| task.inbox.borrow_mut().pending_events()).sum()
+    }
+
     /// Bytes buffered by all calls.
     pub fn memory(&self) -> usize {
         self.memory.get()

@@ -184,7 +184,8 @@ impl Fixture {
             },
             ..Report::default()
         };
-        Diagnostics { report, latencies, refusals, overview: None }
+        let (activity, compacted, watches) = Default::default();
+        Diagnostics { report, latencies, refusals, overview: None, activity, compacted, watches }
     }
 
     fn turns(&mut self, count: usize) {

@@ -10,8 +10,8 @@ use iosdb_core::{
     message::Usage,
     rights::{Action, AuthStatus, Denial, UserLimits},
     service::{
-        Access, ApplyContext, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange, RequestError, Rights,
-        Service, Timed, Watchable,
+        Access, Activity, ApplyContext, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange, RequestError,
+        Rights, Service, Timed, Watchable,
     },
 };
 use iosdb_store::Store;
@@ -224,6 +224,10 @@ impl Costs for AnyService {
 
     fn usage(&self) -> Usage {
         delegate!(self, service => service.usage())
+    }
+
+    fn activity(&self) -> Activity {
+        delegate!(self, service => service.activity())
     }
 
     fn execution_time(&self, log_time: Time, requests: &mut dyn Iterator<Item = (CallerRef<'_>, &[u8])>) -> Span {
