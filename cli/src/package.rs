@@ -16,6 +16,15 @@ type Variables = BTreeMap<String, String>;
 
 const CERTIFICATE: [&str; 2] = ["IOS_CERT", "IOS_CERT_KEY"];
 const LOGIN: [&str; 3] = ["IOS_USER", "IOS_PASSWORD", "IOS_PLAINTEXT_PASSWORD"];
+/// Each of these selects credentials for S3. The key of the service would take precedence over most of them.
+const S3_SOURCES: [&str; 6] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_PROFILE",
+    "AWS_SHARED_CREDENTIALS_FILE",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+];
 
 /// If variables are missing, this program starts anew with them, because safe Rust cannot set one.
 pub fn adopt_variables(global: &Global, command: &mut Option<Command>) -> Result<(), CommandError> {
@@ -36,7 +45,7 @@ pub fn adopt_variables(global: &Global, command: &mut Option<Command>) -> Result
         let (user, storage): (Variables, Variables) =
             read(package::BACKUP_VARIABLES)?.into_iter().partition(|(name, _)| is_credential(name));
         credentials = if user.is_empty() { credentials } else { user };
-        let has_own_key = env::var_os("AWS_ACCESS_KEY_ID").is_some();
+        let has_own_key = S3_SOURCES.iter().any(|name| env::var_os(name).is_some());
         wanted.extend(storage.into_iter().filter(|(name, _)| !has_own_key && name != "BACKUP_ARGUMENTS"));
     }
     let connects = match command {

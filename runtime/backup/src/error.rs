@@ -123,9 +123,18 @@ pub enum S3Mistake {
     NoBucket,
     #[error("no part of the path may be empty, `.` or `..`")]
     Path,
-    #[error("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")]
-    NoCredentials,
-    #[error("this machine trusts no certificate authority; install ca-certificates, or set SSL_CERT_FILE")]
+    #[error("{0}")]
+    NoCredentials(String),
+    #[error("{0}")]
+    Profile(String),
+    #[error("AWS_CA_BUNDLE or ca_bundle names {path}: {error}")]
+    Bundle { path: String, error: io::Error },
+    #[error("AWS_S3_ADDRESSING_STYLE or addressing_style is {0:?}; expected auto, path or virtual")]
+    Style(String),
+    /// The value is not shown, because it may hold a password.
+    #[error("HTTPS_PROXY, HTTP_PROXY or ALL_PROXY is invalid; expected http://HOST:PORT")]
+    Proxy,
+    #[error("this machine trusts no certificate authority; install ca-certificates, or set AWS_CA_BUNDLE")]
     NoAuthorities,
     #[error("AWS_ENDPOINT_URL must begin with https:// or http://")]
     Scheme,

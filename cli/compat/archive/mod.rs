@@ -1,6 +1,8 @@
 //! Backups and archives with SeaweedFS as the S3 server. `age-keygen` makes the encryption keys, and the program `age`
 //! checks that the files are compatible.
 
+mod aws;
+
 use crate::{
     fixture::{
         Cluster, IOS, Process, TIMEOUT,
@@ -21,7 +23,7 @@ use iosdb_store::archive::Object;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     fs, io,
-    net::{Ipv4Addr, Shutdown, TcpListener, TcpStream},
+    net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream},
     process::{Command, Stdio},
     sync::{
         Arc, Mutex, RwLock,
@@ -39,6 +41,7 @@ struct S3 {
     _server: Process,
     root: tempfile::TempDir,
     host: Ipv4Addr,
+    master_port: u64,
     /// The public key that matches the private key in the file `age.key`.
     recipient: String,
 }
@@ -51,8 +54,9 @@ impl S3 {
         // The components of SeaweedFS talk through Unix sockets in /tmp, whose names contain the port but not the host.
         // So each server needs its own ports.
         static NEXT_PORT: AtomicU64 = AtomicU64::new(7600);
-        let ports = ["master.port", "volume.port", "filer.port", "s3.port.grpc"]
-            .map(|name| format!("-{name}={}", NEXT_PORT.fetch_add(1, Relaxed)));
+        let master_port = NEXT_PORT.fetch_add(4, Relaxed);
+        let names = ["master.port", "volume.port", "filer.port", "s3.port.grpc"];
+        let ports = names.iter().zip(master_port..).map(|(name, port)| format!("-{name}={port}"));
         let line = format!(
             "-logtostderr server -dir=. -ip={host} -ip.bind={host} -master.peers=none -master.volumeSizeLimitMB=64 \
              -volume.max=100 -volume.minFreeSpace=0 -filer.localSocket=filer.socket -s3 -s3.localSocket=s3.socket \
@@ -62,7 +66,7 @@ impl S3 {
             Process::start(tool("weed").args(line.split(' ')).args(ports).current_dir(&root).stderr(Stdio::null()));
         let keygen = |arguments: [&str; 2]| require(tool("age-keygen").args(arguments).current_dir(&root));
         let [.., recipient] = [["-o", "other.key"], ["-o", "age.key"], ["-y", "age.key"]].map(keygen);
-        let s3 = Self { _server: server, root, host, recipient };
+        let s3 = Self { _server: server, root, host, master_port, recipient };
         for (path, options) in [("", "-X PUT"), ("/ready", "-T ca")] {
             eventually_within(6 * TIMEOUT, "S3 is ready", || {
                 thread::sleep(Duration::from_millis(200));
@@ -84,6 +88,17 @@ impl S3 {
         curl
     }
 
+    /// Adds or revokes the key with this id, and waits until that has taken effect. Its secret is `ID-secret`.
+    fn set_key(&self, id: &str, is_valid: bool) {
+        let key = format!("-access_key={id} -secret_key={id}-secret -actions=Read,Write,List");
+        let change = if is_valid { &key } else { "-delete" };
+        fs::write(self.file("orders"), format!("s3.configure -user={id} {change} -apply\n")).unwrap();
+        let (master, orders) = (format!("-master={}:{}", self.host, self.master_port), self.file("orders"));
+        require(tool("weed").args(["shell", &master]).stdin(fs::File::open(orders).unwrap()));
+        let probe = || self.curl("/ready", &format!("-u {id}:{id}-secret")).output().unwrap();
+        eventually("S3 knows of the change", || probe().status.success() == is_valid);
+    }
+
     fn archive(&self, path: &str, endpoint: String) -> Archive {
         let variables = vec![
             ("AWS_ENDPOINT_URL_S3", endpoint),
@@ -103,7 +118,7 @@ fn an_encrypted_archive_is_not_continued_in_plaintext() {
     let (cluster, archive) = (Cluster::start(1, ""), Archive { target: "archive".to_owned(), variables: Vec::new() });
     cluster.ios(&["put", "conf/a", "first"]);
     // The `age-keygen` of most systems cannot make such a key.
-    let follow = concat!("backup --follow TARGET --recipient ", include_str!("post-quantum-recipient"));
+    let follow = concat!("backup --follow TARGET --recipient ", include_str!("../post-quantum-recipient"));
     let _follower = Process::start(&mut archive.command(&cluster, follow));
     let files = || fs::read_dir(cluster.root.path().join(&archive.target)).into_iter().flatten().flatten();
     eventually("there is a base", || files().any(|file| file.path().extension() == Some("base".as_ref())));
@@ -179,11 +194,89 @@ fn a_large_backup_goes_to_s3_over_tls_and_the_program_age_can_decrypt_it() {
     archive.expect(&cluster, "backup inspect s3://missing", 1, "NoSuchBucket");
     archive.variables.retain(|(name, _)| *name != "IOS_IDENTITY");
     archive.expect(&cluster, "backup inspect TARGET", 2, "is encrypted. Specify its key with --identity");
-    archive.variables.push(("AWS_SECRET_ACCESS_KEY", "wrong".into()));
-    archive.expect(&cluster, "backup --follow TARGET", 1, "Check AWS_ACCESS_KEY_ID");
+}
+
+/// One follower runs throughout. Its bucket has Object Lock.
+#[test]
+fn an_archive_over_tls_outlives_changes_of_its_key_and_is_restored() {
+    let (s3, cluster) = (S3::start(), Cluster::start(1, ""));
+    require(&mut s3.curl("-locked", "-X PUT -H x-amz-bucket-object-lock-enabled:true"));
+    let rule = "<Rule><DefaultRetention><Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule>";
+    let lock = format!("<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>{rule}");
+    fs::write(s3.file("lock"), format!("{lock}</ObjectLockConfiguration>")).unwrap();
+    require(&mut s3.curl("-locked?object-lock=", "-T lock"));
+    let mut archive = s3.archive("", format!("https://{}:8443", s3.host));
+    archive.target = "s3://bucket-locked/ios".to_owned();
+    archive.variables.retain(|(name, _)| ["AWS_ENDPOINT_URL_S3", "NO_PROXY"].contains(name));
+    archive.variables.extend([("AWS_CA_BUNDLE", s3.file("ca")), ("AWS_SHARED_CREDENTIALS_FILE", s3.file("keys"))]);
+    let write_profile = |lines: &str| fs::write(s3.file("keys"), format!("[default]\n{lines}\n")).unwrap();
+    let use_key = |id| write_profile(&format!("aws_access_key_id = {id}\naws_secret_access_key = {id}-secret"));
+    let write_and_wait = |key| {
+        cluster.ios(&["put", key, "written"]);
+        archive.catch_up(&cluster);
+    };
+    let wait_for_log = |part| eventually(part, || fs::read_to_string(s3.file("log")).unwrap().contains(part));
+    ["first", "second", "third", "fourth"].into_iter().for_each(|id| s3.set_key(id, true));
+    use_key("first");
+    let mut command = archive.command(&cluster, "backup --follow TARGET --flush-every 100ms --warn-after 9s");
+    let follower = Process::start(command.stderr(fs::File::create(s3.file("log")).unwrap()));
+    write_and_wait("first");
+
+    // The file is empty for a while, and then has another key. The old key is still valid.
+    write_profile("");
+    cluster.ios(&["put", "empty", "written"]);
+    wait_for_log("The old key stays in use");
+    use_key("second");
+    s3.set_key("first", false);
+    write_and_wait("second");
+
+    // The key is revoked before there is a new one. That one comes from a program.
+    s3.set_key("second", false);
+    cluster.ios(&["put", "revoked", "written"]);
+    wait_for_log("Check the key second from the profile default");
+    let print_key = |id| {
+        let key = serde_json::json!({"Version": 1, "AccessKeyId": id, "SecretAccessKey": format!("{id}-secret")});
+        fs::write(s3.file("key.json"), key.to_string()).unwrap();
+    };
+    print_key("third");
+    write_profile(&format!("credential_process = cat {}", s3.file("key.json")));
+    write_and_wait("third");
+
+    // Only the refusal of the server tells the follower to run the program again.
+    print_key("fourth");
+    s3.set_key("third", false);
+    write_and_wait("fourth");
+    drop(follower);
+    assert_eq!(archive.inspect(&cluster)["gaps"], serde_json::json!([]));
+    let restored = entries(&archive.restore(1, ""));
+    assert!(restored.len() == 6 && restored == entries(&cluster));
+}
+
+#[test]
+fn a_wrong_certificate_key_or_bucket_is_named() {
+    let (s3, cluster) = (S3::start(), Cluster::start(1, ""));
+    cluster.ios(&["put", "a", "1"]);
+    // This user may not create buckets, which SeaweedFS would do unasked.
+    s3.set_key("writer", true);
     write_certificates(cluster.root.path(), Vec::new());
-    archive.variables.push(("SSL_CERT_FILE", "ca".into()));
-    archive.expect(&cluster, "backup inspect TARGET", 1, "invalid peer certificate");
+    let other_name = format!("https://{}", relay(&s3, 8443).0);
+    let key = |id: &str, secret: &str| vec![("AWS_ACCESS_KEY_ID", id.into()), ("AWS_SECRET_ACCESS_KEY", secret.into())];
+    for (bucket, variables, parts) in [
+        ("bucket", vec![("SSL_CERT_FILE", "ca".into())], ["invalid peer certificate", "authority of this machine"]),
+        ("bucket", vec![("AWS_CA_BUNDLE", "ca".into())], ["invalid peer certificate", "authority of ca."]),
+        ("bucket", vec![("AWS_ENDPOINT_URL_S3", other_name)], ["certificate not valid for name", "127.0.0.1"]),
+        ("bucket", key("nobody", "hidden"), ["InvalidAccessKeyId", "Check the key nobody from AWS_ACCESS_KEY_ID"]),
+        ("bucket", key("id", "hidden"), ["SignatureDoesNotMatch", "Check the key id from AWS_ACCESS_KEY_ID"]),
+        ("missing", key("writer", "writer-secret"), ["S3 answers 40", " bucket missing"]),
+    ] {
+        let mut archive = s3.archive("", format!("https://{}:8443", s3.host));
+        archive.target = format!("s3://{bucket}/ios");
+        archive.variables.extend(variables);
+        for line in ["backup TARGET", "backup --follow TARGET", "restore TARGET --id 0 --data new"] {
+            let text = archive.expect(&cluster, line, 1, parts[0]);
+            assert!(text.contains(parts[1]) && !text.contains("hidden") && !text.contains("X-Amz-"), "{line}: {text}");
+        }
+    }
 }
 
 // ---- Disaster recovery: the whole cluster is destroyed, and is restored from its archive.
@@ -207,10 +300,10 @@ struct Link {
     refused: u32,
 }
 
-/// Starts a TCP proxy in front of S3. Returns the proxy's URL, and the link by which a test cuts its connections.
-fn relay(s3: &S3) -> (String, Arc<Mutex<Link>>) {
-    let (host, listener) = (s3.host, TcpListener::bind((s3.host, 0)).unwrap());
-    let (endpoint, shared) = (format!("http://{}", listener.local_addr().unwrap()), Arc::<Mutex<Link>>::default());
+/// Starts a TCP proxy in front of a port of S3. Returns its address, and the link by which a test cuts its connections.
+fn relay(s3: &S3, port: u16) -> (SocketAddr, Arc<Mutex<Link>>) {
+    let (host, listener) = (s3.host, TcpListener::bind("127.0.0.1:0").unwrap());
+    let (endpoint, shared) = (listener.local_addr().unwrap(), Arc::<Mutex<Link>>::default());
     let link = shared.clone();
     thread::spawn(move || {
         for near in listener.incoming().flatten() {
@@ -219,7 +312,7 @@ fn relay(s3: &S3) -> (String, Arc<Mutex<Link>>) {
                 link.refused += 1;
                 continue;
             }
-            let far = TcpStream::connect((host, 8333)).unwrap();
+            let far = TcpStream::connect((host, port)).unwrap();
             for ends in [[&near, &far], [&far, &near]] {
                 let [mut from, mut to] = ends.map(|end| end.try_clone().unwrap());
                 to.set_nodelay(true).unwrap();
@@ -279,8 +372,8 @@ impl Load {
 /// archived change of `counter` to the cluster's destruction.
 fn play_disaster(options: &str) -> Span {
     let (s3, mut cluster) = (S3::start(), Cluster::start(3, ""));
-    let ((endpoint, link), options) = (relay(&s3), format!("{options} --recipient {}", s3.recipient));
-    let (archive, load) = (s3.archive("ios", endpoint), Load::start(&cluster));
+    let ((endpoint, link), options) = (relay(&s3, 8333), format!("{options} --recipient {}", s3.recipient));
+    let (archive, load) = (s3.archive("ios", format!("http://{endpoint}")), Load::start(&cluster));
     let follower = archive.follow(&cluster, &options);
     let mut moments = load.moments(&cluster).to_vec();
 

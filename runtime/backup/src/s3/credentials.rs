@@ -1,0 +1,189 @@
+//! Finds credentials where the tools of AWS find them, and renews them.
+//!
+//! The first source that is configured counts. If it fails, no later one is tried, and once it has answered, no other
+//! is ever asked. So a fault, such as a half-written file, never changes the identity under which backups are stored.
+
+use super::{
+    host::{self, Http, ReadFiles, variable},
+    network::{Network, Route},
+    settings::read_profile,
+};
+use reqsign_aws_core::{
+    AssumeRoleWithWebIdentityCredentialProvider, Credential, DefaultCredentialProvider, ECSCredentialProvider,
+    EnvCredentialProvider, IMDSv2CredentialProvider, ProcessCredentialProvider, ProfileCredentialProvider,
+    SSOCredentialProvider,
+};
+use reqsign_core::{Context, ProvideCredential, time::Timestamp};
+use rusty_s3::Credentials;
+use std::{
+    fmt,
+    sync::{Mutex, PoisonError},
+};
+
+/// Seconds from a failed renewal to the next attempt, unless a file changes or the server refuses the old key.
+const RETRY_SECONDS: i64 = 10;
+
+/// One for the process, like the environment from which it follows.
+static CURRENT: Mutex<Option<Current>> = Mutex::new(None);
+
+struct Current {
+    key: Key,
+    files: ReadFiles,
+    /// A Unix time in seconds.
+    renew_at: i64,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub struct Key {
+    pub credentials: Credentials,
+    source: Source,
+}
+
+/// Shows nothing secret.
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the key {} from {}", self.credentials.key().escape_debug(), self.source)
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum NoKey {
+    #[error(
+        "no credentials. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or AWS_PROFILE, or give this machine or pod \
+         a role. The metadata service of an instance has none: {0}"
+    )]
+    NoSource(String),
+    #[error("no credentials from {0}: {1}")]
+    Failed(Source, String),
+}
+
+/// The key for the next request. If its renewal fails, that is the old one, and the server judges whether it is valid.
+pub fn current(network: &Network) -> Result<Key, NoKey> {
+    let mut current = CURRENT.lock().unwrap_or_else(PoisonError::into_inner);
+    let Some(current) = current.as_mut() else { return Ok(current.insert(find(network)?).key.clone()) };
+    if (current.renew_at <= Timestamp::now().as_second() || current.files.have_changed())
+        && let Err(error) = current.renew(network)
+    {
+        tracing::error!("{error}. The old key stays in use");
+    }
+    Ok(current.key.clone())
+}
+
+/// Asks the source again after the server has refused a key. Returns whether there is another key now.
+pub fn replace(refused: &Key, network: &Network) -> Result<bool, NoKey> {
+    let mut current = CURRENT.lock().unwrap_or_else(PoisonError::into_inner);
+    let current = current.as_mut().expect("the refused key was the current one");
+    if current.key == *refused {
+        current.renew(network)?;
+    }
+    Ok(current.key != *refused)
+}
+
+fn find(network: &Network) -> Result<Current, NoKey> {
+    for source in [Source::Variables, Source::WebIdentity, Source::Profile, Source::Container] {
+        let files = ReadFiles::default();
+        if let Some(credential) = source.ask(network, &files).map_err(|why| NoKey::Failed(source, why))? {
+            return Ok(Current::new(credential, source, files));
+        }
+    }
+    // Nothing on a machine says whether it is an instance, so a failure means that it is none.
+    let credential = Source::Instance.ask(network, &ReadFiles::default()).map_err(NoKey::NoSource)?;
+    let credential = credential.ok_or_else(|| NoKey::NoSource("AWS_EC2_METADATA_DISABLED is set".to_owned()))?;
+    Ok(Current::new(credential, Source::Instance, ReadFiles::default()))
+}
+
+impl Current {
+    fn new(credential: Credential, source: Source, files: ReadFiles) -> Self {
+        let Credential { access_key_id: id, secret_access_key: secret, session_token, expires_in } = credential;
+        let credentials = match session_token.filter(|token| !token.is_empty()) {
+            Some(token) => Credentials::new_with_token(id, secret, token),
+            None => Credentials::new(id, secret),
+        };
+        // Halfway to the expiry, which leaves time for an outage of the source.
+        let renew_at = expires_in.map_or(i64::MAX, |end| end.as_second().midpoint(Timestamp::now().as_second()));
+        Self { key: Key { credentials, source }, files, renew_at }
+    }
+
+    fn renew(&mut self, network: &Network) -> Result<(), NoKey> {
+        let source = self.key.source;
+        self.files = ReadFiles::default();
+        let answer = source.ask(network, &self.files).and_then(|found| found.ok_or("it has no key now".to_owned()));
+        self.renew_at = Timestamp::now().as_second() + RETRY_SECONDS;
+        *self = Self::new(answer.map_err(|why| NoKey::Failed(source, why))?, source, self.files.clone());
+        Ok(())
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Source {
+    Variables,
+    WebIdentity,
+    Profile,
+    Container,
+    Instance,
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Variables => f.write_str("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
+            Self::WebIdentity => f.write_str("AWS_WEB_IDENTITY_TOKEN_FILE and AWS_ROLE_ARN"),
+            Self::Profile => write!(f, "the profile {}", variable("AWS_PROFILE").as_deref().unwrap_or("default")),
+            Self::Container => f.write_str("the role of this container"),
+            Self::Instance => f.write_str("the role of this instance"),
+        }
+    }
+}
+
+type Answer = Result<Option<Credential>, String>;
+
+impl Source {
+    /// `None` if this source is not configured. The chain of `reqsign` is not used, because it hides errors.
+    fn ask(self, network: &Network, files: &ReadFiles) -> Answer {
+        let context = |route| host::context(files).with_http_send(Http(network.clone(), route));
+        let is_set = |name| variable(name).is_some();
+        let complete = |found: Option<Credential>| found.map(Some).ok_or("only one of them is set".to_owned());
+        match self {
+            Self::Variables if is_set("AWS_ACCESS_KEY_ID") || is_set("AWS_SECRET_ACCESS_KEY") => {
+                provide(&EnvCredentialProvider::new(), &context(Route::Remote)).and_then(complete)
+            }
+            // The role of a profile takes precedence, as in the command line of AWS.
+            Self::WebIdentity
+                if is_set("AWS_WEB_IDENTITY_TOKEN_FILE") && read_profile(files)?.get("role_arn").is_none() =>
+            {
+                provide(&AssumeRoleWithWebIdentityCredentialProvider::new(), &context(Route::Remote)).and_then(complete)
+            }
+            Self::Variables | Self::WebIdentity => Ok(None),
+            Self::Profile => ask_profile(files, &context(Route::Remote)),
+            Self::Container => provide(&ECSCredentialProvider::new(), &context(Route::Container)),
+            Self::Instance => provide(&instance_provider(), &context(Route::Instance)),
+        }
+    }
+}
+
+fn provide(provider: &impl ProvideCredential<Credential = Credential>, context: &Context) -> Answer {
+    host::run(provider.provide_credential(context))
+}
+
+fn instance_provider() -> IMDSv2CredentialProvider {
+    match variable("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
+        Some(url) => IMDSv2CredentialProvider::new().with_endpoint(url.trim_end_matches('/')),
+        None => IMDSv2CredentialProvider::new(),
+    }
+}
+
+fn ask_profile(files: &ReadFiles, context: &Context) -> Answer {
+    let profile = read_profile(files)?;
+    let has = |key| profile.get(key).is_some();
+    if has("role_arn") {
+        // Only the whole chain can assume a role. For such a profile, it does report errors.
+        provide(&DefaultCredentialProvider::builder().imds(instance_provider()).build(), context)
+    } else if has("aws_access_key_id") {
+        let found = provide(&ProfileCredentialProvider::new(), context)?;
+        found.map(Some).ok_or("it lacks aws_secret_access_key".to_owned())
+    } else if let Some(command) = profile.get("credential_process") {
+        provide(&ProcessCredentialProvider::new().with_command(command), context)
+    } else {
+        provide(&SSOCredentialProvider::new(), context)
+    }
+}

@@ -1,0 +1,153 @@
+//! The variables, files, programs and network of this machine, as `reqsign` asks for them. Its traits are asynchronous.
+//! These implementations block instead, so its futures need no runtime.
+
+use super::network::{Network, Route};
+use bytes::Bytes;
+use reqsign_core::{
+    CommandExecute, CommandOutput, Context, Error, FileRead, HttpSend, StaticEnv, crypto::CryptoProvider,
+};
+use ring::{digest, hmac};
+use std::{
+    collections::BTreeMap,
+    env,
+    error::Error as _,
+    fs,
+    io::{self, Read},
+    pin::pin,
+    process::{Command, Stdio},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
+    task::{self, Poll, Waker},
+    thread,
+    time::Duration,
+};
+use ureq::http::{Request, Response};
+
+type Result<T, E = Error> = std::result::Result<T, E>;
+
+/// A `credential_process` is ended after this long, so that it cannot stop an archive for good.
+const PROCESS_TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest answer of a source of credentials.
+const ANSWER_BYTES_MAX: u64 = 1 << 20;
+
+/// An empty variable counts as unset.
+pub fn variable(name: &str) -> Option<String> {
+    env::var_os(name)?.into_string().ok().filter(|value| !value.is_empty())
+}
+
+/// A context without a network, which notes in `files` what it reads.
+pub fn context(files: &ReadFiles) -> Context {
+    let entry = |name: String| variable(&name).map(|value| (name, value));
+    let envs = env::vars_os().filter_map(|(name, _)| entry(name.into_string().ok()?)).collect();
+    Context::new()
+        .with_env(StaticEnv { home_dir: env::home_dir(), envs })
+        .with_file_read(files.clone())
+        .with_command_execute(Programs)
+        .with_crypto(Ring)
+}
+
+/// Runs a future of `reqsign`. The error includes the causes and the details, which `reqsign` does not display.
+pub fn run<T>(future: impl Future<Output = Result<T>>) -> Result<T, String> {
+    match pin!(future).poll(&mut task::Context::from_waker(Waker::noop())) {
+        Poll::Pending => unreachable!("every operation of the context blocks until it is done"),
+        Poll::Ready(result) => result.map_err(|error| {
+            let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
+            let details: String = error.context().iter().map(|detail| format!("; {detail}")).collect();
+            format!("{error}{cause}{details}").replace(char::is_control, " ")
+        }),
+    }
+}
+
+type Contents = BTreeMap<String, Result<Vec<u8>, io::ErrorKind>>;
+
+/// The files that were read, with what they held then.
+#[derive(Clone, Debug, Default)]
+pub struct ReadFiles(Arc<Mutex<Contents>>);
+
+impl ReadFiles {
+    pub fn contents(&self) -> MutexGuard<'_, Contents> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The content is compared, because a time of change may be too coarse, or be copied from another file.
+    pub fn have_changed(&self) -> bool {
+        self.contents().iter().any(|(path, old)| fs::read(path).map_err(|error| error.kind()) != *old)
+    }
+}
+
+impl FileRead for ReadFiles {
+    async fn file_read(&self, path: &str) -> Result<Vec<u8>> {
+        let content = fs::read(path);
+        self.contents().insert(path.to_owned(), content.as_ref().cloned().map_err(io::Error::kind));
+        Ok(content?)
+    }
+}
+
+#[derive(Debug)]
+pub struct Http(pub Network, pub Route);
+
+impl HttpSend for Http {
+    async fn http_send(&self, request: Request<Bytes>) -> Result<Response<Bytes>> {
+        let Self(network, route) = self;
+        let agent = network.agent(request.uri(), *route).map_err(|why| Error::config_invalid(why.to_string()))?;
+        let (head, body) = request.into_parts();
+        let response = match head.method.as_str() {
+            "GET" => agent.run(Request::from_parts(head, ())),
+            _ => agent.run(Request::from_parts(head, &body[..])),
+        };
+        let failed = |error| Error::unexpected(network.describe(&error));
+        let (head, mut body) = response.map_err(failed)?.into_parts();
+        let body = body.with_config().limit(ANSWER_BYTES_MAX).read_to_vec().map_err(failed)?;
+        Ok(Response::from_parts(head, body.into()))
+    }
+}
+
+#[derive(Debug)]
+struct Programs;
+
+impl CommandExecute for Programs {
+    async fn command_execute<'a>(&'a self, program: &'a str, arguments: &'a [&'a str]) -> Result<CommandOutput> {
+        execute(Command::new(program).args(arguments))
+            .map_err(|error| Error::unexpected(format!("cannot run the credential_process {program}: {error}")))
+    }
+}
+
+/// The program's own errors go to our standard error. Our standard input may carry a key, so it does not get that.
+fn execute(command: &mut Command) -> io::Result<CommandOutput> {
+    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
+    let (pipe, (sender, receiver)) = (child.stdout.take().expect("the output is piped"), mpsc::channel());
+    thread::Builder::new().name("credentials".to_owned()).spawn(move || {
+        let mut output = Vec::new();
+        sender.send(pipe.take(ANSWER_BYTES_MAX).read_to_end(&mut output).map(|_| output))
+    })?;
+    let stdout = receiver.recv_timeout(PROCESS_TIMEOUT).unwrap_or_else(|_| {
+        child.kill()?;
+        Err(io::Error::other(format!("it has not answered within {PROCESS_TIMEOUT:?}")))
+    });
+    let status = child.wait()?.code().unwrap_or(-1);
+    Ok(CommandOutput { status, stdout: stdout?, stderr: Vec::new() })
+}
+
+#[derive(Debug)]
+struct Ring;
+
+fn array<const N: usize>(hash: impl AsRef<[u8]>) -> Result<[u8; N]> {
+    Ok(hash.as_ref().try_into().expect("the algorithm gives this length"))
+}
+
+impl CryptoProvider for Ring {
+    fn sha1(&self, input: &[u8]) -> Result<[u8; 20]> {
+        array(digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, input))
+    }
+
+    fn sha256(&self, input: &[u8]) -> Result<[u8; 32]> {
+        array(digest::digest(&digest::SHA256, input))
+    }
+
+    fn hmac_sha1(&self, key: &[u8], input: &[u8]) -> Result<[u8; 20]> {
+        array(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, key), input))
+    }
+
+    fn hmac_sha256(&self, key: &[u8], input: &[u8]) -> Result<[u8; 32]> {
+        array(hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), input))
+    }
+}

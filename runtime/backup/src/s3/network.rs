@@ -1,0 +1,99 @@
+//! HTTP clients, with the certificate authorities and the proxy of this machine.
+
+use crate::error::S3Mistake;
+use std::{fs, io, sync::Arc, time::Duration};
+use ureq::{
+    Agent, Proxy,
+    http::Uri,
+    tls::{Certificate, PemItem, RootCerts, TlsConfig, parse_pem},
+};
+
+/// A request fails after this long without progress.
+const TIMEOUT: Duration = Duration::from_secs(20);
+/// The same for the metadata service of an instance. Most machines have none, and should soon hear so.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Route {
+    Remote,
+    /// An agent of the container's own machine. A proxy could not reach it, and must not see its answers.
+    Container,
+    /// The same, for the metadata service of an instance.
+    Instance,
+}
+
+#[derive(Clone, Debug)]
+pub struct Network {
+    roots: Arc<Vec<Certificate<'static>>>,
+    /// The file of the roots; `None` for those of the operating system.
+    bundle: Option<String>,
+    /// For `http` and for `https`.
+    proxies: [Option<String>; 2],
+}
+
+impl Network {
+    pub fn new(bundle: Option<String>, proxies: [Option<String>; 2]) -> Result<Self, S3Mistake> {
+        let roots = match &bundle {
+            Some(path) => read_bundle(path).map_err(|error| S3Mistake::Bundle { path: path.clone(), error })?,
+            None => {
+                let roots = rustls_native_certs::load_native_certs().certs;
+                roots.iter().map(|root| Certificate::from_der(root).to_owned()).collect()
+            }
+        };
+        Ok(Self { roots: Arc::new(roots), bundle, proxies })
+    }
+
+    /// A client for the server of `uri`.
+    pub fn agent(&self, uri: &Uri, route: Route) -> Result<Agent, S3Mistake> {
+        let is_tls = uri.scheme_str() == Some("https");
+        if is_tls && self.roots.is_empty() {
+            return Err(S3Mistake::NoAuthorities);
+        }
+        // The role of a profile may start from the role of the machine, whose addresses these are.
+        let is_metadata = uri.host().is_some_and(|host| host.starts_with("169.254.") || host.starts_with("[fd00:ec2:"));
+        // `ureq` knows `NO_PROXY`, but would use the proxy of one scheme for the other too.
+        let is_direct =
+            route != Route::Remote || is_metadata || Proxy::try_from_env().is_some_and(|it| it.is_no_proxy(uri));
+        let proxy = self.proxies[usize::from(is_tls)].as_deref().filter(|_| !is_direct);
+        let proxy = proxy.map(Proxy::new).transpose().map_err(|_| S3Mistake::Proxy)?;
+        #[expect(deprecated, reason = "the provider with post-quantum algorithms takes far longer to compile")]
+        let tls = TlsConfig::builder()
+            .root_certs(RootCerts::Specific(self.roots.clone()))
+            .unversioned_rustls_crypto_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let timeout = Some(if route == Route::Instance { METADATA_TIMEOUT } else { TIMEOUT });
+        let config = Agent::config_builder()
+            .tls_config(tls.build())
+            .proxy(proxy)
+            .http_status_as_error(false)
+            .max_redirects(0)
+            .timeout_connect(timeout)
+            .timeout_per_read(timeout)
+            .timeout_per_write(timeout);
+        Ok(config.build().into())
+    }
+
+    /// The error, with advice if the certificate of the server is the cause.
+    pub fn describe(&self, error: &ureq::Error) -> String {
+        let tls = match error {
+            ureq::Error::Rustls(error) => Some(error),
+            ureq::Error::Io(error) => error.get_ref().and_then(|error| error.downcast_ref()),
+            _ => None,
+        };
+        let Some(tls @ rustls::Error::InvalidCertificate(_)) = tls else { return error.to_string() };
+        let trusted = self.bundle.as_deref().unwrap_or("this machine");
+        format!(
+            "{tls}. The server needs a valid certificate for this name, from an authority of {trusted}. \
+             AWS_CA_BUNDLE names a file with other authorities"
+        )
+    }
+}
+
+fn read_bundle(path: &str) -> io::Result<Vec<Certificate<'static>>> {
+    let mut roots = Vec::new();
+    for item in parse_pem(&fs::read(path)?) {
+        if let PemItem::Certificate(root) = item.map_err(io::Error::other)? {
+            roots.push(root);
+        }
+    }
+    if roots.is_empty() { Err(io::Error::other("the file holds no certificate in PEM")) } else { Ok(roots) }
+}
