@@ -73,7 +73,10 @@ backup:
   # With s3://BUCKET/PATH, a pod runs `ios backup --follow`. With TLS, it needs the Secret RELEASE-backup.
   target: ""
   # A Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, and perhaps AWS_ENDPOINT_URL.
+  # With a role, it needs no key.
   secret: ""
+  # An existing ServiceAccount that has a role for S3, as by IRSA or EKS Pod Identity.
+  serviceAccount: ""
   # How far back a restore can go.
   keepFor: 7d
   # Public keys of `age-keygen`, for which the files are encrypted.

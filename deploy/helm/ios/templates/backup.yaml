@@ -23,6 +23,9 @@ spec:
       labels: {{- include "ios.labels" $component | nindent 8 }}
     spec:
       {{- include "ios.pod" . | nindent 6 }}
+      {{- with $backup.serviceAccount }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       containers:
         - name: backup
           {{- include "ios.container" . | nindent 10 }}
