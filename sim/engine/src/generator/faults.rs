@@ -447,7 +447,7 @@ pub(super) fn corrupt_segment(draw: &mut Draw, scenario: &mut Scenario) {
     }
 }
 
-/// Corrupts parts of a node's disk. A node detects damage only when it starts, so a crash follows soon.
+/// Corrupts parts of a node's disk. The scrubber finds the damage, or the start after a crash that follows soon.
 fn rot(draw: &mut Draw, scenario: &mut Scenario) {
     use Damage::{Bit, Misdirected, Older, Unreadable, Whole, Zero};
     use RotPart::{Body, Identity, Slot, Snapshot};
@@ -461,6 +461,9 @@ fn rot(draw: &mut Draw, scenario: &mut Scenario) {
             if matches!(part, Body | Slot) && draw.coin() { Some(Index(draw.log_uniform(1, 64))) } else { None };
         let action = Rot { node, part, index, damage }.into();
         scenario.plan.push(Line { condition: Condition::At(at), action });
+    }
+    if scenario.cluster.options.scrub_pause != Span::ZERO && draw.coin() {
+        return;
     }
     let downtime = Some(Span(draw.log_uniform_nanos(Span::millis(2).0, Span::millis(200).0)));
     let action = Crash { node, power: Power(draw.coin()), restart_after: downtime }.into();
