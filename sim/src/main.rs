@@ -218,7 +218,16 @@ fn json(summary: &Summary) -> String {
 /// Reads and parses a scenario file.
 fn read(file: &Path) -> Result<Scenario, String> {
     let text = fs::read_to_string(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
-    text.parse().map_err(|error| format!("{}: {error}", file.display()))
+    let scenario: Scenario = text.parse().map_err(|error| format!("{}: {error}", file.display()))?;
+    // The parser does not know what runs count.
+    let is_known = |name: &str| {
+        Counter::ALL.iter().any(|counter| counter.name() == name) || coverage::all().any(|(known, _)| known == name)
+    };
+    if let Some((name, _)) = scenario.reaches.iter().find(|(name, _)| !is_known(name)) {
+        let why = "is no situation and no counter; `sim list` prints their names";
+        return Err(format!("{}: in the line `reaches`, {name} {why}", file.display()));
+    }
+    Ok(scenario)
 }
 
 fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
@@ -291,9 +300,14 @@ fn explain(file: Option<&Path>, seed: &SeedArgs, period: &PeriodArgs, events: bo
         }
         story.outcome
     };
-    let as_expected = expectation_mismatch(&scenario, &outcome).is_none()
-        && (seed.seed.is_some() || first_ineffective_line(&scenario, &outcome).is_none());
-    Ok(if as_expected { EXIT_OK } else { EXIT_VIOLATION })
+    let ineffective_line = || first_ineffective_line(&scenario, &outcome).filter(|_| seed.seed.is_none());
+    let Some(mismatch) = expectation_mismatch(&scenario, &outcome).or_else(ineffective_line) else {
+        return Ok(EXIT_OK);
+    };
+    if outcome.violation.is_none() {
+        print(&format!("\nNot as the file expects: {mismatch}\n"));
+    }
+    Ok(EXIT_VIOLATION)
 }
 
 fn read_report(file: &Path) -> Result<Summary, String> {

@@ -78,6 +78,18 @@ fn unusable_input_is_refused_with_exit_2() {
 }
 
 #[test]
+fn an_unknown_situation_is_refused_and_a_missed_one_is_explained() {
+    let folder = tempfile::tempdir().unwrap();
+    let folder = folder.path();
+    for (name, code, expected) in [("transfer", 2, "transfer is no situation"), ("transfers", 1, "not reach transfers")]
+    {
+        std::fs::write(folder.join("a.ios"), format!("c0 put k a\nreaches {name}\n")).unwrap();
+        check(folder, &["replay", "a.ios"], code, expected);
+        check(folder, &["explain", "a.ios"], code, expected);
+    }
+}
+
+#[test]
 fn bug_that_cannot_be_planted_is_reported_with_its_file() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
