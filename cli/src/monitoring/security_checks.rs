@@ -47,8 +47,8 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
         };
         data(columns(&["NAME", "CIS", "CHECK", "RESULT", "WHY"], &Vec::from_iter(all.iter().map(row))).as_bytes())?;
         line(
-            "CIS controls 2.3 and 2.6 always hold, because a member never generates its own certificates. A member's \
-             files are checked only if the member runs on this machine",
+            "CIS controls 2.3 and 2.6 (no automatic certificates) are listed only where they fail. A member's files \
+             are checked only if the member runs on this machine",
         )?;
     }
     Ok(if all.iter().all(|(_, (.., verdict))| matches!(verdict, Verdict::Pass)) { Exit::Ok } else { Exit::Unhealthy })
