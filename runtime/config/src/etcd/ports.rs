@@ -54,8 +54,8 @@ pub(super) fn parse_url(url: &str) -> Result<Port, String> {
 impl Flags {
     /// `needs_peer_tls` says whether the URL of a member asks for TLS, apart from those at which this one listens.
     pub fn ports(&self, needs_peer_tls: bool, generate: Generate<'_>) -> Result<Ports, ConfigError> {
-        let etcd = merge([self.listen("listen-client-urls")?, self.listen("listen-client-http-urls")?].concat());
-        let (metrics, peers) = (self.listen("listen-metrics-urls")?, self.listen("listen-peer-urls")?);
+        let (etcd, metrics) = self.client_ports()?;
+        let peers = self.listen("listen-peer-urls")?;
         let has_tls = etcd.iter().chain(&metrics).any(|port| port.scheme != Scheme::Plaintext);
         if let Some(name) = self.first_set(&CLIENT_CHECKS).filter(|_| !has_tls) {
             return Err(self.error(name, "would check nobody without TLS; use https:// URLs, or remove the flag"));
@@ -101,6 +101,15 @@ impl Flags {
             is_monitoring_only: !self.is_on("enable-grpc-gateway"),
             ..HttpRules::default()
         }
+    }
+
+    /// The ports that serve everything, and those that serve only health checks and metrics.
+    fn client_ports(&self) -> Result<(Vec<Port>, Vec<Port>), ConfigError> {
+        let (mut etcd, mut metrics) = (self.listen("listen-client-urls")?, self.listen("listen-metrics-urls")?);
+        // Without the gateway, no key can be reached at these URLs of etcd, so they may lack TLS.
+        let for_http = if self.is_on("enable-grpc-gateway") { &mut etcd } else { &mut metrics };
+        for_http.extend(self.listen("listen-client-http-urls")?);
+        Ok((merge(etcd), merge(metrics)))
     }
 
     fn first_set<'a>(&self, names: &[&'a str]) -> Option<&'a str> {

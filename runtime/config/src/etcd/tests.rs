@@ -108,6 +108,16 @@ fn a_check_of_peers_that_checks_nobody_starts_only_on_loopback() {
 }
 
 #[test]
+fn without_the_gateway_a_url_for_http_serves_only_monitoring() {
+    let counts = |has_gateway: bool| {
+        let line = format!("--listen-client-http-urls http://127.0.0.1:1 --enable-grpc-gateway={has_gateway}");
+        let clients = translate(&line).unwrap().2.clients;
+        (clients.etcd.len(), clients.metrics.len())
+    };
+    assert_eq!([true, false].map(counts), [(2, 0), (1, 1)]);
+}
+
+#[test]
 fn a_member_with_tls_dials_plaintext_only_by_a_list_that_knows_of_its_move() {
     let plaintext = |own: &str, listed: &str| {
         let urls = format!("--listen-peer-urls {own}://a:1 --initial-advertise-peer-urls {own}://a:1");
