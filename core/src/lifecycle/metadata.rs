@@ -106,11 +106,13 @@ impl Metadata {
             return false;
         };
         let cluster = identity.bootstrapped.as_ref().map(|(cluster, _)| *cluster);
+        // After `etcdctl member update`, the flags may still have the address of the first start.
+        let is_called_by_name = own.name.is_some() && expected.name == own.name;
         self.is_on_probation(identity, now)
             && !self.ancestry.has_other_token_than(&other.ancestry)
             && ![None, cluster, self.dismissed].contains(&other.cluster)
             && *disk != identity.nonce
-            && expected.shares_peer_with(own)
+            && (expected.shares_peer_with(own) || is_called_by_name)
             && (cluster.is_none() || expected.name == own.name)
     }
 }

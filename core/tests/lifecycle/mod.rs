@@ -77,11 +77,12 @@ fn only_a_founder_on_probation_is_displaced() {
             ("a day later", |call| call.now = call.now + Span::secs(24 * 3600)),
             ("restored", |call| call.metadata.founded_at = None),
             ("another name", |call| call.other.expected.as_mut().unwrap().2.name = None),
-            ("another address", |call| call.other.expected.as_mut().unwrap().2.peer = None),
         ],
     );
     call.other.ancestry.token = None;
     assert!(quarantines(&cluster, &call), "an unknown token counts as the same");
+    call.other.expected.as_mut().unwrap().2.peer = None;
+    assert!(quarantines(&cluster, &call), "the flags may have an older address");
     assert!(!quarantines(&cluster_and_call(2).0, &call));
 }
 

@@ -52,6 +52,13 @@ impl Greeter for Exchange {
     }
 }
 
+/// The addresses at which peers can reach the member, if all of them are on loopback.
+pub(super) fn local_addresses(config: &ServerConfig) -> Option<Vec<&str>> {
+    let listening = config.listen_peers.iter().filter(|port| !port.is_unix).map(|port| &port.address);
+    let all: Vec<&str> = listening.chain([config.peers.get(&config.node)?]).map(String::as_str).collect();
+    all.iter().all(|address| is_loopback(address)).then_some(all)
+}
+
 impl Callers {
     /// Returns when every running member has had the time to call, and each of `probes` has been dialed.
     pub(super) fn meet(
@@ -71,7 +78,7 @@ impl Callers {
         let mut peers = Peers::new(me, &[].into(), &config.options, listener, &waker, &Default::default(), start);
         peers.introductions.probes = probes;
         peers.set_members(start, &[].into(), [].into(), true);
-        let is_local = own.is_none() && config.peers.get(&me).is_some_and(|address| is_loopback(address));
+        let is_local = own.is_none() && local_addresses(config).is_some();
         let end = start + if is_local { LISTENING_TIME_ON_LOOPBACK } else { LISTENING_TIME };
         let is_done = |Introductions { probes, tried, .. }: &Introductions, now: Time| {
             now >= end && probes.keys().all(|peer| tried.contains(*peer)) || now >= start + DIALING_TIME_MAX

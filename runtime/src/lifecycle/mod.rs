@@ -11,7 +11,7 @@ use crate::{
     links::markers::nobody_dials,
     server::{answer_probes_during, bind_peers},
 };
-use callers::Callers;
+use callers::{Callers, local_addresses};
 use iosdb_core::{
     ClusterId, NodeId, Roster, UnixTime,
     backup::RestoredLeases,
@@ -156,7 +156,7 @@ impl<P: Program> Driver<'_, P> {
                 );
                 Ok(())
             }
-            Step::Listen if config.peers.get(&config.node).is_some_and(|own| nobody_dials(own)) => {
+            Step::Listen if local_addresses(&config).is_some_and(|all| all.into_iter().all(nobody_dials)) => {
                 self.startup.heard(Vec::new());
                 Ok(())
             }
