@@ -5,6 +5,7 @@ use crate::{
     transport::{MESSAGE_MAX, OUTPUT_MAX},
 };
 use iosdb_core::Span;
+use sha2::{Digest, Sha256};
 use std::{
     cell::RefCell,
     collections::{BTreeSet, VecDeque},
@@ -78,12 +79,20 @@ pub enum TokenTtl {
     /// Use renews the token.
     Idle(Span),
     /// The token ends this long after the login, by the time of day. The member accepts no other kind of token.
-    Fixed(Span),
+    /// The number is a fingerprint of the signing key, so that a new key revokes all tokens.
+    Fixed(Span, u64),
 }
 
 impl TokenTtl {
+    /// White space in `key` does not count, because the files of the members may differ in it.
+    pub fn fixed(ttl: Span, key: &[u8]) -> Self {
+        let key: Vec<u8> = key.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect();
+        let digest: [u8; 32] = Sha256::digest(key).into();
+        Self::Fixed(ttl, u64::from_le_bytes(std::array::from_fn(|index| digest[index])))
+    }
+
     pub fn span(self) -> Span {
-        let (Self::Idle(span) | Self::Fixed(span)) = self;
+        let (Self::Idle(span) | Self::Fixed(span, _)) = self;
         span
     }
 }

@@ -211,17 +211,24 @@ impl Call {
             auth_reply(&self.as_member().execute(ExecutionMode::Write, request).await?.1)??;
         }
         let mut secret = format!("{:032x}", self.shared.borrow_mut().passwords.next_secret());
-        if let Some(TokenTtl::Fixed(ttl)) = token_ttl {
+        if let Some(TokenTtl::Fixed(ttl, _)) = token_ttl {
             secret += &format!("-{}", self.with_member(|member| member.unix_ns).saturating_add(ttl.0));
         }
-        let request =
-            AuthRequest::IssueToken { name: &credentials.user, version, hash: Sha256::digest(&secret).into() };
+        let request = AuthRequest::IssueToken { name: &credentials.user, version, hash: self.token_hash(&secret) };
         match auth_reply(&self.as_member().execute(ExecutionMode::Write, request.to_bytes()).await?.1)?? {
             AuthReply::Issued(Index(index)) => {
                 tracing::info!(target: "audit", %caller, "logged in");
                 Ok(format!("{secret}.{index}"))
             }
             _ => Err(error::UNEXPECTED_REPLY),
+        }
+    }
+
+    fn token_hash(&self, secret: &str) -> TokenHash {
+        match self.limits().token_ttl {
+            // No secret has a dot, so no client can supply the fingerprint itself.
+            Some(TokenTtl::Fixed(_, key)) => Sha256::digest(format!("{secret}.{key}")).into(),
+            _ => Sha256::digest(secret).into(),
         }
     }
 
@@ -233,12 +240,12 @@ impl Call {
         let fixed_end = secret.split_once('-').map(|(_, end)| end.parse().unwrap_or(0));
         let has_ended = match fixed_end {
             Some(end) => self.with_member(|member| member.unix_ns) >= end,
-            None => matches!(self.limits().token_ttl, Some(TokenTtl::Fixed(_))),
+            None => matches!(self.limits().token_ttl, Some(TokenTtl::Fixed(..))),
         };
         if has_ended {
             return Ok(self.caller.rejected());
         }
-        let hash: TokenHash = Sha256::digest(secret).into();
+        let hash = self.token_hash(secret);
         let (revision, now, applied) = self.with_member(|it| (it.auth.revision, it.status.log_time, it.status.applied));
         if let Some(cached) =
             self.shared.borrow().tokens.get(&hash).filter(|it| it.revision == revision && now < it.until)
