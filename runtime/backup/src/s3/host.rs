@@ -7,6 +7,7 @@ use reqsign_core::{
     CommandExecute, CommandOutput, Context, Error, FileRead, HttpSend, StaticEnv, crypto::CryptoProvider,
 };
 use ring::{digest, hmac};
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use std::{
     collections::BTreeMap,
     env,
@@ -115,9 +116,14 @@ impl CommandExecute for Programs {
 fn execute(command: &mut Command) -> io::Result<CommandOutput> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
     let (pipe, (sender, receiver)) = (child.stdout.take().expect("the output is piped"), mpsc::channel());
+    let id = Pid::from_child(&child);
     thread::Builder::new().name("credentials".to_owned()).spawn(move || {
         let mut output = Vec::new();
-        sender.send(pipe.take(ANSWER_BYTES_MAX).read_to_end(&mut output).map(|_| output))
+        let read = pipe.take(ANSWER_BYTES_MAX).read_to_end(&mut output);
+        // A program may close its output and go on, so the timeout also covers its end.
+        let await_end = || waitid(WaitId::Pid(id), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT);
+        _ = rustix::io::retry_on_intr(await_end);
+        sender.send(read.map(|_| output))
     })?;
     let stdout = receiver.recv_timeout(PROCESS_TIMEOUT).unwrap_or_else(|_| {
         child.kill()?;
