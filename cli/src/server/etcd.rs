@@ -56,14 +56,20 @@ pub fn run(words: Vec<OsString>) -> Result<Exit, CommandError> {
         output::line(format_args!("Ios Version: {}", env!("CARGO_PKG_VERSION")))?;
     } else {
         nonblocking_output::start().map_err(|error| CommandError::system("start a thread", error))?;
-        etcd_log::start(&flags.log()?)?;
+        let log = flags.log()?;
+        etcd_log::start(&log)?;
         flags.needless().for_each(|line| tracing::info!("{line}"));
         flags.unknown.iter().for_each(|name| tracing::warn!("{name} is ignored: etcd has no such flag"));
         // Variables that are no flags, such as ETCD_ROOT_PASSWORD, may be secrets.
         let has_file = !flags.text("config-file").is_empty();
         variables.retain(|(name, _)| if has_file { name == "ETCD_CONFIG_FILE" } else { !flags.unknown.contains(name) });
         signals::stop_ignoring(SIGINT)?;
-        run_member(&flags, &variables)?;
+        // The caller prints the error, but only to standard error.
+        run_member(&flags, &variables).inspect_err(|error| {
+            if !log.has_stderr {
+                tracing::error!("{}", error.message);
+            }
+        })?;
     }
     Ok(Exit::Ok)
 }

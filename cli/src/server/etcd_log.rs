@@ -151,7 +151,11 @@ impl LogFile {
     fn rotate(&mut self, rotation: Rotation, now: Duration) -> io::Result<()> {
         let prefix = format!("{}.", self.path.file_name().unwrap_or_default().display());
         let old = |end: u128| self.path.with_file_name(format!("{prefix}{end:020}"));
-        fs::rename(&self.path, old(now.as_nanos()))?;
+        match fs::rename(&self.path, old(now.as_nanos())) {
+            // Someone has deleted or moved the file.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            renamed => renamed?,
+        }
         let new = Self::open(&self.path, self.rotation)?;
         let entries = fs::read_dir(self.path.with_file_name("."))?.filter_map(Result::ok);
         let end_of = |name: &str| name.strip_prefix(&prefix).filter(|end| end.len() == 20)?.parse().ok();
@@ -183,5 +187,8 @@ mod tests {
         assert_eq!((fs::read_to_string(&path).unwrap(), count()), ("8...\n".into(), 4));
         file.rotate(rotation, Duration::from_nanos(unix_ns()) + Duration::from_secs(7200)).unwrap();
         assert_eq!(count(), 3);
+        fs::remove_file(&path).unwrap();
+        (0..3).for_each(|line| file.append(format!("{line}...\n").as_bytes()));
+        assert_eq!(fs::read_to_string(&path).unwrap(), "2...\n");
     }
 }
