@@ -69,9 +69,15 @@ impl Source {
         let data = quoted(&data.display().to_string());
         let wal = separate_wal(flags)?.unwrap_or_else(|| member.join("wal"));
         let Some(peers) = etcd::restored_cluster(&member, &wal) else {
+            // `ios restore` compares the database with the WAL beside it, which must be the current one.
+            let (own, text) = (member.join("wal"), |path: &Path| quoted(&path.display().to_string()));
+            let is_separate = fs::canonicalize(&wal).ok() != fs::canonicalize(&own).ok();
+            let copy = is_separate.then(|| format!("mkdir {1} && cp {0}/*.wal {1} && ", text(&wal), text(&own)));
+            let copy = copy.unwrap_or_default();
             return Err(usage(format!(
-                "{data} holds the data of etcd. To convert it: ios restore {data}/{MEMBER}/{DATABASE} --data {data} \
-                 --for-etcd\nWith several members, give each the same file of `etcdctl snapshot save` instead"
+                "{data} holds the data of etcd. To convert it: {copy}ios restore {data}/{MEMBER}/{DATABASE} \
+                 --data {data} --for-etcd\nWith several members, give each the same file of `etcdctl snapshot save` \
+                 instead"
             )));
         };
         // As in etcd, the members are those of the restore. A single one often has etcdutl's default name and URL.
