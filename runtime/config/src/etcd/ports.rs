@@ -79,6 +79,12 @@ impl Flags {
         if !self.own_peer()?.is_https() && peers.iter().all(|port| port.scheme == Scheme::Tls) {
             warnings.push(self.error("initial-advertise-peer-urls", "is http, but --listen-peer-urls requires TLS"));
         }
+        if let Some(name) = self.first_set(&CLIENT_CHECKS) {
+            let unchecked = etcd.iter().filter(|port| port.scheme != Scheme::Tls);
+            warnings.extend(
+                unchecked.map(|port| self.error(name, format!("checks nobody at {} without TLS", port.address))),
+            );
+        }
         if self.given("cors").is_some() && self.list("cors").any(|origin| origin == "*") {
             warnings.push(self.error("cors", "`*` lets no page of another site in; list the origins"));
         }
