@@ -258,7 +258,7 @@ impl<S: Service> EventLoop<S> {
     #[cold]
     fn update_members(&mut self) {
         let members = self.node.addresses();
-        self.peers.note_schemes(&members);
+        self.peers.note_schemes_and_names(&members);
         let members = members.into_iter().map(|(id, addresses)| (id, addresses.peer)).collect();
         self.peers.set_members(self.clock.now(), &members, self.node.roster().reservations, self.node.votes());
         self.peers.set_catching_up(self.node.is_catching_up());

@@ -313,6 +313,40 @@ fn peers_move_to_tls_by_a_restart_and_are_not_listed_so_before() {
 }
 
 #[test]
+fn a_member_with_its_name_in_its_certificate_moves_and_then_updates_its_own_url() {
+    let (mut hosts, new_host) = (Hosts::new(), unique_loopback_address());
+    // A connection to any loopback address comes from 127.0.0.1.
+    for (folder, names) in
+        [("other-name", ["m0", "127.0.0.1"]), ("other-address", ["m1", "10.0.0.1"]), ("own", ["m1", "127.0.0.1"])]
+    {
+        let folder = hosts.path(folder);
+        fs::create_dir(&folder).unwrap();
+        write_certificates(&folder, names.into_iter().map(String::from).chain([new_host.to_string()]).collect());
+        let mut authorities = File::options().append(true).open(hosts.path("ca")).unwrap();
+        authorities.write_all(&fs::read(folder.join("ca")).unwrap()).unwrap();
+    }
+    let [mut first, second] = [0, 1].map(|member| hosts.start(member, &[0, 1], ""));
+    hosts.write(1);
+    drop(second);
+
+    hosts.hosts[1] = new_host;
+    let start = |folder| hosts.start(1, &[1], &format!("--peer-cert-file {folder}/cert --peer-key-file {folder}/key"));
+    for folder in ["other-name", "other-address"] {
+        // The log of a new process has no earlier refusals.
+        drop(first);
+        let _moved = start(folder);
+        first = hosts.start(0, &[0], "");
+        hosts.await_log(0, "If n1 has moved");
+    }
+    let _moved = start("own");
+    hosts.call(1, "cluster/member/update", &format!(r#"{{"ID": 2, "peerURLs": ["{}"]}}"#, hosts.peer_url(1)));
+    eventually("m0 lists the new URL", || {
+        hosts.call(0, "cluster/member/list", "{}")["members"][1]["peerURLs"][0] == hosts.peer_url(1)
+    });
+    assert!(hosts.writes(1) > 0);
+}
+
+#[test]
 fn a_displaced_member_resumes_or_joins() {
     let hosts = Hosts::new();
     let (first, _others) = (hosts.start(0, &[0], ""), [1, 2].map(|member| hosts.add(0, member)));

@@ -12,12 +12,17 @@
 //!   list a removed member.
 //! - A host in the setting `admit_hosts`. A member that was down while all others moved cannot tell their new hosts
 //!   from those of strangers, so the operator has to name them.
+//! - Both the name of that id and the IP address of the connection, if the member runs with etcd's flags. Its
+//!   installer may move it first, and then update its URL through the member itself. etcd checks only the IP address.
 //!
 //! Here, a [reservation](iosdb_core::Reservation) counts as a member.
 
 use iosdb_core::{NodeId, Span, Time};
 use iosdb_net::names::host_of;
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 /// Grace period during which a member may still connect after its removal is complete.
 const GRACE_PERIOD: Span = Span::secs(3);
@@ -38,6 +43,8 @@ pub(super) struct Admission {
     pub(super) is_catching_up: bool,
     /// These may claim any id.
     pub(super) extra_hosts: Vec<String>,
+    /// The names of the members that run with etcd's flags.
+    pub(super) names: BTreeMap<NodeId, String>,
 }
 
 impl Admission {
@@ -53,6 +60,7 @@ impl Admission {
             has_settled: false,
             is_catching_up: false,
             extra_hosts: Vec::new(),
+            names: BTreeMap::new(),
         }
     }
 
@@ -81,18 +89,21 @@ impl Admission {
         self.members.values().any(|address| is_valid_for(host_of(address)))
     }
 
-    /// Checks a peer that claims the id `peer`. `is_valid_for` says whether the peer's certificate covers a host.
-    pub(super) fn check(&self, peer: NodeId, is_valid_for: impl Fn(&str) -> bool) -> Result<(), String> {
+    /// Checks a peer at `at` that claims the id `peer`. `is_valid_for` says whether its certificate covers a host.
+    pub(super) fn check(&self, peer: NodeId, at: IpAddr, is_valid_for: impl Fn(&str) -> bool) -> Result<(), String> {
         let former = self.former.iter().filter(|(id, _)| *id == peer).map(|(_, address)| address);
         let in_file = self.in_file.get(&peer).filter(|_| self.is_changing && !self.has_settled || self.is_catching_up);
         let hosts = self.members.get(&peer).into_iter().chain(former).chain(in_file).map(|address| host_of(address));
-        if hosts.chain(self.extra_hosts.iter().map(String::as_str)).any(is_valid_for) {
+        let name = self.names.get(&peer).filter(|_| self.members.contains_key(&peer));
+        let has_moved = || name.is_some_and(|name| is_valid_for(name)) && is_valid_for(&at.to_canonical().to_string());
+        if hosts.chain(self.extra_hosts.iter().map(String::as_str)).any(&is_valid_for) || has_moved() {
             return Ok(());
         }
         Err(match self.members.get(&peer) {
             Some(address) => format!(
-                "its certificate is not valid for {}, the host of {peer}. If all others have moved while this member \
-                 was down, start it once with IOS_NODE_ADMIT_HOSTS=\"['HOST', 'HOST']\"",
+                "its certificate is not valid for {}, the host of {peer}. If {peer} has moved, run `ios member move` \
+                 or `etcdctl member update`. If all others have moved while this member was down, start it once with \
+                 IOS_NODE_ADMIT_HOSTS=\"['HOST', 'HOST']\"",
                 host_of(address)
             ),
             None => format!("{peer} is not a member. To let it join: ios member reserve {} --peer HOST:PORT", peer.0),
@@ -117,7 +128,7 @@ mod tests {
     }
 
     fn admits(admission: &Admission, id: u8, host: &str) -> bool {
-        admission.check(NodeId(id), |name| name == host).is_ok()
+        admission.check(NodeId(id), [10, 0, 0, 9].into(), |name| name == host).is_ok()
     }
 
     #[test]
@@ -143,6 +154,19 @@ mod tests {
     fn extra_hosts_may_claim_any_id() {
         let admission = Admission { extra_hosts: vec!["new".into()], ..voter() };
         assert!(admits(&admission, 1, "new") && admits(&admission, 7, "new") && !admits(&admission, 1, "c"));
+    }
+
+    #[test]
+    fn moved_member_needs_its_own_name_and_its_address() {
+        let names = [(0, "zero"), (1, "one"), (2, "removed")].map(|(id, name)| (NodeId(id), name.to_owned()));
+        let admission = Admission { names: names.into(), ..voter() };
+        let admits = |id, at: &str, hosts: [&str; 2]| {
+            admission.check(NodeId(id), at.parse().unwrap(), |host| hosts.contains(&host)).is_ok()
+        };
+        assert!(admits(1, "10.0.0.9", ["one", "10.0.0.9"]) && admits(1, "::ffff:10.0.0.9", ["one", "10.0.0.9"]));
+        assert!(!admits(1, "10.0.0.8", ["one", "10.0.0.9"]));
+        assert!(!admits(1, "10.0.0.9", ["zero", "10.0.0.9"]));
+        assert!(!admits(2, "10.0.0.9", ["removed", "10.0.0.9"]));
     }
 
     #[test]

@@ -206,7 +206,7 @@ impl Peers {
             refusal_log: LogLimiter::with_burst(REFUSAL_LOG_BURST),
             setup_failure_log: LogLimiter::default(),
         };
-        peers.note_schemes(&options.addresses);
+        peers.note_schemes_and_names(&options.addresses);
         peers.set_dials(now, &addresses.keys().map(|id| (*id, None)).collect(), true);
         peers
     }
@@ -226,8 +226,9 @@ impl Peers {
         self.set_dials(now, members, is_voter);
     }
 
-    pub(crate) fn note_schemes(&mut self, members: &BTreeMap<NodeId, Addresses>) {
+    pub(crate) fn note_schemes_and_names(&mut self, members: &BTreeMap<NodeId, Addresses>) {
         self.https = self.https.union(members.iter().filter(|(_, it)| it.is_https()).map(|(id, _)| *id).collect());
+        self.admission.names = members.iter().filter_map(|(id, it)| Some((*id, it.name.clone()?))).collect();
     }
 
     pub(crate) fn admit_hosts(&mut self, hosts: &[String]) {
@@ -321,7 +322,7 @@ impl Peers {
         };
         let (unix_seconds, remote) = (unix_seconds(), socket.remote);
         let is_valid = if tls.needs_check(unix_seconds) { tls.check_again(unix_seconds) } else { Ok(()) };
-        let is_admitted = || self.admission.check(peer, |host| tls.is_valid_for(host));
+        let is_admitted = || self.admission.check(peer, remote.ip(), |host| tls.is_valid_for(host));
         is_valid.and_then(|()| is_admitted()).inspect_err(|why| self.log_refusal(now, remote, why))
     }
 
