@@ -47,6 +47,9 @@ fn import_copies_keys_changes_and_leases() {
     eventually("the changes are copied, and the lease has expired", || to.ios(&["count"]) == "2000\n");
     eventually("an unrefreshed lease would have expired", || copied_at.elapsed() > Duration::from_nanos(ttl.0));
     assert_eq!(to.ios(&["lease", "show", &kept_lease.id().to_string()]).lines().last(), Some("kept"));
+    // Nobody refreshes the copied lease after the import has ended.
+    let keys = |cluster: &Cluster| cluster.ios(&["export"]).lines().skip(1).map(str::to_owned).collect::<Vec<_>>();
+    assert_eq!(keys(&from), keys(&to));
 
     let ImportOutput { code, answer, .. } = import.end();
     let expected_answer = format!(
@@ -54,8 +57,6 @@ fn import_copies_keys_changes_and_leases() {
         revision(&from)
     );
     assert_eq!((code, answer.trim()), (Some(0), &*expected_answer));
-    let keys = |cluster: &Cluster| cluster.ios(&["export"]).lines().skip(1).map(str::to_owned).collect::<Vec<_>>();
-    assert_eq!(keys(&from), keys(&to));
     // A client that reads from the target at a revision of the source gets an error, and must read again.
     let old_read = to.command(&["get", "kept", "--at", &revision(&from).to_string()]).output().unwrap();
     assert!(String::from_utf8_lossy(&old_read.stderr).contains("compacted"));
