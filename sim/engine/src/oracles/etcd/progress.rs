@@ -94,9 +94,11 @@ impl EtcdCheck {
             _ if has_own_timers(&call.question) || setbacks.is_some_and(|it| it.at >= began_at) => true,
             (Reason::NoLeader, _) => !self.had_leader(context),
             (Reason::TooManyRequests, _) => capacity(limits) != capacity(shipped),
-            // Half of the timeout leaves room for a fast clock.
+            // Half of the timeout leaves room for a fast clock. The gateway also ends a call whose client pauses in the
+            // middle of its request, as in seed 270103002749.
             (Reason::TimedOut, _) => {
-                event.now.since(context.began_at).times(2) >= REQUEST_TIMEOUT || !event.scenario.has_steady_clocks(5000)
+                let timeout = REQUEST_TIMEOUT.min(limits.stall_timeout);
+                event.now.since(context.began_at).times(2) >= timeout || !event.scenario.has_steady_clocks(5000)
             }
             _ => true,
         }

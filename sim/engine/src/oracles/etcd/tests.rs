@@ -102,6 +102,18 @@ fn a_failure_needs_a_cause() {
 }
 
 #[test]
+fn a_shortened_stall_timeout_justifies_an_earlier_timeout() {
+    for (stall_millis, age_millis, expected) in
+        [(900, 1000, None), (900, 400, Some(Oracle::Availability)), (300_000, 1000, Some(Oracle::Availability))]
+    {
+        let mut called = Called::new("", &Question::KeepAlive(vec![1]));
+        called.fixture.scenario.cluster.gateway_limits.stall_timeout = Span::millis(stall_millis);
+        called.fixture.now = Time::ZERO + Span::millis(age_millis);
+        assert_eq!(called.gets(Err(Failure::Unknown(Reason::TimedOut, String::new()))), expected);
+    }
+}
+
+#[test]
 fn a_range_must_be_fresh_and_agree_with_the_store() {
     let question = &Question::Kv(Request::RequestRange(pb::RangeRequest { key: "k".into(), ..Default::default() }));
     for (revision, count, is_right) in [(1, 0, true), (0, 0, false), (2, 0, false), (1, 1, false)] {
