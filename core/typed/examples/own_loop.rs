@@ -5,7 +5,7 @@ use iosdb_core::{
     RamDisk, Sequence, Span, Time, journal,
     message::{Body, ClientRequest, ClientResponse},
 };
-use iosdb_typed::{Request, StateMachine, Typed};
+use iosdb_typed::{Context, Request, StateMachine, Typed};
 use std::{collections::VecDeque, error::Error};
 
 #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
@@ -14,10 +14,11 @@ struct Sum(u64);
 impl StateMachine for Sum {
     const NAME: &str = "sum";
     type Command = u64;
-    type Query = ();
     type Reply = u64;
+    type Query = ();
+    type Answer = u64;
 
-    fn apply(&mut self, number: u64) -> u64 {
+    fn apply(&mut self, number: u64, _: &Context) -> u64 {
         self.0 = self.0.saturating_add(number);
         self.0
     }

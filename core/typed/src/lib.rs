@@ -13,6 +13,7 @@ mod message;
 mod service;
 
 pub use codec::{CodecError, decode, encode};
-pub use machine::{Saved, StateMachine};
+pub use iosdb_core::{Index, Span, Time};
+pub use machine::{Context, Saved, StateMachine};
 pub use message::{REPLY_MAX, REQUEST_MAX, ReplyError, Request, decode_reply, encode_reply};
 pub use service::Typed;

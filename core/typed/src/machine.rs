@@ -2,6 +2,7 @@
 
 use crate::codec::{CodecError, decode, encode};
 use alloc::vec::Vec;
+use iosdb_core::{Index, Time};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// A state that every member of a cluster holds. A new cluster begins with its `Default`.
@@ -12,14 +13,16 @@ pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned {
     /// Data directories, backups and peers with another name are refused. It has 1 to 64 bytes.
     const NAME: &str;
     type Command: Serialize + DeserializeOwned;
-    type Query: Serialize + DeserializeOwned;
     type Reply: Serialize + DeserializeOwned;
+    type Query: Serialize + DeserializeOwned;
+    /// The reply to a query.
+    type Answer: Serialize + DeserializeOwned;
 
     /// Every member executes every command, in the same order.
-    fn apply(&mut self, command: Self::Command) -> Self::Reply;
+    fn apply(&mut self, command: Self::Command, context: &Context) -> Self::Reply;
 
     /// One member answers, from a state that includes every acknowledged command.
-    fn query(&self, query: Self::Query) -> Self::Reply;
+    fn query(&self, query: Self::Query) -> Self::Answer;
 
     /// Writes the next part of a snapshot. `self` is a clone, so a large state can remove from it what it has written.
     /// The member serves requests between two parts.
@@ -38,6 +41,18 @@ pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned {
     fn checksum(&self) -> u64 {
         0
     }
+}
+
+/// Where in the log a command is executed. It is the same at every member, and in every replay.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Context {
+    /// Log time: how long the cluster has worked. It is no time of day. It never goes back, and it stands still while
+    /// there is no leader with a quorum.
+    pub time: Time,
+    /// It never goes back. The commands of one batch share it.
+    pub index: Index,
+    /// The version of the type that the cluster runs.
+    pub version: u32,
 }
 
 /// Whether a snapshot is complete.

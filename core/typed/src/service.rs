@@ -6,7 +6,7 @@
 //! member whose state has a new field still agrees with the others during an upgrade.
 
 use crate::{
-    machine::{Saved, StateMachine},
+    machine::{Context, Saved, StateMachine},
     message::{LOST, PANICKED, REQUEST_MAX, Request, encode_reply},
 };
 use alloc::{format, string::String, sync::Arc, vec::Vec};
@@ -99,6 +99,10 @@ impl<M: StateMachine> Typed<M> {
         self.failure.as_deref()
     }
 
+    fn context(&self, at: &ApplyContext) -> Context {
+        Context { time: at.log_time, index: at.index, version: 1 }
+    }
+
     fn fail(&mut self, why: String) {
         (self.on_failure)(self.failure.get_or_insert(why));
     }
@@ -137,7 +141,8 @@ impl<M: StateMachine> Service for Typed<M> {
         match Request::<M>::decode(request) {
             _ if self.failure.is_some() => {}
             Ok(Request::Command(command)) => {
-                let bytes = encode_reply(&self.state.apply(command));
+                let context = self.context(at);
+                let bytes = encode_reply(&self.state.apply(command, &context));
                 self.revision = self.revision.next();
                 self.hash = hash_words([self.hash, xxh3_64(request), xxh3_64(&bytes), self.state.checksum()]);
                 reply.extend(bytes);

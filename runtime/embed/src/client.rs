@@ -43,7 +43,7 @@ impl<M: StateMachine> Client<M> {
     }
 
     /// A linearizable read: it sees every command that was acknowledged before the call.
-    pub fn query(&self, query: M::Query) -> Result<M::Reply, Error> {
+    pub fn query(&self, query: M::Query) -> Result<M::Answer, Error> {
         block_on(self.query_async(query))
     }
 
@@ -52,7 +52,7 @@ impl<M: StateMachine> Client<M> {
         Ok(decode_reply(&self.send(Access::Write, Request::Command(command)).await?.reply)?)
     }
 
-    pub async fn query_async(&self, query: M::Query) -> Result<M::Reply, Error> {
+    pub async fn query_async(&self, query: M::Query) -> Result<M::Answer, Error> {
         Ok(decode_reply(&self.send(Access::Read, Request::Query(query)).await?.reply)?)
     }
 

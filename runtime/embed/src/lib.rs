@@ -14,5 +14,7 @@ pub use error::Error;
 pub use iosdb_client::{Edit, Effect, NodeId, Roster, Tls};
 pub use iosdb_config::ClusterFile;
 pub use iosdb_server::Leaders;
-pub use iosdb_typed::{CodecError, REPLY_MAX, REQUEST_MAX, ReplyError, Saved, StateMachine, decode, encode};
+pub use iosdb_typed::{
+    CodecError, Context, Index, REPLY_MAX, REQUEST_MAX, ReplyError, Saved, Span, StateMachine, Time, decode, encode,
+};
 pub use member::{Member, Start};

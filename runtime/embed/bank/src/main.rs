@@ -1,6 +1,6 @@
 //! A replicated bank. Each process is a member, and takes orders from its input.
 
-use iosdb_embed::{Config, Member, StateMachine};
+use iosdb_embed::{Config, Context, Member, StateMachine};
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, env, error::Error, io};
 
@@ -9,38 +9,38 @@ use std::{collections::BTreeMap, env, error::Error, io};
 pub struct Bank(BTreeMap<u64, u64>);
 
 #[derive(Serialize, Deserialize)]
-pub enum Command {
+pub enum Order {
     Transfer { from: u64, to: u64, amount: u64 },
 }
 
 impl StateMachine for Bank {
     const NAME: &str = "bank";
-    type Command = Command;
-    type Query = u64;
+    type Command = Order;
     type Reply = Result<u64, String>;
+    type Query = u64;
+    type Answer = u64;
 
-    fn apply(&mut self, Command::Transfer { from, to, amount }: Command) -> Self::Reply {
-        let rest = self.query(from)?.checked_sub(amount).ok_or("too poor")?;
+    fn apply(&mut self, Order::Transfer { from, to, amount }: Order, _: &Context) -> Self::Reply {
+        let rest = self.query(from).checked_sub(amount).ok_or("too poor")?;
         self.0.insert(from, rest);
-        self.0.insert(to, self.query(to)? + amount);
-        self.query(from)
+        self.0.insert(to, self.query(to) + amount);
+        Ok(self.query(from))
     }
 
-    fn query(&self, account: u64) -> Self::Reply {
-        Ok(self.0.get(&account).copied().unwrap_or(100))
+    fn query(&self, account: u64) -> u64 {
+        self.0.get(&account).copied().unwrap_or(100)
     }
 }
 
 pub fn main() -> Result<(), Box<dyn Error>> {
-    let usage = "usage: bank ID bootstrap|restart|join|restore=FILE";
-    let id = env::args().nth(1).ok_or(usage)?.parse()?;
-    let start = env::args().nth(2).ok_or(usage)?.parse()?;
+    let id = env::args().nth(1).ok_or("usage: bank ID START")?.parse()?;
+    let start = env::args().nth(2).unwrap_or_default().parse()?;
     let bank = Member::<Bank>::start(&Config::load("ios.toml")?, id, format!("n{id}"), start)?;
     for line in io::stdin().lines() {
         let numbers: Result<Vec<u64>, _> = line?.split_whitespace().map(str::parse).collect();
         let reply = match numbers.as_deref() {
-            Ok(&[from, to, amount]) => bank.propose(Command::Transfer { from, to, amount }),
-            Ok(&[account]) => bank.query(account),
+            Ok(&[from, to, amount]) => bank.propose(Order::Transfer { from, to, amount }),
+            Ok(&[account]) => bank.query(account).map(Ok),
             _ => Ok(Err("type FROM TO AMOUNT, or ACCOUNT".into())),
         };
         match reply.unwrap_or_else(|error| Err(error.to_string())) {

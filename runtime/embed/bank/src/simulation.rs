@@ -1,6 +1,6 @@
 //! Clusters of the bank, with crashes, partitions and damaged disks.
 
-use super::{Bank, Command};
+use super::{Bank, Order};
 use iosdb_sim::{Random, Request, Simulation};
 
 #[test]
@@ -9,7 +9,7 @@ fn money_is_conserved() {
         let (from, to, amount) = (random.below(4), random.below(4), random.below(80));
         match random.below(3) {
             0 => Request::Read(from),
-            _ => Request::Write(Command::Transfer { from, to, amount }),
+            _ => Request::Write(Order::Transfer { from, to, amount }),
         }
     };
     let invariant = |bank: &Bank| bank.0.values().sum::<u64>() == 100 * bank.0.len() as u64;

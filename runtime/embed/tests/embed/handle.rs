@@ -50,7 +50,7 @@ fn a_follower_with_tls_proposes_reads_backs_up_and_removes_the_leader() {
     let leader = members[2].leaders().flatten().next().unwrap();
     let (old, follower) = (&members[usize::from(leader.0)], &members[usize::from(leader.0 + 1) % 3]);
     thread::scope(|scope| (0..20).for_each(|_| _ = scope.spawn(|| follower.propose(transfer(1, 2, 1)).unwrap())));
-    assert_eq!(follower.query(2).unwrap(), Ok(130));
+    assert_eq!(follower.query(2).unwrap(), 130);
     follower.backup(site.path("backup")).unwrap();
 
     let leaders = follower.leaders();
@@ -87,7 +87,7 @@ fn a_member_with_a_new_id_is_added_and_keeps_the_state_alone() {
     second.change_members(&Edit { remove: [NodeId(0)].into_iter().collect(), ..Edit::default() }).unwrap();
     drop((first, second));
     assert_fails(site.start::<Bank>(1, Start::Bootstrap), "use `restart`");
-    assert_eq!(site.start::<Bank>(1, Start::Restart).unwrap().query(2).unwrap(), Ok(120));
+    assert_eq!(site.start::<Bank>(1, Start::Restart).unwrap().query(2).unwrap(), 120);
 }
 
 #[test]
@@ -104,6 +104,6 @@ fn a_survivor_takes_over_once_and_the_others_join() {
     fs::remove_dir_all(site.path("n0")).unwrap();
     drop((site.start::<Bank>(0, Start::Join).unwrap(), survivor));
     let members = [(2, Start::Takeover), (0, Start::Restart)].map(|(id, start)| site.start::<Bank>(id, start).unwrap());
-    assert_eq!(members[1].query(1).unwrap(), Ok(70));
+    assert_eq!(members[1].query(1).unwrap(), 70);
     assert_eq!(members[0].members().unwrap().voters.len(), 2);
 }

@@ -55,6 +55,6 @@ fn assert_fails<T>(result: Result<T, Error>, expected: &str) -> Error {
     error
 }
 
-fn transfer(from: u64, to: u64, amount: u64) -> bank::Command {
-    bank::Command::Transfer { from, to, amount }
+fn transfer(from: u64, to: u64, amount: u64) -> bank::Order {
+    bank::Order::Transfer { from, to, amount }
 }

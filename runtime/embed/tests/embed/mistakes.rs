@@ -2,7 +2,7 @@
 
 use crate::{Site, assert_fails, bank::Bank, transfer};
 use iosdb_core::service::{Access, Service};
-use iosdb_embed::{Client, Effect, REPLY_MAX, REQUEST_MAX, Start, StateMachine, decode, encode};
+use iosdb_embed::{Client, Context, Effect, REPLY_MAX, REQUEST_MAX, Start, StateMachine, decode, encode};
 use iosdb_sim::{Request, Simulation};
 use iosdb_typed::Typed;
 use serde::{Deserialize, Serialize};
@@ -20,10 +20,11 @@ macro_rules! machine {
         impl StateMachine for $name {
             const NAME: &str = "notes";
             type Command = $type;
-            type Query = usize;
             type Reply = String;
+            type Query = usize;
+            type Answer = String;
 
-            fn apply(&mut self, $command: $type) -> String {
+            fn apply(&mut self, $command: $type, _: &Context) -> String {
                 let $state = self;
                 $apply.to_string()
             }

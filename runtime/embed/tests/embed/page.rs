@@ -1,7 +1,7 @@
 //! Follows `docs/recipes/your-own-service.md`. `runtime/embed/bank/try` also builds its bank outside the workspace.
 
 use crate::{Site, bank, bank::Bank, eventually, own_loop, transfer};
-use iosdb_embed::{Client, CodecError, NodeId, Saved, StateMachine, decode, encode};
+use iosdb_embed::{Client, CodecError, Context, NodeId, Saved, StateMachine, decode, encode};
 use iosdb_sim::{Random, Request, Simulation};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -71,7 +71,7 @@ fn three_processes_survive_a_killed_leader_and_a_replaced_disk() {
     let mut members = [0, 1, 2].map(|id| Some(Process::start(&site, id, "bootstrap")));
     let ask = |member: &mut Option<Process>, line: &str| {
         // The bank has a short timeout, so this client waits for the election.
-        client.query(0).unwrap().unwrap();
+        client.query(0).unwrap();
         member.as_mut().unwrap().ask(line)
     };
     for [line, answer] in block("0 bootstrap").lines().skip(1).collect::<Vec<_>>().as_chunks().0 {
@@ -103,19 +103,20 @@ struct Variant(BTreeMap<u64, u64>);
 
 impl StateMachine for Variant {
     const NAME: &str = "bank";
-    type Command = bank::Command;
-    type Query = u64;
+    type Command = bank::Order;
     type Reply = Result<u64, String>;
+    type Query = u64;
+    type Answer = u64;
 
-    fn apply(&mut self, bank::Command::Transfer { from, to, amount }: bank::Command) -> Self::Reply {
-        let rest = self.query(from)?.checked_sub(amount).ok_or("too poor")?;
-        self.0.insert(to, self.query(to)? + amount);
+    fn apply(&mut self, bank::Order::Transfer { from, to, amount }: bank::Order, _: &Context) -> Self::Reply {
+        let rest = self.query(from).checked_sub(amount).ok_or("too poor")?;
+        self.0.insert(to, self.query(to) + amount);
         self.0.insert(from, rest);
-        self.query(from)
+        Ok(self.query(from))
     }
 
-    fn query(&self, account: u64) -> Self::Reply {
-        Ok(self.0.get(&account).copied().unwrap_or(100))
+    fn query(&self, account: u64) -> u64 {
+        self.0.get(&account).copied().unwrap_or(100)
     }
 
     fn save(&mut self, part: &mut Vec<u8>) -> Result<Saved, CodecError> {
@@ -151,7 +152,8 @@ fn scenarios_have_typed_commands_and_replies() {
     let (simulation, text) = (simulation(4), block("expect \"Ok"));
     assert_eq!(simulation.run(&text.parse().unwrap()).violation, None);
     for (right, wrong, error) in [
-        ("Ok 130", "Ok 131", "the answer is \"Ok 130\""),
+        ("Ok 70", "Ok 71", "the answer is \"Ok 70\""),
+        ("130", "131", "the answer is \"130\""),
         ("Transfer", "Steal", "unknown variant `Steal`"),
         ("amount=", "sum=1 amount=", "unknown field `sum`"),
     ] {

@@ -10,7 +10,7 @@ use crate::{
     choice::Stream,
     oracle::{Oracle, Violation},
     outcome::Counter,
-    subject::{ClientOperation, ServiceUnderTest},
+    subject::{ClientOperation, ServiceUnderTest, Step},
     words::cited,
 };
 use iosdb_checker::{
@@ -18,7 +18,7 @@ use iosdb_checker::{
     history::{self, Answer},
     picture, search,
 };
-use iosdb_core::client::ExecutionMode;
+use iosdb_core::{Index, Time, client::ExecutionMode};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -82,7 +82,6 @@ impl HistoryCheck {
 
     /// Compares all answers with the model of the service, if the service has a model.
     fn check_subject(&self, event: &Event<'_>, subject: &ServiceUnderTest) -> Verdict {
-        let executed = self.execution_order(event);
         let operations = event.cluster.history().operations().iter().zip(event.cluster.records());
         let calls = operations.map(|(operation, record)| ClientOperation {
             client: record.client,
@@ -98,7 +97,7 @@ impl HistoryCheck {
             },
             is_refused: operation.outcome == history::Outcome::NotDone,
         });
-        if let Err(text) = subject.check(&calls.collect::<Vec<_>>(), &executed) {
+        if let Err(text) = subject.check(&calls.collect::<Vec<_>>(), &steps(event)) {
             return event.violation(Oracle::Linearizability, text);
         }
         Ok(())
@@ -106,11 +105,7 @@ impl HistoryCheck {
 
     /// The operations that took effect, in log order. Each is given by its position in the history.
     fn execution_order(&self, event: &Event<'_>) -> Vec<usize> {
-        let keyed =
-            event.cluster.records().iter().enumerate().filter_map(|(position, record)| Some((record.key?, position)));
-        let by_key: BTreeMap<_, usize> = keyed.collect();
-        let order = event.ghost.execution_order();
-        let executed = order.iter().filter_map(|request| by_key.get(&(request.session, request.sequence)).copied());
+        let executed = executed_writes(event).into_iter().map(|(_, position)| position);
         if !event.scenario.has_outside_writes() {
             return executed.collect();
         }
@@ -124,6 +119,28 @@ impl HistoryCheck {
         });
         all
     }
+}
+
+/// The index of each write that the log has executed, and its position in the history. In log order.
+fn executed_writes(event: &Event<'_>) -> Vec<(Index, usize)> {
+    let keyed =
+        event.cluster.records().iter().enumerate().filter_map(|(position, record)| Some((record.key?, position)));
+    let by_key: BTreeMap<_, usize> = keyed.collect();
+    let order = event.ghost.execution_order();
+    order.iter().filter_map(|it| Some((it.index, *by_key.get(&(it.session, it.sequence))?))).collect()
+}
+
+fn steps(event: &Event<'_>) -> Vec<Step> {
+    let (mut steps, mut writes, mut before) = (Vec::new(), executed_writes(event).into_iter().peekable(), Time::ZERO);
+    for (index, log_time) in event.ghost.log_times() {
+        if std::mem::replace(&mut before, log_time) < log_time {
+            steps.push(Step { index, write: None, log_time });
+        }
+        while let Some((_, position)) = writes.next_if(|(at, _)| *at == index) {
+            steps.push(Step { index, write: Some(position), log_time });
+        }
+    }
+    steps
 }
 
 /// Names the operations as the story does.

@@ -15,8 +15,8 @@ use crate::{
     sweep::{FailedRun, Shard, Sweep},
     world::World,
 };
-use iosdb_core::service::Service;
-use iosdb_typed::{Request as TypedRequest, StateMachine, Typed, encode_reply};
+use iosdb_core::service::{ApplyContext, Service, Timed};
+use iosdb_typed::{Request as TypedRequest, StateMachine, Typed};
 use std::{
     fmt::Debug,
     ops::Range,
@@ -54,12 +54,15 @@ impl Simulation {
         });
         let service =
             AnyService::Other(Box::new(Typed::new(Checked { state: M::default(), invariant: Some(invariant) })));
-        let subject = Arc::new(ServiceUnderTest { service, notation: Notation::typed::<M>(), request, model: None });
-        Self { subject }.model(M::default(), |state, request| match TypedRequest::<M>::decode(request) {
-            Ok(TypedRequest::Command(command)) => encode_reply(&state.apply(command)),
-            Ok(TypedRequest::Query(query)) => encode_reply(&state.query(query)),
-            _ => unreachable!("members have executed the request"),
-        })
+        let model = Box::new(|| -> Box<dyn Model> { Box::new(Typed::<M>::default()) });
+        Self {
+            subject: Arc::new(ServiceUnderTest {
+                service,
+                notation: Notation::typed::<M>(),
+                request,
+                model: Some(model),
+            }),
+        }
     }
 
     /// Simulates members that start with `service`, and clients that send the requests made by `request`.
@@ -143,6 +146,24 @@ fn jobs() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
 
+impl<M: StateMachine> Model for Typed<M> {
+    fn advance(&mut self, at: &ApplyContext) {
+        Timed::advance(self, at);
+    }
+
+    fn write(&mut self, at: &ApplyContext, request: &[u8]) -> Vec<u8> {
+        let mut reply = Vec::new();
+        self.apply(at, request, &mut reply);
+        reply
+    }
+
+    fn read(&self, request: &[u8]) -> Vec<u8> {
+        let mut reply = Vec::new();
+        self.query(request, &mut reply);
+        reply
+    }
+}
+
 /// A model made of a state and a function.
 struct SequentialModel<M, F> {
     state: M,
@@ -150,7 +171,7 @@ struct SequentialModel<M, F> {
 }
 
 impl<M: Clone, F: Fn(&mut M, &[u8]) -> Vec<u8>> Model for SequentialModel<M, F> {
-    fn write(&mut self, request: &[u8]) -> Vec<u8> {
+    fn write(&mut self, _: &ApplyContext, request: &[u8]) -> Vec<u8> {
         (self.answer)(&mut self.state, request)
     }
 

@@ -1,7 +1,10 @@
 //! Tests of simulated services: a correct one passes, and each kind of bug is found.
 
 use super::*;
-use crate::{oracle::Oracle, subject::ClientOperation};
+use crate::{
+    oracle::Oracle,
+    subject::{ClientOperation, Step},
+};
 use iosdb_core::service::{Access, ApplyContext, Captured, Costs, Integrity, RequestError, Rights, Timed, Watchable};
 
 /// A service that adds the first byte of each write to a total.
@@ -172,7 +175,12 @@ fn replies_are_checked_against_the_model_in_log_order() {
             }
         };
         let calls: Vec<ClientOperation> = (0..calls.len()).map(call).collect();
-        subject.check(&calls, executed)
+        let step = |position: &usize| Step {
+            index: iosdb_core::Index(1),
+            write: Some(*position),
+            log_time: iosdb_core::Time::ZERO,
+        };
+        subject.check(&calls, &executed.iter().map(step).collect::<Vec<_>>())
     };
     let (first_write, second_write) = ((1, 1, 0, 3, 1), (2, 2, 1, 5, 3));
     assert_eq!(check(&[first_write, second_write], &[0, 1]), Ok(()));

@@ -3,7 +3,7 @@
 //! Each request also runs on a copy that has gone through a snapshot. So a field that is not saved, a `HashMap` or a
 //! clock shows at the first request that it affects, and the failure can name its likely cause.
 
-use iosdb_typed::{CodecError, ReplyError, Saved, StateMachine, decode, decode_reply, encode, encode_reply};
+use iosdb_typed::{CodecError, Context, ReplyError, Saved, StateMachine, decode, decode_reply, encode, encode_reply};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -34,18 +34,19 @@ impl<M: StateMachine> Checked<M> {
 impl<M: StateMachine> StateMachine for Checked<M> {
     const NAME: &str = M::NAME;
     type Command = M::Command;
-    type Query = M::Query;
     type Reply = M::Reply;
+    type Query = M::Query;
+    type Answer = M::Answer;
 
-    fn apply(&mut self, command: M::Command) -> M::Reply {
+    fn apply(&mut self, command: M::Command, context: &Context) -> M::Reply {
         let mut copy = self.restored();
-        let reply = same_reply(copy.apply(duplicate(&command)), self.state.apply(command));
+        let reply = same_reply(copy.apply(duplicate(&command), context), self.state.apply(command, context));
         assert!(snapshot(&copy) == snapshot(&self.state) && copy.checksum() == self.state.checksum(), "{DIFFERENCE}");
         assert!(self.invariant.is_none_or(|holds| holds(&self.state)), "the invariant is false for {self:?}");
         reply
     }
 
-    fn query(&self, query: M::Query) -> M::Reply {
+    fn query(&self, query: M::Query) -> M::Answer {
         same_reply(self.restored().query(duplicate(&query)), self.state.query(query))
     }
 

@@ -8,7 +8,7 @@ mod notation;
 
 pub(crate) use any_service::AnyService;
 pub(crate) use checked::{Checked, duplicate};
-pub(crate) use model_check::{ClientOperation, Model};
+pub(crate) use model_check::{ClientOperation, Model, Step};
 pub(crate) use notation::Notation;
 
 use crate::choice::{Chooser, Stream};

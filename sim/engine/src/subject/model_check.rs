@@ -6,6 +6,10 @@
 
 use super::ServiceUnderTest;
 use iosdb_checker::history::Data;
+use iosdb_core::{
+    CallerRef, Index, Time,
+    service::{Access, ApplyContext},
+};
 use std::{collections::BTreeSet, fmt};
 
 /// An operation of a client. `began` and `ended` are positions of events in the history.
@@ -28,40 +32,54 @@ pub(crate) struct ClientOperation<'a> {
     pub is_refused: bool,
 }
 
+/// A write that took effect, or else a batch that has advanced log time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Step {
+    pub index: Index,
+    /// The position of the write among the operations.
+    pub write: Option<usize>,
+    pub log_time: Time,
+}
+
 /// A sequential model with its state.
 pub(crate) trait Model {
+    fn advance(&mut self, _at: &ApplyContext) {}
     /// Executes a write.
-    fn write(&mut self, request: &[u8]) -> Vec<u8>;
+    fn write(&mut self, at: &ApplyContext, request: &[u8]) -> Vec<u8>;
     /// Answers a read.
     fn read(&self, request: &[u8]) -> Vec<u8>;
 }
 
 impl ServiceUnderTest {
-    /// Compares all replies with the model. `executed` lists the writes that took effect, in log order, as
-    /// positions in `operations`.
-    pub fn check(&self, operations: &[ClientOperation], executed: &[usize]) -> Result<(), String> {
+    /// Compares all replies with the model. `steps` are in log order.
+    pub fn check(&self, operations: &[ClientOperation], steps: &[Step]) -> Result<(), String> {
+        let executed: &[usize] = &steps.iter().filter_map(|step| step.write).collect::<Vec<_>>();
         check_order(operations, executed)?;
         let Some(model) = &self.model else { return Ok(()) };
         let mut model = model();
         let mut reads = UnmatchedReads::new(operations, executed);
-        let show = self.notation.reply;
-        reads.match_state(&|request| show(&model.read(request)), 0)?;
-        for (write_count, position) in (1..).zip(executed) {
-            let operation = &operations[*position];
-            let expected = model.write(operation.request);
+        let (show, mut write_count) = (self.notation.reply, 0);
+        for &Step { index, write, log_time } in steps {
+            reads.match_state(&|request| show(Access::Read, &model.read(request)), write_count, write.is_some())?;
+            let at = ApplyContext { index, position: 0, log_time, caller: CallerRef::default() };
+            let Some(operation) = write.map(|position| &operations[position]) else {
+                model.advance(&at);
+                continue;
+            };
+            write_count += 1;
+            let expected = model.write(&at, operation.request);
             // If the session had no room to keep the full reply, a retried request gets a brief form of that reply.
             let is_brief = |reply: &[u8]| {
                 let mut brief = Vec::new();
                 iosdb_core::service::Service::write_brief_reply(&self.service, &expected, &mut brief);
-                reply == show(&brief)
+                reply == show(Access::Write, &brief)
             };
-            let expected = show(&expected);
+            let expected = show(Access::Write, &expected);
             if let Some(reply) = operation.reply.filter(|reply| *reply != expected && !is_brief(reply)) {
                 return Err(format!("{operation} got {}, but the model says {}", text(reply), text(&expected)));
             }
-            reads.match_state(&|request| show(&model.read(request)), write_count)?;
         }
-        Ok(())
+        reads.match_state(&|request| show(Access::Read, &model.read(request)), write_count, true)
     }
 }
 
@@ -124,7 +142,13 @@ impl<'a> UnmatchedReads<'a> {
 
     /// Removes every unmatched read that agrees with the state after `write_count` writes. So each read is matched with
     /// the earliest possible state. That leaves the most choice to later reads, which must not see an older state.
-    fn match_state(&mut self, answer: &dyn Fn(&[u8]) -> Vec<u8>, write_count: usize) -> Result<(), String> {
+    /// Unless the state `is_last`, time may change it before the next write.
+    fn match_state(
+        &mut self,
+        answer: &dyn Fn(&[u8]) -> Vec<u8>,
+        write_count: usize,
+        is_last: bool,
+    ) -> Result<(), String> {
         // The earliest end position among the reads that are deferred to a later state. A read that began after that
         // position must be deferred too.
         let mut earliest_end = u64::MAX;
@@ -137,7 +161,7 @@ impl<'a> UnmatchedReads<'a> {
                 && operation.reply == Some(&expected());
             if !is_match {
                 earliest_end = earliest_end.min(operation.ended);
-                if write_count >= max_writes && error.is_none() {
+                if is_last && write_count >= max_writes && error.is_none() {
                     let (reply, last) = (text(operation.reply.unwrap_or_default()), text(&expected()));
                     error = Some(format!(
                         "{operation} got {reply}, which matches no state during the read; the last state gives {last}"

@@ -18,7 +18,7 @@ pub(crate) struct Notation {
     pub request: fn(&[u8]) -> RequestWords,
     pub parse: fn(Access, &RequestWords) -> Parsed,
     /// The history records a reply in this form.
-    pub reply: fn(&[u8]) -> Vec<u8>,
+    pub reply: fn(Access, &[u8]) -> Vec<u8>,
 }
 
 impl Notation {
@@ -29,7 +29,7 @@ impl Notation {
             [word] if !word.is_empty() => Ok(word.clone()),
             _ => Err("expected one word with the bytes of the request".into()),
         },
-        reply: <[u8]>::to_vec,
+        reply: |_, bytes| bytes.to_vec(),
     };
 
     pub fn typed<M: StateMachine>() -> Self {
@@ -46,12 +46,16 @@ impl Notation {
                 };
                 request.encode().map_err(|why| why.0)
             },
-            reply: |bytes| match decode_reply::<M::Reply>(bytes) {
-                Ok(reply) => to_words(&reply).join(&b' '),
-                Err(why) => why.to_string().into(),
+            reply: |access, bytes| match access {
+                Access::Write => reply_text::<M::Reply>(bytes),
+                Access::Read => reply_text::<M::Answer>(bytes),
             },
         }
     }
+}
+
+fn reply_text<R: Serialize + DeserializeOwned>(bytes: &[u8]) -> Vec<u8> {
+    decode_reply::<R>(bytes).map_or_else(|why| why.to_string().into(), |reply| to_words(&reply).join(&b' '))
 }
 
 fn cbor(value: &impl Serialize) -> Vec<u8> {

@@ -652,11 +652,11 @@ impl World {
                 ReadMode::Stale => self.outcome.counters.count(Counter::StaleReads),
             }
         }
-        let (number, origin) = (record.number, record.origin);
+        let (number, origin, mode) = (record.number, record.origin, record.execution_mode);
         sometimes!(self.outcome, NativeAnswered, is_done && origin == Origin::Workload);
         let recorded = match &self.subject {
             None => history_outcome(&self.history.operations()[position].request, &outcome),
-            Some(subject) => Some(subject_history_outcome(subject, &outcome)),
+            Some(subject) => Some(subject_history_outcome(subject, mode, &outcome)),
         };
         let recorded = recorded.map(|outcome| self.change_log.without_other_workloads(outcome));
         if self.listener.is_some() {

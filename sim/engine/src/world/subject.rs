@@ -53,10 +53,16 @@ impl World {
 
 /// Converts the outcome of a request to the form used in the history. The history stores the reply as an
 /// `Answer::Value`.
-pub(super) fn subject_history_outcome(subject: &ServiceUnderTest, outcome: &Outcome) -> history::Outcome {
+pub(super) fn subject_history_outcome(
+    subject: &ServiceUnderTest,
+    mode: ExecutionMode,
+    outcome: &Outcome,
+) -> history::Outcome {
+    let access = if mode == ExecutionMode::Write { Access::Write } else { Access::Read };
     match outcome {
         Outcome::Done { revision, reply } => {
-            let answers = vec![Answer::Value { value: Data((subject.notation.reply)(reply).into()), metadata: None }];
+            let answers =
+                vec![Answer::Value { value: Data((subject.notation.reply)(access, reply).into()), metadata: None }];
             history::Outcome::Done { revision: Some(revision.0), answers }
         }
         Outcome::NotDone { .. } => history::Outcome::NotDone,

@@ -208,6 +208,11 @@ impl Ghost {
         self.log.outcome(index)
     }
 
+    /// Every executed index, with the log time after it.
+    pub fn log_times(&self) -> impl Iterator<Item = (Index, Time)> {
+        (self.log.first().0..).map(Index).map_while(|index| Some((index, self.outcome(index)?.log_time)))
+    }
+
     /// The batch chosen at `index`.
     pub fn chosen(&self, index: Index) -> Option<Digest> {
         self.log.chosen(index)
