@@ -60,8 +60,10 @@ pub use caller::{Caller, CallerRef, Credentials, Principal, UserNameError, fair,
 pub use configuration::{
     Change, Configuration, ConfigurationDraft, ConfigurationError, DEFAULT_HISTORY_BYTES, Lease, LeaseConfigError,
     Reservation, WINDOW_MAX,
+    address::{ZONE_MAX, check_zone},
     capacity::{Capacities, Capacity},
     level::{FIRST_LEVEL, NEWEST_LEVEL, SYNTHETIC_LEVEL},
+    role::Role,
     roster::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting},
     units,
 };

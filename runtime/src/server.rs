@@ -538,8 +538,8 @@ fn open_node<S: Service>(
         tracing::warn!("{warning}");
     }
     let matches_config_file = |other: &Configuration| {
-        let members = other.members().to_vec();
-        *other.draft() == ConfigurationDraft { members, ..config.configuration.draft().clone() }
+        let ConfigurationDraft { members, roles, .. } = other.draft().clone();
+        *other.draft() == ConfigurationDraft { members, roles, ..config.configuration.draft().clone() }
     };
     if !matches_config_file(&genesis) && !matches_config_file(node.configuration()) {
         tracing::warn!(

@@ -150,7 +150,7 @@ impl Reserve {
                 return Err(CommandError::new(Exit::Usage, format!("--peer: nobody can connect to {peer}")));
             }
             let addresses = Addresses { peer: Some(peer), ..Addresses::default() };
-            edit.reserve.insert(*id, Reservation { addresses, promotes: self.promote });
+            edit.reserve.insert(*id, Reservation { addresses, promotes: self.promote, role: iosdb_core::Role::Voter });
         }
         Ok(edit)
     }

@@ -20,6 +20,8 @@ pub struct Addresses {
     pub peer_urls: Vec<String>,
     /// The URLs that the member advertises to etcd clients, as they were given.
     pub client_urls: Vec<String>,
+    /// The site of the member, or empty. Members of one zone may fail together. The protocol never reads it.
+    pub zone: String,
 }
 
 impl Addresses {
@@ -35,6 +37,7 @@ impl Addresses {
             name: or(&self.name, &others.name),
             peer_urls: if has_own_peer { self } else { others }.peer_urls.clone(),
             client_urls: if self.client_urls.is_empty() { others } else { self }.client_urls.clone(),
+            zone: if self.zone.is_empty() { others } else { self }.zone.clone(),
         }
     }
 
@@ -58,12 +61,26 @@ impl Addresses {
         [&self.peer, &self.client, &self.etcd].into_iter().flatten()
     }
 
-    /// Whether each address is short and printable (see [`is_address`]), and so are the name and the URLs.
+    /// Whether each address is short and printable (see [`is_address`]), and so are the name, the URLs and the zone.
     pub fn are_valid(&self) -> bool {
         let mut texts = self.name.iter().chain(&self.peer_urls).chain(&self.client_urls);
         self.iter().all(|address| is_address(address))
             && texts.clone().map(|text| text.len() + 1).sum::<usize>() <= NAME_AND_URLS_MAX
             && !texts.any(|text| text.contains(char::is_control))
+            && (self.zone.is_empty() || check_zone(&self.zone).is_ok())
+    }
+}
+
+/// Maximum bytes of the name of a zone, as for a label in Kubernetes.
+pub const ZONE_MAX: usize = 63;
+
+/// Checks that `text` can name a zone.
+pub fn check_zone(text: &str) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    if (1..=ZONE_MAX).contains(&text.len()) && text.bytes().all(is_allowed) {
+        Ok(())
+    } else {
+        Err(format!("{text:?} is not a zone; write 1 to {ZONE_MAX} letters, digits, dashes, dots or underscores"))
     }
 }
 
@@ -121,5 +138,12 @@ mod tests {
         };
         // Each text counts one more byte.
         assert_eq!([NAME_AND_URLS_MAX - 3, NAME_AND_URLS_MAX - 2].map(are_valid), [true, false]);
+    }
+
+    #[test]
+    fn a_zone_is_a_short_word() {
+        let are_valid = |zone: &str| Addresses { zone: zone.into(), ..Addresses::default() }.are_valid();
+        assert_eq!(["", "eu-west.1_a", &"z".repeat(ZONE_MAX)].map(are_valid), [true; 3]);
+        assert_eq!(["a b", "a=b", &"z".repeat(ZONE_MAX + 1)].map(are_valid), [false; 3]);
     }
 }

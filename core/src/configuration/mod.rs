@@ -4,11 +4,12 @@
 pub(crate) mod address;
 pub(crate) mod capacity;
 pub(crate) mod level;
+pub(crate) mod role;
 pub(crate) mod roster;
 pub mod units;
 
 use crate::{
-    configuration::address::Addresses,
+    configuration::{address::Addresses, role::Role},
     ids::{ClusterId, DiskNonce, Epoch, NodeId, NodeSet},
     quorum::{QuorumError, QuorumSpec, QuorumSystem},
     time::Span,
@@ -29,7 +30,9 @@ pub const WINDOW_MAX: u64 = 4096;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ConfigurationDraft {
     pub members: Vec<NodeId>,
-    /// The quorum system for both phases.
+    /// The roles of the members. A member without an entry is a voter, and a [`Configuration`] lists no voter.
+    pub roles: BTreeMap<NodeId, Role>,
+    /// The quorum system for both phases. It applies to the members that are not readers.
     pub quorum: QuorumSpec,
     /// How many indexes may be in progress: index i is proposed only when every index up to i - `window` is committed.
     pub window: u64,
@@ -116,6 +119,8 @@ pub enum ConfigurationError {
     /// A member's id is too large.
     #[error("member {0}: ids go from 0 to {last}", last = NodeId::LIMIT - 1)]
     IdTooLarge(NodeId),
+    #[error("{0} has a role, but is not a member")]
+    RoleOfNonMember(NodeId),
     /// The quorum system does not fit the members.
     #[error("{0}")]
     Quorum(QuorumError),
@@ -149,7 +154,7 @@ pub enum ConfigurationError {
     #[error("each member needs a disk of its own")]
     Disks,
     /// A change does not have valid addresses for each member.
-    #[error("each member needs addresses of printable ASCII without spaces, 261 characters at most")]
+    #[error("each member needs addresses of printable ASCII without spaces, 261 characters at most, and a valid zone")]
     Addresses,
 }
 
@@ -168,6 +173,7 @@ impl Default for ConfigurationDraft {
     fn default() -> Self {
         Self {
             members: Vec::from([NodeId(0)]),
+            roles: BTreeMap::new(),
             quorum: QuorumSpec::Majority,
             window: 64,
             lease: None,
@@ -175,6 +181,23 @@ impl Default for ConfigurationDraft {
             history_bytes: DEFAULT_HISTORY_BYTES,
             application: "kv-store".to_string(),
         }
+    }
+}
+
+impl ConfigurationDraft {
+    pub fn role(&self, id: NodeId) -> Role {
+        self.roles.get(&id).copied().unwrap_or_default()
+    }
+
+    /// The members that count in quorums: all but the readers.
+    pub fn voters(&self) -> NodeSet {
+        self.members.iter().copied().filter(|id| id.0 < NodeId::LIMIT && self.role(*id) != Role::Reader).collect()
+    }
+
+    /// Gives these members these roles. Voters get no entry, so that drafts with the same meaning are equal.
+    pub fn set_roles(&mut self, roles: impl IntoIterator<Item = (NodeId, Role)>) {
+        self.roles.extend(roles);
+        self.roles.retain(|_, role| *role != Role::Voter);
     }
 }
 
@@ -200,15 +223,21 @@ impl Configuration {
         if !(1..=APPLICATION_NAME_MAX).contains(&draft.application.len()) {
             return Err(ConfigurationError::Application(draft.application.len()));
         }
+        if let Some(id) = draft.roles.keys().find(|id| !draft.members.contains(id)) {
+            return Err(ConfigurationError::RoleOfNonMember(*id));
+        }
+        draft.set_roles([]);
         let members: NodeSet = draft.members.iter().copied().collect();
-        let system = QuorumSystem::new(&draft.quorum, members).map_err(ConfigurationError::Quorum)?;
+        let system = QuorumSystem::with_readers(&draft.quorum, members, members.difference(draft.voters()))
+            .map_err(ConfigurationError::Quorum)?;
         Ok(Self { draft, system })
     }
 
     /// The same configuration with quorums that need not intersect. **Such a cluster loses writes.** The simulator
     /// shows how, and a server refuses to start with it.
     pub fn with_unsafe_quorums(self, quorum: QuorumSpec) -> Result<Self, ConfigurationError> {
-        let system = QuorumSystem::unchecked(&quorum, self.system.members()).map_err(ConfigurationError::Quorum)?;
+        let system = QuorumSystem::unchecked(&quorum, self.system.members(), self.system.readers())
+            .map_err(ConfigurationError::Quorum)?;
         Ok(Self { draft: ConfigurationDraft { quorum, ..self.draft }, system })
     }
 
@@ -261,6 +290,11 @@ impl Configuration {
     /// The members' ids in ascending order.
     pub fn members(&self) -> &[NodeId] {
         &self.draft.members
+    }
+
+    /// The role of a member. It is `Voter` for any other id.
+    pub fn role(&self, id: NodeId) -> Role {
+        self.draft.role(id)
     }
 
     pub fn quorums(&self) -> &QuorumSystem {
@@ -338,6 +372,8 @@ pub struct Reservation {
     pub addresses: Addresses,
     /// Whether the leader makes the learner a voter once it has caught up.
     pub promotes: bool,
+    /// The role with which it becomes a member.
+    pub role: Role,
 }
 
 impl Change {
@@ -371,6 +407,11 @@ mod tests {
         assert_invalid(|draft| draft.members[1] = NodeId(64), "0 to 63");
         assert_invalid(|draft| draft.members.clear(), "1 to 16 members");
         assert_invalid(|draft| draft.quorum = QuorumSpec::Fixed(4), "impossible");
+        assert_invalid(|draft| draft.set_roles([(NodeId(3), Role::Reader)]), "n3 has a role, but is not a member");
+        assert_invalid(
+            |draft| draft.set_roles((0..3).map(|id| (NodeId(id), Role::Reader))),
+            "every member is a reader",
+        );
         assert_invalid(|draft| draft.window = 0, "window 0");
         assert_invalid(|draft| draft.session_ttl = Span::ZERO, "session_ttl 0s");
         let lease = |text: &str| text.parse().ok();

@@ -6,7 +6,7 @@
 //! `ios member`, `ios cluster`, etcd's membership API and the simulator all make their changes through this module.
 
 use crate::{
-    configuration::{Change, Configuration, ConfigurationDraft, ConfigurationError, Lease, Reservation},
+    configuration::{Change, Configuration, ConfigurationDraft, ConfigurationError, Lease, Reservation, role::Role},
     ids::{ClusterId, DiskNonce, Epoch, Index, NodeId, NodeSet},
     quorum::QuorumSpec,
     time::Span,
@@ -107,8 +107,10 @@ pub struct Edit {
     pub remove: NodeSet,
     /// Makes or overwrites reservations. An id that is already a member is ignored.
     pub reserve: BTreeMap<NodeId, Reservation>,
-    /// The members whose addresses change, each with its new addresses. Addresses that are left out stay the same.
+    /// The members whose addresses change, each with its new addresses or zone. What is left out stays the same.
     pub moves: BTreeMap<NodeId, Addresses>,
+    /// New roles of members, also of those in `add`, which otherwise get the role of their reservation.
+    pub roles: BTreeMap<NodeId, Role>,
     pub settings: Vec<Setting>,
     /// Raises the cluster to at least this [level](crate::configuration::level).
     pub level: u32,
@@ -120,7 +122,7 @@ pub enum EditError {
     /// The cluster is still waiting for its initial members.
     #[error("the cluster is not bootstrapped yet, and bootstrap needs all members")]
     NotBootstrapped,
-    /// The edit moves or replaces a member that does not exist.
+    /// The edit moves, replaces or gives a role to a member that does not exist.
     #[error("{0} is not a member")]
     NotAMember(NodeId),
     /// No learner with this id is connected.
@@ -136,7 +138,7 @@ pub enum EditError {
     SameAddress(NodeId, NodeId, String),
     /// The edit changes the members but keeps a quorum system that is specific to the current members.
     #[error(
-        "the quorum system {0} is specific to the current members, so a membership change needs a new \
+        "the quorum system {0} is specific to the members that vote now, so a change of them needs a new \
          one; add --quorum SYSTEM"
     )]
     NeedsNewQuorumSystem(QuorumSpec),
@@ -166,12 +168,20 @@ impl Roster {
         let voters = self.edited_voters(edit)?;
         let (unchanged, mut change) = (self.as_change(), self.change_to(&voters));
         change.reservations = self.edited_reservations(edit, &voters)?;
-        if change.reservations.values().flatten().any(|it| it.promotes) && change.draft.quorum.describes_members() {
+        let adds_voter = |it: &Reservation| it.promotes && it.role != Role::Reader;
+        if change.reservations.values().flatten().any(adds_voter) && change.draft.quorum.describes_members() {
             return Err(EditError::NeedsNewQuorumSystem(change.draft.quorum));
         }
+        if let Some(id) = edit.roles.keys().find(|id| !voters.contains_key(id)) {
+            return Err(EditError::NotAMember(*id));
+        }
+        let added = self.reservations.iter().filter(|(id, _)| voters.contains_key(id) && !self.voters.contains_key(id));
+        change.draft.set_roles(added.map(|(id, it)| (*id, it.role)).chain(edit.roles.clone()));
         edit.settings.iter().for_each(|setting| setting.apply(&mut change.draft));
         let sets_quorum = edit.settings.iter().any(|setting| matches!(setting, Setting::Quorum(_)));
-        if change.draft.members != unchanged.draft.members && !sets_quorum && unchanged.draft.quorum.describes_members()
+        if change.draft.voters() != unchanged.draft.voters()
+            && !sets_quorum
+            && unchanged.draft.quorum.describes_members()
         {
             return Err(EditError::NeedsNewQuorumSystem(unchanged.draft.quorum));
         }
@@ -238,7 +248,8 @@ impl Roster {
     }
 
     fn change_to(&self, voters: &BTreeMap<NodeId, RosterDisk>) -> Change {
-        let draft = ConfigurationDraft { members: voters.keys().copied().collect(), ..self.in_force.draft.clone() };
+        let mut draft = ConfigurationDraft { members: voters.keys().copied().collect(), ..self.in_force.draft.clone() };
+        draft.roles.retain(|id, _| voters.contains_key(id));
         let (disks, addresses) = voters.values().map(|disk| (disk.nonce, disk.addresses.clone())).unzip();
         Change {
             epoch: self.in_force.epoch.next(),
@@ -375,6 +386,26 @@ mod tests {
         assert_eq!(change.disks, [1, 2, 14].map(DiskNonce));
         assert_eq!(change.addresses[2].client.as_deref(), Some("host4:1"));
         assert!(!before.shows(&change));
+    }
+
+    #[test]
+    fn a_role_comes_from_the_edit_or_the_reservation_and_leaves_with_its_member() {
+        let mut roster = roster("grid:1x3");
+        let addresses = Addresses { peer: Some("host4:2".into()), ..Addresses::default() };
+        roster.reservations.insert(NodeId(4), Reservation { addresses, promotes: true, role: Role::Reader });
+        roster.in_force.draft.set_roles([(NodeId(0), Role::Preferred)]);
+        let roles = |edit| roster.edited(&edit).map(|change| change.map(|it| Vec::from_iter(it.draft.roles)));
+        let (n0, n4) = ((NodeId(0), Role::Preferred), (NodeId(4), Role::Reader));
+        assert_eq!(roles(Edit { add: only(4), ..Edit::default() }), Ok(Some(vec![n0, n4])), "the grid stays");
+        assert_eq!(
+            roles(Edit { remove: only(0), ..edit_with(Setting::Quorum(QuorumSpec::Majority)) }),
+            Ok(Some(vec![]))
+        );
+        let give = |id, role| Edit { roles: [(NodeId(id), role)].into(), ..Edit::default() };
+        assert_eq!(roles(give(0, Role::Voter)), Ok(Some(vec![])));
+        assert_eq!(roles(give(1, Role::Voter)), Ok(None));
+        assert_eq!(roles(give(4, Role::Voter)), Err(EditError::NotAMember(NodeId(4))));
+        assert!(matches!(roles(give(1, Role::Reader)), Err(EditError::NeedsNewQuorumSystem(_))));
     }
 
     #[test]

@@ -48,7 +48,8 @@ mod tests {
         let sets = vec![members[1..].iter().copied().collect(); SETS_MAX];
         let quorum = QuorumSpec::Explicit { phase2: sets.clone(), phase1: sets };
         let application = "a".repeat(APPLICATION_NAME_MAX);
-        let draft = ConfigurationDraft { members, quorum, application, ..Default::default() };
+        let roles = members.iter().map(|id| (*id, crate::Role::Preferred)).collect();
+        let draft = ConfigurationDraft { members, roles, quorum, application, ..Default::default() };
         let (promised, first, disks) = (View { round: u64::MAX, node }, Index(u64::MAX), vec![disk; MEMBERS_MAX]);
         let seen = Sighting { node, disk, start: Start { incarnation, token: u32::MAX }, promised, accepted: first };
         let identity = Identity {

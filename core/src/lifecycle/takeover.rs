@@ -183,7 +183,8 @@ impl<S: Service> Survivor<S> {
     pub fn into_successor(self) -> (Configuration, Machine<S>, Metadata) {
         let Introduction { node, addresses, mut ancestry, .. } = self.introduction;
         let former_members = self.metadata.addresses.into_iter().filter(|(id, _)| *id != node).collect();
-        let draft = ConfigurationDraft { members: vec![node], quorum: QuorumSpec::Majority, ..self.latest };
+        let draft =
+            ConfigurationDraft { members: vec![node], roles: [].into(), quorum: QuorumSpec::Majority, ..self.latest };
         let configuration = Configuration::new(draft).expect("valid settings suit a single member");
         ancestry.ancestors.insert(0, self.disk);
         ancestry.ancestors.truncate(Ancestry::ANCESTORS_MAX);

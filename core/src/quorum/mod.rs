@@ -7,6 +7,8 @@
 //! weights. Otherwise every pair of a Q1 and a Q2 is tested. A grid always passes, because each row crosses each
 //! column.
 //!
+//! A specification applies to the *voters*: the members that are not [readers](crate::Role::Reader).
+//!
 //! Every superset of a quorum is a quorum too, so the only question is whether a set of members *contains* one. No code
 //! outside this module counts members to decide whether they form a quorum.
 
@@ -27,6 +29,7 @@ pub const SETS_MAX: usize = 128;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct QuorumSystem {
     members: NodeSet,
+    voters: NodeSet,
     phase2: QuorumRule,
     phase1: QuorumRule,
 }
@@ -36,7 +39,7 @@ pub struct QuorumSystem {
 enum QuorumRule {
     /// Any set of at least this many members.
     Count(u8),
-    /// Sets with a total weight of at least `threshold`. `weights` has one entry per member, ordered by id.
+    /// Sets with a total weight of at least `threshold`. `weights` has one entry per voter, ordered by id.
     Weight { weights: Vec<u16>, threshold: u32 },
     /// Any set of members that includes one of the listed sets.
     AnyOf(Vec<NodeSet>),
@@ -62,6 +65,8 @@ pub enum QuorumError {
     /// The cluster has no members, or more than [`MEMBERS_MAX`].
     #[error("a cluster has 1 to {MEMBERS_MAX} members, not {0}")]
     Members(usize),
+    #[error("every member is a reader, so nothing could be chosen; give at least one another role")]
+    NoVoter,
     /// The phase 2 quorum size is zero, or larger than the cluster.
     #[error(
         "quorum system {spec} of {members} members is {}; K must be from 1 to {members}",
@@ -69,7 +74,7 @@ pub enum QuorumError {
     )]
     Size { spec: QuorumSpec, members: usize },
     /// The weights or the grid describe a different number of members than the cluster has.
-    #[error("quorum system {spec} needs {expected} members, but there are {members}")]
+    #[error("quorum system {spec} needs {expected} members, but there are {members}, not counting readers")]
     Shape {
         spec: QuorumSpec,
         /// The number of members that the specification describes.
@@ -90,7 +95,7 @@ pub enum QuorumError {
         total: u32,
     },
     /// An explicit quorum contains a node that is not a member.
-    #[error("quorum system {spec} contains {node}, which is not a member")]
+    #[error("quorum system {spec} contains {node}, which is not a member, or is a reader")]
     NotMember { spec: QuorumSpec, node: NodeId },
     /// A phase lists no sets, or more than [`SETS_MAX`].
     #[error("an explicit quorum system lists 1 to {SETS_MAX} sets for each phase, not {0}")]
@@ -121,37 +126,55 @@ fn size_problem(spec: &QuorumSpec, members: usize) -> String {
 impl QuorumSystem {
     /// Builds the quorum system `spec` for `members`. Fails unless every Q1 intersects every Q2.
     pub fn new(spec: &QuorumSpec, members: NodeSet) -> Result<Self, QuorumError> {
-        let system = Self::unchecked(spec, members)?;
+        Self::with_readers(spec, members, NodeSet::EMPTY)
+    }
+
+    /// Like [`Self::new`], but those of `members` that are in `readers` count in no quorum.
+    pub fn with_readers(spec: &QuorumSpec, members: NodeSet, readers: NodeSet) -> Result<Self, QuorumError> {
+        let system = Self::unchecked(spec, members, readers)?;
         match system.disjoint_pair() {
             None => Ok(system),
             Some((phase2, phase1)) => Err(QuorumError::Disjoint { spec: spec.clone(), phase2, phase1 }),
         }
     }
 
-    /// Like [`Self::new`], but the quorums need not intersect.
-    pub(crate) fn unchecked(spec: &QuorumSpec, members: NodeSet) -> Result<Self, QuorumError> {
+    /// Like [`Self::with_readers`], but the quorums need not intersect.
+    pub(crate) fn unchecked(spec: &QuorumSpec, members: NodeSet, readers: NodeSet) -> Result<Self, QuorumError> {
         let n = members.len();
         if n == 0 || n > MEMBERS_MAX {
             return Err(QuorumError::Members(n));
         }
-        let (phase2, phase1) = quorum_rules(spec, members)?;
-        Ok(Self { members, phase2, phase1 })
+        let voters = members.difference(readers);
+        if voters.is_empty() {
+            return Err(QuorumError::NoVoter);
+        }
+        let (phase2, phase1) = quorum_rules(spec, voters)?;
+        Ok(Self { members, voters, phase2, phase1 })
     }
 
-    /// The members. Votes of other nodes do not count.
+    /// All members, including the readers.
     pub fn members(&self) -> NodeSet {
         self.members
+    }
+
+    /// The members that are not readers. Votes of other nodes do not count.
+    pub fn voters(&self) -> NodeSet {
+        self.voters
+    }
+
+    pub fn readers(&self) -> NodeSet {
+        self.members.difference(self.voters)
     }
 
     /// Whether `nodes` contain a phase 2 quorum (Q2): enough acceptances to commit a batch.
     #[inline]
     pub fn has_phase2_quorum(&self, nodes: NodeSet) -> bool {
-        self.phase2.has_quorum(self.members, nodes)
+        self.phase2.has_quorum(self.voters, nodes)
     }
 
     /// Whether `nodes` contain a phase 1 quorum (Q1): enough promises to lead a view.
     pub fn has_phase1_quorum(&self, nodes: NodeSet) -> bool {
-        self.phase1.has_quorum(self.members, nodes)
+        self.phase1.has_quorum(self.voters, nodes)
     }
 
     /// Whether `nodes` can both elect a leader and choose batches.
@@ -163,13 +186,13 @@ impl QuorumSystem {
     /// phase 1 quorum. The cluster can then tolerate that member's disk ignoring syncs.
     pub(crate) fn has_redundant_voter(&self) -> bool {
         if let (QuorumRule::Count(phase1), QuorumRule::Count(phase2)) = (&self.phase1, &self.phase2) {
-            return usize::from(phase1 + phase2) >= self.members.len() + 2;
+            return usize::from(phase1 + phase2) >= self.voters.len() + 2;
         }
-        self.members.iter().any(|member| {
+        self.voters.iter().any(|member| {
             let needs_member =
                 |others: &NodeSet| self.has_phase2_quorum(others.with(member)) && !self.has_phase2_quorum(*others);
-            let mut partners = self.members.without(member).subsets().filter(needs_member).peekable();
-            partners.peek().is_some() && partners.all(|others| !self.has_phase1_quorum(self.members.difference(others)))
+            let mut partners = self.voters.without(member).subsets().filter(needs_member).peekable();
+            partners.peek().is_some() && partners.all(|others| !self.has_phase1_quorum(self.voters.difference(others)))
         })
     }
 
@@ -192,7 +215,7 @@ impl QuorumSystem {
         match (&self.phase2, &self.phase1) {
             (QuorumRule::Count(phase2), QuorumRule::Count(phase1)) => {
                 // Every Q1 intersects every Q2 if and only if their sizes add up to more than the number of members.
-                let must_intersect = usize::from(*phase2) + usize::from(*phase1) > self.members.len();
+                let must_intersect = usize::from(*phase2) + usize::from(*phase1) > self.voters.len();
                 assert!(must_intersect, "a phase 1 quorum misses a phase 2 quorum");
                 None
             }
@@ -215,7 +238,7 @@ impl QuorumSystem {
         let are_quorums =
             |(one, other): &(NodeSet, NodeSet)| self.has_phase2_quorum(*one) && self.has_phase1_quorum(*other);
         let (one, other) =
-            self.members.subsets().map(|one| (one, self.members.difference(one))).find(|pair| are_quorums(pair))?;
+            self.voters.subsets().map(|one| (one, self.voters.difference(one))).find(|pair| are_quorums(pair))?;
         Some((
             minimal_subset(one, |nodes| self.has_phase2_quorum(nodes)),
             minimal_subset(other, |nodes| self.has_phase1_quorum(nodes)),

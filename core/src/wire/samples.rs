@@ -273,8 +273,8 @@ fn addresses() -> Addresses {
 
 fn reservation() -> crate::Reservation {
     let (peer_urls, client_urls) = (vec!["http://b:1".into()], vec!["http://b:2".into()]);
-    let addresses = Addresses { name: Some("b".into()), peer_urls, client_urls, ..addresses() };
-    crate::Reservation { addresses, promotes: true }
+    let addresses = Addresses { name: Some("b".into()), peer_urls, client_urls, zone: "east".into(), ..addresses() };
+    crate::Reservation { addresses, promotes: true, role: crate::Role::Reader }
 }
 
 fn peer_status() -> PeerStatus {

@@ -154,6 +154,7 @@ fn every_key_sets_its_option() {
     };
     let draft = ConfigurationDraft {
         members: vec![NodeId(0), NodeId(2)],
+        roles: [].into(),
         quorum: QuorumSpec::Fixed(2),
         window: 7,
         lease: Some(Lease { duration: Span::millis(18), clock_error_ppm: 600 }),

@@ -235,7 +235,11 @@ impl<M: StateMachine + Send> Program for Embedded<'_, M> {
             && !roster.voters.contains_key(id)
             && roster.genesis.application == *application
         {
-            let reservation = Reservation { addresses: self.settings.options.addresses[id].clone(), promotes: true };
+            let reservation = Reservation {
+                addresses: self.settings.options.addresses[id].clone(),
+                promotes: true,
+                role: iosdb_core::Role::Voter,
+            };
             let edit = Edit { reserve: [(*id, reservation)].into(), ..Edit::default() };
             if let Err(why) = self.others.operator().and_then(|mut operator| Ok(operator.change(&edit, false)?)) {
                 return Ok(Err(why.to_string()));

@@ -42,7 +42,8 @@ pub async fn add(call: &Call, add: MemberAddRequest) -> Result<MemberAddResponse
             Some(id) if !add.is_learner => return Ok(Edit { add: NodeSet::only(id), ..Edit::default() }),
             id => id.or(roster.free_id()).ok_or(error::TOO_MANY_LEARNERS)?,
         };
-        let reservation = Reservation { addresses: addresses.clone(), promotes: !add.is_learner };
+        let reservation =
+            Reservation { addresses: addresses.clone(), promotes: !add.is_learner, role: iosdb_core::Role::Voter };
         Ok(Edit { reserve: [(id, reservation)].into(), ..Edit::default() })
     };
     current_roster(call).await?;

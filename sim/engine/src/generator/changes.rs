@@ -177,7 +177,7 @@ fn late_epoch_end(draw: &mut Draw, scenario: &mut Scenario) -> bool {
     (workload.reads, workload.participant) = (Percent(50), Percent(100));
     (workload.ops, workload.think) = (workload.ops.max(200), (Span::ZERO, Span::millis(4)));
     let (timeout, members) = (cluster.options.election_timeout.0, cluster.members());
-    let settings = Settings { values: vec![Setting::Quorum(QuorumSpec::Majority)], level: None };
+    let settings = Settings { values: vec![Setting::Quorum(QuorumSpec::Majority)], ..Settings::default() };
     let lagging_member = *draw.pick(&members);
     // The change comes while the clients are active, and before delayed heartbeats make the leader time out.
     let after = Span(draw.uniform_nanos(timeout / 4, timeout * 3 / 4));
@@ -233,7 +233,7 @@ pub(super) fn settings(draw: &mut Draw, scenario: &Scenario) -> Settings {
     let level = draw.one_in(if cluster.upgrades { 2 } else { 4 }).then_some(iosdb_core::SYNTHETIC_LEVEL);
     let other = draw.one_in(3).then(|| other_setting(draw, scenario));
     let values = [quorum.map(Setting::Quorum), window.map(Setting::Window), lease.map(Setting::Lease), other];
-    Settings { values: values.into_iter().flatten().collect(), level }
+    Settings { values: values.into_iter().flatten().collect(), roles: None, level }
 }
 
 /// Draws a setting other than the quorum system, the window and the lease.

@@ -47,7 +47,7 @@ fn at_a_delegate(Scenario { cluster, plan, overrides, .. }: &mut Scenario) {
     );
     overrides.push(delay(MessageKind::Accept, None, None, Some(1), timeout));
     for nth in 1..=2 {
-        let action = Change { node: Target::It, settings: Settings { values: Vec::new(), level: None } }.into();
+        let action = Change { node: Target::It, settings: Settings::default() }.into();
         plan.push(Line { condition: when(NodeSelector::Any, EventKind::OpensWindow, None, nth, 1_000), action });
     }
     let action = Isolate { node: Target::It, fault_duration: Some(Span(timeout * 2)).into() }.into();

@@ -51,8 +51,10 @@ impl Cluster {
 
     /// The configuration that the cluster is bootstrapped with, or the reason why it is invalid.
     pub fn configuration(&self) -> Result<Configuration, String> {
+        let members = self.initial_members();
         let draft = ConfigurationDraft {
-            members: self.initial_members(),
+            roles: self.roles.clone().into_iter().filter(|(id, _)| members.contains(id)).collect(),
+            members,
             quorum: self.quorum.clone(),
             window: self.window,
             lease: self.lease,
@@ -103,6 +105,7 @@ pub(crate) fn require(holds: bool, message: impl FnOnce() -> String) -> Result<(
 fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
     let in_directive = |name| move |message| (name, message);
     cluster(&scenario.cluster).map_err(in_directive("cluster"))?;
+    scenario.cluster.roles.keys().try_for_each(|id| member(scenario, *id)).map_err(in_directive("cluster"))?;
     lifecycle(scenario).map_err(in_directive("lifecycle"))?;
     links(&scenario.network).map_err(in_directive("network"))?;
     links(&scenario.client_network).map_err(in_directive("client-network"))?;
@@ -120,6 +123,7 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
 fn lifecycle(scenario: &Scenario) -> Result<(), String> {
     let Scenario { cluster, network, .. } = scenario;
     let is_plain = cluster.quorum == QuorumSpec::Majority
+        && cluster.roles.is_empty()
         && !(cluster.is_unsafe || cluster.restored || cluster.upgrades || scenario.has_calm_stretch)
         && *network == Links { delay: network.delay, ..Links::default() }
         && (scenario.workload.clone(), scenario.order, scenario.processor.clone()) == Default::default()

@@ -6,7 +6,7 @@ use iosdb_store::WorkLimits;
 
 impl Default for Cluster {
     fn default() -> Self {
-        let ConfigurationDraft { quorum, window, lease, session_ttl, history_bytes, members: _, application: _ } =
+        let ConfigurationDraft { roles, quorum, window, lease, session_ttl, history_bytes, members: _, application: _ } =
             Default::default();
         let client = ClientOptions::default();
         // Simulated disks are in memory, and segments are small so that a run fills several of them.
@@ -14,6 +14,7 @@ impl Default for Cluster {
         Self {
             is_unsafe: false,
             nodes: 3,
+            roles,
             quorum,
             window,
             lease,

@@ -2,7 +2,7 @@
 //! that implements [`Record`]. One table per struct maps the keys to the fields. The table is used to parse and print
 //! the directive, and to suggest a correction for a misspelled key.
 
-use super::{ClaimKind, Cluster, Disk, Links, Processor, Reach, Workload};
+use super::{ClaimKind, Cluster, Disk, Links, Processor, Reach, Roles, Workload, parse::node};
 use crate::scenario::faults::Writes;
 use iosdb_core::{Delegate, Lease, Participant, QuorumSpec, Seal, Span};
 
@@ -129,6 +129,26 @@ impl Value for Option<Lease> {
     }
 }
 
+/// `n0:preferred,n3:reader`, or `none`.
+impl Value for Roles {
+    fn read(text: &str) -> Result<Self, String> {
+        let mut roles = Roles::new();
+        for entry in text.split(',').filter(|_| text != "none") {
+            let parts = entry.split_once(':');
+            let (id, role) =
+                parts.ok_or_else(|| format!("\"{entry}\" is not a member's role, such as n0:preferred"))?;
+            if roles.insert(node(id)?, role.parse()?).is_some() {
+                return Err(format!("{id} has two roles"));
+            }
+        }
+        Ok(roles)
+    }
+    fn write(&self) -> String {
+        let entries: Vec<String> = self.iter().map(|(id, role)| format!("{id}:{role}")).collect();
+        if entries.is_empty() { "none".into() } else { entries.join(",") }
+    }
+}
+
 impl Value for Seal {
     fn read(text: &str) -> Result<Self, String> {
         match text {
@@ -218,6 +238,7 @@ macro_rules! record {
 
 record! { Cluster {
     "nodes" => nodes, "The number of machines. Also written `members`.";
+    "roles" => roles, "The members that are not plain voters, such as `n0:preferred,n2:tiebreaker,n3:reader`.";
     "quorum" => quorum, "[The quorum system](consistency.md#quorums).";
     "window" => window, "How many indexes may be in progress.";
     "clients" => clients, "The number of clients. It grows to include all that send a request.";

@@ -142,6 +142,8 @@ pub enum Expect {
     Violation(Oracle),
 }
 
+pub type Roles = std::collections::BTreeMap<NodeId, iosdb_core::Role>;
+
 /// The settings of the cluster. Members are `n0..`, clients are `c0..`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cluster {
@@ -149,6 +151,8 @@ pub struct Cluster {
     pub is_unsafe: bool,
     /// The number of machines, 1 to [`NODES_MAX`].
     pub nodes: u8,
+    /// The role with which each machine becomes a member. The others are voters.
+    pub roles: Roles,
     /// The number of spare machines. They have the highest ids, do not bootstrap the cluster, and have no disk until
     /// they join.
     pub spares: u8,

@@ -1,12 +1,13 @@
 //! An independent implementation of the quorum systems, derived from their definitions. If the ghost used the code in
 //! `core/`, it would share the mistakes of that code.
 
-use iosdb_core::{Configuration, NodeId, NodeSet, QuorumSpec};
+use iosdb_core::{Configuration, NodeId, NodeSet, QuorumSpec, Role};
 
 /// The phase 1 and phase 2 quorums of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Quorums {
-    members: NodeSet,
+    /// The members that are not readers.
+    voters: NodeSet,
     phase2: Rule,
     phase1: Rule,
 }
@@ -16,7 +17,7 @@ pub struct Quorums {
 enum Rule {
     /// At least this many members.
     AtLeast(usize),
-    /// The members' total weight reaches a threshold. The fields are the weights, indexed by id, and the threshold.
+    /// The members' total weight reaches a threshold. The fields are the weights, by ascending id, and the threshold.
     Weight(Vec<u64>, u64),
     /// All members of at least one column of the grid.
     Column { rows: u8, columns: u8 },
@@ -27,10 +28,11 @@ enum Rule {
 }
 
 impl Quorums {
-    /// The quorums of a configuration. Only a configuration with the members `0..n` may have weights or a grid.
+    /// The quorums of a configuration.
     pub fn new(configuration: &Configuration) -> Self {
-        let members: NodeSet = configuration.members().iter().copied().collect();
-        let n = members.len();
+        let is_reader = |id: &NodeId| configuration.draft().roles.get(id) == Some(&Role::Reader);
+        let voters: NodeSet = configuration.members().iter().copied().filter(|id| !is_reader(id)).collect();
+        let n = voters.len();
         let more_than_half = n / 2 + 1;
         let (phase2, phase1) = match &configuration.draft().quorum {
             QuorumSpec::Majority => (Rule::AtLeast(more_than_half), Rule::AtLeast(more_than_half)),
@@ -52,27 +54,31 @@ impl Quorums {
             }
             QuorumSpec::Explicit { phase2, phase1 } => (Rule::OneOf(phase2.clone()), Rule::OneOf(phase1.clone())),
         };
-        Self { members, phase2, phase1 }
+        Self { voters, phase2, phase1 }
     }
 
     /// Whether `nodes` contain a phase 2 quorum, which can choose a batch.
     pub fn phase2(&self, nodes: NodeSet) -> bool {
-        self.phase2.holds(nodes.intersection(self.members))
+        self.phase2.holds(self.voters, nodes)
     }
 
     /// Whether `nodes` contain a phase 1 quorum, whose promises make a leader.
     pub fn phase1(&self, nodes: NodeSet) -> bool {
-        self.phase1.holds(nodes.intersection(self.members))
+        self.phase1.holds(self.voters, nodes)
     }
 }
 
 impl Rule {
-    fn holds(&self, nodes: NodeSet) -> bool {
-        let has = |row: u8, column: u8, columns: u8| nodes.contains(NodeId(row * columns + column));
+    fn holds(&self, voters: NodeSet, nodes: NodeSet) -> bool {
+        let nodes = nodes.intersection(voters);
+        let has = |row: u8, column: u8, columns: u8| {
+            voters.iter().nth(usize::from(row * columns + column)).is_some_and(|node| nodes.contains(node))
+        };
         match self {
             Rule::AtLeast(count) => nodes.len() >= *count,
             Rule::Weight(weights, threshold) => {
-                nodes.iter().map(|node| weights[usize::from(node.0)]).sum::<u64>() >= *threshold
+                let present = voters.iter().zip(weights).filter(|(node, _)| nodes.contains(*node));
+                present.map(|(_, weight)| weight).sum::<u64>() >= *threshold
             }
             Rule::Column { rows, columns } => {
                 (0..*columns).any(|column| (0..*rows).all(|row| has(row, column, *columns)))

@@ -2,13 +2,13 @@
 
 use super::{Action, Change, Reconfigure};
 use crate::scenario::{
-    Cluster, Scenario,
+    Cluster, Roles, Scenario,
     argument::Argument,
     check,
     fields::Value,
     parse::{Words, unknown_word},
 };
-use iosdb_core::{Configuration, Epoch, Setting, Span};
+use iosdb_core::{Configuration, ConfigurationDraft, Epoch, Setting, Span};
 use std::fmt;
 
 /// `KEY=VALUE ...`: the settings that a change modifies, and the compatibility level to which it raises the cluster.
@@ -16,17 +16,28 @@ use std::fmt;
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Settings {
     pub values: Vec<Setting>,
+    /// Replaces all roles: a member that is not listed becomes a voter.
+    pub roles: Option<Roles>,
     pub level: Option<u32>,
 }
 
 impl Settings {
     /// The keys, spelled as in the `cluster` line of a scenario.
-    const KEYS: [&'static str; 6] = ["quorum", "window", "lease", "session_ttl", "history_bytes", "level"];
+    const KEYS: [&'static str; 7] = ["roles", "quorum", "window", "lease", "session_ttl", "history_bytes", "level"];
+
+    pub(crate) fn apply(&self, draft: &mut ConfigurationDraft) {
+        self.values.iter().for_each(|setting| setting.apply(draft));
+        if let Some(mut roles) = self.roles.clone() {
+            roles.retain(|id, _| draft.members.contains(id));
+            draft.roles.clear();
+            draft.set_roles(roles);
+        }
+    }
 
     /// The configuration of `cluster` with these settings applied.
     fn applied_to(&self, cluster: &Cluster) -> Result<Configuration, String> {
         let mut draft = cluster.configuration()?.draft().clone();
-        self.values.iter().for_each(|setting| setting.apply(&mut draft));
+        self.apply(&mut draft);
         Configuration::new(draft).map_err(|error| error.to_string())
     }
 }
@@ -41,6 +52,10 @@ impl Argument for Settings {
                 "lease" => Setting::Lease(Value::read(value)?),
                 "session_ttl" => Setting::SessionTtl(Value::read(value)?),
                 "history_bytes" => Setting::HistoryBytes(Value::read(value)?),
+                "roles" => {
+                    settings.roles = Some(Value::read(value)?);
+                    continue;
+                }
                 "level" => {
                     settings.level = Some(Value::read(value)?);
                     continue;
@@ -60,7 +75,8 @@ impl Argument for Settings {
             Setting::HistoryBytes(bytes) => ("history_bytes", Value::write(bytes)),
         });
         let level = self.level.as_ref().map(|level| ("level", Value::write(level)));
-        pairs.chain(level).try_for_each(|(key, value)| write!(f, " {key}={value}"))
+        let roles = self.roles.as_ref().map(|roles| ("roles", Value::write(roles)));
+        pairs.chain(roles).chain(level).try_for_each(|(key, value)| write!(f, " {key}={value}"))
     }
 
     fn check(&self, scenario: &Scenario, _: bool) -> Result<(), String> {
@@ -68,6 +84,7 @@ impl Argument for Settings {
             self.level.is_none_or(|level| (iosdb_core::FIRST_LEVEL..=iosdb_core::SYNTHETIC_LEVEL).contains(&level)),
             || format!("the level must be within {} to {}", iosdb_core::FIRST_LEVEL, iosdb_core::SYNTHETIC_LEVEL),
         )?;
+        self.roles.iter().flat_map(Roles::keys).try_for_each(|id| check::member(scenario, *id))?;
         let configuration = self.applied_to(&scenario.cluster)?;
         scenario.cluster.options.check_for(&configuration).map_err(|error| error.to_string())
     }

@@ -42,11 +42,11 @@ impl World {
 
     /// Asks a member to change the configuration to these settings. Even a change that alters nothing begins a new
     /// epoch. Returns false if there is no such member, or if it is down or paused.
-    fn request_settings(&mut self, target: Target, Settings { values, level }: &Settings) -> bool {
+    fn request_settings(&mut self, target: Target, settings: &Settings) -> bool {
         let Some(roster) = self.roster_of(target) else { return false };
         let mut change = iosdb_core::Change::of_settings(roster.in_force.epoch.next(), roster.in_force.draft);
-        values.iter().for_each(|setting| setting.apply(&mut change.draft));
-        change.level = level.unwrap_or(roster.level);
+        settings.apply(&mut change.draft);
+        change.level = settings.level.unwrap_or(roster.level);
         self.outcome.counters.count(Counter::ChangesRequested);
         self.request_change(roster.node, change, false);
         true

@@ -72,7 +72,8 @@ impl World {
         }
         let needs_new_quorum_spec = roster.in_force.draft.quorum.describes_members() && wanted != members;
         let settings = needs_new_quorum_spec.then_some(Setting::Quorum(QuorumSpec::Majority)).into_iter().collect();
-        self.request_edit(roster, &Edit { add, remove, settings, ..Edit::default() }, force);
+        let roles = self.scenario.cluster.roles.clone().into_iter().filter(|(id, _)| add.contains(*id)).collect();
+        self.request_edit(roster, &Edit { add, remove, roles, settings, ..Edit::default() }, force);
     }
 
     /// Gives a machine an empty disk, so that the machine joins the running cluster. Returns false if no running member

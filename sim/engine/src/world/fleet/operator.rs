@@ -162,7 +162,7 @@ impl World {
         let roster = self.node_at(leader).expect("a leader runs").roster();
         let is_free = |id: &NodeId| !roster.voters.contains_key(id) && !roster.reservations.contains_key(id);
         let free = (at.0..).map(NodeId).find(is_free).expect("there are more ids than machines");
-        let reservation = Reservation { addresses: addresses_of(at), promotes: true };
+        let reservation = Reservation { addresses: addresses_of(at), promotes: true, role: iosdb_core::Role::Voter };
         let (edit, text) = match id_at(&roster, at) {
             Some(id) => (Edit { remove: NodeSet::only(id), ..Edit::default() }, "remove the member"),
             None => (Edit { reserve: [(free, reservation)].into(), ..Edit::default() }, "expect a member"),

@@ -1,0 +1,48 @@
+//! The role of a member: whether it counts in quorums, and how much it is wanted as the leader.
+
+use alloc::{format, string::String};
+use core::{fmt, str::FromStr};
+use serde::{Deserialize, Serialize};
+
+/// Roles are ordered best first: of two members, the one with the lesser role should lead. A member of any role holds
+/// the data and serves every request.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
+pub enum Role {
+    /// Leads whenever it can.
+    Preferred,
+    /// Leads if no preferred member can.
+    #[default]
+    Voter,
+    /// Counts in quorums, but leads only until another member can.
+    Tiebreaker,
+    /// Counts in no quorum, and never starts an election.
+    Reader,
+}
+
+impl Role {
+    pub const ALL: [Role; 4] = [Role::Preferred, Role::Voter, Role::Tiebreaker, Role::Reader];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Role::Preferred => "preferred",
+            Role::Voter => "voter",
+            Role::Tiebreaker => "tiebreaker",
+            Role::Reader => "reader",
+        }
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
+    }
+}
+
+impl FromStr for Role {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let role = Role::ALL.into_iter().find(|role| role.name() == text);
+        role.ok_or_else(|| format!("\"{text}\" is not a role; write preferred, voter, tiebreaker or reader"))
+    }
+}
