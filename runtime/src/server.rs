@@ -537,17 +537,37 @@ fn open_node<S: Service>(
     if let Some(warning) = clock_warning(node.origin()) {
         tracing::warn!("{warning}");
     }
-    let matches_config_file = |other: &Configuration| {
-        let ConfigurationDraft { members, roles, .. } = other.draft().clone();
-        *other.draft() == ConfigurationDraft { members, roles, ..config.configuration.draft().clone() }
+    warn_about_unused_settings(config, &genesis, &node);
+    Ok(node)
+}
+
+/// The file may have the first settings of the cluster, or the current ones. Any others were probably meant to apply.
+fn warn_about_unused_settings<S: Service>(config: &ServerConfig, genesis: &Configuration, node: &Node<S>) {
+    let (file, known) = (config.configuration.draft(), [genesis.draft(), node.configuration().draft()]);
+    let has_settings = |other: &ConfigurationDraft| {
+        *other == ConfigurationDraft { members: other.members.clone(), roles: other.roles.clone(), ..file.clone() }
     };
-    if !matches_config_file(&genesis) && !matches_config_file(node.configuration()) {
+    if !known.into_iter().any(has_settings) {
         tracing::warn!(
             "the settings in [cluster] are not in force: they only bootstrap a cluster. See `ios cluster show`, and \
              change them with `ios cluster set`"
         );
     }
-    Ok(node)
+    // A member that has joined later is not among the first ones.
+    let has_role = |id: &NodeId| {
+        let mut roles = known.into_iter().filter(|it| it.members.contains(id)).map(|it| it.role(*id)).peekable();
+        roles.peek().is_none() || roles.any(|role| role == file.role(*id))
+    };
+    // The flags of etcd, and files without any role, say nothing about roles.
+    let has_other_roles = !file.roles.is_empty() && !file.members.iter().all(has_role);
+    let zone = config.options.addresses.get(&config.node).map(|own| &own.zone).filter(|zone| !zone.is_empty());
+    let has_other_zone = zone.zip(node.roster().voters.get(&config.node)).is_some_and(|(a, b)| *a != b.addresses.zone);
+    if has_other_zone || has_other_roles {
+        tracing::warn!(
+            "a role or a zone in [[member]] is not in force: the cluster has recorded another. See `ios member ls`, \
+             and change it with `ios member set`"
+        );
+    }
 }
 
 /// Returns a warning if this machine's clock is unsuitable for deriving the first revision of a restored cluster.

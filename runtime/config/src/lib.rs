@@ -28,10 +28,10 @@ pub use memory::{Overdrawn, Reservations};
 pub use settings::{InvalidChange, changeable_keys, cluster_values, parse_change};
 pub use spelling::closest_name;
 pub use tls::TlsTable;
-pub use values::to_json;
+pub use values::{parse_zone, to_json};
 
 use document::Document;
-use iosdb_core::{Configuration, ConfigurationDraft, ConfigurationError, NodeId, Options, Span};
+use iosdb_core::{Configuration, ConfigurationDraft, ConfigurationError, NodeId, Options, QuorumError, Span};
 use iosdb_gateway::Version;
 use iosdb_server::{ClientLimits, ClientPorts, Persistence, Port, ServerConfig};
 use members::{addresses, check_listen};
@@ -192,8 +192,10 @@ impl ClusterFile {
         file.options.addresses = addresses(&file.members);
         file.tls.check().map_err(|(key, why)| document.error_about(&[key], why))?;
         cluster.members = file.members.iter().map(|member| member.id).collect();
+        cluster.set_roles(file.members.iter().filter_map(|member| Some((member.id, member.role?))));
         file.configuration = Configuration::new(cluster).map_err(|error| {
             let key = match &error {
+                ConfigurationError::Quorum(QuorumError::NoVoter) => "role",
                 ConfigurationError::Quorum(_) => "quorum",
                 ConfigurationError::Window(_) => "window",
                 ConfigurationError::SessionTtl(_) => "session_ttl",

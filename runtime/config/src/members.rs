@@ -1,7 +1,7 @@
-//! Members in `ios.toml`: their ids, their advertised addresses and their listen addresses.
+//! Members in `ios.toml`: their ids, zones and roles, their advertised addresses and their listen addresses.
 
 use iosdb_core::{
-    Addresses, NodeId,
+    Addresses, NodeId, Role,
     message::{check_address, is_wildcard},
 };
 use std::collections::BTreeMap;
@@ -10,6 +10,9 @@ use std::collections::BTreeMap;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberConfig {
     pub id: NodeId,
+    pub zone: Option<String>,
+    /// `None` for a voter by default.
+    pub role: Option<Role>,
     pub peer: String,
     pub client: String,
     pub http: Option<String>,
@@ -32,7 +35,7 @@ pub struct Listen {
 impl Default for MemberConfig {
     fn default() -> Self {
         let (peer, client, http, etcd, metrics, listen) = Default::default();
-        Self { id: NodeId(0), peer, client, http, etcd, metrics, listen }
+        Self { id: NodeId(0), zone: None, role: None, peer, client, http, etcd, metrics, listen }
     }
 }
 
@@ -134,13 +137,14 @@ pub fn check_listen(member: &MemberConfig) -> Result<(), InvalidMember> {
 /// those are left out.
 pub fn addresses(members: &[MemberConfig]) -> BTreeMap<NodeId, Addresses> {
     let advertised = |address: Option<&String>| address.filter(|address| !is_wildcard(address)).cloned();
-    let to_entry = |MemberConfig { id, peer, client, etcd, .. }: &MemberConfig| {
+    let to_entry = |MemberConfig { id, zone, peer, client, etcd, .. }: &MemberConfig| {
         (
             *id,
             Addresses {
                 peer: advertised(Some(peer)),
                 client: advertised(Some(client)),
                 etcd: advertised(etcd.as_ref()),
+                zone: zone.clone().unwrap_or_default(),
                 ..Addresses::default()
             },
         )

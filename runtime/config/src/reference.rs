@@ -72,7 +72,7 @@ fn page_lists_every_setting() {
 fn promised_settings_stay() {
     let promised = [
         ("cluster", "quorum lease"),
-        ("member", "id peer client metrics listen_peer listen_client listen_metrics"),
+        ("member", "id zone role peer client metrics listen_peer listen_client listen_metrics"),
         ("node", "replace replace_after etcd_version bcrypt_cost memory disk history_time threads"),
         ("node", "clients_max clients_memory max_request_bytes max_txn_ops max_state_bytes"),
         ("tls", "certificate key client_ca clients peer_certificate peer_key"),

@@ -9,7 +9,7 @@ use super::{
     memory::MEMORY_MIN,
     values::{self, ValueType, boolean, choice, duration, number, parsed, path, size},
 };
-use iosdb_core::{ConfigurationDraft, Seal, Setting as Change};
+use iosdb_core::{ConfigurationDraft, Role, Seal, Setting as Change};
 use iosdb_server::{Persistence, THREADS_MAX};
 use toml::de::DeValue;
 
@@ -68,7 +68,7 @@ macro_rules! settings {
 
 settings! {
     ["cluster"]
-    /// The quorum system for both phases.
+    /// The quorum system for both phases. It applies to the members that are not readers.
     promised quorum: parsed("a quorum system in quotes, such as \"majority\"") => cluster.quorum, Change::Quorum;
     /// How many log indexes may be in flight: index i is proposed only when all up to i - `window` are committed.
     advanced window: number() => cluster.window, Change::Window;
@@ -83,6 +83,11 @@ settings! {
     ["member"]
     /// The number of the member. It never changes.
     promised id: values::member_id() => member.id;
+    /// The site of the member. Members of one zone may fail together.
+    promised zone: values::zone().optional() => member.zone;
+    /// Whether the member counts in quorums, and whether it should lead. The default is "voter". In a running cluster,
+    /// `ios member set` changes it.
+    promised role: choice(&Role::ALL.map(|role| (role.name(), role))).optional() => member.role;
     /// The address for other members.
     promised peer: values::address() => member.peer;
     /// The address for clients: the native protocol, gRPC and HTTP.

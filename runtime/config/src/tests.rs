@@ -171,6 +171,28 @@ fn every_key_sets_its_option() {
 }
 
 #[test]
+fn members_have_zones_and_roles_and_a_useless_layout_is_refused() {
+    let parse = |quorum: &str, lines: [&str; 2]| {
+        let table = |id: usize| format!("[[member]]\nid = {id}\npeer = 'h{id}:1'\nclient = 'h{id}:2'\n{}\n", lines[id]);
+        let text = format!("{}{}[cluster]\nquorum = '{quorum}'", table(0), table(1));
+        ClusterFile::parse("ios.toml", &text).map_err(|error| error.to_string())
+    };
+    let file = parse("majority", ["zone = 'west'", "role = 'reader'"]).unwrap();
+    assert_eq!(Vec::from_iter(file.options.addresses.values().map(|it| it.zone.as_str())), ["west", ""]);
+    assert_eq!(file.configuration.quorums().readers(), iosdb_core::NodeSet::only(NodeId(1)));
+    for (quorum, lines, error) in [
+        ("majority", ["role = 'reader'"; 2], "ios.toml:5: every member is a reader"),
+        ("fixed:2", ["", "role = 'reader'"], "ios.toml:12: quorum system fixed:2 of 1 "),
+        ("majority", ["role = 'leader'", ""], "ios.toml:5: role in [member] must be \"preferred\" or \"voter\" or"),
+        ("majority", ["", "zone = 'n0'"], "would be taken for a member"),
+        ("majority", ["", "zone = 'a b'"], "is not a zone"),
+    ] {
+        let found = parse(quorum, lines).unwrap_err();
+        assert!(found.contains(error), "{found}");
+    }
+}
+
+#[test]
 fn wildcard_client_addresses_are_not_given_to_clients() {
     let wildcards = MEMBERS.replace("127.0.0.1:8080", "0.0.0.0:8080").replace("127.0.0.3:8080", "[::]:8080");
     let clients = |text: &str| {

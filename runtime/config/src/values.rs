@@ -1,6 +1,6 @@
 //! The types of settings: which values each accepts, and how a value is written in TOML.
 
-use iosdb_core::{Lease, NodeId, Span, units};
+use iosdb_core::{Lease, NodeId, Span, check_zone, units};
 use iosdb_net::tls::TlsMode;
 use std::{fmt::Display, ops::RangeBounds, path::PathBuf, str::FromStr};
 use toml::de::DeValue;
@@ -153,6 +153,19 @@ pub(super) fn tls_mode() -> ValueType<TlsMode> {
 
 pub(super) fn address() -> ValueType<String> {
     parsed("\"host:port\"")
+}
+
+pub(super) fn zone() -> ValueType<String> {
+    ValueType::new("a name in quotes, such as \"west\"", |value| parse_zone(string(value)?), as_string)
+}
+
+/// Checks the name of a zone. Commands take a zone wherever they take members, so it must not look like one.
+pub fn parse_zone(text: &str) -> Result<String, String> {
+    check_zone(text)?;
+    match text.strip_prefix('n').unwrap_or(text).parse::<u64>() {
+        Ok(_) => Err(format!("\"{text}\" would be taken for a member; write a name such as \"zone-{text}\"")),
+        Err(_) => Ok(text.to_owned()),
+    }
 }
 
 /// A member id: a number, or a name such as `"n2"`.
