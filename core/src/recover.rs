@@ -39,7 +39,7 @@ use crate::{
     interface::{DiskError, FileId, ReadDisk},
     journal::{Identity, Journal, JournalError, Recovered, RecoveredEntry, UnsealedDisk, identity_of, salvage},
     message::PromiseEntry,
-    node::replay::StateReplay,
+    node::replay::{RecordedHashes, StateReplay},
     options::Options,
     paxos::choice::{Answer, RequiredReports, pick, rules_out_later_entries},
     quorum::QuorumSystem,
@@ -64,6 +64,7 @@ pub struct SurvivingDisk<S> {
     answer: Answer,
     /// The state before index 1 if the snapshot is lost.
     state: (Machine<S>, ConfigurationHistory),
+    recorded: RecordedHashes,
     /// The committed batches that a lost snapshot covered, as far as the log still has them.
     covered: BTreeMap<Index, Batch>,
     log: CommittedLog,
@@ -157,7 +158,9 @@ impl<S: Service> SurvivingDisk<S> {
                 salvage::committed_batches(&mut disk).take_while(|(index, _)| *index <= answer.compacted_through),
             );
         }
-        Ok(Self { identity, is_sealed: is_sealed || is_retired, is_identity_lost, answer, state, covered, log })
+        let recorded = if options.check_replay { replay.recorded } else { RecordedHashes::default() };
+        let is_sealed = is_sealed || is_retired;
+        Ok(Self { identity, is_sealed, is_identity_lost, answer, state, recorded, covered, log })
     }
 
     /// The index up to which all entries are committed, according to this disk.
@@ -238,6 +241,8 @@ pub enum RecoveryError {
     /// This disk was not sealed when it was read.
     #[error("the disk of {0} is not sealed: its member could resume, and its later writes would be lost")]
     NotSealed(NodeId),
+    #[error("{}", OpenError::ReplayDiffers(*.0))]
+    ReplayDiffers(Index),
     /// No disk has either an undamaged snapshot or a log that starts at the first index.
     #[error("no disk has an intact snapshot, or a log that starts at index 1. Restore the newest backup instead")]
     NoState,
@@ -263,6 +268,8 @@ pub struct Recovery<S> {
     unsealed: NodeSet,
     /// Initially the snapshot with the highest index, then the state after each decided index.
     state: Option<(Machine<S>, ConfigurationHistory)>,
+    /// Those of the disk that `state` comes from.
+    recorded: RecordedHashes,
     /// One past the last index on any disk.
     end: Index,
     /// The highest commit index on any disk. Every entry up to it was chosen before the last disk was sealed.
@@ -282,6 +289,7 @@ impl<S: Service> Default for Recovery<S> {
             declared_lost: None,
             unsealed: NodeSet::EMPTY,
             state: None,
+            recorded: RecordedHashes::default(),
             end: Index::ZERO,
             known_commit_index: Index::ZERO,
         }
@@ -317,7 +325,7 @@ impl<S: Service> Recovery<S> {
         let applied = disk.state.0.applied();
         let is_usable = !disk.answer.has_lost_state || disk.covered.contains_key(&Index(1));
         if is_usable && Some(applied) > self.state().map(Machine::applied) {
-            self.state = Some(disk.state);
+            (self.state, self.recorded) = (Some(disk.state), disk.recorded);
         }
         self.covered.extend(disk.covered);
         self.disks.insert(nonce, disk.answer);
@@ -351,6 +359,7 @@ impl<S: Service> Recovery<S> {
         };
         machine.apply(index, &batch, &mut vec![], &mut vec![]);
         machine.follow(history, &batch);
+        self.recorded.check(index, machine.state_hash());
         Some((index, batch.digest()))
     }
 
@@ -421,9 +430,10 @@ impl<S: Service> Recovery<S> {
 
     /// Returns the state, as the initial state of a new cluster.
     pub fn finish(self) -> Result<(Machine<S>, ConfigurationHistory), RecoveryError> {
-        match self.unsealed.iter().next() {
-            Some(node) => Err(RecoveryError::NotSealed(node)),
-            None => self.state.ok_or(RecoveryError::NoState),
+        match (self.unsealed.iter().next(), self.recorded.differs_at) {
+            (Some(node), _) => Err(RecoveryError::NotSealed(node)),
+            (None, Some(index)) => Err(RecoveryError::ReplayDiffers(index)),
+            (None, None) => self.state.ok_or(RecoveryError::NoState),
         }
     }
 

@@ -14,6 +14,7 @@ mod guards;
 mod levels;
 mod lifecycle;
 mod rare_orders;
+mod replays;
 mod requests;
 mod restores;
 mod salvage;

@@ -201,7 +201,7 @@ fn batch(payload_len: usize) -> Batch {
 
 fn commit_index(index: usize) -> Record {
     let hash = (1..=index).fold(0, |hash, index| batch(index).digest().chain(hash));
-    Record::CommitIndex { index: Index(index as u64), hash }
+    Record::CommitIndex { index: Index(index as u64), hash, state: None }
 }
 
 /// Sample directories written by nodes, at several stages of their life, some of them damaged.

@@ -99,7 +99,12 @@ impl<'r> Fold<'r> {
             self.promised = self.promised.max(header.promised);
         }
         match record {
-            Some(Record::CommitIndex { index, hash }) => self.on_commit((index, hash)),
+            Some(Record::CommitIndex { index, hash, state }) => {
+                if let Some(state) = state.filter(|state| state.index > self.base.0) {
+                    self.replay.expect(state);
+                }
+                self.on_commit((index, hash));
+            }
             Some(Record::Accepted { batch, .. } | Record::Committed { batch, .. }) => {
                 self.on_batch(header, Some(batch))
             }

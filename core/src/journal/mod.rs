@@ -118,7 +118,7 @@ pub use facts::{Extent, Fact, batches, contents, durable_extents, extents, facts
 pub use identity::{damaged_slots, identity_of, is_unfinished};
 pub use locations::{EvictedBatch, Location};
 pub use options::{JournalOptions, Seal};
-pub use record::Record;
+pub use record::{Record, StateHash};
 pub(crate) use scrub::SCRUB_BYTES;
 pub use seal::{UnsealedDisk, seal};
 pub use segment::segment_bytes_min;
@@ -265,6 +265,9 @@ pub trait Replay {
     /// Called instead if the snapshot is damaged, before any batch is offered.
     fn snapshot_lost(&mut self, _disk: &mut dyn ReadDisk) {}
 
+    /// Takes the state hash of a commit record, before the batches that this record commits are offered.
+    fn expect(&mut self, _state: StateHash) {}
+
     /// Offers the next committed batch for execution. `held_bytes` is the memory that recovered batches currently use.
     /// Returns whether the state no longer needs the batch, so that it can be evicted.
     fn spill(&mut self, _index: Index, _batch: &Batch, _held_bytes: usize) -> bool {
@@ -390,6 +393,9 @@ pub struct Journal {
     /// The number of the identity change that raised the directory's [level](crate::configuration::level). No further
     /// record is written until that change is durable.
     level_change: Option<u64>,
+    /// What the next commit record says about the state, and whether an earlier one has said it.
+    state: Option<StateHash>,
+    is_state_recorded: bool,
 
     /// The number of the last record appended. The records of an incarnation are numbered from 1.
     appended: u64,
@@ -480,6 +486,8 @@ impl Journal {
             unsealed_since: Time(0),
             deferred_since: None,
             level_change: None,
+            state: None,
+            is_state_recorded: true,
             appended: 0,
             last_urgent: 0,
             submitted: 0,
@@ -580,10 +588,27 @@ impl Journal {
         self.staged.push(record);
     }
 
+    /// Appends a commit index record that is written along with the next sync.
+    pub fn stage_commit_index(&mut self, index: Index, hash: u64) {
+        let state = self.state.filter(|state| state.lag(index).is_some());
+        self.is_state_recorded = true;
+        self.append(Record::CommitIndex { index, hash, state });
+    }
+
     /// Appends a commit index record that must become durable: a ticket taken after this call covers it.
     pub fn append_commit_index(&mut self, index: Index, hash: u64) {
-        self.append(Record::CommitIndex { index, hash });
+        self.stage_commit_index(index, hash);
         self.last_urgent = self.appended;
+    }
+
+    /// Sets the state hash for the next commit records.
+    pub fn set_state(&mut self, state: StateHash) {
+        (self.state, self.is_state_recorded) = (Some(state), false);
+    }
+
+    /// Whether a commit record was appended since the last [`Journal::set_state`].
+    pub fn is_state_recorded(&self) -> bool {
+        self.is_state_recorded
     }
 
     /// Records what a repair has shown: no record that was lost so far matters above `through`.

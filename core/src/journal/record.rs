@@ -10,9 +10,12 @@
 //!  0 magic       4 crc of what follows   8 payload length   12 ordinal in the segment
 //! 16 tag of the file                    32 segment          40 offset in the segment
 //! 48 generation                         56 first ordinal of its group commit
-//! 60 kind  61 view's node  62 promised view's node  63 zero
+//! 60 kind  61 view's node  62 promised view's node  63 lag of the state
 //! 64 view's round   72 index   80 batch digest or log hash   88 promised view's round
 //! ```
+//! A commit record has no view. If it has a [`StateHash`], the hash is at 64, and the lag is 1 plus the distance between
+//! the two indexes. All other records have a lag of 0.
+//!
 //! A header states its own position. So a misdirected write is never mistaken for a record, and neither is a payload
 //! that imitates a record. The payload (a batch) needs no checksum of its own, because its digest is in the header.
 
@@ -54,7 +57,23 @@ pub enum Record {
     CommitIndex {
         index: Index,
         hash: u64,
+        /// The state that the member had reached, at most 254 indexes before `index`.
+        state: Option<StateHash>,
     },
+}
+
+/// The hash of the state after an index. A [replay](crate::node::replay) must arrive at it again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StateHash {
+    pub index: Index,
+    pub hash: u64,
+}
+
+impl StateHash {
+    /// Its lag in the header of a commit record, unless that does not fit.
+    pub(super) fn lag(self, commit_index: Index) -> Option<u8> {
+        u8::try_from(commit_index.0.checked_sub(self.index.0)? + 1).ok()
+    }
 }
 
 impl Record {
@@ -114,18 +133,19 @@ pub(super) struct Header {
     pub(super) index: Index,
     /// The digest of the batch, or the log hash of a commit record.
     pub(super) digest: Digest,
+    pub(super) state: Option<StateHash>,
 }
 
 impl Header {
     /// Fills in the fields that describe `record`. The caller sets the position.
     pub(super) fn describe(self, record: &Record) -> Self {
         let length = record.payload().map_or(0, |bytes| u32::try_from(bytes.len()).expect("batches are below 4 GiB"));
-        let (kind, view, index, digest) = match record {
-            Record::Accepted { view, index, batch } => (Kind::Accepted, *view, *index, batch.digest()),
-            Record::Committed { index, batch } => (Kind::Committed, View::ZERO, *index, batch.digest()),
-            Record::CommitIndex { index, hash } => (Kind::CommitIndex, View::ZERO, *index, Digest(*hash)),
+        let (kind, view, index, digest, state) = match *record {
+            Record::Accepted { view, index, ref batch } => (Kind::Accepted, view, index, batch.digest(), None),
+            Record::Committed { index, ref batch } => (Kind::Committed, View::ZERO, index, batch.digest(), None),
+            Record::CommitIndex { index, hash, state } => (Kind::CommitIndex, View::ZERO, index, Digest(hash), state),
         };
-        Self { length, kind, view, index, digest, ..self }
+        Self { length, kind, view, index, digest, state, ..self }
     }
 
     /// The hash of a segment's records up to this one, given the hash of those before it: 0 if there are none.
@@ -146,7 +166,8 @@ impl Header {
         bytes[48..56].copy_from_slice(&self.generation.to_le_bytes());
         bytes[56..60].copy_from_slice(&self.round_first.to_le_bytes());
         bytes[60..63].copy_from_slice(&[self.kind as u8, self.view.node.0, self.promised.node.0]);
-        bytes[64..72].copy_from_slice(&self.view.round.to_le_bytes());
+        bytes[63] = self.state.and_then(|state| state.lag(self.index)).unwrap_or(0);
+        bytes[64..72].copy_from_slice(&self.state.map_or(self.view.round, |state| state.hash).to_le_bytes());
         bytes[72..80].copy_from_slice(&self.index.0.to_le_bytes());
         bytes[80..88].copy_from_slice(&self.digest.0.to_le_bytes());
         bytes[88..96].copy_from_slice(&self.promised.round.to_le_bytes());
@@ -162,6 +183,13 @@ impl Header {
         if bytes[..4] != magic || u32_at(bytes, 4) != crc32fast::hash(&bytes[8..]) {
             return None;
         }
+        let (kind, index) = (Kind::ALL.into_iter().find(|kind| *kind as u8 == bytes[60])?, u64_at(bytes, 72));
+        let (round, state) = match (kind, u64::from(bytes[63]), u64_at(bytes, 64)) {
+            (Kind::CommitIndex, lag @ 1.., hash) => {
+                (0, Some(StateHash { index: Index(index.checked_sub(lag - 1)?), hash }))
+            }
+            (_, _, round) => (round, None),
+        };
         let header = Header {
             length: u32_at(bytes, 8),
             ordinal: u32_at(bytes, 12),
@@ -170,11 +198,12 @@ impl Header {
             offset: u64_at(bytes, 40),
             generation: u64_at(bytes, 48),
             round_first: u32_at(bytes, 56),
-            kind: Kind::ALL.into_iter().find(|kind| *kind as u8 == bytes[60])?,
-            view: View { round: u64_at(bytes, 64), node: NodeId::try_from(bytes[61]).ok()? },
+            kind,
+            view: View { round, node: NodeId::try_from(bytes[61]).ok()? },
             promised: View { round: u64_at(bytes, 88), node: NodeId::try_from(bytes[62]).ok()? },
-            index: Index(u64_at(bytes, 72)),
+            index: Index(index),
             digest: Digest(u64_at(bytes, 80)),
+            state,
         };
         let fits_kind = if header.kind.has_payload() { header.index > Index::ZERO } else { header.length == 0 };
         (fits_kind && header.round_first <= header.ordinal && header.index < Index::MAX).then_some(header)
@@ -192,12 +221,12 @@ impl Header {
 
     /// The record, if `payload` belongs to this header.
     pub(super) fn with_payload(&self, payload: Bytes) -> Option<Record> {
-        let Self { view, index, digest, .. } = *self;
+        let Self { view, index, digest, state, .. } = *self;
         let batch = || Batch::decode(payload).ok().filter(|batch| batch.digest() == digest);
         Some(match self.kind {
             Kind::Accepted => Record::Accepted { view, index, batch: batch()? },
             Kind::Committed => Record::Committed { index, batch: batch()? },
-            Kind::CommitIndex => Record::CommitIndex { index, hash: digest.0 },
+            Kind::CommitIndex => Record::CommitIndex { index, hash: digest.0, state },
         })
     }
 }

@@ -363,6 +363,7 @@ impl Journal {
             view: View::ZERO,
             index: Index::ZERO,
             digest: Digest(0),
+            state: None,
         };
         let mut headers = Vec::with_capacity(items.len());
         for item in items {

@@ -42,7 +42,7 @@ use crate::{
     history::{ConfigurationHistory, EpochConfiguration},
     ids::{ConnectionId, Epoch, Index, NodeId, Revision, View},
     interface::{CloseReason, Fault, FileId, Ignored, Input, Note, Output, ReadDisk, Timer},
-    journal::{EnteredEpoch, Identity, Journal, JournalError, Recovered, SnapshotMeta, Ticket},
+    journal::{EnteredEpoch, Identity, Journal, JournalError, Recovered, SnapshotMeta, StateHash, Ticket},
     limits::Limit,
     log::{LogGap, check_gaps},
     message::{Body, Host, InForce, PeerMessage, Quarantine, Report, Role, Status, Utilization},
@@ -87,6 +87,12 @@ pub enum OpenError {
     /// The journal holds two different committed batches at one index.
     #[error("two different batches are recorded as committed at index {0}, which must not happen. {KEEP_ADVICE}")]
     Diverged(Index),
+    /// The service executes the log differently than in an earlier run: see [`replay`].
+    #[error(
+        "this program executes the log differently than the one that ran here before: its state after index {0} has \
+         another hash. Nothing was written"
+    )]
+    ReplayDiffers(Index),
     /// The journal has a gap so large that no correct node could have left it.
     #[error(
         "the log holds nothing between index {last} and a record about index {index}: files were mixed, or far \
@@ -236,7 +242,7 @@ impl<S: Service> Node<S> {
         journal.seed = seed;
         journal.lineage_mut().record_start(hash_words([seed, recovered.identity.incarnation.0]) as u32);
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
-        let StateReplay { machine, history, snapshot_revision: revision, rebuilt, trace, .. } = replay;
+        let StateReplay { machine, history, snapshot_revision: revision, rebuilt, trace, recorded, .. } = replay;
         // The node then goes on as if it had found the damage while it ran, and writes a new snapshot.
         recovered.snapshot = recovered.snapshot.or(rebuilt);
         let damage = Vec::from_iter(rebuilt.map(|meta| Output::Note(Note::SnapshotLost { index: meta.index })));
@@ -247,7 +253,7 @@ impl<S: Service> Node<S> {
         let replica =
             Replica::new(&config, recovered, (history.clone(), epoch_config), journal.ticket(), now, &mut rng);
         let scrubber = Scrubber::new(now, config.options.scrub_pause).inspect(|_| journal.read_snapshots_back());
-        Ok(Self {
+        let node = Self {
             scrubber,
             watches: Watches::new(config.options.watch_memory),
             check_debts: (now, Debts::new(&config.options.limits)),
@@ -282,7 +288,8 @@ impl<S: Service> Node<S> {
             ready_reads: ReadyReads::default(),
             answers: Vec::new(),
             latencies: Latencies::default(),
-        })
+        };
+        node.check_replay(recorded)
     }
 
     /// Processes one input and appends the actions to perform to `out`. Never blocks or fails, and never panics on
@@ -865,6 +872,9 @@ impl<S: Service> Node<S> {
                 execute_batch((&mut self.machine, &mut self.history), index, batch, out, &mut self.answers);
             if !batch.is_empty() || self.machine.revision() != revision_before {
                 self.replica.last_write = (index, self.now);
+                if self.config.options.check_replay && !self.machine.is_corrupt() {
+                    self.journal.set_state(StateHash { index, hash: state_hash });
+                }
             }
             self.applied = index;
             self.memory.state_hash = state_hash;

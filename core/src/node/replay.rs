@@ -1,15 +1,44 @@
 //! Rebuilds the replicated state while a node opens.
+//!
+//! # A replay is checked
+//! A start executes the log again. If the program has changed, that may give another past than the one that clients
+//! have seen, and the same one at all members. So with [`check_replay`](crate::Options::check_replay), each commit
+//! record has the hash of the member's state. The committed log is executed while the node opens, which writes nothing.
+//! A different hash fails the opening, so the previous program finds its directory unchanged.
+//!
+//! A hash describes a committed prefix of the log, which no crash or later view changes. So a deterministic service
+//! never fails the check, and a lost or repeated record only moves the last index that is checked. A batch whose
+//! execution has panicked has no hash, so a repaired program may execute it.
 
-use super::{NodeConfig, OpenError};
+use super::{Node, NodeConfig, OpenError};
 use crate::{
     batch::Batch,
     history::ConfigurationHistory,
     ids::{Index, Revision},
     interface::{Note, Output, ReadDisk},
-    journal::{Replay, SnapshotMeta, salvage},
+    journal::{Replay, SnapshotMeta, StateHash, salvage},
     service::{CommandResult, Machine, Service, snapshot::Restorer},
 };
-use alloc::vec::Vec;
+use alloc::{collections::VecDeque, vec::Vec};
+
+/// The state hashes of a member's earlier runs, which a replay has not reached yet.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct RecordedHashes {
+    pending: VecDeque<StateHash>,
+    /// The first index at which the replay has arrived at another hash.
+    pub differs_at: Option<Index>,
+}
+
+impl RecordedHashes {
+    /// Compares the state after `index`. Calls come in ascending order.
+    pub fn check(&mut self, index: Index, hash: u64) {
+        while let Some(recorded) = self.pending.pop_front_if(|recorded| recorded.index <= index) {
+            if recorded.index == index && recorded.hash != hash {
+                self.differs_at.get_or_insert(index);
+            }
+        }
+    }
+}
 
 /// The replicated state of a node that is opening. The journal feeds it the snapshot and the committed batches.
 pub(crate) struct StateReplay<S> {
@@ -22,6 +51,7 @@ pub(crate) struct StateReplay<S> {
     pub rebuilt: Option<SnapshotMeta>,
     /// The trace events of the executed batches; `None` if they are discarded to save memory.
     pub trace: Option<Vec<Output>>,
+    pub recorded: RecordedHashes,
     /// Whether peers can repair a damaged snapshot and resend the log after it. This is false in disaster recovery,
     /// which therefore keeps the batches after a damaged snapshot in memory.
     pub has_peers: bool,
@@ -43,6 +73,7 @@ impl<S: Service> StateReplay<S> {
             history: ConfigurationHistory::new(genesis.clone()),
             trace: keeps_trace.then(Vec::new),
             rebuilt: None,
+            recorded: RecordedHashes::default(),
             has_peers: true,
             bytes_max: config.options.opening_bytes_max,
             is_too_large: false,
@@ -95,6 +126,11 @@ impl<S: Service> Replay for StateReplay<S> {
         self.has_peers
     }
 
+    fn expect(&mut self, state: StateHash) {
+        self.recorded.pending.push_back(state);
+        self.recorded.check(self.machine.applied(), self.machine.state_hash());
+    }
+
     fn spill(&mut self, index: Index, batch: &Batch, held_bytes: usize) -> bool {
         if held_bytes <= self.machine.limits().log_memory_bytes {
             return false;
@@ -106,8 +142,33 @@ impl<S: Service> Replay for StateReplay<S> {
         }
         let mut discarded = Vec::new();
         let out = self.trace.as_mut().unwrap_or(&mut discarded);
-        execute_batch((&mut self.machine, &mut self.history), index, batch, out, &mut Vec::new());
+        let hash = execute_batch((&mut self.machine, &mut self.history), index, batch, out, &mut Vec::new());
+        self.recorded.check(index, hash);
         true
+    }
+}
+
+impl<S: Service> Node<S> {
+    /// Executes the rest of the committed log, if it has hashes to compare.
+    pub(super) fn check_replay(mut self, mut recorded: RecordedHashes) -> Result<Self, OpenError> {
+        if !recorded.pending.is_empty() {
+            let mut outputs = Vec::new();
+            self.execute(&mut outputs);
+            for output in &outputs {
+                if let Output::Note(Note::Applied { index, state_hash, .. }) = *output {
+                    recorded.check(index, state_hash);
+                }
+            }
+            self.opening_notes.append(&mut outputs);
+        }
+        // A service that has failed stops the node at its first step, and has a better explanation.
+        match recorded.differs_at.filter(|_| !self.machine.is_corrupt()) {
+            Some(index) if self.config.options.check_replay => return Err(OpenError::ReplayDiffers(index)),
+            // The snapshot replaces the old hashes.
+            Some(_) => self.replica.catch_up.request_snapshot(self.applied),
+            None => {}
+        }
+        Ok(self)
     }
 }
 

@@ -118,6 +118,10 @@ pub struct Options {
     /// False if the driver reports writes as durable without a sync. Then peers do not expect a later start to remember
     /// this one.
     pub has_syncs: bool,
+    /// For a service whose `apply` may change between two runs. The member records hashes of its state, refuses to
+    /// start if the replay of its log gives others, and takes a snapshot at a clean stop. Without this option, a start
+    /// accepts such a replay for good.
+    pub check_replay: bool,
     /// A learner with the id of a member asks for the vote once that member's disk has been silent for this long. With
     /// `None`, it waits for an operator.
     pub replace_after: Option<Span>,
@@ -240,6 +244,7 @@ impl Default for Options {
             snapshot_bytes_max: u64::MAX,
             addresses: BTreeMap::new(),
             has_syncs: true,
+            check_replay: false,
             replace_after: None,
             is_successor: false,
             opening_bytes_max: u64::MAX,

@@ -169,7 +169,7 @@ impl Paxos {
     /// Writes the commit index along with the next sync, so that a restart has less to learn. Nothing waits for it.
     pub fn record_commit_index(&mut self, journal: &mut Journal) {
         self.learner.recorded = self.log.commit_index();
-        journal.append(Record::CommitIndex { index: self.learner.recorded, hash: self.log.commit_hash() });
+        journal.stage_commit_index(self.learner.recorded, self.log.commit_hash());
     }
 
     /// Writes the commit index at once. Each later [`super::AfterSync`] waits for it.

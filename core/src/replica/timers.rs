@@ -86,12 +86,14 @@ impl Replica {
 
     /// Records the commit index of a quiet log. Otherwise a member that crashes, and then finds no leader, would leave
     /// the last write out of its backups. A busy log needs no extra sync for this, and an idle tick is not worth one.
+    /// A [replay](crate::node::replay) is checked only up to this record, so a member that checks it waits less.
     fn record_last_write(&mut self, turn: &mut Turn) {
         let (index, executed_at) = self.last_write;
-        if index > self.member.paxos.recorded_commit_index()
-            && turn.now.since(executed_at) >= QUIET_MIN.max(self.member.timeout())
-            && !turn.journal.lacks_storage()
-        {
+        let quiet_for = turn.now.since(executed_at);
+        let is_due = index > self.member.paxos.recorded_commit_index()
+            && quiet_for >= QUIET_MIN.max(self.member.timeout())
+            || !turn.journal.is_state_recorded() && quiet_for >= self.member.retry_interval();
+        if is_due && !turn.journal.lacks_storage() {
             self.member.paxos.record_commit_index(turn.journal);
         }
     }

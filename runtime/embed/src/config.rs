@@ -16,6 +16,9 @@ pub struct Config {
     pub timeout: Duration,
     /// How long a new disk may take to catch up and get its vote; 10 minutes by default.
     pub join_timeout: Duration,
+    /// On by default: a member refuses to start if `apply` executes its log differently than before. Turn it off for one
+    /// run to accept the new result, at all members of the cluster.
+    pub check_replay: bool,
 }
 
 impl Config {
@@ -32,6 +35,7 @@ impl Config {
 
 impl From<ClusterFile> for Config {
     fn from(file: ClusterFile) -> Self {
-        Self { file, tls: None, timeout: Duration::from_secs(10), join_timeout: Duration::from_secs(600) }
+        let (timeout, join_timeout) = (Duration::from_secs(10), Duration::from_secs(600));
+        Self { file, tls: None, timeout, join_timeout, check_replay: true }
     }
 }

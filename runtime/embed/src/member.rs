@@ -22,6 +22,7 @@ use iosdb_server::{
 };
 use iosdb_typed::{StateMachine, Typed};
 use std::{
+    any::Any,
     marker::PhantomData,
     ops::Deref,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -86,6 +87,7 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let draft = ConfigurationDraft { application: M::NAME.into(), ..config.file.configuration.draft().clone() };
         config.file.configuration = Configuration::new(draft).map_err(Error::invalid)?;
         config.file.options.replace_after = Some(Span::ZERO);
+        config.file.options.check_replay = config.check_replay;
         let reserved = config.file.reservations().map_err(Error::invalid)?;
         let settings = config.file.server_config(&reserved, id, data.into());
         let others = config.file.members.iter().filter(|member| member.id != id).map(|member| member.client.clone());
@@ -102,7 +104,9 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let reported = failure.clone();
         let service = Typed::<M>::default().on_failure(move |why| _ = reported.set(why.to_owned()));
         let service = service.catching_panics(|query| catch_unwind(AssertUnwindSafe(query)).ok());
-        let server = Server::start_with_doctor(settings, service, doctor::examine).map_err(start_error::<M>)?;
+        // The start executes the log.
+        let server = catch_unwind(AssertUnwindSafe(|| Server::start_with_doctor(settings, service, doctor::examine)));
+        let server = server.map_err(|panic| Error::Stopped(describe_panic(&*panic)))?.map_err(start_error::<M>)?;
         let (leaders, stopper) = (server.leaders(), server.stopper());
         let await_end = move || _ = end.set(explain(server.join(), failure.get()));
         if let Err(error) = thread::Builder::new().name(format!("end-of-{id}")).spawn(await_end) {
@@ -277,6 +281,11 @@ fn start_error<M: StateMachine>(error: ServerError) -> Error {
             let (data, name) = (data.display(), M::NAME);
             Error::Invalid(format!("data directory {data} is of another cluster, or of another `NAME` than {name:?}"))
         }
+        ServerError::Open { error: OpenError::ReplayDiffers(_), .. } => Error::Invalid(format!(
+            "{error}. `apply` has changed, or is not deterministic. Run the previous program, which finds its data \
+             intact, and make the change depend on a new `VERSION`. If this program is the right one, empty the \
+             directory and `join`; or accept its result with one run in which `Config::check_replay` is false"
+        )),
         other => other.into(),
     }
 }
@@ -293,13 +302,15 @@ fn explain(end: thread::Result<End>, failure: Option<&String>) -> Result<(), Str
 
         (Ok(End::Fenced(fault)), _) => fault.to_string(),
         (Ok(End::Poll(error)), _) => format!("cannot wait for events: {error}"),
-        (Err(panic), _) => {
-            let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
-            format!("its thread has panicked: {}", text.unwrap_or("without a message"))
-        }
+        (Err(panic), _) => describe_panic(&*panic),
     };
     tracing::error!("this member has stopped: {why}");
     Err(why)
+}
+
+fn describe_panic(panic: &dyn Any) -> String {
+    let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
+    format!("its thread has panicked: {}", text.unwrap_or("without a message"))
 }
 
 fn now() -> Time {

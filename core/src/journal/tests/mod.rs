@@ -271,7 +271,7 @@ fn accepted(view_round: u64, index: u64) -> Record {
 
 /// A commit record, which gets its hash from [`with_hash`].
 fn commit_index(index: u64) -> Record {
-    Record::CommitIndex { index: Index(index), hash: 0 }
+    Record::CommitIndex { index: Index(index), hash: 0, state: None }
 }
 
 /// The log hash of the newest batches in `written`.
@@ -282,7 +282,9 @@ fn log_hash(written: &[(Index, Batch)], index: Index) -> u64 {
 
 fn with_hash(record: Record, written: &[(Index, Batch)]) -> Record {
     match record {
-        Record::CommitIndex { index, hash: 0 } => Record::CommitIndex { index, hash: log_hash(written, index) },
+        Record::CommitIndex { index, hash: 0, state } => {
+            Record::CommitIndex { index, hash: log_hash(written, index), state }
+        }
         record => record,
     }
 }

@@ -90,6 +90,7 @@ fn check(items: impl IntoIterator<Item = StoredRecord>, expected: Expect) {
         view: View::ZERO,
         index: Index::ZERO,
         digest: Digest(0),
+        state: None,
     };
     for (record, is_intact) in items {
         if let Record::Accepted { index, batch, .. } | Record::Committed { index, batch } = &record {

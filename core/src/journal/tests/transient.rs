@@ -82,7 +82,7 @@ impl History {
 
     fn commit_record(&self, index: u64) -> Record {
         let hash = self.chosen[..index as usize].iter().fold(0, |hash, batch| batch.digest().chain(hash));
-        Record::CommitIndex { index: Index(index), hash }
+        Record::CommitIndex { index: Index(index), hash, state: None }
     }
 
     fn new_batch(&mut self) -> Batch {

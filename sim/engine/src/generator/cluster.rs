@@ -56,6 +56,7 @@ pub(super) fn cluster(draw: &mut Draw, seed: u64) -> Cluster {
         true => Span(substream.log_uniform_nanos(Span::millis(3).0, Span::millis(20).0)),
         false => Span::ZERO,
     };
+    options.check_replay = substream.one_in(6);
     cluster
 }
 

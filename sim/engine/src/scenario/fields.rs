@@ -277,6 +277,7 @@ record! { Cluster {
     "length_bytes" => options.length_bytes;
     "snapshot_block" => options.snapshot_block;
     "scrub_pause" => options.scrub_pause;
+    "check_replay" => options.check_replay;
     "segment_bytes" => options.journal.segment_bytes;
     "segment_records" => options.journal.segment_records;
     "seal" => options.journal.seal;

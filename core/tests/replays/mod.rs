@@ -1,0 +1,76 @@
+//! Starts of a program that executes the log differently than the previous one.
+
+use crate::fixture::*;
+use iosdb_core::{
+    NodeId, OpenError, Options, Span,
+    message::Body,
+    recover::{Recovery, RecoveryError, SurvivingDisk},
+};
+use iosdb_store::{Operation, Store};
+
+/// A cluster whose log opens two sessions, and has been quiet for a second.
+fn with_history(members: u8, options: Options) -> Cluster {
+    let mut cluster = started(members, Options { check_replay: true, ..options });
+    ask(&mut cluster, Body::Register);
+    ask(&mut cluster, Body::Register);
+    for _ in 0..3 {
+        write(&mut cluster, Operation::put(b"key", b"value"));
+    }
+    cluster.run_for(Span::secs(1));
+    cluster
+}
+
+/// The changed program has room for one session only.
+fn change_program(cluster: &mut Cluster) {
+    cluster.options.limits.sessions = 1;
+}
+
+#[test]
+fn a_changed_replay_is_refused_and_leaves_no_mark() {
+    let mut spilling = options();
+    spilling.limits.log_memory_bytes = 1;
+    for options in [options(), spilling] {
+        let cluster = &mut with_history(3, options);
+        let (unchanged, hash) = (cluster.options.clone(), leader(cluster).status().state_hash);
+        for id in cluster.ids().iter() {
+            cluster.stop(id);
+            change_program(cluster);
+            assert!(matches!(cluster.start(id), Err(OpenError::ReplayDiffers(_))));
+        }
+        cluster.options = unchanged;
+        cluster.start(NodeId(2)).unwrap();
+        assert_eq!(cluster.node(NodeId(2)).unwrap().status().state_hash, hash);
+    }
+}
+
+#[test]
+fn a_start_without_the_check_accepts_the_change_for_good() {
+    let cluster = &mut with_history(1, options());
+    change_program(cluster);
+    for check_replay in [false, true] {
+        cluster.stop(N0);
+        cluster.options.check_replay = check_replay;
+        cluster.start(N0).unwrap();
+        assert_eq!(leader(cluster).status().sessions, 1);
+    }
+}
+
+#[test]
+fn a_recovery_checks_its_replay_too() {
+    let cluster = &mut with_history(1, options());
+    cluster.stop(N0);
+    let recover = |cluster: &mut Cluster| {
+        let disk = &mut cluster.members[0].disk;
+        let mut disk = SurvivingDisk::read(&cluster.configuration, &cluster.options, Store::default(), disk).unwrap();
+        disk.is_sealed = true;
+        let mut recovery = Recovery::default();
+        recovery.add(disk).unwrap();
+        while recovery.execute_next().is_some() {}
+        recovery.finish().err()
+    };
+    assert_eq!(recover(cluster), None);
+    change_program(cluster);
+    assert!(matches!(recover(cluster), Some(RecoveryError::ReplayDiffers(_))));
+    cluster.options.check_replay = false;
+    assert_eq!(recover(cluster), None);
+}
