@@ -19,6 +19,7 @@ pub mod backup;
 mod clocks;
 mod freshness;
 pub(crate) mod histogram;
+mod last_snapshot;
 mod long_batches;
 mod memory;
 mod memory_snapshot;
@@ -159,6 +160,8 @@ pub struct Node<S> {
     history: ConfigurationHistory,
     /// Encodes the snapshot that is being taken, if there is one.
     snapshotter: Option<Snapshotter>,
+    /// While a stop waits for its [snapshot](last_snapshot): when that has last made progress.
+    last_snapshot: Option<Time>,
     memory_snapshot: Option<MemorySnapshot>,
     /// The state that is being restored from a peer's snapshot.
     restorer: Option<Restorer<S>>,
@@ -274,6 +277,7 @@ impl<S: Service> Node<S> {
             machine,
             history,
             snapshotter: None,
+            last_snapshot: None,
             memory_snapshot: None,
             restorer: None,
             restored: None,
@@ -418,6 +422,7 @@ impl<S: Service> Node<S> {
         // A node that shuts down waits for its disk for one election timeout at most.
         let disk_wait_start = if self.phase == Phase::Stopping { self.journal.waiting_since() } else { None };
         let disk_due = disk_wait_start.map(|start| start + self.config.options.election_timeout);
+        let disk_due = Time::earlier(disk_due, self.last_snapshot_deadline());
         let first =
             Time::earlier(Time::earlier(replica_due, self.journal.deadline()), Time::earlier(watches_due, disk_due));
         Time::earlier(first, self.scrub_due()).map(|time| (time, Timer::Clock))
@@ -721,9 +726,12 @@ impl<S: Service> Node<S> {
 
     fn begin_stop(&mut self, out: &mut Vec<Output>) {
         self.end_service(out);
+        if self.phase != Phase::Stopping {
+            self.last_snapshot = (self.participates() && self.config.options.check_replay).then_some(self.now);
+            self.cancel_snapshot();
+        }
         self.phase = Phase::Stopping;
         self.journal.seal_eagerly();
-        self.cancel_snapshot();
     }
 
     // ---- Consequences of any input.
@@ -785,8 +793,11 @@ impl<S: Service> Node<S> {
         if self.phase == Phase::TransferringLeadership && self.with_turn(out, Replica::proceed_with_transfer) {
             self.begin_stop(out);
         }
-        if self.phase == Phase::Stopping && self.is_ready_to_stop(out) {
-            self.stop(out, Output::Stopped);
+        if self.phase == Phase::Stopping {
+            self.advance_last_snapshot(out);
+            if self.is_ready_to_stop(out) {
+                self.stop(out, Output::Stopped);
+            }
         }
     }
 
@@ -905,6 +916,7 @@ impl<S: Service> Node<S> {
     fn is_ready_to_stop(&mut self, out: &mut Vec<Output>) -> bool {
         let timeout = self.config.options.election_timeout;
         self.replica.is_settled()
+            && self.last_snapshot.is_none()
             && !self.journal.wants_flush()
             && !self.journal.is_writing()
             && self.journal.close(self.now, out)

@@ -39,6 +39,7 @@ impl<S: Service> Node<S> {
             None => self.journal.ticket(),
         };
         self.phase = if is_stopping { Phase::Stopping } else { Phase::Quarantined };
+        self.last_snapshot = None;
         (self.quarantine, self.is_execution_deferred) = (Some((reason, Some(ticket))), false);
     }
 

@@ -44,9 +44,9 @@ pub(super) struct BlockRequest {
 impl<S: Service> Node<S> {
     /// Whether a snapshot or compaction can continue without any input.
     pub(super) fn has_snapshot_work(&self) -> bool {
-        self.phase == Phase::Running
-            && (self.replica.catch_up.wants_compaction(&self.replica.member)
-                || self.snapshotter.is_some() && self.journal.wants_block())
+        let is_running = self.phase == Phase::Running;
+        is_running && self.replica.catch_up.wants_compaction(&self.replica.member)
+            || self.snapshotter.is_some() && self.journal.wants_block() && (is_running || self.last_snapshot.is_some())
             || self.memory_snapshot.as_ref().is_some_and(|snapshot| snapshot.offer().is_none())
     }
 
@@ -81,7 +81,7 @@ impl<S: Service> Node<S> {
     }
 
     #[cold]
-    fn begin_snapshot(&mut self, out: &mut Vec<Output>, index: Index) {
+    pub(super) fn begin_snapshot(&mut self, out: &mut Vec<Output>, index: Index) {
         self.check_state_hash();
         if self
             .journal
@@ -147,7 +147,7 @@ impl<S: Service> Node<S> {
     }
 
     /// Encodes the next block of the snapshot that is being taken, or finalizes the snapshot after its last block.
-    fn write_next_block(&mut self, out: &mut Vec<Output>) {
+    pub(super) fn write_next_block(&mut self, out: &mut Vec<Output>) {
         let Some(snapshotter) = &mut self.snapshotter else { return };
         if !self.journal.wants_block() {
             return;

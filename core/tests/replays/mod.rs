@@ -2,7 +2,7 @@
 
 use crate::fixture::*;
 use iosdb_core::{
-    NodeId, OpenError, Options, Span,
+    Input, NodeId, OpenError, Options, Span,
     message::Body,
     recover::{Recovery, RecoveryError, SurvivingDisk},
 };
@@ -53,6 +53,31 @@ fn a_start_without_the_check_accepts_the_change_for_good() {
         cluster.start(N0).unwrap();
         assert_eq!(leader(cluster).status().sessions, 1);
     }
+}
+
+#[test]
+fn a_clean_stop_leaves_nothing_to_replay() {
+    let cluster = &mut with_history(3, Options { snapshot_block: 64, ..options() });
+    for id in cluster.ids().iter() {
+        write(cluster, Operation::put(b"key", b"value"));
+        run_timeouts(cluster, 1);
+        let applied = cluster.node(id).unwrap().applied();
+        cluster.step(id, Input::Shutdown);
+        run_timeouts(cluster, 2);
+        assert!(cluster.node(id).is_none());
+        cluster.start(id).unwrap();
+        assert!(cluster.node(id).unwrap().durable_snapshot().unwrap().meta.index >= applied);
+    }
+    audit(cluster);
+}
+
+#[test]
+fn a_stop_gives_up_its_snapshot_if_the_disk_stalls() {
+    let cluster = &mut with_history(1, Options { snapshot_block: 64, ..options() });
+    cluster.member(N0).is_disk_paused = true;
+    cluster.step(N0, Input::Shutdown);
+    run_timeouts(cluster, 3);
+    assert!(cluster.node(N0).is_none());
 }
 
 #[test]

@@ -1,0 +1,48 @@
+//! The snapshot of a clean stop, after which the next program has nothing to [replay](super::replay).
+//!
+//! It is an ordinary snapshot of executed entries, so a crash at any point is safe. If the disk is full or stalls, the
+//! node stops without it, and the next start checks its replay.
+
+use super::Node;
+use crate::{
+    ids::Index,
+    interface::{Note, Output},
+    service::Service,
+    time::Time,
+};
+use alloc::vec::Vec;
+
+impl<S: Service> Node<S> {
+    /// When to give up the wait for the current write of that snapshot.
+    pub(super) fn last_snapshot_deadline(&self) -> Option<Time> {
+        let progressed_at = self.last_snapshot.filter(|_| self.snapshotter.is_some())?;
+        Some(progressed_at + self.config.options.election_timeout + self.journal.transfer_time())
+    }
+
+    /// Begins, continues or ends that snapshot.
+    pub(super) fn advance_last_snapshot(&mut self, out: &mut Vec<Output>) {
+        if self.last_snapshot.is_none() || self.journal.is_finalizing_snapshot() {
+            return;
+        }
+        if self.snapshotter.is_none() {
+            // It may be a peer's snapshot, which this node will not install any more.
+            let finalized = self.journal.take_finalized();
+            if let Some(meta) = finalized.filter(|meta| meta.index <= self.applied) {
+                out.push(Output::Note(Note::SnapshotTaken { index: meta.index, state_hash: meta.state_hash }));
+            }
+            let newest = finalized.as_ref().or(self.journal.snapshot()).map_or(Index::ZERO, |meta| meta.index);
+            let can_write = self.journal.can_write_snapshots() && !self.journal.lacks_storage();
+            if self.applied <= newest || !can_write || self.replica.member.paxos().has_lost_state() {
+                return self.last_snapshot = None;
+            }
+            self.last_snapshot = Some(self.now);
+            self.begin_snapshot(out, self.applied);
+        } else if self.journal.wants_block() {
+            self.last_snapshot = Some(self.now);
+            self.write_next_block(out);
+        } else if self.last_snapshot_deadline().is_some_and(|deadline| deadline <= self.now) {
+            self.last_snapshot = None;
+            self.cancel_snapshot();
+        }
+    }
+}
