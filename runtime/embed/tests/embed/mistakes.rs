@@ -44,14 +44,12 @@ machine!(Notes { text: String }, |notes, more: String| {
 #[test]
 fn a_changed_type_stops_the_member_and_harms_no_data() {
     machine!(Renamed { words: Option<String> }, |_, _: String| "");
-    machine!(OtherCommand { text: String }, |_, _: u64| "");
     machine!(Extended { added: Option<u8>, text: String }, |notes, more: String| {
         notes.text += &more;
         &notes.text
     });
     let site = Site::new(1, "");
     site.start::<Notes>(0, Start::Bootstrap).unwrap().propose("a".into()).unwrap();
-    assert_fails(site.start::<OtherCommand>(0, Start::Restart).and_then(|it| it.wait()), "is not a request of");
     site.start::<Notes>(0, Start::Restart).unwrap().backup(site.path("backup")).unwrap();
     assert_fails(site.start::<Renamed>(0, Start::Restart), "unknown field `text`. Has the type changed?");
     assert_fails(site.start::<Bank>(0, Start::Restart), "another `NAME` than \"bank\"");
@@ -61,6 +59,32 @@ fn a_changed_type_stops_the_member_and_harms_no_data() {
     assert_fails(copy.start::<Renamed>(0, restore.clone()), "unknown field `text`");
     assert_fails(copy.start::<Bank>(0, restore.clone()), "runs the service notes; this program runs bank");
     assert_eq!(copy.start::<Extended>(0, restore).unwrap().propose("c".into()).unwrap(), "ac");
+}
+
+#[test]
+fn a_changed_apply_is_refused_after_a_crash_and_keeps_the_data_after_a_clean_stop() {
+    machine!(Fragile { text: String }, |notes, more: String| {
+        assert_ne!(more, "!");
+        notes.text += &more;
+        &notes.text
+    });
+    machine!(Shouting { text: String }, |notes, more: String| {
+        notes.text += &more.to_uppercase();
+        &notes.text
+    });
+    machine!(OtherCommand { text: String }, |_, _: u64| "");
+    let site = Site::new(1, "");
+    let fragile = site.start::<Fragile>(0, Start::Bootstrap).unwrap();
+    fragile.propose("a".into()).unwrap();
+    let client = fragile.clone();
+    std::thread::spawn(move || client.propose("!".into()));
+    assert_fails(fragile.wait(), "panicked");
+
+    assert_fails(site.start::<Shouting>(0, Start::Restart), "executes the log differently");
+    assert_fails(site.start::<OtherCommand>(0, Start::Restart).and_then(|it| it.wait()), "is not a request of");
+    // The repair of the panic changes no earlier reply.
+    assert_eq!(site.start::<Notes>(0, Start::Restart).unwrap().propose("b".into()).unwrap(), "a!b");
+    assert_eq!(site.start::<Shouting>(0, Start::Restart).unwrap().propose("c".into()).unwrap(), "a!bC");
 }
 
 #[test]
