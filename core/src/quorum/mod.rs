@@ -82,6 +82,8 @@ pub enum QuorumError {
         /// The number of members in the cluster.
         members: usize,
     },
+    #[error("quorum system {spec} gives {node} a weight of 0; leave it out, and give {node} role = \"reader\"")]
+    ZeroWeight { spec: QuorumSpec, node: NodeId },
     /// The total weight of all members is less than a quorum needs.
     #[error(
         "quorum system {spec} is impossible: a quorum must weigh {threshold}, and all members together weigh \
@@ -281,6 +283,9 @@ fn quorum_rules(spec: &QuorumSpec, members: NodeSet) -> Result<(QuorumRule, Quor
         QuorumSpec::Weighted { weights, phase2, phase1 } => {
             if weights.len() != n {
                 return Err(QuorumError::Shape { spec: spec.clone(), expected: weights.len(), members: n });
+            }
+            if let Some((node, _)) = members.iter().zip(weights).find(|(_, weight)| **weight == 0) {
+                return Err(QuorumError::ZeroWeight { spec: spec.clone(), node });
             }
             let threshold = *phase2.max(phase1);
             if threshold > total(weights) {

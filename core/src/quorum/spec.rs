@@ -35,7 +35,7 @@ pub enum QuorumSpec {
     OneIn,
     /// Of n members, any K for phase 2, and any n + 1 - K for phase 1.
     Fixed(i64),
-    /// Members whose total weight reaches a threshold. A member of weight 0 stores the log but has no vote.
+    /// Members whose total weight reaches a threshold.
     Weighted {
         /// The members' weights, in ascending order of member id.
         weights: Vec<u16>,
@@ -188,7 +188,7 @@ mod tests {
             (" one-in ", QuorumSpec::OneIn),
             ("fixed:2", QuorumSpec::Fixed(2)),
             ("fixed: -1", QuorumSpec::Fixed(-1)),
-            ("weighted:3,1,0,1/q1=3/q2=4", QuorumSpec::Weighted { weights: vec![3, 1, 0, 1], phase2: 4, phase1: 3 }),
+            ("weighted:3,1,2,1/q1=3/q2=4", QuorumSpec::Weighted { weights: vec![3, 1, 2, 1], phase2: 4, phase1: 3 }),
             ("grid:2x3", QuorumSpec::Grid { rows: 2, columns: 3, transposed: false }),
             ("grid:3x2/transposed", QuorumSpec::Grid { rows: 3, columns: 2, transposed: true }),
             (

@@ -68,7 +68,7 @@ fn weighted_and_explicit_systems_are_valid_iff_quorums_intersect() {
             Err(error) => panic!("{error}"),
         }
     };
-    for weights in [[1, 1, 1, 1], [3, 1, 1, 1], [2, 2, 2, 0], [5, 3, 2, 2]] {
+    for weights in [[1, 1, 1, 1], [3, 1, 1, 1], [2, 2, 2, 1], [5, 3, 2, 2]] {
         let weigh = |set: NodeSet| set.iter().map(|node| u32::from(weights[usize::from(node.0)])).sum::<u32>();
         for phase2 in 0..=total(&weights) {
             for phase1 in 0..=total(&weights) {
@@ -165,6 +165,8 @@ fn a_specification_applies_to_the_members_that_are_not_readers() {
         let without = without.unwrap();
         assert!(members(6).subsets().all(|nodes| verdict(&with, nodes) == verdict(&without, nodes)), "{text}");
     }
+    let advice = system("weighted:1,1,0,1/q2=2/q1=2").unwrap_err().to_string();
+    assert!(advice.ends_with("give n4 role = \"reader\""), "{advice}");
     assert!(matches!(system("grid:2x3"), Err(QuorumError::Shape { members: 4, .. })));
     assert!(matches!(system("explicit:q2=0+1/q1=1"), Err(QuorumError::NotMember { node: NodeId(0), .. })));
 }

@@ -95,10 +95,7 @@ fn draw_modes(draw: &mut Draw, cluster: &mut Cluster) {
 /// every legal pair of quorum sizes.
 fn weighted(draw: &mut Draw, nodes: u64) -> QuorumSpec {
     let has_equal_weights = draw.coin();
-    let mut weights: Vec<u16> =
-        (0..nodes).map(|_| if has_equal_weights { 1 } else { draw.range(0, 4) as u16 }).collect();
-    // At least one member needs a vote.
-    weights[0] = weights[0].max(1);
+    let weights: Vec<u16> = (0..nodes).map(|_| if has_equal_weights { 1 } else { draw.range(1, 4) as u16 }).collect();
     let total = weights.iter().copied().map(u64::from).sum();
     let phase2 = draw.range(1, total);
     let phase1_min = total + 1 - phase2;
