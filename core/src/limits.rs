@@ -126,10 +126,17 @@ pub struct Durations {
     pub local_rights: Span,
     /// A snapshot in memory that no client has read for this long is freed.
     pub idle_snapshot: Span,
+    /// After a member has lost office, a leader with a worse role first waits this long before it hands over to it.
+    pub handover_wait: Span,
 }
 
 impl Default for Durations {
     fn default() -> Self {
-        Self { clock_comparison: Span::secs(30), local_rights: Span::secs(60), idle_snapshot: Span::secs(30) }
+        Self {
+            clock_comparison: Span::secs(30),
+            local_rights: Span::secs(60),
+            idle_snapshot: Span::secs(30),
+            handover_wait: Span::secs(30),
+        }
     }
 }

@@ -86,6 +86,7 @@ impl Display for Note {
             Note::Retransmitted { index } => write!(f, "Retransmitted {index}"),
             Note::ForwardQueued { from, commands } => write!(f, "ForwardQueued from={from} commands={commands}"),
             Note::ForwardProposed { index } => write!(f, "ForwardProposed {index}"),
+            Note::HandingOver { to } => write!(f, "HandingOver to={to}"),
             Note::Widened { index } => write!(f, "Widened {index}"),
             Note::Reassigned { index, from, to } => write!(f, "Reassigned {index} from={from} to={to}"),
             Note::SnapshotBegun { index } => write!(f, "SnapshotBegun {index}"),
@@ -139,9 +140,10 @@ impl<P: Display> Display for PeerMessage<P> {
             PeerMessage::Heartbeat { view, number, commit_index, .. } => {
                 write!(f, "Heartbeat {view} number={number} commit={commit_index}")
             }
-            PeerMessage::HeartbeatAck { view, number, incomplete_until, checkpoint, .. } => {
+            PeerMessage::HeartbeatAck { view, number, incomplete_until, can_lead, checkpoint, .. } => {
                 write!(f, "HeartbeatAck {view} number={number}")?;
                 option(f, "incomplete_until", *incomplete_until)?;
+                f.write_str(if *can_lead { "" } else { " cannot_lead" })?;
                 checkpoint.iter().try_for_each(|state| write!(f, " state={:016x} at={}", state.1, state.0))
             }
             PeerMessage::Fetch { nonce, from, to, .. } => write!(f, "Fetch {from}..={to} {}", Nonce(nonce)),

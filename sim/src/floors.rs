@@ -12,7 +12,7 @@ fn floor_percent(oracle: Oracle) -> f64 {
         Oracle::Wakeup => 50.0,
         Oracle::Lock => 20.0,
         Oracle::Watch => 30.0,
-        Oracle::Rights | Oracle::Scrub => 10.0,
+        Oracle::Rights | Oracle::Roles | Oracle::Scrub => 10.0,
         Oracle::Undo => 1.5,
         Oracle::Etcd => 33.4,
         // Counted only in seeds that put the cluster under load and lose no messages.

@@ -153,8 +153,8 @@ pub enum EditError {
 pub enum ChangeProgress {
     /// The change might still take effect.
     Pending,
-    /// The change is in force. For a change that lists the voting disks, this also means that the first entry of the
-    /// new epoch is committed. The disks of removed members may then be destroyed.
+    /// The change is in force, and the first entry of the new epoch is committed. So the new voters hold all earlier
+    /// entries, and the members that have lost their votes may be switched off.
     Done,
     /// Another change has taken this change's epoch number, so this change never takes effect.
     Lost,
@@ -212,7 +212,7 @@ impl Roster {
         let InForce { epoch, first, .. } = self.in_force;
         match self.shows(change) {
             _ if epoch < change.epoch => ChangeProgress::Pending,
-            true if change.disks.is_empty() || self.commit_index >= first => ChangeProgress::Done,
+            true if self.commit_index >= first => ChangeProgress::Done,
             true => ChangeProgress::Pending,
             // A different level or address does not prove that the change is lost. A member that has lost its snapshot
             // knows neither the level nor the addresses until it is repaired.

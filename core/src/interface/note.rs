@@ -128,6 +128,8 @@ pub enum Note {
     /// In thrifty mode, a proposal goes to one quorum first. That quorum was too slow, so the proposal now goes to all
     /// members.
     Widened { index: Index },
+    /// The leader begins to hand over, because this member has a better role.
+    HandingOver { to: NodeId },
     /// A delegate was too slow, and the leader gave the proposal to another delegate.
     Reassigned {
         index: Index,

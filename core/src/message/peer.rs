@@ -95,6 +95,8 @@ pub enum PeerMessage<P = Batch> {
         /// index must be committed. The special value `Some(Index::ZERO)` means that the sender is waiting for a
         /// snapshot, and so cannot lead.
         incomplete_until: Option<Index>,
+        /// Whether the sender would take over now: its disk works, it has its state, and its links reach both quorums.
+        can_lead: bool,
         /// The sender's newest checkpoint: an index, and the state hash after it. Boxed, like all large and rare
         /// fields, because every message takes as much memory as the largest one.
         checkpoint: Option<Box<(Index, u64)>>,

@@ -481,7 +481,7 @@ impl<S: Service> Node<S> {
             state_hash: self.machine.state_hash(),
             sessions: self.machine.sessions() as u64,
             log_time: self.machine.log_time(),
-            time_of_day: self.clocks.median(self.id(), self.replica.member.members()).time,
+            time_of_day: self.clocks.median(self.id(), self.replica.member.voters()).time,
             unknown: self.replica.member.log().unknown_count(),
             log_incomplete: self.replica.member.paxos().is_incomplete(),
             timeout: self.replica.member.timeout(),
@@ -655,7 +655,7 @@ impl<S: Service> Node<S> {
         let is_urgent = self.has_urgent_output();
         if self.participates() {
             if let Some(recorded) = self.recorded_time() {
-                self.replica.set_time_of_day(self.clocks.median(self.id(), self.replica.member.members()), recorded);
+                self.replica.set_time_of_day(self.clocks.median(self.id(), self.replica.member.voters()), recorded);
             }
             let Self { now, rng, journal, replica, machine, .. } = self;
             let has_executed = |session, sequence| machine.has_executed(session, sequence);

@@ -69,6 +69,10 @@ pub(crate) struct Ack {
     pub(super) heard_at: Time,
     /// Whether the follower waits for a snapshot, and so cannot lead.
     pub(super) lacks_state: bool,
+    /// Whether the follower lacks its state, or any part of its log.
+    pub(super) is_repairing: bool,
+    /// Whether the follower would take over now.
+    pub(super) can_lead: bool,
     pub(super) reported_commit_index: Index,
 }
 
@@ -93,6 +97,11 @@ impl Leader {
     /// The commit index as it was at least an election timeout ago.
     pub(super) fn earlier_commit_index(&self) -> Option<Index> {
         self.samples[0].map(|(committed, _)| committed)
+    }
+
+    /// Like [`Self::earlier_commit_index`], but a new leader gives the commit index at its election.
+    pub(super) fn oldest_sample(&self) -> Option<Index> {
+        self.samples[0].or(self.samples[1]).map(|(committed, _)| committed)
     }
 
     /// Whether `index` was committed at least an election timeout ago.

@@ -10,6 +10,7 @@ use super::{
     retry_interval,
 };
 use crate::{
+    configuration::role,
     ids::{ClusterId, Incarnation, Index, NodeId, NodeSet, View},
     log::Log,
     message::{self, Launch, Refusal},
@@ -144,6 +145,15 @@ impl Member {
 
     pub(crate) fn members(&self) -> NodeSet {
         self.quorums().members()
+    }
+
+    /// The members that count in quorums: all but the readers.
+    pub(crate) fn voters(&self) -> NodeSet {
+        self.quorums().voters()
+    }
+
+    pub(super) fn role_of(&self, id: NodeId) -> role::Role {
+        self.paxos.configuration().role(id)
     }
 
     /// Whether `id` could belong to a peer (another member or a learner): it is in range, and is not this node's id.

@@ -164,10 +164,11 @@ impl Replica {
             }
             return turn.ignore(why);
         }
-        if let (PeerMessage::HeartbeatAck { prefix, .. }, Role::Leader(leader)) = (&message, &mut self.member.role)
-            && let Some(ack) = leader.acks.get_mut(&from)
+        if let (PeerMessage::HeartbeatAck { view, prefix, .. }, Role::Leader(leader)) =
+            (&message, &mut self.member.role)
+            && *view == leader.view
         {
-            ack.reported_commit_index = prefix.index;
+            leader.acks.entry(from).or_default().reported_commit_index = prefix.index;
         }
         if message.take_prefix().is_some_and(|prefix| self.detect_fork(turn, from, prefix)) {
             return;
@@ -221,8 +222,15 @@ impl Replica {
             PeerMessage::Heartbeat { view, number, commit_index, .. } => {
                 self.heartbeat_received(turn, from, view, number, commit_index)
             }
-            PeerMessage::HeartbeatAck { view, number, incomplete_until, checkpoint, .. } => {
-                self.heartbeat_acked(turn, from, view, number, incomplete_until, checkpoint.as_deref().copied());
+            PeerMessage::HeartbeatAck { view, number, incomplete_until, can_lead, checkpoint, .. } => {
+                self.heartbeat_acked(
+                    turn,
+                    from,
+                    view,
+                    number,
+                    (incomplete_until, can_lead),
+                    checkpoint.as_deref().copied(),
+                );
             }
             PeerMessage::Diverged { index, state_hash } => self.divergence_reported(turn, from, index, state_hash),
             PeerMessage::Fetch { nonce, from: first, to, pieces, .. } => {

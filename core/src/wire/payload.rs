@@ -131,8 +131,15 @@ impl<P> PeerMessage<P> {
             PeerMessage::Heartbeat { view, number, commit_index, prefix } => {
                 PeerMessage::Heartbeat { view, number, commit_index, prefix }
             }
-            PeerMessage::HeartbeatAck { view, number, incomplete_until, ref checkpoint, prefix } => {
-                PeerMessage::HeartbeatAck { view, number, incomplete_until, checkpoint: checkpoint.clone(), prefix }
+            PeerMessage::HeartbeatAck { view, number, incomplete_until, can_lead, ref checkpoint, prefix } => {
+                PeerMessage::HeartbeatAck {
+                    view,
+                    number,
+                    incomplete_until,
+                    can_lead,
+                    checkpoint: checkpoint.clone(),
+                    prefix,
+                }
             }
             PeerMessage::Diverged { index, state_hash } => PeerMessage::Diverged { index, state_hash },
             PeerMessage::Fetch { nonce, from, to, pieces, prefix } => {

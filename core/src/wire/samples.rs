@@ -124,6 +124,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
             view: VIEW,
             number: 12,
             incomplete_until: Some(Index(u64::MAX)),
+            can_lead: true,
             checkpoint: Some(Box::new((Index(64), 0x5eed))),
             prefix: PREFIX,
         },

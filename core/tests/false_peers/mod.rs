@@ -208,7 +208,9 @@ fn invent(dice: &mut Dice, cluster: &Cluster, kinds: &[u8], from: NodeId, to: &S
         (4, _) => M::Delegate { view, index, batch, commit_index },
         (5, _) => M::Prepare { view, from: index, prefix },
         (6, _) => M::Heartbeat { view, number, commit_index, prefix },
-        (7, _) => M::HeartbeatAck { view, number, incomplete_until: Some(low), checkpoint: None, prefix },
+        (7, _) => {
+            M::HeartbeatAck { view, number, incomplete_until: Some(low), can_lead: true, checkpoint: None, prefix }
+        }
         (8, _) => M::Accepted { view, index, digest, incarnation: Incarnation(1) },
         (9, _) => M::Fetch { nonce: (to.incarnation, 1), from: index, to: high, pieces: number as u8, prefix },
         (10, _) => pick(dice, &[M::Released { view }, M::SnapshotAsk { above: index }]),

@@ -31,6 +31,8 @@ names!(NOTES, Note {
     Damaged,
     // The tests in `core/tests/capacities/` count this one.
     Resized,
+    // `scenarios/roles/` has the handovers.
+    HandingOver,
     // Copies of disks need the machines of the simulator.
     Quarantined
 });

@@ -88,6 +88,7 @@ pub fn message(words: &[&str]) -> Result<PeerMessage, String> {
             view: view?,
             number: words.number("number"),
             incomplete_until: None,
+            can_lead: true,
             checkpoint: Some((words.index("at"), words.number("state")))
                 .filter(|(index, _)| *index > Index::ZERO)
                 .map(Box::new),

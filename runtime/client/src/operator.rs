@@ -245,8 +245,8 @@ impl Operator {
         ask_member(self.cluster, self.target(&self.endpoints[0]), request, time_left)
     }
 
-    /// Waits until the epoch of `change` is in force. If the change lists the voting disks, this also waits until the
-    /// first entry of the epoch is committed: only then may the disks of removed members be destroyed.
+    /// Waits until the epoch of `change` is in force, and its first entry is committed: only then may the members
+    /// that have lost their votes be switched off.
     ///
     /// A failover can lose the change, so this method proposes the change again while it waits. That is safe: a change
     /// names the epoch that it creates, and so takes effect at most once.

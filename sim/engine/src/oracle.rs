@@ -107,6 +107,9 @@ oracles! {
     /// A healthy, undisturbed part of the cluster has a leader and serves its clients, whatever happens to the other
     /// members. Every request on an open connection gets a response.
     Availability = "availability", "A healthy quorum has a leader and answers, whatever the others do.",
+    /// A reader starts no election. A leader hands over by itself only to a better role, and waits before it tries the
+    /// same member again.
+    Roles = "roles", "After a calm period the best ready role leads, and handovers are bounded.",
     /// Within one or two election timeouts, a waiting client learns of the event that it awaits. This applies to a
     /// watch, a waiter whose turn for a lock, an election or a semaphore has come, an observer of an election, the
     /// users of an expired lease, and an operator who has requested a configuration change.

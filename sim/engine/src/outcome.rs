@@ -218,6 +218,8 @@ counters! {
     Shed: Protocol = "shed",
     /// Transfers of leadership.
     Transfers: Protocol = "transfers",
+    /// Transfers that a leader has begun because another member has a better role.
+    Handovers: Protocol = "handovers",
     /// Messages with client commands that a follower forwarded and the leader queued.
     Forwards: Protocol = "forwards",
     /// Log indexes that leaders reported for forwarded commands.

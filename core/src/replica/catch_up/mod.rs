@@ -191,7 +191,7 @@ impl CatchUp {
     /// leader sends a batch to one of them, and the batch travels on around the ring. A member that gets nothing from
     /// the others eventually asks the leader.
     fn next_in_ring(&mut self, member: &Member, now: Time) -> Option<NodeId> {
-        let (sources, step) = (self.idle_sources(member), |node: &NodeId| ring_step(member.id, *node));
+        let (sources, step) = (self.idle_sources(member), |node: &NodeId| fetch_step(member, *node));
         let Fetches { skipped, ring_position, .. } = &mut self.fetches;
         skipped.retain(|_, until| now < *until);
         let ahead = sources.iter().filter(|node| step(node) > *ring_position && !skipped.contains_key(node));
@@ -203,7 +203,7 @@ impl CatchUp {
 
     /// Called when `node` returned no entries, or did not answer. The next request goes to the next member in the ring.
     fn advance_ring(&mut self, member: &Member, node: NodeId) {
-        self.fetches.ring_position = ring_step(member.id, node);
+        self.fetches.ring_position = fetch_step(member, node);
     }
 
     /// Ends the fetch from `peer` if a probe has shown that its answer is lost. Returns whether it did.
@@ -373,6 +373,12 @@ impl Replica {
 /// The number of steps from `node` forward to `me` in the ring of ids.
 pub(super) fn ring_step(me: NodeId, node: NodeId) -> u8 {
     (me.0 + NodeId::LIMIT - node.0) % NodeId::LIMIT
+}
+
+/// The position of `node` in this member's walk of the ring. A voter asks readers last: they may be far or slow.
+fn fetch_step(member: &Member, node: NodeId) -> u8 {
+    let is_last = member.quorums().readers().contains(node) && member.voters().contains(member.id);
+    ring_step(member.id, node) + if is_last { NodeId::LIMIT } else { 0 }
 }
 
 /// The most bytes of a transfer that are in flight. Proposals may need the other half of the link's queue.

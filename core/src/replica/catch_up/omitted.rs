@@ -45,6 +45,12 @@ enum Request {
 }
 
 impl Omitted {
+    /// The least is asked first. A reader comes after the voters that answer, so that a slow one delays no election.
+    fn rank(&self, member: &Member, peer: NodeId) -> (bool, bool, Span) {
+        let latency = self.expected_latency(peer);
+        (latency == Span::FOREVER, member.quorums().readers().contains(peer), latency)
+    }
+
     /// Zero for a peer that was never asked, so that each peer is tried.
     fn expected_latency(&self, peer: NodeId) -> Span {
         match self.last_requests.get(&peer) {
@@ -93,7 +99,7 @@ impl CatchUp {
         let (view, omitted) = (member.promised(), &mut self.omitted);
         let Some(peer) = omitted.wanted.values().next().and_then(|(_, holders)| match omitted.pending {
             Some((silent, _)) => next_after(*holders, Some(silent)),
-            None => holders.iter().min_by_key(|peer| omitted.expected_latency(*peer)),
+            None => holders.iter().min_by_key(|peer| omitted.rank(member, *peer)),
         }) else {
             return;
         };

@@ -29,7 +29,8 @@ impl Replica {
             self.election.give_way(&self.member, turn.now);
             return self.become_follower(turn, StepDown::DiskStalled);
         }
-        let (is_alone, vote_timeout) = (self.member.others().is_empty(), self.member.vote_timeout());
+        let (is_alone, vote_timeout) =
+            (self.member.voters().without(self.member.id).is_empty(), self.member.vote_timeout());
         let Role::Leader(leader) = &mut self.member.role else { return };
         leader.next_heartbeat_at = turn.now + self.member.options.heartbeat_for(self.member.paxos.configuration());
         leader.sample(commit_index, turn.now, vote_timeout);
@@ -49,18 +50,17 @@ impl Replica {
             return self.become_follower(turn, StepDown::NoQuorum);
         }
         self.send_heartbeat(turn);
+        self.hand_over_to_better_role(turn);
     }
 
     /// Starts a heartbeat, which also confirms every read that has arrived by now.
     pub(crate) fn send_heartbeat(&mut self, turn: &mut Turn) {
         let commit_index = self.member.paxos.advertised_commit_index();
-        let others = self.member.others();
+        let (others, voters) = (self.member.others(), self.member.voters());
         let leader = self.member.role.leader_mut();
         leader.last_heartbeat += 1;
         let (view, number) = (leader.view, leader.last_heartbeat);
-        if self.member.options.selects_members_by_latency() {
-            self.replication.latency.heartbeat_sent(others, number, turn.now);
-        }
+        self.replication.latency.heartbeat_sent(others.intersection(voters), number, turn.now);
         self.reads.confirm_by_heartbeat(turn, &self.member, number);
         turn.send(
             others.union(self.member.links.learner_ids()),
@@ -87,6 +87,7 @@ impl Replica {
             return self.learn_commit_index(turn, view, commit_index);
         }
         self.adopt_view(turn, view, Some(view.node));
+        self.election.backoff.observe_leader(turn.now, from, self.member.role_of(from));
         if self.election.has_given_up_leader(turn, &self.member, &self.catch_up) {
             return self.learn_commit_index(turn, view, commit_index);
         }
@@ -95,7 +96,8 @@ impl Replica {
         let (lacks_state, prefix) = (self.catch_up.lacks_state(&self.member), self.member.log().prefix());
         let incomplete_until = if lacks_state { Some(Index::ZERO) } else { self.member.paxos.incomplete_until() };
         let checkpoint = self.witness.checkpoint().map(Box::new);
-        let message = PeerMessage::HeartbeatAck { view, number, incomplete_until, checkpoint, prefix };
+        let can_lead = self.can_take_over(turn, from);
+        let message = PeerMessage::HeartbeatAck { view, number, incomplete_until, can_lead, checkpoint, prefix };
         if self.member.paxos.is_promise_durable(turn.journal) {
             turn.send_to(from, message);
         } else if !self.withheld.is_full(turn, &self.member) {
@@ -109,7 +111,7 @@ impl Replica {
         from: NodeId,
         view: View,
         number: u64,
-        incomplete_until: Option<Index>,
+        (incomplete_until, can_lead): (Option<Index>, bool),
         checkpoint: Option<(Index, u64)>,
     ) {
         let commit_index = self.member.commit_index();
@@ -132,6 +134,7 @@ impl Replica {
         ack.number = ack.number.max(number);
         ack.received_at = turn.now;
         (ack.heard_at, ack.lacks_state) = (turn.now, incomplete_until == Some(Index::ZERO));
+        (ack.is_repairing, ack.can_lead) = (incomplete_until.is_some(), can_lead);
         self.replication.latency.heartbeat_acked(from, number, turn.now, &self.member.options);
         leader.fill_until(incomplete_until.map(|until| until.min(window_end)));
         self.compare_state(turn, from, checkpoint);

@@ -19,6 +19,7 @@
 //! A slow disk may store a promise in time, and then lag again. So that member *gives way*: for a while, its pre-votes
 //! lead to no candidacy. It still sends them, so that its followers stop counting its bulk data as contact.
 
+mod backoff;
 pub(crate) mod failures;
 mod heartbeats;
 pub(super) mod pace;
@@ -40,6 +41,7 @@ use crate::{
     options::Options,
     time::Time,
 };
+use backoff::HandoverBackoff;
 use core::mem;
 use failures::{LeaderProgress, is_disk_stalled};
 use rand_chacha::ChaCha8Rng;
@@ -63,6 +65,7 @@ pub(crate) struct Election {
     /// When this leader last renewed its leadership by campaigning for a higher view.
     renewed_at: Option<Time>,
     handover: Option<Handover>,
+    backoff: HandoverBackoff,
 }
 
 /// A pre-vote: the node asks its peers whether they would promise `view`.
@@ -86,6 +89,7 @@ impl Election {
             gives_way_until: Time::ZERO,
             renewed_at: None,
             handover: None,
+            backoff: HandoverBackoff::new(options.durations.handover_wait),
         }
     }
 
@@ -100,6 +104,11 @@ impl Election {
     #[inline(always)]
     pub(super) fn deadline(&self, member: &Member) -> Time {
         self.timer.deadline(member.answer_timeout(), member.vote_timeout(), member.followed_leader.is_some())
+    }
+
+    /// A new epoch may bring new roles and new disks, so earlier failures no longer delay a handover.
+    pub(super) fn enter_epoch(&mut self, options: &Options) {
+        self.backoff = HandoverBackoff::new(options.durations.handover_wait);
     }
 
     pub(super) fn note_view(&mut self, view: View) {
@@ -209,9 +218,12 @@ impl Replica {
     }
 }
 
-/// A candidate needs a working disk to make its view durable, and the state to execute batches.
+/// A candidate needs a working disk to make its view durable, and the state to execute batches. A reader is never one.
 fn can_lead(turn: &Turn, member: &Member, catch_up: &CatchUp) -> bool {
-    !is_disk_stalled(turn, member, catch_up) && member.paxos.may_campaign() && member.may_vote()
+    !is_disk_stalled(turn, member, catch_up)
+        && member.paxos.may_campaign()
+        && member.may_vote()
+        && member.voters().contains(member.id)
 }
 
 /// Whether a member with this commit index needs a snapshot, or more than one promise carries, to catch up.

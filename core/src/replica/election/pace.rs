@@ -173,6 +173,7 @@ impl Replica {
     fn update_timeouts(&mut self, now: Time) -> bool {
         self.member.paces.peers.retain(|_, peer| now < peer.expires_at);
         let voters = if self.member.votes() { self.member.reachable() } else { self.member.links.verified() };
+        let voters = voters.difference(self.member.quorums().readers().without(self.member.id));
         let working = || self.member.paces.working(self.member.id).filter(|(id, _)| voters.contains(*id));
         let is_slow = working().any(|(_, pace)| pace.vote_timeout() > self.member.options.election_timeout);
         let pace = is_slow.then(|| quorum_pace(working().collect(), self.member.quorums()));

@@ -23,16 +23,24 @@
 //! ([`crate::replica::reads::lease`]). A leader does not use its lease for reads once it has stopped leading, so it
 //! releases the lease: `Transfer` tells the successor, `Released` tells all others. A member that misses the message
 //! waits until its grant expires.
+//!
+//! # Roles
+//! Successors are ordered by [role](crate::Role), and then by round trip. A leader also hands over by itself, if a
+//! successor has a better role. That is the same transfer, so it is as safe. It does not cycle, because each one
+//! improves the leader's role. One that fails costs an election, and the next one [waits](super::backoff). It begins
+//! only while the members that can lead contain both quorums: a leader can go on with a phase 2 quorum alone, but
+//! nobody could succeed it.
 
 use super::{Election, can_lead, is_far_ahead_of};
 use crate::{
     ids::{ConnectionId, NodeId, NodeSet, View},
-    interface::{Ignored, Output, StepDown},
+    interface::{Ignored, Note, Output, StepDown},
     message::{ClientResponse, PeerMessage, Refusal, RequestKey},
     replica::{
         Replica,
         member::{Member, Role},
-        replication::Replication,
+        membership::changes::is_changing,
+        replication::{Replication, delegation::is_healthy},
         turn::Turn,
     },
     time::Time,
@@ -40,6 +48,7 @@ use crate::{
 use alloc::{
     format,
     string::{String, ToString},
+    vec::Vec,
 };
 
 /// A leadership transfer in progress.
@@ -97,7 +106,42 @@ impl Replica {
         self.requests.backlog.refuse_all(turn, Some(to));
     }
 
-    /// Starts a transfer to the fastest member in `staying`, because a configuration change removes this leader.
+    /// At a leader's heartbeat: starts a transfer to the best successor with a better role, if there is one.
+    pub(super) fn hand_over_to_better_role(&mut self, turn: &mut Turn) {
+        let (member, now) = (&self.member, turn.now);
+        let (leader, role) = (member.role.leader(), member.role_of(member.id));
+        if leader.successor.is_some() {
+            return;
+        }
+        self.election.backoff.observe_leader(now, member.id, role);
+        // By the second sample, the best successor has had time to answer too.
+        let is_settled = || leader.has_samples() && member.paxos.has_recovered() && !is_changing(member, leader);
+        if member.voters().iter().all(|id| member.role_of(id) >= role) || !is_settled() {
+            return;
+        }
+        let is_fit = |id: &NodeId| leader.acks.get(id).is_some_and(|ack| ack.can_lead && !ack.is_repairing);
+        let mut fit: NodeSet = member.others().iter().filter(|id| is_fit(id) && is_healthy(member, now, *id)).collect();
+        if !leader.is_disk_stalled && !self.is_repairing() {
+            fit.insert(member.id);
+        }
+        let is_wanted = |to: &NodeId| member.role_of(*to) < role && self.election.backoff.allows(now, *to);
+        let to = successors(member, &self.replication, now).filter(|to| fit.contains(*to)).find(is_wanted);
+        if let Some(to) = to.filter(|_| member.quorums().has_both_quorums(fit)) {
+            turn.note(Note::HandingOver { to });
+            self.election.backoff.observe_leader(now, to, member.role_of(to));
+            self.hand_over(turn, to, None);
+        }
+    }
+
+    /// Whether this follower would campaign if `leader` handed over now, and has the links to win and to commit.
+    pub(super) fn can_take_over(&self, turn: &Turn, leader: NodeId) -> bool {
+        can_lead(turn, &self.member, &self.catch_up)
+            && !self.catch_up.lacks_state(&self.member)
+            && self.member.quorums().has_both_quorums(self.member.reachable())
+            && turn.now >= self.reads.promise_blocked_until(&self.member, leader)
+    }
+
+    /// Starts a transfer to the best successor in `staying`, because a configuration change removes this leader.
     /// Returns the successor.
     pub(crate) fn transfer_before_removal(&mut self, turn: &mut Turn, staying: NodeSet) -> Option<NodeId> {
         let to = successors(&self.member, &self.replication, turn.now).find(|id| staying.contains(*id))?;
@@ -115,7 +159,7 @@ impl Replica {
         }
     }
 
-    /// Advances a transfer that was caused by a client's request or by the removal of this leader, not by a shutdown.
+    /// Advances a transfer that was caused by a client, a role or the removal of this leader, not by a shutdown.
     /// If the proposals are not executed in time, this node resumes leading.
     #[inline]
     pub fn advance_requested_transfer(&mut self, turn: &mut Turn) {
@@ -178,6 +222,9 @@ impl Replica {
         if turn.now < self.reads.promise_blocked_until(&self.member, self.member.id) {
             return turn.ignore(Ignored::Leased);
         }
+        if self.member.role_of(from) < self.member.role_of(self.member.id) {
+            self.election.backoff.pause(turn.now);
+        }
         self.member.followed_leader = None;
         self.campaign(turn, self.election.next_view(&self.member));
     }
@@ -203,21 +250,26 @@ pub(crate) fn respond(turn: &mut Turn, (connection, tag): (ConnectionId, u64), r
     turn.out.push(Output::Reply { connection, response });
 }
 
-/// The members that could lead at once, the fastest first.
+/// The members that could lead at once, by role and then by round trip. A new leader also lists those that have had no
+/// time to answer, after the others.
 fn successors(member: &Member, replication: &Replication, now: Time) -> impl Iterator<Item = NodeId> {
-    let eligible = |node: &NodeId| !member.role.leader().acks.get(node).is_some_and(|ack| ack.lacks_state);
-    replication
+    let acks = &member.role.leader().acks;
+    let eligible = |node: &NodeId| acks.get(node).is_none_or(|ack| ack.can_lead);
+    let mut ready: Vec<NodeId> = replication
         .peers_by_latency(member, now)
         .map(|(_, node)| node)
         .filter(eligible)
         .filter(|node| !is_far_behind(member, *node))
+        .collect();
+    ready.sort_by_key(|node| (!acks.contains_key(node), member.role_of(*node)));
+    ready.into_iter()
 }
 
 /// Whether the cluster would have no leader for long, while `node` fetches what it lacks.
-fn is_far_behind(member: &Member, node: NodeId) -> bool {
+pub(crate) fn is_far_behind(member: &Member, node: NodeId) -> bool {
     let leader = member.role.leader();
     let index = leader.acks.get(&node).filter(|ack| !ack.lacks_state).map(|ack| ack.reported_commit_index);
-    index.is_some_and(|index| leader.earlier_commit_index() > Some(index) && is_far_ahead_of(member, index))
+    index.is_some_and(|index| leader.oldest_sample() > Some(index) && is_far_ahead_of(member, index))
 }
 
 fn choose_successor(
@@ -242,12 +294,16 @@ fn choose_successor(
     match to {
         Some(to) if to == member.id => refuse(format!("{to} leads already")),
         Some(to) if !member.members().contains(to) => refuse(format!("{to} is not a member")),
+        Some(to) if !member.voters().contains(to) => refuse(format!("{to} is a reader; give it another role first")),
         Some(to) if !responds(to) => refuse(format!("{to} does not respond to the leader")),
         Some(to) if is_far_behind(member, to) => refuse(format!("{to} is catching up; try again when it is ready")),
-        Some(to) if !eligible.any(|node| node == to) => refuse(format!("{to} waits for a snapshot of the state")),
-        Some(to) => Ok(to),
-        None => {
-            eligible.next().map_or_else(|| refuse("every other member is unresponsive or far behind".to_string()), Ok)
+        Some(to) if leader.acks.get(&to).is_some_and(|ack| ack.lacks_state) => {
+            refuse(format!("{to} waits for a snapshot of the state"))
         }
+        Some(to) if !eligible.any(|node| node == to) => {
+            refuse(format!("{to} cannot lead: its disk is stalled, it reaches too few members, or it has just started"))
+        }
+        Some(to) => Ok(to),
+        None => eligible.next().map_or_else(|| refuse("no other member is ready to lead".to_string()), Ok),
     }
 }

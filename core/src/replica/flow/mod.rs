@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     batch::{Batch, BatchBuilder, LARGE_PAYLOAD_BYTES},
-    ids::{ConnectionId, Index},
+    ids::{ConnectionId, Epoch, Index},
     interface::Note,
     message::Refusal,
     time::{
@@ -221,8 +221,8 @@ impl Replica {
         self.member.paxos.finish_recovery();
         leader.clock = LogClock::new(log_time, turn.now, &self.member.options);
         leader.stamp_base_index = commit_index;
-        if !self.member.paxos.log().history().epoch_after(commit_index).disks.is_empty() {
-            // Make sure that the epoch gets a first entry, because removed members wait for that entry.
+        if self.member.paxos.log().history().epoch_after(commit_index).epoch > Epoch::ZERO {
+            // Make sure that the epoch gets a first entry, because the operator and removed members wait for it.
             leader.fill_until(Some(self.member.paxos.epoch_start()));
         }
         let view = leader.view;

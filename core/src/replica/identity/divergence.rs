@@ -7,7 +7,7 @@
 //! reported hash with its own hash at that index.
 //!
 //! Two different hashes do not show which replica is wrong. So a majority of the members decides, regardless of the
-//! quorum system:
+//! quorum system. Readers are compared too, but do not count:
 //! - If a majority has the leader's hash, the leader sends `Diverged` to the follower that differs. That follower
 //!   confirms the difference against its own checkpoint, and stops. A member counts toward this majority only if it
 //!   agreed with the leader at the disputed index or a later one: a member that agreed only earlier may have been
@@ -82,16 +82,18 @@ impl Replica {
     pub(crate) fn compare_state(&mut self, turn: &mut Turn, from: NodeId, checkpoint: Option<(Index, u64)>) {
         let Some((index, follower_hash)) = checkpoint else { return };
         let Some(state_hash) = self.witness.checkpoints.at(index) else { return };
-        let member_count = self.member.members().len();
+        let (voters, member_count) = (self.member.voters(), self.member.voters().len());
         let majority = member_count / 2 + 1;
         self.witness.checkpoints.compared.insert(from, (index, follower_hash == state_hash));
         if follower_hash == state_hash {
             return;
         }
         turn.note(Note::StateDiffers { from, index });
-        let compared = self.witness.checkpoints.compared.values();
+        let compared =
+            self.witness.checkpoints.compared.iter().filter(|(id, _)| voters.contains(**id)).map(|(_, it)| it);
         let differing_count = compared.clone().filter(|(_, agrees)| !agrees).count();
-        let agreeing_count = 1 + compared.filter(|(at, agrees)| *agrees && *at >= index).count();
+        let agreeing_count = usize::from(voters.contains(self.member.id))
+            + compared.filter(|(at, agrees)| *agrees && *at >= index).count();
         if member_count - differing_count < majority {
             self.stop_with_fault(Fault::State { index });
         } else if agreeing_count >= majority {

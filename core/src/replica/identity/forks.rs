@@ -85,7 +85,7 @@ impl Replica {
 
 /// Whether these peers across a fork prove that this side cannot elect a leader.
 fn prevents_election(quorums: &QuorumSystem, admitted: NodeSet, unverified: NodeSet) -> bool {
-    let voters = quorums.members();
+    let voters = quorums.voters();
     !voters.intersection(admitted).is_empty()
         && !quorums.has_phase1_quorum(voters.difference(admitted.union(unverified)))
 }

@@ -486,14 +486,15 @@ impl Replica {
         self.await_leader(turn);
     }
 
-    /// Sets the election timer, so that an existing leader or candidate has time to make contact. In a cluster of one,
-    /// the member campaigns at once. So does the first member of a new cluster. If there is a leader after all, the
-    /// pre-vote fails.
+    /// Sets the election timer, so that an existing leader or candidate has time to make contact. The only voter
+    /// campaigns at once. So does the first member with the best role in a new cluster. If there is a leader after all,
+    /// the pre-vote fails.
     fn await_leader(&mut self, turn: &mut Turn) {
         self.election.observe(turn, Evidence::WaitBegan);
-        let is_first =
-            self.member.promised() == View::ZERO && self.member.members().iter().next() == Some(self.member.id);
-        if self.member.others().is_empty() || is_first && self.member.options.elect_at_bootstrap {
+        let first = self.member.members().iter().min_by_key(|id| self.member.role_of(*id));
+        let is_first = self.member.promised() == View::ZERO && first == Some(self.member.id);
+        if self.member.voters().without(self.member.id).is_empty() || is_first && self.member.options.elect_at_bootstrap
+        {
             self.election.observe(turn, Evidence::NoLeader);
         }
     }

@@ -25,7 +25,7 @@ use crate::{
     message::{Admin, ForwardedChange, PeerMessage, Refusal},
     replica::{
         Replica,
-        election::transfer::respond,
+        election::transfer::{is_far_behind, respond},
         flow::forwarding::Forwards,
         leader::Leader,
         member::{Member, Role},
@@ -127,7 +127,7 @@ impl Replica {
         if !members.contains(self.member.id) {
             return Err(match self.transfer_before_removal(turn, members) {
                 Some(to) => format!("{} leads, so it hands over to {to} first; repeat the request", self.member.id),
-                None => format!("{} is the leader, and none of the remaining members responds", self.member.id),
+                None => format!("{} is the leader, and none of the remaining members is ready to lead", self.member.id),
             });
         }
         check_voters(&self.member, turn.now, self.member.role.leader(), &changed, &change.disks, force)?;
@@ -136,14 +136,20 @@ impl Replica {
     }
 }
 
+/// Whether a change waits to be proposed, is in flight, or is committed and ends this epoch.
+pub(crate) fn is_changing(member: &Member, leader: &Leader) -> bool {
+    let mut in_flight = (member.commit_index().next().0..=member.paxos.next_index().minus(1).0).map(Index);
+    leader.pending_change.is_some()
+        || member.paxos.epoch_boundary().is_some()
+        || in_flight.any(|index| member.log().accepted_batch(index).is_change())
+}
+
 /// The configuration after the change, provided that the change is valid and no other change is in progress.
 fn check_change(member: &Member, leader: &Leader, change: &Change) -> Result<Configuration, String> {
-    let in_flight = (member.commit_index().next().0..=member.paxos.next_index().minus(1).0).map(Index);
-    let is_changing = || in_flight.clone().any(|index| member.log().accepted_batch(index).is_change());
     if !member.paxos.has_recovered() || leader.successor.is_some() {
         return Err("the leader is changing".to_string());
     }
-    if leader.pending_change.is_some() || member.paxos.epoch_boundary().is_some() || is_changing() {
+    if is_changing(member, leader) {
         return Err(CHANGE_IN_PROGRESS.to_string());
     }
     if change.epoch != member.paxos.epoch().next() {
@@ -172,8 +178,9 @@ fn check_versions(member: &Member, configuration: &Configuration, level: u32) ->
     }
 }
 
-/// Checks that the responsive voters of the new configuration form both a phase 1 and a phase 2 quorum. Without
-/// `force`, this must hold even if one new disk fails.
+/// Checks that the responsive, up-to-date voters of the new configuration form both a phase 1 and a phase 2 quorum: a
+/// member votes in an epoch only once it holds all earlier entries. Without `force`, this must hold even if one new
+/// disk fails.
 fn check_voters(
     member: &Member,
     now: Time,
@@ -191,9 +198,15 @@ fn check_voters(
     let is_responsive = |id: &NodeId| *id == member.id || new_voters.contains(*id) || is_healthy(member, now, *id);
     let live: NodeSet = members.iter().filter(is_responsive).collect();
     let quorums = changed.quorums();
-    let has_quorums = |nodes| quorums.has_phase1_quorum(nodes) && quorums.has_phase2_quorum(nodes);
+    let has_quorums = |nodes| quorums.has_both_quorums(nodes);
     if !has_quorums(live) {
         return Err(format!("only {live} answer, and the new quorums would need more members"));
+    }
+    let lagging = live.intersection(quorums.voters()).difference(new_voters).without(member.id);
+    let lagging: NodeSet = lagging.iter().filter(|id| is_lagging(member, leader, *id)).collect();
+    let live = live.difference(lagging);
+    if !has_quorums(live) {
+        return Err(format!("the new quorums need {lagging}, which lag behind; try again when they have caught up"));
     }
     match new_voters.iter().find(|id| !force && !has_quorums(live.without(*id))) {
         Some(id) => Err(format!(
@@ -201,6 +214,12 @@ fn check_voters(
         )),
         None => Ok(()),
     }
+}
+
+/// Whether a member would need long to reach the end of this epoch. One that has had no time to answer a new leader is
+/// trusted only if it is a voter already.
+fn is_lagging(member: &Member, leader: &Leader, id: NodeId) -> bool {
+    leader.acks.get(&id).map_or(!member.voters().contains(id), |ack| ack.lacks_state || is_far_behind(member, id))
 }
 
 /// Checks that the learner with a new disk is connected and up to date, and that the voter which it replaces no

@@ -25,7 +25,8 @@
 //!    everything up to b is committed, and the receiver fetches those entries. The receiver keeps the latest `Prepare`
 //!    of a later epoch until it has entered that epoch, because the candidate waits for the receiver's promise.
 //! 4. *The leader* broadcasts the commit index as soon as that index reaches b, so that all members enter together. The
-//!    leader enters with a promise of its own first view, and asks for promises at once, without a pre-vote.
+//!    leader enters with a promise of its own first view, and asks for promises at once, without a pre-vote. It does so
+//!    even if it has become a reader, and then [hands over](super::election::transfer).
 //! 5. *Reads.* When the commit index of a replica reaches a boundary, all read confirmations become void, and all reads
 //!    that still wait for their index are confirmed again in the next epoch. When a replica leaves an epoch, both the
 //!    lease that it holds and the lease that it has granted end.
@@ -193,6 +194,7 @@ impl Replica {
         self.member.paxos.enter(turn, view, is_removed);
         self.member.epochs.is_entering = true;
         self.reads.enter_epoch();
+        self.election.enter_epoch(&self.member.options);
         self.withheld.push(turn.journal, AfterSync::new(Effect::EpochEntered));
         if let Role::Leader(leader) = &self.member.role
             && campaigns

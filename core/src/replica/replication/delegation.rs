@@ -106,12 +106,12 @@ impl Replication {
         unsuspected.take_while(move |(lag, _)| *lag <= median_lag).map(|(_, node)| node)
     }
 
-    /// Healthy members with their [lag](super::PeerLatency::lag), the fastest first. Ties are ordered by id, starting
+    /// Healthy voters with their [lag](super::PeerLatency::lag), the fastest first. Ties are ordered by id, starting
     /// after this node's id, so that different nodes prefer different members.
     pub(crate) fn peers_by_latency(&self, member: &Member, now: Time) -> impl Iterator<Item = (u32, NodeId)> + Clone {
         let mut ranked = [(u32::MAX, u8::MAX, member.id); MEMBERS_MAX];
         let mut count = 0;
-        for node in member.others().iter().filter(|node| is_healthy(member, now, *node)) {
+        for node in member.voters().without(member.id).iter().filter(|node| is_healthy(member, now, *node)) {
             ranked[count] = (self.latency.lag(node, now, &member.options), ring_step(node, member.id), node);
             count += 1;
         }

@@ -1,7 +1,7 @@
 //! Latency tracking of peers: which members are fast, and when a batch counts as late.
 //!
-//! A leader that sends each batch only to a quorum, or uses delegates, should pick the fast members. Heartbeats measure
-//! all members alike at no extra cost: they go to every member, and each acknowledgement identifies its heartbeat. So a
+//! A leader that hands over, uses delegates, or sends a batch only to a quorum picks fast members. Heartbeats measure
+//! all voters alike at no extra cost: they go to every member, and each acknowledgement identifies its heartbeat. So a
 //! slow member that is left out is still measured, and is used again once it has recovered.
 //!
 //! - *Round trip*: the [longest recent](RecentMax) one counts. For an unanswered heartbeat, the time since it was sent

@@ -71,6 +71,12 @@ marks! {
     DefaultLeaseExpired = "default_lease_expired",
     /// In such a run, a member frees the snapshot that it has kept in memory for a backup.
     IdleSnapshotFreed = "idle_snapshot_freed",
+    /// A leader hands over to a member with a better role that has led before in this epoch.
+    HandoverAfterWait = "handover_after_wait",
+    /// A leader that a change has made a reader hands over.
+    ReaderHandsOver = "reader_hands_over",
+    /// A reader answers a write.
+    ReaderAnswersWrite = "reader_answers_write",
     /// Two members lead at once, each in its own view.
     TwoLeaders = "two_leaders",
     /// A new leader has not executed everything that is chosen.

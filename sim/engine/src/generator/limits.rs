@@ -90,6 +90,7 @@ mod tests {
         "clock_comparison",
         "local_rights",
         "idle_snapshot",
+        "handover_wait",
         "gateway_stall_timeout",
         "gateway_wait_timeout",
         "retention_time",

@@ -3,8 +3,9 @@
 //! A *healthy set* is a set of members that contains a quorum of each phase. Each of these members
 //! runs on working hardware with a complete log, and every link among them delivers in time. An event that breaks these
 //! conditions for a member or a link is a *disturbance*. Faults of other members do not count. A new epoch disturbs
-//! every member, and a member remains disturbed until it has entered that epoch and has a vote in it. While nothing
-//! disturbs a healthy set, these rules hold:
+//! every member, and a member remains disturbed until it has entered that epoch and has a vote in it. A handover to a
+//! better role disturbs every member too, which allows one election; the oracle `roles` bounds the handovers. While
+//! nothing disturbs a healthy set, these rules hold:
 //!
 //! | rule | within |
 //! | --- | --- |
@@ -288,6 +289,7 @@ impl Availability {
         match note {
             Note::SnapshotBegun { .. } => *is_taking_snapshot = true,
             Note::SnapshotTaken { .. } | Note::Receiving { .. } => *is_taking_snapshot = false,
+            Note::HandingOver { .. } => (0..self.nodes as u8).for_each(|id| self.disturb(NodeId(id), now)),
             Note::Opened { loss, .. } => self.may_fill_window |= loss,
             Note::Admin { request, .. } => self.may_fill_window |= matches!(**request, Admin::ChangeMembers { .. }),
             Note::Applied { digest, .. } => self.on_execute(id, *digest, now),
@@ -498,7 +500,7 @@ impl Availability {
     pub fn election_bound(&self, scenario: &Scenario) -> Span {
         let configuration = self.latest_configuration();
         let lease = configuration.lease().map_or(Span::ZERO, |lease| lease.duration);
-        let majority = configuration.members().len() / 2 + 1;
+        let majority = configuration.quorums().voters().len() / 2 + 1;
         let extra_attempts = configuration.quorums().smallest_phase2_quorum().saturating_sub(majority);
         let network = &scenario.network;
         let duplicate_delay = if network.late > 0 { network.late_by.1 } else { Span::ZERO };
@@ -542,6 +544,11 @@ impl Availability {
     }
 
     // ---- Rules.
+
+    /// The unit of the bounds.
+    pub fn step(&self) -> Span {
+        self.tolerance.step
+    }
 
     #[inline]
     pub fn is_sample_due(&self, now: Time) -> bool {

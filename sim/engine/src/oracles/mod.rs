@@ -32,6 +32,7 @@ pub mod repairs;
 mod requested_changes;
 mod retention;
 mod rights;
+mod roles;
 mod scrub;
 mod undo;
 pub mod view;
@@ -71,6 +72,7 @@ pub struct Oracles {
     pub availability: availability::Availability,
     /// The same promise for the slowest delays of the scenario, if it has slow ones.
     slow_availability: Option<availability::Availability>,
+    roles: roles::Roles,
     waiters: waiters::Waiters,
     pub overload: overload::Overload,
     scrubbers: scrub::Scrubbers,
@@ -107,6 +109,7 @@ impl Oracles {
             history: history_check::HistoryCheck { subject },
             availability: availability::Availability::new(scenario),
             slow_availability: availability::Availability::slow(scenario),
+            roles: roles::Roles::new(scenario),
             waiters: waiters::Waiters::new(scenario),
             overload: overload::Overload::new(scenario),
             scrubbers: scrub::Scrubbers::new(scenario),
@@ -174,6 +177,7 @@ impl Oracles {
             keep(oracle.observe(&event));
         }
         event.earlier.availability = Some(&self.availability);
+        keep(self.roles.observe(&event));
         keep(self.etcd.observe(&event));
         keep(clones::Clones.observe(&event));
         keep(self.waiters.observe(&event));

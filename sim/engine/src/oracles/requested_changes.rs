@@ -2,9 +2,8 @@
 //! chosen change stays chosen, so these rules must hold under every fault:
 //!
 //! - If all requests for a change were refused, the change never takes effect.
-//! - A change is shown as done only if its configuration is in force. If the change alters which disks vote (its
-//!   `disks` list is not empty), an entry of the new epoch must also have been chosen. Only then may the operator
-//!   destroy the removed disks.
+//! - A change is shown as done only if its configuration is in force, and an entry of the new epoch is chosen.
+//!   Only then may the operator destroy the disks that have lost their votes.
 //! - A change is shown as lost only if a different change was chosen for the same epoch.
 
 use super::{Event, Kind, Verdict, view::OPERATOR};
@@ -83,7 +82,7 @@ impl RequestedChange {
         match roster.progress_of(change) {
             ChangeProgress::Done => {
                 let epoch = ghost.epochs().range_of(roster.in_force.epoch).ok()?;
-                let is_safe = change.disks.is_empty() || ghost.chosen_prefix() >= epoch.first;
+                let is_safe = ghost.chosen_prefix() >= epoch.first;
                 (chosen.is_none() || epoch.draft != change.draft || !is_safe).then_some("is shown as done too early")
             }
             ChangeProgress::Lost => (has_taken_effect || chosen.is_none()).then_some("is wrongly shown as lost"),

@@ -95,11 +95,10 @@ impl ClockCheck {
 
     fn knows_time(&self, event: &Event<'_>, view: View) -> bool {
         let right = self.read.get(&view.node).copied().unwrap_or_default().with(view.node).difference(self.wrong);
-        let is_majority =
-            |voters: &[NodeId]| 2 * voters.iter().filter(|id| right.contains(**id)).count() > voters.len();
+        let is_majority = |voters: NodeSet| 2 * voters.intersection(right).len() > voters.len();
         self.wrong.is_empty()
             || !self.drifted.contains(view.node)
-                && event.ghost.epochs().range_of(view.epoch()).is_ok_and(|epoch| is_majority(&epoch.draft.members))
+                && event.ghost.epochs().range_of(view.epoch()).is_ok_and(|epoch| is_majority(epoch.draft.voters()))
     }
 
     fn check_batch(&mut self, event: &Event<'_>, digest: Digest, stamp: Option<Stamp>) -> Verdict {

@@ -1,7 +1,7 @@
 //! The settings of a scenario that sets nothing: those of a real member and a real client.
 
 use super::{Cluster, NODES_MAX, Reach};
-use iosdb_core::{ConfigurationDraft, JournalOptions, Options, Participant, Span, client::ClientOptions};
+use iosdb_core::{ConfigurationDraft, JournalOptions, Options, Participant, Role, Span, client::ClientOptions};
 use iosdb_store::WorkLimits;
 
 impl Default for Cluster {
@@ -95,7 +95,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the cluster starts with three or five members, and differs from the shipped one only in sizes and times.
+    /// Whether the cluster starts with three or five voters, and differs from the shipped one only in sizes and times.
     pub(crate) fn has_shipped_modes(&self) -> bool {
         let modes = |Self { quorum, lease, options, .. }: &Self| {
             let Options { explicit_commit, thrifty, delegate, participant, participant_read, batch_interval, .. } =
@@ -103,6 +103,7 @@ impl Cluster {
             let replication = (explicit_commit, thrifty, delegate, batch_interval, options.journal.seal);
             (quorum.clone(), *lease, participant, participant_read, replication)
         };
-        matches!(self.nodes - self.spares, 3 | 5) && modes(self) == modes(&Self::default())
+        let voters = self.initial_members().into_iter().filter(|id| self.roles.get(id) != Some(&Role::Reader));
+        matches!(voters.count(), 3 | 5) && modes(self) == modes(&Self::default())
     }
 }

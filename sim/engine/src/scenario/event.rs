@@ -337,6 +337,7 @@ impl EventKind {
             | Note::ForwardQueued { .. }
             | Note::ForwardProposed { .. }
             | Note::Widened { .. }
+            | Note::HandingOver { .. }
             | Note::Reassigned { .. }
             | Note::SnapshotLost { .. }
             | Note::BatchUnreadable { .. }

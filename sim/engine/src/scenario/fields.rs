@@ -332,6 +332,7 @@ record! { Cluster {
     "gateway_reply_bytes_max" => gateway_limits.reply_bytes_max;
     "clock_comparison" => options.durations.clock_comparison;
     "local_rights" => options.durations.local_rights;
+    "handover_wait" => options.durations.handover_wait;
     "idle_snapshot" => options.durations.idle_snapshot;
     "gateway_stall_timeout" => gateway_limits.stall_timeout;
     "gateway_wait_timeout" => gateway_limits.wait_timeout;

@@ -80,6 +80,7 @@ pub(super) fn counter_of(note: &Note) -> Option<Counter> {
         Note::Retransmitted { .. } => Counter::Retransmissions,
         Note::ForwardQueued { .. } => Counter::Forwards,
         Note::ForwardProposed { .. } => Counter::ForwardIndexesReported,
+        Note::HandingOver { .. } => Counter::Handovers,
         Note::Widened { .. } => Counter::ThriftyWidened,
         Note::Reassigned { .. } => Counter::DelegatesReplaced,
         Note::SnapshotTaken { .. } => Counter::SnapshotsTaken,

@@ -185,6 +185,7 @@ fn detects_unconfirmed_leader_read() {
         view,
         number: 1,
         incomplete_until: None,
+        can_lead: true,
         checkpoint: None,
         prefix: Default::default(),
     };
@@ -227,6 +228,7 @@ fn a_read_confirmed_in_an_earlier_view_may_be_answered_late() {
                     view,
                     number: 1,
                     incomplete_until: None,
+                    can_lead: true,
                     checkpoint: None,
                     prefix: Default::default(),
                 },
@@ -247,6 +249,7 @@ fn detects_unconfirmed_read_index() {
         view,
         number: 1,
         incomplete_until: None,
+        can_lead: true,
         checkpoint: None,
         prefix: Default::default(),
     };
@@ -349,6 +352,7 @@ fn refused_retry_keeps_the_original_read_pending() {
                 view,
                 number: 1,
                 incomplete_until: None,
+                can_lead: true,
                 checkpoint: None,
                 prefix: Default::default(),
             },
@@ -474,6 +478,7 @@ fn detects_lease_read_once_the_lease_may_have_expired() {
                 view,
                 number: 1,
                 incomplete_until: None,
+                can_lead: true,
                 checkpoint: None,
                 prefix: Default::default(),
             },
@@ -579,6 +584,7 @@ fn detects_oversized_batch_and_message_to_self() {
         view: view(1, N0),
         number: 1,
         incomplete_until: None,
+        can_lead: true,
         checkpoint: None,
         prefix: Default::default(),
     };

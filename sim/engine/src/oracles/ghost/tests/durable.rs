@@ -11,6 +11,7 @@ fn detects_message_sent_before_promise_is_durable() {
             view: higher,
             number: 1,
             incomplete_until: None,
+            can_lead: true,
             checkpoint: None,
             prefix: Default::default(),
         },
@@ -409,6 +410,7 @@ fn detects_member_that_offers_to_lead_without_a_vote_or_without_its_state() {
         view,
         number: 1,
         incomplete_until,
+        can_lead: true,
         checkpoint: None,
         prefix: Default::default(),
     };

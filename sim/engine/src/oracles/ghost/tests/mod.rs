@@ -225,7 +225,14 @@ fn promise(view: View, entries: Vec<PromiseEntry>) -> Promise {
 }
 
 fn heartbeat_ack(view: View, number: u64) -> PeerMessage {
-    PeerMessage::HeartbeatAck { view, number, incomplete_until: None, checkpoint: None, prefix: Default::default() }
+    PeerMessage::HeartbeatAck {
+        view,
+        number,
+        incomplete_until: None,
+        can_lead: true,
+        checkpoint: None,
+        prefix: Default::default(),
+    }
 }
 
 fn read_index_ask(promised: View) -> PeerMessage {

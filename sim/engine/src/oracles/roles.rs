@@ -1,0 +1,168 @@
+//! The oracle `roles`:
+//! - A reader starts no election.
+//! - A leader hands over by itself only to a better role. If it leads again although the successor had the best role,
+//!   that member has failed, and the next handover to it waits.
+//! - A leader does not stay while a healthy member with a better role is ready, once every wait is over.
+//!
+//! Waits are measured on the leader's own clock.
+
+use super::{Event, Kind, Verdict};
+use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario, subject::AnyService};
+use iosdb_core::{
+    Epoch, Index, Node, NodeId, NodeSet, Note, Role, Span, Time,
+    message::{self, ClientResponse},
+};
+use std::collections::BTreeMap;
+
+#[derive(Debug, Default)]
+pub struct Roles {
+    /// Empty in a scenario without roles.
+    members: Vec<Member>,
+    /// How often each member has led or was asked to. Its wait has doubled less often.
+    terms: BTreeMap<(Epoch, NodeId), u32>,
+    /// The leader's commit index at the previous sample.
+    commit_index: Index,
+}
+
+/// What one run of a process has done.
+#[derive(Clone, Debug, Default)]
+struct Member {
+    now: Time,
+    /// When it last became the leader, or began a handover.
+    acted_at: Time,
+    handovers: BTreeMap<(Epoch, NodeId), Time>,
+    /// Since when it has led although it should hand over.
+    overdue_since: Option<Time>,
+}
+
+impl Roles {
+    pub fn new(scenario: &Scenario) -> Self {
+        let configurations = scenario.configurations().expect("the scenario has been checked");
+        let has_roles =
+            !scenario.cluster.roles.is_empty() || configurations.iter().any(|it| !it.draft().roles.is_empty());
+        let members = vec![Member::default(); if has_roles { scenario.cluster.nodes.into() } else { 0 }];
+        Self { members, ..Self::default() }
+    }
+
+    #[inline(always)]
+    pub fn observe(&mut self, event: &Event<'_>) -> Verdict {
+        match event.kind {
+            _ if self.members.is_empty() => {}
+            Kind::Starts(id) => self.members[usize::from(id.0)] = Member::default(),
+            Kind::StepBegins { id, local_time, .. } => self.members[usize::from(id.0)].now = local_time,
+            Kind::Note { id, note } => {
+                return event.cluster.node(id).map_or(Ok(()), |it| self.on_note(event, it, note));
+            }
+            Kind::Replied { id, response: ClientResponse::Written { .. }, .. } => {
+                let is_reader = event.cluster.node(id).is_some_and(|it| it.configuration().role(id) == Role::Reader);
+                sometimes!(event.tally(), ReaderAnswersWrite, is_reader);
+            }
+            Kind::Sample { .. } => return self.check_leader(event),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn on_note(&mut self, event: &Event<'_>, node: &Node<AnyService>, note: &Note) -> Verdict {
+        let (id, epoch, configuration) = (node.id(), node.epoch(), node.configuration());
+        let (member, role) = (&mut self.members[usize::from(id.0)], configuration.role(id));
+        let problem = match *note {
+            Note::PreVoteStarted { view } if view.epoch() == epoch && role == Role::Reader => {
+                format!("{id} is a reader, but starts an election")
+            }
+            Note::Leading { .. } => {
+                *self.terms.entry((epoch, id)).or_default() += 1;
+                (member.acted_at, member.overdue_since) = (member.now, None);
+                return Ok(());
+            }
+            Note::HandingOver { to } => {
+                event.count(Oracle::Roles);
+                let terms = self.terms.entry((epoch, to)).or_default();
+                sometimes!(event.tally(), HandoverAfterWait, *terms > 0);
+                sometimes!(event.tally(), ReaderHandsOver, role == Role::Reader);
+                *terms += 1;
+                (member.acted_at, member.overdue_since) = (member.now, None);
+                let elapsed = member.handovers.insert((epoch, to), member.now).map(|at| member.now.since(at));
+                let is_best =
+                    configuration.members().iter().all(|it| configuration.role(*it) >= configuration.role(to));
+                match elapsed.filter(|elapsed| is_best && *elapsed < first_wait(event)) {
+                    _ if configuration.role(to) >= role => format!("{id} hands over to {to}, whose role is no better"),
+                    Some(elapsed) => format!("{id} hands over to {to} again after only {elapsed}"),
+                    None => return Ok(()),
+                }
+            }
+            _ => return Ok(()),
+        };
+        event.violation(Oracle::Roles, problem)
+    }
+
+    fn check_leader(&mut self, event: &Event<'_>) -> Verdict {
+        let leader = event.leader().and_then(|id| event.cluster.node(id));
+        let better = leader.and_then(|leader| self.better_member(event, leader));
+        for (id, member) in (0..).map(NodeId).zip(&mut self.members) {
+            let Some(better) = better.filter(|_| leader.is_some_and(|it| it.id() == id)) else {
+                member.overdue_since = None;
+                continue;
+            };
+            // Half of the time for an election remains, and that of a lease, which a restarted member must wait for.
+            let availability = event.availability();
+            let bound = Span(availability.election_bound(event.scenario).0 - availability.step().times(4).0);
+            if member.now.since(*member.overdue_since.get_or_insert(member.now)) > bound {
+                let text = format!("{id} still leads, although {better} has a better role and was ready for {bound}");
+                return event.violation(Oracle::Roles, text);
+            }
+        }
+        Ok(())
+    }
+
+    /// A member to which `leader` should hand over now.
+    fn better_member(&mut self, event: &Event<'_>, leader: &Node<AnyService>) -> Option<NodeId> {
+        let (status, configuration, availability) = (leader.status(), leader.configuration(), event.availability());
+        let earlier_commit_index = std::mem::replace(&mut self.commit_index, status.commit_index);
+        let healthy = availability.healthy_set(event.now - availability.step());
+        let is_ready = |id: &NodeId| {
+            event.cluster.node(*id).is_some_and(|node| {
+                let own = node.status();
+                (own.view, own.leader) == (status.view, Some(status.node))
+                    && own.commit_index >= earlier_commit_index
+                    && healthy.without(*id).iter().all(|peer| node.is_linked(peer))
+            })
+        };
+        let ready: NodeSet = healthy.iter().filter(is_ready).collect();
+        let is_calm = ready.contains(status.node) && configuration.quorums().has_both_quorums(ready);
+        if !is_calm || status.role != message::Role::Leader {
+            return None;
+        }
+        event.count(Oracle::Roles);
+        let Member { now, acted_at, .. } = self.members[usize::from(status.node.0)];
+        let has_waited = |id: NodeId| {
+            let doublings = self.terms.get(&(leader.epoch(), id)).map_or(0, |terms| terms - 1);
+            now.since(acted_at) >= first_wait(event).times(1 << doublings.min(16))
+        };
+        ready.iter().find(|id| configuration.role(*id) < configuration.role(status.node) && has_waited(*id))
+    }
+}
+
+fn first_wait(event: &Event<'_>) -> Span {
+    event.scenario.cluster.options.durations.handover_wait
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::oracles::fixture::{Fixture, violated};
+    use iosdb_core::View;
+
+    #[test]
+    fn elections_of_readers_and_early_or_needless_handovers_are_violations() {
+        let fixture = Fixture::new("cluster members=4 roles=n0:preferred,n3:reader");
+        let mut roles = Roles::new(&fixture.scenario);
+        let mut is_allowed = |id: u8, seconds, note: Note| {
+            roles.members[usize::from(id)].now = Time::ZERO + Span::secs(seconds);
+            violated(roles.observe(&fixture.event(Kind::Note { id: NodeId(id), note: &note }))).is_none()
+        };
+        assert_eq!([2, 3].map(|id| is_allowed(id, 0, Note::PreVoteStarted { view: View::ZERO })), [true, false]);
+        assert_eq!([0, 30, 59].map(|at| is_allowed(1, at, Note::HandingOver { to: NodeId(0) })), [true, true, false]);
+        assert!(!is_allowed(1, 0, Note::HandingOver { to: NodeId(2) }));
+    }
+}
