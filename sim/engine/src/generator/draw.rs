@@ -83,6 +83,8 @@ pub(crate) enum Substream {
     SplitQuorum,
     /// Whether a seed of a mixed sweep has the profile `lifecycle`.
     Lifecycle,
+    /// Whether members have roles, and how those change.
+    Roles = 104,
 }
 
 /// Draws integers from one random sequence.

@@ -30,6 +30,7 @@ mod profile;
 mod protocol;
 mod rare;
 mod repairs;
+mod roles;
 mod single_faults;
 mod slow;
 mod spared_core;
@@ -64,13 +65,16 @@ const DEFAULT_SETTINGS_ONE_IN: u64 = 12;
 const OVERLOAD_ONE_IN: u64 = 10;
 /// One seed out of this many is slow for its whole run.
 const SLOW_ONE_IN: u64 = 80;
+/// One seed out of this many of the profiles `protocol` and `service` has roles.
+const ROLES_ONE_IN: u64 = 4;
 
 /// During an election, a client with the shipped backoff causes more events than all members.
 const SLOW_BACKOFF: Span = Span::millis(50);
 
 pub fn generate(profile: Profile, seed: u64) -> Scenario {
     let mut draw = Draw::new(seed);
-    let scenario = match profile {
+    let mut scenario = match profile {
+        Profile::Sites => sites(&mut draw, seed),
         Profile::Mixed => return generate(profile.of_seed(seed), seed),
         Profile::Protocol => {
             let mut scenario = protocol::protocol(&mut draw, seed);
@@ -114,8 +118,21 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             ..Scenario::default()
         },
     };
+    let roles_draw = &mut Draw::substream(seed, Substream::Roles);
+    let is_ordinary = profile == Profile::Protocol || profile == Profile::Service && !is_variation(seed);
+    if (profile == Profile::Sites || is_ordinary && roles_draw.one_in(ROLES_ONE_IN)) && roles::allows_roles(&scenario) {
+        roles::add_roles(roles_draw, &mut scenario);
+    }
     debug_assert_eq!(crate::scenario::check::first_error(&scenario), None, "seed {seed}:\n{scenario}");
     Scenario { is_generated: true, ..scenario }
+}
+
+/// The profile `sites`, before it gets its roles. The best role must lead only after a calm stretch, so many have one.
+fn sites(draw: &mut Draw, seed: u64) -> Scenario {
+    let is_service = draw.one_in(profile::SERVICE_ONE_IN);
+    let service = is_service.then(|| swarm_or_overload(draw, seed, false)).filter(roles::allows_roles);
+    let scenario = service.unwrap_or_else(|| protocol::protocol(draw, seed));
+    Scenario { has_calm_stretch: allows_calm_stretch(&scenario) && draw.one_in(3), ..scenario }
 }
 
 /// A calm stretch ends a run with timed failovers and a long period without faults.

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 /// In a mixed sweep, one seed out of this many is of the profile `service`. Such a seed costs five times as much as one
 /// of `protocol`, so each profile gets half of the processor time.
-const SERVICE_ONE_IN: u64 = 6;
+pub(super) const SERVICE_ONE_IN: u64 = 6;
 /// One out of this many of the other seeds is of the profile `lifecycle`.
 const LIFECYCLE_ONE_IN: u64 = 10;
 
@@ -25,6 +25,7 @@ pub enum Profile {
     Overload,
     Slow,
     Failover,
+    Sites,
 }
 
 impl Profile {
@@ -41,6 +42,7 @@ impl Profile {
         (Profile::Overload, "overload", "Tight resources, and a load that exceeds them"),
         (Profile::Slow, "slow", "All links, disks or processors are slow"),
         (Profile::Failover, "failover", "Like protocol, and each run ends with timed failovers if it can"),
+        (Profile::Sites, "sites", "Like protocol or service, and members always have roles"),
     ];
 
     /// The name on the command line.

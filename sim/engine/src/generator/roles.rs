@@ -1,0 +1,112 @@
+//! Gives roles to the members of a finished scenario, and plans changes of them and faults that aim at them.
+
+use super::{changes::size_timeouts_for_all_epochs, combinations::add, draw::Draw, rare::has_long_timeouts};
+use crate::scenario::{
+    Action, Roles, Scenario, Target, check,
+    faults::{Change, Component, Crash, Isolate, Power, Reconfigure, Retry, Settings, SlowDown, Stop},
+};
+use iosdb_core::{Epoch, NodeId, Role, Span};
+
+/// Clusters of up to this size may get more machines, as readers.
+const GROWING_NODES_MAX: u8 = 5;
+
+/// The oracles of a load allow no election.
+pub(super) fn allows_roles(scenario: &Scenario) -> bool {
+    !scenario.plan.iter().any(|line| matches!(line.action, Action::Load(_)))
+}
+
+pub(super) fn add_roles(draw: &mut Draw, scenario: &mut Scenario) {
+    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    if !super::has_default_settings(scenario.seed) && !draw.one_in(8) {
+        let wait = draw.log_uniform_nanos(timeout / 8, timeout * 4).min(check::TIME_MAX.0);
+        scenario.cluster.options.durations.handover_wait = Span(wait);
+    }
+    if scenario.cluster.spares == 0 && scenario.cluster.nodes <= GROWING_NODES_MAX && draw.coin() {
+        change_if_valid(scenario, |Scenario { cluster, .. }| {
+            for _ in 0..draw.range(1, 2) {
+                cluster.roles.insert(NodeId(cluster.nodes), Role::Reader);
+                cluster.nodes += 1;
+            }
+        });
+    }
+    change_if_valid(scenario, |scenario| scenario.cluster.roles = roles(draw, scenario, false));
+    if scenario.cluster.roles.is_empty() {
+        let id = *draw.pick(&scenario.cluster.initial_members());
+        scenario.cluster.roles.insert(id, Role::Preferred);
+    }
+    for _ in 0..draw.range(0, 2) {
+        let (at, asks_once) = (draw.uniform_nanos(run / 10, run * 8 / 10), draw.one_in(3));
+        let retry = Retry { until: Epoch(draw.range(1, 3) as u32), every: Span(timeout / 4).max(Retry::EVERY_MIN) };
+        change_if_valid(scenario, |scenario| {
+            let settings = Settings { roles: Some(roles(draw, scenario, true)), ..Settings::default() };
+            match asks_once {
+                true => add(scenario, at, Change { node: Target::Leader, settings }),
+                false => add(scenario, at, Reconfigure { retry, settings }),
+            }
+        });
+    }
+    // Runs without faults, and those that spare their stable members, check that nothing fails.
+    let has_crashes = scenario.plan.iter().any(|line| matches!(line.action, Action::Crash(_)));
+    if has_crashes && !has_long_timeouts(scenario) {
+        for id in scenario.cluster.roles.clone().into_keys() {
+            for _ in 0..draw.range(0, 2) {
+                let fault = fault(draw, Target::Node(id), timeout);
+                add(scenario, draw.uniform_nanos(run / 10, run * 9 / 10), fault);
+            }
+        }
+    }
+    size_timeouts_for_all_epochs(scenario);
+}
+
+/// Tries a random edit a few times. Other readers may not fit the quorum system, or leave the stable members too few.
+fn change_if_valid(scenario: &mut Scenario, mut edit: impl FnMut(&mut Scenario)) {
+    for _ in 0..4 {
+        let mut edited = scenario.clone();
+        edit(&mut edited);
+        if check::first_error(&edited).is_none() {
+            return *scenario = edited;
+        }
+    }
+}
+
+/// Draws all roles. About as many members are readers as at first. In a switch they are mostly other ones.
+fn roles(draw: &mut Draw, scenario: &Scenario, is_switch: bool) -> Roles {
+    let mut members = scenario.cluster.members();
+    let mut roles = scenario.cluster.roles.clone();
+    roles.retain(|_, role| *role == Role::Reader);
+    let any_member = |draw: &mut Draw| *draw.pick(&members);
+    if is_switch && !draw.one_in(4) {
+        roles = (0..roles.len()).map(|_| (any_member(draw), Role::Reader)).collect();
+    }
+    if draw.one_in(if is_switch { 3 } else { 6 }) {
+        roles.insert(any_member(draw), Role::Reader);
+    }
+    members.retain(|id| !roles.contains_key(id));
+    for id in members {
+        let role = *draw.pick(&[Role::Preferred, Role::Preferred, Role::Voter, Role::Voter, Role::Tiebreaker]);
+        roles.extend((role != Role::Voter).then_some((id, role)));
+    }
+    roles
+}
+
+fn fault(draw: &mut Draw, node: Target, timeout: u64) -> Action {
+    let time = Some(Span(draw.log_uniform_nanos(timeout / 8, timeout * 4)));
+    let (by, fault_duration) = (Span(draw.log_uniform_nanos(timeout / 8, timeout * 2)), time.into());
+    match draw.range(0, 4) {
+        0 => Crash { node, power: Power(draw.coin()), restart_after: time }.into(),
+        1 => Stop { node, restart_after: time }.into(),
+        2 => Isolate { node, fault_duration }.into(),
+        3 => SlowDown { node, what: Component::Disk, by, fault_duration }.into(),
+        _ => SlowDown { node, what: Component::Links, by, fault_duration }.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::generator::{Profile, generate};
+
+    #[test]
+    fn every_seed_of_sites_has_roles() {
+        assert!((0..300).all(|seed| !generate(Profile::Sites, seed).cluster.roles.is_empty()));
+    }
+}
