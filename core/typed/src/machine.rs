@@ -24,6 +24,16 @@ pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned {
     /// One member answers, from a state that includes every acknowledged command.
     fn query(&self, query: Self::Query) -> Self::Answer;
 
+    /// The log time at which [`StateMachine::expire`] is due. It is asked after every change, so it should be quick.
+    fn deadline(&self) -> Option<Time> {
+        None
+    }
+
+    /// Every member calls this at the same place in the log, as soon as log time has reached the deadline. So no
+    /// command sees a state that is overdue. It must handle all that is due: if the deadline has still passed
+    /// afterwards, the next call comes only a second later.
+    fn expire(&mut self, _context: &Context) {}
+
     /// Writes the next part of a snapshot. `self` is a clone, so a large state can remove from it what it has written.
     /// The member serves requests between two parts.
     fn save(&mut self, part: &mut Vec<u8>) -> Result<Saved, CodecError> {
@@ -36,7 +46,7 @@ pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned {
         decode(part).map(|state| *self = state)
     }
 
-    /// Members compare a hash of all commands and replies. This value is added to it after each command, so a state
+    /// Members compare a hash of all commands and replies. This value is added to it after each change, so a state
     /// that keeps a running checksum is compared too.
     fn checksum(&self) -> u64 {
         0

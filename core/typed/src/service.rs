@@ -1,9 +1,15 @@
 //! Makes a [`Service`] of a [`StateMachine`].
 //!
-//! A snapshot holds the parts of the state, cut into chunks, and ends with the revision and the hash.
+//! A snapshot holds the parts of the state, cut into chunks, and ends with the revision, the hash and `pause_end`.
 //!
 //! The hash covers commands and replies instead of the encoded state. So its cost does not grow with the state, and a
 //! member whose state has a new field still agrees with the others during an upgrade.
+//!
+//! Deadlines are looked at whenever log time or the state has changed. The result depends only on the log, and what is
+//! not due at one log time does not become due at that time without a command. The leader adds empty batches until log
+//! time reaches the deadline.
+//!
+//! A watch has no keys and needs no history: its one event says that the revision has reached the watch's start.
 
 use crate::{
     machine::{Context, Saved, StateMachine},
@@ -12,16 +18,19 @@ use crate::{
 use alloc::{format, string::String, sync::Arc, vec::Vec};
 use core::{fmt, mem};
 use iosdb_core::{
-    Revision,
+    Revision, Span, Time,
     service::{
-        Access, ApplyContext, BRIEF_REPLY_MAX, Captured, Costs, Integrity, RequestError, Rights, SNAPSHOT_COUNTER_MAX,
-        Service, Timed, Watchable, hash_words, word_bytes,
+        Access, ApplyContext, BRIEF_REPLY_MAX, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange,
+        RequestError, Rights, SNAPSHOT_COUNTER_MAX, Service, Timed, Watchable, hash_words, word_bytes,
     },
 };
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The node limits the size of what it gets at once. A part of the state may have any size.
 const CHUNK_BYTES: usize = 64 << 10;
+
+/// The pause after a call of `expire` that has left the state overdue.
+const OVERDUE_PAUSE: Span = Span::secs(1);
 
 // No part of the store begins with these bytes, so a backup leaves nothing out.
 const CHUNK: u8 = 0xf0;
@@ -31,13 +40,17 @@ const END: u8 = 0xf2;
 /// Runs a function, and returns `None` if it panics. Only `std` can do that.
 type CatchPanic = fn(&dyn Fn() -> Vec<u8>) -> Option<Vec<u8>>;
 
-/// The service that replicates `M`. Its revision counts the commands.
+/// The service that replicates `M`. Its revision counts the commands and the calls of `expire`.
 #[derive(Clone)]
 pub struct Typed<M> {
     initial: M,
     state: M,
     revision: Revision,
     hash: u64,
+    /// The state's own, which the node asks for at every step.
+    deadline: Option<Time>,
+    /// Nothing expires before this time.
+    pause_end: Time,
     snapshot: Option<Snapshot<M>>,
     /// The chunks of a part that is being restored.
     received: Vec<u8>,
@@ -56,7 +69,7 @@ struct Snapshot<M> {
     /// How much of `part` the node has got.
     offset: usize,
     bytes: u64,
-    end: [u64; 2],
+    end: [u64; 3],
 }
 
 impl<M: StateMachine> Typed<M> {
@@ -64,6 +77,8 @@ impl<M: StateMachine> Typed<M> {
     pub fn new(initial: M) -> Self {
         Self {
             state: initial.clone(),
+            deadline: initial.deadline(),
+            pause_end: Time(1),
             initial,
             revision: Revision(0),
             hash: 0,
@@ -99,8 +114,15 @@ impl<M: StateMachine> Typed<M> {
         self.failure.as_deref()
     }
 
-    fn context(&self, at: &ApplyContext) -> Context {
+    /// What a command at this place in the log sees.
+    pub fn context(&self, at: &ApplyContext) -> Context {
         Context { time: at.log_time, index: at.index, version: 1 }
+    }
+
+    fn record_change(&mut self, cause: u64, reply: u64) {
+        self.revision = self.revision.next();
+        self.hash = hash_words([self.hash, cause, reply, self.state.checksum()]);
+        self.deadline = self.state.deadline();
     }
 
     fn fail(&mut self, why: String) {
@@ -143,9 +165,9 @@ impl<M: StateMachine> Service for Typed<M> {
             Ok(Request::Command(command)) => {
                 let context = self.context(at);
                 let bytes = encode_reply(&self.state.apply(command, &context));
-                self.revision = self.revision.next();
-                self.hash = hash_words([self.hash, xxh3_64(request), xxh3_64(&bytes), self.state.checksum()]);
+                self.record_change(xxh3_64(request), xxh3_64(&bytes));
                 reply.extend(bytes);
+                self.advance(at);
             }
             Ok(_) => self.fail(format!("the entry at index {} is not a command", at.index)),
             Err(why) => self.fail_to_read(format_args!("the entry at index {} is {why}", at.index)),
@@ -179,7 +201,7 @@ impl<M: StateMachine> Service for Typed<M> {
     }
 
     fn snapshot_begin(&mut self) {
-        let (state, end) = (Some(self.state.clone()), [self.revision.0, self.hash]);
+        let (state, end) = (Some(self.state.clone()), [self.revision.0, self.hash, self.pause_end.0]);
         self.snapshot = Some(Snapshot { state, part: Vec::new(), offset: 0, bytes: 0, end });
     }
 
@@ -227,8 +249,10 @@ impl<M: StateMachine> Service for Typed<M> {
                 self.load_received();
             }
             [END, words @ ..] if self.received.is_empty() => {
-                let ([revision, hash], []) = words.as_chunks() else { return false };
+                let ([revision, hash, pause_end], []) = words.as_chunks() else { return false };
                 (self.revision, self.hash) = (Revision(u64::from_le_bytes(*revision)), u64::from_le_bytes(*hash));
+                self.pause_end = Time(u64::from_le_bytes(*pause_end));
+                self.deadline = self.failure.is_none().then(|| self.state.deadline()).flatten();
             }
             _ => return false,
         }
@@ -239,6 +263,26 @@ impl<M: StateMachine> Service for Typed<M> {
 impl<M> Watchable for Typed<M> {
     fn revision(&self) -> Revision {
         self.revision
+    }
+
+    fn watched_keys(&self, watch: &[u8]) -> Result<KeyRange, RequestError> {
+        let all = watch.is_empty().then_some(KeyRange { first: Vec::new(), end: None });
+        all.ok_or_else(|| RequestError::Invalid("this service has no keys to watch".into()))
+    }
+
+    fn oldest(&self) -> Revision {
+        Revision(0)
+    }
+
+    fn scan_changes(&self, from: Revision, visit: &mut dyn FnMut(Revision, ChangeKind, &[u8])) {
+        if from <= self.revision {
+            visit(from, ChangeKind::Write, &[0]);
+        }
+    }
+
+    fn events(&mut self, _: &[u8], from: EventCursor, _: usize, events: &mut Vec<u8>) -> EventCursor {
+        events.extend((from.revision <= self.revision).then_some(0));
+        from.revision.max(self.revision.next()).into()
     }
 
     fn start_restored(&mut self, first: u64) {
@@ -258,5 +302,22 @@ impl<M> Integrity for Typed<M> {
     }
 }
 
+impl<M: StateMachine> Timed for Typed<M> {
+    fn advance(&mut self, at: &ApplyContext) {
+        let is_due = |typed: &Self| typed.next_expiry().is_some_and(|deadline| deadline <= at.log_time);
+        if is_due(self) && self.failure.is_none() {
+            let context = self.context(at);
+            self.state.expire(&context);
+            self.record_change(at.log_time.0, 0);
+            if is_due(self) {
+                self.pause_end = at.log_time + OVERDUE_PAUSE;
+            }
+        }
+    }
+
+    fn next_expiry(&self) -> Option<Time> {
+        self.deadline.map(|deadline| deadline.max(self.pause_end))
+    }
+}
+
 impl<M> Rights for Typed<M> {}
-impl<M> Timed for Typed<M> {}

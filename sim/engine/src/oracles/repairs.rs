@@ -70,7 +70,8 @@ fn pending_repair(event: &Event<'_>, stable: NodeSet) -> Option<String> {
         let is_cut_off = leader.is_some_and(|leader| event.cluster.is_cut(leader.0, id.0));
         // Do not wait for login tokens to expire, which takes minutes.
         let has_only_tokens = event.scenario.workload.users && node.service().usage().leases == 0;
-        let has_leases = node.service().next_expiry().is_some() && !has_only_tokens;
+        // Another service may always have a deadline. The oracle `wakeup` checks that it is met.
+        let has_leases = node.service().store().and_then(Timed::next_expiry).is_some() && !has_only_tokens;
         let awaits_vote = event.member(id).awaits_vote;
         let why = if !is_cut_off && log_incomplete && node.votes() {
             "has an incomplete log".to_string()

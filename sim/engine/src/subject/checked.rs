@@ -3,7 +3,9 @@
 //! Each request also runs on a copy that has gone through a snapshot. So a field that is not saved, a `HashMap` or a
 //! clock shows at the first request that it affects, and the failure can name its likely cause.
 
-use iosdb_typed::{CodecError, Context, ReplyError, Saved, StateMachine, decode, decode_reply, encode, encode_reply};
+use iosdb_typed::{
+    CodecError, Context, ReplyError, Saved, StateMachine, Time, decode, decode_reply, encode, encode_reply,
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -28,6 +30,12 @@ impl<M: StateMachine> Checked<M> {
         snapshot(&self.state).iter().for_each(|part| copy.load(part).expect("a snapshot can be loaded"));
         copy
     }
+
+    fn check(&self, copy: &M) {
+        let facts = |state: &M| (snapshot(state), state.checksum(), state.deadline());
+        assert!(facts(copy) == facts(&self.state), "{DIFFERENCE}");
+        assert!(self.invariant.is_none_or(|holds| holds(&self.state)), "the invariant is false for {self:?}");
+    }
 }
 
 #[deny(clippy::missing_trait_methods)]
@@ -41,9 +49,23 @@ impl<M: StateMachine> StateMachine for Checked<M> {
     fn apply(&mut self, command: M::Command, context: &Context) -> M::Reply {
         let mut copy = self.restored();
         let reply = same_reply(copy.apply(duplicate(&command), context), self.state.apply(command, context));
-        assert!(snapshot(&copy) == snapshot(&self.state) && copy.checksum() == self.state.checksum(), "{DIFFERENCE}");
-        assert!(self.invariant.is_none_or(|holds| holds(&self.state)), "the invariant is false for {self:?}");
+        self.check(&copy);
         reply
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.state.deadline()
+    }
+
+    fn expire(&mut self, context: &Context) {
+        let mut copy = self.restored();
+        copy.expire(context);
+        self.state.expire(context);
+        self.check(&copy);
+        assert!(
+            self.deadline().is_none_or(|it| it > context.time),
+            "`expire` leaves a deadline that has passed: {self:?}"
+        );
     }
 
     fn query(&self, query: M::Query) -> M::Answer {
