@@ -42,7 +42,7 @@ pub use outcome::{Counter, Outcome};
 pub use scenario::{ParseError, Scenario};
 pub use shrink::Shrunk;
 pub use simulation::Simulation;
-pub use subject::{Random, Request};
+pub use subject::{Applied, News, Random, Request};
 pub use sweep::FailedRun;
 
 /// Internals for the `sim` binary. They are not part of the stable API.

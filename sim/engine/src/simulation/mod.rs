@@ -11,12 +11,15 @@ use crate::{
     scenario::Scenario,
     shrink::{self, Runner, Shrunk},
     story,
-    subject::{AnyService, Checked, Model, Notation, Random, Request, ServiceUnderTest, duplicate},
+    subject::{
+        Actor, AnyService, Applied, Checked, Model, News, Notation, Random, Request, ServiceUnderTest, TypedActor,
+        TypedModel,
+    },
     sweep::{FailedRun, Shard, Sweep},
     world::World,
 };
-use iosdb_core::service::{ApplyContext, Service, Timed};
-use iosdb_typed::{Request as TypedRequest, StateMachine, Typed};
+use iosdb_core::service::{ApplyContext, Service};
+use iosdb_typed::{StateMachine, Typed};
 use std::{
     fmt::Debug,
     ops::Range,
@@ -42,27 +45,37 @@ pub struct Simulation {
 
 impl Simulation {
     /// Simulates members that replicate `M`, and clients that send the requests made by `request`. `invariant` must
-    /// hold after every command. Replies are compared with those of a single `M` without faults.
+    /// hold after every change. Replies are compared with those of a single `M` without faults.
     pub fn typed<M: StateMachine + Send + Sync + 'static>(
         request: impl Fn(&mut Random) -> Request<M::Command, M::Query> + Send + Sync + 'static,
         invariant: fn(&M) -> bool,
     ) -> Self {
-        let encode = |request: TypedRequest<M>| request.encode().expect("`duplicate` has encoded it");
-        let request = Box::new(move |random: &mut Random| match request(random) {
-            Request::Write(command) => Request::Write(encode(TypedRequest::Command(duplicate(&command)))),
-            Request::Read(query) => Request::Read(encode(TypedRequest::Query(duplicate(&query)))),
-        });
-        let service =
-            AnyService::Other(Box::new(Typed::new(Checked { state: M::default(), invariant: Some(invariant) })));
-        let model = Box::new(|| -> Box<dyn Model> { Box::new(Typed::<M>::default()) });
-        Self {
-            subject: Arc::new(ServiceUnderTest {
-                service,
-                notation: Notation::typed::<M>(),
-                request,
-                model: Some(model),
-            }),
-        }
+        let request = Arc::new(request);
+        Self::of_type(Some(invariant), move |random, _| request(random), |_| {})
+    }
+
+    /// Like [`Simulation::typed`], for clients that depend on their replies. Each client gets a clone of `client`, so
+    /// what the closure has captured is its memory. At the end of a run, a clone of `check` sees all commands in log
+    /// order, and fails the run by a panic.
+    pub fn interactive<M: StateMachine + Send + Sync + 'static>(
+        client: impl FnMut(&mut Random, News<M>) -> Request<M::Command, M::Query> + Clone + Send + Sync + 'static,
+        check: impl FnMut(Applied<'_, M>) + Clone + Send + Sync + 'static,
+    ) -> Self {
+        Self::of_type(None, client, check)
+    }
+
+    fn of_type<M: StateMachine + Send + Sync + 'static>(
+        invariant: Option<fn(&M) -> bool>,
+        client: impl FnMut(&mut Random, News<M>) -> Request<M::Command, M::Query> + Clone + Send + Sync + 'static,
+        check: impl FnMut(Applied<'_, M>) + Clone + Send + Sync + 'static,
+    ) -> Self {
+        let subject = ServiceUnderTest {
+            service: AnyService::Other(Box::new(Typed::new(Checked { state: M::default(), invariant }))),
+            notation: Notation::typed::<M>(),
+            actor: Box::new(move || Box::new(TypedActor { decide: Box::new(client.clone()), heard: Vec::new() })),
+            model: Some(Box::new(move || Box::new(TypedModel { service: Typed::default(), check: check.clone() }))),
+        };
+        Self { subject: Arc::new(subject) }
     }
 
     /// Simulates members that start with `service`, and clients that send the requests made by `request`.
@@ -71,8 +84,12 @@ impl Simulation {
         S: Service + Clone + Debug + Send + Sync + 'static,
     {
         let service = AnyService::Other(Box::new(service));
-        let (notation, request) = (Notation::BYTES, Box::new(request));
-        Self { subject: Arc::new(ServiceUnderTest { service, notation, request, model: None }) }
+        let (notation, request) = (Notation::BYTES, Arc::new(request));
+        let actor = Box::new(move || -> Box<dyn Actor> {
+            let request = Arc::clone(&request);
+            Box::new(move |random: &mut Random| request(random))
+        });
+        Self { subject: Arc::new(ServiceUnderTest { service, notation, actor, model: None }) }
     }
 
     /// Compares every reply with a sequential model: a state, and a function that executes one request and returns the
@@ -144,24 +161,6 @@ impl Simulation {
 
 fn jobs() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
-}
-
-impl<M: StateMachine> Model for Typed<M> {
-    fn advance(&mut self, at: &ApplyContext) {
-        Timed::advance(self, at);
-    }
-
-    fn write(&mut self, at: &ApplyContext, request: &[u8]) -> Vec<u8> {
-        let mut reply = Vec::new();
-        self.apply(at, request, &mut reply);
-        reply
-    }
-
-    fn read(&self, request: &[u8]) -> Vec<u8> {
-        let mut reply = Vec::new();
-        self.query(request, &mut reply);
-        reply
-    }
 }
 
 /// A model made of a state and a function.

@@ -1,11 +1,14 @@
 //! Lets the simulator test a replicated service other than the key-value store. That service is the *subject* of the
 //! simulation.
 
+mod actor;
 mod any_service;
 mod checked;
 mod model_check;
 mod notation;
 
+pub(crate) use actor::{Actor, TypedActor, TypedModel};
+pub use actor::{Applied, News};
 pub(crate) use any_service::AnyService;
 pub(crate) use checked::{Checked, duplicate};
 pub(crate) use model_check::{ClientOperation, Model, Step};
@@ -54,12 +57,12 @@ impl Random {
     }
 }
 
-/// A service under test, with its request generator and its model.
+/// A service under test, with its clients and its model.
 pub(crate) struct ServiceUnderTest {
     /// The service in its initial state.
     pub service: AnyService,
     pub notation: Notation,
-    pub request: Box<dyn Fn(&mut Random) -> Request + Send + Sync>,
+    pub actor: Box<dyn Fn() -> Box<dyn Actor> + Send + Sync>,
     /// Creates the model in its initial state. The model is a sequential implementation that the replies must match.
     pub model: Option<Box<dyn Fn() -> Box<dyn Model> + Send + Sync>>,
 }

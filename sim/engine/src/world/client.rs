@@ -58,6 +58,8 @@ pub struct SimClient {
     /// The state of the client's bank transfers or random requests.
     pub store_client: StoreClient,
     pub undo_client: super::undo::UndoClient,
+    /// Set at the first random request to a service other than the store.
+    pub(crate) actor: Option<Box<dyn crate::subject::Actor>>,
 }
 
 /// The state of a client's connection to one endpoint.

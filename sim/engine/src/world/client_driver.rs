@@ -92,6 +92,7 @@ impl World {
                 recipes: Recipes::default(),
                 store_client: StoreClient::default(),
                 undo_client: Default::default(),
+                actor: None,
             });
             self.begin_watches(client_id);
             self.begin_claims(client_id);
@@ -651,6 +652,9 @@ impl World {
                 ReadMode::Participant => self.outcome.counters.count(Counter::ParticipantReads),
                 ReadMode::Stale => self.outcome.counters.count(Counter::StaleReads),
             }
+        }
+        if let (Some(actor), Outcome::Done { reply, .. }) = (&mut client.actor, &outcome) {
+            actor.hear(&record.request, reply);
         }
         let (number, origin, mode) = (record.number, record.origin, record.execution_mode);
         sometimes!(self.outcome, NativeAnswered, is_done && origin == Origin::Workload);

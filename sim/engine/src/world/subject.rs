@@ -17,8 +17,9 @@ use iosdb_core::{
 impl World {
     /// Makes a client submit a random request.
     pub(super) fn submit_request(&mut self, subject: &ServiceUnderTest, client_id: u8, origin: Origin) {
-        let number = self.clients[usize::from(client_id)].operations_begun + 1;
-        let (access, bytes) = match (subject.request)(&mut Random::new(self.choose, client_id, number)) {
+        let (now, client) = (self.now(), &mut self.clients[usize::from(client_id)]);
+        let random = &mut Random::new(self.choose, client_id, client.operations_begun + 1);
+        let (access, bytes) = match client.actor.get_or_insert_with(&subject.actor).request(random, now) {
             Request::Write(bytes) => (Access::Write, bytes),
             Request::Read(bytes) => (Access::Read, bytes),
         };
