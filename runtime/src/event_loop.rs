@@ -28,6 +28,7 @@ use crate::{
     host_info::HostInfo,
     leaders::LeaderPublisher,
     links::peers::Peers,
+    local_reads::QueuedReads,
     notes::{NoteLog, log_shortened_heartbeat},
     overview::Collector,
     seam::{ClientUsage, Detail, Diagnostics, MemberStatus, NodeStatus, WatchCounts},
@@ -107,6 +108,7 @@ pub(crate) struct EventLoop<S> {
     pub(crate) leaders: LeaderPublisher,
     /// `None` once the member has begun to serve.
     pub(crate) first_service: Option<first_service::FirstService>,
+    pub(crate) local_reads: Option<QueuedReads>,
     slow_log: SlowLog,
     host_info: HostInfo,
     monitor: Monitor,
@@ -204,6 +206,7 @@ impl<S: Service> EventLoop<S> {
             event_log,
             leaders: LeaderPublisher::default(),
             first_service: None,
+            local_reads: None,
             slow_log,
             host_info,
             monitor: Monitor::new(),
@@ -238,6 +241,9 @@ impl<S: Service> EventLoop<S> {
             match end {
                 None => {
                     self.leaders.observe(self.node.leader());
+                    if let Some(reads) = &self.local_reads {
+                        reads.answer(&self.node);
+                    }
                     if self.first_service.is_some() && self.node.leader().is_some() {
                         self.check_first_service();
                     }

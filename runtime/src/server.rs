@@ -11,6 +11,7 @@ use crate::{
     http::{Router, is_serving},
     leaders::Leaders,
     links::peers::Peers,
+    local_reads::{LocalReads, QueuedReads},
     metrics::{GatewayMetrics, Registry, declare_etcd_version},
     notes::NoteLog,
     open_files,
@@ -172,6 +173,7 @@ pub struct Server {
     thread: JoinHandle<End>,
     stopper: Stopper,
     leaders: Leaders,
+    local_reads: LocalReads,
     first_service: mpsc::Receiver<()>,
 }
 
@@ -211,8 +213,10 @@ impl Server {
             let stop = Arc::<AtomicBool>::default();
             // The gateway cannot move to another thread, so it is created on this thread.
             let (mut event_loop, directory) = match open(config, service, doctor, &stop) {
-                Ok((event_loop, directory, waker)) => {
-                    let _ = opened.send(Ok((Stopper { stop, waker }, event_loop.leaders.subscribe())));
+                Ok((mut event_loop, directory, waker)) => {
+                    let (queued, local_reads) = QueuedReads::new(waker.clone());
+                    event_loop.local_reads = Some(queued);
+                    let _ = opened.send(Ok((Stopper { stop, waker }, event_loop.leaders.subscribe(), local_reads)));
                     (event_loop, directory)
                 }
                 Err(error) => {
@@ -236,7 +240,9 @@ impl Server {
         });
         let thread = thread.map_err(system_error("start a node's thread"))?;
         match result.recv() {
-            Ok(Ok((stopper, leaders))) => Ok(Self { thread, stopper, leaders, first_service }),
+            Ok(Ok((stopper, leaders, local_reads))) => {
+                Ok(Self { thread, stopper, leaders, local_reads, first_service })
+            }
             Ok(Err(error)) => {
                 let _ = thread.join();
                 Err(error)
@@ -251,6 +257,10 @@ impl Server {
 
     pub fn leaders(&self) -> Leaders {
         self.leaders.clone()
+    }
+
+    pub fn local_reads(&self) -> LocalReads {
+        self.local_reads.clone()
     }
 
     /// Waits until the member has a leader and has caught up with it, for the first time. Returns false if the member

@@ -276,15 +276,24 @@ impl<S: Service> Node<S> {
         result
     }
 
+    /// Whether the state of this node may be shown, although it may be old.
+    pub fn serves_stale_reads(&self) -> bool {
+        self.serves_reads() && self.has_own_state()
+    }
+
+    /// A node that has lost its state cannot answer even a stale read. Nor can a node restored from a backup, until it
+    /// has applied the *start entry*, the batch that starts the restored cluster. Before that, its state has the old
+    /// cluster's revision and lease ids.
+    fn has_own_state(&self) -> bool {
+        !self.replica.member.paxos().has_lost_state() && !self.origin().is_waiting()
+    }
+
     fn read(&mut self, out: &mut Vec<Output>, mode: ReadMode, read: Read) -> RequestOutcome {
         let is_ready = match mode {
             ReadMode::Stale => self.serves_reads() && !self.has_outdated_rights(read.caller.borrowed()),
             ReadMode::Leader | ReadMode::Participant => self.participates(),
         };
-        // A node that has lost its state cannot answer even a stale read. Nor can a node restored from a backup, until
-        // it has applied the *start entry*, the batch that starts the restored cluster. Before that, its state has the
-        // old cluster's revision and lease ids.
-        if !is_ready || self.replica.member.paxos().has_lost_state() || self.origin().is_waiting() {
+        if !is_ready || !self.has_own_state() {
             return Err(Refusal::NotReady);
         }
         if read.payload.len() > STRANGER_READ_BYTES_MAX

@@ -74,4 +74,8 @@ pub use operator::{ChangeError, EditOutcome, Operator};
 // For `iosdb-embed`, and not part of the stable API.
 pub use transaction::{Committed, Compare, Executed, Operation, OperationResult, Transaction};
 #[doc(hidden)]
-pub use {blocking::block_on, service::ServiceClient};
+pub use {
+    blocking::{block_on, park_once_for},
+    monitor::{Monitor, Publisher, monitor},
+    service::ServiceClient,
+};

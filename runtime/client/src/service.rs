@@ -1,14 +1,21 @@
 //! A client for a replicated service other than the store. `iosdb-embed` adds types to it.
 
-use crate::{Tls, addresses::parse_addresses, answer::Answer, error::StoreError, worker::Worker};
+use crate::{
+    Tls,
+    addresses::parse_addresses,
+    answer::Answer,
+    driver::WatchEvent,
+    error::StoreError,
+    worker::{TaskId, Worker},
+};
 use bytes::Bytes;
 use iosdb_core::{
-    Span,
-    client::{ClientOptions, ExecutionMode},
+    Revision, Span,
+    client::{ClientOptions, ExecutionMode, WatchEnd, WhyNotDone},
     message::ReadMode,
     service::Access,
 };
-use std::{sync::Arc, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 /// Sends requests as bytes. Clones share one session and one background thread.
 #[derive(Clone, Debug)]
@@ -28,5 +35,26 @@ impl ServiceClient {
     pub async fn send(&self, access: Access, request: Bytes) -> Result<Answer, StoreError> {
         let mode = if access == Access::Write { ExecutionMode::Write } else { ExecutionMode::Read(ReadMode::Leader) };
         Answer::of(self.worker.call(mode, request, self.timeout).await?)
+    }
+
+    /// Waits for the first event of an empty watch after the revision `seen`, at whichever member works.
+    pub async fn changed(&self, seen: Revision) -> Result<(), StoreError> {
+        let (id, events) = self.worker.watch(Bytes::new(), seen.next())?;
+        let _open = OpenWatch(&self.worker, id);
+        match events.wait(VecDeque::pop_front).await {
+            Some(WatchEvent::Events { .. }) => Ok(()),
+            Some(WatchEvent::Ended { why: WatchEnd::Refused(why), .. }) => {
+                Err(StoreError::NotDone(WhyNotDone::Refused(why)))
+            }
+            Some(WatchEvent::Ended { why: WatchEnd::Closed, .. }) | None => Err(StoreError::CLOSED),
+        }
+    }
+}
+
+struct OpenWatch<'a>(&'a Worker, TaskId);
+
+impl Drop for OpenWatch<'_> {
+    fn drop(&mut self) {
+        self.0.unwatch(self.1);
     }
 }

@@ -2,17 +2,22 @@
 
 use crate::{config::Config, error::Error};
 use iosdb_backup::{BackupError, Checksums, Decryption, Job, Location};
-use iosdb_client::{Answer, ClientOptions, Edit, Operator, Roster, ServiceClient, block_on};
+use iosdb_client::{Answer, ClientOptions, Edit, Monitor, Operator, Roster, ServiceClient, block_on, park_once_for};
 use iosdb_core::{
     Configuration,
     service::{Access, Machine},
 };
+use iosdb_net::clock::Clock;
 use iosdb_operator::Cluster;
 use iosdb_typed::{REQUEST_MAX, Request, StateMachine, Typed, decode_reply};
 use std::{
+    future::poll_fn,
     marker::PhantomData,
     path::Path,
+    pin::pin,
     sync::{Arc, OnceLock},
+    task::Poll,
+    time::Duration,
 };
 
 /// Calls a cluster that replicates `M`. It finds the leader, and retries after a failover. Clones share one session,
@@ -23,6 +28,8 @@ pub struct Client<M> {
     cluster: Cluster,
     /// Set when the member that owns this client has stopped. It holds the reason, unless the stop was asked for.
     pub(crate) end: Arc<OnceLock<Result<(), String>>>,
+    /// Closes after `end` is set. `None` outside a member.
+    pub(crate) running: Option<Arc<Monitor<()>>>,
     machine: PhantomData<fn() -> M>,
 }
 
@@ -34,7 +41,7 @@ impl<M: StateMachine> Client<M> {
 
     pub(crate) fn of(cluster: Cluster) -> Result<Self, Error> {
         let service = ServiceClient::new(&cluster.endpoints, cluster.timeout.into(), cluster.tls.clone())?;
-        Ok(Self { service, cluster, end: Arc::default(), machine: PhantomData })
+        Ok(Self { service, cluster, end: Arc::default(), running: None, machine: PhantomData })
     }
 
     /// Executes `command` at most once, and returns when a quorum has stored it. After an error, see [`Error::effect`].
@@ -47,6 +54,25 @@ impl<M: StateMachine> Client<M> {
         block_on(self.query_async(query))
     }
 
+    /// Repeats `query` whenever the state has changed since its last answer, until `is_enough` accepts an answer. No
+    /// change is overlooked, but one answer may cover several. Returns `None` after `timeout`.
+    pub fn query_until(
+        &self,
+        query: M::Query,
+        timeout: Duration,
+        is_enough: impl FnMut(&M::Answer) -> bool,
+    ) -> Result<Option<M::Answer>, Error> {
+        let (mut clock, mut wait) = (Clock::default(), pin!(self.query_until_async(query, is_enough)));
+        let deadline = clock.now() + timeout.into();
+        loop {
+            match park_once_for(wait.as_mut(), deadline.since(clock.now()).into()) {
+                Poll::Ready(answer) => return answer.map(Some),
+                Poll::Pending if clock.now() >= deadline => return Ok(None),
+                Poll::Pending => {}
+            }
+        }
+    }
+
     /// Like [`Client::propose`], on any executor. The command of a dropped future may still be executed.
     pub async fn propose_async(&self, command: M::Command) -> Result<M::Reply, Error> {
         Ok(decode_reply(&self.send(Access::Write, Request::Command(command)).await?.reply)?)
@@ -54,6 +80,36 @@ impl<M: StateMachine> Client<M> {
 
     pub async fn query_async(&self, query: M::Query) -> Result<M::Answer, Error> {
         Ok(decode_reply(&self.send(Access::Read, Request::Query(query)).await?.reply)?)
+    }
+
+    /// Like [`Client::query_until`]. It has no timeout: drop the future to give up.
+    pub async fn query_until_async(
+        &self,
+        query: M::Query,
+        mut is_enough: impl FnMut(&M::Answer) -> bool,
+    ) -> Result<M::Answer, Error> {
+        let request = encode(Request::<M>::Query(query))?;
+        self.while_running(async {
+            loop {
+                let Answer { revision, reply } = self.service.send(Access::Read, request.clone().into()).await?;
+                if let Some(answer) = Some(decode_reply(&reply)?).filter(&mut is_enough) {
+                    return Ok(answer);
+                }
+                self.service.changed(revision).await?;
+            }
+        })
+        .await
+    }
+
+    /// Ends `call` with an error when the member has stopped.
+    pub(crate) async fn while_running<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let Some(running) = &self.running else { return call.await };
+        let (mut call, mut stop) = (pin!(call), pin!(running.closed()));
+        poll_fn(|context| match stop.as_mut().poll(context) {
+            Poll::Ready(()) => Poll::Ready(Err(self.check_running().expect_err("`end` is set first"))),
+            Poll::Pending => call.as_mut().poll(context),
+        })
+        .await
     }
 
     /// The voters and learners, as the leader knows them.
@@ -89,10 +145,7 @@ impl<M: StateMachine> Client<M> {
 
     async fn send(&self, access: Access, request: Request<M>) -> Result<Answer, Error> {
         self.check_running()?;
-        let bytes = request.encode().map_err(|why| Error::Invalid(format!("cannot encode the request: {why}")))?;
-        if bytes.len() > REQUEST_MAX {
-            return Err(Error::Invalid(format!("the request has {} bytes; the limit is {REQUEST_MAX}", bytes.len())));
-        }
+        let bytes = encode(request)?;
         Ok(self.service.send(access, bytes.into()).await?)
     }
 
@@ -109,6 +162,14 @@ impl<M: StateMachine> Client<M> {
             Some(Err(why)) => Err(Error::Stopped(why.clone())),
         }
     }
+}
+
+pub(crate) fn encode<M: StateMachine>(request: Request<M>) -> Result<Vec<u8>, Error> {
+    let bytes = request.encode().map_err(|why| Error::Invalid(format!("cannot encode the request: {why}")))?;
+    if bytes.len() > REQUEST_MAX {
+        return Err(Error::Invalid(format!("the request has {} bytes; the limit is {REQUEST_MAX}", bytes.len())));
+    }
+    Ok(bytes)
 }
 
 pub(crate) fn read_backup<M: StateMachine>(

@@ -22,6 +22,8 @@ pub enum Error {
     Join(String),
     #[error("this member has stopped: {0}")]
     Stopped(String),
+    #[error("this member has no state to show yet, or too many local reads wait")]
+    NotReady,
     #[error(transparent)]
     Request(#[from] StoreError),
     #[error("done, but {0}")]

@@ -1,11 +1,11 @@
 //! A member on threads of this process: how it gets its data directory, starts and stops.
 
 use crate::{
-    client::{Client, read_backup},
+    client::{Client, encode, read_backup},
     config::Config,
     error::Error,
 };
-use iosdb_client::{Edit, NodeId, driver::ask_status};
+use iosdb_client::{Edit, NodeId, block_on, driver::ask_status, monitor};
 use iosdb_config::Replace;
 use iosdb_core::{
     Configuration, ConfigurationDraft, Fault, OpenError, Reservation, Span, Time,
@@ -17,12 +17,14 @@ use iosdb_core::{
 use iosdb_net::{clock::Clock, tls::TlsMode};
 use iosdb_operator::{Cluster, doctor, new_disk};
 use iosdb_server::{
-    Directory, End, Leaders, Server, ServerConfig, ServerError, Stopper,
+    Directory, End, Leaders, LocalReads, Server, ServerConfig, ServerError, Stopper,
     lifecycle::{self, Place, Program},
 };
-use iosdb_typed::{StateMachine, Typed};
+use iosdb_typed::{Request, StateMachine, Typed, decode_reply};
 use std::{
     any::Any,
+    fs,
+    future::pending,
     marker::PhantomData,
     ops::Deref,
     panic::{AssertUnwindSafe, catch_unwind},
@@ -32,13 +34,19 @@ use std::{
     thread,
 };
 
+/// Tells [`Start::Auto`] that the cluster is new. A lost or unmounted disk lacks it.
+const BOOTSTRAP_FILE: &str = "bootstrap";
 /// The pause between two attempts while a member starts.
 const RETRY_INTERVAL: Span = Span::millis(20);
 
-/// Where a member gets its state. `Restart` needs a directory with data, and the others need an empty one. Ios does not
-/// guess, because an empty directory may mean a new cluster or a lost disk.
+/// Where a member gets its state. `Bootstrap`, `Join` and `Restore` need an empty directory. Ios does not guess,
+/// because an empty directory may mean a new cluster or a lost disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Start {
+    /// Right at every boot: a directory with data restarts. An empty one begins a new cluster only if it holds a file
+    /// named `bootstrap`, which is then removed. Otherwise it is refused, or with `replace = "auto"` it joins, and gets
+    /// the vote of its lost disk after `replace_after`.
+    Auto,
     /// Begins a new cluster, which works once all of its members have started.
     Bootstrap,
     Restart,
@@ -52,18 +60,21 @@ pub enum Start {
     Takeover,
 }
 
-/// For command lines: `bootstrap`, `restart`, `join`, `takeover` or `restore=FILE`.
+/// For command lines: `auto`, `bootstrap`, `restart`, `join`, `takeover` or `restore=FILE`.
 impl FromStr for Start {
     type Err = Error;
 
     fn from_str(word: &str) -> Result<Self, Error> {
         match (word, word.strip_prefix("restore=")) {
+            ("auto", _) => Ok(Self::Auto),
             ("bootstrap", _) => Ok(Self::Bootstrap),
             ("restart", _) => Ok(Self::Restart),
             ("takeover", _) => Ok(Self::Takeover),
             ("join", _) => Ok(Self::Join),
             (_, Some(file)) => Ok(Self::Restore(file.into())),
-            _ => Err(Error::Invalid(format!("\"{word}\" is not bootstrap, restart, join, takeover or restore=FILE"))),
+            _ => Err(Error::Invalid(format!(
+                "\"{word}\" is not auto, bootstrap, restart, join, takeover or restore=FILE"
+            ))),
         }
     }
 }
@@ -75,18 +86,20 @@ pub struct Member<M> {
     id: NodeId,
     client: Client<M>,
     leaders: Leaders,
+    local_reads: LocalReads,
     stopper: Stopper,
 }
 
 impl<M: StateMachine + Send + 'static> Member<M> {
     /// Starts the member `id` of `config` with the directory `data`. Returns when it has read its data, and a disk that
-    /// joins has its vote. If that is interrupted, the same `start` continues it.
+    /// joins by [`Start::Join`] has its vote. If that is interrupted, the same `start` continues it.
     pub fn start(config: &Config, id: u8, data: impl AsRef<Path>, start: Start) -> Result<Self, Error> {
         let (mut config, id, data) = (config.clone(), NodeId(id), data.as_ref());
         check_settings(&config, id)?;
         let draft = ConfigurationDraft { application: M::NAME.into(), ..config.file.configuration.draft().clone() };
         config.file.configuration = Configuration::new(draft).map_err(Error::invalid)?;
-        config.file.options.replace_after = Some(Span::ZERO);
+        let rejoins = config.file.replace == Replace::Auto && start != Start::Join;
+        config.file.options.replace_after = Some(if rejoins { config.file.replace_after } else { Span::ZERO });
         config.file.options.check_replay = config.check_replay;
         let reserved = config.file.reservations().map_err(Error::invalid)?;
         let settings = config.file.server_config(&reserved, id, data.into());
@@ -94,12 +107,16 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         let (others, deadline) =
             (Cluster { endpoints: others.collect(), ..config.cluster() }, now() + config.join_timeout.into());
         let program = &mut Embedded::<M> { settings: &settings, start: &start, others, deadline, machine: PhantomData };
-        lifecycle::prepare(program, data, start.intent())?;
+        let marker = Some(data.join(BOOTSTRAP_FILE)).filter(|it| start == Start::Auto && it.exists());
+        lifecycle::prepare(program, data, start.intent(marker.is_some(), rejoins))?;
+        let removed = marker.map_or(Ok(()), fs::remove_file);
+        removed.map_err(|error| ServerError::System { operation: "remove the file `bootstrap`", error })?;
 
         // The client learns the other addresses from this member, which knows them better than the file.
         let own_address = &config.file.member(id).expect("checked above").client;
         let cluster = Cluster { endpoints: vec![own_address.clone()], ..config.cluster() };
-        let client = Client::of(cluster.clone())?;
+        let (mut client, (is_running, running)) = (Client::of(cluster.clone())?, monitor(()));
+        client.running = Some(Arc::new(running));
         let (failure, end) = (Arc::new(OnceLock::new()), client.end.clone());
         let reported = failure.clone();
         let service = Typed::<M>::default().on_failure(move |why| _ = reported.set(why.to_owned()));
@@ -107,16 +124,19 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         // The start executes the log.
         let server = catch_unwind(AssertUnwindSafe(|| Server::start_with_doctor(settings, service, doctor::examine)));
         let server = server.map_err(|panic| Error::Stopped(describe_panic(&*panic)))?.map_err(start_error::<M>)?;
-        let (leaders, stopper) = (server.leaders(), server.stopper());
-        let await_end = move || _ = end.set(explain(server.join(), failure.get()));
+        let (leaders, local_reads, stopper) = (server.leaders(), server.local_reads(), server.stopper());
+        let await_end = move || {
+            _ = end.set(explain(server.join(), failure.get()));
+            drop(is_running);
+        };
         if let Err(error) = thread::Builder::new().name(format!("end-of-{id}")).spawn(await_end) {
             stopper.stop();
             return Err(ServerError::System { operation: "start a thread", error }.into());
         }
 
-        let member = Self { id, client, leaders, stopper };
+        let member = Self { id, client, leaders, local_reads, stopper };
         member.await_status(&cluster)?;
-        while Directory::is_joining(data) {
+        while !rejoins && Directory::is_joining(data) {
             member.client.check_running()?;
             if now() >= deadline {
                 return Err(Error::Join(
@@ -126,6 +146,27 @@ impl<M: StateMachine + Send + 'static> Member<M> {
             pause(RETRY_INTERVAL);
         }
         Ok(member)
+    }
+
+    /// Answers from the state of this member, without the network or a quorum. It may lack acknowledged commands, even
+    /// those of this handle.
+    pub fn query_local(&self, query: M::Query) -> Result<M::Answer, Error> {
+        block_on(self.query_local_async(query))
+    }
+
+    pub async fn query_local_async(&self, query: M::Query) -> Result<M::Answer, Error> {
+        let (request, (publisher, result)) = (encode(Request::<M>::Query(query))?, monitor(None));
+        self.local_reads.submit(move |service| {
+            let mut reply = Vec::new();
+            let reply = service.map(|service| service.query(&request, &mut reply)).map(|()| reply);
+            publisher.update(|result| *result = Some(reply));
+        });
+        self.while_running(async {
+            // Only a member that stops drops a read, and its reason follows.
+            let Some(reply) = result.wait(Option::take).await else { return pending().await };
+            Ok(decode_reply(&reply.ok_or(Error::NotReady)?)?)
+        })
+        .await
     }
 
     /// Waits until this member has opened. That also proves that calls reach it.
@@ -187,9 +228,6 @@ fn check_settings(Config { file, tls, .. }: &Config, id: NodeId) -> Result<(), E
     if file.member(id).is_none() {
         return Err(Error::Invalid(format!("the configuration has no [[member]] with id = {}", id.0)));
     }
-    if file.replace == Replace::Auto {
-        return Err(Error::invalid("replace = \"auto\" works only with `ios serve`; start a new disk with `join`"));
-    }
     if tls.is_none() && file.tls.for_clients(id).is_some_and(|port| port.mode == TlsMode::Require) {
         return Err(Error::invalid("the client ports require TLS, so set the field `tls` of `Config`"));
     }
@@ -197,16 +235,18 @@ fn check_settings(Config { file, tls, .. }: &Config, id: NodeId) -> Result<(), E
 }
 
 impl Start {
-    fn intent(&self) -> Intent {
+    fn intent(&self, is_new_cluster: bool, rejoins: bool) -> Intent {
         let when_empty = match self {
+            Self::Auto if is_new_cluster => WhenEmpty::Bootstrap,
+            Self::Auto if rejoins => WhenEmpty::Rejoin,
             Self::Bootstrap => WhenEmpty::Bootstrap,
             Self::Join => WhenEmpty::Join,
             Self::Restore(_) => WhenEmpty::Restore,
-            Self::Restart | Self::Takeover => WhenEmpty::Refuse,
+            Self::Auto | Self::Restart | Self::Takeover => WhenEmpty::Refuse,
         };
         Intent {
             when_empty,
-            is_first_start: when_empty != WhenEmpty::Refuse,
+            is_first_start: matches!(self, Self::Bootstrap | Self::Join | Self::Restore(_)),
             forces_new_cluster: *self == Self::Takeover,
             ..Intent::default()
         }
@@ -233,9 +273,11 @@ impl<M: StateMachine + Send> Program for Embedded<'_, M> {
         if self.others.endpoints.is_empty() {
             return Err(Error::Join("the configuration lists no other member".into()));
         }
-        let place = new_disk::find_place(&mut self.others, self.settings.node, "")?;
+        let advice = if *self.start == Start::Auto { ". Only a new cluster needs a file `bootstrap` here" } else { "" };
+        let place = new_disk::find_place(&mut self.others, self.settings.node, advice)?;
         let application = &self.settings.configuration.draft().application;
         if let Ok((id, roster)) = &place
+            && *self.start == Start::Join
             && !roster.voters.contains_key(id)
             && roster.genesis.application == *application
         {
@@ -263,6 +305,9 @@ impl<M: StateMachine + Send> Program for Embedded<'_, M> {
 
     fn refused(&self, why: StartRefusal) -> Error {
         let advice = match why {
+            StartRefusal::Empty if *self.start == Start::Auto => {
+                "put an empty file `bootstrap` into it for a new cluster, or use `join` once after a lost disk"
+            }
             StartRefusal::Empty => "use `join` after a lost disk, or `bootstrap` for a new cluster",
             StartRefusal::Occupied => "use `restart`",
             StartRefusal::Backup => "that belongs to etcd, so choose another directory",

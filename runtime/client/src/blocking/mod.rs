@@ -36,7 +36,7 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Like [`block_on`], but parks the thread only once, for at most `timeout`.
-fn park_once_for<T>(future: impl Future<Output = T>, timeout: Duration) -> Poll<T> {
+pub fn park_once_for<T>(future: impl Future<Output = T>, timeout: Duration) -> Poll<T> {
     let (mut future, waker) = (pin!(future), Waker::from(Arc::new(Unpark(thread::current()))));
     let mut poll = || future.as_mut().poll(&mut Context::from_waker(&waker));
     match poll() {
