@@ -182,7 +182,8 @@ pub fn linter_files(tree: &Tree) -> Vec<String> {
     let names = ["clippy.toml", ".clippy.toml", "rustfmt.toml", ".rustfmt.toml"];
     let nested = tree.files.keys().filter(|path| names.iter().any(|name| path.ends_with(&format!("/{name}"))));
     // An example stands for the crate of a user.
-    let nested = nested.filter(|path| !path.starts_with("runtime/embed/bank/"));
+    let nested =
+        nested.filter(|path| !path.starts_with("runtime/embed/bank/") && !path.starts_with("runtime/embed/queue/"));
     nested.map(|path| format!("{path}: only the workspace root may have a linter file")).collect()
 }
 
@@ -323,7 +324,7 @@ pub fn ci_runs_readme_commands(tree: &Tree) -> Vec<String> {
 }
 
 /// Packages that are not members of the workspace.
-const NON_MEMBERS: [&str; 3] = ["bench/", "runtime/embed/bank/", "fuzz/cargo-fuzz/"];
+const NON_MEMBERS: [&str; 4] = ["bench/", "runtime/embed/bank/", "runtime/embed/queue/", "fuzz/cargo-fuzz/"];
 
 /// The name and manifest of each workspace member.
 fn members(tree: &Tree) -> Vec<(String, toml::Table)> {

@@ -2,16 +2,20 @@
 
 #![expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests wait, and make a user's mistakes")]
 
-// This crate has its own settings for rustfmt.
+// These crates have their own settings for rustfmt.
 #[rustfmt::skip]
 #[path = "../../bank/src/main.rs"]
 mod bank;
+#[rustfmt::skip]
+#[path = "../../queue/src/main.rs"]
+mod queue;
 #[path = "../../../../core/typed/examples/own_loop.rs"]
 mod own_loop;
 
 mod handle;
 mod mistakes;
 mod page;
+mod waiting;
 
 use iosdb_embed::{Config, Error, Member, Start, StateMachine};
 use iosdb_harness::{Addresses, configuration, unique_loopback_address};

@@ -1,7 +1,12 @@
 //! Follows `docs/recipes/your-own-service.md`. `runtime/embed/bank/try` also builds its bank outside the workspace.
 
-use crate::{Site, bank, bank::Bank, eventually, own_loop, transfer};
-use iosdb_embed::{Client, CodecError, Context, NodeId, Saved, StateMachine, decode, encode};
+use crate::{
+    Site, assert_fails, bank,
+    bank::Bank,
+    eventually, own_loop, queue, transfer,
+    waiting::{Buggy, NO_TIMEOUT},
+};
+use iosdb_embed::{Client, CodecError, Context, NodeId, Saved, Start, StateMachine, decode, encode};
 use iosdb_sim::{Random, Request, Simulation};
 use serde::{Deserialize, Serialize};
 use std::{
@@ -9,11 +14,12 @@ use std::{
     env, fs,
     io::{BufRead, BufReader, Lines, Write},
     process::{Child, ChildStdout, Command, Stdio},
+    thread,
 };
 
 const PAGE: &str = include_str!("../../../../docs/recipes/your-own-service.md");
-/// With this variable, the test program is the bank.
-const MEMBER_VARIABLE: &str = "BANK_MEMBER";
+/// With this variable, the test program is an example.
+const MEMBER_VARIABLE: &str = "EXAMPLE_MEMBER";
 
 /// The code block that contains `text`.
 fn block(text: &str) -> &'static str {
@@ -34,13 +40,13 @@ fn nodes_agree_in_a_loop_of_their_own() {
     own_loop::main().unwrap();
 }
 
-/// A process of the bank. Dropping it kills the process.
+/// A process of an example. Dropping it kills the process.
 struct Process(Child, Lines<BufReader<ChildStdout>>);
 
 impl Process {
     fn start(site: &Site, id: usize, start: &str) -> Self {
-        // The test harness takes the bank's arguments for names of tests.
-        let test = "page::three_processes_survive_a_killed_leader_and_a_replaced_disk";
+        // The test harness takes the example's arguments for names of tests.
+        let test = &thread::current().name().unwrap().to_owned();
         let mut command = Command::new(env::current_exe().unwrap());
         command.args([&id.to_string(), start, test, "--exact", "--nocapture", "--quiet"]).env(MEMBER_VARIABLE, "");
         let mut child = command.current_dir(&site.root).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
@@ -95,6 +101,31 @@ fn three_processes_survive_a_killed_leader_and_a_replaced_disk() {
     drop(members);
     let mut members = [leader, other].map(|id| Some(Process::start(&site, id, "restart")));
     assert_eq!(ask(&mut members[1], "2"), "balance 140");
+}
+
+#[test]
+fn a_process_of_the_queue_waits_for_a_job_and_for_its_timeout() {
+    if env::var_os(MEMBER_VARIABLE).is_some() {
+        return queue::main().unwrap();
+    }
+    let site = Site::new(1, "");
+    let mut member = Process::start(&site, 0, "bootstrap");
+    Client::<queue::Queue>::new(&site.config).unwrap().query(()).unwrap();
+    for [line, answer] in block("take 1s").lines().skip(1).collect::<Vec<_>>().as_chunks().0 {
+        assert_eq!(member.ask(line), *answer);
+    }
+
+    // The replay after a kill has the timeout at the same place, and its check covers that.
+    drop(member);
+    assert_fails(site.start::<Buggy<NO_TIMEOUT>>(0, Start::Restart), "executes the log differently");
+    assert_eq!(site.start::<queue::Queue>(0, Start::Auto).unwrap().query(()).unwrap(), 0);
+}
+
+#[test]
+fn the_page_quotes_the_queue_and_it_is_short() {
+    let queue = include_str!("../../queue/src/main.rs");
+    assert!(queue.contains(block("fn deadline")) && queue.contains(block("async fn take")));
+    assert!(queue.lines().count() <= 130);
 }
 
 /// The bank with the bug of the page, and with its snapshot in parts.

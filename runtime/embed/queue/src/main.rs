@@ -1,0 +1,130 @@
+//! A replicated job queue. A claim times out, and a consumer waits without polling.
+
+use iosdb_embed::{Client, Config, Context, Error, Member, Span, StateMachine, Time};
+use serde::{Deserialize, Serialize};
+use std::{collections::BTreeMap, env, io};
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Queue {
+    last_id: u64,
+    ready: BTreeMap<u64, Job>,
+    /// Each with the end of its claim.
+    claimed: BTreeMap<u64, (Job, Time)>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Job {
+    pub id: u64,
+    /// Tells the current claim from those that have timed out.
+    pub attempt: u64,
+    pub body: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Command {
+    Push(String),
+    Claim(Span),
+    Ack { id: u64, attempt: u64 },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Reply {
+    Pushed(u64),
+    Claimed(Job),
+    Empty,
+    Done,
+    TooLate,
+}
+
+impl StateMachine for Queue {
+    const NAME: &str = "queue";
+    type Command = Command;
+    type Reply = Reply;
+    type Query = ();
+    /// The number of jobs that are ready.
+    type Answer = usize;
+
+    fn apply(&mut self, command: Command, context: &Context) -> Reply {
+        match command {
+            Command::Push(body) => {
+                self.last_id += 1;
+                let (id, attempt) = (self.last_id, 0);
+                self.ready.insert(id, Job { id, attempt, body });
+                Reply::Pushed(id)
+            }
+            Command::Claim(length) => {
+                self.ready
+                    .pop_first()
+                    .map_or(Reply::Empty, |(id, mut job)| {
+                        job.attempt += 1;
+                        let end = context.time + length;
+                        self.claimed.insert(id, (job.clone(), end));
+                        Reply::Claimed(job)
+                    })
+            }
+            Command::Ack { id, attempt } => match self.claimed.get(&id) {
+                Some((job, _)) if job.attempt == attempt => {
+                    self.claimed.remove(&id);
+                    Reply::Done
+                }
+                _ => Reply::TooLate,
+            },
+        }
+    }
+
+    fn query(&self, (): ()) -> usize {
+        self.ready.len()
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.claimed.values().map(|(_, end)| *end).min()
+    }
+
+    fn expire(&mut self, context: &Context) {
+        let late = self.claimed.extract_if(.., |_, it| it.1 <= context.time);
+        self.ready.extend(late.map(|(id, (job, _))| (id, job)));
+    }
+}
+
+/// Waits for a job. Another consumer may be quicker, and then this one waits again.
+async fn take(queue: &Client<Queue>, length: Span) -> Result<Reply, Error> {
+    loop {
+        queue.query_until_async((), |ready| *ready > 0).await?;
+        if let job @ Reply::Claimed(_) = queue.propose_async(Command::Claim(length)).await? {
+            return Ok(job);
+        }
+    }
+}
+
+async fn obey(queue: &Client<Queue>, line: &str) -> Result<Reply, Box<dyn std::error::Error>> {
+    let command = match line.split_whitespace().collect::<Vec<_>>()[..] {
+        ["push", body] => Command::Push(body.into()),
+        ["take", length] => return Ok(take(queue, length.parse::<Span>()?).await?),
+        ["ack", id, attempt] => {
+            let (id, attempt) = (id.parse()?, attempt.parse()?);
+            Command::Ack { id, attempt }
+        }
+        _ => return Err("type push BODY, take 30s, or ack ID ATTEMPT".into()),
+    };
+    Ok(queue.propose_async(command).await?)
+}
+
+pub fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let id = env::args().nth(1).ok_or("usage: queue ID START")?.parse()?;
+    let start = env::args().nth(2).unwrap_or_default().parse()?;
+    let member = Member::<Queue>::start(&Config::load("ios.toml")?, id, format!("n{id}"), start)?;
+    let tokio = tokio::runtime::Runtime::new()?;
+    for line in io::stdin().lines() {
+        let (queue, line) = (member.clone(), line?);
+        tokio.spawn(async move {
+            match obey(&queue, &line).await {
+                Ok(reply) => println!("{reply:?}"),
+                Err(why) => println!("{why}"),
+            }
+        });
+    }
+    Ok(member.wait()?)
+}
+
+#[cfg(test)]
+pub mod simulation;
