@@ -1,5 +1,6 @@
 //! Values as CBOR. It stores the names of fields and variants, so a changed type is an error and not another value.
 
+use crate::nested_options;
 use alloc::{
     collections::BTreeMap,
     format,
@@ -26,7 +27,9 @@ pub struct CodecError(pub String);
 
 /// Appends `value` to `bytes`. After an error, `bytes` is empty.
 pub fn encode(value: &impl Serialize, bytes: &mut Vec<u8>) -> Result<(), CodecError> {
-    *bytes = cbor4ii::serde::to_vec(core::mem::take(bytes), value).map_err(|error| CodecError(error.to_string()))?;
+    let start = core::mem::take(bytes);
+    nested_options::refuse(value).map_err(|error| CodecError(error.to_string()))?;
+    *bytes = cbor4ii::serde::to_vec(start, value).map_err(|error| CodecError(error.to_string()))?;
     Ok(())
 }
 

@@ -10,6 +10,7 @@ extern crate alloc;
 mod codec;
 mod machine;
 mod message;
+mod nested_options;
 mod service;
 
 pub use codec::{CodecError, decode, encode};

@@ -67,7 +67,7 @@ impl<M: StateMachine> Request<M> {
 pub enum ReplyError {
     #[error("the reply has more than {REPLY_MAX} bytes; read it in pages")]
     TooLarge,
-    #[error("the `Serialize` of the reply has failed")]
+    #[error("the reply holds a `Some(None)`, or its `Serialize` has failed")]
     NotEncoded,
     #[error("the reply was lost on its way, and the cluster had no room to keep a copy")]
     Lost,

@@ -143,6 +143,18 @@ fn all_kinds_of_values_survive_and_a_dropped_field_is_noticed_behind_them() {
     assert!(decode::<(Values,)>(&bytes).is_err());
 }
 
+#[test]
+fn a_value_that_would_become_none_is_refused() {
+    machine!(Wrapped { last: Option<Option<u8>> }, |it, last: Option<u8>| it.last.replace(last).is_some());
+    #[derive(Serialize)]
+    struct Newtype(Option<u8>);
+    assert!(encode(&(Some(Some(1)), Some([None::<u8>]), Some(Ok::<_, ()>(None::<u8>))), &mut Vec::new()).is_ok());
+    assert!(encode(&BTreeMap::from([(1, vec![Ok::<_, ()>(Some(Newtype(None)))])]), &mut Vec::new()).is_err());
+    let outcome =
+        Simulation::typed::<Wrapped>(|_| Request::Write(None), |_| true).run(&"workload ops=1".parse().unwrap());
+    assert!(outcome.violation.unwrap().text.contains("`Some(None)`"));
+}
+
 #[derive(Clone, Serialize, Deserialize)]
 struct Tree(Vec<Tree>);
 
