@@ -34,6 +34,16 @@ pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned {
     /// afterwards, the next call comes only a second later.
     fn expire(&mut self, _context: &Context) {}
 
+    /// About how many bytes of memory the state needs. It is asked after every change. While it is above the quota of
+    /// the cluster, commands that [may grow](StateMachine::may_grow) the state are refused before they reach the log.
+    fn size(&self) -> u64 {
+        0
+    }
+
+    fn may_grow(_command: &Self::Command) -> bool {
+        true
+    }
+
     /// Writes the next part of a snapshot. `self` is a clone, so a large state can remove from it what it has written.
     /// The member serves requests between two parts.
     fn save(&mut self, part: &mut Vec<u8>) -> Result<Saved, CodecError> {

@@ -18,7 +18,7 @@ use crate::{
 use alloc::{format, string::String, sync::Arc, vec::Vec};
 use core::{fmt, mem};
 use iosdb_core::{
-    Revision, Span, Time,
+    CallerRef, Capacity, Revision, Span, Time,
     service::{
         Access, ApplyContext, BRIEF_REPLY_MAX, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange,
         RequestError, Rights, SNAPSHOT_COUNTER_MAX, Service, Timed, Watchable, hash_words, word_bytes,
@@ -51,6 +51,9 @@ pub struct Typed<M> {
     deadline: Option<Time>,
     /// Nothing expires before this time.
     pause_end: Time,
+    /// The state's own too.
+    size: u64,
+    quota: u64,
     snapshot: Option<Snapshot<M>>,
     /// The chunks of a part that is being restored.
     received: Vec<u8>,
@@ -79,6 +82,8 @@ impl<M: StateMachine> Typed<M> {
             state: initial.clone(),
             deadline: initial.deadline(),
             pause_end: Time(1),
+            size: initial.size(),
+            quota: u64::MAX,
             initial,
             revision: Revision(0),
             hash: 0,
@@ -122,7 +127,7 @@ impl<M: StateMachine> Typed<M> {
     fn record_change(&mut self, cause: u64, reply: u64) {
         self.revision = self.revision.next();
         self.hash = hash_words([self.hash, cause, reply, self.state.checksum()]);
-        self.deadline = self.state.deadline();
+        (self.deadline, self.size) = (self.state.deadline(), self.state.size());
     }
 
     fn fail(&mut self, why: String) {
@@ -252,7 +257,9 @@ impl<M: StateMachine> Service for Typed<M> {
                 let ([revision, hash, pause_end], []) = words.as_chunks() else { return false };
                 (self.revision, self.hash) = (Revision(u64::from_le_bytes(*revision)), u64::from_le_bytes(*hash));
                 self.pause_end = Time(u64::from_le_bytes(*pause_end));
-                self.deadline = self.failure.is_none().then(|| self.state.deadline()).flatten();
+                if self.failure.is_none() {
+                    (self.deadline, self.size) = (self.state.deadline(), self.state.size());
+                }
             }
             _ => return false,
         }
@@ -290,9 +297,19 @@ impl<M> Watchable for Typed<M> {
     }
 }
 
-impl<M> Costs for Typed<M> {
+impl<M: StateMachine> Costs for Typed<M> {
+    fn set_capacity(&mut self, capacity: Option<Capacity>) {
+        self.quota = capacity.map_or(u64::MAX, |capacity| capacity.quota_bytes);
+    }
+
+    /// Only admission depends on the quota, so no replay does. Commands that were admitted together may exceed it.
+    fn check_quota(&self, _: CallerRef<'_>, request: &[u8]) -> Result<(), RequestError> {
+        let may_grow = || matches!(Request::<M>::decode(request), Ok(Request::Command(it)) if M::may_grow(&it));
+        if self.size > self.quota && may_grow() { Err(RequestError::Full { limit: self.quota }) } else { Ok(()) }
+    }
+
     fn size(&self) -> u64 {
-        self.snapshot_bytes
+        self.size.max(self.snapshot_bytes)
     }
 }
 

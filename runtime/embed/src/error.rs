@@ -3,6 +3,7 @@
 use iosdb_backup::BackupError;
 use iosdb_client::{ChangeError, Effect, StoreError};
 use iosdb_config::ConfigError;
+use iosdb_core::{client::WhyNotDone, message::Refusal};
 use iosdb_server::ServerError;
 use iosdb_typed::ReplyError;
 use std::fmt;
@@ -24,8 +25,10 @@ pub enum Error {
     Stopped(String),
     #[error("this member has no state to show yet, or too many local reads wait")]
     NotReady,
+    #[error("the state has more than its quota of {0} bytes; shrink it, or raise `max_state_bytes` or `memory`")]
+    Full(u64),
     #[error(transparent)]
-    Request(#[from] StoreError),
+    Request(StoreError),
     #[error("done, but {0}")]
     Reply(#[from] ReplyError),
     #[error(transparent)]
@@ -47,6 +50,15 @@ impl Error {
 
     pub(crate) fn invalid(why: impl fmt::Display) -> Self {
         Self::Invalid(why.to_string())
+    }
+}
+
+impl From<StoreError> for Error {
+    fn from(error: StoreError) -> Self {
+        match error {
+            StoreError::NotDone(WhyNotDone::Refused(Refusal::Full { limit })) => Self::Full(limit),
+            other => Self::Request(other),
+        }
     }
 }
 

@@ -103,6 +103,39 @@ fn a_backup_that_cannot_be_restored_is_an_error() {
 }
 
 #[test]
+fn a_state_above_its_quota_may_only_shrink() {
+    #[derive(Clone, Default, Serialize, Deserialize)]
+    struct Mebibytes(i64);
+    impl StateMachine for Mebibytes {
+        const NAME: &str = "mebibytes";
+        type Command = i64;
+        type Reply = ();
+        type Query = ();
+        type Answer = ();
+
+        fn apply(&mut self, more: i64, _: &Context) {
+            self.0 += more;
+        }
+
+        fn query(&self, (): ()) {}
+
+        fn size(&self) -> u64 {
+            self.0.unsigned_abs() << 20
+        }
+
+        fn may_grow(more: &i64) -> bool {
+            *more > 0
+        }
+    }
+    let site = Site::new(1, "[node]\nmax_state_bytes = \"8MiB\"\n");
+    site.start::<Mebibytes>(0, Start::Bootstrap).unwrap().propose(9).unwrap();
+    let member = site.start::<Mebibytes>(0, Start::Restart).unwrap();
+    assert_eq!(assert_fails(member.propose(1), "its quota of 8388608 bytes").effect(), Effect::NotDone);
+    member.propose(-1).unwrap();
+    member.propose(1).unwrap();
+}
+
+#[test]
 fn foreign_and_large_values_are_errors_that_tell_their_effect() {
     let site = Site::new(1, "");
     let notes = site.start::<Notes>(0, Start::Bootstrap).unwrap();

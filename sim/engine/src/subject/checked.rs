@@ -72,6 +72,15 @@ impl<M: StateMachine> StateMachine for Checked<M> {
         same_reply(self.restored().query(duplicate(&query)), self.state.query(query))
     }
 
+    /// The quotas of scenarios are drawn for the store. They would leave a type nothing but refusals.
+    fn size(&self) -> u64 {
+        0
+    }
+
+    fn may_grow(command: &M::Command) -> bool {
+        M::may_grow(command)
+    }
+
     fn save(&mut self, part: &mut Vec<u8>) -> Result<Saved, CodecError> {
         self.state.save(part)
     }
