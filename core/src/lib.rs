@@ -63,7 +63,7 @@ pub use configuration::{
     address::{ZONE_MAX, check_zone},
     capacity::{Capacities, Capacity},
     level::{FIRST_LEVEL, NEWEST_LEVEL, SYNTHETIC_LEVEL},
-    role::Role,
+    role::{Place, Role},
     roster::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting},
     units,
 };

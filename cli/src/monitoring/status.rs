@@ -5,10 +5,10 @@ use crate::{
     options::{Format, Global},
     process::output::{columns, data, format_span, line},
 };
-use iosdb_core::{Index, message::Report};
+use iosdb_core::{Index, Place, message::Report};
 use iosdb_operator::{
     diagnosis::{Finding, diagnose, merge_shared},
-    members::{PolledMember, ask_all, statuses},
+    members::{PolledMember, ask_all, place, statuses},
 };
 use serde_json::{Value, json};
 
@@ -56,6 +56,7 @@ const HEADING: [&str; 14] = [
 ];
 /// Number of table columns that fit an 80-character terminal.
 const NARROW_COLUMN_COUNT: usize = 8;
+const ROLE_COLUMN: usize = 2;
 
 struct StatusReport<'a> {
     members: &'a [PolledMember],
@@ -68,6 +69,10 @@ impl StatusReport<'_> {
         self.findings.iter().find(|finding| finding.member == Some(position))
     }
 
+    fn place(&self, member: &PolledMember) -> Option<Place> {
+        place(self.members, member.node?)
+    }
+
     fn problems(&self) -> impl Iterator<Item = Finding> {
         merge_shared((0..self.members.len()).filter_map(|position| self.problem(position).cloned())).into_iter()
     }
@@ -75,8 +80,16 @@ impl StatusReport<'_> {
     /// A table of the first `column_count` columns, then the problems.
     fn table(&self, column_count: usize) -> String {
         let mut rows = self.rows();
-        rows.iter_mut().for_each(|row| row.truncate(column_count));
-        let mut text = columns(&HEADING[..column_count], &rows);
+        let mut heading = HEADING[..column_count].to_vec();
+        let has_zones = self.members.iter().any(|member| self.place(member).is_some_and(|it| it.zone().is_some()));
+        heading.extend(has_zones.then_some("ZONE"));
+        for (row, member) in rows.iter_mut().zip(self.members) {
+            let place = self.place(member).unwrap_or_default();
+            row.truncate(column_count);
+            row[ROLE_COLUMN] = place.qualify(&row[ROLE_COLUMN]);
+            row.extend(has_zones.then(|| place.zone().unwrap_or("-").to_owned()));
+        }
+        let mut text = columns(&heading, &rows);
         self.problems().for_each(|finding| text += &format!("\n{}\n", finding.paragraph(self.members)));
         text
     }
@@ -116,13 +129,17 @@ impl StatusReport<'_> {
 
     fn lines(&self) -> Vec<String> {
         let name = |heading: &str| heading.to_lowercase().replace(' ', "_");
-        let line = |cells: Vec<String>| {
-            let named: Vec<String> =
-                HEADING.iter().zip(cells).map(|(heading, cell)| format!("{}={cell}", name(heading))).collect();
+        let line = |member| {
+            let mut named: Vec<String> = HEADING
+                .iter()
+                .zip(self.row(member))
+                .map(|(heading, cell)| format!("{}={cell}", name(heading)))
+                .collect();
+            named.extend(self.place(member).map(|it| format!("member_role={} zone={}", it.role, it.zone)));
             named.join(" ")
         };
         let problems = self.problems().map(|finding| finding.to_line(self.members));
-        self.rows().into_iter().map(line).chain(problems).collect()
+        self.members.iter().map(line).chain(problems).collect()
     }
 
     fn to_json(&self) -> Value {
@@ -132,6 +149,8 @@ impl StatusReport<'_> {
                 Err(error) => json!({ "error": error.to_string() }),
             };
             value["address"] = member.endpoint.clone().into();
+            value["member_role"] = self.place(member).map(|place| place.role.name()).into();
+            value["zone"] = self.place(member).as_ref().and_then(Place::zone).into();
             let problem = self.problem(position);
             value["problem"] = problem.map(|finding| finding.description.as_str()).into();
             value["next_step"] = problem.map(|finding| finding.next_step.as_str()).into();

@@ -46,3 +46,30 @@ impl FromStr for Role {
         role.ok_or_else(|| format!("\"{text}\" is not a role; write preferred, voter, tiebreaker or reader"))
     }
 }
+
+/// The role and the zone of a member.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Place {
+    pub role: Role,
+    /// Empty if the member has none.
+    pub zone: String,
+}
+
+impl Place {
+    pub fn zone(&self) -> Option<&str> {
+        Some(self.zone.as_str()).filter(|zone| !zone.is_empty())
+    }
+
+    /// What a member does now, with its role unless that is obvious: `leader (preferred)`.
+    pub fn qualify(&self, state: &str) -> String {
+        let is_obvious = self.role == Default::default() || self.role.name() == state;
+        if is_obvious { state.into() } else { format!("{state} ({})", self.role) }
+    }
+}
+
+impl fmt::Display for Place {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the role {}", self.role)?;
+        self.zone().map_or(Ok(()), |zone| write!(f, " in the zone {zone}"))
+    }
+}

@@ -2,7 +2,7 @@
 
 use super::{Introduction, LinkRefusal, Quarantine, Relation, tagged::tagged};
 use crate::{
-    configuration::address::Addresses,
+    configuration::{ConfigurationDraft, address::Addresses, role::Place},
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     time::{Span, Time, unix_time::UnixTime},
 };
@@ -140,6 +140,10 @@ pub struct Report {
     pub refusal: Option<(NodeId, LinkRefusal)>,
     /// The members of other clusters that the driver has met in the last minute.
     pub foreigners: Vec<(Relation, Introduction)>,
+    /// The configuration in force.
+    pub draft: Option<ConfigurationDraft>,
+    /// The zones of the members that have one.
+    pub zones: BTreeMap<NodeId, String>,
     /// Filled in by the driver.
     pub host: Host,
 }
@@ -147,7 +151,17 @@ pub struct Report {
 tagged!(Report {
     1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 launches, 9 host, 10 quotas,
     15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 refusal, 20 foreigners, 21 addresses, 30 is_left_out,
+    40 draft, 41 zones,
 });
+
+impl Report {
+    /// `None` unless `node` is a member.
+    pub fn place(&self, node: NodeId) -> Option<Place> {
+        let draft = self.draft.as_ref().filter(|draft| draft.members.contains(&node))?;
+        let zone = self.zones.get(&node).filter(|zone| crate::check_zone(zone).is_ok());
+        Some(Place { role: draft.role(node), zone: zone.cloned().unwrap_or_default() })
+    }
+}
 
 /// The results of the scrubber since the node started.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

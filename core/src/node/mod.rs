@@ -590,6 +590,8 @@ impl<S: Service> Node<S> {
             refusal: self.replica.member.refusal(self.now),
             foreigners: Vec::new(),
             addresses: self.config.options.addresses.get(&self.id()).cloned().unwrap_or_default(),
+            draft: Some(self.configuration().draft().clone()),
+            zones: self.addresses().into_iter().map(|(id, it)| (id, it.zone)).filter(|it| !it.1.is_empty()).collect(),
             host: Host::default(),
         }
     }

@@ -81,11 +81,16 @@ function certificates(members) {
   return rows.length > 0 && card("Certificates", h("code", "ios tls list"), list);
 }
 
+function memberRole({ member_role }) {
+  return member_role !== "voter" && [" ", muted(member_role)];
+}
+
 function memberTable(members) {
   const known = (draw) => (member) => (member.silence ? muted("–") : draw(member));
   return table(members, [
     ["Member", (it) => h("span.client", h("b", it.name), " ", muted(it.address))],
-    ["Role", (it) => badge(it.role ?? it.silence, toneOf(it))],
+    ...(members.some((it) => it.zone) ? [["Zone", (it) => it.zone ?? muted("–")]] : []),
+    ["Role", (it) => [badge(it.role ?? it.silence, toneOf(it)), memberRole(it)]],
     ["Lag", known((it) => count(it.lag)), "number"],
     ["Clients", known((it) => count(it.connections)), "number optional"],
     ["Sync p99", known((it) => latency(it.sync_p99_us)), "number optional"],

@@ -3,7 +3,7 @@
 use crate::{
     Cluster,
     diagnosis::{diagnose, format_span},
-    members::{PolledMember, ask_all, leader, statuses},
+    members::{PolledMember, ask_all, is_reader, leader, statuses},
 };
 use iosdb_client::{
     MemberError,
@@ -11,7 +11,7 @@ use iosdb_client::{
 };
 use iosdb_config::ConfigError;
 use iosdb_core::{
-    Span,
+    NodeId, Span,
     message::{Body, ClientRequest, ClientResponse, Refusal},
 };
 use iosdb_net::clock::{Clock, until};
@@ -101,8 +101,12 @@ fn have_permanent_errors(members: &[PolledMember]) -> bool {
 pub enum NoCommit {
     #[error("no member answers from here, so the state of the cluster is unknown")]
     NoAnswer,
-    #[error("nothing is committed: there is no leader, and {answered} of {member_count} members answer")]
-    NoLeader { answered: usize, member_count: usize },
+    /// The first two numbers leave readers out. `readers` is how many of those answer.
+    #[error(
+        "nothing is committed: there is no leader, and {answered} of {member_count} members answer{}",
+        if *readers > 0 { ", not counting readers" } else { "" }
+    )]
+    NoLeader { answered: usize, member_count: usize, readers: usize },
     #[error(
         "nothing is committed: {leader}, the leader, {}: {error}",
         if matches!(error, MemberError::Refused(_)) { "refuses" } else { "does not answer" }
@@ -231,10 +235,12 @@ fn test_commit(cluster: &Cluster, members: &[PolledMember], timeout: Span) -> Re
 }
 
 pub(crate) fn why_no_leader(members: &[PolledMember]) -> NoCommit {
-    let member_count = statuses(members).map(|status| status.members.len()).max().unwrap_or(members.len());
-    match statuses(members).count() {
-        0 => NoCommit::NoAnswer,
-        answered => NoCommit::NoLeader { answered, member_count },
+    let votes = |node: &&NodeId| !is_reader(members, **node);
+    let answered = statuses(members).map(|status| &status.node).filter(votes).count();
+    let readers = statuses(members).count() - answered;
+    match statuses(members).map(|status| status.members.iter().filter(votes).count()).max() {
+        None => NoCommit::NoAnswer,
+        Some(member_count) => NoCommit::NoLeader { answered, member_count, readers },
     }
 }
 

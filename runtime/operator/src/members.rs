@@ -15,7 +15,7 @@ use iosdb_config::{
     shell_commands::{as_user, machine},
 };
 use iosdb_core::{
-    ClusterId, Epoch, NodeId, NodeSet, Span, Time, UnixTime,
+    ClusterId, Epoch, NodeId, NodeSet, Place, Span, Time, UnixTime,
     journal::UnsealedDisk,
     message::{
         Admin, Body, ClientRequest, ClientResponse, Launch, Quarantine, Refusal, Report, Role, Status, is_address,
@@ -416,6 +416,18 @@ pub fn leader(members: &[PolledMember]) -> Option<&PolledMember> {
         .collect();
     let member_count = |cluster: &&ClusterId| clusters.iter().filter(|other| other == cluster).count();
     leader_of(members, *clusters.iter().rev().max_by_key(member_count)?)
+}
+
+/// The role and the zone of a member, even a silent one, according to the leader or else the newest report.
+pub fn place(members: &[PolledMember], node: NodeId) -> Option<Place> {
+    let reports = members.iter().filter_map(|member| member.answer.as_ref().ok());
+    let newest = reports.max_by_key(|report| (report.status.view.epoch(), report.status.commit_index));
+    let of_leader = leader(members).and_then(|leader| leader.answer.as_ref().ok());
+    of_leader.or(newest)?.place(node)
+}
+
+pub fn is_reader(members: &[PolledMember], node: NodeId) -> bool {
+    place(members, node).is_some_and(|place| place.role == iosdb_core::Role::Reader)
 }
 
 /// Member names separated by commas, for use in a sentence or an option.

@@ -77,6 +77,7 @@ pub fn member(id: u8, change: impl FnOnce(&mut Report)) -> PolledMember {
         usage: Default::default(),
         launches,
         host,
+        ..Report::default()
     };
     change(&mut report);
     PolledMember {

@@ -39,7 +39,9 @@ fn utilization(Utilization { used, limit }: Utilization) -> Value {
 
 fn member(overview: &Overview, node: NodeId) -> Value {
     let (name, address) = (node.to_string(), overview.own.client_addresses.get(&node));
-    let silent = |why| json!({"name": name, "address": address, "silence": why});
+    let place = overview.own.place(node).unwrap_or_default();
+    let (role, zone) = (place.role.name(), place.zone());
+    let silent = |why| json!({"name": name, "address": address, "member_role": role, "zone": zone, "silence": why});
     let Answer { report: Report { status, host, scrub, .. }, load } = match &overview.members[&node] {
         Ok(answer) => answer,
         Err(Silence::NoLink) => return silent("no link"),
@@ -51,6 +53,8 @@ fn member(overview: &Overview, node: NodeId) -> Value {
     json!({
         "name": name,
         "address": address,
+        "member_role": role,
+        "zone": zone,
         "role": status.role.name(),
         "lag": highest_commit.unwrap_or(0).saturating_sub(status.applied.0),
         "links": Value::from_iter(status.reachable.iter().filter(|other| **other != node).map(NodeId::to_string)),

@@ -132,7 +132,8 @@ pub(super) fn learner(subject: &Subject<'_>) -> Advice {
     let id = subject.status.node.0;
     if !subject.status.members.contains(&subject.status.node) {
         let text = "a removed member stops automatically; if it is a new member, add it";
-        let force = if subject.status.members.len() == 1 { " --force" } else { "" };
+        let voters = subject.status.members.iter().filter(|id| !crate::members::is_reader(subject.members, **id));
+        let force = if voters.count() == 1 { " --force" } else { "" };
         return operate(subject.member, text, &format!("member add {id}{force}"));
     }
     let text = "with `--replace` or `replace = \"auto\"`, it becomes a voter automatically, and its log says when; if \
