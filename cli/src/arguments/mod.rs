@@ -279,7 +279,7 @@ pub enum Command {
     /// Show or change the configuration of the running cluster
     #[command(subcommand)]
     Cluster(Cluster),
-    /// List, add, remove or move members, or replace a lost disk
+    /// List, add, remove or move members, set their roles, or replace a lost disk
     #[command(subcommand)]
     Member(MemberCommand),
     #[command(flatten)]

@@ -1,14 +1,18 @@
-//! `ios member`: lists the members of a running cluster, and adds, replaces, moves and removes them.
+//! `ios member`: lists the members of a running cluster, and adds, replaces, moves, places and removes them.
 
 use crate::{
-    cluster::{address_checks::check_change, print_epoch},
+    cluster::{
+        address_checks::check_change,
+        places::{NewPlace, Set},
+        print_epoch,
+    },
     exit::{CommandError, Exit},
     options::{Format, Global, address, node},
     process::output::{columns, data, line, notice},
 };
 use clap::{ArgGroup, Args, Subcommand};
 use iosdb_core::{
-    Addresses, Edit, Index, NodeId, NodeSet, QuorumSpec, Reservation, Roster, RosterDisk, Setting, Span,
+    Addresses, Edit, Index, NodeId, NodeSet, Place, QuorumSpec, Reservation, Roster, RosterDisk, Setting, Span,
     message::{Role, is_wildcard},
 };
 use iosdb_operator::{
@@ -30,10 +34,12 @@ pub enum MemberCommand {
     /// Add members to the cluster
     ///
     /// Each new member must first have joined as a learner, with `ios serve --id ID --join HOST:PORT`.
-    #[command(before_help = "Example:\n  ios member add 3 4")]
+    #[command(before_help = "Examples:\n  ios member add 3 4\n  ios member add 5 --role reader --zone east")]
     Add {
         #[command(flatten)]
         members: Members,
+        #[command(flatten)]
+        place: NewPlace,
         /// Add the members even if the failure of one of them would stop the cluster, as in a cluster of two, or if
         /// their addresses do not work from this machine
         #[arg(long)]
@@ -57,6 +63,13 @@ pub enum MemberCommand {
     /// A member listens on the addresses in its own configuration file. Change that file too, and restart the member.
     #[command(before_help = "Example:\n  ios member move 1 --peer 10.0.0.9:8090 --client 10.0.0.9:8080")]
     Move(Move),
+    /// Change the roles or the zones of members, all in one step
+    ///
+    /// A preferred member leads whenever it can, and a tiebreaker only until another can. A reader serves clients, but
+    /// counts in no quorum. The command waits, up to --timeout, until the members of the new quorums are up to date.
+    #[command(before_help = "Examples:\n  ios member set n3 n4 --zone west\n  ios member set n0=preferred\n  \
+                             ios member set west=preferred east=reader")]
+    Set(Set),
 }
 
 #[derive(Args, Clone, Debug)]
@@ -77,9 +90,11 @@ pub struct Reserve {
     /// Their address for other members, in which `{id}` stands for the id
     #[arg(long, value_name = "HOST:PORT")]
     peer: String,
-    /// Make each a voter once it has joined and caught up, without `ios member add`
+    /// Make each a member once it has joined and caught up, without `ios member add`
     #[arg(long)]
     promote: bool,
+    #[command(flatten)]
+    place: NewPlace,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -103,10 +118,15 @@ pub struct Move {
 }
 
 pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandError> {
+    let (mut operator, timeout) = (global.cluster().operator()?, global.cluster().member_timeout());
+    operator.on_wait(|why| notice(format_args!("waiting, up to --timeout: {why}")));
     let (edit, force) = match command.clone() {
-        MemberCommand::Ls => return list(global),
-        MemberCommand::Reserve(reserve) => (reserve.edit()?, false),
-        MemberCommand::Add { members, force } => (Edit { add: members.ids(), ..members.edit() }, force),
+        MemberCommand::Ls => return list(global, &operator.roster()?),
+        MemberCommand::Reserve(reserve) => (reserve.edit(global, &operator.roster()?)?, false),
+        MemberCommand::Add { members, place, force } => {
+            (place.apply(global, &operator.roster()?, Edit { add: members.ids(), ..members.edit() })?, force)
+        }
+        MemberCommand::Set(set) => (set.edit(&operator.roster()?)?, false),
         MemberCommand::Remove(members) => (Edit { remove: members.ids(), ..members.edit() }, false),
         MemberCommand::Replace { id } => (Edit { replace: NodeSet::only(id), ..Edit::default() }, false),
         MemberCommand::Move(Move { id, peer, client, etcd, .. }) => (
@@ -115,7 +135,6 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
         ),
     };
     let is_forced = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
-    let (mut operator, timeout) = (global.cluster().operator()?, global.cluster().member_timeout());
     let outcome = operator.change_if(&edit, force, |roster, change| match check_change(roster, change, timeout) {
         // With `--force`, a failed address check causes only a warning. The same holds when a disk is replaced,
         // because the cluster needs the new disk to regain its redundancy.
@@ -134,14 +153,16 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
     }
     describe(&edit, &outcome).into_iter().try_for_each(line)?;
     print_epoch(&outcome.after.in_force)?;
-    for id in edit.moves.keys().filter(|_| outcome.before.in_force != outcome.after.in_force) {
+    if let MemberCommand::Move(Move { id, .. }) = command
+        && outcome.before.in_force != outcome.after.in_force
+    {
         notice(format_args!("if {id} still listens on its old addresses, edit its configuration and restart it"));
     }
     Ok(Exit::Ok)
 }
 
 impl Reserve {
-    fn edit(&self) -> Result<Edit, CommandError> {
+    fn edit(&self, global: &Global, roster: &Roster) -> Result<Edit, CommandError> {
         let mut edit = Edit::default();
         for id in &self.ids {
             let peer = address(&self.peer.replace("{id}", &id.0.to_string()));
@@ -149,8 +170,9 @@ impl Reserve {
             if is_wildcard(&peer) {
                 return Err(CommandError::new(Exit::Usage, format!("--peer: nobody can connect to {peer}")));
             }
-            let addresses = Addresses { peer: Some(peer), ..Addresses::default() };
-            edit.reserve.insert(*id, Reservation { addresses, promotes: self.promote, role: iosdb_core::Role::Voter });
+            let (role, zone) = (self.place.role(global, roster, *id)?, self.place.zone.clone().unwrap_or_default());
+            let addresses = Addresses { peer: Some(peer), zone, ..Addresses::default() };
+            edit.reserve.insert(*id, Reservation { addresses, promotes: self.promote, role });
         }
         Ok(edit)
     }
@@ -173,22 +195,26 @@ struct Row<'a> {
     id: NodeId,
     disk: Option<&'a RosterDisk>,
     addresses: &'a Addresses,
+    /// What the disk does now. For a member that does not lead, that is its configured role.
     role: &'static str,
+    place: Place,
     /// How many committed entries the disk is missing, if that is known.
     lag: Option<u64>,
 }
 
-fn list(global: &Global) -> Result<Exit, CommandError> {
-    let roster = global.cluster().operator()?.roster()?;
+fn list(global: &Global, roster: &Roster) -> Result<Exit, CommandError> {
     let members = ask_all(&global.cluster())?;
     let voters = members.iter().filter_map(|member| member.status()).filter(|status| status.role != Role::Learner);
     let commit_indexes = voters.map(|status| (status.node, status.commit_index)).collect();
-    let rows = rows(&roster, &commit_indexes);
+    let rows = rows(roster, &commit_indexes);
     if global.output == Some(Format::Json) {
         line(rows.map(|row| row.json()).collect::<serde_json::Value>())?;
     } else {
-        let rows: Vec<Vec<String>> = rows.map(|row| row.cells()).collect();
-        data(columns(&["ID", "DISK", "ROLE", "PEER", "CLIENT", "LAG", "LAST HEARD"], &rows).as_bytes())?;
+        let rows: Vec<Row<'_>> = rows.collect();
+        let heading = ["ID", "DISK", "ROLE", "PEER", "CLIENT", "LAG", "LAST HEARD", "ZONE"];
+        let count = heading.len() - usize::from(rows.iter().all(|row| row.place.zone.is_empty()));
+        let rows: Vec<Vec<String>> = rows.iter().map(|row| row.cells()[..count].to_vec()).collect();
+        data(columns(&heading[..count], &rows).as_bytes())?;
     }
     Ok(Exit::Ok)
 }
@@ -201,14 +227,21 @@ fn rows<'a>(roster: &'a Roster, commit_indexes: &BTreeMap<NodeId, Index>) -> imp
         disk: Some(disk),
         addresses: &disk.addresses,
         role,
+        place: roster.place(*id),
         lag: commit_index.map(|index| roster.commit_index.0.saturating_sub(index.0)),
     };
-    let role = |id: &NodeId| if roster.leader == Some(*id) { "leader" } else { "voter" };
+    let role = |id: &NodeId| if roster.leader == Some(*id) { "leader" } else { roster.place(*id).role.name() };
     let voters = roster.voters.iter().map(|(id, disk)| row(id, disk, role(id), commit_indexes.get(id).copied()));
     let learners = roster.learners.iter().map(|(id, disk)| row(id, disk, Role::Learner.name(), disk.commit_index));
     let reserved = roster.reservations.iter().filter(|(id, _)| !roster.learners.contains_key(id));
-    let reserved =
-        reserved.map(|(id, it)| Row { id: *id, disk: None, addresses: &it.addresses, role: "reserved", lag: None });
+    let reserved = reserved.map(|(id, it)| Row {
+        id: *id,
+        disk: None,
+        addresses: &it.addresses,
+        role: "reserved",
+        place: roster.place(*id),
+        lag: None,
+    });
     let mut all: Vec<Row<'a>> = voters.chain(learners).chain(reserved).collect();
     all.sort_by_key(|row| row.id);
     all.into_iter()
@@ -224,10 +257,15 @@ impl Row<'_> {
             seconds @ ..7200 => format!("{} min ago", seconds / 60),
             seconds => format!("{} h ago", seconds / 3600),
         });
-        let optional =
-            [addresses.peer.clone(), addresses.client.clone(), self.lag.map(|lag| lag.to_string()), last_contact];
+        let optional = [
+            addresses.peer.clone(),
+            addresses.client.clone(),
+            self.lag.map(|lag| lag.to_string()),
+            last_contact,
+            self.place.zone().map(str::to_owned),
+        ];
         let optional = optional.map(|cell| cell.unwrap_or_else(|| "-".to_owned()));
-        [self.id.to_string(), disk, self.role.to_owned()].into_iter().chain(optional).collect()
+        [self.id.to_string(), disk, self.place.qualify(self.role)].into_iter().chain(optional).collect()
     }
 
     fn json(&self) -> serde_json::Value {
@@ -235,6 +273,7 @@ impl Row<'_> {
         let (disk, silent) = (self.disk.map(|disk| disk.nonce.to_string()), self.disk.and_then(|disk| disk.silent));
         serde_json::json!({
             "id": self.id.0, "disk": disk, "role": self.role, "peer": peer, "client": client, "etcd": etcd,
+            "member_role": self.place.role.name(), "zone": self.place.zone(),
             "lag": self.lag, "silent_ms": silent.map(|silent| silent.0 / Span::millis(1).0),
         })
     }

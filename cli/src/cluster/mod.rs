@@ -2,6 +2,7 @@
 
 pub mod address_checks;
 pub mod member;
+mod places;
 pub mod quorum;
 pub mod transfer;
 

@@ -3,6 +3,7 @@
 pub(crate) mod client_tls;
 mod help;
 pub(crate) mod login;
+pub(crate) mod selection;
 
 pub use help::with_global_options_once;
 

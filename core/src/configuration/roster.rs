@@ -6,7 +6,10 @@
 //! `ios member`, `ios cluster`, etcd's membership API and the simulator all make their changes through this module.
 
 use crate::{
-    configuration::{Change, Configuration, ConfigurationDraft, ConfigurationError, Lease, Reservation, role::Role},
+    configuration::{
+        Change, Configuration, ConfigurationDraft, ConfigurationError, Lease, Reservation,
+        role::{Place, Role},
+    },
     ids::{ClusterId, DiskNonce, Epoch, Index, NodeId, NodeSet},
     quorum::QuorumSpec,
     time::Span,
@@ -230,6 +233,20 @@ impl Roster {
             && has_addresses
             && self.level >= change.level
             && change.agrees_with(&self.reservations)
+    }
+
+    /// The role and the zone of a member, a reservation or a learner.
+    pub fn place(&self, id: NodeId) -> Place {
+        let reserved = self.reservations.get(&id);
+        let disk = self.voters.get(&id).or(self.learners.get(&id)).map(|disk| &disk.addresses);
+        let zone = reserved.map(|it| &it.addresses).into_iter().chain(disk).find(|it| !it.zone.is_empty());
+        let role = reserved.map_or(self.in_force.draft.role(id), |it| it.role);
+        Place { role, zone: zone.map(|it| it.zone.clone()).unwrap_or_default() }
+    }
+
+    /// Whether a single member forms the quorums. It can only get a second voter by force, since both are then needed.
+    pub fn has_one_voter(&self) -> bool {
+        self.in_force.draft.voters().len() == 1
     }
 
     /// An id for a new member. The search begins further on in each epoch, so that a late request for a removed

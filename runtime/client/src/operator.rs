@@ -20,6 +20,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const PATIENCE_MIN: Span = Span::millis(50);
 /// The interval at which a change is proposed again until it takes effect.
 const PROPOSAL_INTERVAL: Span = Span::secs(1);
+const REPORT_INTERVAL: Span = Span::secs(3);
 
 /// The reason why a configuration change has failed.
 #[derive(Debug, thiserror::Error)]
@@ -80,6 +81,7 @@ pub struct Operator {
     timeout: Span,
     /// When the current change times out.
     deadline: Time,
+    on_wait: fn(&Refusal),
 }
 
 impl Operator {
@@ -109,7 +111,13 @@ impl Operator {
             clock,
             timeout,
             deadline: Time::ZERO,
+            on_wait: |_| (),
         })
+    }
+
+    /// While the leader refuses a change, `report` gets the reason every few seconds.
+    pub fn on_wait(&mut self, report: fn(&Refusal)) {
+        self.on_wait = report;
     }
 
     fn target(&self, endpoint: &str) -> Target {
@@ -192,7 +200,7 @@ impl Operator {
         check: impl FnOnce(&Roster, &Change) -> Result<(), String>,
     ) -> Result<EditOutcome, ChangeError> {
         self.deadline = self.clock.now() + self.timeout;
-        let mut check = Some(check);
+        let (mut check, mut reported_at) = (Some(check), self.clock.now());
         // The first roster that was read in the current epoch.
         let mut initial: Option<Roster> = None;
         loop {
@@ -223,6 +231,12 @@ impl Operator {
             };
             if !self.wait_before_retry() {
                 return Err(retryable_error);
+            }
+            if let ChangeError::Refused(why) = &retryable_error
+                && self.clock.now() >= reported_at + REPORT_INTERVAL
+            {
+                (self.on_wait)(why);
+                reported_at = self.clock.now();
             }
         }
     }

@@ -1,17 +1,19 @@
 //! Describes what an edit of the configuration has done to the members.
 
 use iosdb_client::EditOutcome;
-use iosdb_core::{DiskNonce, Edit, NodeId, RosterDisk};
+use iosdb_core::{DiskNonce, Edit, NodeId, Place, RosterDisk};
 
 /// One line of output for each member that `edit` affects.
 pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec<String> {
-    let with_addresses = edit.moves.keys().chain(edit.reserve.keys()).copied().collect();
-    let affected = edit.add.union(edit.remove).union(edit.replace).union(with_addresses);
+    let with_values = edit.moves.keys().chain(edit.reserve.keys()).chain(edit.roles.keys()).copied().collect();
+    let affected = edit.add.union(edit.remove).union(edit.replace).union(with_values);
+    let place = |id| Some(after.place(id)).filter(|it| *it != Place::default()).map(|it| format!(" and {it}"));
+    let place = |id| place(id).unwrap_or_default();
     let sentence = |id: NodeId| match (before.voters.get(&id), after.voters.get(&id)) {
         (None, None) if after.reservations.contains_key(&id) => format!("{id} is reserved, and may join"),
         (None, None) if before.reservations.contains_key(&id) => format!("{id} is no longer reserved"),
         (None, None) => format!("{id} is not a member"),
-        (None, Some(new)) => format!("{id} is a member now, with disk {}", short_nonce(new.nonce)),
+        (None, Some(new)) => format!("{id} is a member now, with disk {}{}", short_nonce(new.nonce), place(id)),
         (Some(_), None) if before.leader == Some(id) => {
             format!("{id} has handed over the leadership and is removed; it stops, and its directory may be deleted")
         }
@@ -25,6 +27,9 @@ pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec
         }
         (Some(_), Some(_)) if edit.add.contains(id) || edit.reserve.contains_key(&id) => {
             format!("{id} is a member already")
+        }
+        (Some(_), Some(_)) if edit.moves.get(&id).is_none_or(|new| new.iter().next().is_none()) => {
+            format!("{id} has {}", after.place(id))
         }
         (Some(_), Some(RosterDisk { addresses, .. })) => {
             format!("{id} has the addresses {}", addresses.iter().cloned().collect::<Vec<_>>().join(", "))

@@ -216,7 +216,7 @@ impl Replica {
             };
             // A cluster of one can only grow through a cluster of two, which needs both.
             if let Ok(Some(change)) = roster.edited(&edit)
-                && self.queue_change(turn, &change, roster.voters.len() == 1).is_ok()
+                && self.queue_change(turn, &change, roster.has_one_voter()).is_ok()
             {
                 return;
             }

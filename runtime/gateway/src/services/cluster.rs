@@ -91,7 +91,10 @@ pub async fn update(call: &Call, update: MemberUpdateRequest) -> Result<MemberUp
             return Err(error::PEER_URL_EXISTS);
         }
         Ok(match roster.reservations.get(&id) {
-            Some(old) => Edit { reserve: [(id, Reservation { addresses, ..*old })].into(), ..Edit::default() },
+            Some(old) => {
+                let addresses = Addresses { zone: old.addresses.zone.clone(), ..addresses };
+                Edit { reserve: [(id, Reservation { addresses, ..*old })].into(), ..Edit::default() }
+            }
             None if peer_urls(call, &roster.voters[&id].addresses) == addresses.peer_urls => Edit::default(),
             None => Edit { moves: [(id, addresses)].into(), ..Edit::default() },
         })
@@ -130,7 +133,7 @@ async fn change(call: &Call, edit: impl Fn(&Roster) -> Result<Edit, Error>) -> R
             Ok(None) => return Ok(old_roster),
             Ok(Some(change)) => {
                 // As in etcd, a cluster of one may get a second member, although both must then be up for a quorum.
-                let force = old_roster.voters.len() == 1;
+                let force = old_roster.has_one_voter();
                 match propose(call, &change, force).await? {
                     ClientResponse::Refused { refusal: refusal @ Refusal::NoChange(_), .. } => change_refused(refusal),
                     ClientResponse::Refused { refusal, .. } if refusal.rules_out_execution() => {

@@ -1,0 +1,90 @@
+//! The roles and zones in `ios member set`, `add` and `reserve`.
+
+use crate::{
+    connection,
+    exit::{CommandError, Exit},
+    options::{
+        Global,
+        selection::{select, unknown},
+    },
+};
+use clap::Args;
+use iosdb_core::{Addresses, Edit, NodeId, QuorumSpec, Role, Roster, Setting};
+use std::collections::BTreeMap;
+
+/// The role and the zone of new members.
+#[derive(Args, Clone, Debug)]
+pub struct NewPlace {
+    /// preferred, voter, tiebreaker or reader. By default that of the reservation or the configuration file, or voter
+    #[arg(long)]
+    role: Option<Role>,
+    /// Their site. By default the zone in their own configuration files
+    #[arg(long, value_parser = iosdb_config::parse_zone)]
+    pub zone: Option<String>,
+}
+
+#[derive(Args, Clone, Debug)]
+pub struct Set {
+    /// A member or a zone, and its role: preferred, voter, tiebreaker or reader. A later argument overrides an earlier
+    #[arg(required = true, value_name = "WHO[=ROLE]", value_parser = assignment)]
+    members: Vec<(String, Option<Role>)>,
+    /// Put all these members into this zone
+    #[arg(long, value_parser = iosdb_config::parse_zone)]
+    zone: Option<String>,
+    /// The new quorum system. Required if other members vote, and the current one has weights, a grid or explicit sets
+    #[arg(long, value_name = "SYSTEM")]
+    quorum: Option<QuorumSpec>,
+    /// Make the change even if the cluster then survives less
+    #[arg(long)]
+    pub force: bool,
+}
+
+fn assignment(text: &str) -> Result<(String, Option<Role>), String> {
+    let (who, role) = text.split_once('=').map_or((text, None), |(who, role)| (who, Some(role)));
+    Ok((who.to_owned(), role.map(str::parse).transpose()?))
+}
+
+fn in_zone(zone: &str) -> Addresses {
+    Addresses { zone: zone.to_owned(), ..Addresses::default() }
+}
+
+impl NewPlace {
+    pub fn role(&self, global: &Global, roster: &Roster, id: NodeId) -> Result<Role, CommandError> {
+        Ok(match self.role.or(roster.reservations.get(&id).map(|reservation| reservation.role)) {
+            Some(role) => role,
+            None if global.config.is_some() => connection::file(global)?.configuration.role(id),
+            None => Role::Voter,
+        })
+    }
+
+    /// Places the members that `edit` adds. Those that are members already stay as they are.
+    pub fn apply(&self, global: &Global, roster: &Roster, mut edit: Edit) -> Result<Edit, CommandError> {
+        for id in edit.add.iter().filter(|id| !roster.voters.contains_key(id)) {
+            edit.roles.insert(id, self.role(global, roster, id)?);
+            edit.moves.extend(self.zone.as_deref().map(|zone| (id, in_zone(zone))));
+        }
+        Ok(edit)
+    }
+}
+
+impl Set {
+    pub fn edit(&self, roster: &Roster) -> Result<Edit, CommandError> {
+        let usage = |why| CommandError::new(Exit::Usage, why);
+        let known: BTreeMap<_, _> = roster.voters.iter().map(|(id, disk)| (*id, disk.addresses.clone())).collect();
+        let mut edit = Edit { settings: Vec::from_iter(self.quorum.clone().map(Setting::Quorum)), ..Edit::default() };
+        for (who, role) in &self.members {
+            let selected = select(who, &known).map_err(usage)?;
+            if selected.iter().any(|id| !known.contains_key(&id)) {
+                return Err(usage(unknown(who, &known)));
+            }
+            if role.is_none() && self.zone.is_none() {
+                return Err(usage(format!("nothing to set for {who}: write {who}=ROLE, or add --zone ZONE")));
+            }
+            for id in selected.iter() {
+                edit.roles.extend(role.map(|role| (id, role)));
+                edit.moves.extend(self.zone.as_deref().map(|zone| (id, in_zone(zone))));
+            }
+        }
+        Ok(edit)
+    }
+}
