@@ -396,7 +396,7 @@ impl<S: Service> Recovery<S> {
     /// The members that vote on the next index, and whose disks have been neither added nor declared lost.
     pub fn missing(&self) -> NodeSet {
         let accounted_for: NodeSet = self.voters.keys().copied().collect();
-        self.quorums().map_or(NodeSet::EMPTY, |quorums| quorums.members().difference(accounted_for))
+        self.quorums().map_or(NodeSet::EMPTY, |quorums| quorums.voters().difference(accounted_for))
     }
 
     /// Accepts the loss of acknowledged writes. From now on, the missing disks of these members count as empty disks,

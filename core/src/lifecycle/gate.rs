@@ -167,6 +167,7 @@ impl Gate {
         self.metadata.cluster = status.cluster;
         if status.members.len() > self.metadata.former_members.len() {
             self.metadata.former_members.clear();
+            self.metadata.former_roles.clear();
         }
         refusal.filter(|_| status.cluster.is_none() && status.role == Role::Bootstrapping).map(|(by, _)| by)
     }

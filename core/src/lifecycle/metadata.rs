@@ -1,7 +1,7 @@
 //! What a member stores beside its journal.
 
 use crate::{
-    configuration::{Configuration, address::Addresses},
+    configuration::{Configuration, address::Addresses, role::Role},
     ids::{ClusterId, NodeId},
     journal::Identity,
     message::{Ancestry, Introduction, Quarantine},
@@ -25,6 +25,8 @@ pub struct Metadata {
     pub are_addresses_logged: bool,
     /// The members that this disk has left behind in a takeover, until the cluster has its old size again.
     pub former_members: BTreeMap<NodeId, Addresses>,
+    /// The roles with which those members should come back. Empty if the old cluster had only voters.
+    pub former_roles: BTreeMap<NodeId, Role>,
     /// A takeover must name the cluster even if the identity is lost.
     pub cluster: Option<ClusterId>,
     /// The [`Intent::first_members`](super::Intent::first_members) with which this disk began empty.
@@ -67,6 +69,13 @@ impl Metadata {
             if self.are_addresses_logged {
                 *known = stored.or(known);
             }
+        }
+        // A takeover leaves the log behind, which may have been the only source of the zone.
+        if let Some((own, stored)) = configured.get_mut(&me).zip(self.addresses.get(&me))
+            && own.zone.is_empty()
+            && !self.ancestry.ancestors.is_empty()
+        {
+            own.zone.clone_from(&stored.zone);
         }
         for (id, Addresses { client, .. }) in &self.former_members {
             configured.entry(*id).or_insert_with(|| Addresses { client: client.clone(), ..Addresses::default() });

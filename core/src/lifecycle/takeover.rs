@@ -5,7 +5,7 @@
 
 use super::Metadata;
 use crate::{
-    configuration::{Configuration, ConfigurationDraft, address::Addresses},
+    configuration::{Configuration, ConfigurationDraft, address::Addresses, role::Role},
     ids::{ClusterId, DiskNonce, Index, NodeId, NodeSet, View},
     message::{Ancestry, Introduction, MemberState, Quarantine},
     quorum::{QuorumSpec, QuorumSystem},
@@ -179,16 +179,41 @@ impl<S: Service> Survivor<S> {
         }
     }
 
+    /// The addresses and zones of the members, as last known.
+    pub fn members(&self) -> &BTreeMap<NodeId, Addresses> {
+        &self.metadata.addresses
+    }
+
+    /// The roles that suit the new cluster, or none if the old one had only voters. Members keep theirs, unless a
+    /// reader takes over. Then the sites swap: the readers of its zone vote, and all other members read.
+    pub fn roles_after(&self) -> BTreeMap<NodeId, Role> {
+        let (me, old) = (self.introduction.node, &self.latest);
+        let zone = |id| self.metadata.addresses.get(&id).map(|addresses| &addresses.zone);
+        let role = |id| match (old.role(me), old.role(id)) {
+            (Role::Reader, Role::Reader) if zone(id) == zone(me) => Role::Voter,
+            (Role::Reader, _) => Role::Reader,
+            (_, role) => role,
+        };
+        old.members.iter().filter(|_| !old.roles.is_empty()).map(|id| (*id, role(*id))).collect()
+    }
+
     /// The cluster of one to [restore](crate::backup::Restoration). The member keeps its id.
     pub fn into_successor(self) -> (Configuration, Machine<S>, Metadata) {
+        let mut former_roles = self.roles_after();
         let Introduction { node, addresses, mut ancestry, .. } = self.introduction;
         let former_members = self.metadata.addresses.into_iter().filter(|(id, _)| *id != node).collect();
-        let draft =
-            ConfigurationDraft { members: vec![node], roles: [].into(), quorum: QuorumSpec::Majority, ..self.latest };
+        let roles = former_roles.remove_entry(&node).into_iter().collect();
+        let draft = ConfigurationDraft { members: vec![node], roles, quorum: QuorumSpec::Majority, ..self.latest };
         let configuration = Configuration::new(draft).expect("valid settings suit a single member");
         ancestry.ancestors.insert(0, self.disk);
         ancestry.ancestors.truncate(Ancestry::ANCESTORS_MAX);
-        let metadata = Metadata { ancestry, former_members, peer_tls: self.metadata.peer_tls, ..Metadata::default() };
+        let metadata = Metadata {
+            ancestry,
+            former_members,
+            former_roles,
+            peer_tls: self.metadata.peer_tls,
+            ..Metadata::default()
+        };
         let metadata = metadata.of_cluster(&configuration, [(node, addresses)].into());
         (configuration, self.state, metadata)
     }

@@ -6,7 +6,7 @@ use crate::{
         Finding,
         advice::{Advice, is_new_cluster, recover},
     },
-    members::{PolledMember, StartInfo, leader, member_names, statuses},
+    members::{PolledMember, StartInfo, is_reader, leader, member_names, statuses},
     serve_command::{Manager, pod_of},
 };
 use iosdb_config::{
@@ -106,9 +106,8 @@ fn combining_saves_more(members: &[PolledMember], quorums: &QuorumSystem) -> boo
 /// Advice to go on with the freshest disk alone.
 pub fn takeover(members: &[PolledMember]) -> Option<Advice> {
     let (member, status) = freshest(members)?;
-    let dead = member_names(
-        status.members.iter().copied().filter(|id| *id != status.node || status.role == Role::Learner).collect(),
-    );
+    let voters = status.members.iter().copied().filter(|id| !is_reader(members, *id));
+    let dead = member_names(voters.filter(|id| *id != status.node || status.role == Role::Learner).collect());
     let options = if dead.is_empty() { "--accept-loss".to_owned() } else { format!("--accept-loss --dead {dead}") };
     let text = format!(
         "let {} take over, which has the newest data (writes after revision {} may be lost)",

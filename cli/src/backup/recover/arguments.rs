@@ -1,9 +1,12 @@
 //! The options of `ios recover`.
 
-use crate::options::node;
+use crate::{
+    exit::{CommandError, Exit},
+    options::selection::select,
+};
 use clap::{Args, Subcommand};
-use iosdb_core::NodeId;
-use std::path::PathBuf;
+use iosdb_core::{Addresses, NodeId, NodeSet};
+use std::{collections::BTreeMap, path::PathBuf};
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum Recover {
@@ -67,7 +70,16 @@ pub struct Loss {
     /// Continue even though acknowledged writes may be missing
     #[arg(long)]
     pub accept_loss: bool,
-    /// All members whose disks are lost for good, such as n0,n2. If one of them comes back, there are two clusters
-    #[arg(long, value_name = "MEMBER,...", value_delimiter = ',', value_parser = node, requires = "accept_loss")]
-    pub dead: Vec<NodeId>,
+    /// All voters whose disks are lost for good, such as n0,n2, or their zones. If one comes back, there are two
+    /// clusters
+    #[arg(long, value_name = "MEMBER,...", value_delimiter = ',', requires = "accept_loss")]
+    dead: Vec<String>,
+}
+
+impl Loss {
+    /// The members that `--dead` names.
+    pub fn dead(&self, members: &BTreeMap<NodeId, Addresses>) -> Result<NodeSet, CommandError> {
+        let dead = self.dead.iter().try_fold(NodeSet::EMPTY, |all, word| Ok(all.union(select(word, members)?)));
+        dead.map_err(|why: String| CommandError::new(Exit::Usage, format!("--dead: {why}")))
+    }
 }

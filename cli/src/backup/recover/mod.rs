@@ -23,11 +23,11 @@ use crate::{
     },
     server::serve::report_owner,
 };
-use arguments::{Build, Loss, Recover};
+use arguments::{Build, Recover};
 use iosdb_backup::{Target, file};
 use iosdb_config::shell_commands::{absolute_text, move_aside, own_command, program, quoted};
 use iosdb_core::{
-    ClusterId, NodeId, NodeSet, UnixTime,
+    Addresses, ClusterId, NodeId, NodeSet, UnixTime,
     journal::{
         Identity, JournalError,
         salvage::{PooledSnapshots, guess_identity},
@@ -43,7 +43,10 @@ use iosdb_operator::{
 use iosdb_server::{Directory, DirectoryError, ServerError};
 use iosdb_store::{Store, files::backup::Head};
 use serde_json::{Value, json};
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 pub fn run(global: &Global, command: &Recover) -> Result<Exit, CommandError> {
     match command {
@@ -189,7 +192,9 @@ struct Disks {
     given: Vec<(NodeId, PathBuf)>,
     /// The directories of damaged disks, except for retired ones.
     damaged: Vec<String>,
-    /// Members whose disks are missing.
+    /// The members as the disks know them, or else the configuration file.
+    members: BTreeMap<NodeId, Addresses>,
+    /// Voters whose disks are missing.
     missing: NodeSet,
     /// Whether the disks are certain to hold every acknowledged write.
     is_complete: bool,
@@ -237,6 +242,8 @@ impl Disks {
         }
         while recovery.execute_next().is_some() {}
         let (missing, is_complete) = (recovery.missing(), recovery.is_complete());
+        let mut members = config.options.addresses;
+        members.extend(directories.iter().flat_map(|directory| directory.metadata().addresses));
         let cluster = recovery.cluster().expect("at least one disk was added");
         Ok(Self {
             rows,
@@ -246,6 +253,7 @@ impl Disks {
             is_cluster_known: lacks_identity.contains(&false),
             given,
             damaged,
+            members,
             missing,
             is_complete,
             are_retired,
@@ -310,11 +318,11 @@ fn row(path: &Path, disk: &SurvivingDisk<Store>, written_at: Option<UnixTime>) -
 // ---- Building.
 
 fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
-    let Build { data: paths, to, loss: Loss { accept_loss, dead } } = arguments;
+    let Build { data: paths, to, loss } = arguments;
     let target = Target::of(to)?;
     signals::clean_up_on_stop()?;
     let mut disks = Disks::read(global, paths)?;
-    let mut report = disks.json();
+    let (mut report, dead) = (disks.json(), loss.dead(&disks.members)?);
     if !is_json(global) {
         print_beside(&target, &disks.text())?;
     }
@@ -325,9 +333,8 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
     if disks.are_retired {
         read_retired(global, arguments, &mut disks.recovery)?;
     } else if !disks.is_complete {
-        let dead: NodeSet = dead.iter().copied().collect();
-        if !accept_loss || !disks.missing.difference(dead).is_empty() {
-            return Err(data_loss_error(global, arguments, disks.missing));
+        if !loss.accept_loss || !disks.missing.difference(dead).is_empty() {
+            return Err(data_loss_error(global, arguments, disks.missing.union(dead)));
         }
         ensure_cluster_is_down(global, disks.is_cluster_known.then_some(disks.cluster))?;
         disks.recovery.declare_lost(dead);
@@ -335,7 +342,7 @@ fn build(global: &Global, arguments: &Build) -> Result<Exit, CommandError> {
         // Replaying more of the log can reach a later epoch with other voters. Their disks may be missing too.
         let also_missing = disks.recovery.missing();
         if !also_missing.is_empty() {
-            return Err(data_loss_error(global, arguments, disks.missing.union(also_missing)));
+            return Err(data_loss_error(global, arguments, dead.union(also_missing)));
         }
     }
     let (mut state, history) = disks.recovery.finish().map_err(|error| {
@@ -399,14 +406,9 @@ fn read_retired(global: &Global, arguments: &Build, recovery: &mut Recovery<Stor
 }
 
 /// The error for possible data loss. `build` goes on only if `--accept-loss` is given and `--dead` lists every
-/// member whose disk is missing.
-fn data_loss_error(
-    global: &Global,
-    Build { data, to, loss: Loss { dead, .. } }: &Build,
-    missing: NodeSet,
-) -> CommandError {
-    // Each epoch may lack other disks, so the command keeps the members that were declared dead already.
-    let missing = missing.union(dead.iter().copied().collect());
+/// member whose disk is missing. Each epoch may lack other disks, so `missing` includes those that were declared dead
+/// already.
+fn data_loss_error(global: &Global, Build { data, to, .. }: &Build, missing: NodeSet) -> CommandError {
     let dead = if missing.is_empty() { String::new() } else { format!(" --dead {}", member_names(missing)) };
     let message = format!(
         "nothing was written. A backup may have more than these disks. If the missing data is lost for good, go on \

@@ -32,7 +32,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub fn run(global: &Global, data: &Path, Loss { accept_loss, dead }: &Loss) -> Result<Exit, CommandError> {
+pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandError> {
     let (id, metadata) = open(data).map(|mut disk| (identity_in(&mut disk).ok().map(|it| it.node), disk.metadata()))?;
     // A member that takes over at the same time must find this one. A copy on another machine lacks the address.
     let own = id.and_then(|id| metadata.addresses.get(&id)?.peer.as_ref());
@@ -47,7 +47,7 @@ pub fn run(global: &Global, data: &Path, Loss { accept_loss, dead }: &Loss) -> R
         }
         begun => begun.map_err(refused)?,
     };
-    let checked = takeover.check(accept_loss.then(|| dead.iter().copied().collect()));
+    let checked = takeover.check(loss.accept_loss.then_some(loss.dead(takeover.survivor.members())?));
     match &checked {
         Err(TakeoverError::Refused(TakeoverRefusal::Alone)) => return already_done(global, data, id, &metadata),
         Ok(()) | Err(TakeoverError::Refused(TakeoverRefusal::Loss(_))) => {
@@ -59,6 +59,7 @@ pub fn run(global: &Global, data: &Path, Loss { accept_loss, dead }: &Loss) -> R
     let (id, revision) = (takeover.survivor.introduction.node, takeover.survivor.introduction.revision);
     let is_complete = takeover.survivor.missing.is_none();
     let report = json!({ "id": id.0, "taken_over": true, "revision": revision.0, "complete": is_complete });
+    let former_roles = takeover.survivor.roles_after();
     takeover.commit(false, Store::add_ancestor).map_err(refused)?;
     report_owner(data);
     let text = format!(
@@ -68,7 +69,7 @@ pub fn run(global: &Global, data: &Path, Loss { accept_loss, dead }: &Loss) -> R
     line(if is_json(global) { report.to_string() } else { text })?;
     notice("start this member as before, and restart its clients: sessions have ended, and leases have new ids");
     notice("old members go into quarantine when they reach it. A site that is only cut off goes on taking writes");
-    advise_joins(data, id, &metadata);
+    advise_joins(data, id, &Metadata { former_roles, ..metadata });
     Ok(Exit::Ok)
 }
 
@@ -125,15 +126,18 @@ fn refusal(global: &Global, data: &Path, error: TakeoverError) -> CommandError {
     CommandError::new(Exit::NotDone, format!("nothing was taken over: {error}{advice}"))
 }
 
-fn advise_joins(data: &Path, me: NodeId, Metadata { addresses, former_members, .. }: &Metadata) {
+fn advise_joins(data: &Path, me: NodeId, Metadata { addresses, former_members, former_roles, .. }: &Metadata) {
     let own = addresses.get(&me).cloned().unwrap_or_default();
     let endpoint = quoted(own.client_urls.first().or(own.client.as_ref()).map_or("HOST:PORT", String::as_str));
-    for (id, Addresses { name, peer, peer_urls, .. }) in
-        if addresses.len() > 1 { addresses } else { former_members }.iter().filter(|(id, _)| **id != me)
-    {
+    let others = if addresses.len() > 1 { addresses } else { former_members }.iter().filter(|(id, _)| **id != me);
+    let mut others = Vec::from_iter(others);
+    others.sort_by_key(|(id, _)| former_roles.get(id));
+    for (id, Addresses { name, peer, peer_urls, zone, .. }) in others {
+        let (role, ios) = (former_roles.get(id), quoted(&program()));
+        let zone = if zone.is_empty() { String::new() } else { format!(" --zone {zone}") };
+        let place = role.map(|role| format!(" --role {role}")).unwrap_or_default() + &zone;
         let peer = quoted(peer.as_deref().unwrap_or("HOST:PORT"));
-        let reserve =
-            format!("{} member reserve {} --peer {peer} --promote --endpoints {endpoint}", quoted(&program()), id.0);
+        let reserve = format!("{ios} member reserve {} --peer {peer} --promote{place} --endpoints {endpoint}", id.0);
         notice(match name {
             Some(name) => format!(
                 "to bring {name} back, stop it, move its folder `member` away, run this, and start it with the \
@@ -153,6 +157,12 @@ fn advise_joins(data: &Path, me: NodeId, Metadata { addresses, former_members, .
                 "to bring {id} back, run this, and start it with an empty directory and --join {endpoint}:\n  {reserve}"
             ),
         });
+        if let Some(name) = name.as_ref().filter(|_| !place.is_empty()) {
+            let who = quoted(&role.map_or(name.clone(), |role| format!("{name}={role}")));
+            notice(format_args!(
+                "and once it is ready:\n  {ios} member set {who}{zone} --force --endpoints {endpoint}"
+            ));
+        }
     }
 }
 
