@@ -3,6 +3,11 @@
 # The number of members. `helm upgrade` with another number adds or removes members.
 members: 3
 
+# The zones and the roles of the members, by id, such as [west, west, east] and [preferred, preferred, voter]. They count
+# at the bootstrap and for a new member; `ios member set` changes them. A zone only names where the member's volume is.
+zones: []
+roles: []
+
 # How long an updated pod is ready before the next one stops. It should exceed the time for which DNS answers are cached.
 minReadySeconds: 35
 

@@ -44,9 +44,17 @@ app.kubernetes.io/managed-by: {{ (first .).Release.Service }}
 
 {{- define "ios.toml" -}}
 # The settings are in the variables of the pods.
-{{- range until (int .Values.members) }}
+{{- range $id := until (int .Values.members) }}
 [[member]]
 id = {{ . }}
+{{- range $key, $values := dict "zone" $.Values.zones "role" $.Values.roles }}
+{{- if $values }}
+{{- if ge $id (len $values) }}
+{{- fail (printf "%ss has no entry for the member %d: give one for each member, or none" $key $id) }}
+{{- end }}
+{{ $key }} = {{ index $values $id | quote }}
+{{- end }}
+{{- end }}
 peer = "{{ include "ios.host" (list $ .) }}:8090"
 client = "{{ include "ios.host" (list $ .) }}:8080"
 {{- end }}

@@ -46,6 +46,12 @@ spec:
           {{- include "ios.container" . | nindent 10 }}
           {{- if lt $old $new }}
           args: [member, reserve, {{ range untilStep $old $new 1 }}"{{ . }}", {{ end }}--promote,
+                 {{- with .Values.roles }}
+                 {{- $roles := slice . $old $new | uniq }}
+                 {{- if gt (len $roles) 1 }}
+                 {{- fail "the new members have different roles: add those of one role in each upgrade" }}
+                 {{- end }} --role={{ first $roles }},
+                 {{- end }}
                  "--peer={{ include "ios.host" (list . "{id}") }}:8090"]
           {{- else }}
           args: [member, remove{{ range untilStep $new $old 1 }}, "{{ . }}"{{ end }}]
