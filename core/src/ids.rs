@@ -14,6 +14,11 @@ impl NodeId {
     pub const LIMIT: u8 = 64;
 }
 
+/// The id by which etcd's clients and dashboards know a member. They treat 0 as "no member".
+pub fn member_id(node: NodeId) -> u64 {
+    u64::from(node.0) + 1
+}
+
 /// The error for a number that is too large for a [`NodeId`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("node id {}: ids go from 0 to {}", .0, NodeId::LIMIT - 1)]

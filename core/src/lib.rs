@@ -70,7 +70,7 @@ pub use configuration::{
 pub use history::{ConfigurationHistory, EpochConfiguration};
 pub use ids::{
     ClusterId, ConnectionId, Digest, DiskNonce, Epoch, Incarnation, Index, LeaseId, NodeId, NodeSet, OpId,
-    ParseNodeIdError, Revision, Sequence, SessionId, View,
+    ParseNodeIdError, Revision, Sequence, SessionId, View, member_id,
 };
 pub use interface::{
     CloseReason, DiskAction, DiskError, DiskResult, Fault, FileId, Ignored, Input, Learned, Note, Output, ReadDisk,

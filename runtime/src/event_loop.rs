@@ -30,6 +30,7 @@ use crate::{
     links::peers::Peers,
     local_reads::QueuedReads,
     notes::{NoteLog, log_shortened_heartbeat},
+    observer::Observations,
     overview::Collector,
     seam::{ClientUsage, Detail, Diagnostics, MemberStatus, NodeStatus, WatchCounts},
     slow::{SlowLog, timed_step},
@@ -114,6 +115,7 @@ pub(crate) struct EventLoop<S> {
     monitor: Monitor,
     /// Collects the reports of all members for the web console.
     overview: Collector,
+    pub(crate) observations: Option<Observations>,
     audit_log: AuditLog,
     /// Measures the load that clients cause, for `ios top`.
     meter: Meter,
@@ -190,7 +192,7 @@ impl<S: Service> EventLoop<S> {
         let Resources { mut clock, poll, timer, disk, stop, note_log, event_log, slow_log, host_info, overview, gate } =
             resources;
         let audit_log = AuditLog::new(node.status().last);
-        let meter = Meter::new(clock.now(), unix_ns());
+        let meter = Meter::new(clock.now(), unix_ns(), slow_log.vocabulary);
         Self {
             node,
             clock,
@@ -211,6 +213,7 @@ impl<S: Service> EventLoop<S> {
             host_info,
             monitor: Monitor::new(),
             overview,
+            observations: None,
             audit_log,
             meter,
             surveys: Surveys::new(unix_ns()),
@@ -350,6 +353,7 @@ impl<S: Service> EventLoop<S> {
         if workers_need_diagnostics {
             self.workers.send_diagnostics(&self.clients, &self.diagnostics(now));
         }
+        self.answer_observers(now);
         self.publish_status(now);
     }
 
@@ -362,6 +366,16 @@ impl<S: Service> EventLoop<S> {
             let member = member_status(&self.node, &self.disk, now);
             let diagnostics = (detail == Detail::Diagnostics).then(|| Box::new(self.diagnostics(now)));
             self.clients.serve(now, NodeStatus { member, diagnostics }, &mut self.state.inputs);
+        }
+    }
+
+    /// All that wait share one answer, so that busy callers cannot keep the loop here.
+    fn answer_observers(&self, now: Time) {
+        let waiting = Vec::from_iter(self.observations.iter().flat_map(Observations::try_iter));
+        if !waiting.is_empty() {
+            let diagnostics = self.diagnostics(now);
+            // A caller may have timed out.
+            waiting.into_iter().for_each(|caller| _ = caller.try_send(diagnostics.clone()));
         }
     }
 

@@ -3,7 +3,6 @@
 //! ```no_run
 //! # use iosdb_server::{ClientPorts, Port, Server, ServerConfig, ServerError};
 //! # fn run(config: ServerConfig) -> Result<(), ServerError> {
-//! // One address serves the native protocol, gRPC and HTTP.
 //! let clients = ClientPorts { client: vec![Port::tcp("127.0.0.1:8080")], ..ClientPorts::default() };
 //! let config = ServerConfig { clients, ..config };
 //! // Only once, to bootstrap a new cluster.
@@ -17,6 +16,9 @@
 //! A [`Server`] has one thread, whose [event loop](event_loop) feeds a [`Node`](iosdb_core::Node) and performs its
 //! outputs on the [disk], on the [links] to peers, and on the [client side](clients). This crate makes no protocol
 //! decisions. It is kept small, because the simulator cannot test it.
+//!
+//! It runs any [`Service`](iosdb_core::service::Service), and speaks the native protocol. An [`Extension`] adds further
+//! protocols, as `iosdb-service` adds HTTP and etcd for the store.
 
 mod audit_log;
 mod certificates;
@@ -26,18 +28,20 @@ mod directory;
 mod disk;
 mod event_loop;
 mod events;
+pub mod gateway;
+pub mod health;
 mod host_info;
-mod http;
 mod leaders;
 mod local_reads;
 pub mod lifecycle;
 mod links;
-mod metrics;
+pub mod metrics;
 mod notes;
+mod observer;
 mod open_files;
 mod opening;
 pub mod overview;
-mod passwords;
+mod protobuf;
 mod seam;
 mod server;
 mod slow;
@@ -50,17 +54,28 @@ pub use directory::{Directory, DirectoryError, Found, GuardedPath, MemberFolder,
 pub use disk::{Files, Persistence};
 pub use event_loop::End;
 pub use host_info::memory_limit;
-pub use http::console_file;
-pub use iosdb_gateway::{Retention, member_id};
+pub use iosdb_core::member_id;
 pub use iosdb_net::Port;
 pub use leaders::Leaders;
 pub use lifecycle::install::{format, restore, seal};
 pub use links::joining::ask_for_rosters;
 pub use local_reads::LocalReads;
+pub use observer::Observer;
 pub use open_files::raise_file_limit;
-pub use passwords::hash_password;
-pub use server::{ClientPorts, Server, ServerConfig, ServerError, Stopper, clock_warning};
+pub use seam::{Diagnostics, MemberStatus, NodeStatus};
+pub use server::{
+    ClientPorts, ClientThread, Extension, NewGateway, Server, ServerConfig, ServerError, Stopper, clock_warning,
+};
 pub use survey::Silence;
+pub use usage::{Summary, Vocabulary};
 
 /// The version of this build.
-const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+// The tests of the client side need a real gateway. As a dependency, it would fit another copy of this crate.
+#[cfg(test)]
+extern crate self as iosdb_server;
+#[cfg(test)]
+#[allow(dead_code, unused_imports, reason = "only `iosdb-service` uses all of it")]
+#[path = "../service/src/protocols/mod.rs"]
+mod store_protocols;

@@ -2,8 +2,7 @@
 //! name may take minutes. During that time, health checks must see that the process is alive but not ready. All other
 //! requests are refused.
 
-use crate::clients::Clients;
-use iosdb_gateway::Scope;
+use crate::{clients::Clients, gateway::Scope};
 use iosdb_net::{
     Listener,
     clock::{Clock, until},

@@ -28,38 +28,38 @@ pub struct Overview {
     /// Each member's answer, or the reason why there is none. This member is included.
     pub members: BTreeMap<NodeId, Result<Answer, Silence>>,
     /// The loads in this survey and in earlier ones, oldest first.
-    pub(crate) timeline: VecDeque<Arc<Loads>>,
-    pub(crate) doctor: Doctor,
+    pub timeline: VecDeque<Arc<Loads>>,
+    pub doctor: Doctor,
     /// The rendered overview. It is cached, so that all callers share one rendering.
-    pub(crate) rendered: OnceLock<bytes::Bytes>,
+    pub rendered: OnceLock<bytes::Bytes>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Answer {
-    pub(crate) load: Load,
+    pub load: Load,
     pub report: Report,
 }
 
 /// One point of the timeline: the load of each member that answered a survey.
 #[derive(Debug)]
-pub(crate) struct Loads {
-    pub(crate) unix_ns: u64,
-    pub(crate) by_member: Vec<(NodeId, Load)>,
+pub struct Loads {
+    pub unix_ns: u64,
+    pub by_member: Vec<(NodeId, Load)>,
 }
 
 /// The load on one member. The member measures it itself, over the time between the starts of its last two surveys.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
-pub(crate) struct Load {
-    pub(crate) writes: Rate,
-    pub(crate) reads: Rate,
-    pub(crate) resident_bytes: u64,
+pub struct Load {
+    pub writes: Rate,
+    pub reads: Rate,
+    pub resident_bytes: u64,
 }
 
 /// The throughput and the mean latency of one kind of request.
 #[derive(Clone, Copy, Default, PartialEq, Debug, Serialize, Deserialize)]
-pub(crate) struct Rate {
-    pub(crate) per_second: f64,
-    pub(crate) mean_latency: Span,
+pub struct Rate {
+    pub per_second: f64,
+    pub mean_latency: Span,
 }
 
 impl Rate {

@@ -11,18 +11,31 @@
 use crate::overview::Overview;
 use iosdb_core::{
     Caller, Input, Latencies, Output, Revision, SessionId, Span,
-    message::{Certificate, Refusals, Report, Utilization},
+    message::{Certificate, Refusals, Report, Status, Storage, Usage, Utilization},
+    rights::AuthStatus,
     service::Activity,
 };
-pub(crate) use iosdb_gateway::MemberStatus;
 use std::sync::Arc;
+
+/// What is cheap enough to tell the client side in every iteration.
+#[derive(Clone, Debug)]
+pub struct MemberStatus {
+    pub status: Status,
+    /// Changes before this revision are compacted.
+    pub oldest_revision: Revision,
+    pub usage: Usage,
+    pub auth: AuthStatus,
+    pub storage: Storage,
+    /// The time of day in nanoseconds since 1970.
+    pub unix_ns: u64,
+}
 
 /// The state of the node at one moment.
 #[derive(Clone, Debug)]
-pub(crate) struct NodeStatus {
-    pub(crate) member: MemberStatus,
-    /// Present if the client side has asked for [`Detail::Diagnostics`].
-    pub(crate) diagnostics: Option<Box<Diagnostics>>,
+pub struct NodeStatus {
+    pub member: MemberStatus,
+    /// Present if the client side has asked for them.
+    pub diagnostics: Option<Box<Diagnostics>>,
 }
 
 /// How much of the status the client side needs. Diagnostics are too expensive to compute for every request.
@@ -34,12 +47,12 @@ pub(crate) enum Detail {
 
 /// The data from which health checks and metrics are computed.
 #[derive(Clone, Debug)]
-pub(crate) struct Diagnostics {
-    pub(crate) report: Report,
+pub struct Diagnostics {
+    pub report: Report,
     pub(crate) latencies: Latencies,
     /// Counts of refusals since the member started.
     pub(crate) refusals: Refusals,
-    pub(crate) overview: Option<Arc<Overview>>,
+    pub overview: Option<Arc<Overview>>,
     pub(crate) activity: Activity,
     /// The oldest revision that can be read.
     pub(crate) compacted: Revision,

@@ -7,27 +7,29 @@ use crate::{
     disk::{Disk, Persistence},
     event_loop::{End, EventLoop, Resources, first_service::FirstService, gate::GateDriver, member_status},
     events::EventLog,
+    gateway::{Gateway, NativeOnly, Scope},
+    health::is_serving,
     host_info::{self, ElectionCounter, HostInfo, UsageSampler},
-    http::{Router, is_serving},
     leaders::Leaders,
     links::peers::Peers,
     local_reads::{LocalReads, QueuedReads},
-    metrics::{GatewayMetrics, Registry, declare_etcd_version},
+    metrics::Registry,
     notes::NoteLog,
+    observer::Observer,
     open_files,
     opening::{self, Opening},
     overview::{Collector, Doctor},
     slow::SlowLog,
     source::Source,
+    usage::Vocabulary,
 };
 use iosdb_core::{
-    Addresses, Configuration, ConfigurationDraft, Node, NodeConfig, NodeId, OpenError, Options, Time,
+    Addresses, Configuration, ConfigurationDraft, Node, NodeConfig, NodeId, OpenError, Options, Time, UnixTime,
     backup::{Origin, clock_number},
     lifecycle::Metadata,
     recover::identity_in,
     service::Service,
 };
-use iosdb_gateway::{Gateway, Scope, browsers::HttpRules};
 use iosdb_net::{
     BoundSocket, ListenError, Listener, Port, Scheme, Timer,
     clock::{Clock, unix_ns},
@@ -37,7 +39,7 @@ use iosdb_net::{
 use mio::{Poll, Waker};
 use std::{
     collections::BTreeMap,
-    io,
+    fmt, io,
     net::SocketAddr,
     path::PathBuf,
     sync::{
@@ -48,8 +50,30 @@ use std::{
     thread::JoinHandle,
 };
 
+/// What a service adds to the server.
+pub trait Extension: fmt::Debug + Send + Sync {
+    /// Declares the metrics of the gateways. This is called again if the member answers health checks before its start.
+    fn gateways(&self, config: &ServerConfig, metrics: &Registry) -> NewGateway;
+
+    fn vocabulary(&self) -> Vocabulary;
+}
+
+/// Builds a gateway, on the thread that will use it.
+pub type NewGateway = Arc<dyn Fn(ClientThread) -> Box<dyn Gateway> + Send + Sync>;
+
+/// A thread that serves clients.
+#[derive(Debug)]
+pub struct ClientThread {
+    /// The node's thread has the number 0.
+    pub number: usize,
+    /// This thread's share.
+    pub limits: ClientLimits,
+    pub seed: u64,
+    pub waker: Arc<Waker>,
+}
+
 /// The settings of one member.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub struct ServerConfig {
     pub node: NodeId,
     /// The configuration with which to bootstrap the cluster. After the bootstrap, the recorded configuration takes
@@ -70,12 +94,8 @@ pub struct ServerConfig {
     pub insecure: bool,
     pub clients: ClientPorts,
     pub limits: ClientLimits,
-    /// How much history the member keeps.
-    pub retention: iosdb_gateway::Retention,
-    /// The version of etcd that the member reports.
-    pub etcd_version: iosdb_gateway::Version,
-    /// Hash new passwords by bcrypt with this cost, instead of by Argon2id.
-    pub bcrypt_cost: Option<u32>,
+    /// Without one, the member speaks only the native protocol.
+    pub extension: Option<Arc<dyn Extension>>,
     /// The data directory, which must be formatted.
     pub data: PathBuf,
     /// How writes are made durable.
@@ -103,9 +123,7 @@ impl ServerConfig {
             insecure: false,
             clients: ClientPorts { client: vec![Port::tcp(client)], ..ClientPorts::default() },
             limits: ClientLimits::default(),
-            retention: iosdb_gateway::Retention::default(),
-            etcd_version: iosdb_gateway::Version::default(),
-            bcrypt_cost: None,
+            extension: None,
             data,
             persistence: Persistence::Dsync,
         }
@@ -115,21 +133,16 @@ impl ServerConfig {
 /// Where a member listens for clients.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ClientPorts {
-    /// Serves the native protocol, gRPC and HTTP.
+    /// Serves the native protocol, and those of the [`Extension`].
     pub client: Vec<Port>,
     /// Serves the same protocols as `client`. It accepts connections only once the node is open.
     pub etcd: Vec<Port>,
-    /// Serves only health checks and metrics.
+    /// Serves only health checks and metrics, which needs an [`Extension`].
     pub metrics: Vec<Port>,
     /// TLS at all these ports, as far as their [`Port::scheme`] asks for it.
     pub tls: Option<TlsSettings>,
-    /// Additional addresses of this member. Requests from browsers may use the host names of these addresses.
-    pub aliases: Vec<String>,
-    pub http_rules: HttpRules,
     /// If set, native clients on this machine act as `root` unless they log in. Used to recover from a lost password.
     pub root_on_loopback: bool,
-    /// As in etcd, `/metrics` needs no login at any port.
-    pub has_public_metrics: bool,
 }
 
 /// Why a server cannot start. The messages say what to do.
@@ -174,6 +187,7 @@ pub struct Server {
     stopper: Stopper,
     leaders: Leaders,
     local_reads: LocalReads,
+    observer: Observer,
     first_service: mpsc::Receiver<()>,
 }
 
@@ -213,10 +227,12 @@ impl Server {
             let stop = Arc::<AtomicBool>::default();
             // The gateway cannot move to another thread, so it is created on this thread.
             let (mut event_loop, directory) = match open(config, service, doctor, &stop) {
-                Ok((mut event_loop, directory, waker)) => {
+                Ok((mut event_loop, directory, waker, metrics)) => {
                     let (queued, local_reads) = QueuedReads::new(waker.clone());
-                    event_loop.local_reads = Some(queued);
-                    let _ = opened.send(Ok((Stopper { stop, waker }, event_loop.leaders.subscribe(), local_reads)));
+                    let (observer, observations) = Observer::new(waker.clone(), metrics);
+                    (event_loop.local_reads, event_loop.observations) = (Some(queued), Some(observations));
+                    let leaders = event_loop.leaders.subscribe();
+                    let _ = opened.send(Ok((Stopper { stop, waker }, leaders, local_reads, observer)));
                     (event_loop, directory)
                 }
                 Err(error) => {
@@ -240,8 +256,8 @@ impl Server {
         });
         let thread = thread.map_err(system_error("start a node's thread"))?;
         match result.recv() {
-            Ok(Ok((stopper, leaders, local_reads))) => {
-                Ok(Self { thread, stopper, leaders, local_reads, first_service })
+            Ok(Ok((stopper, leaders, local_reads, observer))) => {
+                Ok(Self { thread, stopper, leaders, local_reads, observer, first_service })
             }
             Ok(Err(error)) => {
                 let _ = thread.join();
@@ -253,6 +269,10 @@ impl Server {
 
     pub fn stopper(&self) -> Stopper {
         self.stopper.clone()
+    }
+
+    pub fn observer(&self) -> Observer {
+        self.observer.clone()
     }
 
     pub fn leaders(&self) -> Leaders {
@@ -281,7 +301,7 @@ fn open<S: Service + Send>(
     service: S,
     doctor: Doctor,
     stop: &Arc<AtomicBool>,
-) -> Result<(EventLoop<S>, Directory, Arc<Waker>), ServerError> {
+) -> Result<(EventLoop<S>, Directory, Arc<Waker>, Registry), ServerError> {
     Configuration::new(config.configuration.draft().clone()).map_err(ServerError::Configuration)?;
     let limits = open_files::fit_client_limits(config.limits);
     let certificates = watch_certificates(&config)?;
@@ -295,9 +315,8 @@ fn open<S: Service + Send>(
     let metrics = Registry::default();
     host_info::declare_process_metrics(&metrics);
     let new_clients = client_side_builder(config, limits, !seed, &metrics);
-    let mut clients = new_clients(0);
-    clients.certificates = certificates_in_use(config, &certificates);
-    clients.password_worker.waker = Some(waker.clone());
+    let mut clients = new_clients(0, waker.clone());
+    clients.report_on(certificates_in_use(config, &certificates), &metrics);
     let host_info = HostInfo {
         usage_sampler: UsageSampler::start(&config.data).map_err(system_error("start a thread"))?,
         is_durable: config.persistence != Persistence::None,
@@ -334,13 +353,14 @@ fn open<S: Service + Send>(
     let workers = Workers::start(limits.threads, member_status(&node, &disk, clock.now()), &waker, new_clients);
     let workers = workers.map_err(system_error("start a worker thread"))?;
     let event_log = EventLog::open(clock.now(), &directory, node.roster()).map_err(system_error("start a thread"))?;
-    let (note_log, slow_log) = (NoteLog::new(&metrics), SlowLog::new(config.options.slow_request));
+    let vocabulary = config.extension.as_ref().map_or(Vocabulary::OPAQUE, |extension| extension.vocabulary());
+    let (note_log, slow_log) = (NoteLog::new(&metrics), SlowLog::new(config.options.slow_request, vocabulary));
     let (stop, overview) = (stop.clone(), Collector::new(doctor));
     let gate = GateDriver::start(directory.folder().clone(), metadata, Directory::is_joining(&config.data))
         .map_err(system_error("start a thread"))?;
     let resources =
         Resources { gate, event_log, clock, poll, timer, disk, stop, note_log, slow_log, host_info, overview };
-    Ok((EventLoop::new(node, peers, (clients, workers), resources), directory, waker))
+    Ok((EventLoop::new(node, peers, (clients, workers), resources), directory, waker, metrics))
 }
 
 /// Completes `config` from the stored metadata, and returns the metadata of this start.
@@ -397,35 +417,22 @@ pub(crate) fn new_poll() -> Result<(Poll, Arc<Waker>), ServerError> {
     Ok((poll, Arc::new(waker)))
 }
 
-/// Returns a function that takes the number of a thread and builds that thread's [`Clients`], without listeners. The
-/// node's thread has the number 0.
+/// Returns a function that takes the number and the waker of a thread, and builds its [`Clients`], without listeners.
 fn client_side_builder(
     config: &ServerConfig,
     limits: ClientLimits,
     seed: u64,
     metrics: &Registry,
-) -> impl Fn(usize) -> Clients + Clone + Send + use<> {
-    declare_etcd_version(metrics, config.etcd_version);
-    let (config, metrics) = (config.clone(), (ClientMetrics::new(metrics), GatewayMetrics::new(metrics)));
-    move |thread| {
-        let ClientPorts { client, etcd, tls, aliases, .. } = &config.clients;
-        let announced = config.options.addresses.values().flat_map(Addresses::iter);
-        let ports = client.iter().chain(etcd).filter(|port| !port.is_unix).map(|port| &port.address);
-        let names = config.peers.values().chain(announced).chain(ports).chain(aliases);
-        let scheme = if tls.as_ref().is_some_and(|tls| tls.mode >= TlsMode::Prefer) { "https" } else { "http" };
-        let limits = if thread == 0 { limits } else { limits.of_worker() };
-        let gateway = Gateway::new(scheme, limits.of_gateway(), seed ^ (thread as u64) << 32);
-        let gateway = gateway
-            .with_http_rules(config.clients.http_rules.clone().with_addresses(names))
-            .with_version(config.etcd_version);
-        let has_peer_tls = config.peer_tls.as_ref().is_some_and(|tls| tls.mode >= TlsMode::Prefer);
-        let gateway = gateway.with_peer_scheme(if has_peer_tls { "https" } else { "http" });
-        let gateway = if thread == 0 { gateway.with_retention(config.retention) } else { gateway };
-        let mut router = Router::new(config.options.participant_read, config.etcd_version, metrics.1.clone(), thread);
-        router.has_public_metrics = config.clients.has_public_metrics;
-        let mut clients = Clients::new(limits, gateway, router, metrics.0.clone());
-        clients.password_worker.bcrypt_cost = config.bcrypt_cost;
-        clients.with_root_on_loopback(config.clients.root_on_loopback)
+) -> impl Fn(usize, Arc<Waker>) -> Clients + Clone + Send + use<> {
+    let (client_metrics, root_on_loopback) = (ClientMetrics::new(metrics), config.clients.root_on_loopback);
+    let new_gateway = config.extension.as_ref().map(|extension| extension.gateways(config, metrics));
+    move |number, waker| {
+        let limits = if number == 0 { limits } else { limits.of_worker() };
+        let gateway = match &new_gateway {
+            Some(new) => new(ClientThread { number, limits, seed: seed ^ (number as u64) << 32, waker }),
+            None => Box::new(NativeOnly::default()),
+        };
+        Clients::new(limits, gateway, client_metrics.clone()).with_root_on_loopback(root_on_loopback)
     }
 }
 
@@ -517,7 +524,10 @@ pub(crate) fn answer_probes_during<T: Send>(
 ) -> Result<T, ServerError> {
     let (mut poll, waker) = new_poll()?;
     let mut clients =
-        client_side_builder(config, open_files::fit_client_limits(config.limits), 0, &Registry::default())(0);
+        client_side_builder(config, open_files::fit_client_limits(config.limits), 0, &Registry::default())(
+            0,
+            waker.clone(),
+        );
     clients.lacks_data = lacks_data;
     let certificates = watch_certificates(config)?;
     let work = |opening: &Opening<'_>| listen_while_opening(config, &certificates, opening).map(|()| work());
@@ -585,10 +595,10 @@ pub fn clock_warning(origin: Origin) -> Option<String> {
     let (Origin::Waiting { highest }, now) = (origin, unix_ns()) else { return None };
     clock_number(highest, now).is_none().then(|| {
         format!(
-            "the clock of this machine shows {}, which is wrong, or behind the revisions of the backup. New revisions \
-             still continue above the backup, but may repeat those of another restore. Check the clock before the \
-             cluster starts",
-            iosdb_store::files::backup::utc(now)
+            "the clock of this machine shows {:.0}, which is wrong, or behind the revisions of the backup. New \
+             revisions still continue above the backup, but may repeat those of another restore. Check the clock \
+             before the cluster starts",
+            UnixTime::from_nanos(now)
         )
     })
 }

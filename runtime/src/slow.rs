@@ -12,7 +12,7 @@
 //! slow disk makes all requests slow, and these lines usually go to that same disk. Each line reports how many lines
 //! of its kind were suppressed before it.
 
-use crate::usage::Sample;
+use crate::usage::{Sample, Vocabulary};
 use iosdb_core::{Index, Note, Span, Time};
 use iosdb_net::{LogLimiter, clock::thread_processor_time};
 use std::collections::BTreeMap;
@@ -37,6 +37,7 @@ pub(crate) fn timed_step<T>(step: impl FnOnce() -> T) -> T {
 pub(crate) struct SlowLog {
     /// Shortest duration that counts as slow; zero turns this logging off.
     threshold: Span,
+    pub(crate) vocabulary: Vocabulary,
     step_limiter: LogLimiter,
     /// One for each longest phase. With a shared limit, the most frequent cause would hide the others.
     request_limiters: BTreeMap<&'static str, LogLimiter>,
@@ -86,8 +87,8 @@ fn micros(length: Span) -> u64 {
 }
 
 impl SlowLog {
-    pub(crate) fn new(threshold: Span) -> Self {
-        Self { threshold, step_limiter: LogLimiter::default(), request_limiters: BTreeMap::new() }
+    pub(crate) fn new(threshold: Span, vocabulary: Vocabulary) -> Self {
+        Self { threshold, vocabulary, step_limiter: LogLimiter::default(), request_limiters: BTreeMap::new() }
     }
 
     /// Logs slow requests that the node reported. The node was busy from `started_at` until `now`, and that time counts
@@ -96,7 +97,7 @@ impl SlowLog {
         if let Note::Slow { index, requests, ref first, queue, sync, consensus } = *note {
             let phases = Phases { queue, sync, consensus, apply: now.since(started_at) };
             if let Some(suppressed) = self.request_limiters.entry(phases.longest_phase()).or_default().record(now) {
-                phases.log(requests, &Sample::of_payload(&first.0, &first.1), index, suppressed);
+                phases.log(requests, &Sample::of_payload(&first.0, &first.1, &self.vocabulary), index, suppressed);
             }
         }
     }
@@ -130,7 +131,7 @@ mod tests {
 
     #[test]
     fn only_slow_steps_are_logged() {
-        let mut log = SlowLog::new(Span::millis(100));
+        let mut log = SlowLog::new(Span::millis(100), Vocabulary::OPAQUE);
         let at = |ms| Time::ZERO + Span::millis(ms);
         log.log_step(at(3000), at(3099), None);
         assert_eq!(log.step_limiter.record(at(3100)), Some(0), "the step was not slow, so nothing was logged");
@@ -140,7 +141,8 @@ mod tests {
 
     #[test]
     fn one_cause_does_not_hide_another() {
-        let (mut log, slow, now) = (SlowLog::new(Span::millis(100)), Span::secs(1), Time::ZERO + Span::secs(1));
+        let (mut log, slow, now) =
+            (SlowLog::new(Span::millis(100), Vocabulary::OPAQUE), Span::secs(1), Time::ZERO + Span::secs(1));
         log.log_step(Time::ZERO, now, None);
         for (queue, sync) in [(slow, Span::ZERO), (slow, Span::ZERO), (Span::ZERO, slow)] {
             let (index, first) = Default::default();

@@ -61,7 +61,8 @@ pub struct User(Driver);
 impl User {
     pub fn new(name: Option<&str>, member: Ports) -> io::Result<Self> {
         let client = ClientOptions { credentials: name.map(credentials), ..ClientOptions::default() };
-        Driver::new(&[member.client.to_string()], DriverOptions { client, ..DriverOptions::default() }).map(Self)
+        let driver = Driver::new(&[member.client.to_string()], DriverOptions { client, ..DriverOptions::default() })?;
+        Ok(Self(driver.with_urgent(iosdb_store::is_refresh)))
     }
 
     pub fn write(&mut self, operations: &[Operation<'_>]) -> io::Result<(Revision, Bytes)> {

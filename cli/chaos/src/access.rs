@@ -80,7 +80,10 @@ impl Access {
 
     pub fn driver(&self, options: ClientOptions) -> Result<Driver, CommandError> {
         let driver = Driver::new(&self.endpoints, self.with_credentials(options).into());
-        Ok(driver.map_err(|error| CommandError::system("create a client", error))?.with_tls(self.tls()?))
+        Ok(driver
+            .map_err(|error| CommandError::system("create a client", error))?
+            .with_tls(self.tls()?)
+            .with_urgent(iosdb_store::is_refresh))
     }
 
     /// Connects to the first endpoint with etcd's protocol.

@@ -70,7 +70,8 @@ impl BackgroundClient {
         let options = DriverOptions { sessions: CONNECTIONS, connections: CONNECTIONS, client: client_options.clone() };
         let driver = Driver::new(endpoints, options)
             .map_err(|error| CommandError::system("make a client", error))?
-            .with_tls(tls());
+            .with_tls(tls())
+            .with_urgent(iosdb_store::is_refresh);
         let stop = Arc::new(AtomicBool::new(false));
         let (ready, ready_receiver) = channel();
         let worker_stop = stop.clone();

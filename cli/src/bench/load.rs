@@ -114,7 +114,7 @@ fn new_driver(plan: &Plan) -> Result<Driver, CommandError> {
     let client = plan.client.clone();
     let options = DriverOptions { sessions: sessions as usize, connections: connections as usize, client };
     Driver::new(&plan.endpoints, options)
-        .map(|driver| driver.with_tls(tls()))
+        .map(|driver| driver.with_tls(tls()).with_urgent(iosdb_store::is_refresh))
         .map_err(|error| CommandError::system("make a client", error))
 }
 

@@ -9,11 +9,7 @@ use crate::{
     exit::{CommandError, Exit},
     process::{nonblocking_output, output, signals, systemd},
 };
-use iosdb_config::{
-    ClusterFile,
-    etcd::{self, Flags, InitialCluster, Peer, Ports},
-    shell_commands::find_listener,
-};
+use iosdb_config::{ClusterFile, shell_commands::find_listener};
 use iosdb_core::{
     Addresses, ClusterId, Fault, NodeId, Span,
     journal::Identity,
@@ -25,6 +21,10 @@ use iosdb_operator::{new_disk::advice, serve_command::describe_etcd};
 use iosdb_server::{
     Directory, End, Found, ServerConfig, ServerError,
     lifecycle::{self, Place, Program},
+};
+use iosdb_service::{
+    Protocols,
+    etcd::{self, Flags, InitialCluster, Peer, Ports},
 };
 use iosdb_store::Store;
 use signal_hook::consts::SIGINT;
@@ -99,8 +99,12 @@ impl Member {
     }
 
     fn config(self, flags: &Flags) -> Result<ServerConfig, CommandError> {
-        let Self { id, file, ports: Ports { clients, peers: listen_peers, peer_tls, .. } } = self;
-        let mut config = file.server_config(&serve::reservations(&file)?, id, flags.data());
+        let Self { id, file, ports: Ports { clients, http_rules, token_ttl, peers: listen_peers, peer_tls, .. } } =
+            self;
+        let reserved = serve::reservations(&file)?;
+        let protocols =
+            Protocols { http_rules, token_ttl, has_public_metrics: true, ..Protocols::of(&file, &reserved) };
+        let mut config = protocols.added_to(file.server_config(&reserved, id, flags.data()));
         // The member may have moved since its first start, and its certificate is checked against this address.
         if flags.given("initial-advertise-peer-urls").is_some() {
             config.peers.insert(id, flags.own_peer()?.address());

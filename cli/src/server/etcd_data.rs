@@ -7,12 +7,10 @@ use iosdb_backup::{
     etcd::{self, DATABASE},
     file::{self, Backup},
 };
-use iosdb_config::{
-    etcd::{Flags, InitialCluster},
-    shell_commands::quoted,
-};
+use iosdb_config::shell_commands::quoted;
 use iosdb_core::{Configuration, ConfigurationHistory, NodeId, service::Machine};
 use iosdb_server::{Directory, DirectoryError, Found, GuardedPath, MemberFolder};
+use iosdb_service::etcd::{Flags, InitialCluster};
 use iosdb_store::Store;
 use rustix::fs::OFlags;
 use std::{

@@ -7,9 +7,9 @@ use crate::{
         nonblocking_output::{self, Stream},
     },
 };
-use iosdb_config::etcd::{LogSettings, Rotation};
 use iosdb_net::clock::unix_ns;
 use iosdb_server::GuardedPath;
+use iosdb_service::etcd::{LogSettings, Rotation};
 use rustix::fs::OFlags;
 use serde_json::Value;
 use std::{

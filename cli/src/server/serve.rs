@@ -136,7 +136,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     file.options.launch = command.describe(file.options.addresses[&id].client.as_ref()).map(Box::new);
     measure_disk(&mut file, &data).map_err(|error| start_error(ServerError::Directory(error), &file, &command))?;
     let reserved = reservations(&file)?;
-    let mut config = file.server_config(&reserved, id, data.clone());
+    let mut config = iosdb_service::server_config(&file, &reserved, id, data.clone());
     if serve.root_on_loopback {
         tracing::warn!("--root-on-loopback: every program on this machine is root; restart without it soon");
         config.clients.root_on_loopback = true;
@@ -173,7 +173,7 @@ pub(super) fn start(
     stopper: &OnceLock<Stopper>,
     explain: impl FnOnce(ServerError) -> CommandError,
 ) -> Result<Server, CommandError> {
-    let server = Server::start_with_doctor(config, Store::new(reserved.store), doctor::examine).map_err(explain)?;
+    let server = Server::start_with_doctor(config, iosdb_service::store(reserved), doctor::examine).map_err(explain)?;
     stopper.set(server.stopper()).expect("there is one server");
     spawn_thread("free memory", allocator::return_free_memory)?;
     Ok(server)
@@ -221,7 +221,12 @@ impl Program for ServeProgram<'_> {
     type Error = CommandError;
 
     fn config(&mut self, _: &Contents) -> Result<ServerConfig, CommandError> {
-        Ok(self.file.server_config(&reservations(self.file)?, self.command.id, self.command.data.to_owned()))
+        Ok(iosdb_service::server_config(
+            self.file,
+            &reservations(self.file)?,
+            self.command.id,
+            self.command.data.to_owned(),
+        ))
     }
 
     fn find_place(&mut self) -> Result<Place, CommandError> {

@@ -84,7 +84,8 @@ fn every_rule_fires() {
     let not_a_test = "//! Of a fault.\nfn f02_it_stays_away() {}\n";
     let terse = "/// Its id.\n\n".repeat(rules::TERSE_COMMENTS_MAX + 1);
     let recipe = "## Recipes\n| an item | `core/src/lib.rs`: `extern crate`, `mod gone` |\n";
-    let cases: [(rules::Rule, &str, &str, &str); 47] = [
+    let embed = manifest("iosdb-embed", &["iosdb-core", "iosdb-store"]);
+    let cases: [(rules::Rule, &str, &str, &str); 48] = [
         (rules::headers, "sim/src/a.rs", "use b;\n//! Late.\n", "does not begin with"),
         (rules::headers, "sim/src/a.rs", "// A comment.\n", "does not begin with"),
         (rules::terse_comments, "sim/src/a.rs", &terse, "a.rs: \"Its id.\""),
@@ -110,6 +111,7 @@ fn every_rule_fires() {
         (rules::dependency_graph, "runtime/Cargo.toml", &manifest("iosdb-server", &["sim"]), "must not depend on sim"),
         (rules::dependency_graph, "runtime/Cargo.toml", &manifest("iosdb-server", &[]), "lacks the dependency"),
         (rules::dependency_graph, "ARCHITECTURE.md", "iosdb-core -> sim\n", "shows `iosdb-core -> sim`, which differs"),
+        (rules::engine_without_the_service, "runtime/embed/Cargo.toml", &embed, "iosdb-embed -> iosdb-store"),
         (pages::referenced_files, "README.md", "see `core/src/gone.rs`\n", "mentions core/src/gone.rs"),
         (pages::referenced_files, "docs/a.md", "see [it](../README.md#b) and [c](d.md)\n", "a.md: links to d.md"),
         (pages::referenced_files, "docs/a.md", "[it]: ../core/src/gone.rs\n", "links to ../core/src/gone.rs"),

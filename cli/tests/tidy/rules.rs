@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 /// A rule returns a sentence for each violation.
 pub type Rule = fn(&Tree) -> Vec<String>;
 
-pub const ALL: [Rule; 23] = [
+pub const ALL: [Rule; 24] = [
     headers,
     terse_comments,
     leftovers,
@@ -25,6 +25,7 @@ pub const ALL: [Rule; 23] = [
     linter_files,
     manifests,
     dependency_graph,
+    engine_without_the_service,
     import_cycles,
     referenced_files,
     anchors,
@@ -265,6 +266,25 @@ pub fn dependency_graph(tree: &Tree) -> Vec<String> {
     problems
 }
 
+/// A program that embeds the engine compiles neither the store nor the gateway, not even through a feature.
+pub fn engine_without_the_service(tree: &Tree) -> Vec<String> {
+    let (members, mut problems, mut seen) = (members(tree), Vec::new(), BTreeSet::new());
+    let mut chains = vec![vec!["iosdb-embed"]];
+    while let Some(chain) = chains.pop() {
+        let last = chain[chain.len() - 1];
+        if ["iosdb-store", "iosdb-gateway"].contains(&last) {
+            problems.push(format!("the engine depends on the service: {}", chain.join(" -> ")));
+        } else if let Some((_, manifest)) = members.iter().find(|(name, _)| name == last).filter(|_| seen.insert(last))
+        {
+            let tables = ["dependencies", "build-dependencies"].map(|kind| manifest.get(kind)?.as_table());
+            chains.extend(
+                tables.into_iter().flatten().flatten().map(|(name, _)| [&chain[..], &[name.as_str()]].concat()),
+            );
+        }
+    }
+    problems
+}
+
 /// Whether the layering allows `from` to depend on `to`. For example, the client never depends on the server, and the
 /// server never on the checker.
 fn may_depend(from: &str, to: &str) -> bool {
@@ -272,10 +292,12 @@ fn may_depend(from: &str, to: &str) -> bool {
         "iosdb-core" => &[],
         "iosdb-store" | "iosdb-typed" | "iosdb-net" => &["core"],
         "iosdb-checker" | "iosdb-gateway" => &["core", "store"],
-        "iosdb-client" => &["core", "store", "net"],
+        "iosdb-remote" => &["core", "net"],
+        "iosdb-client" => &["core", "store", "net", "remote"],
         "iosdb-server" => &["core", "store", "net", "gateway", "client"],
-        "iosdb-config" => &["core", "store", "net", "gateway", "server"],
-        "iosdb-operator" => &["core", "net", "client", "server", "config"],
+        "iosdb-config" => &["core", "net", "server"],
+        "iosdb-operator" => &["core", "net", "remote", "server", "config"],
+        "iosdb-service" => &["core", "store", "net", "gateway", "server", "config"],
         "iosdb-backup" => &["core", "store", "net", "gateway", "client", "server", "config", "operator"],
         "iosdb-sim" => &["core", "store", "checker", "gateway", "proof", "typed"],
         "sim" => &["core", "store", "checker", "sim"],

@@ -17,6 +17,11 @@ use crate::ids::NodeId;
 use alloc::{collections::BTreeMap, vec::Vec};
 use serde::{Deserialize, Serialize};
 
+/// The ceiling is above the quota by a sixteenth, and by at least this many bytes.
+const HEADROOM_BYTES_MIN: u64 = 2 << 20;
+/// The reserve is a sixteenth of the quota, and at least this many bytes.
+const RESERVE_BYTES_MIN: u64 = 256 << 10;
+
 /// The limits of the replicated state that fit into one member's memory and [disk](crate::Options::fit_disk).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(from = "Encoded", into = "Encoded")]
@@ -34,6 +39,38 @@ pub struct Capacity {
     pub quota_setting: u64,
     /// Whether the cluster may outgrow this member. Only the leader sets it.
     pub is_left_out: bool,
+}
+
+/// How a service may divide its capacity. A member derives its quota from its memory by these rules.
+impl Capacity {
+    /// However large the state is, the history may take `service_bytes` divided by this.
+    pub const HISTORY_DIVISOR: u64 = 16;
+    /// Two further tables, such as tokens, may each take `service_bytes` divided by this.
+    pub const TABLE_DIVISOR: u64 = 32;
+
+    /// The size up to which concurrent writes may pass the quota together.
+    #[inline]
+    pub fn ceiling(quota: u64) -> u64 {
+        quota.saturating_add((quota / 16).max(HEADROOM_BYTES_MIN))
+    }
+
+    /// The room beyond the ceiling for writes that must work in a full state.
+    #[inline]
+    pub fn reserve(quota: u64) -> u64 {
+        (quota / 16).max(RESERVE_BYTES_MIN)
+    }
+
+    /// The smallest `service_bytes` of a capacity with this quota.
+    pub fn service_bytes_for(quota: u64) -> u64 {
+        let state = Self::ceiling(quota).saturating_add(Self::reserve(quota));
+        state.saturating_add(state.div_ceil(Self::HISTORY_DIVISOR - 1))
+    }
+
+    /// The most bytes that a service with such a capacity holds, apart from users, roles and compacted history.
+    pub fn memory_for(quota: u64) -> u64 {
+        let service_bytes = Self::service_bytes_for(quota);
+        service_bytes.saturating_add(service_bytes / Self::TABLE_DIVISOR * 2)
+    }
 }
 
 impl Capacity {

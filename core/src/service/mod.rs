@@ -10,6 +10,9 @@
 //!
 //! A service has no way to fail. Errors are part of its reply.
 
+#[cfg(feature = "files")]
+pub mod backup_file;
+mod backup_filter;
 pub(crate) mod capture;
 mod features;
 pub(crate) mod origin;
@@ -20,6 +23,7 @@ pub mod work;
 #[cfg(test)]
 pub(crate) mod tape;
 
+pub use backup_filter::{BackupFilter, KeptParts};
 pub use capture::{Capture, Captured};
 pub use features::{Activity, Costs, Integrity, Rights, Timed, Watchable};
 pub use session::{CommandResult, IN_FLIGHT_MAX, Machine, SnapshotPart, StampFilter, classify_snapshot_part};

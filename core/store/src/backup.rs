@@ -1,62 +1,22 @@
-//! Reduces a snapshot to the current state, which is all that a restore uses.
-//!
-//! A snapshot also contains the store's history and the cached replies of sessions. Both may be far larger than the
-//! state, and may hold values that were deleted on purpose.
+//! Leaves the store's history out of a backup.
 
 use crate::{store, stream::Point};
-use alloc::vec::Vec;
-use iosdb_core::service::{SNAPSHOT_PART_MAX, SnapshotError, SnapshotPart, classify_snapshot_part};
+use iosdb_core::service::KeptParts;
 
-/// Filters the bytes of a [snapshot](iosdb_core::service::Snapshotter), which is a sequence of length-prefixed *parts*,
-/// and keeps only the parts that belong in a backup. Buffers at most one incomplete part.
+pub type BackupFilter = iosdb_core::service::BackupFilter<StateParts>;
+
 #[derive(Default, Debug)]
-pub struct BackupFilter {
-    /// Received bytes that do not form a whole part yet.
-    pending: Vec<u8>,
-    /// Whether the head (the first part of the snapshot) has been consumed.
-    has_head: bool,
+pub struct StateParts {
     /// Whether the replicated service is the key-value store. `None` until the service's first part has arrived.
     is_store: Option<bool>,
-    point: Option<Point>,
-}
-
-impl BackupFilter {
-    /// Consumes the next bytes of the snapshot, and returns the next bytes of the backup.
-    pub fn feed(&mut self, bytes: &[u8]) -> Result<Vec<u8>, SnapshotError> {
-        self.pending.extend_from_slice(bytes);
-        let (mut kept, mut consumed) = (Vec::new(), 0);
-        while let Some((length, rest)) = self.pending[consumed..].split_first_chunk() {
-            let length = u32::from_le_bytes(*length) as usize;
-            if !(1..=SNAPSHOT_PART_MAX).contains(&length) {
-                return Err(SnapshotError);
-            }
-            let Some(part) = rest.get(..length) else { break };
-            let is_kept = !core::mem::replace(&mut self.has_head, true)
-                || match classify_snapshot_part(part) {
-                    SnapshotPart::Session | SnapshotPart::Capacities => false,
-                    SnapshotPart::Service(part) => {
-                        self.point = self.point.or_else(|| store::point_in(part));
-                        !(*self.is_store.get_or_insert(store::is_head(part)) && store::is_change(part))
-                    }
-                    SnapshotPart::Other => true,
-                };
-            if is_kept {
-                kept.extend_from_slice(&self.pending[consumed..consumed + 4 + length]);
-            }
-            consumed += 4 + length;
-        }
-        self.pending.drain(..consumed);
-        Ok(kept)
-    }
-
     /// The snapshot's position in the store's stream of changes. It is read from one of the snapshot's first parts.
     /// `None` if the store records no such stream.
-    pub fn point(&self) -> Option<Point> {
-        self.point
-    }
+    pub point: Option<Point>,
+}
 
-    /// Returns the last bytes of the backup: a part of length 0, which marks the end.
-    pub fn finish(self) -> Result<[u8; 4], SnapshotError> {
-        if self.has_head && self.pending.is_empty() { Ok([0; 4]) } else { Err(SnapshotError) }
+impl KeptParts for StateParts {
+    fn keeps(&mut self, part: &[u8]) -> bool {
+        self.point = self.point.or_else(|| store::point_in(part));
+        !(*self.is_store.get_or_insert(store::is_head(part)) && store::is_change(part))
     }
 }

@@ -57,7 +57,7 @@ mod stream;
 mod watch;
 
 pub use author::{Author, ProgramName, Stamp};
-pub use backup::BackupFilter;
+pub use backup::{BackupFilter, StateParts};
 pub use calendar::Calendar;
 pub use codec::{Codec, Cursor, List, ListIter, encode_list};
 pub use limits::{REPLY_MAX, WorkLimits};
@@ -71,8 +71,6 @@ pub use request::{
     SortBy, Target, Transaction, check, encode, is_refresh, split_rewrites,
 };
 pub use sizes::{LARGEST_KEYS_MAX, Measure, SEARCH_BYTES_MAX, SizePage, SizeQuery, SizeRow, levels};
-pub use store::{
-    Limits, MemoryPart, Provenance, Record, Store, TTL_MAX, TTL_MIN, memory_for_quota, service_bytes_for_quota,
-};
+pub use store::{Limits, MemoryPart, Provenance, Record, Store, TTL_MAX, TTL_MIN};
 pub use summary::Summary;
 pub use watch::Watch;

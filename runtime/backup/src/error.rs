@@ -4,6 +4,7 @@ use iosdb_client::{MemberError, MemberErrors, Refusal, StoreError, Unreachable, 
 use iosdb_config::ConfigError;
 use iosdb_core::{ClusterId, Revision};
 use iosdb_gateway::database::DatabaseError;
+use iosdb_operator::backup::NoBackup;
 use iosdb_store::{
     archive::{FollowError, Period, Uncovered, Until},
     files::backup::FORMAT,
@@ -209,6 +210,17 @@ impl RequestError {
 impl From<ConfigError> for BackupError {
     fn from(error: ConfigError) -> Self {
         Mistake::Config(error).into()
+    }
+}
+
+impl From<NoBackup> for BackupError {
+    fn from(why: NoBackup) -> Self {
+        match why {
+            NoBackup::Config(error) => error.into(),
+            NoBackup::Denied(error) => Self::Denied(error),
+            NoBackup::NoSource(revision) => Self::NoSource(revision),
+            NoBackup::CopiesFailed(errors) => Self::CopiesFailed(errors),
+        }
     }
 }
 

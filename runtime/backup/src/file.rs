@@ -9,20 +9,21 @@ use crate::{
 };
 use iosdb_core::{
     ClusterId, Configuration, ConfigurationDraft, ConfigurationHistory, LeaseId, NodeId, UnixTime,
-    service::{Costs, Machine, Restorer, Service, Snapshotter},
+    service::{Costs, Machine, Service, Snapshotter},
 };
 use iosdb_gateway::database::{MAGIC_END, State, is_database};
 use iosdb_net::clock::unix_ns;
+use iosdb_operator::backup::{self, ReadError, Restored, ends_with_checksum};
 use iosdb_store::{
     Store,
     files::{
-        backup::{Checksum, Encoder, HEAD_MAX, Head, other_format},
+        backup::{Encoder, HEAD_MAX, Head},
         export,
     },
 };
-use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+use std::io::{BufRead, BufReader, Read};
 
-/// The size of one read, in bytes.
+/// The size of a block, in bytes.
 const CHUNK_BYTES: usize = 1 << 18;
 
 /// Writes a backup of a state held in memory, rather than of a member's snapshot. The backup records `cluster` and
@@ -82,16 +83,6 @@ impl Contents {
     }
 }
 
-/// Whether the last bytes are the checksum of all others, as they are in a backup of any format.
-fn ends_with_checksum(mut input: impl Read) -> io::Result<bool> {
-    const SHA256_BYTES: usize = 32;
-    let (mut checksum, mut tail) = (Checksum::default(), Vec::new());
-    while input.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut tail)? > 0 {
-        checksum.add(tail.drain(..tail.len().saturating_sub(SHA256_BYTES)).as_slice());
-    }
-    Ok(checksum.end() == tail)
-}
-
 /// Checks the checksum of the decompressed content of a backup, and returns its head.
 pub(crate) fn check_backup(file: &Location, input: impl Read) -> Result<Head, BackupError> {
     let (mut input, mut line) = (BufReader::new(input), Vec::new());
@@ -134,72 +125,19 @@ fn decode<S: Service>(
     file: &Location,
     input: impl Read,
     configuration: &Configuration,
-    mut service: S,
+    service: S,
 ) -> Result<Backup<S>, BackupError> {
-    let (damaged, unreadable) = (|| file.defective(Defect::Damaged), file.unreadable());
-    let mut input = BufReader::with_capacity(CHUNK_BYTES, input);
-    let mut line = Vec::new();
-    input.by_ref().take(HEAD_MAX as u64).read_until(b'\n', &mut line).map_err(unreadable)?;
-    if let Some(format) = other_format(&line) {
-        // One flipped bit can name another format too.
-        if !ends_with_checksum(line.as_slice().chain(input)).map_err(unreadable)? {
-            return Err(damaged());
-        }
-        return Err(Mistake::OtherFormat { name: file.input_name(), format }.into());
-    }
-    let Some(head) = Head::parse(&line) else {
-        let is_export = String::from_utf8_lossy(&line).contains(export::FORMAT);
-        return Err(file.defective(if is_export { Defect::Export } else { Defect::NotABackup }));
-    };
-    let mut checksum = Checksum::default();
-    checksum.add(&line);
-    service.configure(configuration);
-    let mut restorer = Restorer::begin_foreign(Machine::new(service, configuration.session_ttl()));
-    let ours = &configuration.draft().application;
-    // The backup of another service is read to its end, because only the checksum tells it from a damaged one.
-    let mut feed = |bytes: &[u8]| match restorer.configuration() {
-        Some(source) if source.application != *ours => Ok(()),
-        _ => restorer.feed(bytes).map_err(|_| damaged()),
-    };
-    let (mut bytes, mut chunk) = (0, vec![0; CHUNK_BYTES]);
-    // Each block begins with its length. A length of 0 follows the last block.
-    loop {
-        let mut length = [0; 4];
-        input.read_exact(&mut length).map_err(unreadable)?;
-        checksum.add(&length);
-        let mut unread_bytes = u32::from_le_bytes(length) as usize;
-        bytes += 4 + unread_bytes as u64;
-        if unread_bytes == 0 {
-            break;
-        }
-        feed(&length)?;
-        while unread_bytes > 0 {
-            let chunk = &mut chunk[..unread_bytes.min(CHUNK_BYTES)];
-            input.read_exact(chunk).map_err(unreadable)?;
-            checksum.add(chunk);
-            feed(chunk)?;
-            unread_bytes -= chunk.len();
-        }
-    }
-    let (expected, mut trailer) = (checksum.end(), Vec::new());
-    input.take(expected.len() as u64 + 1).read_to_end(&mut trailer).map_err(unreadable)?;
-    if trailer.len() < expected.len() {
-        return Err(unreadable(ErrorKind::UnexpectedEof.into()));
-    }
-    let source_configuration = restorer.configuration().cloned().ok_or_else(damaged)?;
-    if trailer == expected && source_configuration.application != *ours {
-        let (name, theirs) = (file.input_name(), source_configuration.application);
-        return Err(Mistake::OtherService { name, theirs, ours: ours.clone() }.into());
-    }
-    let state = restorer.finish_backup(head.index).map_err(|_| damaged())?;
-    if trailer != expected || state.revision() != head.revision {
-        return Err(damaged());
-    }
-    Ok(Backup {
-        file: file.clone(),
-        head,
-        bytes: bytes + (line.len() + trailer.len()) as u64,
-        state,
-        configuration: source_configuration,
-    })
+    let name = file.input_name();
+    let Restored { head, bytes, state, configuration } =
+        backup::read(input, configuration, service).map_err(|error| match error {
+            ReadError::Io(error) => file.unreadable()(error),
+            ReadError::Damaged => file.defective(Defect::Damaged),
+            ReadError::NotABackup { first_line } if first_line.contains(export::FORMAT) => {
+                file.defective(Defect::Export)
+            }
+            ReadError::NotABackup { .. } => file.defective(Defect::NotABackup),
+            ReadError::OtherFormat(format) => Mistake::OtherFormat { name, format }.into(),
+            ReadError::OtherService { theirs, ours } => Mistake::OtherService { name, theirs, ours }.into(),
+        })?;
+    Ok(Backup { file: file.clone(), head, bytes, state, configuration })
 }

@@ -11,21 +11,13 @@ use crate::{
     location::Location,
     notice::{Notice, Notify},
     series::{FOLDER_SERIES, dated_path, delete_oldest},
-    snapshot_copy::SnapshotCopy,
     target::{Checksums, Target, Writer, remove_abandoned},
 };
-use iosdb_client::{
-    Answer, ClientOptions, MemberError, MemberErrors, Store, StoreError, WhyNotDone, driver::find_cluster,
-};
-use iosdb_core::{
-    ClusterId, Revision, Span, UnixTime,
-    message::{Role, Status},
-    service::SnapshotError,
-};
-use iosdb_net::clock::Clock;
+use iosdb_client::{Answer, ClientOptions, MemberErrors, Store, StoreError, WhyNotDone, driver::find_cluster};
+use iosdb_core::{ClusterId, Revision, Span, UnixTime};
 use iosdb_operator::{
     Cluster,
-    members::{self, PolledMember},
+    backup::{self, SnapshotCopy, Source, not_a_snapshot},
 };
 use iosdb_store::{
     Operation, Transaction,
@@ -34,23 +26,14 @@ use iosdb_store::{
     files::backup::{Encoder, Head},
 };
 use std::{
-    cmp::Reverse,
     io,
     path::{Path, PathBuf},
-    thread,
     time::Duration,
 };
 
-/// Delay before the members are queried again.
-const RETRY_DELAY: Span = Span::millis(100);
-/// The longest pause after copying a block. It is short, because a member retains its snapshot only while the client
-/// keeps reading.
-const THROTTLE_MAX: Span = Span::millis(50);
 /// The delay before a failed backup of a series (`--every`) is retried. If the interval of the series is shorter, that
 /// interval is used instead.
 pub const SERIES_RETRY_DELAY: Span = Span::secs(60);
-/// The command gives up after this many failed copies.
-const FAILED_COPIES_MAX: usize = 6;
 /// The default of `--warn-after` without `--every`. The value suits a daily backup job.
 const WARN_AFTER: Span = Span::secs(48 * 3600);
 /// How many bytes at the start of a backup are searched for its [`Point`], the backup's position in the stream of
@@ -116,13 +99,6 @@ impl Job {
         Ok(Taken { path, target, head, bytes })
     }
 
-    /// Takes a backup of any service into one file, from a member that has reached `revision`.
-    pub fn take_revision(&self, path: &Path, revision: Revision) -> Result<(), BackupError> {
-        let target = Target::of(path)?;
-        copy_revision(self, self.cluster_id()?, revision, Destination::Plain(&target))?;
-        target.location().map_or(Ok(()), |file| self.read_back(&file).map(drop))
-    }
-
     pub(crate) fn cluster_id(&self) -> Result<ClusterId, BackupError> {
         Ok(find_cluster(&self.cluster.addresses()?, self.cluster.tls.as_ref(), self.cluster.timeout)?)
     }
@@ -140,11 +116,6 @@ impl Job {
         store.with_timeout(CLOSE_TIMEOUT).close();
         Ok(answer?)
     }
-}
-
-#[expect(clippy::disallowed_methods, reason = "this process has nothing else to do")]
-fn wait(duration: Span) {
-    thread::sleep(Duration::from_nanos(duration.0));
 }
 
 pub(crate) fn ask(store: &Store, operation: Operation<'_>) -> Result<Answer, RequestError> {
@@ -201,35 +172,7 @@ pub(crate) struct Copied {
     pub bytes: u64,
 }
 
-/// A member that can provide a snapshot.
-struct Source {
-    endpoint: String,
-    is_relayed: bool,
-    status: Status,
-}
-
-impl Source {
-    fn name(&self) -> String {
-        format!("{} at {}", self.status.node, self.endpoint)
-    }
-}
-
-/// Why a copy has ended early.
-enum CopyError {
-    /// The source member failed, so the copy can be retried with another one.
-    Member(io::Error),
-    /// No retry can help: the user is denied, or the target is unwritable, or a stream with part of a failed copy.
-    Fatal(BackupError),
-}
-
-impl From<io::Error> for CopyError {
-    fn from(error: io::Error) -> Self {
-        match error.get_ref().and_then(|inner| inner.downcast_ref::<MemberError>()) {
-            Some(denial) if denial.is_denial() => Self::Fatal(BackupError::Denied(denial.clone())),
-            _ => Self::Member(error),
-        }
-    }
-}
+type CopyError = backup::CopyError<BackupError>;
 
 impl From<BackupError> for CopyError {
     fn from(error: BackupError) -> Self {
@@ -244,42 +187,14 @@ pub(crate) fn copy_from_any_source(
     destination: Destination<'_>,
 ) -> Result<Copied, BackupError> {
     let revision = if job.stale { Revision(0) } else { current_revision(job)? };
-    copy_revision(job, cluster, revision, destination)
-}
-
-fn copy_revision(
-    job: &Job,
-    cluster: ClusterId,
-    revision: Revision,
-    destination: Destination<'_>,
-) -> Result<Copied, BackupError> {
     // Opening a pipe blocks until it has a reader, so the target is opened before the timeout starts.
     let mut writer = match destination {
         Destination::Plain(target) => Some(Writer::open(target, &job.recipients)?),
         Destination::Series(_) | Destination::Base(_) => None,
     };
-    let mut clock = Clock::default();
-    let deadline = clock.now() + job.cluster.timeout;
-    let mut errors = MemberErrors::default();
-    loop {
-        // The members' own addresses may lead nowhere from here, so they are tried only after the given ones.
-        let tries_all = !errors.0.is_empty() || deadline.since(clock.now()).times(2) < job.cluster.timeout;
-        for source in sources(job, cluster, revision, tries_all)? {
-            match copy_from(job, cluster, &source, (destination, &mut writer)) {
-                Ok(copied) => return Ok(copied),
-                Err(CopyError::Fatal(error)) => return Err(error),
-                Err(CopyError::Member(error)) => errors.push(&source.name(), error),
-            }
-        }
-        if tries_all && (errors.0.len() >= FAILED_COPIES_MAX || clock.now() >= deadline) {
-            errors.0.dedup_by_key(|(member, error)| format!("{member}: {error}"));
-            return Err(match errors.0.is_empty() {
-                true => BackupError::NoSource(revision),
-                false => BackupError::CopiesFailed(errors),
-            });
-        }
-        wait(RETRY_DELAY);
-    }
+    backup::copy_from_any(&job.cluster, cluster, revision, |source| {
+        copy_from(job, cluster, source, (destination, &mut writer))
+    })
 }
 
 /// The current revision, obtained by a linearizable read.
@@ -290,25 +205,6 @@ fn current_revision(job: &Job) -> Result<Revision, BackupError> {
     }
 }
 
-/// The members that have reached `revision`. Those that have answered directly come first. Among them the leader comes
-/// last, and the others are sorted by descending applied index.
-fn sources(job: &Job, cluster: ClusterId, revision: Revision, tries_all: bool) -> Result<Vec<Source>, BackupError> {
-    let source = |PolledMember { endpoint, through, answer, .. }| {
-        Some(Source { endpoint, is_relayed: through.is_some(), status: answer.ok()?.status })
-    };
-    let members = if tries_all { members::ask_all(&job.cluster)? } else { members::ask_reachable(&job.cluster)? };
-    let denial = members.iter().find_map(|member| member.error().filter(|error| error.is_denial()));
-    if let Some(why) = denial.filter(|_| members::statuses(&members).next().is_none()) {
-        return Err(BackupError::Denied(why.clone()));
-    }
-    let mut sources: Vec<Source> = members.into_iter().filter_map(source).collect();
-    sources.retain(|source| source.status.cluster == Some(cluster) && source.status.revision >= revision);
-    sources.retain(|source| tries_all || !source.is_relayed);
-    sources
-        .sort_by_key(|source| (source.is_relayed, source.status.role == Role::Leader, Reverse(source.status.applied)));
-    Ok(sources)
-}
-
 /// Copies the snapshot of `source`. Takes the already open writer from `unused_writer`, if there is one. Otherwise
 /// opens the target.
 fn copy_from(
@@ -317,18 +213,13 @@ fn copy_from(
     source: &Source,
     (destination, unused_writer): (Destination<'_>, &mut Option<Writer>),
 ) -> Result<Copied, CopyError> {
-    let mut copy =
-        SnapshotCopy::begin(cluster, job.cluster.at(&source.endpoint), source.status.applied, job.cluster.timeout)?;
-    let snapshot = copy.snapshot();
-    // The date orders a series, so it must not depend on this machine's clock.
-    let unix_ns = source.status.time_of_day.0.saturating_mul(1_000_000);
-    let head = Head::new(cluster, copy.node, unix_ns, snapshot.revision, snapshot.meta.index);
+    let (mut copy, head) = source.begin(&job.cluster, cluster)?;
     let (mut encoder, mut first_bytes) = Encoder::begin(&head);
     let target = match destination {
         Destination::Plain(target) => target,
         Destination::Series(path) => &Target::of(&dated_path(path, &head.time, cluster, head.revision))?,
         Destination::Base(folder) => &loop {
-            if let Some(point) = encoder.point() {
+            if let Some(point) = encoder.parts().point {
                 break Target::in_archive(folder.join(&Object::Base(point).name(cluster)));
             }
             let block = copy.next_block()?.filter(|_| first_bytes.len() < POINT_WITHIN_BYTES);
@@ -338,7 +229,7 @@ fn copy_from(
     };
     let mut writer = unused_writer.take().map_or_else(|| Writer::open(target, &job.recipients), Ok)?;
     writer.write(&first_bytes)?;
-    let point = encoder.point();
+    let point = encoder.parts().point;
     match write_backup(job, copy, encoder, writer) {
         Ok(bytes) => Ok(Copied { head, point, bytes }),
         // A stream cannot be rewound for a retry.
@@ -349,19 +240,8 @@ fn copy_from(
     }
 }
 
-fn not_a_snapshot(_: SnapshotError) -> io::Error {
-    io::Error::other("the received data is not a snapshot")
-}
-
-fn write_backup(job: &Job, mut copy: SnapshotCopy, mut encoder: Encoder, mut writer: Writer) -> Result<u64, CopyError> {
-    let mut clock = Clock::default();
-    let mut started = clock.now();
-    while let Some(block) = copy.next_block()? {
-        writer.write(&encoder.block(&block).map_err(not_a_snapshot)?)?;
-        // Pauses for as long as the copy of the block took, which leaves the member half of its time for other clients.
-        wait(clock.now().since(started).min(THROTTLE_MAX));
-        started = clock.now();
-    }
+fn write_backup(job: &Job, copy: SnapshotCopy, mut encoder: Encoder, mut writer: Writer) -> Result<u64, CopyError> {
+    copy.for_each_block(|block| Ok::<_, CopyError>(writer.write(&encoder.block(block).map_err(not_a_snapshot)?)?))?;
     writer.write(&encoder.finish().map_err(not_a_snapshot)?)?;
     Ok(writer.finish(&job.checksums)?)
 }

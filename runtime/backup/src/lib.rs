@@ -5,7 +5,6 @@
 //! options of `ios`.
 
 mod archive;
-pub mod durable;
 mod error;
 pub mod etcd;
 pub mod file;
@@ -20,7 +19,6 @@ mod notice;
 #[cfg_attr(not(feature = "extras"), path = "disabled/s3.rs")]
 mod s3;
 mod series;
-mod snapshot_copy;
 mod target;
 pub mod temporary;
 mod timeline;
@@ -31,6 +29,7 @@ pub use error::{BackupError, Defect, Mistake, RequestError, S3Mistake};
 pub use follow::{Schedule, follow};
 pub use input::{Decryption, is_backup};
 pub use inspect::{Inspection, PlainBackup};
+pub use iosdb_operator::durable;
 pub use job::{Job, SERIES_RETRY_DELAY, Taken};
 pub use keys::{Identities, Recipient};
 pub use location::Location;

@@ -19,11 +19,8 @@ pub struct Answer {
 
 impl Answer {
     pub(crate) fn of(outcome: Outcome) -> Result<Self, StoreError> {
-        match outcome {
-            Outcome::Done { revision, reply } => Ok(Self { revision, reply }),
-            Outcome::NotDone { why } => Err(StoreError::NotDone(why)),
-            Outcome::Unknown { why } => Err(StoreError::Unknown(why)),
-        }
+        let iosdb_remote::Answer { revision, reply } = iosdb_remote::Answer::of(outcome)?;
+        Ok(Self { revision, reply })
     }
 
     /// Decodes the reply: one outcome for each operation.

@@ -1,7 +1,7 @@
 //! The errors of calls to the store. Each error also tells whether the failed request took effect.
 
-use crate::member_error::MemberErrors;
 use iosdb_core::client::{WhyNotDone, WhyUnknown};
+use iosdb_remote::{CallError, Effect, MemberErrors};
 use iosdb_store::{BriefReply, ExecutionError};
 use std::io;
 
@@ -68,18 +68,6 @@ pub enum WhyNotObtained {
     Impossible(String),
 }
 
-/// What a failed call has done to the store.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Effect {
-    /// The request has no effect, now or later. A retry is safe.
-    NotDone,
-    /// The request was executed exactly once. Only its results are missing.
-    Done,
-    /// The request may have been executed, or may be executed later, but at most once. Before retrying, read the key to
-    /// find out, or make the write conditional.
-    Unknown,
-}
-
 impl StoreError {
     /// Whether the request was executed.
     pub fn effect(&self) -> Effect {
@@ -98,4 +86,18 @@ impl StoreError {
     }
 
     pub(crate) const CLOSED: Self = Self::NotDone(WhyNotDone::Closed);
+}
+
+impl From<CallError> for StoreError {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::NotDone(why) => Self::NotDone(why),
+            CallError::Unreachable(errors) => Self::Unreachable(errors),
+            CallError::Misconfigured(errors) => Self::Misconfigured(errors),
+            CallError::Invalid(why) => Self::Invalid(why),
+            CallError::Io(error) => Self::Io(error),
+            CallError::Unknown(why) => Self::Unknown(why),
+            CallError::Stopped => Self::Stopped,
+        }
+    }
 }

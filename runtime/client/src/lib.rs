@@ -28,9 +28,8 @@
 //! prevents a write from being executed twice. After an error, [`StoreError::effect`] gives the outcome of the write:
 //! done, not done, or unknown.
 //!
-//! The lower-level module [`driver`] is for benchmarks, and for clients of replicated services other than the store.
+//! The lower-level module [`driver`] is for benchmarks. It comes from `iosdb-remote`, which knows no service.
 
-mod addresses;
 mod answer;
 #[cfg(any(feature = "tokio", doc))]
 pub mod asynchronous;
@@ -39,22 +38,16 @@ pub mod asynchronous;
 #[allow(dead_code, unused_imports, reason = "the blocking guards do not use every async method")]
 mod asynchronous;
 mod blocking;
-pub mod driver;
 mod entry;
 mod error;
 mod history;
-mod member_error;
-mod monitor;
-mod operator;
-mod service;
+mod recipes;
 mod transaction;
-mod worker;
 
 pub use answer::Answer;
 pub use blocking::{Election, HistoryPages, Leaders, Leadership, Lease, Lock, LockGuard, Pages, Range, Store, Watch};
-pub use driver::{allow_plaintext_passwords, set_default_credentials};
 pub use entry::{Change, Entry, LeaseInfo, LeaseState, Page, Value};
-pub use error::{Effect, StoreError, WhyNotObtained};
+pub use error::{StoreError, WhyNotObtained};
 pub use history::{Author, HistoryPage, PastChange};
 pub use iosdb_core::{
     Addresses, Credentials, Edit, EditError, LeaseId, NodeId, Revision, Roster, Setting,
@@ -65,17 +58,12 @@ pub use iosdb_core::{
 #[cfg(feature = "tls")]
 pub use iosdb_net::tls::TlsFileError;
 pub use iosdb_net::{TlsError, tls::ClientTls as Tls};
+pub use iosdb_remote::{
+    ChangeError, EditOutcome, Effect, MemberError, MemberErrors, Operator, Unreachable, WrongPort,
+    driver::{self, allow_plaintext_passwords, set_default_credentials},
+};
 pub use iosdb_store::{
     BriefReply, ChangeQuery, ExecutionError, Keys, Metadata, Part, Relation,
     recipes::{Fence, Leader},
 };
-pub use member_error::{MemberError, MemberErrors, Unreachable, WrongPort};
-pub use operator::{ChangeError, EditOutcome, Operator};
-// For `iosdb-embed`, and not part of the stable API.
 pub use transaction::{Committed, Compare, Executed, Operation, OperationResult, Transaction};
-#[doc(hidden)]
-pub use {
-    blocking::{block_on, park_once_for},
-    monitor::{Monitor, Publisher, monitor},
-    service::ServiceClient,
-};

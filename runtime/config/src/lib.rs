@@ -7,7 +7,6 @@
 //! [`prototype`].
 
 mod document;
-pub mod etcd;
 pub mod ini;
 mod members;
 mod memory;
@@ -17,6 +16,7 @@ mod reference;
 mod settings;
 pub mod shell_commands;
 mod spelling;
+mod store_settings;
 mod tls;
 mod values;
 mod warnings;
@@ -24,15 +24,15 @@ mod warnings;
 pub use document::{ConfigError, Origin, ResolvedSetting};
 pub use iosdb_core::message::check_address;
 pub use members::{InvalidMember, Listen, MemberConfig};
-pub use memory::{Overdrawn, Reservations};
+pub use memory::{Overdrawn, Reservations, StoreLimits};
 pub use settings::{InvalidChange, changeable_keys, cluster_values, parse_change};
 pub use spelling::closest_name;
+pub use store_settings::{BCRYPT_COSTS, EtcdVersion};
 pub use tls::TlsTable;
 pub use values::{parse_zone, to_json};
 
 use document::Document;
 use iosdb_core::{Configuration, ConfigurationDraft, ConfigurationError, NodeId, Options, QuorumError, Span};
-use iosdb_gateway::Version;
 use iosdb_server::{ClientLimits, ClientPorts, Persistence, Port, ServerConfig};
 use members::{addresses, check_listen};
 use settings::Draft;
@@ -66,7 +66,7 @@ pub struct ClusterFile {
     pub max_state_bytes: Option<u64>,
     pub tls: TlsTable,
     pub admit_hosts: Option<Vec<String>>,
-    pub etcd_version: Version,
+    pub etcd_version: EtcdVersion,
     pub bcrypt_cost: Option<u32>,
     pub replace: Replace,
     /// With [`Replace::Auto`], how long the old disk must be silent before a new disk replaces it as a voter.
@@ -75,8 +75,8 @@ pub struct ClusterFile {
 
 /// With less disk space, a few of the largest requests can exceed the reserve.
 pub const DISK_MIN: u64 = 64 << 20;
-const REQUEST_BYTES_MAX: usize = 10 << 20;
-const TXN_OPS_MAX: usize = 10_000;
+pub const REQUEST_BYTES_MAX: usize = 10 << 20;
+pub const TXN_OPS_MAX: usize = 10_000;
 
 /// Whether a member that has lost its disk rejoins with an empty data directory automatically, or only on an operator's
 /// command.
@@ -100,12 +100,12 @@ impl Default for ClusterFile {
             disk: None,
             clients_max: None,
             clients_memory: None,
-            history_time: iosdb_server::Retention::default().time,
+            history_time: Span::secs(600),
             history_revisions: None,
             max_state_bytes: None,
             tls: TlsTable::default(),
             admit_hosts: None,
-            etcd_version: Version::default(),
+            etcd_version: EtcdVersion { minor: 5, patch: 30 },
             bcrypt_cost: None,
             replace: Replace::Manual,
             // Long enough for a machine to restart, or for a volume to be attached again.
@@ -149,6 +149,7 @@ impl ClusterFile {
     /// Validates a file. Returns its text without the `[[member]]` tables, and the number of members. The text is
     /// meant for a new cluster, so two more parts are removed: the setting `replace`, because a member with
     /// `replace = "auto"` refuses `--init`, and the table `[tls]`, because its certificates are for other hosts.
+    #[cfg(feature = "rewrite")]
     pub fn without_members(path: &Path) -> Result<(String, usize), ConfigError> {
         let (name, text) = (path.display().to_string(), read_file(path)?);
         let members = Self::parse(&name, &text)?.members.len();
@@ -234,7 +235,7 @@ impl ClusterFile {
         Ok(())
     }
 
-    /// The settings of the member `id`, which this file must list.
+    /// The settings of the member `id`, which this file must list. It speaks only the native protocol.
     pub fn server_config(&self, reserved: &Reservations, id: NodeId, data: PathBuf) -> ServerConfig {
         let mut peers = std::collections::BTreeMap::new();
         for member in &self.members {
@@ -245,14 +246,11 @@ impl ClusterFile {
         let metrics =
             member.metrics_listen_address().map(|at| Port { scheme: iosdb_net::Scheme::Plaintext, ..Port::tcp(at) });
         let clients = ClientPorts {
-            http_rules: Default::default(),
             client: client.map(Port::tcp).collect(),
             etcd: Vec::from_iter(member.etcd_listen_address().map(Port::tcp)),
             metrics: Vec::from_iter(metrics),
             tls: self.tls.for_clients(id),
-            aliases: self.members.iter().filter_map(|member| member.http.clone()).collect(),
             root_on_loopback: false,
-            has_public_metrics: false,
         };
         ServerConfig {
             node: id,
@@ -265,9 +263,7 @@ impl ClusterFile {
             admit_hosts: self.admit_hosts.clone().unwrap_or_default(),
             clients,
             limits: reserved.clients,
-            retention: reserved.retention,
-            etcd_version: self.etcd_version,
-            bcrypt_cost: self.bcrypt_cost,
+            extension: None,
             data,
             persistence: self.persistence,
         }
@@ -285,12 +281,13 @@ pub fn read_file(path: &Path) -> Result<String, ConfigError> {
     })
 }
 
-fn single_member_file() -> String {
+/// The text of [`ClusterFile::built_in`].
+pub fn single_member_file() -> String {
     format!("[[member]]\nid = 0\npeer = \"127.0.0.1:{PEER_PORT}\"\nclient = \"127.0.0.1:{CLIENT_PORT}\"\n")
 }
 
 /// The environment variables whose names begin with `IOS_`.
-fn variables() -> Vec<(String, String)> {
+pub fn variables() -> Vec<(String, String)> {
     let all = std::env::vars_os();
     let ours = all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())));
     ours.filter(|(name, _)| name.starts_with("IOS_")).collect()

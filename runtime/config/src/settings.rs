@@ -125,7 +125,7 @@ settings! {
     promised etcd_version: parsed("a version of etcd in quotes, such as \"3.5.30\"") => file.etcd_version;
     /// Hash new passwords by bcrypt with this cost, so that etcd can verify them after a move back. Without it, and for
     /// passwords of more than 72 bytes, Ios uses Argon2id.
-    promised bcrypt_cost: number().within(iosdb_gateway::BCRYPT_COSTS, "4 to 14").optional() => file.bcrypt_cost;
+    promised bcrypt_cost: number().within(crate::BCRYPT_COSTS, "4 to 14").optional() => file.bcrypt_cost;
     /// All memory that this member may use, also under attack or while it receives a snapshot. The quota and the other
     /// limits are reserved from it. The default is 7/8 of the memory of the container or the machine.
     promised memory: size().within(MEMORY_MIN.., "a size of at least \"128MiB\"").optional() => file.memory;

@@ -452,6 +452,7 @@ fn thrifty_is_on_or_off() {
 }
 
 #[test]
+#[cfg(feature = "rewrite")]
 fn a_local_cluster_does_not_inherit_automatic_replacement() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, format!("[node]\nreplace = \"auto\"\nmax_batch = 7\n{}", single_member_file())).unwrap();

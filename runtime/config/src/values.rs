@@ -56,13 +56,13 @@ impl<T: 'static> ValueType<T> {
 
 /// `text` as a TOML string, with quotes and escapes.
 pub fn quoted(text: impl Display) -> String {
-    toml::Value::String(text.to_string()).to_string()
+    // TOML has the escapes of JSON, and one more forbidden character.
+    serde_json::Value::String(text.to_string()).to_string().replace('\x7f', "\\u007f")
 }
 
 /// Converts a TOML value from [`ValueType::write`] to JSON.
 pub fn to_json(toml: &str) -> serde_json::Value {
-    // Such a TOML value is already valid JSON, unless it is a string in single quotes.
-    serde_json::from_str(toml).unwrap_or_else(|_| toml.trim_matches('\'').into())
+    serde_json::from_str(toml).unwrap_or_else(|_| toml.into())
 }
 
 fn as_string(value: &impl Display) -> Option<String> {

@@ -1,15 +1,11 @@
 //! Typed calls to a cluster.
 
-use crate::{config::Config, error::Error};
-use iosdb_backup::{BackupError, Checksums, Decryption, Job, Location};
-use iosdb_client::{Answer, ClientOptions, Edit, Monitor, Operator, Roster, ServiceClient, block_on, park_once_for};
-use iosdb_core::{
-    Configuration,
-    service::{Access, Machine},
-};
+use crate::{backup, config::Config, error::Error};
+use iosdb_core::{Configuration, service::Access};
 use iosdb_net::clock::Clock;
 use iosdb_operator::Cluster;
-use iosdb_typed::{REQUEST_MAX, Request, StateMachine, Typed, decode_reply};
+use iosdb_remote::{Answer, Edit, Operator, Roster, ServiceClient, block_on, monitor::Monitor, park_once_for};
+use iosdb_typed::{REQUEST_MAX, Request, StateMachine, decode_reply};
 use std::{
     future::poll_fn,
     marker::PhantomData,
@@ -127,20 +123,9 @@ impl<M: StateMachine> Client<M> {
     /// before the call. The file is read back, which needs memory for one more state.
     pub fn backup(&self, path: impl AsRef<Path>) -> Result<(), Error> {
         let revision = block_on(self.send(Access::Read, Request::Revision))?.revision;
-        let job = Job {
-            cluster: self.cluster.clone(),
-            client: ClientOptions::default(),
-            recipients: Vec::new(),
-            stale: false,
-            every: None,
-            keep: None,
-            warn_after: None,
-            notify: Arc::new(|notice| tracing::warn!("{notice}")),
-            checksums: Checksums::default(),
-        };
         let configuration = Configuration::new(self.members()?.in_force.draft).map_err(Error::invalid)?;
-        job.take_revision(path.as_ref(), revision)?;
-        read_backup::<M>(path.as_ref(), &configuration).map(drop)
+        backup::take(&self.cluster, revision, path.as_ref())?;
+        backup::read::<M>(path.as_ref(), &configuration).map(drop)
     }
 
     async fn send(&self, access: Access, request: Request<M>) -> Result<Answer, Error> {
@@ -170,16 +155,4 @@ pub(crate) fn encode<M: StateMachine>(request: Request<M>) -> Result<Vec<u8>, Er
         return Err(Error::Invalid(format!("the request has {} bytes; the limit is {REQUEST_MAX}", bytes.len())));
     }
     Ok(bytes)
-}
-
-pub(crate) fn read_backup<M: StateMachine>(
-    path: &Path,
-    configuration: &Configuration,
-) -> Result<Machine<Typed<M>>, Error> {
-    let location = Location::of(path).map_err(BackupError::from)?;
-    let backup = iosdb_backup::file::read(&location, &Decryption::default(), configuration, Typed::<M>::default())?;
-    match backup.state.service().failure() {
-        Some(why) => Err(Error::Invalid(format!("{location}: {why}"))),
-        None => Ok(backup.state),
-    }
 }

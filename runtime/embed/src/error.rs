@@ -1,9 +1,9 @@
 //! The errors of members and clients.
 
-use iosdb_backup::BackupError;
-use iosdb_client::{ChangeError, Effect, StoreError};
 use iosdb_config::ConfigError;
 use iosdb_core::{client::WhyNotDone, message::Refusal};
+use iosdb_operator::backup::NoBackup;
+use iosdb_remote::{CallError, ChangeError, Effect};
 use iosdb_server::ServerError;
 use iosdb_typed::ReplyError;
 use std::fmt;
@@ -28,13 +28,22 @@ pub enum Error {
     #[error("the state has more than its quota of {0} bytes; shrink it, or raise `max_state_bytes` or `memory`")]
     Full(u64),
     #[error(transparent)]
-    Request(StoreError),
+    Request(CallError),
     #[error("done, but {0}")]
     Reply(#[from] ReplyError),
     #[error(transparent)]
     Change(#[from] ChangeError),
-    #[error(transparent)]
-    Backup(#[from] BackupError),
+    #[error("{0}")]
+    Backup(String),
+    /// The checks that have failed, each with its reason.
+    #[error("{0}")]
+    Unhealthy(String),
+}
+
+impl From<NoBackup> for Error {
+    fn from(why: NoBackup) -> Self {
+        Self::Backup(why.to_string())
+    }
 }
 
 impl Error {
@@ -53,10 +62,10 @@ impl Error {
     }
 }
 
-impl From<StoreError> for Error {
-    fn from(error: StoreError) -> Self {
+impl From<CallError> for Error {
+    fn from(error: CallError) -> Self {
         match error {
-            StoreError::NotDone(WhyNotDone::Refused(Refusal::Full { limit })) => Self::Full(limit),
+            CallError::NotDone(WhyNotDone::Refused(Refusal::Full { limit })) => Self::Full(limit),
             other => Self::Request(other),
         }
     }

@@ -3,6 +3,7 @@
 //!
 //! `docs/recipes/your-own-service.md` builds a bank with this crate, and tests it with `iosdb-sim`.
 
+mod backup;
 mod client;
 mod config;
 mod error;
@@ -11,8 +12,8 @@ mod member;
 pub use client::Client;
 pub use config::Config;
 pub use error::Error;
-pub use iosdb_client::{Edit, Effect, NodeId, Roster, Tls};
 pub use iosdb_config::ClusterFile;
+pub use iosdb_remote::{Edit, Effect, NodeId, Roster, Tls};
 pub use iosdb_server::Leaders;
 pub use iosdb_typed::{
     CodecError, Context, Index, REPLY_MAX, REQUEST_MAX, ReplyError, Saved, Span, StateMachine, Time, decode, encode,

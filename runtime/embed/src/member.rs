@@ -1,11 +1,11 @@
 //! A member on threads of this process: how it gets its data directory, starts and stops.
 
 use crate::{
-    client::{Client, encode, read_backup},
+    backup,
+    client::{Client, encode},
     config::Config,
     error::Error,
 };
-use iosdb_client::{Edit, NodeId, block_on, driver::ask_status, monitor};
 use iosdb_config::Replace;
 use iosdb_core::{
     Configuration, ConfigurationDraft, Fault, OpenError, Reservation, Span, Time,
@@ -16,8 +16,10 @@ use iosdb_core::{
 };
 use iosdb_net::{clock::Clock, tls::TlsMode};
 use iosdb_operator::{Cluster, doctor, new_disk};
+use iosdb_remote::{Edit, NodeId, block_on, driver::ask_status, monitor::monitor};
 use iosdb_server::{
-    Directory, End, Leaders, LocalReads, Server, ServerConfig, ServerError, Stopper,
+    Directory, End, Leaders, LocalReads, Observer, Server, ServerConfig, ServerError, Stopper,
+    health::{self, Check},
     lifecycle::{self, Place, Program},
 };
 use iosdb_typed::{Request, StateMachine, Typed, decode_reply};
@@ -32,12 +34,15 @@ use std::{
     str::FromStr,
     sync::{Arc, OnceLock},
     thread,
+    time::Duration,
 };
 
 /// Tells [`Start::Auto`] that the cluster is new. A lost or unmounted disk lacks it.
 const BOOTSTRAP_FILE: &str = "bootstrap";
 /// The pause between two attempts while a member starts.
 const RETRY_INTERVAL: Span = Span::millis(20);
+/// A member whose thread is busy for longer is not healthy.
+const OBSERVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Where a member gets its state. `Bootstrap`, `Join` and `Restore` need an empty directory. Ios does not guess,
 /// because an empty directory may mean a new cluster or a lost disk.
@@ -88,6 +93,7 @@ pub struct Member<M> {
     leaders: Leaders,
     local_reads: LocalReads,
     stopper: Stopper,
+    observer: Observer,
 }
 
 impl<M: StateMachine + Send + 'static> Member<M> {
@@ -124,6 +130,7 @@ impl<M: StateMachine + Send + 'static> Member<M> {
         // The start executes the log.
         let server = catch_unwind(AssertUnwindSafe(|| Server::start_with_doctor(settings, service, doctor::examine)));
         let server = server.map_err(|panic| Error::Stopped(describe_panic(&*panic)))?.map_err(start_error::<M>)?;
+        let observer = server.observer();
         let (leaders, local_reads, stopper) = (server.leaders(), server.local_reads(), server.stopper());
         let await_end = move || {
             _ = end.set(explain(server.join(), failure.get()));
@@ -134,7 +141,7 @@ impl<M: StateMachine + Send + 'static> Member<M> {
             return Err(ServerError::System { operation: "start a thread", error }.into());
         }
 
-        let member = Self { id, client, leaders, local_reads, stopper };
+        let member = Self { id, client, leaders, local_reads, stopper, observer };
         member.await_status(&cluster)?;
         while !rejoins && Directory::is_joining(data) {
             member.client.check_running()?;
@@ -167,6 +174,31 @@ impl<M: StateMachine + Send + 'static> Member<M> {
             Ok(decode_reply(&reply.ok_or(Error::NotReady)?)?)
         })
         .await
+    }
+
+    /// For a readiness probe, like `/readyz` of the store: the member votes, follows a leader, has caught up, and can
+    /// write. The next member may then be restarted.
+    pub fn ready(&self) -> Result<(), Error> {
+        verdict(health::readiness(&self.observe(Observer::report)?))
+    }
+
+    /// For an alert, like `/health` of the store: the member is [ready](Member::ready), its log has room, and its
+    /// certificates are valid.
+    pub fn health(&self) -> Result<(), Error> {
+        let report = self.observe(Observer::report)?;
+        verdict(health::readiness(&report).into_iter().chain(health::health(&report)))
+    }
+
+    /// The member's metrics in the text format of Prometheus, for your own `/metrics`.
+    pub fn metrics(&self) -> Result<String, Error> {
+        self.observe(Observer::metrics)
+    }
+
+    /// Needs neither a connection nor a quorum.
+    fn observe<T>(&self, ask: fn(&Observer, Duration) -> Option<T>) -> Result<T, Error> {
+        let answer = ask(&self.observer, OBSERVER_TIMEOUT);
+        self.client.check_running()?;
+        answer.ok_or_else(|| Error::Unhealthy("the member's thread does not answer".into()))
     }
 
     /// Waits until this member has opened. That also proves that calls reach it.
@@ -224,9 +256,22 @@ impl<M> Drop for Member<M> {
     }
 }
 
+fn verdict(checks: impl IntoIterator<Item = Check>) -> Result<(), Error> {
+    let failures = checks.into_iter().filter_map(|Check { name, failure }| Some(format!("{name}: {}", failure?)));
+    let text = Vec::from_iter(failures).join("; ");
+    if text.is_empty() { Ok(()) } else { Err(Error::Unhealthy(text)) }
+}
+
 fn check_settings(Config { file, tls, .. }: &Config, id: NodeId) -> Result<(), Error> {
     if file.member(id).is_none() {
         return Err(Error::Invalid(format!("the configuration has no [[member]] with id = {}", id.0)));
+    }
+    if let keys @ [_, ..] = &file.store_settings()[..] {
+        return Err(Error::Invalid(format!(
+            "only `ios serve` honours {}; remove that from the configuration. An embedded member has no store and no \
+             HTTP, so export `Member::health` and `Member::metrics` yourself",
+            keys.join(", ")
+        )));
     }
     if tls.is_none() && file.tls.for_clients(id).is_some_and(|port| port.mode == TlsMode::Require) {
         return Err(Error::invalid("the client ports require TLS, so set the field `tls` of `Config`"));
@@ -300,7 +345,7 @@ impl<M: StateMachine + Send> Program for Embedded<'_, M> {
 
     fn backup(&mut self, config: &ServerConfig) -> Result<Machine<Typed<M>>, Error> {
         let Start::Restore(path) = self.start else { return Err(self.refused(StartRefusal::Backup)) };
-        read_backup::<M>(path, &config.configuration)
+        backup::read::<M>(path, &config.configuration)
     }
 
     fn refused(&self, why: StartRefusal) -> Error {

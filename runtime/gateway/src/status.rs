@@ -1,7 +1,9 @@
 //! The part of the member's state that the gateway can read without sending the node a request.
 
+pub use iosdb_core::member_id;
+
 use iosdb_core::{
-    NodeId, Revision,
+    Revision,
     message::{Role, Status, Storage, Usage},
     rights::AuthStatus,
 };
@@ -34,9 +36,4 @@ impl MemberStatus {
     pub(crate) fn cluster_id(&self) -> u64 {
         self.status.cluster.map_or(0, |cluster| cluster.0 as u64)
     }
-}
-
-/// The id by which etcd clients know a member. It is the node id plus one, because etcd clients treat 0 as "no member".
-pub fn member_id(node: NodeId) -> u64 {
-    u64::from(node.0) + 1
 }

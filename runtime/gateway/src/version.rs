@@ -2,7 +2,7 @@
 //! versions: Kubernetes asks for the progress of watches only if the version is at least 3.5.13, and `kubeadm` 1.34
 //! requires 3.5.24.
 
-use std::{fmt, str::FromStr};
+use std::fmt;
 
 /// A release of etcd 3.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -12,6 +12,10 @@ pub struct Version {
 }
 
 impl Version {
+    pub fn new(minor: u16, patch: u16) -> Self {
+        Self { minor, patch }
+    }
+
     pub fn is_at_least_3_6(self) -> bool {
         self.minor >= 6
     }
@@ -32,17 +36,5 @@ impl Default for Version {
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "3.{}.{}", self.minor, self.patch)
-    }
-}
-
-impl FromStr for Version {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let parse = || {
-            let (minor, patch) = text.strip_prefix("3.")?.split_once('.')?;
-            Some(Self { minor: minor.parse().ok()?, patch: patch.parse().ok()? })
-        };
-        parse().ok_or_else(|| format!("{text:?} is not of the form 3.MINOR.PATCH"))
     }
 }

@@ -1,13 +1,13 @@
 //! How to reach a running cluster.
 
-use iosdb_client::{
-    ChangeError, MemberError, MemberErrors, Operator, Tls,
-    driver::{Race, Target, ask},
-};
 use iosdb_config::{CLIENT_PORT, ClusterFile, ConfigError, PEER_PORT};
 use iosdb_core::{
     Span,
     message::{Admin, Body, ClientRequest, ClientResponse, InForce},
+};
+use iosdb_remote::{
+    ChangeError, MemberError, MemberErrors, Operator, Tls,
+    driver::{Race, Target, ask},
 };
 use std::{
     net::{Ipv4Addr, SocketAddr, TcpStream},

@@ -5,16 +5,16 @@ use crate::{
     diagnosis::{diagnose, format_span},
     members::{PolledMember, ask_all, is_reader, leader, statuses},
 };
-use iosdb_client::{
-    MemberError,
-    driver::{ask_member, connect},
-};
 use iosdb_config::ConfigError;
 use iosdb_core::{
     NodeId, Span,
     message::{Body, ClientRequest, ClientResponse, Refusal},
 };
 use iosdb_net::clock::{Clock, until};
+use iosdb_remote::{
+    MemberError,
+    driver::{ask_member, connect},
+};
 use serde_json::{Value, json};
 use std::{
     io::{self, ErrorKind, Read, Write},

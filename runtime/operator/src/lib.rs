@@ -1,12 +1,14 @@
 //! What an operator does with a running cluster: poll its [`members`], check its [`health`], find its problems
-//! ([`doctor`]), and replace a lost disk ([`new_disk`]). Start at [`Cluster`].
+//! ([`doctor`]), replace a lost disk ([`new_disk`]), and copy its state ([`backup`]). Start at [`Cluster`].
 //!
 //! Calls block, and print nothing. The advice in findings and errors names the commands of `ios`.
 
 pub mod access;
+pub mod backup;
 mod cluster;
 pub mod diagnosis;
 pub mod doctor;
+pub mod durable;
 pub mod edits;
 pub mod health;
 mod lost_quorum;

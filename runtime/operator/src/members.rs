@@ -6,10 +6,6 @@ use crate::{
     package,
     serve_command::{Manager, pod_of},
 };
-use iosdb_client::{
-    MemberError,
-    driver::{AskError, Race, ask},
-};
 use iosdb_config::{
     ClusterFile, ConfigError,
     shell_commands::{as_user, machine},
@@ -24,6 +20,10 @@ use iosdb_core::{
 use iosdb_net::{
     clock::{Clock, unix_ns},
     names,
+};
+use iosdb_remote::{
+    MemberError,
+    driver::{AskError, Race, ask},
 };
 use iosdb_server::{
     Directory, Owner, Silence,

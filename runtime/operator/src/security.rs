@@ -4,14 +4,14 @@
 //! configuration file. Data directories and key files are checked only for members on this machine.
 
 use crate::members::PolledMember;
-use iosdb_client::{
-    MemberError, Tls, TlsError,
-    driver::{Target, ask},
-};
 use iosdb_config::{ClusterFile, MemberConfig};
 use iosdb_core::{
     NodeId, Span,
     message::{Body, ClientRequest},
+};
+use iosdb_remote::{
+    MemberError, Tls, TlsError,
+    driver::{Target, ask},
 };
 use std::{fs, os::unix::fs::MetadataExt, path::Path};
 

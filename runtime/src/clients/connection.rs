@@ -1,8 +1,8 @@
 //! One client connection, and the choice of its protocol.
 
 use super::native::Native;
+use crate::gateway::{Remote, Scope};
 use iosdb_core::{Caller, Time, wire::MAGIC};
-use iosdb_gateway::Scope;
 use iosdb_net::{NATIVE_ALPN, Pipe, PipeError, TlsError};
 use std::net::SocketAddr;
 
@@ -21,7 +21,7 @@ pub(super) enum Protocol {
     /// The TLS handshake is under way, or the client has sent nothing yet. Holds the bytes of the first read.
     Unknown(Vec<u8>),
     Native(Native),
-    /// HTTP/1.1 or HTTP/2, which includes gRPC. The gateway holds the protocol's state.
+    /// Any other protocol, such as HTTP/1.1, or HTTP/2 with gRPC. The gateway holds the protocol's state.
     Http {
         /// The gateway takes no more input until the client has read a response.
         is_paused: bool,
@@ -45,7 +45,7 @@ pub(super) struct Connection {
     pub(super) listener_scope: Scope,
     /// The connection was accepted although the connection limit, or its listener's share of that limit, was reached.
     pub(super) is_surplus: bool,
-    /// The head of an HTTP request, or the HTTP/2 preface, has arrived. See [`iosdb_gateway::Gateway::is_identified`].
+    /// The head of an HTTP request, or the HTTP/2 preface, has arrived. See [`crate::gateway::Gateway::is_identified`].
     pub(super) has_http_head: bool,
     /// The connection's first request must arrive by this time.
     pub(super) identify_deadline: Time,
@@ -116,8 +116,13 @@ impl Connection {
     /// Whether the connection may carry a password. This is false only for a remote connection to the `metrics`
     /// address. Every other listener uses TLS or a loopback address, unless the operator has allowed plaintext with
     /// [`ServerConfig::insecure`](crate::ServerConfig::insecure).
-    pub(super) fn is_confidential(&self) -> bool {
+    fn is_confidential(&self) -> bool {
         self.listener_scope != Scope::Monitoring || self.is_loopback()
+    }
+
+    pub(super) fn remote(&mut self) -> Remote {
+        let has_tls = self.pipe.tls().is_some();
+        Remote { caller: self.caller.clone(), scope: self.scope(), has_tls, is_confidential: self.is_confidential() }
     }
 
     /// Which requests the client may currently make.

@@ -1,9 +1,8 @@
 //! The client-facing side of a member: all its client listeners, each of which serves all protocols.
 //!
 //! ```text
-//! listeners --> table of connections --+--> native frames ---------------------------+--> inputs of the node
-//!                                      +--> gateway: HTTP/1.1, HTTP/2 --+--> etcd ---+
-//!                                                                       +--> router -+
+//! listeners --> table of connections --+--> native frames ----------------+--> inputs of the node
+//!                                      +--> gateway: all other protocols -+
 //! ```
 //! The [`table`] enforces all limits, and a [`connection`] chooses its protocol by ALPN or by its first byte. The
 //! methods in this file are the interface for the event loop, and exchange only types of [`crate::seam`] with it.
@@ -31,9 +30,8 @@ pub(crate) use workers::Workers;
 
 use crate::{
     certificates::PortCertificates,
-    http::Router,
+    gateway::{Gateway, Login, Scope},
     metrics::{Counter, Registry},
-    passwords::PasswordWorker,
     seam::{ClientUsage, ConnectionStatus, Detail, NodeStatus},
     source::Source,
 };
@@ -45,12 +43,12 @@ use iosdb_core::{
     message::{ClientResponse, Refusals},
     wire::Encoder,
 };
-use iosdb_gateway::{Gateway, Scope};
 use iosdb_net::{
     Listener, LogLimiter, ReadBuffer,
     clock::{Clock, until},
 };
 use mio::{Events, Poll, event::Event};
+use prometheus_client::metrics::counter::ConstCounter;
 use std::{collections::VecDeque, io, time::Duration};
 use strangers::Strangers;
 use table::Table;
@@ -90,9 +88,7 @@ pub(crate) struct Clients {
     /// Accepted connections that wait to be assigned to [workers]. `None` without workers.
     for_workers: Option<Vec<Accepted>>,
     table: Table,
-    gateway: Gateway,
-    router: Router,
-    pub(crate) password_worker: PasswordWorker,
+    gateway: Box<dyn Gateway>,
     pub(crate) root_on_loopback: bool,
     /// False while the node is still reading its state from disk.
     is_open: bool,
@@ -106,7 +102,7 @@ pub(crate) struct Clients {
     read_buffer: ReadBuffer,
     encoder: Encoder,
     /// Set only on the node's thread, which reports the status of the certificates.
-    pub(crate) certificates: PortCertificates,
+    certificates: PortCertificates,
     certificate_checks: CertificateChecks,
     plaintext_connections: Counter,
     handshake_failures: Counter,
@@ -118,14 +114,12 @@ pub(crate) struct Clients {
 
 impl Clients {
     /// Creates the client-facing side, without listeners, for a node that has not read its state from disk yet.
-    pub(crate) fn new(limits: ClientLimits, gateway: Gateway, router: Router, metrics: ClientMetrics) -> Self {
+    pub(crate) fn new(limits: ClientLimits, gateway: Box<dyn Gateway>, metrics: ClientMetrics) -> Self {
         Self {
             listeners: Vec::new(),
             for_workers: None,
             table: Table::new(limits, metrics.evictions),
             gateway,
-            router,
-            password_worker: PasswordWorker::default(),
             root_on_loopback: false,
             is_open: false,
             lacks_data: false,
@@ -147,6 +141,14 @@ impl Clients {
     /// With `root_on_loopback`, a client of the native protocol on this machine acts as `root` unless it logs in.
     pub(crate) fn with_root_on_loopback(self, root_on_loopback: bool) -> Self {
         Self { root_on_loopback, ..self }
+    }
+
+    /// Makes this the thread that reports the status of the certificates.
+    pub(crate) fn report_on(&mut self, certificates: PortCertificates, metrics: &Registry) {
+        self.certificates = certificates.clone();
+        let help = "Increases every second while changed TLS files cannot be loaded. The old certificates stay in use";
+        let failures = move || ConstCounter::new(certificates.reload_failures());
+        metrics.sampled("ios_tls_reload_failures_total", help, failures);
     }
 
     /// Adds a listener. Its connections are allowed to make the requests in `scope`.
@@ -189,7 +191,7 @@ impl Clients {
             Source::Client(id) => {
                 let Some(connection) = self.table.get_mut(id) else { return };
                 connection.pipe.ready(event);
-                mark_readable(&mut self.readable, id, connection, &self.gateway);
+                mark_readable(&mut self.readable, id, connection, &*self.gateway);
                 if connection.pipe.queued() > 0 || connection.has_backpressure() {
                     mark_unsent(&mut self.unsent, id, connection);
                 }
@@ -219,38 +221,26 @@ impl Clients {
     }
 
     pub(crate) fn needs_diagnostics(&self) -> bool {
-        self.router.needs_diagnostics()
+        self.gateway.needs_diagnostics()
     }
 
     fn has_requests_to_serve(&self, now: Time) -> bool {
-        self.gateway.is_active()
-            || self.password_worker.has_result()
-            || self.gateway.deadline().is_some_and(|at| at <= now)
+        self.gateway.is_due(now)
     }
 
     /// Publishes this thread's contribution to the metrics.
     fn publish_metrics(&self) {
-        self.router.publish(&self.gateway, self.certificates.reload_failures());
+        self.gateway.publish_metrics();
     }
 
     /// Advances the HTTP and gRPC requests. This method and the following ones append inputs for the node to `inputs`.
     pub(crate) fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) {
-        if let Some(diagnostics) = status.diagnostics {
-            self.publish_metrics();
-            self.router.render_pages(&mut self.gateway, &diagnostics);
-        }
-        let own_status = &status.member.status;
-        let follows_other_member = own_status.leader.is_some_and(|leader| leader != own_status.node);
-        self.gateway.turn(now, status.member);
-        self.finish_logins(now, inputs);
-        self.router.route(now, &mut self.gateway, follows_other_member);
-        self.gateway.take_inputs(inputs);
+        let logins = self.gateway.serve(now, status, inputs);
+        self.finish_logins(now, logins, inputs);
     }
 
-    /// Runs the gateway's password jobs, and completes the logins of native connections.
-    fn finish_logins(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
-        self.password_worker.turn(now, &mut self.gateway);
-        for (id, result) in self.gateway.take_logins() {
+    fn finish_logins(&mut self, now: Time, logins: Vec<Login>, inputs: &mut VecDeque<Input>) {
+        for (id, result) in logins {
             match (self.table.get_mut(id), result) {
                 (Some(Connection { protocol: Protocol::Native(native), caller, .. }), Ok(user)) => {
                     *caller = user.with_program(caller.borrowed().program().unwrap_or_default());
@@ -268,10 +258,7 @@ impl Clients {
 
     /// Advances the HTTP and gRPC requests while the node is not open yet. Afterwards, call [`Clients::serve`] instead.
     pub(crate) fn serve_without_node(&mut self, now: Time) {
-        while self.gateway.is_active() {
-            self.gateway.turn_while_starting(now);
-            self.router.route_without_node(&mut self.gateway, self.lacks_data);
-        }
+        self.gateway.serve_without_node(now, self.lacks_data);
     }
 
     /// Passes a response from the node to its client.
@@ -302,7 +289,6 @@ impl Clients {
     /// sending the last responses.
     pub(crate) fn stop(&mut self, poll: &mut Poll, clock: &mut Clock) {
         let (deadline, mut events) = (clock.now() + SHUTDOWN_TIMEOUT, Events::with_capacity(EVENTS_PER_POLL));
-        self.router.stop(&mut self.gateway);
         self.gateway.stop(clock.now());
         loop {
             let now = clock.now();
@@ -329,7 +315,7 @@ impl Clients {
     pub(crate) fn usage(&self) -> ClientUsage {
         ClientUsage {
             connections: self.table.connections(),
-            memory: self.table.memory(&self.gateway),
+            memory: self.table.memory(&*self.gateway),
             refusals: Refusals { requests: self.gateway.refused_calls(), ..self.table.refusals() },
             certificate: self.certificates.report(),
         }
@@ -414,7 +400,7 @@ fn queue_input(inputs: &mut VecDeque<Input>, input: Input) {
     }
 }
 
-fn mark_readable(readable: &mut ReadQueue, id: ConnectionId, connection: &mut Connection, gateway: &Gateway) {
+fn mark_readable(readable: &mut ReadQueue, id: ConnectionId, connection: &mut Connection, gateway: &dyn Gateway) {
     if connection.may_read() && !std::mem::replace(&mut connection.is_in_read_queue, true) {
         let tenant = gateway.last_caller(id).unwrap_or(&connection.caller).borrowed().tenant();
         readable.push_back(tenant, receive::REQUEST_BYTES, (tenant, id));

@@ -8,9 +8,11 @@ use super::{
     strangers,
     table::tenant_of,
 };
-use crate::source::Source;
+use crate::{
+    gateway::{Gateway, Scope},
+    source::Source,
+};
 use iosdb_core::{Caller, ConnectionId, Input, Time, wire::FrameError};
-use iosdb_gateway::{Gateway, Scope};
 use iosdb_net::{PipeError, ReadBuffer, StreamError};
 use mio::Registry;
 use std::collections::VecDeque;
@@ -26,6 +28,7 @@ const HTTP_WEIGHT: usize = 16;
 /// Maximum number of deadlines handled in one loop iteration. A limit is needed because many connections may be opened
 /// together, and then they also time out together.
 const DEADLINES_PER_TURN: usize = 64;
+const ROOT_USER: &str = "root";
 
 /// Limits what the kernel holds for a client that does not read. Its own limit is 4 MiB, which a container is charged
 /// for. Bytes in flight are not limited. Does nothing on systems other than Linux.
@@ -44,10 +47,10 @@ impl Clients {
         self.accept(now, poll, inputs);
         for _ in 0..DEADLINES_PER_TURN {
             let Some(id) = self.table.due(now) else { break };
-            let timeout = self.table.timeout(id, &self.gateway).filter(|(at, _)| *at <= now);
+            let timeout = self.table.timeout(id, &*self.gateway).filter(|(at, _)| *at <= now);
             match timeout.filter(|_| !self.gateway.abort_stalled(now, id)) {
                 Some((_, why)) => self.close(now, id, why, inputs),
-                None => self.table.schedule(id, &self.gateway),
+                None => self.table.schedule(id, &*self.gateway),
             }
         }
         self.check_certificates(now, inputs);
@@ -78,7 +81,7 @@ impl Clients {
 
     /// Starts to serve a connection.
     pub(super) fn adopt(&mut self, now: Time, accepted: Accepted, poll: &Registry, inputs: &mut VecDeque<Input>) {
-        if let Some((id, why)) = self.table.make_room(now, &accepted, &self.gateway) {
+        if let Some((id, why)) = self.table.make_room(now, &accepted, &*self.gateway) {
             self.close(now, id, why, inputs);
         }
         let Accepted { mut pipe, address, scope } = accepted;
@@ -102,7 +105,7 @@ impl Clients {
         // A connection that has more data returns to the end of its tenant's queue.
         while let Some((tenant, id)) = self.readable.pop_front_if(|_| budget > 0) {
             let before = budget;
-            if let Some(connection) = self.table.get(id).filter(|it| self.strangers.include(id, it, &self.gateway)) {
+            if let Some(connection) = self.table.get(id).filter(|it| self.strangers.include(id, it, &*self.gateway)) {
                 self.strangers.readable.push_back(tenant_of(connection.address), strangers::READ_BYTES, id);
             } else if let Err(why) = self.read(now, id, &mut budget, inputs) {
                 self.close(now, id, &why, inputs);
@@ -114,7 +117,7 @@ impl Clients {
     /// Makes a surplus connection (one that was accepted beyond the connection limit) an ordinary one, if the table has
     /// room or can close another connection to make room. Returns whether the connection was promoted.
     fn promote(&mut self, now: Time, id: ConnectionId, inputs: &mut VecDeque<Input>) -> bool {
-        if let Some((other, why)) = self.table.make_room_to_promote(now, id, &self.gateway) {
+        if let Some((other, why)) = self.table.make_room_to_promote(now, id, &*self.gateway) {
             self.close(now, other, why, inputs);
         }
         let is_promoted = self.table.promote(id);
@@ -139,7 +142,7 @@ impl Clients {
             return Ok(());
         }
         let was_identified = connection.is_identified() && !is_promoted;
-        let result = match self.strangers.include(id, connection, &self.gateway) {
+        let result = match self.strangers.include(id, connection, &*self.gateway) {
             true => self.read_stranger(now, id, budget, inputs),
             false => self.read_user(now, id, budget, inputs),
         };
@@ -161,8 +164,8 @@ impl Clients {
             Protocol::Http { is_paused } => *is_paused = !self.gateway.takes_input(id),
             Protocol::Unknown(_) | Protocol::Closing { .. } => {}
         }
-        self.strangers.charge(id, connection, &self.gateway);
-        mark_readable(&mut self.readable, id, connection, &self.gateway);
+        self.strangers.charge(id, connection, &*self.gateway);
+        mark_readable(&mut self.readable, id, connection, &*self.gateway);
         if connection.pipe.queued() > 0 || connection.is_at_eof {
             mark_unsent(&mut self.unsent, id, connection);
         }
@@ -170,7 +173,7 @@ impl Clients {
             // Closing the connection makes the client try another member at once.
             self.close_gracefully(now, id, "the node is not open yet", inputs);
         } else if connection.is_identified() && !was_identified {
-            self.table.on_identified(id, &self.gateway).map_err(|error| error.to_string())?;
+            self.table.on_identified(id, &*self.gateway).map_err(|error| error.to_string())?;
         }
         Ok(self.table.charge(id)?)
     }
@@ -211,7 +214,7 @@ impl Clients {
         connection.handshake_bytes =
             if connection.pipe.is_handshaking() { connection.handshake_bytes + received } else { 0 };
         if self.is_open
-            && self.strangers.include(id, connection, &self.gateway)
+            && self.strangers.include(id, connection, &*self.gateway)
             && let Protocol::Native(native) = &mut connection.protocol
         {
             self.strangers.check_length(now, native, &connection.caller)?;
@@ -229,6 +232,7 @@ impl Clients {
         inputs: &mut VecDeque<Input>,
     ) -> Result<usize, StreamError> {
         let Self { table, gateway, read_buffer: ReadBuffer { scratch, payloads }, .. } = self;
+        let gateway = &mut **gateway;
         let connection = table.get_mut(id).expect("the caller has looked up the connection");
         let admission = match (self.is_open, connection.is_surplus) {
             (false, _) if self.lacks_data => Admission::NoData,
@@ -236,7 +240,7 @@ impl Clients {
             (true, true) => Admission::StatusOnly,
             (true, false) => Admission::All,
         };
-        let mut deliver = |protocol: &mut Protocol, caller: &mut Caller, gateway: &mut Gateway, bytes: &[u8]| {
+        let mut deliver = |protocol: &mut Protocol, caller: &mut Caller, gateway: &mut dyn Gateway, bytes: &[u8]| {
             match protocol {
                 Protocol::Native(native) => native.receive((id, caller), bytes, admission, payloads, inputs)?,
                 Protocol::Http { .. } => gateway.receive(id, bytes),
@@ -264,24 +268,16 @@ impl Clients {
                 self.plaintext_connections.inc();
             }
             if let Protocol::Http { .. } = connection.protocol {
-                gateway.connect(id);
-                gateway.set_caller(id, connection.caller.clone());
-                gateway.set_scope(id, connection.scope());
-                if connection.pipe.tls().is_some() || connection.listener_scope == Scope::Monitoring {
-                    gateway.allow_any_host(id);
-                }
-                if connection.is_confidential() {
-                    gateway.set_confidential(id);
-                }
+                gateway.connect(id, connection.remote());
             } else if self.root_on_loopback && connection.is_loopback() {
-                connection.caller = connection.caller.with_user(iosdb_store::auth::ROOT).expect("the name is valid");
+                connection.caller = connection.caller.with_user(ROOT_USER).expect("the name is valid");
             }
             deliver(&mut connection.protocol, &mut connection.caller, gateway, &first_bytes)?;
         }
         if let Protocol::Native(native) = &mut connection.protocol
             && let Some(credentials) = native.credentials.take()
         {
-            gateway.log_in(id, (connection.caller.clone(), connection.is_confidential()), *credentials);
+            gateway.log_in(id, connection.remote(), *credentials);
         }
         match (result, &connection.protocol) {
             // An HTTP client may close its sending direction and still wait for the response.

@@ -7,9 +7,9 @@ use super::{
     native::refusal_for,
     table::Table,
 };
+use crate::gateway::Gateway;
 use bytes::Bytes;
 use iosdb_core::{ConnectionId, Input, Time, message::ClientResponse, wire::Encoded};
-use iosdb_gateway::Gateway;
 use std::collections::VecDeque;
 
 impl Clients {
@@ -52,13 +52,13 @@ impl Clients {
     pub(crate) fn flush(&mut self, now: Time, inputs: &mut VecDeque<Input>) {
         for (id, why) in self.gateway.take_closed() {
             let Some(connection) = self.table.get_mut(id) else { continue };
-            while queue_output(&mut self.gateway, id, connection) {}
+            while queue_output(&mut *self.gateway, id, connection) {}
             self.close_gracefully(now, id, &why, inputs);
         }
         for id in self.gateway.take_unsent() {
             let Some(connection) = self.table.get_mut(id) else { continue };
             if connection.pipe.queued() == 0 {
-                queue_output(&mut self.gateway, id, connection);
+                queue_output(&mut *self.gateway, id, connection);
             }
             mark_unsent(&mut self.unsent, id, connection);
         }
@@ -69,10 +69,10 @@ impl Clients {
             }
         }
         self.unsent = unsent;
-        while let Some(id) = self.strangers.next_eviction(self.table.memory(&self.gateway).limit as usize) {
+        while let Some(id) = self.strangers.next_eviction(self.table.memory(&*self.gateway).limit as usize) {
             self.close(now, id, "it holds too much memory for a connection without a user", inputs);
         }
-        for id in self.table.evictions_for_memory(now, &mut self.gateway) {
+        for id in self.table.evictions_for_memory(now, &mut *self.gateway) {
             self.close(now, id, "the memory for clients is used up, and this connection holds the most", inputs);
         }
     }
@@ -88,7 +88,7 @@ impl Clients {
                 connection.active_at = now;
             }
             // The gateway produces more output only when the socket has taken everything.
-            if connection.pipe.queued() > 0 || !queue_output(&mut self.gateway, id, connection) {
+            if connection.pipe.queued() > 0 || !queue_output(&mut *self.gateway, id, connection) {
                 break;
             }
         }
@@ -112,21 +112,21 @@ impl Clients {
             }
             Protocol::Closing { .. } | Protocol::Unknown(_) => {}
         }
-        self.strangers.charge(id, connection, &self.gateway);
-        mark_readable(&mut self.readable, id, connection, &self.gateway);
+        self.strangers.charge(id, connection, &*self.gateway);
+        mark_readable(&mut self.readable, id, connection, &*self.gateway);
         if !matches!(connection.protocol, Protocol::Native(_)) {
             if !connection.has_http_head && self.gateway.is_identified(id) {
                 connection.has_http_head = true;
-                self.table.on_identified(id, &self.gateway).map_err(|error| error.to_string())?;
+                self.table.on_identified(id, &*self.gateway).map_err(|error| error.to_string())?;
             }
-            self.table.schedule(id, &self.gateway);
+            self.table.schedule(id, &*self.gateway);
         }
         Ok(self.table.charge(id)?)
     }
 }
 
 /// Moves the gateway's output for a connection to its send queue. Returns whether there was any.
-fn queue_output(gateway: &mut Gateway, id: ConnectionId, connection: &mut Connection) -> bool {
+fn queue_output(gateway: &mut dyn Gateway, id: ConnectionId, connection: &mut Connection) -> bool {
     let Protocol::Http { .. } = connection.protocol else { return false };
     let output = [gateway.take_output(id)];
     connection.pipe.push_chunks(&output);

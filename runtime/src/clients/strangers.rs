@@ -9,8 +9,8 @@ use super::{
     connection::{Connection, Protocol},
     native::Native,
 };
+use crate::gateway::{Gateway, Scope};
 use iosdb_core::{Caller, ConnectionId, Time, fair::FairQueue, message::Refusal, wire::FrameError};
-use iosdb_gateway::{Gateway, Scope};
 use iosdb_net::LogLimiter;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +47,7 @@ impl Strangers {
     }
 
     #[inline]
-    pub(super) fn include(&self, id: ConnectionId, connection: &Connection, gateway: &Gateway) -> bool {
+    pub(super) fn include(&self, id: ConnectionId, connection: &Connection, gateway: &dyn Gateway) -> bool {
         let lacks_user = || connection.caller.borrowed().user().is_none() && !gateway.has_had_user(id);
         let is_unknown = connection.listener_scope == Scope::Monitoring || self.is_auth_enabled && lacks_user();
         // The input of a closing connection is not parsed, and the gateway has forgotten its user.
@@ -66,7 +66,7 @@ impl Strangers {
 
     /// Records the bytes that a connection now holds as a stranger.
     #[inline]
-    pub(super) fn charge(&mut self, id: ConnectionId, connection: &Connection, gateway: &Gateway) {
+    pub(super) fn charge(&mut self, id: ConnectionId, connection: &Connection, gateway: &dyn Gateway) {
         self.release(id);
         if self.include(id, connection, gateway)
             && let bytes @ 1.. = connection.memory() + connection.handshake_bytes + gateway.memory_of_stranger(id)

@@ -27,13 +27,15 @@ use super::{
     deadlines::Deadlines,
     pressure::Pressure,
 };
-use crate::metrics::Counter;
+use crate::{
+    gateway::{Gateway, Scope},
+    metrics::Counter,
+};
 use iosdb_core::{
     ConnectionId, Span, Time,
     fair::{Shares, Tenant},
     message::{Refusals, Utilization},
 };
-use iosdb_gateway::{Gateway, Limits, Scope, TokenTtl};
 use iosdb_net::{LogLimiter, Pipe, Slab};
 use std::{
     cmp::Reverse,
@@ -95,8 +97,6 @@ pub struct ClientLimits {
     pub transaction_operations: usize,
     /// How often an idle etcd watch gets a notification, if it asks for that.
     pub progress_interval: Span,
-    /// The lifetime of tokens that a login at this member sets for the cluster.
-    pub token_ttl: Option<TokenTtl>,
     /// Number of worker threads, which share the limits on connections and memory. With zero, the node's thread serves
     /// the clients.
     pub threads: usize,
@@ -109,13 +109,12 @@ impl Default for ClientLimits {
             memory: 1 << 30,
             total_memory: usize::MAX,
             resident_memory: u64::MAX,
-            sessions: Limits::default().sessions_max,
-            calls: Limits::default().calls_max,
+            sessions: 1024,
+            calls: 1 << 16,
             idle: Span::secs(3600),
             request_bytes: 3 << 19,
             transaction_operations: 128,
-            progress_interval: Limits::default().progress_interval,
-            token_ttl: None,
+            progress_interval: Span::secs(5),
             threads: 0,
         }
     }
@@ -138,21 +137,6 @@ impl ClientLimits {
             memory: self.memory / threads,
             total_memory: self.total_memory / threads,
             ..*self
-        }
-    }
-
-    pub(crate) fn of_gateway(&self) -> Limits {
-        Limits {
-            reply_bytes_max: (self.memory / 4).min(1 << 30),
-            calls_max: self.calls,
-            sessions_max: self.sessions,
-            inbox_bytes_max: (self.memory / 64).max(Limits::default().inbox_bytes_max),
-            request_memory_max: self.memory / 2,
-            message_bytes_max: self.message_bytes(),
-            transaction_operations_max: self.transaction_operations,
-            progress_interval: self.progress_interval,
-            token_ttl: self.token_ttl,
-            ..Limits::default()
         }
     }
 }
@@ -232,7 +216,7 @@ impl Table {
         Utilization { used: self.connections.len() as u64, limit: self.limits.connections as u64 }
     }
 
-    pub(super) fn memory(&self, gateway: &Gateway) -> Utilization {
+    pub(super) fn memory(&self, gateway: &dyn Gateway) -> Utilization {
         Utilization { used: (self.memory + gateway.memory()) as u64, limit: self.memory_max() as u64 }
     }
 
@@ -249,7 +233,12 @@ impl Table {
     // ---- The number of connections.
 
     /// Returns the connection, if any, that must be closed before a new one is inserted.
-    pub(super) fn make_room(&mut self, now: Time, new: &Accepted, gateway: &Gateway) -> Option<(ConnectionId, Reason)> {
+    pub(super) fn make_room(
+        &mut self,
+        now: Time,
+        new: &Accepted,
+        gateway: &dyn Gateway,
+    ) -> Option<(ConnectionId, Reason)> {
         let scope = new.scope;
         if self.has_room() && self.is_below_share(scope) {
             return None;
@@ -263,7 +252,7 @@ impl Table {
     }
 
     /// Picks an idle connection to close, if closing it makes room for a connection in `scope`.
-    fn pick_idle_to_evict(&mut self, now: Time, scope: Scope, gateway: &Gateway) -> Option<(ConnectionId, Reason)> {
+    fn pick_idle_to_evict(&mut self, now: Time, scope: Scope, gateway: &dyn Gateway) -> Option<(ConnectionId, Reason)> {
         if self.has_room() || !self.is_below_share(scope) {
             return None;
         }
@@ -301,7 +290,7 @@ impl Table {
 
     /// Finds the connection that has been idle longest. A connection that speaks the native protocol never counts as
     /// idle, because its client might be silently waiting for a watch event or a lock.
-    fn find_longest_idle(&mut self, now: Time, gateway: &Gateway) -> Option<ConnectionId> {
+    fn find_longest_idle(&mut self, now: Time, gateway: &dyn Gateway) -> Option<ConnectionId> {
         let is_idle = |id, connection: &Connection| {
             !matches!(connection.protocol, Protocol::Native(_))
                 && !connection.is_surplus
@@ -352,7 +341,7 @@ impl Table {
         &mut self,
         now: Time,
         id: ConnectionId,
-        gateway: &Gateway,
+        gateway: &dyn Gateway,
     ) -> Option<(ConnectionId, Reason)> {
         let surplus = self
             .get(id)
@@ -394,7 +383,7 @@ impl Table {
     // ---- Timeouts.
 
     /// Sets the timeouts of a connection that has just been identified.
-    pub(super) fn on_identified(&mut self, id: ConnectionId, gateway: &Gateway) -> io::Result<()> {
+    pub(super) fn on_identified(&mut self, id: ConnectionId, gateway: &dyn Gateway) -> io::Result<()> {
         self.schedule(id, gateway);
         let Some(Connection { pipe, protocol, .. }) = self.get(id) else { return Ok(()) };
         pipe.keep_alive(match protocol {
@@ -406,12 +395,12 @@ impl Table {
     }
 
     /// Updates the deadline of a connection.
-    pub(super) fn schedule(&mut self, id: ConnectionId, gateway: &Gateway) {
+    pub(super) fn schedule(&mut self, id: ConnectionId, gateway: &dyn Gateway) {
         self.deadlines.set(id, self.timeout(id, gateway).map(|(at, _)| at));
     }
 
     /// When a connection times out if nothing happens, and the reason to log then.
-    pub(super) fn timeout(&self, id: ConnectionId, gateway: &Gateway) -> Option<(Time, Reason)> {
+    pub(super) fn timeout(&self, id: ConnectionId, gateway: &dyn Gateway) -> Option<(Time, Reason)> {
         let (connection, idle_limit) = (self.get(id)?, self.limits.idle);
         let after = |timeout, reason| Some((connection.active_at + timeout, reason));
         match connection.protocol {
@@ -459,7 +448,7 @@ impl Table {
     }
 
     /// Enforces the memory budget: aborts streams, and returns the connections that must be closed.
-    pub(super) fn evictions_for_memory(&mut self, now: Time, gateway: &mut Gateway) -> Vec<ConnectionId> {
+    pub(super) fn evictions_for_memory(&mut self, now: Time, gateway: &mut dyn Gateway) -> Vec<ConnectionId> {
         let used = self.memory + gateway.memory();
         let mut excess = used.saturating_sub(self.memory_max().min(self.pressure.allowance(now, used, &self.limits)));
         if excess == 0 {

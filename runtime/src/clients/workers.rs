@@ -124,12 +124,12 @@ pub(crate) struct Workers {
 
 impl Workers {
     /// Starts `count` workers. `Clients` is not `Send`, so each worker builds its own with `new_clients`, which gets
-    /// the worker's number. `waker` wakes the event loop.
+    /// the worker's number and waker. `waker` wakes the event loop.
     pub(crate) fn start(
         count: usize,
         status: MemberStatus,
         waker: &Arc<Waker>,
-        new_clients: impl Fn(usize) -> Clients + Clone + Send + 'static,
+        new_clients: impl Fn(usize, Arc<Waker>) -> Clients + Clone + Send + 'static,
     ) -> io::Result<Self> {
         let mut workers = Self { handles: Vec::new(), status: Arc::new(Mutex::new(status)) };
         for number in 1..=count {
@@ -142,8 +142,8 @@ impl Workers {
             let captured = (link.clone(), workers.status.clone(), waker.clone(), new_clients.clone());
             let thread = thread::Builder::new().name(format!("worker-{number}")).spawn(move || {
                 let (link, status, event_loop, new_clients) = captured;
-                let (mut clients, inputs, clock) = (new_clients(number), VecDeque::new(), Clock::default());
-                clients.password_worker.waker = Some(link.waker.clone());
+                let (clients, inputs, clock) =
+                    (new_clients(number, link.waker.clone()), VecDeque::new(), Clock::default());
                 let tag = (number as u64) << WORKER_SHIFT;
                 Worker { tag, clients, poll, clock, link, status, event_loop, inputs, awaits_diagnostics: false }.run();
             })?;

@@ -55,10 +55,24 @@ impl Owner {
 
     /// Whether files that root creates in `directory` belong to this user anyway, as on NFS with `root_squash`.
     fn owns_new_files(self, directory: &Path) -> bool {
-        tempfile::tempfile_in(directory)
-            .and_then(|file| file.metadata())
-            .is_ok_and(|created| created.uid() == self.user)
+        let named = || {
+            let path = directory.join(format!(".tmp{:x}", iosdb_net::random()?));
+            File::create_new(&path).inspect(|_| _ = fs::remove_file(&path))
+        };
+        let created = unnamed_file(directory).map_or_else(named, Ok).and_then(|file| file.metadata());
+        created.is_ok_and(|created| created.uid() == self.user)
     }
+}
+
+/// Such a file leaves no trace after a crash. Not every file system has them.
+fn unnamed_file(_directory: &Path) -> Option<File> {
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::fs::{Mode, OFlags, open};
+        open(_directory, OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC, Mode::RUSR).ok().map(File::from)
+    }
+    #[cfg(not(target_os = "linux"))]
+    None
 }
 
 impl fmt::Display for Owner {

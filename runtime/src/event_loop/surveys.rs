@@ -170,7 +170,7 @@ impl<S: Service> EventLoop<S> {
         // With thousands of adjacent permissions, a check takes milliseconds. Keys beyond this work stay hidden.
         let work_end = service.work() + iosdb_core::Limits::DEFAULT.work_per_step as u64;
         let may = |action: Action<'_>| service.work() < work_end && service.authorize(caller, action).is_ok();
-        let viewer = Viewer::new(caller, &may);
+        let viewer = Viewer::new(caller, &may, self.meter.vocabulary);
         match question.topic {
             Topic::Top => usage::top::part(&self.meter.totals(now), &viewer),
             Topic::Clients => usage::connections::part(question.connections, self.node.watches(), &viewer),

@@ -6,8 +6,10 @@
 //! All slots are written when the file is created, so a full disk can still be recorded. A thread does the writing,
 //! because the disk may hang. It never syncs: nothing depends on events, and a damaged slot is reported and cleared.
 
-use crate::directory::{EVENTS, Folder};
-use iosdb_gateway::messages::iospb::MemberEvent;
+use crate::{
+    directory::{EVENTS, Folder},
+    protobuf::MemberEvent,
+};
 use prost::Message;
 use rustix::fs::OFlags;
 use std::{

@@ -8,6 +8,7 @@ mod file;
 use crate::{
     Directory, VERSION,
     conditions::{CERTIFICATE_EXPIRING, CERTIFICATE_INVALID, Condition, Monitor, NO_LEADER, PEER_UNREACHABLE},
+    protobuf::{EventsResponse, MemberEvent},
     survey::Parts,
     usage::decode_parts,
 };
@@ -17,7 +18,6 @@ use iosdb_core::{
     message::{Admin, Report, Status},
     service::Service,
 };
-use iosdb_gateway::messages::iospb::{EventsResponse, MemberEvent};
 use iosdb_net::clock::unix_ns;
 use prost::Message;
 use std::{collections::BTreeMap, io};

@@ -2,8 +2,8 @@
 //! etcd's metrics.
 
 use crate::metrics::{Counter, Family, Histogram, Registry, duration_histogram, seconds};
+use iosdb_core::member_id;
 use iosdb_core::{NodeId, NodeSet, Time, View};
-use iosdb_gateway::member_id;
 use std::collections::BTreeMap;
 
 type ByPeer<M> = Family<[(&'static str, String); 1], M>;

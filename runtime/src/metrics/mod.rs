@@ -16,21 +16,15 @@
 //! Names that begin with `etcd_` or `grpc_` serve the alerts and dashboards that were written for etcd. Such a metric
 //! exists only if Ios has a quantity with the same meaning as in etcd.
 
-mod calls;
-mod gateways;
 mod status;
 
-pub(crate) use calls::declare_etcd_version;
-pub(crate) use gateways::GatewayMetrics;
-
-pub(crate) use prometheus_client::{
+pub use prometheus_client::{
     encoding::prometheus_text::CONTENT_TYPE,
     metrics::{counter::Counter, family::Family, histogram::Histogram},
 };
 
 use crate::seam::Diagnostics;
 use iosdb_core::Span;
-use iosdb_gateway::CallCounts;
 use prometheus_client::{
     encoding::{EncodeMetric, MetricEncoder, NoLabelSet, prometheus_text},
     metrics::{MetricType, TypedMetric, gauge},
@@ -41,32 +35,32 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64},
 };
 
-pub(crate) type Gauge = gauge::Gauge<u64, AtomicU64>;
+pub type Gauge = gauge::Gauge<u64, AtomicU64>;
 
 /// The metrics of one member. Clones share the same metrics, and can be used on any thread. The lock is taken only to
 /// declare a metric or to render the page.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Registry(Arc<Mutex<registry::Registry>>);
+pub struct Registry(Arc<Mutex<registry::Registry>>);
 
 impl Registry {
-    pub(crate) fn counter(&self, name: &str, help: &str) -> Counter {
+    pub fn counter(&self, name: &str, help: &str) -> Counter {
         self.declare(name, help, Counter::default())
     }
 
-    pub(crate) fn gauge(&self, name: &str, help: &str) -> Gauge {
+    pub fn gauge(&self, name: &str, help: &str) -> Gauge {
         self.declare(name, help, Gauge::default())
     }
 
     /// Declares a metric of any type, and returns its handle. `name` is the complete name, and `help` has no final
     /// period. [`Histogram`] and [`Family`] take a lock at each use, so they do not belong on the path of a request.
-    pub(crate) fn declare<M: Metric + Clone>(&self, name: &str, help: &str, metric: M) -> M {
+    pub fn declare<M: Metric + Clone>(&self, name: &str, help: &str, metric: M) -> M {
         self.add(name, help, metric.clone());
         metric
     }
 
     /// Declares a metric with one label. All values of the label are known in advance, so updating a series needs no
     /// lookup by label.
-    pub(crate) fn labeled<M: Metric + TypedMetric>(
+    pub fn labeled<M: Metric + TypedMetric>(
         &self,
         name: &str,
         help: &str,
@@ -87,16 +81,17 @@ impl Registry {
         self.add(name, help, Sampled(sample));
     }
 
-    /// The page `/metrics`, in the format [`CONTENT_TYPE`].
-    pub(crate) fn render(&self, diagnostics: &Diagnostics, calls: &CallCounts) -> String {
+    /// The page `/metrics`, in the format [`CONTENT_TYPE`]. `computed` has metrics of this scrape only.
+    pub fn render(&self, diagnostics: &Diagnostics, computed: &Registry) -> String {
         let mut page = String::with_capacity(16 << 10);
-        for registry in [&diagnostics.metrics(), &calls::metrics(calls), self] {
+        for registry in [&diagnostics.metrics(), computed, self] {
             prometheus_text::encode(&mut page, &registry.lock()).expect("writing to a string cannot fail");
         }
         page
     }
 
-    fn add(&self, name: &str, help: &str, metric: impl Metric) {
+    /// Like [`Registry::declare`], for a metric that needs no handle.
+    pub fn add(&self, name: &str, help: &str, metric: impl Metric) {
         // The encoder appends `_total` to the name of a counter. Declared names include the suffix anyway, so that a
         // search for the full name finds the declaration.
         let name = match metric.metric_type() {
@@ -125,11 +120,11 @@ pub(crate) fn duration_histogram() -> Histogram {
     Histogram::new(bounds.map(seconds))
 }
 
-type Labels = Vec<(&'static str, String)>;
+pub type Labels = Vec<(&'static str, String)>;
 
 /// The series of a metric with labels, in a fixed order.
 #[derive(Debug)]
-struct LabeledSeries<M>(Vec<(Labels, M)>);
+pub struct LabeledSeries<M>(pub Vec<(Labels, M)>);
 
 impl<M: EncodeMetric + TypedMetric> EncodeMetric for LabeledSeries<M> {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
@@ -161,7 +156,7 @@ impl<M: EncodeMetric + TypedMetric, F: Fn() -> M> EncodeMetric for Sampled<F> {
 
 /// A latency histogram recorded by the node or the gateway.
 #[derive(Debug)]
-struct Latency(iosdb_core::Histogram);
+pub struct Latency(pub iosdb_core::Histogram);
 
 impl TypedMetric for Latency {
     const TYPE: MetricType = MetricType::Histogram;

@@ -122,7 +122,7 @@ impl Diagnostics {
         }
         let flag = |is_set: bool| ConstGauge::new(u64::from(is_set));
         registry.labeled("ios_build_info", "The running version, as a label", "version", [(&host.version, flag(true))]);
-        let id = format!("{:x}", iosdb_gateway::member_id(status.node));
+        let id = format!("{:x}", iosdb_core::member_id(status.node));
         registry.labeled("etcd_server_id", "The id that `etcdctl` shows, as a label", "server_id", [(id, flag(true))]);
         let cluster = status.cluster.map_or("none".to_owned(), |cluster| cluster.to_string());
         let help = "The id of the cluster, as a label. It should be equal at all members";

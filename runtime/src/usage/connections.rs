@@ -1,11 +1,13 @@
 //! The lists of connections and watches that `ios clients` shows.
 
 use super::{Viewer, decode_parts, keep_first, or_empty, shortened};
-use crate::{seam::ConnectionStatus, survey::Parts};
+use crate::{
+    protobuf::{ClientConnection, ClientWatch, ClientsResponse},
+    seam::ConnectionStatus,
+    survey::Parts,
+};
 use bytes::Bytes;
 use iosdb_core::WatchStatus;
-use iosdb_gateway::messages::iospb::{ClientConnection, ClientWatch, ClientsResponse};
-use iosdb_store::{Keys, Watch};
 use prost::Message;
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -70,15 +72,15 @@ fn connection(status: &ConnectionStatus, watches: u64) -> ClientConnection {
 fn watch(status: &WatchStatus<'_>, viewer: &Viewer<'_>) -> ClientWatch {
     let caller = status.caller.borrowed();
     let is_readable = (viewer.may)(iosdb_core::rights::Action::Watch(status.request));
-    let keys = Watch::from_bytes(status.request).filter(|_| is_readable).map(|watch| watch.keys);
+    let summary = (viewer.vocabulary.watch)(status.request).filter(|_| is_readable);
     ClientWatch {
         member: String::new(),
         user: or_empty(caller.user()),
         address: or_empty(caller.address()),
         program: or_empty(caller.program()),
-        key: keys.map(|keys| Bytes::copy_from_slice(shortened(keys.first()))).unwrap_or_default(),
-        is_range: matches!(keys, Some(Keys::Between(..) | Keys::From(_))),
-        is_hidden: keys.is_none(),
+        key: Bytes::copy_from_slice(shortened(summary.and_then(|it| it.key).unwrap_or_default())),
+        is_range: summary.is_some_and(|it| it.is_range),
+        is_hidden: summary.is_none(),
         behind: status.behind,
     }
 }

@@ -5,13 +5,12 @@
 //! meter must *follow* a request: decode it, and remember it until its response is sent. Following every request of a
 //! busy client would be too slow, so those counts are estimated from a random sample.
 
-use super::{shortened, sketch::Sketch};
+use super::{Summary, Vocabulary, levels, shortened, sketch::Sketch};
 use hashbrown::HashTable;
 use iosdb_core::{
     Caller, CallerRef, ConnectionId, Principal, Span, Time,
     message::{Admin, Body, ClientRequest, ClientResponse, Refusal, RequestKey},
 };
-use iosdb_store::{Keys, Reply, Summary, levels};
 use std::{collections::BTreeMap, mem, sync::Arc};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -83,6 +82,7 @@ pub(crate) struct Meter {
     /// The seed of all hashes. It is secret, so that clients cannot choose their bucket in a [`Sketch`] or avoid being
     /// sampled.
     seed: u64,
+    pub(crate) vocabulary: Vocabulary,
     now: Time,
     started_at: Time,
     window_end: Time,
@@ -94,9 +94,9 @@ pub(crate) struct Meter {
 }
 
 impl Meter {
-    pub(crate) fn new(now: Time, seed: u64) -> Self {
+    pub(crate) fn new(now: Time, seed: u64, vocabulary: Vocabulary) -> Self {
         let (windows, followed, heaviest) = Default::default();
-        Self { seed, now, started_at: now, window_end: now + WINDOW, windows, followed, heaviest }
+        Self { seed, vocabulary, now, started_at: now, window_end: now + WINDOW, windows, followed, heaviest }
     }
 
     /// Sets the arrival time of the requests that are counted next, and starts a new window if one is due.
@@ -130,14 +130,20 @@ impl Meter {
         };
         let Some(client) = request.caller.borrowed().hash_without_port(self.seed) else { return };
         let Window { requests, clients, .. } = &mut self.windows[0];
-        let (_, counts) = clients.add(client, 1, || (Sample::of(request).into(), Counts::default()));
+        let (_, counts) = clients.add(client, 1, || (Sample::of(request, &self.vocabulary).into(), Counts::default()));
         counts.add_requests(1, is_write, bytes);
         *requests += 1;
         let uses_sampling =
             counts.requests > if *requests > BUSY_REQUESTS { BUSY_UNSAMPLED_MAX } else { UNSAMPLED_MAX };
         if !uses_sampling || mix(mix(self.seed, *requests), self.window_end.0).is_multiple_of(SAMPLE_WEIGHT) {
             let (id, weight) = (self.id_of(connection, request.key()), if uses_sampling { SAMPLE_WEIGHT } else { 1 });
-            let followed = Followed { id, client, sample: Sample::of(request).into(), weight, arrived_at: self.now };
+            let followed = Followed {
+                id,
+                client,
+                sample: Sample::of(request, &self.vocabulary).into(),
+                weight,
+                arrived_at: self.now,
+            };
             self.follow(followed, is_write, bytes);
         }
     }
@@ -198,7 +204,7 @@ impl Meter {
         let (is_error, bytes) = match response {
             ClientResponse::Refused { refusal, .. } => (!matches!(refusal, Refusal::NotLeader { leader: Some(_) }), 0),
             ClientResponse::Written { payload, .. } | ClientResponse::Read { payload, .. } => {
-                (Reply::is_refusal(payload), payload.len())
+                ((self.vocabulary.is_refusal)(payload), payload.len())
             }
             ClientResponse::SnapshotBlock { payload, .. } => (false, payload.len()),
             _ => (false, 0),
@@ -290,26 +296,26 @@ impl Counts {
 impl Sample {
     /// `name` is used as the name of the operation if there is no summary.
     fn new(caller: &Caller, summary: Option<Summary<'_>>, name: &'static str) -> Self {
-        let Summary { operation, keys } = summary.unwrap_or(Summary { operation: name, keys: None });
-        let is_range = matches!(keys, Some(Keys::Between(..) | Keys::From(_)));
-        Self { caller: caller.clone(), operation, key: keys.map(|keys| shortened(keys.first()).into()), is_range }
+        let Summary { operation, key, is_range } =
+            summary.unwrap_or(Summary { operation: name, key: None, is_range: false });
+        Self { caller: caller.clone(), operation, key: key.map(|key| shortened(key).into()), is_range }
     }
 
-    fn of(ClientRequest { caller, body, .. }: &ClientRequest) -> Self {
+    fn of(ClientRequest { caller, body, .. }: &ClientRequest, vocabulary: &Vocabulary) -> Self {
         match body {
             // A request whose caller is the member itself is a login: the member checks a password or a token for a
             // client whose user is not known yet.
             _ if caller.borrowed().principal() == Principal::Member => Self::new(caller, None, "login"),
-            Body::Write { payload, .. } | Body::Read { payload, .. } => Self::of_payload(caller, payload),
-            Body::Watch { payload, .. } => Self::new(caller, Summary::of_watch(payload), "watch"),
+            Body::Write { payload, .. } | Body::Read { payload, .. } => Self::of_payload(caller, payload, vocabulary),
+            Body::Watch { payload, .. } => Self::new(caller, (vocabulary.watch)(payload), "watch"),
             Body::Admin(_) => Self::new(caller, None, "administration"),
-            _ => Self::of_payload(caller, b""),
+            _ => Self::of_payload(caller, b"", vocabulary),
         }
     }
 
     /// Describes a request by its payload. An empty payload means a request that only manages a session.
-    pub(crate) fn of_payload(caller: &Caller, payload: &[u8]) -> Self {
-        Self::new(caller, Summary::of_request(payload), if payload.is_empty() { "session" } else { "unknown" })
+    pub(crate) fn of_payload(caller: &Caller, payload: &[u8], vocabulary: &Vocabulary) -> Self {
+        Self::new(caller, (vocabulary.request)(payload), if payload.is_empty() { "session" } else { "unknown" })
     }
 
     pub(crate) fn escaped_key(&self) -> Option<String> {
@@ -320,7 +326,7 @@ impl Sample {
     /// is counted under the empty prefix.
     fn prefixes(&self) -> impl Iterator<Item = &[u8]> {
         self.key.iter().flat_map(|key| {
-            let mut levels = levels(key, 0).take(LEVELS_MAX);
+            let mut levels = levels(key).take(LEVELS_MAX);
             [levels.next().unwrap_or_default()].into_iter().chain(levels)
         })
     }

@@ -13,17 +13,50 @@ pub(crate) mod top;
 
 pub(crate) use meter::{Meter, Sample};
 
-use crate::survey::{Parts, Silence};
+use crate::{
+    protobuf::MissingMember,
+    survey::{Parts, Silence},
+};
 use iosdb_core::{
     CallerRef,
     rights::{Action, Right},
 };
-use iosdb_gateway::messages::iospb::MissingMember;
-use iosdb_store::{Keys, Watch};
 use prost::Message;
 
 /// The maximum length of a key in the usage data. Longer keys are truncated.
 const KEY_BYTES_MAX: usize = 128;
+
+/// What a request or a watch is about.
+#[derive(Clone, Copy, Debug)]
+pub struct Summary<'a> {
+    pub operation: &'static str,
+    /// The first key, or the start of the first range.
+    pub key: Option<&'a [u8]>,
+    pub is_range: bool,
+}
+
+/// How the bytes of a service are described in `ios top`, `ios clients` and the log of slow requests. Under load, only
+/// a sample of the requests is described.
+#[derive(Clone, Copy, Debug)]
+pub struct Vocabulary {
+    pub request: fn(&[u8]) -> Option<Summary<'_>>,
+    pub watch: fn(&[u8]) -> Option<Summary<'_>>,
+    /// Whether a reply counts as an error.
+    pub is_refusal: fn(&[u8]) -> bool,
+    /// A watch of this key, or of all keys with this prefix. Who may open it, may see these keys in the statistics.
+    pub watch_of_key: fn(&[u8]) -> Vec<u8>,
+    pub watch_of_prefix: fn(&[u8]) -> Vec<u8>,
+}
+
+impl Vocabulary {
+    pub(crate) const OPAQUE: Self = Self {
+        request: |_| None,
+        watch: |_| None,
+        is_refusal: |_| false,
+        watch_of_key: |_| Vec::new(),
+        watch_of_prefix: |_| Vec::new(),
+    };
+}
 
 /// The caller who has asked for the usage data. The caller's rights decide which rows are shown.
 pub(crate) struct Viewer<'a> {
@@ -31,12 +64,13 @@ pub(crate) struct Viewer<'a> {
     may_monitor: bool,
     /// Tells whether the caller may perform an action.
     may: &'a dyn Fn(Action<'_>) -> bool,
+    vocabulary: Vocabulary,
 }
 
 impl<'a> Viewer<'a> {
-    pub(crate) fn new(caller: CallerRef<'a>, may: &'a dyn Fn(Action<'_>) -> bool) -> Self {
+    pub(crate) fn new(caller: CallerRef<'a>, may: &'a dyn Fn(Action<'_>) -> bool, vocabulary: Vocabulary) -> Self {
         let user = caller.user().filter(|_| may(Action::Use(Right::User)));
-        Self { user, may_monitor: may(Action::Use(Right::Monitor)), may }
+        Self { user, may_monitor: may(Action::Use(Right::Monitor)), may, vocabulary }
     }
 
     /// Whether the viewer may see the activity of `client`.
@@ -44,13 +78,18 @@ impl<'a> Viewer<'a> {
         self.may_monitor || self.user.is_some() && self.user == client.user()
     }
 
-    fn may_read(&self, keys: Keys<'_>) -> bool {
-        (self.may)(Action::Watch(&Watch::new(keys).to_bytes()))
+    fn may_read(&self, key: &[u8]) -> bool {
+        (self.may)(Action::Watch(&(self.vocabulary.watch_of_key)(key)))
     }
 
     fn may_read_prefix(&self, prefix: &[u8]) -> bool {
-        self.may_read(Keys::with_prefix(prefix, b"", &mut Vec::new()))
+        (self.may)(Action::Watch(&(self.vocabulary.watch_of_prefix)(prefix)))
     }
+}
+
+/// The prefixes of `key` that end with a slash, shortest first. A leading slash does not count.
+fn levels(key: &[u8]) -> impl Iterator<Item = &[u8]> {
+    (1..key.len()).filter(|index| key[*index] == b'/').map(|index| &key[..=index])
 }
 
 fn shortened(key: &[u8]) -> &[u8] {

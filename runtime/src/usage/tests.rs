@@ -1,13 +1,14 @@
 //! Tests of how requests and responses become the rows of `ios top`.
 
 use super::*;
+use crate::store_protocols::VOCABULARY;
 use bytes::Bytes;
 use iosdb_core::{
     Caller, ConnectionId, NodeId, Revision, Span, Time,
     message::{Body, ClientRequest, ClientResponse, ReadMode, Refusal},
 };
 use iosdb_gateway::messages::iospb::{TopResponse, Traffic};
-use iosdb_store::{Operation, encode};
+use iosdb_store::{Keys, Operation, encode};
 
 fn at(ms: u64) -> Time {
     Time::ZERO + Span::millis(ms)
@@ -30,14 +31,14 @@ fn serve(meter: &mut Meter, (user, port): (&str, u16), operation: Operation<'_>,
 /// The merged result of a cluster in which each member reports the counts of `meter`. The result has rates per minute,
 /// so at 6 s they are ten times the counts.
 fn top_of(meter: &mut Meter, now: Time, member_count: u8) -> TopResponse {
-    let part = top::part(&meter.totals(now), &Viewer::new(CallerRef::default(), &|_| true));
+    let part = top::part(&meter.totals(now), &Viewer::new(CallerRef::default(), &|_| true, VOCABULARY));
     let parts = (0..member_count).map(|id| (NodeId(id), Ok(part.clone()))).collect();
     TopResponse::decode(&top::merge(parts)[..]).unwrap()
 }
 
 #[test]
 fn connections_and_members_add_up_and_old_requests_are_forgotten() {
-    let meter = &mut Meter::new(at(0), 1);
+    let meter = &mut Meter::new(at(0), 1, VOCABULARY);
     let refusals = [None, Some(Refusal::OVERLOADED), Some(Refusal::NotLeader { leader: Some(NodeId(1)) })];
     (1..).zip(refusals).for_each(|(port, it)| serve(meter, ("ada", port), Operation::get(b"/a/b/c"), it));
     let TopResponse { clients, prefixes, .. } = top_of(meter, at(6000), 2);
@@ -60,7 +61,7 @@ fn connections_and_members_add_up_and_old_requests_are_forgotten() {
 
 #[test]
 fn a_flood_is_estimated_and_a_quiet_client_beside_it_is_exact() {
-    let meter = &mut Meter::new(at(0), 1);
+    let meter = &mut Meter::new(at(0), 1, VOCABULARY);
     for number in 0..64_000 {
         let (key, refusal) = (format!("jobs/{number}/state"), (number % 2 == 0).then_some(Refusal::OVERLOADED));
         serve(meter, ("flood", 1), Operation::get(key.as_bytes()), refusal);
@@ -75,7 +76,7 @@ fn a_flood_is_estimated_and_a_quiet_client_beside_it_is_exact() {
 
 #[test]
 fn a_range_request_counts_as_the_heaviest_request() {
-    let meter = &mut Meter::new(at(0), 1);
+    let meter = &mut Meter::new(at(0), 1, VOCABULARY);
     for operation in [Operation::get(b"a"), Operation::count(Keys::From(b"b\n")), Operation::get(b"c")] {
         serve(meter, ("ada", 1), operation, None);
     }

@@ -1,15 +1,16 @@
 //! The data of `ios top`: the busiest clients and key prefixes.
 
 use super::{
-    KEY_BYTES_MAX, Sample, Viewer, decode_parts, keep_first,
+    KEY_BYTES_MAX, Sample, Viewer, decode_parts, keep_first, levels,
     meter::{Counts, Totals},
     or_empty,
 };
-use crate::survey::Parts;
+use crate::{
+    protobuf::{TopClient, TopPrefix, TopResponse, Traffic},
+    survey::Parts,
+};
 use bytes::Bytes;
 use iosdb_core::Span;
-use iosdb_gateway::messages::iospb::{TopClient, TopPrefix, TopResponse, Traffic};
-use iosdb_store::{Keys, levels};
 use prost::Message;
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -46,7 +47,7 @@ pub(crate) fn merge(parts: Parts) -> Vec<u8> {
     });
     // Drop a prefix if a single longer prefix accounts for all its requests: the shorter one adds no information.
     for (prefix, traffic) in prefixes.clone() {
-        for parent in levels(&prefix, 0).filter(|parent| parent.len() < prefix.len()) {
+        for parent in levels(&prefix).filter(|parent| parent.len() < prefix.len()) {
             if prefixes.get(parent).is_some_and(|parent| parent.requests <= traffic.requests) {
                 prefixes.remove(parent);
             }
@@ -73,7 +74,7 @@ fn client(recent: &Sample, traffic: Traffic, viewer: &Viewer<'_>) -> TopClient {
     // A key of `KEY_BYTES_MAX` bytes may have been truncated. The real key is then unknown, so the viewer needs the
     // right to read all keys with that prefix.
     let is_readable = |key: &&[u8]| {
-        if key.len() < KEY_BYTES_MAX { viewer.may_read(Keys::One(key)) } else { viewer.may_read_prefix(key) }
+        if key.len() < KEY_BYTES_MAX { viewer.may_read(key) } else { viewer.may_read_prefix(key) }
     };
     TopClient {
         user: or_empty(caller.user()),

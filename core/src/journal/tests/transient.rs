@@ -206,5 +206,5 @@ fn check_histories(seeds: u64) {
             !is_correct
         })
     };
-    assert_eq!((0..seeds).filter(fails).collect::<Vec<_>>(), []);
+    assert_eq!((0..seeds).filter(fails).collect::<Vec<_>>(), [0; 0]);
 }

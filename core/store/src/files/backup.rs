@@ -1,169 +1,23 @@
-//! The format of a backup, as written by `ios backup` and read by `ios restore`.
-//!
-//! ```text
-//! {"cluster":"5a0c...","format":"ios-backup-6","index":41,"member":0,"revision":42,"time":"2026-12-22T13:40:06Z"}
-//! the snapshot taken by `member`           without history and sessions: see `core/store/src/backup.rs`
-//! a part of length 0                       4 bytes
-//! empty lines                              up to a multiple of 512 bytes
-//! the SHA-256 of all earlier bytes         32 bytes
-//! ```
-//! The checksum covers every byte, so a truncated or corrupt file is rejected.
+//! The [backup file](iosdb_core::service::backup_file) of the store.
 
-use crate::{BackupFilter, stream::Point};
-use alloc::{
-    borrow::ToOwned,
-    format,
-    string::{String, ToString},
-    vec,
-    vec::Vec,
-};
-use iosdb_core::{ClusterId, Index, NodeId, Revision, UnixTime, service::SnapshotError};
-use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
+pub use backup_file::{FORMAT, HEAD_MAX, Head, other_format, utc};
 
-/// The name of this format, in the first line.
-pub const FORMAT: &str = "ios-backup-6";
-/// The maximum length of the first line in bytes, including its line break.
-pub const HEAD_MAX: usize = 1024;
-/// The bytes before the checksum are padded to a multiple of this length.
-const ALIGNMENT_BYTES: u64 = 512;
+use alloc::vec::Vec;
+use iosdb_core::service::backup_file;
+use sha2::Digest;
 
-/// The first line of a backup.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Head {
-    pub cluster: ClusterId,
-    /// The member that took the snapshot.
-    pub member: NodeId,
-    /// When the snapshot was copied, in UTC: `2026-12-22T13:40:06Z`.
-    pub time: String,
-    /// The revision of the state.
-    pub revision: Revision,
-    /// The last log index that was applied to the state.
-    pub index: Index,
-}
+pub type Encoder = backup_file::Encoder<crate::StateParts, Sha256>;
+pub type Checksum = backup_file::Checksum<Sha256>;
 
-impl Head {
-    /// `unix_ns` is the time of day in nanoseconds since 1970.
-    pub fn new(cluster: ClusterId, member: NodeId, unix_ns: u64, revision: Revision, index: Index) -> Self {
-        Self { cluster, member, time: utc(unix_ns), revision, index }
-    }
-
-    /// The line with its line break.
-    pub fn line(&self) -> String {
-        let head = json!({
-            "format": FORMAT,
-            "cluster": self.cluster.to_string(),
-            "member": self.member.0,
-            "time": self.time,
-            "revision": self.revision.0,
-            "index": self.index.0,
-        });
-        format!("{head}\n")
-    }
-
-    /// Parses a line. Returns `None` if it is not the first line of a backup.
-    pub fn parse(line: &[u8]) -> Option<Self> {
-        let head: Value = serde_json::from_slice(line.strip_suffix(b"\n")?).ok()?;
-        let (text, number) = (|name: &str| head.get(name)?.as_str(), |name: &str| head.get(name)?.as_u64());
-        if text("format")? != FORMAT {
-            return None;
-        }
-        Some(Self {
-            cluster: ClusterId(u128::from_str_radix(text("cluster")?, 16).ok()?),
-            member: NodeId(number("member")?.try_into().ok()?),
-            time: text("time")?.to_owned(),
-            revision: Revision(number("revision")?),
-            index: Index(number("index")?),
-        })
-    }
-}
-
-/// The format that a first line names, if it is that of a backup from another version of Ios.
-pub fn other_format(line: &[u8]) -> Option<String> {
-    let head: Value = serde_json::from_slice(line).ok()?;
-    let format = head.get("format")?.as_str()?;
-    (format != FORMAT && format.strip_prefix("ios-backup-")?.parse::<u32>().is_ok()).then(|| format.to_owned())
-}
-
-/// Turns the blocks of a snapshot into the bytes of a backup.
-pub struct Encoder {
-    filter: BackupFilter,
-    checksum: Checksum,
-}
-
-impl Encoder {
-    /// Starts a backup. Returns the encoder and the first bytes of the file.
-    pub fn begin(head: &Head) -> (Self, Vec<u8>) {
-        let (line, mut checksum) = (head.line().into_bytes(), Checksum::default());
-        checksum.add(&line);
-        (Self { filter: BackupFilter::default(), checksum }, line)
-    }
-
-    /// Encodes the next block of the snapshot. Returns the next bytes of the file, which may be empty.
-    pub fn block(&mut self, block: &[u8]) -> Result<Vec<u8>, SnapshotError> {
-        self.filter.feed(block).inspect(|bytes| self.checksum.add(bytes))
-    }
-
-    /// The snapshot's position in the store's stream of changes. See [`BackupFilter::point`].
-    pub fn point(&self) -> Option<Point> {
-        self.filter.point()
-    }
-
-    /// Returns the last bytes of the file.
-    pub fn finish(mut self) -> Result<Vec<u8>, SnapshotError> {
-        let terminator = self.filter.finish()?;
-        self.checksum.add(&terminator);
-        Ok([&terminator[..], &self.checksum.end()].concat())
-    }
-}
-
-/// Formats Unix nanoseconds as a UTC timestamp in whole seconds. Every `u64` is in range.
-pub fn utc(unix_ns: u64) -> String {
-    format!("{:.0}", UnixTime::from_nanos(unix_ns))
-}
-
-/// Computes the trailer of a backup: padding and checksum.
 #[derive(Clone, Default)]
-pub struct Checksum {
-    hash: Sha256,
-    length: u64,
-}
+pub struct Sha256(sha2::Sha256);
 
-impl Checksum {
-    pub fn add(&mut self, bytes: &[u8]) {
-        self.hash.update(bytes);
-        self.length += bytes.len() as u64;
+impl backup_file::Sha256 for Sha256 {
+    fn update(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
     }
 
-    /// Returns the trailer: empty lines as padding, and then the SHA-256.
-    pub fn end(mut self) -> Vec<u8> {
-        let mut trailer = vec![b'\n'; (self.length.next_multiple_of(ALIGNMENT_BYTES) - self.length) as usize];
-        self.hash.update(&trailer);
-        trailer.extend_from_slice(&self.hash.finalize());
-        trailer
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn first_line_round_trips_and_rejects_other_formats() {
-        let head = Head {
-            cluster: ClusterId(5),
-            member: NodeId(2),
-            time: utc(1_797_946_806_123_456_789),
-            revision: Revision(42),
-            index: Index(41),
-        };
-        assert_eq!(head.time, "2026-12-22T13:40:06Z");
-        let line = head.line();
-        assert_eq!(Head::parse(line.as_bytes()), Some(head));
-        assert!(line.len() < HEAD_MAX && !line.trim_end().contains('\n'));
-        assert_eq!(Head::parse(line.trim_end().as_bytes()), None, "the line break is missing");
-        assert_eq!(Head::parse(line.replace(FORMAT, "ios-backup-2").as_bytes()), None);
-        assert_eq!(Head::parse(line.replace("\"member\":2", "\"member\":256").as_bytes()), None);
-        assert_eq!(utc(u64::MAX), "2554-07-21T23:34:33Z");
+    fn finish(self) -> Vec<u8> {
+        self.0.finalize().to_vec()
     }
 }

@@ -27,7 +27,6 @@ mod table;
 mod undo;
 mod users;
 
-pub use capacity::{memory_for_quota, service_bytes_for_quota};
 pub use conversion::{Provenance, Record};
 pub use leases::{TTL_MAX, TTL_MIN};
 pub use scrub::MemoryPart;

@@ -11,10 +11,10 @@
 //! A request is checked against the state at admission, but may be executed on a different state. The
 //! [ceiling](super::capacity) bounds the growth that results.
 
-use super::{ENTRY_OVERHEAD_BYTES, Entry, Key, Store, capacity::reserve, history::ReadView, leases::LEASE_BYTES};
+use super::{ENTRY_OVERHEAD_BYTES, Entry, Key, Store, history::ReadView, leases::LEASE_BYTES};
 use crate::{List, Operation, Put, PutLease, WorkLimits, reply::Writer};
 use alloc::vec::Vec;
-use iosdb_core::{LeaseId, message::AlarmKind, service::RequestError};
+use iosdb_core::{Capacity, LeaseId, message::AlarmKind, service::RequestError};
 
 /// Bytes by which a request may lengthen existing values.
 const SLACK_BYTES: u64 = 64;
@@ -44,7 +44,7 @@ impl Store {
             self.estimate_growth(operations, &mut growth, &mut Writer::new(&mut Vec::new(), &limits, meter))
         });
         let allowance = growth.freed_bytes + SLACK_BYTES;
-        let fits_reserve = self.footprint().reserved + growth.reserved_bytes <= reserve(quota);
+        let fits_reserve = self.footprint().reserved + growth.reserved_bytes <= Capacity::reserve(quota);
         let added_bytes = growth.added_bytes + if fits_reserve { 0 } else { growth.reserved_bytes };
         if added_bytes > allowance { Err(RequestError::Full { limit: quota }) } else { Ok(()) }
     }

@@ -1,12 +1,10 @@
 //! Leader election: a lock whose holder publishes a value.
 
 use super::locks::{Lease, Lock, LockGuard, Proclamation, Progress, RunningRecipe};
-use crate::{
-    error::{StoreError, WhyNotObtained},
-    monitor::monitor,
-};
+use crate::error::{StoreError, WhyNotObtained};
 use bytes::Bytes;
 use iosdb_core::Revision;
+use iosdb_remote::monitor::monitor;
 use iosdb_store::{
     Keys, Operation, OperationReply, Order, Range, SortBy,
     recipes::{Leader, Observer, RecipeInput},

@@ -6,13 +6,16 @@ use super::Store;
 use crate::{
     entry::LeaseState,
     error::{StoreError, WhyNotObtained},
-    monitor::{Monitor, Publisher, monitor},
+    recipes::{Command, Worker, run_recipe},
     transaction::Compare,
-    worker::{TaskId, Worker},
 };
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, Span, Time, client::WhyNotDone};
 use iosdb_net::clock::Clock;
+use iosdb_remote::{
+    monitor::{Monitor, Publisher, monitor},
+    worker::TaskId,
+};
 use iosdb_store::recipes::{
     Claim, ClaimOptions, End, Fence, Holding, Leader, PERMITS_MAX, Recipe, RecipeInput, RecipeOutput, Report, Target,
 };
@@ -220,12 +223,12 @@ impl RunningRecipe {
     ) -> Result<Self, StoreError> {
         let (publisher, progress) = monitor(progress);
         let reporter = Reporter(publisher);
-        let id = store.worker()?.run_recipe(make, move |report| reporter.report(report))?;
+        let id = run_recipe(store.worker()?, make, move |report| reporter.report(report))?;
         Ok(Self { worker: store.worker()?.clone(), id, progress })
     }
 
     pub fn input(&self, input: RecipeInput) {
-        self.worker.recipe_input(self.id, input);
+        self.worker.command(self.id, Command::Input(input));
     }
 }
 

@@ -5,14 +5,12 @@
 use super::{Election, HistoryPages, Lease, Lock, Range, Watch};
 use crate::{
     Tls,
-    addresses::parse_addresses,
     answer::Answer,
     entry::{LeaseInfo, Value},
     error::StoreError,
     history::{PastChange, unix_time},
-    member_error::MemberErrors,
+    recipes::{Worker, run_recipe},
     transaction::{self, Committed, Compare, Executed, OperationResult, Transaction},
-    worker::Worker,
 };
 use bytes::Bytes;
 use iosdb_core::{
@@ -21,6 +19,7 @@ use iosdb_core::{
     message::ReadMode,
     service::{Access, Service, Watchable},
 };
+use iosdb_remote::{MemberErrors, parse_addresses};
 use iosdb_store as store;
 use iosdb_store::{
     ChangeQuery, ExecutionError, Keys, List, Operation, OperationReply, check, encode_list, is_truncated,
@@ -342,7 +341,7 @@ impl Store {
         make: impl FnOnce(u64) -> R,
         on_report: impl FnMut(Report) + Send + 'static,
     ) -> Result<(), StoreError> {
-        self.worker()?.run_recipe(make, on_report).map(drop)
+        run_recipe(self.worker()?, make, on_report).map(drop)
     }
 
     /// Whether a different cluster seems to answer at the addresses now, as after a restore. In that case, watches and

@@ -1,17 +1,12 @@
 //! The changes of keys, as a stream.
 
-use crate::{
-    driver::WatchEvent,
-    entry::Change,
-    error::StoreError,
-    monitor::Monitor,
-    worker::{TaskId, Worker},
-};
+use crate::{entry::Change, error::StoreError, recipes::Worker};
 use bytes::Bytes;
 use iosdb_core::{
     Revision,
     client::{WatchEnd, WhyNotDone},
 };
+use iosdb_remote::{driver::WatchEvent, monitor::Monitor, worker::TaskId};
 use iosdb_store::{Event, List};
 use std::{
     collections::VecDeque,

@@ -10,11 +10,11 @@ use crate::{
     entry::{LeaseInfo, Value},
     error::StoreError,
     history::PastChange,
-    member_error::MemberErrors,
     transaction::{self, Committed, Executed, Transaction},
 };
 use bytes::Bytes;
 use iosdb_core::{LeaseId, Revision, client::ClientOptions, message::ReadMode};
+use iosdb_remote::MemberErrors;
 use iosdb_store::{
     self as store, ChangeQuery, Keys,
     recipes::{Recipe, Report},

@@ -11,8 +11,7 @@ use account::{
     Share::{Queue, Table},
 };
 use iosdb_core::{Capacity, Limits, Options};
-use iosdb_server::{ClientLimits, Retention, memory_limit};
-use iosdb_store::{memory_for_quota, service_bytes_for_quota};
+use iosdb_server::{ClientLimits, memory_limit};
 
 /// The smallest budget.
 pub const MEMORY_MIN: u64 = 128 * MIB;
@@ -28,8 +27,15 @@ const WORKING_MESSAGES: u64 = 8;
 pub struct Reservations {
     pub options: Options,
     pub clients: ClientLimits,
-    pub store: iosdb_store::Limits,
-    pub retention: Retention,
+    pub store: StoreLimits,
+}
+
+/// In bytes. `iosdb_store::Limits` describes the fields.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StoreLimits {
+    pub quota_bytes: u64,
+    pub request_bytes_max: usize,
+    pub compacted_bytes_max: u64,
 }
 
 /// Declares the claims, and a struct with the number of units that each is granted.
@@ -55,7 +61,7 @@ claims! {
 /// The memory for a store with this quota. A snapshot that is received or written holds up to a second copy, and the
 /// allocator rounds sizes up by as much as a quarter.
 fn store_bytes(quota: u64) -> u64 {
-    (2 * memory_for_quota(quota.min(MEMORY_MAX))).div_ceil(4) * 5
+    (2 * Capacity::memory_for(quota.min(MEMORY_MAX))).div_ceil(4) * 5
 }
 
 /// The largest quota whose store fits into `bytes`, by binary search.
@@ -111,7 +117,7 @@ impl ClusterFile {
             disk_bytes: claim(Queue(2), batch, limits.disk_backlog_bytes, 1),
             // Once for each peer, and once for the commands in flight.
             link_bytes: claim(Queue(6), (2 * batch).max(MIB), options.link_bytes, peers + 1),
-            compacted_bytes: claim(Queue(2), MIB, iosdb_store::Limits::default().compacted_bytes_max as usize, 1),
+            compacted_bytes: claim(Queue(2), MIB, 32 << 20, 1),
         }
     }
 
@@ -121,7 +127,7 @@ impl ClusterFile {
         let largest_quota = largest_quota(granted.store_bytes as u64 + balance);
         let capacity = Capacity {
             quota_bytes: self.max_state_bytes.unwrap_or(largest_quota),
-            service_bytes: service_bytes_for_quota(largest_quota),
+            service_bytes: Capacity::service_bytes_for(largest_quota),
             sessions: granted.sessions as u32,
             reply_bytes: granted.reply_bytes as u32,
             quota_setting: self.max_state_bytes.unwrap_or(u64::MAX),
@@ -141,7 +147,7 @@ impl ClusterFile {
                 ..self.options.limits
             },
             capacity: Some(capacity),
-            memory_bytes_max: 2 * memory_for_quota(largest_quota),
+            memory_bytes_max: 2 * Capacity::memory_for(largest_quota),
             ..self.options.clone()
         };
         if let Some(bytes) = self.disk {
@@ -160,22 +166,12 @@ impl ClusterFile {
             sessions: (granted.sessions / 2 / gateways).clamp(1, self.limits.sessions),
             ..self.limits
         };
-        let store = iosdb_store::Limits {
-            key_bytes_max: self.limits.request_bytes,
-            value_bytes_max: self.limits.request_bytes,
+        let store = StoreLimits {
             request_bytes_max: self.limits.message_bytes().min(granted.message_bytes),
             quota_bytes: capacity.quota_bytes,
             compacted_bytes_max: granted.compacted_bytes as u64,
         };
-        let small_bytes = (self.memory_budget() / 16).min(Retention::default().small_bytes);
-        let retention = Retention {
-            time: self.history_time,
-            revisions: self.history_revisions.unwrap_or(0),
-            small_bytes: if self.history_revisions.is_some() { 0 } else { small_bytes },
-            // Compactions begin below the hard limit. At that limit, every write would move the oldest revision.
-            store_bytes: capacity.service_bytes / 16 * 15,
-        };
-        Ok(Reservations { options, clients, store, retention })
+        Ok(Reservations { options, clients, store })
     }
 }
 
@@ -192,11 +188,11 @@ mod tests {
     fn the_limits_add_up_to_at_most_the_budget() {
         for mebibytes in [128, 224, 1792, 30_000, 1 << 20] {
             for setting in ["", "clients_max = 500", "max_state_bytes = \"12MiB\"", "threads = 1", "reads_max = 9000"] {
-                let Reservations { options, clients, store, .. } =
+                let Reservations { options, clients, store } =
                     reservations(&format!("memory = \"{mebibytes}MiB\"\n{setting}")).unwrap();
                 options.check().unwrap();
                 let (limits, capacity) = (options.limits, options.capacity.unwrap());
-                assert!(service_bytes_for_quota(capacity.quota_bytes) <= capacity.service_bytes);
+                assert!(Capacity::service_bytes_for(capacity.quota_bytes) <= capacity.service_bytes);
                 let queues = limits.queue_bytes + 2 * limits.ready_read_bytes + 2560 * options.reads_max;
                 let log = 2 * limits.log_memory_bytes + limits.disk_backlog_bytes + 3 * options.link_bytes;
                 let local = (clients.total_memory + options.watch_memory + queues + log) as u64;
@@ -212,7 +208,7 @@ mod tests {
     fn the_reference_shows_the_default_limits() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/configuration.md");
         let row = |container: u64| {
-            let Reservations { options, clients, store, .. } =
+            let Reservations { options, clients, store } =
                 reservations(&format!("memory = {}", container * MIB / 8 * 7)).unwrap();
             let (quota, sessions) = (store.quota_bytes / MIB, options.capacity.unwrap().sessions);
             let (connections, buffers, watches) =

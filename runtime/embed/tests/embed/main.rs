@@ -12,6 +12,7 @@ mod queue;
 #[path = "../../../../core/typed/examples/own_loop.rs"]
 mod own_loop;
 
+mod engine;
 mod handle;
 mod mistakes;
 mod page;

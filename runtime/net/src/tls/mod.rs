@@ -7,6 +7,8 @@
 mod certificate;
 mod client;
 mod expiry;
+#[cfg(feature = "etcd-tls")]
+mod p521;
 mod peers;
 mod provider;
 mod reload;

@@ -64,15 +64,14 @@ impl TlsSettings {
     ) -> Result<ListeningPeer, TlsFileError> {
         match verifier {
             Some(verifier) => Ok(ListeningPeer::Member(verifier.clone())),
-            None if !rules.is_anonymous => {
-                Err(file_error(&self.certificate, "is used for the peer port, which requires a CA".to_owned()))
-            }
-            None if self.generated.is_some() => Ok(ListeningPeer::Anyone),
-            None => {
+            None if rules.is_anonymous && self.generated.is_some() => Ok(ListeningPeer::Anyone),
+            #[cfg(feature = "etcd-tls")]
+            None if rules.is_anonymous => {
                 let mut roots = RootCertStore::empty();
                 roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
                 Ok(ListeningPeer::Public(roots))
             }
+            None => Err(file_error(&self.certificate, "is used for the peer port, which requires a CA".to_owned())),
         }
     }
 
@@ -123,6 +122,7 @@ pub(super) fn dialer(
 pub(super) enum ListeningPeer {
     Member(Arc<ClientVerifier>),
     /// One for the dialed host, from an authority of the operating system.
+    #[cfg_attr(not(feature = "etcd-tls"), expect(dead_code, reason = "only the flags of etcd lead here"))]
     Public(RootCertStore),
     Anyone,
 }

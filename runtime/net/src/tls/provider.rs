@@ -1,47 +1,17 @@
-//! The cryptography for TLS: the algorithms of `ring`, plus ECDSA on the curve P-521, which `ring` lacks and etcd
-//! accepts.
+//! The cryptography for TLS: the algorithms of `ring`, and with the feature `etcd-tls` also the curve P-521.
 
-use p521::{
-    FieldBytes, SecretKey,
-    ecdsa::{self, Signature, VerifyingKey, signature::Signer as _, signature::hazmat::PrehashVerifier},
-    elliptic_curve::sec1::ToEncodedPoint,
-    pkcs8::DecodePrivateKey,
-};
 use rustls::{
-    Error, SignatureAlgorithm, SignatureScheme,
-    crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring},
-    pki_types::{
-        AlgorithmIdentifier, InvalidSignature, PrivateKeyDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer,
-        alg_id,
-    },
-    sign::{Signer, SigningKey, public_key_to_spki},
+    crypto::{CryptoProvider, ring},
+    pki_types::PrivateKeyDer,
+    sign::SigningKey,
 };
-use sha2::{Digest, Sha256, Sha384, Sha512};
 use std::sync::{Arc, LazyLock};
-
-type Algorithms = &'static [&'static dyn SignatureVerificationAlgorithm];
-
-static SHA256: P521 = P521 { id: alg_id::ECDSA_SHA256, hash: |message| Sha256::digest(message).to_vec() };
-static SHA384: P521 = P521 { id: alg_id::ECDSA_SHA384, hash: |message| Sha384::digest(message).to_vec() };
-static SHA512: P521 = P521 { id: alg_id::ECDSA_SHA512, hash: |message| Sha512::digest(message).to_vec() };
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     #[expect(deprecated, reason = "the provider with post-quantum algorithms takes far longer to compile")]
-    let mut provider = ring::default_provider();
-    let WebPkiSupportedAlgorithms { all, mapping } = provider.signature_verification_algorithms;
-    let extend = |known: Algorithms, more: &[&'static dyn SignatureVerificationAlgorithm]| -> Algorithms {
-        [known, more].concat().leak()
-    };
-    // In TLS 1.2 a signature scheme specifies only the hash, not the curve. So the schemes named after P-256 and P-384
-    // must accept P-521 keys too. TLS 1.3 is not affected: it uses only the first algorithm listed for a scheme.
-    let mapping = mapping.iter().map(|(scheme, known)| match scheme {
-        SignatureScheme::ECDSA_NISTP256_SHA256 => (*scheme, extend(known, &[&SHA256])),
-        SignatureScheme::ECDSA_NISTP384_SHA384 => (*scheme, extend(known, &[&SHA384])),
-        _ => (*scheme, *known),
-    });
-    let mapping = mapping.chain([(SignatureScheme::ECDSA_NISTP521_SHA512, extend(&[], &[&SHA512]))]);
-    let (all, mapping) = (extend(all, &[&SHA256, &SHA384, &SHA512]), mapping.collect::<Vec<_>>().leak());
-    provider.signature_verification_algorithms = WebPkiSupportedAlgorithms { all, mapping };
+    let provider = ring::default_provider();
+    #[cfg(feature = "etcd-tls")]
+    let provider = super::p521::added_to(provider);
     Arc::new(provider)
 });
 
@@ -62,65 +32,9 @@ pub(super) fn provider() -> Arc<CryptoProvider> {
 
 /// Loads a private key. Returns `None` if the key is damaged, or of an unsupported kind.
 pub(super) fn signing_key(key: PrivateKeyDer<'static>) -> Option<Arc<dyn SigningKey>> {
-    let p521_key = match &key {
-        PrivateKeyDer::Pkcs8(key) => SecretKey::from_pkcs8_der(key.secret_pkcs8_der()).ok(),
-        PrivateKeyDer::Sec1(key) => SecretKey::from_sec1_der(key.secret_sec1_der()).ok(),
-        _ => None,
-    };
-    let ring_key = PROVIDER.key_provider.load_private_key(key).ok();
-    ring_key.or_else(|| Some(Arc::new(P521Key(p521_key?))))
-}
-
-/// Verifies P-521 signatures that use one particular hash function.
-#[derive(Debug)]
-struct P521 {
-    id: AlgorithmIdentifier,
-    hash: fn(&[u8]) -> Vec<u8>,
-}
-
-impl SignatureVerificationAlgorithm for P521 {
-    fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
-        // The `p521` crate refuses a short hash. Padding it with leading zeros does not change its numeric value.
-        let (hash, mut padded) = ((self.hash)(message), FieldBytes::default());
-        let zeros = padded.len() - hash.len();
-        padded[zeros..].copy_from_slice(&hash);
-        let verify = || VerifyingKey::from_sec1_bytes(key)?.verify_prehash(&padded, &Signature::from_der(signature)?);
-        verify().map_err(|_| InvalidSignature)
+    #[cfg(feature = "etcd-tls")]
+    if let Some(key) = super::p521::signing_key(&key) {
+        return Some(key);
     }
-
-    fn public_key_alg_id(&self) -> AlgorithmIdentifier {
-        alg_id::ECDSA_P521
-    }
-
-    fn signature_alg_id(&self) -> AlgorithmIdentifier {
-        self.id
-    }
-}
-
-#[derive(Clone, Debug)]
-struct P521Key(SecretKey);
-
-impl SigningKey for P521Key {
-    fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
-        offered.contains(&self.scheme()).then(|| Box::new(self.clone()) as Box<dyn Signer>)
-    }
-
-    fn public_key(&self) -> Option<SubjectPublicKeyInfoDer<'_>> {
-        Some(public_key_to_spki(&alg_id::ECDSA_P521, self.0.public_key().to_encoded_point(false)))
-    }
-
-    fn algorithm(&self) -> SignatureAlgorithm {
-        SignatureAlgorithm::ECDSA
-    }
-}
-
-impl Signer for P521Key {
-    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, Error> {
-        let signature = ecdsa::SigningKey::from_bytes(&self.0.to_bytes()).and_then(|key| key.try_sign(message));
-        Ok(signature.map_err(|error| Error::General(error.to_string()))?.to_der().as_bytes().to_vec())
-    }
-
-    fn scheme(&self) -> SignatureScheme {
-        SignatureScheme::ECDSA_NISTP521_SHA512
-    }
+    PROVIDER.key_provider.load_private_key(key).ok()
 }

@@ -20,12 +20,12 @@ use Check::{CrossMember, Local};
 use advice::{
     Advice, is_bootstrap_incomplete, is_new_cluster, replace, replace_inline, restart, start, stop_and_replace,
 };
-use iosdb_client::MemberError;
 use iosdb_config::shell_commands::{find_listener, quoted};
 use iosdb_core::{
     NodeId, Span,
     message::{Refusal, Report, Role, Status, Storage},
 };
+use iosdb_remote::MemberError;
 use iosdb_server::conditions::{self, Condition, names, unreachable_peers};
 
 /// Clock skew above this value causes a warning. More skew makes it hard to correlate the logs of several members.

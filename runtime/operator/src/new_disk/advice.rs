@@ -2,15 +2,15 @@
 //! but cannot build the command, because it knows neither paths nor addresses.
 
 use crate::serve_command::{ServeCommand, systemctl};
-use iosdb_client::{
-    Tls,
-    driver::{Target, ask_status},
-};
 use iosdb_config::{
     ClusterFile, Replace,
     shell_commands::{absolute_text, move_aside, program, quoted},
 };
 use iosdb_core::{Fault, OpenError, Span, journal::JournalError};
+use iosdb_remote::{
+    Tls,
+    driver::{Target, ask_status},
+};
 use iosdb_server::{DirectoryError, ServerError};
 
 /// The timeout of each status request during the search for a running member.

@@ -7,9 +7,9 @@ use crate::{
     Cluster,
     members::{PolledMember, ask_all, leader},
 };
-use iosdb_client::{Operator, driver::ask_status};
 use iosdb_config::ConfigError;
 use iosdb_core::{NodeId, Span, lifecycle::Joiner};
+use iosdb_remote::{Operator, driver::ask_status};
 use iosdb_server::lifecycle::Place;
 
 /// A timeout that suffices for members 2 s away, with TLS and a login.

@@ -122,7 +122,9 @@ fn pipelined_requests_are_answered_in_order_and_garbage_ends_the_connection() {
     assert!(response[..starts[1]].contains(&format!("\"ios\":\"{VERSION}\"}}\n")), "{response}");
     assert!(response[starts[1]..starts[2]].ends_with("\r\n\r\n"), "no body: {response}");
     assert!(response[starts[2]..].starts_with("HTTP/1.1 400 "), "{response}");
-    assert_eq!(fixture.clients.gateway.responses(), &BTreeMap::from([(200, 2)]));
+    let (_, page) = fixture.get("/metrics");
+    let counts = page.lines().filter_map(|line| line.strip_prefix("ios_http_responses_total"));
+    assert_eq!(Vec::from_iter(counts), ["{code=\"200\"} 2"]);
 }
 
 #[test]

@@ -6,14 +6,16 @@ mod protocols;
 mod strangers;
 
 use super::*;
-use crate::seam::{Diagnostics, MemberStatus};
+use crate::{
+    seam::{Diagnostics, MemberStatus},
+    store_protocols::StoreGateway,
+};
 use bytes::Bytes;
 use iosdb_core::{
     ClusterId, Incarnation, Index, Latencies, NodeId, Revision, Span, View,
     message::{Body, ClientRequest, Host, Report, Role, Status, Storage, Utilization},
     wire::{FrameReader, Framed, SmallPayloads},
 };
-use iosdb_gateway::{Limits, Version};
 use mio::{Events, Poll};
 use std::{
     collections::BTreeMap,
@@ -98,15 +100,10 @@ impl Fixture {
 
     fn with(limits: ClientLimits) -> Self {
         let metrics = Registry::default();
-        let router = Router::new(false, Version::default(), crate::metrics::GatewayMetrics::new(&metrics), 0);
+        let gateway = Box::new(StoreGateway::for_tests(&metrics));
         let mut fixture = Self {
             poll: Poll::new().unwrap(),
-            clients: Clients::new(
-                limits,
-                Gateway::new("http", Limits::default(), 1),
-                router,
-                ClientMetrics::new(&metrics),
-            ),
+            clients: Clients::new(limits, gateway, ClientMetrics::new(&metrics)),
             metrics,
             address: ([0; 4], 0).into(),
             now: Time(1),

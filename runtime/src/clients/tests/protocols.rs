@@ -195,7 +195,8 @@ fn complete_http_head_or_http2_preface_identifies_a_connection() {
             socket.write_all(first).unwrap();
             socket
         });
-    fixture.turn_until(|fixture| fixture.clients.gateway.connections() == 3);
+    let is_http = |(_, connection): &(_, &Connection)| matches!(connection.protocol, Protocol::Http { .. });
+    fixture.turn_until(|fixture| fixture.clients.table.iter().filter(is_http).count() == 3);
     fixture.now = fixture.now + Span::secs(6);
     fixture.turn_until(|_| is_closed(&mut sockets[0]));
     assert!(!is_closed(&mut sockets[1]) && !is_closed(&mut sockets[2]));
@@ -228,7 +229,9 @@ fn stream_that_exhausts_memory_is_aborted_but_its_connection_survives() {
         socket.write_all(&frame(0, 0, 1, &[0; 16_000])).unwrap();
         fixture.turn();
     }
-    fixture.turn_until(|fixture| fixture.clients.gateway.refusals().iter().sum::<u64>() > 0);
+    fixture.turn_until(|fixture| {
+        fixture.get("/metrics").1.contains("ios_limit_refusals_total{limit=\"clients_memory\"} 1\n")
+    });
     fixture.turn();
     let usage = fixture.clients.usage();
     assert!(!is_closed(&mut socket) && !usage.memory.exceeds(100) && usage.refusals.out_of_memory == 0, "{usage:?}");

@@ -279,7 +279,7 @@ impl World {
         }
         let mut filter = BackupFilter::default();
         let content = filter.feed(snapshot).expect("the copy has been read once");
-        let base = filter.point();
+        let base = filter.parts.point;
         if let Some(base) = base {
             self.store_object(Object::Base(base), (content.into(), index));
         }

@@ -25,7 +25,7 @@ fn served() -> Vec<(Door, String)> {
         // `Write` carries the operations that write.
         all.extend(words.filter(|it| !["", "Write"].contains(it)).map(|it| (Door::Native, format!("{group}{it}"))));
     }
-    for file in fs::read_dir(root.join("runtime/src/http")).unwrap() {
+    for file in fs::read_dir(root.join("runtime/service/src/protocols/http")).unwrap() {
         let text = fs::read_to_string(file.unwrap().path()).unwrap();
         let literals = text.split("#[cfg(test)]").next().unwrap().split("\"/").skip(1);
         let paths = literals.filter_map(|rest| rest.split(['"', ' ']).next());

@@ -7,7 +7,7 @@ use iosdb_core::{NodeId, Span, rights::UserLimits};
 use iosdb_harness::{Addresses, configuration, unique_loopback_address};
 use iosdb_net::clock::Clock;
 use iosdb_server::{ClientLimits, Persistence, Server, ServerConfig};
-use iosdb_store::{Operation, Store, archive::BackupRequest};
+use iosdb_store::{Operation, archive::BackupRequest};
 
 /// The member's setting `memory`.
 pub const BUDGET: u64 = 256 << 20;
@@ -42,16 +42,16 @@ impl Member {
         let directory = tempfile::tempdir().unwrap();
         let (peers, data) = ([(node, addresses.peer.to_string())].into(), directory.path().join("n0"));
         let mut config = ServerConfig {
-            options: reserved.options,
+            options: reserved.options.clone(),
             // The search tests the counts, and shares its process with the member.
             limits: ClientLimits { resident_memory: u64::MAX, ..reserved.clients },
-            retention: reserved.retention,
             persistence: Persistence::None,
             ..ServerConfig::new(node, file.configuration.clone(), peers, ports.client.to_string(), data)
         };
         config.clients.metrics = vec![iosdb_server::Port::tcp(ports.metrics.to_string())];
         iosdb_server::format(&config.data, node, &config.configuration).unwrap();
-        let server = Some(Server::start(config, Store::new(reserved.store)).unwrap());
+        let config = iosdb_service::Protocols::of(&file, &reserved).added_to(config);
+        let server = Some(Server::start(config, iosdb_service::store(&reserved)).unwrap());
         User::new(None, ports).unwrap().write(&[Operation::Backup(BackupRequest::Follow)]).unwrap();
         add_users(ports, QUOTA, UserLimits::default()).unwrap();
         let senders = Caller::ALL.map(|caller| Sender::new(caller, ports).unwrap());

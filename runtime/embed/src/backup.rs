@@ -1,0 +1,94 @@
+//! The backup files of a type. They have the format of `ios backup`, without encryption.
+
+use crate::error::Error;
+use flate2::{Compression, bufread::MultiGzDecoder, write::GzEncoder};
+use iosdb_core::{
+    ClusterId, Configuration, Revision,
+    service::{
+        Machine,
+        backup_file::{Encoder, HEAD_MAX, Head, other_format},
+    },
+};
+use iosdb_operator::{
+    Cluster,
+    backup::{self, CopyError, Sha256, Source, not_a_snapshot},
+    durable::sync_parent,
+};
+use iosdb_remote::driver::find_cluster;
+use iosdb_typed::{StateMachine, Typed};
+use std::{
+    fs::{self, File},
+    io::{self, BufRead, BufReader, Read, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::Path,
+};
+
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
+/// Syncing a whole file at once would stall the member, which may use the same disk.
+const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
+
+/// Copies the state of a member that has reached `revision`. The file gets its name only when it is durable.
+pub(crate) fn take(access: &Cluster, revision: Revision, path: &Path) -> Result<(), Error> {
+    let path = &fs::canonicalize(path).unwrap_or(path.to_owned());
+    if fs::metadata(path).is_ok_and(|it| !it.is_file() || it.len() > 0 && !is_backup(path)) {
+        return Err(Error::Backup(format!("{} exists and is not a backup. Choose another name", path.display())));
+    }
+    let cluster = find_cluster(&access.endpoints, access.tls.as_ref(), access.timeout)
+        .map_err(|why| Error::Backup(format!("no backup was taken: {why}")))?;
+    let part = path.with_added_extension(format!("{:08x}.part", iosdb_net::random().map_err(unwritable(path))? as u32));
+    backup::copy_from_any(access, cluster, revision, |source| {
+        copy(source, (access, cluster), (&part, path)).inspect_err(|_| _ = fs::remove_file(&part))
+    })
+}
+
+fn copy(
+    source: &Source,
+    (access, cluster): (&Cluster, ClusterId),
+    (part, path): (&Path, &Path),
+) -> Result<(), CopyError<Error>> {
+    let fatal = |error| CopyError::Fatal(unwritable(path)(error));
+    let file = File::options().write(true).create_new(true).mode(0o600).open(part).map_err(fatal)?;
+    let (snapshot, head) = source.begin(access, cluster)?;
+    let (mut encoder, line) = Encoder::<(), Sha256>::begin(&head);
+    let (mut output, mut unsynced) = (GzEncoder::new(&file, Compression::fast()), 0);
+    let mut write = |bytes: &[u8]| -> io::Result<()> {
+        output.write_all(bytes)?;
+        unsynced += bytes.len() as u64;
+        if unsynced >= SYNC_INTERVAL_BYTES {
+            unsynced = 0;
+            file.sync_data()?;
+        }
+        Ok(())
+    };
+    write(&line).map_err(fatal)?;
+    snapshot.for_each_block(|block| write(&encoder.block(block).map_err(not_a_snapshot)?).map_err(fatal))?;
+    write(&encoder.finish().map_err(not_a_snapshot)?).map_err(fatal)?;
+    let named = output.finish().and_then(File::sync_all).and_then(|()| fs::rename(part, path));
+    named.and_then(|()| sync_parent(path)).map_err(fatal)
+}
+
+fn unwritable(path: &Path) -> impl Fn(io::Error) -> Error {
+    move |error| Error::Backup(format!("cannot write {}: {error}", path.display()))
+}
+
+fn open(path: &Path) -> io::Result<Box<dyn Read>> {
+    let mut input = BufReader::new(File::open(path)?);
+    Ok(if input.fill_buf()?.starts_with(GZIP_MAGIC) { Box::new(MultiGzDecoder::new(input)) } else { Box::new(input) })
+}
+
+fn is_backup(path: &Path) -> bool {
+    let mut line = Vec::new();
+    let read = open(path).and_then(|input| BufReader::new(input.take(HEAD_MAX as u64)).read_until(b'\n', &mut line));
+    read.is_ok() && (Head::parse(&line).is_some() || other_format(&line).is_some())
+}
+
+pub(crate) fn read<M: StateMachine>(path: &Path, configuration: &Configuration) -> Result<Machine<Typed<M>>, Error> {
+    let name = path.display();
+    let input = open(path).map_err(|error| Error::Backup(format!("cannot read {name}: {error}")))?;
+    let restored = backup::read(input, configuration, Typed::<M>::default());
+    let state = restored.map_err(|why| Error::Backup(format!("{name} {why}")))?.state;
+    match state.service().failure() {
+        Some(why) => Err(Error::Invalid(format!("{name}: {why}"))),
+        None => Ok(state),
+    }
+}

@@ -1,0 +1,139 @@
+//! What the backups of all services share: the choice of a member, the copy of its snapshot, and [reading](read) the
+//! [file](iosdb_core::service::backup_file). `iosdb-backup` adds targets, series and archives for the store.
+
+mod file;
+mod snapshot_copy;
+
+pub use file::{ReadError, Restored, Sha256, ends_with_checksum, read};
+pub use snapshot_copy::SnapshotCopy;
+
+use crate::{
+    Cluster,
+    members::{self, PolledMember},
+};
+use iosdb_config::ConfigError;
+use iosdb_core::{
+    ClusterId, Revision, Span,
+    message::{Role, Status},
+    service::{SnapshotError, backup_file::Head},
+};
+use iosdb_net::clock::Clock;
+use iosdb_remote::{MemberError, MemberErrors};
+use std::{cmp::Reverse, io, thread};
+
+/// Delay before the members are queried again.
+const RETRY_DELAY: Span = Span::millis(100);
+/// A backup gives up after this many failed copies.
+const FAILED_COPIES_MAX: usize = 6;
+
+/// Why no member has provided its snapshot.
+#[derive(Debug, thiserror::Error)]
+pub enum NoBackup {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error("no backup was taken: {0}")]
+    Denied(MemberError),
+    #[error("no backup was taken: no member that answers has reached revision {0}")]
+    NoSource(Revision),
+    #[error("no backup was taken: {0}")]
+    CopiesFailed(MemberErrors),
+}
+
+/// A member that can provide a snapshot.
+pub struct Source {
+    endpoint: String,
+    is_relayed: bool,
+    status: Status,
+}
+
+impl Source {
+    pub fn name(&self) -> String {
+        format!("{} at {}", self.status.node, self.endpoint)
+    }
+
+    /// Waits for a snapshot of all that the member has applied.
+    pub fn begin(&self, access: &Cluster, cluster: ClusterId) -> io::Result<(SnapshotCopy, Head)> {
+        let copy = SnapshotCopy::begin(cluster, access.at(&self.endpoint), self.status.applied, access.timeout)?;
+        let snapshot = copy.snapshot();
+        // The date orders a series, so it must not depend on this machine's clock.
+        let unix_ns = self.status.time_of_day.0.saturating_mul(1_000_000);
+        let head = Head::new(cluster, copy.node, unix_ns, snapshot.revision, snapshot.meta.index);
+        Ok((copy, head))
+    }
+}
+
+/// Why a copy has ended early.
+pub enum CopyError<E> {
+    /// The source member failed, so the copy can be retried with another one.
+    Member(io::Error),
+    /// No retry can help: the user is denied, or the target is unwritable, or a stream with part of a failed copy.
+    Fatal(E),
+}
+
+impl<E: From<NoBackup>> From<io::Error> for CopyError<E> {
+    fn from(error: io::Error) -> Self {
+        match error.get_ref().and_then(|inner| inner.downcast_ref::<MemberError>()) {
+            Some(denial) if denial.is_denial() => Self::Fatal(NoBackup::Denied(denial.clone()).into()),
+            _ => Self::Member(error),
+        }
+    }
+}
+
+pub fn not_a_snapshot(_: SnapshotError) -> io::Error {
+    io::Error::other("the received data is not a snapshot")
+}
+
+/// Calls `copy` with members that have reached `revision`, until it succeeds.
+pub fn copy_from_any<T, E: From<NoBackup>>(
+    access: &Cluster,
+    cluster: ClusterId,
+    revision: Revision,
+    mut copy: impl FnMut(&Source) -> Result<T, CopyError<E>>,
+) -> Result<T, E> {
+    let mut clock = Clock::default();
+    let deadline = clock.now() + access.timeout;
+    let mut errors = MemberErrors::default();
+    loop {
+        // The members' own addresses may lead nowhere from here, so they are tried only after the given ones.
+        let tries_all = !errors.0.is_empty() || deadline.since(clock.now()).times(2) < access.timeout;
+        for source in sources(access, cluster, revision, tries_all)? {
+            match copy(&source) {
+                Ok(copied) => return Ok(copied),
+                Err(CopyError::Fatal(error)) => return Err(error),
+                Err(CopyError::Member(error)) => errors.push(&source.name(), error),
+            }
+        }
+        if tries_all && (errors.0.len() >= FAILED_COPIES_MAX || clock.now() >= deadline) {
+            errors.0.dedup_by_key(|(member, error)| format!("{member}: {error}"));
+            return Err(E::from(match errors.0.is_empty() {
+                true => NoBackup::NoSource(revision),
+                false => NoBackup::CopiesFailed(errors),
+            }));
+        }
+        wait(RETRY_DELAY);
+    }
+}
+
+/// The members that have reached `revision`. Those that have answered directly come first. Among them the leader comes
+/// last, and the others are sorted by descending applied index.
+fn sources(access: &Cluster, cluster: ClusterId, revision: Revision, tries_all: bool) -> Result<Vec<Source>, NoBackup> {
+    let source = |PolledMember { endpoint, through, answer, .. }| {
+        Some(Source { endpoint, is_relayed: through.is_some(), status: answer.ok()?.status })
+    };
+    let members = if tries_all { members::ask_all(access)? } else { members::ask_reachable(access)? };
+    let denial = members.iter().find_map(|member| member.error().filter(|error| error.is_denial()));
+    if let Some(why) = denial.filter(|_| members::statuses(&members).next().is_none()) {
+        return Err(NoBackup::Denied(why.clone()));
+    }
+    let mut sources: Vec<Source> = members.into_iter().filter_map(source).collect();
+    sources.retain(|source| source.status.cluster == Some(cluster) && source.status.revision >= revision);
+    sources.retain(|source| tries_all || !source.is_relayed);
+    sources
+        .sort_by_key(|source| (source.is_relayed, source.status.role == Role::Leader, Reverse(source.status.applied)));
+    Ok(sources)
+}
+
+#[expect(clippy::disallowed_methods, reason = "this process has nothing else to do")]
+fn wait(duration: Span) {
+    thread::sleep(duration.into());
+}

@@ -1,0 +1,322 @@
+//! Changes the configuration of a running cluster. The client reads the leader's *roster*: the current configuration,
+//! with the disks that the leader knows. Then the client edits the roster, requests the change, and waits until the
+//! change is in force. A leader that is to be removed transfers its leadership first.
+
+use crate::{
+    Tls,
+    addresses::parse_addresses,
+    driver::{AskError, DirectConnection, FIRST_TIMEOUT, Race, Target, ask_member, find_cluster},
+    member_error::{MemberError, MemberErrors, Unreachable},
+};
+use iosdb_core::{
+    Change, ChangeProgress, ClusterId, Edit, EditError, Epoch, NodeId, Roster, Span, Time,
+    message::{Admin, Body, ClientRequest, ClientResponse, Refusal},
+};
+use iosdb_net::clock::Clock;
+use std::{collections::VecDeque, time::Duration};
+
+/// Delay before a request to a member is retried.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+const PATIENCE_MIN: Span = Span::millis(50);
+/// The interval at which a change is proposed again until it takes effect.
+const PROPOSAL_INTERVAL: Span = Span::secs(1);
+const REPORT_INTERVAL: Span = Span::secs(3);
+
+/// The reason why a configuration change has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ChangeError {
+    /// No leader was found. Nothing was changed.
+    #[error("no leader was found; {0}")]
+    Unreachable(Unreachable),
+    /// An argument is invalid, so nothing was sent.
+    #[error("not done: {0}")]
+    Invalid(String),
+    /// The edit is not valid for the current configuration. Nothing was changed.
+    #[error("not done: {0}")]
+    Edit(EditError),
+    /// The `check` of [`Operator::change_if`] has refused the change.
+    #[error("not done: {0}")]
+    CheckFailed(String),
+    /// The leader has refused the change.
+    #[error("not done: {0}")]
+    Refused(Refusal),
+    #[error("not done: {leader} cannot be reached: {error}")]
+    NotDelivered { leader: NodeId, error: MemberError },
+    #[error("not done: another change came first; epoch {0} is in force")]
+    Superseded(Epoch),
+    /// The outcome is unknown: the change might still take effect.
+    #[error("outcome unknown: {0}; repeat the command to find out")]
+    Unknown(String),
+}
+
+/// The cluster before and after an edit. The two rosters are equal if there was nothing to do.
+#[derive(Clone, Debug)]
+pub struct EditOutcome {
+    pub before: Roster,
+    pub after: Roster,
+}
+
+/// A client that reads and changes the members and settings of one cluster. Its calls block.
+///
+/// ```no_run
+/// use iosdb_remote::{Edit, NodeId, Operator};
+/// use std::time::Duration;
+///
+/// let mut operator = Operator::connect(["10.0.0.1:7200"], Duration::from_secs(30))?;
+/// operator.change(&Edit { remove: [NodeId(4)].into_iter().collect(), ..Edit::default() }, false)?;
+/// # Ok::<(), iosdb_remote::ChangeError>(())
+/// ```
+#[derive(Debug)]
+pub struct Operator {
+    cluster: ClusterId,
+    tls: Option<Tls>,
+    /// The addresses passed to `connect`, and the client addresses of all known members. The address through which
+    /// the leader was last found is first.
+    endpoints: VecDeque<String>,
+    /// The errors of the members that did not answer when the roster was last read.
+    errors: MemberErrors,
+    /// How long to wait for the leader's roster: twice the duration of the last attempt.
+    patience: Span,
+    clock: Clock,
+    timeout: Span,
+    /// When the current change times out.
+    deadline: Time,
+    on_wait: fn(&Refusal),
+}
+
+impl Operator {
+    /// Finds the cluster. `addresses` are the `host:port` of one or more members. `timeout` applies separately to
+    /// this call and to each later one.
+    pub fn connect(addresses: impl IntoIterator<Item: ToString>, timeout: Duration) -> Result<Self, ChangeError> {
+        Self::with_tls(addresses, timeout, None)
+    }
+
+    /// Like [`Operator::connect`]. With `tls`, every connection uses TLS, and an address may begin with `https://`.
+    pub fn with_tls(
+        addresses: impl IntoIterator<Item: ToString>,
+        timeout: Duration,
+        tls: impl Into<Option<Tls>>,
+    ) -> Result<Self, ChangeError> {
+        let tls = tls.into();
+        let endpoints = parse_addresses(addresses, tls.is_some()).map_err(ChangeError::Invalid)?;
+        let (mut clock, timeout) = (Clock::default(), Span::from(timeout));
+        let started = clock.now();
+        let cluster = find_cluster(&endpoints, tls.as_ref(), timeout).map_err(ChangeError::Unreachable)?;
+        Ok(Self {
+            cluster,
+            tls,
+            endpoints: endpoints.into(),
+            errors: MemberErrors::default(),
+            patience: clock.now().since(started).times(2).max(PATIENCE_MIN),
+            clock,
+            timeout,
+            deadline: Time::ZERO,
+            on_wait: |_| (),
+        })
+    }
+
+    /// While the leader refuses a change, `report` gets the reason every few seconds.
+    pub fn on_wait(&mut self, report: fn(&Refusal)) {
+        self.on_wait = report;
+    }
+
+    fn target(&self, endpoint: &str) -> Target {
+        Target { address: endpoint.into(), tls: self.tls.clone() }
+    }
+
+    /// Returns the leader's roster. If no leader is found, returns the roster with the highest epoch.
+    pub fn roster(&mut self) -> Result<Roster, ChangeError> {
+        self.deadline = self.clock.now() + self.timeout;
+        loop {
+            let result = self.poll_roster();
+            let may_be_slow = match &result {
+                Ok(roster) => roster.leader.is_some() && !is_from_leader(roster) && self.patience > FIRST_TIMEOUT,
+                Err(_) => self.has_met_silence(),
+            };
+            if !may_be_slow || !self.wait_before_retry() {
+                return result;
+            }
+        }
+    }
+
+    fn has_met_silence(&self) -> bool {
+        self.errors.errors().any(|error| matches!(error, MemberError::TimedOut))
+    }
+
+    fn poll_roster(&mut self) -> Result<Roster, ChangeError> {
+        let started = self.clock.now();
+        let result = self.race_for_roster(self.patience.min(self.deadline.since(started)).max(FIRST_TIMEOUT));
+        self.patience = self.clock.now().since(started).times(2).max(PATIENCE_MIN);
+        result
+    }
+
+    fn race_for_roster(&mut self, timeout: Span) -> Result<Roster, ChangeError> {
+        let (cluster, tls, mut newest) = (self.cluster, self.tls.clone(), None::<Roster>);
+        let ask = move |endpoint: &str| {
+            roster_through(cluster, &Target { address: endpoint.into(), tls: tls.clone() }, timeout)
+        };
+        let mut race = Race::new(self.endpoints.clone(), ask.clone());
+        self.errors.0.clear();
+        while let Some((endpoint, answer)) = race.next() {
+            let roster = match answer {
+                Ok(roster) => roster,
+                Err(why) => {
+                    self.errors.push(&endpoint, why);
+                    continue;
+                }
+            };
+            let known_count = self.endpoints.len();
+            for address in roster.voters.values().filter_map(|disk| disk.addresses.client.as_ref()) {
+                if !self.endpoints.contains(address) {
+                    self.endpoints.push_back(address.clone());
+                }
+            }
+            let is_outdated = newest.as_ref().is_some_and(|newest| newest.in_force.epoch > roster.in_force.epoch);
+            if is_from_leader(&roster) && !is_outdated {
+                self.endpoints.retain(|other| *other != endpoint);
+                self.endpoints.push_front(endpoint);
+                return Ok(roster);
+            }
+            newest = if is_outdated { newest } else { Some(roster) };
+            self.endpoints.range(known_count..).for_each(|address| race.add(address.clone(), ask.clone()));
+            race.finish_within(self.patience);
+        }
+        newest.ok_or_else(|| ChangeError::Unreachable(self.errors.clone().into()))
+    }
+
+    /// Carries out `edit`. A refused change is retried until the timeout, because the cause might be transient, such as
+    /// a new disk that is still catching up, or an election in progress. With `force`, the change is made even if
+    /// the resulting cluster could not survive the failure of a new disk.
+    pub fn change(&mut self, edit: &Edit, force: bool) -> Result<EditOutcome, ChangeError> {
+        self.change_if(edit, force, |_, _| Ok(()))
+    }
+
+    /// Like [`Operator::change`], but gives up if `check` refuses the change. `check` is called once, before the change
+    /// is first proposed.
+    pub fn change_if(
+        &mut self,
+        edit: &Edit,
+        force: bool,
+        check: impl FnOnce(&Roster, &Change) -> Result<(), String>,
+    ) -> Result<EditOutcome, ChangeError> {
+        self.deadline = self.clock.now() + self.timeout;
+        let (mut check, mut reported_at) = (Some(check), self.clock.now());
+        // The first roster that was read in the current epoch.
+        let mut initial: Option<Roster> = None;
+        loop {
+            let roster = match self.poll_roster() {
+                Ok(roster) => roster,
+                Err(_) if self.has_met_silence() && self.wait_before_retry() => continue,
+                Err(error) => return Err(error),
+            };
+            let before = initial.take().filter(|initial| initial.in_force.epoch == roster.in_force.epoch);
+            let before = initial.insert(before.unwrap_or_else(|| roster.clone()));
+            let retryable_error = match roster.edited(edit) {
+                _ if !is_from_leader(&roster) => ChangeError::Unreachable(Unreachable::NoLeader(self.errors.clone())),
+                Ok(None) => return Ok(EditOutcome { before: roster.clone(), after: roster }),
+                Ok(Some(change)) => {
+                    check.take().map_or(Ok(()), |check| check(&roster, &change)).map_err(ChangeError::CheckFailed)?;
+                    match self.propose(&roster, &change, force) {
+                        Ok(()) => {
+                            return Ok(EditOutcome {
+                                before: before.clone(),
+                                after: self.await_epoch(&change, force)?,
+                            });
+                        }
+                        Err(error) => error,
+                    }
+                }
+                Err(error @ EditError::NotJoined(_)) => ChangeError::Edit(error),
+                Err(error) => return Err(ChangeError::Edit(error)),
+            };
+            if !self.wait_before_retry() {
+                return Err(retryable_error);
+            }
+            if let ChangeError::Refused(why) = &retryable_error
+                && self.clock.now() >= reported_at + REPORT_INTERVAL
+            {
+                (self.on_wait)(why);
+                reported_at = self.clock.now();
+            }
+        }
+    }
+
+    /// Asks the leader that reported `roster` to propose the change. Fails only if the change was certainly not
+    /// proposed.
+    fn propose(&mut self, roster: &Roster, change: &Change, force: bool) -> Result<(), ChangeError> {
+        let request = Admin::ChangeMembers { change: Box::new(change.clone()), force };
+        match self.ask_leader(&ClientRequest::new(0, request.at(roster.node))) {
+            Ok(ClientResponse::Refused { refusal, .. }) if refusal.rules_out_execution() => {
+                Err(ChangeError::Refused(refusal))
+            }
+            Err(AskError::NotDelivered(error)) => Err(ChangeError::NotDelivered { leader: roster.node, error }),
+            Ok(_) | Err(AskError::NoAnswer(_)) => Ok(()),
+        }
+    }
+
+    fn ask_leader(&mut self, request: &ClientRequest) -> Result<ClientResponse, AskError> {
+        let time_left = self.deadline.since(self.clock.now()).max(FIRST_TIMEOUT);
+        ask_member(self.cluster, self.target(&self.endpoints[0]), request, time_left)
+    }
+
+    /// Waits until the epoch of `change` is in force, and its first entry is committed: only then may the members
+    /// that have lost their votes be switched off.
+    ///
+    /// A failover can lose the change, so this method proposes the change again while it waits. That is safe: a change
+    /// names the epoch that it creates, and so takes effect at most once.
+    fn await_epoch(&mut self, change: &Change, force: bool) -> Result<Roster, ChangeError> {
+        // The change might have been accepted just before the timeout, so allow time to read the result.
+        self.deadline = self.deadline.max(self.clock.now() + FIRST_TIMEOUT);
+        let mut proposed_at = self.clock.now();
+        loop {
+            if let Ok(roster) = self.poll_roster() {
+                let epoch = roster.in_force.epoch;
+                let should_propose_again = self.clock.now() >= proposed_at + PROPOSAL_INTERVAL;
+                match roster.progress_of(change) {
+                    ChangeProgress::Pending
+                        if should_propose_again && epoch < change.epoch && is_from_leader(&roster) =>
+                    {
+                        // Even if this proposal is refused, an earlier one may take effect. Only the roster shows the
+                        // outcome.
+                        _ = self.propose(&roster, change, force);
+                        proposed_at = self.clock.now();
+                    }
+                    ChangeProgress::Pending => {}
+                    ChangeProgress::Done => return Ok(roster),
+                    ChangeProgress::Lost => return Err(ChangeError::Superseded(epoch)),
+                    ChangeProgress::Unknown => {
+                        return Err(ChangeError::Unknown(format!(
+                            "epoch {epoch} is in force, and its configuration does not show whether the change was made"
+                        )));
+                    }
+                }
+            }
+            if !self.wait_before_retry() {
+                return Err(ChangeError::Unknown("the change has not taken effect in time".to_owned()));
+            }
+        }
+    }
+
+    /// Waits before a retry. Returns false once the deadline has passed.
+    #[expect(clippy::disallowed_methods, reason = "this client blocks")]
+    fn wait_before_retry(&mut self) -> bool {
+        std::thread::sleep(RETRY_INTERVAL);
+        self.clock.now() < self.deadline
+    }
+}
+
+/// The leader's roster, if the member at `target` can get it, and otherwise that member's own.
+fn roster_through(cluster: ClusterId, target: &Target, timeout: Span) -> Result<Roster, MemberError> {
+    let mut connection = DirectConnection::to_member(cluster, target, timeout)?;
+    let mut ask = |body: Body| match connection.ask(&ClientRequest::new(0, body))? {
+        ClientResponse::Roster { roster, .. } => Ok(*roster),
+        other => Err(MemberError::from_response(other)),
+    };
+    let own = ask(Admin::Roster.into())?;
+    let relayed = own.leader.filter(|leader| *leader != own.node).and_then(|leader| ask(Admin::Roster.at(leader)).ok());
+    Ok(relayed.filter(|roster| roster.in_force.epoch >= own.in_force.epoch).unwrap_or(own))
+}
+
+fn is_from_leader(roster: &Roster) -> bool {
+    roster.leader == Some(roster.node)
+}

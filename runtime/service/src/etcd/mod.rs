@@ -1,0 +1,164 @@
+//! Translates the flags of etcd into the settings of Ios. [`table`] lists all flags.
+//!
+//! Variables such as `IOS_NODE_MEMORY` apply too, and override flags.
+
+mod flags;
+mod log;
+mod members;
+mod ports;
+mod table;
+#[cfg(test)]
+mod tests;
+mod tokens;
+
+pub use flags::Flags;
+pub use log::{LogSettings, Rotation};
+pub use members::{InitialCluster, Peer};
+pub use ports::{AutoTls, Ports};
+pub use table::help;
+
+use iosdb_config::{
+    ClusterFile, ConfigError, MemberConfig, REQUEST_BYTES_MAX, TXN_OPS_MAX, single_member_file, variables,
+};
+use iosdb_core::{Addresses, Configuration, ConfigurationDraft, NodeId, Span, message::is_wildcard};
+use iosdb_gateway::BCRYPT_COSTS;
+use iosdb_server::ClientLimits;
+use std::path::PathBuf;
+
+/// With `--auto-compaction-mode revision`, etcd compacts at this interval. Ios keeps revisions at least this long.
+const REVISION_MODE_TIME: Span = Span::secs(300);
+const REQUEST_BYTES_VARIABLE: &str = "IOS_NODE_MAX_REQUEST_BYTES";
+const BCRYPT_COST_DEFAULT: u32 = 10;
+const PROGRESS_INTERVAL_MIN: Span = Span::millis(100);
+const PROGRESS_INTERVAL_DEFAULT: Span = Span::secs(600);
+
+impl Flags {
+    pub fn data(&self) -> PathBuf {
+        self.given("data-dir").map_or_else(|| format!("{}.etcd", self.text("name")).into(), PathBuf::from)
+    }
+
+    /// The configuration of the member `id` of `cluster`, apart from its [`Flags::ports`].
+    pub fn cluster_file(&self, id: NodeId, cluster: &InitialCluster) -> Result<ClusterFile, ConfigError> {
+        let mut file = self.settings()?;
+        let draft =
+            ConfigurationDraft { members: cluster.0.keys().copied().collect(), ..file.configuration.draft().clone() };
+        file.configuration = Configuration::new(draft).map_err(|why| self.error("initial-cluster", why))?;
+        (file.members, file.options.addresses) = Default::default();
+        for (member, peer) in &cluster.0 {
+            file.members.push(MemberConfig { id: *member, peer: peer.address(), ..MemberConfig::default() });
+            file.options.addresses.insert(*member, self.addresses(peer, *member == id)?);
+        }
+        if variables().iter().all(|(name, _)| name != REQUEST_BYTES_VARIABLE) {
+            raise_request_limit(&mut file, self.number("max-request-bytes")?);
+        }
+        // A member that cannot afford its settings reports that when it starts.
+        let affordable = file.reservations().map_or(0, |reserved| reserved.store.quota_bytes);
+        let quota = u64::try_from(self.number::<i64>("quota-backend-bytes")?).ok();
+        file.max_state_bytes = file.max_state_bytes.or(quota.filter(|quota| (1..affordable).contains(quota)));
+        Ok(file)
+    }
+
+    /// A warning for each flag that asks for more than `file` gives.
+    pub fn shortfalls(&self, file: &ClusterFile) -> Vec<ConfigError> {
+        let granted = [
+            ("max-request-bytes", file.limits.request_bytes as u64),
+            ("max-txn-ops", file.limits.transaction_operations as u64),
+        ];
+        let lowered = granted.into_iter().filter(|(flag, value)| self.number(flag).is_ok_and(|it: u64| it > *value));
+        let v2 = self.is_on("enable-v2").then(|| self.error("enable-v2", "clients of version 2 will fail"));
+        let wal = self.given("wal-dir").map(|_| self.error("wal-dir", "stays unused: the journal is in --data-dir"));
+        lowered
+            .map(|(flag, value)| self.error(flag, format!("lowered to {value}; see `ios etcd --help`")))
+            .chain(v2)
+            .chain(wal)
+            .chain(self.token_shortfall())
+            .collect()
+    }
+
+    /// Members learn the client URLs of the others when they connect.
+    fn addresses(&self, peer: &Peer, is_own: bool) -> Result<Addresses, ConfigError> {
+        const ADVERTISED: &str = "advertise-client-urls";
+        let mut addresses = Addresses {
+            peer: Some(peer.address()).filter(|it| !is_wildcard(it)),
+            name: Some(peer.name.clone()),
+            peer_urls: peer.urls.clone(),
+            ..Addresses::default()
+        };
+        if is_own {
+            if self.given("listen-client-urls").is_some()
+                && self.given(ADVERTISED).or(self.given("config-file")).is_none()
+            {
+                return Err(self.error(ADVERTISED, "is needed with --listen-client-urls"));
+            }
+            let reachable =
+                self.urls(ADVERTISED)?.into_iter().find(|port| !port.is_unix && !is_wildcard(&port.address));
+            addresses.client = reachable.map(|port| port.address);
+            addresses.client_urls = self.strings(ADVERTISED);
+        }
+        if !addresses.are_valid() {
+            return Err(self.error("name", format!("the name and URLs of {:?} are too long or unprintable", peer.name)));
+        }
+        Ok(addresses)
+    }
+
+    fn bcrypt_cost(&self) -> Result<u32, ConfigError> {
+        self.number("bcrypt-cost").map(|cost| if cost < *BCRYPT_COSTS.start() { BCRYPT_COST_DEFAULT } else { cost })
+    }
+
+    /// The settings that do not depend on the members. They pass the same checks as those of `ios.toml`.
+    fn settings(&self) -> Result<ClusterFile, ConfigError> {
+        const RETENTION: &str = "auto-compaction-retention";
+        let (time, revisions) = match self.choice("auto-compaction-mode", &[("periodic", false), ("revision", true)])? {
+            true if self.text(RETENTION) != "0" => match self.number(RETENTION) {
+                Ok(revisions) => (REVISION_MODE_TIME, revisions),
+                // etcd takes the nanoseconds of a duration for revisions, so it never compacts.
+                Err(error) => self.duration(RETENTION, "h").map(|_| (Span::ZERO, 0)).or(Err(error))?,
+            },
+            _ => (self.duration(RETENTION, "h")?, 0),
+        };
+        let duration = |flag, unit, variable| self.duration(flag, unit).map(|it| (flag, variable, it.to_string()));
+        let number = |flag, max, variable| self.number(flag).map(|it: usize| (flag, variable, it.min(max).to_string()));
+        let mut settings = vec![
+            duration("heartbeat-interval", "ms", "IOS_TIMING_HEARTBEAT")?,
+            duration("election-timeout", "ms", "IOS_TIMING_ELECTION_TIMEOUT")?,
+            duration("warning-unary-request-duration", "ns", "IOS_NODE_SLOW_REQUEST")?,
+            number("max-request-bytes", ClientLimits::default().request_bytes, REQUEST_BYTES_VARIABLE)?,
+            number("max-txn-ops", TXN_OPS_MAX, "IOS_NODE_MAX_TXN_OPS")?,
+            ("bcrypt-cost", "IOS_NODE_BCRYPT_COST", self.bcrypt_cost()?.to_string()),
+            (RETENTION, "IOS_NODE_HISTORY_TIME", time.to_string()),
+        ];
+        if self.is_on("unsafe-no-fsync") {
+            settings.push(("unsafe-no-fsync", "IOS_UNSAFE_PERSISTENCE", "none".to_owned()));
+        }
+        let mut variables = variables();
+        if let Some((name, _)) = variables.iter().find(|it| it.0.starts_with("IOS_TLS_") || it.0 == "IOS_NODE_REPLACE")
+        {
+            let message = "applies only to `ios serve`; see `ios etcd --help`".to_owned();
+            return Err(ConfigError { file: name.clone(), line: None, message });
+        }
+        settings.retain(|(_, variable, _)| variables.iter().all(|(name, _)| name != variable));
+        variables.extend(settings.iter().map(|(_, variable, value)| (variable.to_string(), value.clone())));
+        let (mut file, _) = ClusterFile::parse_with("flags", &single_member_file(), &variables).map_err(|error| {
+            match settings.iter().find(|(_, variable, _)| *variable == error.file) {
+                Some((flag, ..)) => self.error(flag, error.message),
+                None => error,
+            }
+        })?;
+        file.history_revisions = Some(revisions);
+        file.limits.progress_interval = match self.duration("watch-progress-notify-interval", "ns")? {
+            Span::ZERO => PROGRESS_INTERVAL_DEFAULT,
+            interval => interval.max(PROGRESS_INTERVAL_MIN),
+        };
+        Ok(file)
+    }
+}
+
+/// In etcd a high limit costs nothing, so many command lines have one. Here its buffers may take half of the quota.
+fn raise_request_limit(file: &mut ClusterFile, wanted: usize) {
+    let quota = |file: &ClusterFile| file.reservations().map_or(0, |reserved| reserved.store.quota_bytes);
+    let (usual, usual_quota) = (file.limits.request_bytes, quota(file));
+    file.limits.request_bytes = wanted.min(REQUEST_BYTES_MAX);
+    while file.limits.request_bytes > usual && quota(file) < usual_quota / 2 {
+        file.limits.request_bytes = file.limits.request_bytes.saturating_sub(1 << 20).max(usual);
+    }
+}

@@ -1,0 +1,275 @@
+//! Translates etcd's URLs and its flags for TLS.
+
+use super::{Flags, InitialCluster};
+use iosdb_config::{ConfigError, check_address};
+use iosdb_gateway::{TokenTtl, browsers::HttpRules};
+use iosdb_net::{
+    Port, Scheme,
+    names::{host_of, is_loopback},
+    tls::{GeneratedPair, PeerRules, Plaintext, TlsSettings, cipher_suites},
+};
+use iosdb_server::ClientPorts;
+use std::{net::UdpSocket, path::PathBuf};
+
+/// Where and how a member listens.
+#[derive(Clone, Debug)]
+pub struct Ports {
+    pub clients: ClientPorts,
+    pub http_rules: HttpRules,
+    pub token_ttl: Option<TokenTtl>,
+    pub peers: Vec<Port>,
+    pub peer_tls: Option<TlsSettings>,
+    /// Lines for the log about flags that protect less than their names say.
+    pub warnings: Vec<ConfigError>,
+}
+
+/// A certificate that `--auto-tls` or `--peer-auto-tls` asks for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum AutoTls {
+    Clients { hosts: Vec<String>, years: u32 },
+    Peers,
+}
+
+type Generate<'a> = &'a dyn Fn(AutoTls) -> Result<GeneratedPair, String>;
+
+const CLIENT_CHECKS: [&str; 3] = ["client-cert-auth", "client-crl-file", "client-cert-allowed-hostname"];
+const PEER_CHECKS: [&str; 4] =
+    ["peer-client-cert-auth", "peer-crl-file", "peer-cert-allowed-cn", "peer-cert-allowed-hostname"];
+
+pub(super) fn parse_url(url: &str) -> Result<Port, String> {
+    let invalid = || format!("{url:?} is not a URL such as https://10.0.0.1:2379 or unix:///run/etcd.sock");
+    let (scheme, address) = url.split_once("://").ok_or_else(invalid)?;
+    let is_valid = match scheme {
+        "unix" | "unixs" => !address.is_empty(),
+        // Test libraries listen at port 0 if nobody is going to connect.
+        "http" | "https" => {
+            check_address(&address.strip_suffix(":0").map_or(address.into(), |host| format!("{host}:1"))).is_ok()
+        }
+        _ => false,
+    };
+    let (is_unix, scheme) =
+        (scheme.starts_with("unix"), if scheme.ends_with('s') { Scheme::Tls } else { Scheme::Plaintext });
+    let port = Port { address: address.into(), is_unix, scheme };
+    is_valid.then_some(port).ok_or_else(invalid)
+}
+
+impl Flags {
+    /// `needs_peer_tls` says whether the URL of a member asks for TLS, apart from those at which this one listens.
+    pub fn ports(&self, needs_peer_tls: bool, generate: Generate<'_>) -> Result<Ports, ConfigError> {
+        let (etcd, metrics) = self.client_ports()?;
+        let peers = self.listen("listen-peer-urls")?;
+        let has_tls = etcd.iter().chain(&metrics).any(|port| port.scheme != Scheme::Plaintext);
+        if let Some(name) = self.first_set(&CLIENT_CHECKS).filter(|_| !has_tls) {
+            return Err(self.error(name, "would check nobody without TLS; use https:// URLs, or remove the flag"));
+        }
+        let tls = has_tls.then(|| self.client_tls(generate)).transpose()?;
+        let wants_peer_tls = needs_peer_tls
+            || peers.iter().any(|port| port.scheme == Scheme::Tls)
+            || self.first_set(&["peer-cert-file", "peer-auto-tls"]).is_some();
+        let peer_tls = wants_peer_tls.then(|| self.peer_tls(&peers, generate)).transpose()?;
+        let mut warnings = Vec::from_iter(self.check_peer_ports(&peers, peer_tls.as_ref())?);
+        for (flag, tls) in [("auto-tls", &tls), ("peer-auto-tls", &peer_tls)] {
+            warnings.extend(tls.as_ref().filter(|_| self.is_on(flag)).map(|tls| match tls.generated {
+                Some(_) => self.error(flag, "this encrypts connections, but identifies nobody"),
+                None => self.error(flag, "has no effect, because a certificate is given"),
+            }));
+        }
+        if peer_tls.as_ref().is_some_and(|tls| tls.ca.is_none() && tls.generated.is_none()) {
+            let why = "is not set, so callers need no certificate. Dialed members need one that the system trusts";
+            warnings.push(self.error("peer-trusted-ca-file", why));
+        }
+        if !self.own_peer()?.is_https() && peers.iter().all(|port| port.scheme == Scheme::Tls) {
+            warnings.push(self.error("initial-advertise-peer-urls", "is http, but --listen-peer-urls requires TLS"));
+        }
+        if let Some(name) = self.first_set(&CLIENT_CHECKS) {
+            let unchecked = etcd.iter().filter(|port| port.scheme != Scheme::Tls);
+            warnings.extend(
+                unchecked.map(|port| self.error(name, format!("checks nobody at {} without TLS", port.address))),
+            );
+        }
+        if self.given("cors").is_some() && self.list("cors").any(|origin| origin == "*") {
+            warnings.push(self.error("cors", "`*` lets no page of another site in; list the origins"));
+        }
+        let clients = ClientPorts { etcd, metrics, tls, ..ClientPorts::default() };
+        Ok(Ports { clients, http_rules: self.http_rules(), token_ttl: self.token_ttl()?, peers, peer_tls, warnings })
+    }
+
+    fn http_rules(&self) -> HttpRules {
+        let allows_any_host = self.list("host-whitelist").any(|host| host == "*");
+        HttpRules {
+            origins: self.list("cors").filter(|origin| *origin != "*").map(String::from).collect(),
+            plaintext_hosts: if allows_any_host { Vec::new() } else { self.strings("host-whitelist") },
+            is_monitoring_only: !self.is_on("enable-grpc-gateway"),
+            ..HttpRules::default()
+        }
+    }
+
+    /// The ports that serve everything, and those that serve only health checks and metrics.
+    fn client_ports(&self) -> Result<(Vec<Port>, Vec<Port>), ConfigError> {
+        let (mut etcd, mut metrics) = (self.listen("listen-client-urls")?, self.listen("listen-metrics-urls")?);
+        // Without the gateway, no key can be reached at these URLs of etcd, so they may lack TLS.
+        let for_http = if self.is_on("enable-grpc-gateway") { &mut etcd } else { &mut metrics };
+        for_http.extend(self.listen("listen-client-http-urls")?);
+        Ok((merge(etcd), merge(metrics)))
+    }
+
+    fn first_set<'a>(&self, names: &[&'a str]) -> Option<&'a str> {
+        names.iter().copied().find(|name| self.given(name).is_some_and(|value| value != "false"))
+    }
+
+    /// A flag that asks for a check of peers permits a port without that check only on loopback, with a warning.
+    fn check_peer_ports(&self, ports: &[Port], tls: Option<&TlsSettings>) -> Result<Option<ConfigError>, ConfigError> {
+        let has_tls_port = ports.iter().any(|port| port.scheme == Scheme::Tls);
+        let authority = self.first_set(&["peer-trusted-ca-file"]).filter(|_| has_tls_port);
+        let has_authority = tls.is_some_and(|tls| tls.ca.is_some());
+        let Some(name) = self.first_set(&PEER_CHECKS).or(authority.filter(|_| !has_authority)) else { return Ok(None) };
+        if has_tls_port && tls.is_some_and(|tls| tls.ca.is_none() && tls.generated.is_none()) {
+            return Err(self.error("peer-trusted-ca-file", "is needed to check the certificates of members"));
+        }
+        let mut unchecked = ports.iter().filter(|port| !has_authority || port.scheme != Scheme::Tls);
+        if let Some(Port { address, .. }) = unchecked.clone().find(|it| !it.is_unix && !is_loopback(&it.address)) {
+            let why = format!(
+                "would check nobody at {address}; use https:// URLs with --peer-cert-file, --peer-key-file and \
+                 --peer-trusted-ca-file, or remove the flag"
+            );
+            return Err(self.error(name, why));
+        }
+        let why = |port: &Port| {
+            format!("checks nobody at {}, so any program on this machine can act as a member", port.address)
+        };
+        Ok(unchecked.next().map(|port| self.error(name, why(port))))
+    }
+
+    pub(super) fn urls(&self, name: &str) -> Result<Vec<Port>, ConfigError> {
+        self.list(name).map(|url| parse_url(url).map_err(|why| self.error(name, why))).collect()
+    }
+
+    /// As in Go, `localhost` means IPv4, and a wildcard means both IPv4 and IPv6.
+    fn listen(&self, name: &str) -> Result<Vec<Port>, ConfigError> {
+        let mut ports = self.urls(name)?;
+        for Port { address, .. } in ports.iter_mut().filter(|port| !port.is_unix) {
+            *address = match address.rsplit_once(':') {
+                Some(("localhost", port)) => format!("127.0.0.1:{port}"),
+                Some(("0.0.0.0" | "[::]", port)) if UdpSocket::bind("[::]:0").is_ok() => format!("[::]:{port}"),
+                Some(("[::]", port)) => format!("0.0.0.0:{port}"),
+                _ => continue,
+            };
+        }
+        Ok(ports)
+    }
+
+    fn client_tls(&self, generate: Generate<'_>) -> Result<TlsSettings, ConfigError> {
+        let ca = self.given("trusted-ca-file").map(PathBuf::from);
+        if ca.is_none() && self.first_set(&CLIENT_CHECKS).is_some() {
+            return Err(self.error("trusted-ca-file", "is needed to check the certificates of clients"));
+        }
+        let generate = || {
+            const VALIDITY: &str = "self-signed-cert-validity";
+            let years = Some(self.number(VALIDITY)?).filter(|years| *years > 0);
+            let years = years.ok_or_else(|| self.error(VALIDITY, "must be at least one year"))?;
+            let ports = [self.urls("listen-client-urls")?, self.urls("advertise-client-urls")?].concat();
+            let hosts = ports.iter().filter(|port| !port.is_unix).map(|port| host_of(&port.address).to_owned());
+            generate(AutoTls::Clients { hosts: hosts.collect(), years }).map_err(|why| self.error("auto-tls", why))
+        };
+        Ok(TlsSettings {
+            ca,
+            revoked: self.given("client-crl-file").map(PathBuf::from),
+            allowed_hosts: self.strings("client-cert-allowed-hostname"),
+            ignores_common_names: !self.is_on("client-cert-auth"),
+            ..self.own_certificate("", generate)?
+        })
+    }
+
+    fn peer_tls(&self, ports: &[Port], generate: Generate<'_>) -> Result<TlsSettings, ConfigError> {
+        const DIALING: [&str; 2] = ["peer-client-cert-file", "peer-client-key-file"];
+        let own =
+            self.own_certificate("peer-", || generate(AutoTls::Peers).map_err(|why| self.error("peer-auto-tls", why)))?;
+        // No authority has signed the generated certificates of the other members.
+        let ca = self.given("peer-trusted-ca-file").filter(|_| own.generated.is_none()).map(PathBuf::from);
+        let dialing_pair = match self.first_set(&DIALING).filter(|_| own.generated.is_none()) {
+            Some(_) => Some([self.tls_file(DIALING[0])?, self.tls_file(DIALING[1])?]),
+            None => None,
+        };
+        let rules = PeerRules {
+            names: self.strings("peer-cert-allowed-cn"),
+            dialing_pair,
+            ignores_hosts_of_callers: self.is_on("peer-skip-client-san-verification"),
+            is_anonymous: ca.is_none(),
+            plaintext: self.plaintext(ports)?,
+        };
+        Ok(TlsSettings {
+            ca,
+            revoked: self.given("peer-crl-file").map(PathBuf::from),
+            allowed_hosts: self.strings("peer-cert-allowed-hostname"),
+            peers: Some(rules),
+            ..own
+        })
+    }
+
+    /// Either end may open a link. So a member that has moved to TLS leaves it to the others to dial, and cannot be
+    /// talked into plaintext by an old URL. A joiner must dial, so it follows a list that has its own `https` URL.
+    fn plaintext(&self, ports: &[Port]) -> Result<Plaintext, ConfigError> {
+        if !self.own_peer()?.is_https() && ports.iter().any(|port| port.scheme == Scheme::Plaintext) {
+            return Ok(Plaintext::Anywhere);
+        }
+        Ok(match self.initial_cluster() {
+            Ok((id, InitialCluster(listed))) if listed[&id].is_https() => {
+                Plaintext::At(listed.values().filter(|peer| !peer.is_https()).map(|peer| peer.address()).collect())
+            }
+            _ => Plaintext::Nowhere,
+        })
+    }
+
+    /// The settings that both kinds of port have. Their flags differ by `prefix`. As in etcd, given files win.
+    fn own_certificate(
+        &self,
+        prefix: &str,
+        generate: impl FnOnce() -> Result<GeneratedPair, ConfigError>,
+    ) -> Result<TlsSettings, ConfigError> {
+        let [certificate, key, automatic] = ["cert-file", "key-file", "auto-tls"].map(|name| format!("{prefix}{name}"));
+        let settings = TlsSettings { disabled_suites: self.disabled_suites()?, ..TlsSettings::default() };
+        if self.is_on(&automatic) && self.first_set(&[&certificate, &key]).is_none() {
+            let (certificate, key) =
+                (format!("the certificate of --{automatic}").into(), format!("the key of --{automatic}").into());
+            return Ok(TlsSettings { certificate, key, generated: Some(generate()?), ..settings });
+        }
+        Ok(TlsSettings { certificate: self.tls_file(&certificate)?, key: self.tls_file(&key)?, ..settings })
+    }
+
+    fn tls_file(&self, name: &str) -> Result<PathBuf, ConfigError> {
+        self.given(name).map(PathBuf::from).ok_or_else(|| self.error(name, "is needed for a URL with TLS"))
+    }
+
+    /// As in Go, `cipher-suites` does not apply to TLS 1.3, and the names for ChaCha20 may lack their hash.
+    fn disabled_suites(&self) -> Result<Vec<&'static str>, ConfigError> {
+        let version = |name| self.choice(name, &[("TLS1.2", 2), ("TLS1.3", 3)]);
+        let versions = version("tls-min-version")?..=version("tls-max-version")?;
+        let is_listed = |suite: &str| {
+            let is_meant = |name: &str| matches!(suite.strip_prefix(name), Some("" | "_SHA256"));
+            self.given("cipher-suites").is_none() || self.list("cipher-suites").any(is_meant)
+        };
+        let (enabled, disabled): (Vec<_>, _) = cipher_suites().partition(|suite| match suite.starts_with("TLS13_") {
+            true => versions.contains(&3),
+            false => versions.contains(&2) && is_listed(suite),
+        });
+        if enabled.is_empty() {
+            return Err(
+                self.error("tls-max-version", "leaves no cipher suite; see --tls-min-version and --cipher-suites")
+            );
+        }
+        Ok(disabled)
+    }
+}
+
+/// As in etcd, client URLs with the same address share a port, which serves the schemes of all of them.
+fn merge(ports: Vec<Port>) -> Vec<Port> {
+    let mut merged = Vec::<Port>::new();
+    for port in ports {
+        match merged.iter_mut().find(|known| (&known.address, known.is_unix) == (&port.address, port.is_unix)) {
+            Some(known) if known.scheme != port.scheme => known.scheme = Scheme::Both,
+            Some(_) => {}
+            None => merged.push(port),
+        }
+    }
+    merged
+}

@@ -1,0 +1,201 @@
+//! Tests of the translation of etcd's flags, and of their reference page.
+
+use super::{table::TABLE, *};
+use expect_test::{expect, expect_file};
+use iosdb_gateway::TokenTtl;
+use iosdb_net::tls::{GeneratedPair, Plaintext};
+use std::fs;
+
+/// Words that begin with `ETCD_` are variables.
+fn read(line: &str) -> Result<Flags, ConfigError> {
+    let (variables, words): (Vec<_>, Vec<_>) =
+        line.split_whitespace().map(String::from).partition(|it| it.starts_with("ETCD_"));
+    let variables =
+        variables.iter().map(|it| it.split_once('=').unwrap()).map(|(name, value)| (name.into(), value.into()));
+    Flags::read(&words, &variables.collect::<Vec<_>>())
+}
+
+fn translate(line: &str) -> Result<(NodeId, ClusterFile, Ports), ConfigError> {
+    let flags = read(line)?;
+    let generate = |_| Ok(GeneratedPair { certificate: String::new(), key: String::new() });
+    let (id, cluster) = flags.initial_cluster()?;
+    Ok((id, flags.cluster_file(id, &cluster)?, flags.ports(cluster.0.values().any(Peer::is_https), &generate)?))
+}
+
+#[test]
+fn flags_have_one_dash_or_two_and_override_variables() {
+    let flags =
+        read("ETCD_NAME=a ETCD_DATA_DIR= ETCD_PORT=1 -unsafe-no-fsync -name b --experimental-max-learners=2").unwrap();
+    assert_eq!((flags.data(), flags.is_on("unsafe-no-fsync")), ("b.etcd".into(), true));
+    assert_eq!((flags.needless().count(), flags.unknown.concat()), (1, "ETCD_PORT".into()));
+}
+
+#[test]
+fn a_file_replaces_flags_and_variables() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let read = |text| {
+        fs::write(&file, text).unwrap();
+        read(&format!("ETCD_DATA_DIR=d --name a --config-file {}", file.path().display()))
+    };
+    let flags = read("wal-dir:\nproxy: off\npeer-transport-security:\n  key-file: k\n  allowed-cn: [a, b]\n").unwrap();
+    assert_eq!(flags.data(), PathBuf::from("default.etcd"));
+    assert_eq!(["key-file", "peer-key-file", "peer-cert-allowed-cn"].map(|it| flags.text(it)), ["", "k", "a,b"]);
+    for text in ["client-transport-security: {allowed-cn: a}", "peer-transport-security: {unknown: true}", "[", "a"] {
+        assert!(read(text).is_err(), "{text}");
+    }
+}
+
+#[test]
+fn ids_do_not_depend_on_the_order_of_members() {
+    for cluster in ["a=http://a:1,b=http://b:1", "b=http://b:1,a=http://a:1,a=http://c:1"] {
+        assert_eq!(translate(&format!("--name b --initial-cluster {cluster}")).unwrap().0, NodeId(1));
+    }
+}
+
+#[test]
+fn the_quota_can_only_be_lowered() {
+    let quota = |bytes: i64| translate(&format!("--quota-backend-bytes={bytes}")).unwrap().1.max_state_bytes;
+    assert_eq!([-1, 0, 5000, i64::MAX].map(quota), [None, None, Some(5000), None]);
+}
+
+#[test]
+fn retention_is_in_hours_a_duration_or_in_revisions() {
+    let retention = |text| {
+        let file = translate(&format!("--auto-compaction-retention {text}")).unwrap().1;
+        let retention = crate::Protocols::of(&file, &file.reservations().unwrap()).retention;
+        (retention.time.0 / 1_000_000_000, retention.revisions)
+    };
+    assert_eq!(
+        ["0", "2", "1.5m10s", "9 --auto-compaction-mode revision", "1h --auto-compaction-mode revision"].map(retention),
+        [(0, 0), (7200, 0), (100, 0), (300, 9), (0, 0)]
+    );
+}
+
+#[test]
+fn versions_and_cipher_suites_restrict_tls() {
+    let enabled = |more| {
+        let ports =
+            translate(&format!("--listen-metrics-urls https://h:1 --cert-file c --key-file k {more}")).unwrap().2;
+        let disabled = ports.clients.tls.unwrap().disabled_suites;
+        iosdb_net::tls::cipher_suites().filter(|suite| !disabled.contains(suite)).collect::<Vec<_>>()
+    };
+    assert!(enabled("--tls-min-version TLS1.3").iter().all(|suite| suite.starts_with("TLS13_")));
+    let listed = enabled("--tls-max-version TLS1.2 --cipher-suites TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305");
+    assert_eq!(listed, ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"]);
+}
+
+#[test]
+fn a_check_of_peers_that_checks_nobody_starts_only_on_loopback() {
+    const FILES: &str = "--peer-cert-file c --peer-key-file k";
+    let warnings = |urls: &str, more: &str| {
+        let own = urls.split(',').next().unwrap();
+        let line =
+            format!("--peer-client-cert-auth --listen-peer-urls {urls} --initial-advertise-peer-urls {own} {more}");
+        Some(translate(&line).ok()?.2.warnings.iter().filter(|it| it.message.contains("checks nobody")).count())
+    };
+    let verified = &format!("{FILES} --peer-trusted-ca-file a");
+    for (urls, more, expected) in [
+        ("https://h:1", &verified[..], Some(0)),
+        ("http://127.0.0.1:1", verified, Some(1)),
+        ("https://h:1,http://localhost:2", verified, Some(1)),
+        ("https://h:1,http://h:2", verified, None),
+        ("https://127.0.0.1:1", "--peer-auto-tls", Some(1)),
+        ("https://h:1", "--peer-auto-tls --peer-trusted-ca-file a", None),
+        ("https://127.0.0.1:1", FILES, None),
+    ] {
+        assert_eq!(warnings(urls, more), expected, "{urls} {more}");
+    }
+}
+
+#[test]
+fn without_the_gateway_a_url_for_http_serves_only_monitoring() {
+    let counts = |has_gateway: bool| {
+        let line = format!("--listen-client-http-urls http://127.0.0.1:1 --enable-grpc-gateway={has_gateway}");
+        let clients = translate(&line).unwrap().2.clients;
+        (clients.etcd.len(), clients.metrics.len())
+    };
+    assert_eq!([true, false].map(counts), [(2, 0), (1, 1)]);
+}
+
+#[test]
+fn a_member_with_tls_dials_plaintext_only_by_a_list_that_knows_of_its_move() {
+    let plaintext = |own: &str, listed: &str| {
+        let urls = format!("--listen-peer-urls {own}://a:1 --initial-advertise-peer-urls {own}://a:1");
+        let line =
+            format!("--peer-auto-tls {urls} --initial-cluster default={listed}://a:1,b=http://b:1,c=https://c:1");
+        translate(&line).unwrap().2.peer_tls.unwrap().peers.unwrap().plaintext
+    };
+    assert_eq!(plaintext("http", "http"), Plaintext::Anywhere);
+    assert_eq!(plaintext("https", "http"), Plaintext::Nowhere);
+    assert_eq!(plaintext("https", "https"), Plaintext::At(vec!["b:1".into()]));
+}
+
+#[test]
+fn tokens_last_as_long_as_the_flags_and_the_store_allow() {
+    let ttl = |line: &str| translate(line).unwrap().2.token_ttl.unwrap();
+    let jwt = |more| ttl(&format!("--auth-token jwt,priv-key=Cargo.toml{more}"));
+    let fixed = |seconds| TokenTtl::fixed(Span::secs(seconds), &fs::read("Cargo.toml").unwrap());
+    assert_eq!(["", ",ttl=1s", ",ttl=48h"].map(jwt), [300, 1, 86_400].map(fixed));
+    assert_ne!(jwt(""), ttl("--auth-token jwt,priv-key=src/lib.rs"));
+    assert_eq!(ttl("--auth-token-ttl 1"), TokenTtl::Idle(Span::secs(2)));
+}
+
+#[test]
+fn the_log_has_outputs_a_format_and_a_rotation() {
+    let line = r#"--log-outputs stdout,a.log --log-format console --enable-log-rotation
+        --log-rotation-config-json {"maxsize":1,"maxage":0,"maxbackups":3}"#;
+    let log = read(line).unwrap().log().unwrap();
+    assert_eq!((log.is_json, log.has_stderr, log.has_stdout, log.files), (false, false, true, vec!["a.log".into()]));
+    assert_eq!(log.rotation, Some(Rotation { bytes: 1 << 20, files: Some(3), age: None }));
+}
+
+#[test]
+fn errors_name_the_flag_or_variable() {
+    let lines = [
+        "--data-dri d",
+        "--name",
+        "--client-cert-auth false",
+        "ETCD_AUTH_TOKEN=jwt,pub-key=k",
+        "--discovery-srv example.com",
+        "grpc-proxy start",
+        "--election-timeout 100",
+        "--auto-compaction-retention 99999999999h",
+        "--listen-peer-urls h:1",
+        "--listen-client-urls http://h:1",
+        "--listen-metrics-urls https://h:1",
+        "--listen-metrics-urls https://h:1 --client-cert-auth",
+        "--listen-peer-urls https://h:1",
+        "--initial-cluster a=http://a:1",
+        "--initial-cluster default=http://a:1,b=unix://b:1",
+    ];
+    expect![[r#"
+        --data-dri: not a flag of etcd; did you mean --data-dir?
+        --name: needs a value
+        false: not a flag of etcd; see `ios etcd --help`
+        ETCD_AUTH_TOKEN: needs priv-key. Ios issues its own tokens, and accepts none that another program has signed
+        --discovery-srv: Ios does not support this. List the members in `--initial-cluster`
+        grpc-proxy: Ios has no such command. Run it with etcd's own program, in front of Ios
+        --election-timeout: option election_timeout: must be at least two heartbeats, or healthy leaders are deposed
+        --auto-compaction-retention: "99999999999h" is not a duration such as 500ms or 1h30m
+        --listen-peer-urls: "h:1" is not a URL such as https://10.0.0.1:2379 or unix:///run/etcd.sock
+        --advertise-client-urls: is needed with --listen-client-urls
+        --cert-file: is needed for a URL with TLS
+        --trusted-ca-file: is needed to check the certificates of clients
+        --peer-cert-file: is needed for a URL with TLS
+        --initial-cluster: lacks this member, whose --name is default
+        --initial-cluster: unix://b:1: members must use http:// or https://
+    "#]]
+    .assert_eq(&lines.map(|line| format!("{}\n", translate(line).unwrap_err())).concat());
+}
+
+#[test]
+fn the_reference_lists_every_flag() {
+    const HEAD: &str = "| flags, with their defaults | in Ios | notes |\n| --- | --- | --- |\n";
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/etcd-flags.md");
+    let mut page = fs::read_to_string(path).unwrap().split_inclusive(HEAD).next().unwrap().to_owned();
+    for (treatment, flags, note) in TABLE {
+        page +=
+            &format!("| `{}` | {} | {note} |\n", flags.replace(' ', "`, `"), format!("{treatment:?}").to_lowercase());
+    }
+    expect_file![path].assert_eq(&page);
+}

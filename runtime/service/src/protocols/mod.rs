@@ -1,0 +1,230 @@
+//! Plugs HTTP and the protocol of etcd into the server.
+//!
+//! ```text
+//! server --> gateway: HTTP/1.1, HTTP/2 --+--> etcd ---+--> inputs of the node
+//!                                        +--> router -+
+//! ```
+//! The tests of `iosdb-server` include this folder, so it must not name the rest of its crate.
+
+mod call_metrics;
+mod gateway_metrics;
+mod http;
+mod passwords;
+
+pub use http::console_file;
+pub use passwords::hash_password;
+
+use bytes::Bytes;
+use gateway_metrics::GatewayMetrics;
+use http::Router;
+use iosdb_core::{Addresses, Caller, ConnectionId, Credentials, Input, Time, message::ClientResponse};
+use iosdb_gateway::{Limits, Retention, TokenTtl, Version, browsers::HttpRules};
+use iosdb_net::tls::{TlsMode, TlsSettings};
+use iosdb_server::{
+    ClientLimits, ClientThread, Extension, MemberStatus, NewGateway, NodeStatus, ServerConfig, Summary, Vocabulary,
+    gateway::{Gateway, Login, Remote, Scope},
+    metrics::Registry,
+};
+use iosdb_store::{Keys, Reply, Watch};
+use passwords::PasswordWorker;
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    sync::Arc,
+};
+
+/// The settings that only a member of the store has.
+#[derive(Clone, Default, Debug)]
+pub struct Protocols {
+    pub retention: Retention,
+    /// The version of etcd that the member reports.
+    pub etcd_version: Version,
+    /// Hash new passwords by bcrypt with this cost, instead of by Argon2id.
+    pub bcrypt_cost: Option<u32>,
+    /// The lifetime of tokens that a login at this member sets for the cluster.
+    pub token_ttl: Option<TokenTtl>,
+    /// Browsers may also use the host names of all addresses in the [`ServerConfig`].
+    pub http_rules: HttpRules,
+    /// As in etcd, `/metrics` needs no login at any port.
+    pub has_public_metrics: bool,
+}
+
+impl Protocols {
+    /// Lets the member of `config` speak these protocols.
+    pub fn added_to(self, config: ServerConfig) -> ServerConfig {
+        ServerConfig { extension: Some(Arc::new(self)), ..config }
+    }
+
+    pub(crate) fn limits(&self, clients: &ClientLimits) -> Limits {
+        Limits {
+            reply_bytes_max: (clients.memory / 4).min(1 << 30),
+            calls_max: clients.calls,
+            sessions_max: clients.sessions,
+            inbox_bytes_max: (clients.memory / 64).max(Limits::default().inbox_bytes_max),
+            request_memory_max: clients.memory / 2,
+            message_bytes_max: clients.message_bytes(),
+            transaction_operations_max: clients.transaction_operations,
+            progress_interval: clients.progress_interval,
+            token_ttl: self.token_ttl,
+            ..Limits::default()
+        }
+    }
+}
+
+impl Extension for Protocols {
+    fn gateways(&self, config: &ServerConfig, metrics: &Registry) -> NewGateway {
+        call_metrics::declare_etcd_version(metrics, self.etcd_version);
+        let announced = config.options.addresses.values().flat_map(Addresses::iter);
+        let ports = config.clients.client.iter().chain(&config.clients.etcd).filter(|port| !port.is_unix);
+        let names = config.peers.values().chain(announced).chain(ports.map(|port| &port.address));
+        let this = Self { http_rules: self.http_rules.clone().with_addresses(names), ..self.clone() };
+        let (client_scheme, peer_scheme) = (scheme(&config.clients.tls), scheme(&config.peer_tls));
+        let (participant_read, metrics) = (config.options.participant_read, GatewayMetrics::new(metrics));
+        Arc::new(move |ClientThread { number, limits, seed, waker }| {
+            let etcd = iosdb_gateway::Gateway::new(client_scheme, this.limits(&limits), seed)
+                .with_http_rules(this.http_rules.clone())
+                .with_version(this.etcd_version)
+                .with_peer_scheme(peer_scheme);
+            let etcd = if number == 0 { etcd.with_retention(this.retention) } else { etcd };
+            let mut router = Router::new(participant_read, this.etcd_version, metrics.clone(), number);
+            router.has_public_metrics = this.has_public_metrics;
+            Box::new(StoreGateway { etcd, router, passwords: PasswordWorker::new(waker, this.bcrypt_cost) })
+        })
+    }
+
+    fn vocabulary(&self) -> Vocabulary {
+        VOCABULARY
+    }
+}
+
+fn scheme(tls: &Option<TlsSettings>) -> &'static str {
+    if tls.as_ref().is_some_and(|tls| tls.mode >= TlsMode::Prefer) { "https" } else { "http" }
+}
+
+pub(crate) const VOCABULARY: Vocabulary = Vocabulary {
+    request: |request| iosdb_store::Summary::of_request(request).map(summary),
+    watch: |watch| iosdb_store::Summary::of_watch(watch).map(summary),
+    is_refusal: |reply| Reply::is_refusal(reply),
+    watch_of_key: |key| Watch::new(Keys::One(key)).to_bytes().into(),
+    watch_of_prefix: |prefix| Watch::new(Keys::with_prefix(prefix, b"", &mut Vec::new())).to_bytes().into(),
+};
+
+fn summary(iosdb_store::Summary { operation, keys }: iosdb_store::Summary<'_>) -> Summary<'_> {
+    let is_range = matches!(keys, Some(Keys::Between(..) | Keys::From(_)));
+    Summary { operation, key: keys.map(|keys| keys.first()), is_range }
+}
+
+pub(crate) struct StoreGateway {
+    etcd: iosdb_gateway::Gateway,
+    router: Router,
+    passwords: PasswordWorker,
+}
+
+#[cfg(test)]
+impl StoreGateway {
+    #[allow(dead_code, reason = "for the tests of `iosdb-server`")]
+    pub(crate) fn for_tests(metrics: &Registry) -> Self {
+        let router = Router::new(false, Version::default(), GatewayMetrics::new(metrics), 0);
+        Self { etcd: iosdb_gateway::Gateway::new("http", Limits::default(), 1), router, passwords: Default::default() }
+    }
+}
+
+/// Methods that `iosdb_gateway::Gateway` has with the same name and types.
+macro_rules! forward {
+    ($(fn $name:ident(&$($mut:ident)?; $($argument:ident: $type:ty),*) $(-> $result:ty)?;)*) => {$(
+        fn $name(&$($mut)? self, $($argument: $type),*) $(-> $result)? {
+            self.etcd.$name($($argument),*)
+        }
+    )*};
+}
+
+#[deny(clippy::missing_trait_methods, reason = "a default would drop a limit in silence")]
+impl Gateway for StoreGateway {
+    fn connect(&mut self, id: ConnectionId, Remote { caller, scope, has_tls, is_confidential }: Remote) {
+        self.etcd.connect(id);
+        self.etcd.set_caller(id, caller);
+        self.set_scope(id, scope);
+        if has_tls || scope == Scope::Monitoring {
+            self.etcd.allow_any_host(id);
+        }
+        if is_confidential {
+            self.etcd.set_confidential(id);
+        }
+    }
+
+    fn set_scope(&mut self, id: ConnectionId, scope: Scope) {
+        let scope = match scope {
+            Scope::Full => iosdb_gateway::Scope::Full,
+            Scope::Surplus => iosdb_gateway::Scope::Surplus,
+            Scope::Monitoring => iosdb_gateway::Scope::Monitoring,
+        };
+        self.etcd.set_scope(id, scope);
+    }
+
+    fn log_in(&mut self, id: ConnectionId, remote: Remote, credentials: Credentials) {
+        self.etcd.log_in(id, (remote.caller, remote.is_confidential), credentials);
+    }
+
+    fn is_due(&self, now: Time) -> bool {
+        self.etcd.is_active() || self.passwords.has_result() || self.etcd.deadline().is_some_and(|at| at <= now)
+    }
+
+    fn needs_diagnostics(&self) -> bool {
+        self.router.needs_diagnostics()
+    }
+
+    fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) -> Vec<Login> {
+        if let Some(diagnostics) = status.diagnostics {
+            self.publish_metrics();
+            self.router.render_pages(&mut self.etcd, &diagnostics);
+        }
+        let MemberStatus { status, oldest_revision, usage, auth, storage, unix_ns } = status.member;
+        let follows_other_member = status.leader.is_some_and(|leader| leader != status.node);
+        self.etcd.turn(now, iosdb_gateway::MemberStatus { status, oldest_revision, usage, auth, storage, unix_ns });
+        self.passwords.turn(now, &mut self.etcd);
+        self.router.route(now, &mut self.etcd, follows_other_member);
+        self.etcd.take_inputs(inputs);
+        self.etcd.take_logins()
+    }
+
+    fn serve_without_node(&mut self, now: Time, lacks_data: bool) {
+        while self.etcd.is_active() {
+            self.etcd.turn_while_starting(now);
+            self.router.route_without_node(&mut self.etcd, lacks_data);
+        }
+    }
+
+    fn stop(&mut self, now: Time) {
+        self.router.stop(&mut self.etcd);
+        self.etcd.stop(now);
+    }
+
+    fn publish_metrics(&self) {
+        self.router.publish(&self.etcd);
+    }
+
+    forward! {
+        fn receive(&mut; id: ConnectionId, bytes: &[u8]);
+        fn end_of_input(&mut; id: ConnectionId);
+        fn disconnect(&mut; id: ConnectionId);
+        fn take_unsent(&mut;) -> BTreeSet<ConnectionId>;
+        fn take_output(&mut; id: ConnectionId) -> Bytes;
+        fn take_closed(&mut;) -> Vec<(ConnectionId, String)>;
+        fn is_active(&;) -> bool;
+        fn deadline(&;) -> Option<Time>;
+        fn node_responded(&mut; now: Time, local: ConnectionId, response: ClientResponse);
+        fn node_closed(&mut; now: Time, local: ConnectionId);
+        fn takes_input(&; id: ConnectionId) -> bool;
+        fn is_identified(&; id: ConnectionId) -> bool;
+        fn is_busy(&; id: ConnectionId) -> bool;
+        fn has_call(&; id: ConnectionId) -> bool;
+        fn has_had_user(&; id: ConnectionId) -> bool;
+        fn last_caller(&; id: ConnectionId) -> Option<&Caller>;
+        fn deadline_of(&; id: ConnectionId) -> Option<Time>;
+        fn abort_stalled(&mut; now: Time, id: ConnectionId) -> bool;
+        fn memory(&;) -> usize;
+        fn memory_by_connection(&;) -> BTreeMap<ConnectionId, usize>;
+        fn memory_of_stranger(&; id: ConnectionId) -> usize;
+        fn shed(&mut; id: ConnectionId, bytes: usize, held_min: usize) -> Option<usize>;
+        fn refused_calls(&;) -> u64;
+    }
+}

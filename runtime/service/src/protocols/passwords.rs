@@ -1,0 +1,123 @@
+//! Hashes and verifies passwords. That takes tens of milliseconds, so it never happens on a thread that serves clients.
+
+use argon2::{Argon2, Params, PasswordHash, PasswordHasher, PasswordVerifier, password_hash::SaltString};
+use iosdb_core::Time;
+use iosdb_gateway::{BCRYPT_COSTS, Gateway, PasswordJob, PasswordResult};
+use iosdb_net::random;
+use mio::Waker;
+use std::{
+    io,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread::{self, JoinHandle},
+};
+
+/// bcrypt ignores the rest of a longer password.
+const BCRYPT_BYTES_MAX: usize = 72;
+/// The limit for Argon2's time cost, as a multiple of its default. The memory budget allows only the default memory
+/// cost.
+const ARGON2_COST_FACTOR_MAX: u32 = 4;
+
+/// Ensures that only one password is hashed at a time. So hashing uses one CPU core and 19 MiB of memory, regardless of
+/// how many threads serve clients.
+static HASHING_LOCK: Mutex<()> = Mutex::new(());
+
+/// Hashes a password with a new salt: by bcrypt if a cost is given and the password fits, and otherwise by Argon2id.
+pub fn hash_password(password: &str, bcrypt_cost: Option<u32>) -> io::Result<String> {
+    if let Some(cost) = bcrypt_cost.filter(|_| password.len() <= BCRYPT_BYTES_MAX) {
+        let hash = bcrypt::hash_with_salt(password, cost, random()?.to_le_bytes());
+        return Ok(hash
+            .map_err(|error| io::Error::other(error.to_string()))?
+            .format_for_version(bcrypt::Version::TwoA));
+    }
+    let failed = |error: argon2::password_hash::Error| io::Error::other(error.to_string());
+    let salt = SaltString::encode_b64(&random()?.to_le_bytes()).map_err(failed)?;
+    Ok(Argon2::default().hash_password(password.as_bytes(), &salt).map_err(failed)?.to_string())
+}
+
+fn is_match(password: &str, hash: &str) -> bool {
+    if let Ok(parts) = hash.parse::<bcrypt::HashParts>() {
+        return BCRYPT_COSTS.contains(&parts.get_cost()) && bcrypt::verify(password, hash).unwrap_or(false);
+    }
+    let is_affordable = |params: Params| {
+        params.m_cost() <= Params::DEFAULT_M_COST && params.t_cost() <= ARGON2_COST_FACTOR_MAX * Params::DEFAULT_T_COST
+    };
+    PasswordHash::new(hash).is_ok_and(|hash| {
+        Params::try_from(&hash).is_ok_and(is_affordable)
+            && Argon2::default().verify_password(password.as_bytes(), &hash).is_ok()
+    })
+}
+
+fn run(job: PasswordJob, bcrypt_cost: Option<u32>) -> io::Result<PasswordResult> {
+    let _guard = HASHING_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let hash = match job {
+        PasswordJob::Hash { password } => Some(hash_password(&password, bcrypt_cost)?),
+        PasswordJob::Verify { password, hash: Some(hash) } => is_match(&password, &hash).then_some(hash),
+        // Without a hash, verification fails. Hash a password anyway, so that the failure takes the usual time.
+        PasswordJob::Verify { hash: None, .. } => hash_password("", bcrypt_cost).map(|_| None)?,
+    };
+    let entropy = [random()?.to_le_bytes(), random()?.to_le_bytes()];
+    Ok(PasswordResult { hash, entropy: entropy.as_flattened().try_into().expect("two u128 values are 32 bytes") })
+}
+
+/// Runs a gateway's password jobs, each on a new thread. Spawning a thread is far cheaper than hashing.
+#[derive(Default)]
+pub(crate) struct PasswordWorker {
+    thread: Option<JoinHandle<io::Result<PasswordResult>>>,
+    is_done: Arc<AtomicBool>,
+    /// Wakes the gateway's thread at the end of a job.
+    waker: Option<Arc<Waker>>,
+    bcrypt_cost: Option<u32>,
+}
+
+impl PasswordWorker {
+    pub(crate) fn new(waker: Arc<Waker>, bcrypt_cost: Option<u32>) -> Self {
+        Self { waker: Some(waker), bcrypt_cost, ..Self::default() }
+    }
+
+    pub(crate) fn has_result(&self) -> bool {
+        self.thread.as_ref().is_some_and(|thread| self.is_done.load(Ordering::Acquire) || thread.is_finished())
+    }
+
+    /// If the current job has ended, gives its result to the gateway. Then starts the gateway's next job, if any.
+    pub(crate) fn turn(&mut self, now: Time, gateway: &mut Gateway) {
+        if self.has_result()
+            && let Some(thread) = self.thread.take()
+        {
+            let result = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            gateway.finish_password_job(now, result.ok());
+        }
+        while let Some(job) = gateway.take_password_job() {
+            self.is_done = Arc::default();
+            let (is_done, waker, bcrypt_cost) = (self.is_done.clone(), self.waker.clone(), self.bcrypt_cost);
+            let work = move || {
+                let result = run(job, bcrypt_cost);
+                is_done.store(true, Ordering::Release);
+                waker.map_or(Ok(()), |waker| waker.wake()).and(result)
+            };
+            match thread::Builder::new().name("password".into()).spawn(work) {
+                Ok(thread) => self.thread = Some(thread),
+                Err(_) => gateway.finish_password_job(now, None),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn verification_rejects_wrong_passwords_and_excessive_hash_costs() {
+        let argon2 = hash_password("secret", None).unwrap();
+        let bcrypt = hash_password("secret", Some(4)).unwrap();
+        assert!(bcrypt.starts_with("$2a$04$"));
+        assert!(!is_match(&"a".repeat(74), &hash_password(&"a".repeat(73), Some(4)).unwrap()));
+        assert_ne!(argon2, hash_password("secret", None).unwrap());
+        assert!([&argon2, &bcrypt].iter().all(|hash| is_match("secret", hash) && !is_match("Secret", hash)));
+        let costly = [argon2.replace("t=2", "t=4000000000"), bcrypt.replace("$04$", "$31$")];
+        assert!(costly.iter().map(String::as_str).chain(["", "secret"]).all(|hash| !is_match("secret", hash)));
+    }
+}

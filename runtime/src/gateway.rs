@@ -1,0 +1,178 @@
+//! Where further protocols plug into the client ports.
+//!
+//! The server speaks only the native protocol. It owns all sockets, with their TLS, limits and timeouts. A connection
+//! that begins with anything else belongs to the [`Gateway`] of its thread, which gets and returns bytes. A gateway
+//! reaches the node on [local](ConnectionId::is_local) connections of its own.
+
+use crate::seam::NodeStatus;
+use bytes::Bytes;
+use iosdb_core::{Caller, ConnectionId, Credentials, Input, Time, message::ClientResponse};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// The requests that a connection may make. Every scope allows health checks and metrics.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scope {
+    Full,
+    /// The connection was opened beyond the connection limit.
+    Surplus,
+    /// The connection uses the `metrics` address.
+    Monitoring,
+}
+
+/// What the server knows about the other end of a connection.
+#[derive(Debug)]
+pub struct Remote {
+    pub caller: Caller,
+    pub scope: Scope,
+    pub has_tls: bool,
+    /// The connection may carry a password.
+    pub is_confidential: bool,
+}
+
+/// The caller of a native connection after its login. An error means that the password could not be checked.
+pub type Login = (ConnectionId, Result<Caller, String>);
+
+/// Protocols other than the native one, for one thread. The server may name any connection, also a native or a closed
+/// one. The defaults suit a gateway that keeps no connection.
+pub trait Gateway {
+    fn connect(&mut self, id: ConnectionId, remote: Remote);
+    fn set_scope(&mut self, _id: ConnectionId, _scope: Scope) {}
+    fn receive(&mut self, _id: ConnectionId, _bytes: &[u8]) {}
+    /// The client sends no more, but may still wait for responses.
+    fn end_of_input(&mut self, _id: ConnectionId) {}
+    fn disconnect(&mut self, id: ConnectionId);
+
+    /// Checks the password of a native connection. [`Gateway::serve`] returns the result.
+    fn log_in(&mut self, id: ConnectionId, remote: Remote, credentials: Credentials);
+
+    /// The connections with new output.
+    fn take_unsent(&mut self) -> BTreeSet<ConnectionId> {
+        BTreeSet::new()
+    }
+    fn take_output(&mut self, id: ConnectionId) -> Bytes;
+    /// The connections to close after their last output, each with the reason.
+    fn take_closed(&mut self) -> Vec<(ConnectionId, String)>;
+
+    /// Whether [`Gateway::serve`] has work without waiting for anything.
+    fn is_active(&self) -> bool;
+    /// Like [`Gateway::is_active`], but timers and other threads count too.
+    fn is_due(&self, _now: Time) -> bool {
+        self.is_active()
+    }
+    fn deadline(&self) -> Option<Time> {
+        None
+    }
+    /// Whether a request waits for [`NodeStatus::diagnostics`].
+    fn needs_diagnostics(&self) -> bool {
+        false
+    }
+    /// Advances all requests, and appends inputs for the node to `inputs`.
+    fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) -> Vec<Login>;
+    /// Takes the place of `serve` until the node is open. With `lacks_data`, the member waits for a cluster to join.
+    fn serve_without_node(&mut self, _now: Time, _lacks_data: bool) {}
+    fn node_responded(&mut self, _now: Time, _local: ConnectionId, _response: ClientResponse) {}
+    fn node_closed(&mut self, _now: Time, _local: ConnectionId) {}
+    /// Ends all requests, because the node has stopped.
+    fn stop(&mut self, _now: Time) {}
+
+    /// False until the client has read a response.
+    fn takes_input(&self, _id: ConnectionId) -> bool {
+        true
+    }
+    /// Whether the head of a first request has arrived.
+    fn is_identified(&self, _id: ConnectionId) -> bool {
+        false
+    }
+    /// Whether a request is arriving or in progress, so that the connection must not be evicted as idle.
+    fn is_busy(&self, _id: ConnectionId) -> bool {
+        false
+    }
+    /// Whether a request is in progress that may never end by itself.
+    fn has_call(&self, _id: ConnectionId) -> bool {
+        false
+    }
+    /// Whether any request has had a valid token or password. This lifts limits, and grants no rights.
+    fn has_had_user(&self, _id: ConnectionId) -> bool {
+        false
+    }
+    /// For lists of connections, and for fair reading. It grants no rights.
+    fn last_caller(&self, _id: ConnectionId) -> Option<&Caller> {
+        None
+    }
+    /// When a request of the connection times out.
+    fn deadline_of(&self, _id: ConnectionId) -> Option<Time> {
+        None
+    }
+    /// Aborts the requests that have timed out. If this returns false, the server closes the connection.
+    fn abort_stalled(&mut self, _now: Time, _id: ConnectionId) -> bool {
+        false
+    }
+
+    /// The bytes held for all connections. They count against the memory for clients.
+    fn memory(&self) -> usize {
+        0
+    }
+    fn memory_by_connection(&self) -> BTreeMap<ConnectionId, usize> {
+        BTreeMap::new()
+    }
+    /// The bytes held for a connection that has shown no user.
+    fn memory_of_stranger(&self, _id: ConnectionId) -> usize {
+        0
+    }
+    /// Aborts requests to free about `bytes`, and returns how many it has freed. If the requests hold less than
+    /// `held_min`, returns `None`, and the server closes the connection.
+    fn shed(&mut self, _id: ConnectionId, _bytes: usize, _held_min: usize) -> Option<usize> {
+        None
+    }
+
+    /// How many requests were refused because of overload.
+    fn refused_calls(&self) -> u64 {
+        0
+    }
+    /// Updates this thread's part of the metrics.
+    fn publish_metrics(&self) {}
+}
+
+/// Whoever knocks with another protocol most likely speaks HTTP.
+const REFUSAL: &str = "HTTP/1.1 501 Not Implemented\r\nContent-Type: text/plain\r\nConnection: close\r\n\r\n\
+                       this member speaks only the native protocol of Ios; try `ios status`\n";
+
+/// The gateway of a member without further protocols, and without users.
+#[derive(Default)]
+pub(crate) struct NativeOnly {
+    closed: Vec<(ConnectionId, String)>,
+    unanswered: BTreeSet<ConnectionId>,
+    logins: Vec<Login>,
+}
+
+impl Gateway for NativeOnly {
+    fn connect(&mut self, id: ConnectionId, _: Remote) {
+        self.closed.push((id, "it does not speak the native protocol".to_owned()));
+        self.unanswered.insert(id);
+    }
+
+    fn disconnect(&mut self, id: ConnectionId) {
+        self.unanswered.remove(&id);
+    }
+
+    /// No password is right. The service decides what such a caller may do.
+    fn log_in(&mut self, id: ConnectionId, remote: Remote, _: Credentials) {
+        self.logins.push((id, Ok(remote.caller.rejected())));
+    }
+
+    fn take_output(&mut self, id: ConnectionId) -> Bytes {
+        if self.unanswered.remove(&id) { REFUSAL.into() } else { Bytes::new() }
+    }
+
+    fn take_closed(&mut self) -> Vec<(ConnectionId, String)> {
+        std::mem::take(&mut self.closed)
+    }
+
+    fn is_active(&self) -> bool {
+        !self.logins.is_empty()
+    }
+
+    fn serve(&mut self, _: Time, _: NodeStatus, _: &mut VecDeque<Input>) -> Vec<Login> {
+        std::mem::take(&mut self.logins)
+    }
+}

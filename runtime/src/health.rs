@@ -1,0 +1,71 @@
+//! The checks of a member's readiness and health, as in `/readyz` and `/health`.
+
+use crate::conditions::{self, Condition};
+use iosdb_core::message::{AlarmKind, Report, Role, Status};
+
+/// The result of one check of readiness or health.
+pub struct Check {
+    pub name: &'static str,
+    /// Why the check failed, or `None` if it passed.
+    pub failure: Option<String>,
+}
+
+/// The checks that must pass for the member to serve clients and to count in a quorum.
+pub fn readiness(report: &Report) -> [Check; 6] {
+    let Status { role, leader, node, reachable, .. } = &report.status;
+    // A learner has no vote. If it reported that it is ready, a rolling restart would go on to stop the next member,
+    // and the cluster could lose its quorum.
+    let is_running =
+        !matches!(role, Role::Opening | Role::Bootstrapping | Role::Learner | Role::Stopping | Role::Quarantined);
+    let causes = none_of(report, "running", &[conditions::QUARANTINED, conditions::REFUSED, conditions::BOOTSTRAPPING]);
+    let cause = causes.failure.map(|cause| format!("; {cause}")).unwrap_or_default();
+    let reaches_leader = leader.is_none_or(|leader| leader == *node || reachable.contains(&leader));
+    let is_recovering = *leader == Some(*node) && *role == Role::Recovering;
+    let check = |name, passes: bool, why: String| Check { name, failure: (!passes).then_some(why) };
+    let no_link = leader.map_or("no leader is known".to_owned(), |leader| format!("no link to {leader}"));
+    let storage_conditions = [
+        conditions::DATA_DIRECTORY_GONE,
+        conditions::DISK_FULL,
+        conditions::DISK_READ_ONLY,
+        conditions::DISK_PERMISSION_DENIED,
+        conditions::DISK_STALLED,
+        conditions::OUT_OF_RESOURCES,
+        // A rolling restart must not go on to shrink the next member.
+        conditions::TOO_SMALL,
+    ];
+    [
+        check("running", is_running && !is_recovering, format!("the node is {role}{cause}")),
+        check("leader-known", leader.is_some(), format!("no leader is known; the node is {role}")),
+        check("leader-heard", reaches_leader && leader.is_some(), no_link),
+        none_of(report, "caught-up", &[conditions::REPAIRING, conditions::BEHIND]),
+        none_of(report, "writable", &storage_conditions),
+        none_of(report, "committing", &[conditions::COMMITS_STALLED]),
+    ]
+}
+
+/// Whether the member serves its clients. A learner does, and so does a member that cannot write to its disk.
+pub(crate) fn is_serving(report: &Report) -> bool {
+    let is_excused = |name| name == "writable" || name == "running" && report.status.role == Role::Learner;
+    readiness(report).iter().all(|check| check.failure.is_none() || is_excused(check.name))
+}
+
+/// Further checks for `/health`. These checks fail at all members at once. They do not affect readiness, because
+/// clients must still reach a member then, in order to read, to delete keys, or to clear an alarm.
+pub fn health(report: &Report) -> [Check; 4] {
+    let alarm = |kind| {
+        let is_raised = report.usage.alarms.iter().any(|alarm| alarm.kind == kind);
+        let is_full = kind == AlarmKind::NoSpace && conditions::QUOTA_EXCEEDED.describe(report).is_some();
+        (is_raised || is_full).then(|| format!("ALARM {kind}"))
+    };
+    [
+        Check { name: "NOSPACE", failure: alarm(AlarmKind::NoSpace) },
+        Check { name: "CORRUPT", failure: alarm(AlarmKind::Corrupt) },
+        none_of(report, "log-space", &[conditions::LOG_FULL]),
+        none_of(report, "certificate", &[conditions::CERTIFICATE_INVALID]),
+    ]
+}
+
+/// A check that passes if the member has none of these conditions.
+fn none_of(report: &Report, name: &'static str, conditions: &[Condition]) -> Check {
+    Check { name, failure: conditions.iter().find_map(|condition| condition.describe(report)) }
+}
