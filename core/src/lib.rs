@@ -62,6 +62,7 @@ pub use configuration::{
     Reservation, WINDOW_MAX,
     address::{ZONE_MAX, check_zone},
     capacity::{Capacities, Capacity},
+    layout::{Delays, Fate, Layout, Progress, Survival},
     level::{FIRST_LEVEL, NEWEST_LEVEL, SYNTHETIC_LEVEL},
     role::{Place, Role},
     roster::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting},

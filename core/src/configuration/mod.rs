@@ -3,6 +3,7 @@
 
 pub(crate) mod address;
 pub(crate) mod capacity;
+pub(crate) mod layout;
 pub(crate) mod level;
 pub(crate) mod role;
 pub(crate) mod roster;
