@@ -356,6 +356,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: a member's clock is wrong by more than a second"
           runbook: docs/operations/runbook.md#clock-off
+      - alert: IosNoFailureSurvived
+        expr: ios_failures_survived == 0 and etcd_server_is_leader == 1 and ios_members > 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }}: the failure of one more member can stop the cluster"
+          runbook: docs/operations/runbook.md#no-failure-survived
       - alert: IosNoAnswer
         expr: absent(ios_members)
         for: 2m

@@ -90,6 +90,10 @@ fn alerts_fire_when_members_differ() {
         assert_alert(alert, &with_second_member((metric, normal)), false);
         assert_alert(alert, &with_second_member(abnormal), true);
     }
+    for (failures, members, fires) in [("0", "3", true), ("1", "3", false), ("0", "1", false)] {
+        let metrics = [("ios_failures_survived", failures), ("ios_members", members), ("etcd_server_is_leader", "1")];
+        assert_alert("IosNoFailureSurvived", &metrics.map(|(name, value)| series(0, name, value)), fires);
+    }
     for (id, fires) in [("0", true), ("1", false)] {
         assert_alert("IosOtherMember", &[series(0, "ios_member_id", "0"), series(1, "ios_member_id", id)], fires);
     }

@@ -121,6 +121,7 @@ pub(crate) struct EventLoop<S> {
     meter: Meter,
     surveys: Surveys,
     relays: relays::Relays,
+    round_trips: std::collections::BTreeMap<iosdb_core::NodeId, crate::recent::Recent<5>>,
     /// Survey questions that this member has received, but not answered yet.
     questions: VecDeque<surveys::Question>,
     /// Requests that the node has refused because of overload.
@@ -218,6 +219,7 @@ impl<S: Service> EventLoop<S> {
             meter,
             surveys: Surveys::new(unix_ns()),
             relays: relays::Relays::new(unix_ns()),
+            round_trips: Default::default(),
             questions: VecDeque::new(),
             overload_refusals: 0,
             state,
@@ -455,6 +457,9 @@ impl<S: Service> EventLoop<S> {
         if self.has_surveys(now) {
             self.advance_surveys(now);
         }
+        if self.monitor.deadline() <= now {
+            self.ping_peers(now);
+        }
         if let Some(end) = self.queue_outputs(now) {
             return Some(end);
         }
@@ -499,6 +504,7 @@ impl<S: Service> EventLoop<S> {
             refusals: self.monitor.recent_refusals(refusals),
             certificate,
             root_on_loopback: self.clients.root_on_loopback,
+            round_trips: self.round_trips.iter().map(|(peer, times)| (*peer, times.median())).collect(),
             ..self.host_info.report(now, self.disk.times(), self.disk.storage(now))
         };
         Report { host, foreigners: self.gate.gate.foreigners(), ..report }

@@ -164,6 +164,7 @@ impl HostInfo {
             peer_addresses: self.peers.clone(),
             durable: self.is_durable,
             sync_p99: sync_times.p99(),
+            sync_median: sync_times.recent.median(),
             disk,
             memory,
             files: Utilization { used: self.open_files_needed, limit: open_files_max() },

@@ -42,6 +42,7 @@ mod open_files;
 mod opening;
 pub mod overview;
 mod protobuf;
+mod recent;
 mod seam;
 mod server;
 mod slow;

@@ -2,7 +2,7 @@
 
 use super::{Introduction, LinkRefusal, Quarantine, Relation, tagged::tagged};
 use crate::{
-    configuration::{ConfigurationDraft, address::Addresses, role::Place},
+    configuration::{Configuration, ConfigurationDraft, address::Addresses, layout::Layout, role::Place},
     ids::{ClusterId, Incarnation, Index, NodeId, Revision, View},
     time::{Span, Time, unix_time::UnixTime},
 };
@@ -144,6 +144,12 @@ pub struct Report {
     pub draft: Option<ConfigurationDraft>,
     /// The zones of the members that have one.
     pub zones: BTreeMap<NodeId, String>,
+    /// The members that this one cannot count on: it has no link to them, or it leads and they are silent or far
+    /// behind.
+    pub lagging: Vec<NodeId>,
+    /// This setting and the next are the member's own.
+    pub heartbeat: Span,
+    pub election_timeout: Span,
     /// Filled in by the driver.
     pub host: Host,
 }
@@ -151,10 +157,15 @@ pub struct Report {
 tagged!(Report {
     1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 launches, 9 host, 10 quotas,
     15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 refusal, 20 foreigners, 21 addresses, 30 is_left_out,
-    40 draft, 41 zones,
+    40 draft, 41 zones, 42 lagging, 43 heartbeat, 44 election_timeout,
 });
 
 impl Report {
+    pub fn layout(&self) -> Option<Layout> {
+        let zones = self.zones.clone().into_iter().filter(|(_, zone)| crate::check_zone(zone).is_ok());
+        Some(Layout::new(Configuration::new(self.draft.clone()?).ok()?, zones))
+    }
+
     /// `None` unless `node` is a member.
     pub fn place(&self, node: NodeId) -> Option<Place> {
         let draft = self.draft.as_ref().filter(|draft| draft.members.contains(&node))?;
@@ -297,6 +308,10 @@ pub struct Host {
     pub durable: bool,
     /// The 99th percentile of the durations of the last few thousand group commits; zero if there were none.
     pub sync_p99: Span,
+    /// The median of the last few group commits.
+    pub sync_median: Span,
+    /// The median of the last five seconds, for each peer that answers.
+    pub round_trips: BTreeMap<NodeId, Span>,
     /// Used and total bytes of the file system that holds the data directory.
     pub disk: Utilization,
     /// Used and total bytes of the machine's memory, or of the part that the process may use.
@@ -324,7 +339,7 @@ pub struct Host {
 tagged!(Host {
     1 version, 2 uptime, 3 unix_ns, 4 recent_elections, 5 peer_addresses, 6 durable, 7 sync_p99, 8 disk, 9 memory,
     10 clients, 11 files, 12 storage, 13 loopback, 14 commit_wait, 15 client_memory, 16 refusals, 17 certificate,
-    19 root_on_loopback,
+    19 root_on_loopback, 30 sync_median, 31 round_trips,
 });
 
 /// How many times a member has refused clients because it had reached one of its limits.

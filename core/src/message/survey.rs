@@ -4,7 +4,7 @@
 //! exchange these messages, and encode the answers.
 
 use super::{Admin, Introduction};
-use crate::{caller::Caller, configuration::roster::Roster, ids::NodeId};
+use crate::{caller::Caller, configuration::roster::Roster, ids::NodeId, time::Time};
 use alloc::{boxed::Box, vec::Vec};
 use core::net::IpAddr;
 use serde::{Deserialize, Serialize};
@@ -54,4 +54,7 @@ pub enum SurveyMessage {
     /// The IP addresses on which the sender listens, and at which it reaches its peers.
     Hints(Vec<(NodeId, IpAddr)>),
     Introduction(Box<Introduction>),
+    /// Measures a round trip, behind the batches that wait for the link. The time is on the sender's clock.
+    Ping(Time),
+    Pong(Time),
 }

@@ -592,6 +592,9 @@ impl<S: Service> Node<S> {
             addresses: self.config.options.addresses.get(&self.id()).cloned().unwrap_or_default(),
             draft: Some(self.configuration().draft().clone()),
             zones: self.addresses().into_iter().map(|(id, it)| (id, it.zone)).filter(|it| !it.1.is_empty()).collect(),
+            lagging: self.replica.lagging(self.now).iter().collect(),
+            heartbeat: options.heartbeat,
+            election_timeout: options.election_timeout,
             host: Host::default(),
         }
     }

@@ -368,6 +368,14 @@ impl Replica {
         self.fault.take()
     }
 
+    /// See [`Report::lagging`](crate::message::Report::lagging).
+    pub(crate) fn lagging(&self, now: Time) -> NodeSet {
+        let member = &self.member;
+        let is_behind = |id| matches!(member.role, Role::Leader(_)) && election::transfer::is_far_behind(member, id);
+        let others = member.quorums().members().without(member.id);
+        others.iter().filter(|id| !replication::delegation::is_healthy(member, now, *id) || is_behind(*id)).collect()
+    }
+
     /// Number of commands that wait to be proposed.
     pub fn queued(&self) -> usize {
         self.requests.backlog.len()

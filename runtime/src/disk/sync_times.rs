@@ -1,7 +1,7 @@
 //! The 99th percentile of the duration of recent group commits. A group commit is one write and one sync of all the
 //! journal records that have gathered.
 
-use crate::conditions::SLOW_SYNC;
+use crate::{conditions::SLOW_SYNC, recent::Recent};
 use iosdb_core::{Span, Time};
 
 /// Upper bounds of the buckets, in microseconds. Longer durations are counted in one extra bucket.
@@ -26,11 +26,13 @@ pub struct SyncTimes {
     was_slow: bool,
     /// When [`SyncTimes::expire`] last saw a slow group commit.
     last_slow_at: Time,
+    pub(crate) recent: Recent<31>,
 }
 
 impl SyncTimes {
     /// Counts a group commit. Its duration is rounded up to whole microseconds.
     pub fn record(&mut self, duration: Span) {
+        self.recent.record(duration);
         let us = duration.0.div_ceil(1000);
         self.counts[BOUNDS_US.partition_point(|bound| *bound < us)] += 1;
         self.longest_us[1] = self.longest_us[1].max(us);

@@ -129,6 +129,14 @@ impl<S: Service> EventLoop<S> {
         }
     }
 
+    /// Measures the round trips for `ios quorum`. The node's own measurements are maxima, and most are the leader's.
+    pub(super) fn ping_peers(&mut self, now: Time) {
+        let others = self.node.configuration().quorums().members().without(self.node.id());
+        let linked: NodeSet = others.iter().filter(|id| self.node.is_linked(*id)).collect();
+        self.round_trips.retain(|peer, _| linked.contains(*peer));
+        linked.iter().for_each(|peer| self.send_survey(peer, SurveyMessage::Ping(now)));
+    }
+
     pub(super) fn send_survey(&mut self, to: NodeId, message: SurveyMessage) {
         if to == self.node.id() {
             self.receive_survey(to, message);
@@ -154,6 +162,8 @@ impl<S: Service> EventLoop<S> {
                 }
                 self.questions.push_back(Question { from, number, topic, caller, connections, lists });
             }
+            SurveyMessage::Ping(sent) => self.send_survey(from, SurveyMessage::Pong(sent)),
+            SurveyMessage::Pong(sent) => self.round_trips.entry(from).or_default().record(self.clock.now().since(sent)),
             SurveyMessage::Request { number, caller, request } => self.serve_relayed(from, number, caller, request),
             SurveyMessage::Response { number, response } => {
                 self.state.out.extend(self.relays.finish(from, number, &response))

@@ -17,6 +17,8 @@ const TABLE: &[Row] = &[
     ("ios_member_starts_total", |it| it.report.status.incarnation.0, "Starts of this member on its data directory"),
     ("ios_members", |it| it.report.status.members.len() as u64, "Members of the cluster"),
     ("ios_peers_connected", peers_connected, "Other members to which this member is connected"),
+    ("ios_failures_survived", failures_survived,
+        "How many more members may fail, whichever they are. Only the leader knows which members are far behind"),
     ("ios_addresses_checksum", addresses_checksum,
         "A checksum of the addresses of all members. It should be equal at all members"),
     ("ios_has_leader", |it| it.report.status.leader.is_some().into(), "1 if this member leads or follows a leader"),
@@ -103,6 +105,12 @@ const GAUGES_NAMED_TOTAL: [&str; 3] =
 fn peers_connected(diagnostics: &Diagnostics) -> u64 {
     let status = &diagnostics.report.status;
     status.reachable.iter().filter(|peer| **peer != status.node).count() as u64
+}
+
+fn failures_survived(Diagnostics { report, .. }: &Diagnostics) -> u64 {
+    let broken = (report.host.storage != Storage::Writable).then_some(report.status.node);
+    let down = report.lagging.iter().copied().chain(broken).collect();
+    report.layout().map_or(0, |layout| layout.survival(down).failures() as u64)
 }
 
 fn addresses_checksum(Diagnostics { report, .. }: &Diagnostics) -> u64 {
