@@ -35,9 +35,7 @@ use iosdb_sim::{
     Counter, Oracle, Scenario,
     internals::{
         CounterKind, Profile, coverage, expectation_mismatch, first_ineffective_line, generate, narrate,
-        run_catching_panics,
-        scenario::parse,
-        world::{self, World},
+        run_catching_panics, scenario::parse, world::World,
     },
 };
 use planted_command::PlantedArgs;
@@ -238,11 +236,13 @@ fn replay(files: &[PathBuf], seed: &SeedArgs) -> Result<u8, String> {
     };
     let mut code = EXIT_OK;
     for (name, scenario) in scenarios {
-        let outcome = run_catching_panics(&mut world::run, &scenario);
+        let mut world = World::default();
+        let outcome = run_catching_panics(&mut |scenario| world.run(scenario), &scenario);
         let ineffective_line = || first_ineffective_line(&scenario, &outcome).filter(|_| seed.seed.is_none());
         let mismatch = expectation_mismatch(&scenario, &outcome).or_else(ineffective_line);
         let verdict = mismatch.clone().unwrap_or_else(|| format!("as expected, {}", scenario.expect));
         print(&format!("{name}: {verdict} ({} events, digest {:016x})\n", outcome.events, outcome.digest));
+        world.rehearsal().iter().for_each(|line| print(&format!("  {line}\n")));
         if let (Some(violation), None) = (&outcome.violation, &mismatch) {
             print(&format!("  {violation}\n"));
         }

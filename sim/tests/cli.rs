@@ -481,3 +481,32 @@ fn output_in_docs_matches_real_runs() {
     }
     assert_eq!(runs, 1);
 }
+
+/// `ios quorum --scenario` has written the file. For its layout, `ios quorum` says 33, 63 and 103 ms.
+#[test]
+#[ignore = "nightly"]
+fn a_rehearsal_prints_the_waits_and_the_latencies_in_each_zone() {
+    let text = check(Path::new(env!("CARGO_MANIFEST_DIR")), &["replay", "tests/rehearsal.ios"], 0, "as expected");
+    let times = |row: &str| -> Vec<u64> {
+        let line = text.lines().find_map(|line| line.trim_start().strip_prefix(row)).expect(&text);
+        line.split(' ').filter_map(|word| word.parse().ok()).collect()
+    };
+    let are_near = |seen: &[u64], said: &[u64]| {
+        seen.len() == said.len() && seen.iter().zip(said).all(|(seen, said)| seen.abs_diff(*said) <= 2)
+    };
+    assert!(are_near(&times("at first"), &[33, 63, 103]), "{text}");
+    assert!(times("lose east")[0] < 250 && are_near(&times("lose east")[1..], &[71, 141]), "{text}");
+    assert!((400..3000).contains(&times("lose west")[0]) && text.matches("goes on").count() == 3, "{text}");
+    assert!(are_near(&times("lose zone-rest")[1..], &[33, 63]) && times("west returns")[0] < 1000, "{text}");
+}
+
+#[test]
+fn a_rehearsal_says_that_the_cluster_stops() {
+    let folder = tempfile::tempdir().unwrap();
+    let text = "zones east=n0,n1,c0 west=n2,c1\nround-trips east/west=40ms\nsyncs east=20ms\nnetwork delay=10us\n\
+                client-network delay=10us\nworkload ops=100 think=200ms\nat 3s crash east power for=2s\n";
+    std::fs::write(folder.path().join("stop.ios"), text).unwrap();
+    let report = check(folder.path(), &["replay", "stop.ios"], 0, "lose east     stops: no write is done in ");
+    assert!(report.contains("a write takes 20 ms in east, 60 ms in west"), "{report}");
+    assert!(report.contains("east returns  longest wait "), "{report}");
+}

@@ -104,6 +104,8 @@ oracles! {
     /// A native client ends each operation by its deadline, sends requests only to members whose identity it has
     /// checked, and backs off after a failure or a refusal. It does not refresh, abandon or close its session early.
     Client = "client", "A client keeps its deadlines, and backs off after a failure.",
+    /// The cluster goes on or stops, and a recovery from the other disks keeps every write, as `Layout::fate` says.
+    Survival = "survival", "The loss of a zone does what `ios quorum` says.",
     /// A healthy, undisturbed part of the cluster has a leader and serves its clients, whatever happens to the other
     /// members. Every request on an open connection gets a response.
     Availability = "availability", "A healthy quorum has a leader and answers, whatever the others do.",

@@ -79,6 +79,12 @@ marks! {
     ReaderAnswersWrite = "reader_answers_write",
     /// Two members lead at once, each in its own view.
     TwoLeaders = "two_leaders",
+    /// A zone stays lost for longer than an election may take, and the other members go on.
+    ZoneLossSurvived = "zone_loss_survived",
+    /// A zone stays lost that long, and the cluster cannot go on without it.
+    ZoneLossStops = "zone_loss_stops",
+    /// A recovery without the disks of a lost zone lacks chosen entries.
+    ZoneLossLosesWrites = "zone_loss_loses_writes",
     /// A new leader has not executed everything that is chosen.
     LeaderBehind = "leader_behind",
     /// A new leader has to re-propose at more than one index.

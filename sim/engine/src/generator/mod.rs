@@ -36,6 +36,7 @@ mod slow;
 mod spared_core;
 mod split_quorums;
 mod users;
+mod zones;
 
 use crate::scenario::{Action, Cluster, Liveness, Order, Reach, Scenario, Workload};
 use changes::changes;
@@ -122,6 +123,9 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
     let is_ordinary = profile == Profile::Protocol || profile == Profile::Service && !is_variation(seed);
     if (profile == Profile::Sites || is_ordinary && roles_draw.one_in(ROLES_ONE_IN)) && roles::allows_roles(&scenario) {
         roles::add_roles(roles_draw, &mut scenario);
+        if profile == Profile::Sites || roles_draw.coin() {
+            zones::lose_zone(roles_draw, &mut scenario);
+        }
     }
     debug_assert_eq!(crate::scenario::check::first_error(&scenario), None, "seed {seed}:\n{scenario}");
     Scenario { is_generated: true, ..scenario }

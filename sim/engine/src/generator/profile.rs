@@ -42,7 +42,7 @@ impl Profile {
         (Profile::Overload, "overload", "Tight resources, and a load that exceeds them"),
         (Profile::Slow, "slow", "All links, disks or processors are slow"),
         (Profile::Failover, "failover", "Like protocol, and each run ends with timed failovers if it can"),
-        (Profile::Sites, "sites", "Like protocol or service, and members always have roles"),
+        (Profile::Sites, "sites", "Like protocol or service, and members always have roles. Many runs lose a zone"),
     ];
 
     /// The name on the command line.

@@ -89,7 +89,9 @@ impl Tolerance {
                 _ => {}
             }
         }
-        Self::new(scenario, scenario.network.delay.1 + links.times(2), scenario.disk.latency.1 + disk, pause)
+        let (distance, sync) = scenario.sites.slowest();
+        let message = scenario.network.delay.1 + distance + links.times(2);
+        Self::new(scenario, message, scenario.disk.latency.1.max(sync) + disk, pause)
     }
 }
 
@@ -443,6 +445,17 @@ impl Availability {
     /// A set of members that contains a quorum of each phase and has been undisturbed since `since`. Empty if no such
     /// set is found.
     pub fn healthy_set(&self, since: Time) -> NodeSet {
+        let healthy = self.undisturbed_set(since);
+        if self.latest_configuration().quorums().has_both_quorums(healthy) { healthy } else { NodeSet::EMPTY }
+    }
+
+    /// When a leader was last seen with a phase 2 quorum of followers.
+    pub fn led_at(&self) -> Time {
+        self.last_leader.1
+    }
+
+    /// Members that have been undisturbed since `since`, as have the links among them.
+    pub fn undisturbed_set(&self, since: Time) -> NodeSet {
         let is_undisturbed = |from: NodeId, to: NodeId| self.is_undisturbed(from, to, since);
         let mut healthy: NodeSet = (0..self.nodes as u8).map(NodeId).filter(|id| is_undisturbed(*id, *id)).collect();
         loop {
@@ -452,8 +465,7 @@ impl Availability {
             let Some(worst) = healthy.iter().max_by_key(disturbances).filter(|id| disturbances(id) > 0) else { break };
             healthy = healthy.without(worst);
         }
-        let quorums = self.latest_configuration().quorums();
-        if quorums.has_phase1_quorum(healthy) && quorums.has_phase2_quorum(healthy) { healthy } else { NodeSet::EMPTY }
+        healthy
     }
 
     /// The configuration of the latest epoch that a member has entered.

@@ -83,6 +83,8 @@ pub enum Kind<'a> {
     WorkBegan(&'a Progress),
     WorkDone(&'a Progress),
     RepairPolled { stable: NodeSet, is_overdue: bool },
+    /// After the loss of a zone, a recovery from copies of the other disks has rebuilt the state up to `applied`.
+    RebuiltWithout { lost: NodeSet, applied: Index },
     /// The run is over, without a violation so far.
     Ended,
 

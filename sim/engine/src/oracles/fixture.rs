@@ -29,7 +29,7 @@ pub struct Fixture {
     /// Opened from empty disks.
     pub nodes: Vec<Node<AnyService>>,
     client: Client,
-    ghost: Ghost,
+    pub ghost: Ghost,
     availability: Availability,
 }
 
@@ -68,6 +68,13 @@ impl Fixture {
         let mut model = ModelCheck::new(&self.scenario, true);
         model.observe(&self.event(Kind::Restored { index, requests })).unwrap();
         self.model = model;
+    }
+
+    /// Tells the oracle `availability` that a fault hits the member now.
+    pub fn disturb(&mut self, id: NodeId) {
+        let mut availability = std::mem::replace(&mut self.availability, Availability::new(&self.scenario));
+        availability.observe(&self.event(Kind::Disturbed(id))).unwrap();
+        self.availability = availability;
     }
 
     pub fn event<'a>(&'a self, kind: Kind<'a>) -> Event<'a> {

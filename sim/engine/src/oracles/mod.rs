@@ -34,6 +34,7 @@ mod retention;
 mod rights;
 mod roles;
 mod scrub;
+mod survival;
 mod undo;
 pub mod view;
 pub mod waiters;
@@ -75,6 +76,7 @@ pub struct Oracles {
     roles: roles::Roles,
     waiters: waiters::Waiters,
     pub overload: overload::Overload,
+    pub survival: survival::Survival,
     scrubbers: scrub::Scrubbers,
     audit: audit::Audit,
     pub changes: requested_changes::RequestedChanges,
@@ -112,6 +114,7 @@ impl Oracles {
             roles: roles::Roles::new(scenario),
             waiters: waiters::Waiters::new(scenario),
             overload: overload::Overload::new(scenario),
+            survival: survival::Survival::new(scenario),
             scrubbers: scrub::Scrubbers::new(scenario),
             audit: Default::default(),
             changes: Default::default(),
@@ -182,6 +185,7 @@ impl Oracles {
         keep(clones::Clones.observe(&event));
         keep(self.waiters.observe(&event));
         keep(self.overload.observe(&event));
+        keep(self.survival.observe(&event));
         keep(health::Health.observe(&event));
         keep(self.scrubbers.observe(&event));
         keep(self.audit.observe(&event));

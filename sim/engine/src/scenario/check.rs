@@ -109,6 +109,7 @@ fn directives(scenario: &Scenario) -> Result<(), (&'static str, String)> {
     lifecycle(scenario).map_err(in_directive("lifecycle"))?;
     links(&scenario.network).map_err(in_directive("network"))?;
     links(&scenario.client_network).map_err(in_directive("client-network"))?;
+    scenario.sites.check(scenario)?;
     order(scenario).map_err(in_directive("order"))?;
     disk(scenario).map_err(in_directive("disk"))?;
     time(scenario.processor.message).and(rate(scenario.processor.throughput)).map_err(in_directive("processor"))?;
@@ -127,6 +128,8 @@ fn lifecycle(scenario: &Scenario) -> Result<(), String> {
         && !(cluster.is_unsafe || cluster.restored || cluster.upgrades || scenario.has_calm_stretch)
         && *network == Links { delay: network.delay, ..Links::default() }
         && (scenario.workload.clone(), scenario.order, scenario.processor.clone()) == Default::default()
+        && scenario.sites.round_trips.is_empty()
+        && scenario.sites.syncs.is_empty()
         && scenario.clocks.is_empty()
         && scenario.overrides.is_empty();
     require(is_plain || !scenario.is_lifecycle, || {

@@ -36,6 +36,17 @@ pub(super) const DIRECTIVES: &[(&str, &str, &str)] = &[
     ("workload", "workload ops=10 reads=50%", "[Random requests](#workload) beside yours."),
     ("network", "network delay=5ms..20ms drop=1%", "[The links](#network) between members."),
     ("client-network", "client-network delay=10ms", "The links of clients, with the same settings."),
+    (
+        "zones",
+        "zones east=n0,n1,c0 west=n2\ncrash west power for=1s",
+        "Puts members and clients into [zones](#zones). It comes before the lines that name them.",
+    ),
+    (
+        "round-trips",
+        "zones east=n0,n1 west=n2\nround-trips east/west=60ms",
+        "Each message between the two zones takes half of this time longer.",
+    ),
+    ("syncs", "zones west=n2\nsyncs west=5ms", "The `latency` of the disks in a zone."),
     ("disk", "disk latency=1ms..5ms", "[The disks](#disk)."),
     ("processor", "processor message=50us", "[The time](#processor) that a member needs for a message."),
     ("clocks", "clocks n0=200 n1=-300", "Clocks that run fast or slow, in parts per million."),

@@ -42,6 +42,7 @@ pub mod order;
 pub mod parse;
 pub mod plan;
 mod print;
+mod sites;
 pub mod words;
 
 pub use argument::{ClientId, FaultDuration, Flap, Target};
@@ -54,6 +55,7 @@ pub use operation::{ClaimKind, EtcdWorkload, Operation, Verb, Workload};
 pub use order::{Order, RankedBy};
 pub use parse::ParseError;
 pub use plan::{Condition, Delivery, Endpoint, Line, NodeSelector, Override, SyncEffect, Trigger};
+pub use sites::Sites;
 
 use crate::oracle::Oracle;
 use iosdb_core::{Lease, MEMBERS_MAX, NodeId, Options, QuorumSpec, Span, client::ClientOptions};
@@ -88,6 +90,7 @@ pub struct Scenario {
     pub network: Links,
     /// Links between clients and members, in both directions.
     pub client_network: Links,
+    pub sites: Sites,
     /// The relative order of messages on different links between members.
     pub order: Order,
     /// The properties of every node's disk.
@@ -433,6 +436,7 @@ impl Default for Scenario {
             seed: 0,
             network: Links::default(),
             client_network: Links::default(),
+            sites: Sites::default(),
             order: Order::default(),
             disk: Disk::default(),
             processor: Processor::default(),

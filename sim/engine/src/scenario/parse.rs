@@ -73,7 +73,7 @@ impl Reader {
         let directives = DIRECTIVES.iter().map(|(name, ..)| *name);
         let is_assertion = name == "expect" && rest.peek() == Some("leader");
         if is_assertion || ClientId::parse(name).is_some() || faults::NAMES.contains(&name) {
-            return self.plan_line(line_number, Condition::Next, Words { words });
+            return self.plan_line(line_number, &Condition::Next, words);
         }
         let Some(directive) = directives.clone().find(|directive| *directive == name) else {
             return Err(unknown_word("directive", name, directives.chain(faults::NAMES.iter().copied())));
@@ -84,7 +84,7 @@ impl Reader {
         match directive {
             "at" | "when" | "before" | "after" => {
                 let condition = self.condition(directive, &mut rest)?;
-                return self.plan_line(line_number, condition, rest);
+                return self.plan_line(line_number, &condition, rest.words);
             }
             "set" => {
                 self.scenario.overrides.push(line::set(&mut rest)?);
@@ -109,10 +109,14 @@ impl Reader {
         self.seen_directives.iter().all(|(seen, _)| *seen != directive)
     }
 
-    fn plan_line(&mut self, line_number: usize, condition: Condition, mut rest: Words<'_>) -> Result<(), String> {
-        self.scenario.plan.push(Line { condition, action: Action::read(&mut rest)? });
-        self.plan_line_numbers.push(line_number);
-        rest.expect_end()
+    fn plan_line(&mut self, line_number: usize, condition: &Condition, rest: &[Word]) -> Result<(), String> {
+        for words in self.scenario.sites.expand(rest)? {
+            let mut rest = Words { words: &words };
+            self.scenario.plan.push(Line { condition: condition.clone(), action: Action::read(&mut rest)? });
+            self.plan_line_numbers.push(line_number);
+            rest.expect_end()?;
+        }
+        Ok(())
     }
 
     /// Parses a directive that may occur only once.
@@ -137,6 +141,7 @@ impl Reader {
             "seed" => scenario.seed = seed(rest.next("a number")?)?,
             "network" => record(&mut scenario.network, rest)?,
             "client-network" => record(&mut scenario.client_network, rest)?,
+            "zones" | "round-trips" | "syncs" => scenario.sites.read(directive, rest)?,
             "order" => scenario.order = order::read(rest)?,
             "disk" => record(&mut scenario.disk, rest)?,
             "processor" => record(&mut scenario.processor, rest)?,

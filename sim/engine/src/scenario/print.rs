@@ -50,6 +50,7 @@ impl fmt::Display for Scenario {
         writeln!(f, "seed {}", self.seed)?;
         write_record(f, "network", &self.network)?;
         write_record(f, "client-network", &self.client_network)?;
+        self.sites.fmt(f)?;
         if self.order != Order::Independent {
             writeln!(f, "{}", self.order)?;
         }

@@ -28,7 +28,7 @@ use crate::{
     coverage::sometimes,
     oracles::Kind,
     outcome::Counter,
-    scenario::{Cluster, MessageKind, Operation, Reach, event::Subject},
+    scenario::{Cluster, Endpoint, MessageKind, Operation, Reach, event::Subject},
 };
 use bytes::Bytes;
 use iosdb_checker::history;
@@ -105,7 +105,7 @@ impl World {
     }
 
     /// Creates a client. Returns it with the list of members that it initially knows. The list
-    /// is rotated by the client's id, so that clients start at different members.
+    /// is rotated by the client's id, so that clients start at different members. The nearest come first.
     fn new_client(&self, client_id: u8, incarnation: IncarnationNumber) -> (Client, Vec<NodeId>) {
         let options = self.scenario.cluster.client_options();
         let seed = self.choose.u64(Stream::Endpoint, &[u64::from(client_id), u64::from(incarnation)]);
@@ -114,7 +114,10 @@ impl World {
         let ring = ring.filter(|node| !self.processes[usize::from(node.0)].is_spare);
         let stable = self.budget.stable_members();
         let is_known = |node: &NodeId| known_members >= nodes || stable == NodeSet::EMPTY || stable.contains(*node);
-        let mut members: Vec<NodeId> = ring.filter(is_known).take(usize::from(known_members)).collect();
+        let mut members: Vec<NodeId> = ring.filter(is_known).collect();
+        let distance = |id: &NodeId| self.scenario.sites.distance(Endpoint::Client(client_id), Endpoint::Node(*id));
+        members.sort_by_key(distance);
+        members.truncate(known_members.into());
         let addresses = if self.scenario.cluster.reach == Reach::All {
             members.iter().map(NodeId::to_string).collect()
         } else {

@@ -534,6 +534,7 @@ impl World {
         let disk = &self.scenario.disk;
         let rng_key = [node, u64::from(incarnation), op.0];
         let mut latency = self.choose.span(disk.latency, Stream::DiskLatency, &rng_key);
+        latency = self.scenario.sites.sync(id).unwrap_or(latency);
         if let DiskAction::Read { file, offset, length, from_device: true } = action {
             self.processes[usize::from(id.0)].device_reads.push((op, file, offset, length));
             // A read needs no sync.

@@ -72,6 +72,7 @@ impl World {
         if self.oracles.availability.is_sample_due(now) {
             self.emit(Kind::Sample { has_backlog: self.oracles.overload.has_backlog(&self.scenario) });
             self.report_awaited_calls();
+            self.rebuild_without_lost_zone();
             self.advance_calm(now);
             self.report_rest_if_due();
         }

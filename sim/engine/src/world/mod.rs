@@ -37,6 +37,7 @@
 //! | `calm` | an optional last part of a run: timed failovers, then a long period without faults |
 //! | `silence`, `liveness` | the liveness phase |
 //! | `rebuilding` | a new cluster from the disks of some members |
+//! | `rehearsal` | the waits and latencies of the clients in each zone |
 //! | `fleet` | runs with command lines, several clusters and an operator |
 //! | `audit`, `determinism` | when members are audited; the comparison of two runs |
 //! | `backups`, `archiver` | backups and the archive |
@@ -81,6 +82,7 @@ mod notes;
 pub mod plan;
 pub mod process;
 mod rebuilding;
+mod rehearsal;
 mod resources;
 mod script;
 mod silence;

@@ -82,6 +82,8 @@ struct Link {
     lossy_blocks: u16,
     /// The number of active blocks that delay this link's messages.
     clogs: u16,
+    /// Additional delay because the ends are in different zones. It is no fault, and never heals.
+    distance: Span,
     /// Additional delay because other links have priority.
     priority_delay: Span,
     /// Whether the link works without faults for the rest of the run. See [`Network::heal_permanently`].
@@ -152,6 +154,11 @@ impl Network {
         self.client_settings = scenario.client_network.clone();
         self.links.clear();
         self.links.resize(usize::from(self.endpoint_count) * usize::from(self.endpoint_count), Link::default());
+        let ends = || scenario.sites.zones.values().flatten().copied();
+        for (from, to) in ends().flat_map(|from| ends().map(move |to| (from, to))) {
+            let position = self.position(self.endpoint_number(from), self.endpoint_number(to));
+            self.links[position].distance = scenario.sites.distance(from, to);
+        }
         self.slowdowns.clear();
         self.slowdowns.resize(usize::from(self.nodes), Span::ZERO);
         (self.order, self.rankings) = (scenario.order, 0);
@@ -229,6 +236,7 @@ impl Network {
     pub fn notification_delay(&self, from: u8, to: u8, rng_key: u64) -> Span {
         let settings = self.settings(from, to);
         self.choose.span(settings.delay, Stream::Delay, &[u64::from(from), u64::from(to), u64::MAX, rng_key])
+            + self.links[self.position(from, to)].distance
     }
 
     /// Whether messages from `from` to `to` are currently lost.
@@ -404,6 +412,7 @@ impl Network {
         let (position, choose) = (self.position(from, to), self.choose);
         let link = self.links[position];
         let slowdown = if link.is_healed { Span::ZERO } else { self.slowdown_of(from) + self.slowdown_of(to) };
+        let slowdown = slowdown + link.distance;
         let settings = self.settings(from, to).clone();
         let is_healed = link.is_healed;
         let chance = |ppm: u32, stream| !is_healed && choose.chance(ppm, stream, &[key]);

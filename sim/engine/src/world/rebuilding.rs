@@ -20,7 +20,12 @@ use super::{
     disk::{Persistence, SimDisk},
 };
 use crate::{
-    choice::Stream, coverage::Mark, oracle::Oracle, oracles::ghost::Outcome, scenario::Action, subject::AnyService,
+    choice::Stream,
+    coverage::Mark,
+    oracle::Oracle,
+    oracles::{Kind, ghost::Outcome},
+    scenario::Action,
+    subject::AnyService,
 };
 use iosdb_core::{
     Index, Node, NodeConfig, NodeId, NodeSet, Time,
@@ -91,10 +96,27 @@ impl World {
         // No line of the scenario shows the recovery, so a failure says which disks it had.
         let in_context =
             |problem| Inconsistency(format!("`ios recover` gets copies of the disks {survivors}: {problem}"));
-        self.recover_from(survivors).map_err(in_context)
+        self.recover_from(survivors).map(|_| ()).map_err(in_context)
     }
 
-    fn recover_from(&mut self, survivors: NodeSet) -> AuditResult {
+    /// For the oracle `survival`. Its prediction assumes that the other disks are intact.
+    pub(super) fn rebuild_without_lost_zone(&mut self) {
+        let Some(zone) = self.oracles.survival.unrecovered.take() else { return };
+        let is_damaged = self.plan_has_action(|it| {
+            it.empties_disk() || matches!(it, Action::Rot(_) | Action::Lie(_) | Action::RestoreDisk(_))
+        });
+        if is_damaged || self.scenario.cluster.is_unsafe || self.phase != Phase::Safety || !self.is_bootstrapped() {
+            return;
+        }
+        let machines: NodeSet = self.processes.iter().map(|process| process.id).collect();
+        match self.recover_from(machines.difference(zone)) {
+            Ok((readable, applied)) => self.emit(Kind::RebuiltWithout { lost: machines.difference(readable), applied }),
+            Err(problem) => self.report_violation(Oracle::Recovery, format!("without {zone}: {problem}")),
+        }
+    }
+
+    /// Returns the members whose disks were of use, and the last index of the rebuilt state.
+    fn recover_from(&mut self, survivors: NodeSet) -> Result<(NodeSet, Index), Inconsistency> {
         let disks = survivors.iter().map(|id| Ok((id, self.sealed_copy(id)?)));
         let (mut recovery, readable) = self.read_disks(disks.collect::<Result<_, Inconsistency>>()?)?;
         self.compare_batches(&mut recovery)?;
@@ -132,7 +154,8 @@ impl World {
         audit::require(
             applied >= required_index,
             &format!("the rebuilt state ends at {applied}, before {required_index}"),
-        )
+        )?;
+        Ok((readable, applied))
     }
 
     /// Copies a member's disk, applies a process crash or a power loss to the copy, and seals the copy.

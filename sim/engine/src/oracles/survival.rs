@@ -1,0 +1,179 @@
+//! The oracle `survival` compares what the loss of a zone does with what [`Layout::fate`] says, and so `ios quorum`.
+//! A zone is lost while all its members are down.
+//!
+//! | the function says | the run must show |
+//! | --- | --- |
+//! | goes on | a leader with a quorum, within the bound of `availability` |
+//! | stops once it needs a new leader | no candidacy that begins after the loss succeeds |
+//! | stops | nor does any write that begins after the loss |
+//! | without loss | a recovery from the other disks has all that was chosen |
+//!
+//! A write may belong to any epoch so far, so a claim counts only if it holds for each of them.
+
+use super::{Event, Kind, Verdict};
+use crate::{coverage::sometimes, oracle::Oracle, scenario::Scenario};
+use iosdb_checker::history::{Answer, Outcome};
+use iosdb_core::{Configuration, Epoch, Fate, Index, Layout, NodeSet, Note, Progress, Time, View};
+use std::collections::BTreeMap;
+
+#[derive(Debug, Default)]
+pub struct Survival {
+    zones: Vec<(String, NodeSet)>,
+    down: NodeSet,
+    /// In the order of their beginnings.
+    pub losses: Vec<ZoneLoss>,
+    /// The members of a lost zone, without whose disks no recovery has been tried yet.
+    pub unrecovered: Option<NodeSet>,
+    candidacies: BTreeMap<View, Time>,
+}
+
+#[derive(Clone, Debug)]
+pub struct ZoneLoss {
+    pub zone: String,
+    members: NodeSet,
+    pub from: Time,
+    /// When its first member has started again.
+    pub until: Option<Time>,
+}
+
+/// The fate in each epoch so far.
+fn fates<'a>(event: &Event<'a>, lost: NodeSet) -> impl Iterator<Item = Fate> + 'a {
+    let epochs = event.ghost.epochs();
+    (0..=epochs.last().0).map(move |epoch| {
+        let draft = epochs.range_of(Epoch(epoch)).expect("the epoch has begun").draft.clone();
+        Layout::new(Configuration::new(draft).expect("the scenario is not unsafe"), []).fate(lost)
+    })
+}
+
+impl Survival {
+    pub fn new(scenario: &Scenario) -> Self {
+        let zones = scenario.sites.zones.keys().map(|zone| (zone.clone(), scenario.sites.members(zone)));
+        Self { zones: zones.collect(), ..Self::default() }
+    }
+
+    #[inline(always)]
+    pub fn observe(&mut self, event: &Event<'_>) -> Verdict {
+        if self.zones.is_empty() { Ok(()) } else { self.observe_with_zones(event) }
+    }
+
+    fn observe_with_zones(&mut self, event: &Event<'_>) -> Verdict {
+        match event.kind {
+            Kind::Stops(id) if !self.down.contains(id) => {
+                self.down.insert(id);
+                let is_lost = |members: NodeSet| members.contains(id) && members.difference(self.down).is_empty();
+                if let Some((zone, members)) = self.zones.iter().find(|(_, members)| is_lost(*members)).cloned() {
+                    self.losses.push(ZoneLoss { zone, members, from: event.now, until: None });
+                    self.unrecovered = Some(members);
+                }
+            }
+            Kind::Starts(id) => {
+                self.down.remove(id);
+                for loss in self.losses.iter_mut().filter(|loss| loss.members.contains(id)) {
+                    loss.until.get_or_insert(event.now);
+                }
+            }
+            _ if event.scenario.cluster.is_unsafe => {}
+            Kind::Note { note: Note::Candidate { view }, .. } => _ = self.candidacies.insert(*view, event.now),
+            Kind::Note { note: Note::Leading { view, .. }, .. } => {
+                let began = self.candidacies.get(view).copied().unwrap_or(Time::ZERO);
+                return self.check_success(event, began, Progress::UntilElection, "a leader is elected");
+            }
+            Kind::WaitEnded { position, is_done: true } => {
+                let operation = &event.cluster.history().operations()[position];
+                if matches!(&operation.outcome, Outcome::Done { answers, .. } if answers.iter().any(Answer::changed)) {
+                    return self.check_success(event, Time(operation.began.time), Progress::Stops, "a write is done");
+                }
+            }
+            Kind::Sample { .. } => return self.check_leader(event),
+            Kind::RebuiltWithout { lost, applied } => return check_recovery(event, lost, applied),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn ongoing(&self) -> impl Iterator<Item = &ZoneLoss> {
+        self.losses.iter().filter(|loss| loss.until.is_none())
+    }
+
+    /// Something has succeeded that began at `began`, and that `limit` or a worse fate rules out.
+    fn check_success(&self, event: &Event<'_>, began: Time, limit: Progress, what: &str) -> Verdict {
+        for ZoneLoss { zone, members, .. } in self.ongoing().filter(|loss| loss.from < began) {
+            event.count(Oracle::Survival);
+            if fates(event, *members).all(|fate| fate.progress >= limit) {
+                return event.violation(Oracle::Survival, format!("{what} without {zone}, which should be impossible"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Members that other faults disturb count as lost too.
+    fn check_leader(&self, event: &Event<'_>) -> Verdict {
+        let Some(ZoneLoss { zone, members, from, .. }) = self.ongoing().next() else { return Ok(()) };
+        let availability = event.availability();
+        let bound = availability.election_bound(event.scenario);
+        if event.now.since(*from) <= bound {
+            return Ok(());
+        }
+        let layout = Layout::new(availability.latest_configuration().clone(), []);
+        let goes_on =
+            layout.fate(layout.members().difference(availability.undisturbed_set(event.now - bound))).goes_on();
+        event.count(Oracle::Survival);
+        sometimes!(event.tally(), ZoneLossSurvived, goes_on);
+        sometimes!(event.tally(), ZoneLossStops, !layout.fate(*members).goes_on());
+        if goes_on && event.now.since(availability.led_at()) > bound {
+            let text = format!("the cluster should go on without {zone}, but nobody has led for {bound}");
+            return event.violation(Oracle::Survival, text);
+        }
+        Ok(())
+    }
+}
+
+fn check_recovery(event: &Event<'_>, lost: NodeSet, applied: Index) -> Verdict {
+    let chosen = event.ghost.chosen_prefix();
+    event.count(Oracle::Survival);
+    sometimes!(event.tally(), ZoneLossLosesWrites, applied < chosen);
+    if applied < chosen && !fates(event, lost).any(|fate| fate.loses_writes) {
+        let text = format!("no write should be lost with {lost}, but a recovery ends at {applied}, before {chosen}");
+        return event.violation(Oracle::Survival, text);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::oracles::fixture::{Fixture, violated};
+    use iosdb_checker::history::{Data, Verb};
+    use iosdb_core::{NodeId, Span};
+
+    /// Whether the oracle allows a write, an election, a lost write and a long time without a leader.
+    fn allows(quorum: &str, lost: &[u8]) -> [bool; 4] {
+        let mut fixture = Fixture::new(&format!("cluster quorum={quorum}\nzones east=n0,n1 west=n2"));
+        let mut oracle = Survival::new(&fixture.scenario);
+        lost.iter().for_each(|id| oracle.observe(&fixture.event(Kind::Stops(NodeId(*id)))).unwrap());
+        fixture.now = Time::ZERO + Span::secs(60);
+        let position = fixture.history.invoke(1, 0, vec![Verb::Delete { key: Data::default() }]);
+        let answers = vec![Answer::Deleted { found: true }];
+        fixture.history.end(2, position, Outcome::Done { revision: None, answers });
+        fixture.ghost.begin_from_backup(Index(5), Time::ZERO, 0);
+        let (id, view) = (NodeId(2), View { round: 1, node: NodeId(2) });
+        oracle.observe(&fixture.event(Kind::Note { id, note: &Note::Candidate { view } })).unwrap();
+        let lost: NodeSet = lost.iter().copied().map(NodeId).collect();
+        lost.iter().for_each(|id| fixture.disturb(id));
+        [
+            Kind::WaitEnded { position, is_done: true },
+            Kind::Note { id, note: &Note::Leading { view, recovered: Index::ZERO } },
+            Kind::RebuiltWithout { lost, applied: Index(4) },
+            Kind::Sample { has_backlog: false },
+        ]
+        .map(|kind| violated(oracle.observe(&fixture.event(kind))).is_none())
+    }
+
+    #[test]
+    fn an_outcome_that_differs_from_the_prediction_is_a_violation() {
+        assert_eq!(allows("majority", &[2]), [true, true, false, false]);
+        assert_eq!(allows("majority", &[0, 1]), [false, false, true, true]);
+        assert_eq!(allows("one-in", &[0, 1]), [true, false, true, true]);
+        assert_eq!(allows("all-in", &[0, 1]), [false, false, false, true]);
+    }
+}

@@ -1,0 +1,90 @@
+//! Says what the clients of each zone have seen: before, during and after the loss of each zone.
+
+use super::{World, client::Origin};
+use crate::scenario::Endpoint;
+use iosdb_checker::history::Outcome;
+use iosdb_core::{Span, Time};
+use std::collections::BTreeMap;
+
+struct Write<'a> {
+    zone: &'a String,
+    began: Time,
+    /// `None` if it was not acknowledged.
+    done: Option<Time>,
+    /// When its client had its next acknowledgement, of this write or of a later one.
+    served: Time,
+}
+
+fn milliseconds(time: Span) -> String {
+    match (time.0 + 50_000) / 100_000 {
+        tenths @ 0..100 => format!("{}.{} ms", tenths / 10, tenths % 10),
+        tenths => format!("{} ms", (tenths + 5) / 10),
+    }
+}
+
+/// The median in each zone, the quickest first. `None` if no write both began and was done in the period.
+fn latencies(writes: &[&Write<'_>], from: Time, until: Time) -> Option<String> {
+    let mut times: BTreeMap<&String, Vec<Span>> = BTreeMap::new();
+    for write in writes.iter().filter(|write| write.began > from) {
+        if let Some(done) = write.done.filter(|done| *done <= until) {
+            times.entry(write.zone).or_default().push(done.since(write.began));
+        }
+    }
+    let median = |mut times: Vec<Span>| {
+        let middle = times.len() / 2;
+        *times.select_nth_unstable(middle).1
+    };
+    let mut medians: Vec<_> = times.into_iter().map(|(zone, times)| (median(times), zone)).collect();
+    medians.sort_unstable();
+    let words: Vec<String> = medians.iter().map(|(time, zone)| format!("{} in {zone}", milliseconds(*time))).collect();
+    (!words.is_empty()).then(|| format!("a write takes {}", words.join(", ")))
+}
+
+/// `went_on` begins the text if writes were done.
+fn period(writes: &[&Write<'_>], from: Time, until: Time, went_on: &str) -> String {
+    let waits = writes.iter().filter(|write| write.began < until && write.served > from);
+    let longest = waits.map(|write| write.served.min(until).since(write.began.max(from))).max();
+    match (latencies(writes, from, until), longest.map(milliseconds)) {
+        (Some(latencies), Some(longest)) => format!("{went_on}longest wait {longest}; {latencies}"),
+        (None, Some(longest)) => format!("stops: no write is done in {longest}"),
+        (_, None) => "no client of another zone writes".to_owned(),
+    }
+}
+
+impl World {
+    /// The lines of the report on the last run. There are none unless a client in a zone has written.
+    pub fn rehearsal(&self) -> Vec<String> {
+        let writes = self.writes_in_zones();
+        let (all, losses, end) = (Vec::from_iter(&writes), &self.oracles.survival.losses, self.now());
+        // The liveness phase crashes a member too, after the last write of the scenario.
+        let losses: Vec<_> = losses.iter().filter(|loss| writes.iter().any(|write| write.served > loss.from)).collect();
+        let next_loss = |after: usize| losses.get(after).map_or(end, |loss| loss.from);
+        let at_first = latencies(&all, Time::ZERO, next_loss(0));
+        let mut rows = Vec::from_iter(at_first.map(|text| ("at first".to_owned(), text)));
+        for (position, loss) in losses.iter().enumerate() {
+            let others: Vec<_> = writes.iter().filter(|write| *write.zone != loss.zone).collect();
+            let (until, next) = (loss.until.unwrap_or(end), next_loss(position + 1));
+            rows.push((format!("lose {}", loss.zone), period(&others, loss.from, until, "goes on; ")));
+            if until < next && others.iter().any(|write| write.began > until) {
+                rows.push((format!("{} returns", loss.zone), period(&others, until, next, "")));
+            }
+        }
+        let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+        rows.iter().map(|(name, text)| format!("{name:<width$}  {text}")).collect()
+    }
+
+    fn writes_in_zones(&self) -> Vec<Write<'_>> {
+        let (mut writes, mut served) = (Vec::new(), BTreeMap::new());
+        for (record, operation) in self.records.iter().zip(self.history.operations()).rev() {
+            let is_wanted = matches!(record.origin, Origin::Plan | Origin::Workload) && !operation.is_read();
+            if let Some(zone) = self.scenario.sites.zone_of(Endpoint::Client(record.client)).filter(|_| is_wanted) {
+                let ended = operation.ended.map(|moment| Time(moment.time));
+                let done = ended.filter(|_| matches!(operation.outcome, Outcome::Done { .. }));
+                let next = served.entry(record.client).or_insert(ended.unwrap_or(self.now()));
+                *next = done.unwrap_or(*next);
+                writes.push(Write { zone, began: Time(operation.began.time), done, served: *next });
+            }
+        }
+        writes
+    }
+}
