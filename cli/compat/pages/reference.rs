@@ -39,6 +39,14 @@ fn quorums_page_example_works() {
 }
 
 #[test]
+fn the_page_of_ios_quorum_works() {
+    let [file, transcript] = claimed("docs/reference/quorum.md");
+    let mut terminal = Terminal::open(&Network::enter());
+    terminal.write("plan.toml", &file);
+    terminal.follow(&transcript);
+}
+
+#[test]
 fn monitoring_page_finds_a_dead_member() {
     let [healthy, degraded] = claimed("docs/operations/monitoring.md");
     let mut terminal = Terminal::open(&Network::enter());

@@ -284,10 +284,12 @@ pub enum Command {
     Member(MemberCommand),
     #[command(flatten)]
     Users(UsersCommand),
-    /// Show a quorum system's sizes, fault tolerance and load, or explain why it is unsafe
-    #[command(before_help = "Examples:\n  ios quorum majority -n 3\n  ios quorum fixed:2 -n 5\n  \
-                             ios quorum weighted:3,1,1,1/q2=4/q1=3 -n 4\n  ios quorum grid:2x3 -n 6\n  \
-                             ios quorum explicit:q2=0+1,1+2/q1=1,0+2 -n 3")]
+    /// Show which losses the cluster survives, and how long a write takes in each zone
+    ///
+    /// The members of a running cluster measure their round trips and syncs. Those that are down or behind count as
+    /// lost. For a file, give the delays.
+    #[command(before_help = "Examples:\n  ios quorum\n  ios quorum ios.toml --round-trip east/west=60ms\n  \
+                             ios quorum --scenario > rehearsal.ios\n  ios quorum grid:2x3 -n 6")]
     Quorum(Quorum),
     /// Show, check, create or convert a configuration file
     #[command(subcommand)]
@@ -357,6 +359,7 @@ impl Command {
         match self {
             Claim(command) => matches!(command, ClaimCommand::Leader { .. } | ClaimCommand::Locks { .. }),
             Command::Ui(_) => false,
+            Command::Quorum(command) => !command.scenario,
             Command::Tls(command) => command.is_list(),
             Command::Config(Config::Convert { .. } | Config::Example(_)) | Kv(KvCommand::Export { .. }) => false,
             _ => !matches!(self, Init(_) | Restore(_) | Serve(_) | Dev(_) | Repl | Completion { .. }),

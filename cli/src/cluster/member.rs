@@ -12,12 +12,13 @@ use crate::{
 };
 use clap::{ArgGroup, Args, Subcommand};
 use iosdb_core::{
-    Addresses, Edit, Index, NodeId, NodeSet, Place, QuorumSpec, Reservation, Roster, RosterDisk, Setting, Span,
+    Addresses, Change, Edit, Index, NodeId, NodeSet, Place, QuorumSpec, Reservation, Roster, RosterDisk, Setting, Span,
     message::{Role, is_wildcard},
 };
 use iosdb_operator::{
     edits::{describe, short_nonce},
     members::ask_all,
+    survival::{check_survival, shortfall},
 };
 use std::collections::BTreeMap;
 
@@ -135,7 +136,8 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
         ),
     };
     let is_forced = force || matches!(command, MemberCommand::Move(Move { force: true, .. }));
-    let outcome = operator.change_if(&edit, force, |roster, change| match check_change(roster, change, timeout) {
+    let may_survive_less = !matches!(command, MemberCommand::Set(Set { force: false, .. }));
+    let check_addresses = |roster: &Roster, change: &Change| match check_change(roster, change, timeout) {
         // With `--force`, a failed address check causes only a warning. The same holds when a disk is replaced,
         // because the cluster needs the new disk to regain its redundancy.
         Err(why) if is_forced || !edit.replace.is_empty() => {
@@ -143,7 +145,14 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
             Ok(())
         }
         checked => checked.map_err(|why| format!("{why}. If the address is correct anyway, add --force")),
+    };
+    let outcome = operator.change_if(&edit, force, |roster, change| {
+        check_survival(roster, change, may_survive_less).and_then(|()| check_addresses(roster, change))
     })?;
+    // A removal is often needed although it leaves less, as that of a dead member.
+    if let Some(why) = shortfall(&outcome.before, &outcome.after.as_change()) {
+        notice(format_args!("warning: {}; see `ios quorum`", why.replace("would", "will")));
+    }
     if global.output == Some(Format::Json) {
         let Roster { in_force, .. } = &outcome.after;
         let members = rows(&outcome.after, &BTreeMap::new()).map(|row| row.json());

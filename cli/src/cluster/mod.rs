@@ -18,6 +18,7 @@ use iosdb_core::{Edit, EditError, Setting, message::InForce};
 use iosdb_operator::{
     ClusterError,
     members::{ask_all, leader},
+    survival::check_survival,
 };
 use iosdb_store::{Operation, encode_list};
 
@@ -27,12 +28,15 @@ pub enum Cluster {
     #[command(before_help = "Example:\n  ios cluster show")]
     Show,
     /// Change settings of the running cluster. The members' configuration files are not changed
-    #[command(before_help = "Examples:\n  ios cluster set quorum=all-in\n  \
-                             ios cluster set window=128 lease=300ms/500ppm\n  ios cluster set lease=off")]
+    #[command(before_help = "Examples:\n  ios cluster set window=128 lease=300ms/500ppm\n  \
+                             ios cluster set lease=off\n  ios cluster set quorum=majority")]
     Set {
         #[arg(required = true, value_name = "SETTING=VALUE", value_parser = iosdb_config::parse_change)]
         #[arg(help = format!("Values as in ios.toml, for these settings: {}", iosdb_config::changeable_keys()))]
         settings: Vec<Setting>,
+        /// Accept a quorum system with which the cluster survives less; see `ios quorum`
+        #[arg(long)]
+        force: bool,
     },
     /// Enable this version's new features in the cluster. Older versions can then no longer open its data directories
     ///
@@ -47,8 +51,8 @@ pub enum Cluster {
 pub fn run(global: &Global, command: &Cluster) -> Result<Exit, CommandError> {
     match command {
         Cluster::Show => print(&global.cluster().in_force()?, global),
-        Cluster::Set { settings } => {
-            let changed = edit(global, &Edit { settings: settings.clone(), ..Edit::default() }, false)?;
+        Cluster::Set { settings, force } => {
+            let changed = edit(global, &Edit { settings: settings.clone(), ..Edit::default() }, *force)?;
             print(&changed.after.in_force, global)
         }
         Cluster::Upgrade => upgrade(global),
@@ -76,9 +80,9 @@ fn disarm(global: &Global) -> Result<Exit, CommandError> {
     Ok(Exit::Ok)
 }
 
-/// Changes the configuration, and waits until the new one is in force.
+/// Changes the configuration, and waits until the new one is in force. Only with `force` may the cluster survive less.
 pub fn edit(global: &Global, edit: &Edit, force: bool) -> Result<EditOutcome, CommandError> {
-    Ok(global.cluster().operator()?.change(edit, force)?)
+    Ok(global.cluster().operator()?.change_if(edit, force, |roster, change| check_survival(roster, change, force))?)
 }
 
 impl From<ClusterError> for CommandError {

@@ -8,6 +8,7 @@ use crate::{
 use iosdb_operator::{
     doctor::{check, summary, to_json},
     health::ClusterHealth,
+    survival::Situation,
 };
 use serde_json::Value;
 
@@ -20,6 +21,8 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
         Format::Simple => findings.iter().map(|finding| finding.to_line(&members)).try_for_each(line)?,
         Format::Table | Format::Wide => {
             findings.iter().map(|finding| finding.paragraph(&members)).try_for_each(line)?;
+            let notes = Situation::of(&members).map(|situation| situation.notes()).unwrap_or_default();
+            notes.iter().try_for_each(|note| line(format_args!("note   {note}; see `ios quorum`")))?;
             line(summary(&findings, &members, &commit))?;
         }
     }

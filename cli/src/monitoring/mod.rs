@@ -27,7 +27,7 @@ fn note_detours(global: &Global, members: &[PolledMember]) -> Result<(), Command
 }
 
 /// Fails if all members that answer deny this user their reports. That says nothing about their health.
-fn check_access(members: &[PolledMember]) -> Result<(), CommandError> {
+pub fn check_access(members: &[PolledMember]) -> Result<(), CommandError> {
     let denying = members.iter().find(|member| member.error().is_some_and(|error| error.is_denial()));
     match denying.and_then(PolledMember::access_error) {
         Some(why) if members.iter().all(|member| member.answer.is_err()) => {

@@ -234,7 +234,7 @@ impl Example {
             "# One file for all members. Missing settings have their defaults; `ios config show` prints all settings.\n\
              \n\
              [cluster]                       # the same for all members; later changed with `ios cluster set`\n\
-             quorum = \"{quorum}\"             # `ios quorum {quorum} -n {nodes}` prints which failures it survives\n\
+             quorum = \"{quorum}\"             # `ios quorum FILE` prints which failures it survives\n\
              \n\
              [node]                          # settings of each member\n"
         );

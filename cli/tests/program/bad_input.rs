@@ -89,11 +89,11 @@ fn a_quorum_system_is_explained_and_an_unsafe_one_is_refused_with_two_disjoint_q
         assert!(output.status.success(), "{arguments:?}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
-    let text = explain(&["grid:2x3", "-n", "6", "--output", "simple"]);
-    let phase = "phase2 quorums=3 smallest=2 largest=2 survives_at_worst=2 survives_at_best=4\n";
-    assert!(text.starts_with(phase) && text.ends_with("n5 load=33.3%\n"), "{text}");
+    let text = explain(&["grid:2x3", "-n", "6"]);
+    assert!(text.starts_with("lose any 1 member "), "{text}");
     let text = explain(&["strict majority", "-n", "5", "--output", "json"]);
-    assert!(text.contains("\"quorum\":\"majority\"") && text.contains("\"survives_at_worst\":2"), "{text}");
+    assert!(text.contains("\"quorum\":\"majority\"") && text.contains("\"failures_survived\":2"), "{text}");
+    assert_refused(&["quorum", "majority"], 2, &["ios quorum majority -n 3"]);
     for (spec, nodes, words) in [
         (
             "weighted:3,1,1,1/q2=3/q1=3",

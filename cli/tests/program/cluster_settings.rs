@@ -1,6 +1,14 @@
 //! `ios cluster` changes the settings of a running cluster, and all members remember them across restarts.
 
-use crate::fixture::{Cluster, eventually};
+use crate::{
+    bad_input::assert_command_refused,
+    fixture::{
+        Cluster,
+        doctor::{SLOW_ELECTIONS, doctor, findings},
+        eventually,
+        http::get,
+    },
+};
 use iosdb_client::{Edit, Operator, driver::ask};
 use iosdb_core::{
     Addresses, Epoch, NodeId, Span,
@@ -23,7 +31,7 @@ fn cluster_settings_change_online_and_survive_a_full_crash() {
     cluster.ios(&["put", "a", "1"]);
     assert!(cluster.ios(&["cluster", "show"]).contains("epoch 0 is in force from index 1 on"));
     let settings = ["quorum=all-in", "window=7", "lease=300ms/500ppm"];
-    let set = [&["cluster", "set"][..], &settings].concat();
+    let set = [&["cluster", "set", "--force"][..], &settings].concat();
     let changed = cluster.ios(&set);
     assert!(changed.split_whitespace().take(3).eq(settings) && changed.contains("epoch 1 is in force"), "{changed}");
     assert_eq!(cluster.ios(&set), changed, "a repeated command changes nothing");
@@ -144,4 +152,45 @@ fn a_change_outlasts_a_short_silence_of_all_members() {
     thread::sleep(Duration::from_millis(1500));
     cluster.signal(0, Signal::CONT);
     change.join().unwrap();
+}
+
+#[test]
+fn to_survive_less_needs_force_and_is_reported() {
+    let mut cluster = Cluster::start(3, SLOW_ELECTIONS);
+    cluster.ios(&["put", "a", "1"]);
+    let survives = |cluster: &Cluster, failures: u8| {
+        let metric = format!("\nios_failures_survived {failures}\n");
+        eventually("the metric and `ios quorum` count the failures", || {
+            let answer: serde_json::Value = serde_json::from_str(&cluster.ios(&["quorum", "-o", "json"])).unwrap();
+            let page = get(cluster.http_address(cluster.leader()), "/metrics").1;
+            answer["failures_survived"] == failures && page.contains(&metric)
+        });
+    };
+    let is_found = |cluster: &Cluster| findings(cluster).iter().any(|(_, what)| what.contains("survives no failure"));
+    survives(&cluster, 1);
+    eventually("round trips are measured", || cluster.ios(&["quorum"]).matches(" ms at n").count() == 3);
+    for quorum in ["quorum=all-in", "quorum=one-in"] {
+        assert_command_refused(&mut cluster.command(&["cluster", "set", quorum]), 4, &["no failure", "--force"]);
+    }
+    assert_command_refused(&mut cluster.command(&["member", "set", "n2=reader"]), 4, &["no failure", "--force"]);
+    cluster.ios(&["member", "set", "n2=reader", "--force"]);
+    survives(&cluster, 0);
+    cluster.ios(&["member", "set", "n2=voter"]);
+    // A label moves no machine.
+    cluster.ios(&["member", "set", "n0", "n1", "--zone", "west"]);
+    eventually("doctor has a note", || doctor(&cluster).contains("note   the loss of west would stop the cluster"));
+    assert!(!is_found(&cluster));
+    cluster.ios(&["cluster", "set", "quorum=all-in", "--force"]);
+    survives(&cluster, 0);
+    assert!(is_found(&cluster));
+    cluster.ios(&["cluster", "set", "quorum=majority"]);
+    survives(&cluster, 1);
+
+    let follower = (cluster.leader() + 1) % 3;
+    cluster.kill(follower);
+    survives(&cluster, 0);
+    assert!(cluster.ios(&["quorum"]).contains(&format!("n{follower} counts as lost: it does not answer")));
+    assert!(doctor(&cluster).contains("note   the cluster survives no further failure"));
+    let removed = cluster.command(&["member", "remove", &follower.to_string()]).output().unwrap();
+    assert!(String::from_utf8_lossy(&removed.stderr).contains("will survive no failure"), "{removed:?}");
 }

@@ -1,6 +1,7 @@
 //! The warnings of `ios config check`.
 
 use crate::ClusterFile;
+use iosdb_core::{Layout, NodeSet};
 use iosdb_net::{
     names::is_loopback,
     tls::{TlsMode, TlsSettings},
@@ -8,11 +9,22 @@ use iosdb_net::{
 use iosdb_server::Persistence;
 
 impl ClusterFile {
+    pub fn layout(&self) -> Layout {
+        let zones = self.options.addresses.iter().map(|(id, addresses)| (*id, addresses.zone.clone()));
+        Layout::new(self.configuration.clone(), zones)
+    }
+
     /// Warnings about settings that are valid but unsafe in production.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.persistence == Persistence::None {
             warnings.push("[unsafe] persistence: acknowledged writes do not survive a power loss".to_owned());
+        }
+        let survival = self.layout().survival(NodeSet::EMPTY);
+        if survival.failures() == 0 && self.members.len() > 1 {
+            let fatal = survival.stopping;
+            warnings
+                .push(format!("the cluster survives no failure: the loss of {fatal} would stop it; see `ios quorum`"));
         }
         warnings.extend(self.reservations().err().map(|error| format!("on this machine, {error}")));
         let is_exposed = |address: &&String| !is_loopback(address);
@@ -52,5 +64,6 @@ mod tests {
         };
         assert_eq!((warning_count(""), warning_count("exposed")), (0, 1));
         assert_eq!(warning_count("[unsafe]\npersistence = \"none\""), 1);
+        assert_eq!(warning_count("[[member]]\nid = 1\npeer = \"127.0.0.1:3\"\nclient = \"127.0.0.1:4\""), 1);
     }
 }

@@ -6,6 +6,7 @@ use crate::{
     health::{ClusterHealth, NoCommit, why_no_leader},
     lost_quorum::{lost_quorum, takeover},
     members::{PolledMember, from_overview, leader, statuses},
+    survival::Situation,
 };
 use iosdb_config::ConfigError;
 use iosdb_core::{Span, message::Quarantine};
@@ -80,7 +81,8 @@ fn all_findings(
         (finding.next_step, finding.commands) = ("it can join once the cluster has a leader".to_owned(), Vec::new());
     }
     let no_commit = quorum_loss.or_else(|| commit.as_ref().err().filter(|_| !is_taken_over).map(no_commit_finding));
-    let mut findings: Vec<Finding> = no_commit.into_iter().chain(member_findings).collect();
+    let fragility = Situation::of(members).filter(|_| commit.is_ok()).and_then(|situation| situation.finding());
+    let mut findings: Vec<Finding> = no_commit.into_iter().chain(member_findings).chain(fragility).collect();
     findings.sort_by_key(|finding| !finding.is_current);
     findings
 }
