@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | goes on | a leader with a quorum, within the bound of `availability` |
 //! | stops once it needs a new leader | no candidacy that begins after the loss succeeds |
-//! | stops | nor does any write that begins after the loss |
+//! | stops | no write that begins after the loss succeeds |
 //! | without loss | a recovery from the other disks has all that was chosen |
 //!
 //! A write may belong to any epoch so far, so a claim counts only if it holds for each of them.
@@ -95,11 +95,12 @@ impl Survival {
         self.losses.iter().filter(|loss| loss.until.is_none())
     }
 
-    /// Something has succeeded that began at `began`, and that `limit` or a worse fate rules out.
-    fn check_success(&self, event: &Event<'_>, began: Time, limit: Progress, what: &str) -> Verdict {
+    /// Something has succeeded that began at `began`, and that a fate rules out. One that stops writes may still allow
+    /// an election, as with `all-in`.
+    fn check_success(&self, event: &Event<'_>, began: Time, excluded_by: Progress, what: &str) -> Verdict {
         for ZoneLoss { zone, members, .. } in self.ongoing().filter(|loss| loss.from < began) {
             event.count(Oracle::Survival);
-            if fates(event, *members).all(|fate| fate.progress >= limit) {
+            if fates(event, *members).all(|fate| fate.progress == excluded_by) {
                 return event.violation(Oracle::Survival, format!("{what} without {zone}, which should be impossible"));
             }
         }
@@ -172,8 +173,8 @@ mod tests {
     #[test]
     fn an_outcome_that_differs_from_the_prediction_is_a_violation() {
         assert_eq!(allows("majority", &[2]), [true, true, false, false]);
-        assert_eq!(allows("majority", &[0, 1]), [false, false, true, true]);
+        assert_eq!(allows("majority", &[0, 1]), [false, true, true, true]);
         assert_eq!(allows("one-in", &[0, 1]), [true, false, true, true]);
-        assert_eq!(allows("all-in", &[0, 1]), [false, false, false, true]);
+        assert_eq!(allows("all-in", &[0, 1]), [false, true, false, true]);
     }
 }
