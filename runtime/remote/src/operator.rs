@@ -20,7 +20,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const PATIENCE_MIN: Span = Span::millis(50);
 /// The interval at which a change is proposed again until it takes effect.
 const PROPOSAL_INTERVAL: Span = Span::secs(1);
-const REPORT_INTERVAL: Span = Span::secs(3);
+/// A refusal that ends sooner is not worth a report.
+const REPORT_DELAY: Span = Span::secs(3);
 
 /// The reason why a configuration change has failed.
 #[derive(Debug, thiserror::Error)]
@@ -81,7 +82,7 @@ pub struct Operator {
     timeout: Span,
     /// When the current change times out.
     deadline: Time,
-    on_wait: fn(&Refusal),
+    on_wait: fn(&str),
 }
 
 impl Operator {
@@ -115,8 +116,8 @@ impl Operator {
         })
     }
 
-    /// While the leader refuses a change, `report` gets the reason every few seconds.
-    pub fn on_wait(&mut self, report: fn(&Refusal)) {
+    /// If the leader refuses a change for some seconds, `report` gets the reason, once.
+    pub fn on_wait(&mut self, report: fn(&str)) {
         self.on_wait = report;
     }
 
@@ -200,7 +201,7 @@ impl Operator {
         check: impl FnOnce(&Roster, &Change) -> Result<(), String>,
     ) -> Result<EditOutcome, ChangeError> {
         self.deadline = self.clock.now() + self.timeout;
-        let (mut check, mut reported_at) = (Some(check), self.clock.now());
+        let (mut check, mut report_at) = (Some(check), Some(self.clock.now() + REPORT_DELAY));
         // The first roster that was read in the current epoch.
         let mut initial: Option<Roster> = None;
         loop {
@@ -232,11 +233,10 @@ impl Operator {
             if !self.wait_before_retry() {
                 return Err(retryable_error);
             }
-            if let ChangeError::Refused(why) = &retryable_error
-                && self.clock.now() >= reported_at + REPORT_INTERVAL
+            if let ChangeError::Refused(Refusal::NoChange(why)) = &retryable_error
+                && report_at.take_if(|at| self.clock.now() >= *at).is_some()
             {
                 (self.on_wait)(why);
-                reported_at = self.clock.now();
             }
         }
     }
