@@ -157,6 +157,29 @@ fn each_url_has_its_own_scheme() {
 }
 
 #[test]
+fn roles_and_zones_outlast_the_flags() {
+    let hosts = Hosts::new();
+    let start = || [0, 1, 2].map(|member| hosts.start(member, &[0, 1, 2], ""));
+    let ios = |line: &str| {
+        let options = format!("--timeout 20s --endpoints {}:7200 {CLIENT_TLS}", hosts.hosts[0]);
+        let (code, text) = code_and_text(&mut hosts.command(&format!("{line} {options}")));
+        assert_eq!(code, 0, "{line}: {text}");
+        text
+    };
+    let members = start();
+    (0..3).for_each(|member| hosts.write(member));
+    ios("member set m1=preferred --zone west");
+    drop(members);
+    let _members = start();
+    hosts.write(0);
+    let leader = || hosts.call(1, "maintenance/status", "{}");
+    let leads = |status: serde_json::Value| status["leader"] == status["header"]["member_id"];
+    eventually("m1 leads", || leads(leader()));
+    let list = ios("member ls");
+    assert!(list.lines().any(|row| row.contains("(preferred)") && row.ends_with("west")), "{list}");
+}
+
+#[test]
 fn a_member_says_that_it_is_ready_only_once_it_serves() {
     let hosts = Hosts::new();
     let systemd = UnixDatagram::bind(hosts.path("notify")).unwrap();

@@ -58,6 +58,7 @@ mod rust_claims;
 mod rust_client;
 mod service_registration;
 mod signals;
+mod sites;
 mod size;
 mod snippets;
 mod startup;

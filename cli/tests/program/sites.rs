@@ -1,0 +1,246 @@
+//! Zones and roles on real processes, and the commands of `docs/operations/sites.md`.
+
+use crate::{
+    copies::expect,
+    fixture::{
+        Cluster, IOS, clean, code_and_text, connect, eventually,
+        http::{ask, get},
+        members::{join, listed},
+        pages::{claimed, read},
+    },
+};
+use iosdb_core::message::Role;
+use rustix::process::Signal;
+use serde_json::Value;
+use std::{
+    fs,
+    io::{BufRead, BufReader, Write},
+    process::Command,
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+const PAGE: &str = "docs/operations/sites.md";
+/// The rows of [`places`] for the page's layout "One site and a copy".
+const COPY: &str = "0 preferred west, 1 preferred west, 2 preferred west, 3 reader east, 4 reader east, 5 reader east";
+
+/// The page's layout "One site and a copy", with the key `a` on all members.
+fn site_and_copy() -> Cluster {
+    let page = read(PAGE);
+    let file = page.split("```toml\n").nth(2).unwrap().split("```").next().unwrap();
+    let mut cluster = Cluster::prepare_with_config(6, |hosts| {
+        let hosts = hosts.iter().enumerate();
+        hosts.fold(file.into(), |text, (id, host)| {
+            text.replace(&format!("\"10.0.{}.{}:", id / 3 + 1, id % 3 + 1), &format!("\"{host}:"))
+        })
+    });
+    (0..6).for_each(|id| cluster.start_member(id));
+    cluster.ios(&["put", "a", "1"]);
+    cluster.ios(&["health", "--wait"]);
+    cluster
+}
+
+fn run(cluster: &Cluster, line: &str) -> String {
+    cluster.ios(&Vec::from_iter(line.trim_start_matches("ios ").split_whitespace()))
+}
+
+/// The id, the role and the zone in each of these JSON rows.
+fn summary(rows: &Value, id: &str) -> String {
+    let row = |row: &Value| format!("{} {} {}", row[id], row["member_role"], row["zone"]).replace('"', "");
+    Vec::from_iter(rows.as_array().unwrap().iter().map(row)).join(", ")
+}
+
+fn places(cluster: &Cluster) -> String {
+    summary(&serde_json::from_str(&run(cluster, "member ls -o json")).unwrap(), "id")
+}
+
+fn await_leader(cluster: &Cluster, ids: &[u8]) {
+    let leads = |id: &u8| cluster.status(*id).is_some_and(|status| status.role == Role::Leader);
+    eventually(&format!("one of {ids:?} leads"), || ids.iter().any(leads));
+}
+
+/// A call of etcd's API.
+fn call(cluster: &Cluster, id: u8, method: &str, body: &str) -> Value {
+    let (status, _, answer) = ask(cluster.client_address(id), &format!("POST /v3/{method}"), "", body.as_bytes());
+    assert_eq!(status, 200, "{method} at n{id}: {}", String::from_utf8_lossy(&answer));
+    serde_json::from_slice(&answer).unwrap()
+}
+
+#[test]
+fn the_layouts_of_the_page_survive_what_it_says() {
+    let (blocks, folder) = (claimed::<6>(PAGE), tempfile::tempdir().unwrap());
+    for pair in blocks.chunks(2) {
+        fs::write(folder.path().join("ios.toml"), &pair[0]).unwrap();
+        let transcript = pair[1].replace("\\\n", "");
+        let (line, expected) = transcript.strip_prefix("$ ios ").unwrap().split_once('\n').unwrap();
+        let mut command = Command::new(IOS);
+        clean(&mut command);
+        assert_eq!(code_and_text(command.args(line.split_whitespace()).current_dir(&folder)), (0, expected.to_owned()));
+    }
+}
+
+#[test]
+fn roles_and_zones_are_set_in_one_epoch_and_shown_everywhere() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.leader();
+    expect(&cluster, "member set west=reader", 2, "The members are n0, n1, n2, and none has a zone");
+    expect(&cluster, "member set n0 n1 --zone west", 0, "n1 has the role voter in the zone west\nepoch 1 ");
+    expect(&cluster, "member set west=tiebreaker n1=preferred", 0, "the role preferred in the zone west\nepoch 2 ");
+    expect(&cluster, "member set n1=preferred", 0, "epoch 2 ");
+    for (words, code, why) in [
+        (
+            "wets=voter",
+            2,
+            "\"wets\" is neither a member nor a zone. The members are n0, n1, n2, and the zones are west",
+        ),
+        ("n2=reader", 4, "no failure of a member, instead of 1; --force accepts that"),
+        ("n7=voter", 2, "\"n7\" is neither a member nor a zone"),
+        ("n0=witness", 2, "write preferred, voter, tiebreaker or reader"),
+        ("n0", 2, "write n0=ROLE, or add --zone ZONE"),
+        ("n0 --zone n1", 2, "would be taken for a member"),
+        ("west=reader n2=reader --force", 2, "every member is a reader"),
+    ] {
+        expect(&cluster, &format!("member set {words}"), code, why);
+    }
+    join(&mut cluster);
+    expect(&cluster, "member add 3 --role reader --zone east", 0, "and the role reader in the zone east");
+    let expected = "0 tiebreaker west, 1 preferred west, 2 voter null, 3 reader east";
+    await_leader(&cluster, &[1]);
+    cluster.ios(&["health", "--wait"]);
+    assert_eq!(places(&cluster), expected);
+    assert_eq!(summary(&serde_json::from_str(&run(&cluster, "status -o json")).unwrap(), "node"), expected);
+
+    // The others know the place of a silent member.
+    cluster.kill(3);
+    let overview: Value = serde_json::from_str(&get(cluster.http_address(0), "/overview").1).unwrap();
+    assert_eq!(
+        summary(&overview["members"], "name"),
+        "n0 tiebreaker west, n1 preferred west, n2 voter null, n3 reader east"
+    );
+    for command in ["status -o table", "member ls -o table"] {
+        let (_, table) = code_and_text(&mut cluster.command(&Vec::from_iter(command.split(' '))));
+        let rows = Vec::from_iter(table.lines());
+        assert!(rows[0].ends_with("ZONE") && rows[2].contains("leader (preferred)"), "{table}");
+        assert!(rows[4].contains("reader") && rows[4].ends_with("east"), "{table}");
+    }
+}
+
+#[test]
+fn the_leader_returns_to_a_preferred_member() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.leader();
+    cluster.ios(&["health", "--wait"]);
+    // A member that has just lost office would wait for 30 s. A new epoch forgets that.
+    cluster.kill(2);
+    run(&cluster, "member set n2=preferred n1=tiebreaker");
+    await_leader(&cluster, &[0]);
+    cluster.start_member(2);
+    await_leader(&cluster, &[2]);
+    cluster.ios(&["health", "--wait"]);
+    cluster.signal(2, Signal::TERM);
+    await_leader(&cluster, &[0]);
+}
+
+#[test]
+fn a_reader_serves_the_clients_of_etcd_and_is_not_needed() {
+    let mut cluster = Cluster::prepare_with_config(2, |hosts| {
+        let tables = hosts.iter().zip(0..).map(|(host, id)| iosdb_harness::Addresses::on_host(*host).table(id));
+        tables.collect::<String>() + "role = \"reader\"\n"
+    });
+    (0..2).for_each(|id| cluster.start_member(id));
+    cluster.ios(&["health", "--wait"]);
+    let (mut watch, body) = (connect(cluster.etcd_address(1)), r#"{"create_request": {"key": "YQ=="}}"#);
+    write!(watch, "POST /v3/watch HTTP/1.1\r\nHost: h\r\nContent-Length: {}\r\n\r\n{body}", body.len()).unwrap();
+    let mut lines = BufReader::new(watch).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.contains(r#""created":true"#)));
+    for (version, (writer, reader)) in (1..).zip([(0, 1), (1, 0)].repeat(10)) {
+        call(&cluster, writer, "kv/put", r#"{"key": "YQ=="}"#);
+        let read = call(&cluster, reader, "kv/range", r#"{"key": "YQ=="}"#);
+        assert_eq!(read["kvs"][0]["version"], version.to_string());
+        assert!(lines.any(|line| line.contains(&format!(r#""version":"{version}""#))));
+    }
+    assert!(!call(&cluster, 1, "cluster/member/list", "{}").to_string().contains("isLearner"));
+    cluster.signal(1, Signal::STOP);
+    call(&cluster, 0, "kv/put", r#"{"key": "YQ=="}"#);
+    cluster.signal(1, Signal::CONT);
+    assert_eq!(call(&cluster, 1, "kv/range", r#"{"key": "YQ=="}"#)["kvs"][0]["version"], "21");
+}
+
+#[test]
+fn a_planned_switch_moves_the_votes_and_the_leader_and_back() {
+    let [command] = claimed(PAGE);
+    let mut cluster = site_and_copy();
+    assert_eq!(places(&cluster), COPY);
+    let has_ended = AtomicBool::new(false);
+    let write = || {
+        // The limit ends this thread if the other one fails.
+        let writes = (0..2000_u32).take_while(|_| !has_ended.load(Ordering::Relaxed));
+        writes.inspect(|count| _ = call(&cluster, (count % 6) as u8, "kv/put", r#"{"key": "Yg=="}"#)).count()
+    };
+    let count = std::thread::scope(|scope| {
+        let writer = scope.spawn(write);
+        run(&cluster, &command);
+        await_leader(&cluster, &[3, 4, 5]);
+        run(&cluster, "member set west=preferred east=reader");
+        await_leader(&cluster, &[0, 1, 2]);
+        has_ended.store(true, Ordering::Relaxed);
+        writer.join().unwrap()
+    });
+    assert_eq!(call(&cluster, 3, "kv/range", r#"{"key": "Yg=="}"#)["kvs"][0]["version"], count.to_string());
+    assert_eq!(places(&cluster), COPY);
+    // The old site may go as soon as the command has ended.
+    run(&cluster, &command);
+    (0..3).for_each(|id| cluster.kill(id));
+    assert_eq!(run(&cluster, "incr a"), "2\n");
+}
+
+#[test]
+fn readers_take_over_from_a_lost_zone() {
+    let [command] = claimed(PAGE);
+    let mut cluster = site_and_copy();
+    (0..3).for_each(|id| cluster.kill(id));
+    eventually("the readers miss the leader", || {
+        (3..6).all(|id| cluster.status(id).is_some_and(|it| it.leader.is_none()))
+    });
+    expect(&cluster, "doctor --timeout 2s", 6, "--accept-loss --dead n0,n1,n2 ");
+    cluster.kill(3);
+    expect(&cluster, "recover takeover n3 --accept-loss --dead wets", 2, "the zones are east, west");
+    expect(&cluster, "recover takeover n3 --accept-loss --dead east", 4, "--dead n0,n1,n2");
+    let command = command.trim().strip_prefix("ios ").unwrap().replace("/var/lib/ios", "n3");
+    let (code, advice) = code_and_text(cluster.command(&Vec::from_iter(command.split(' '))).current_dir(&cluster.root));
+    assert_eq!(code, 0, "{advice}");
+    // A repeat gives the same advice.
+    expect(&cluster, &command, 0, "--promote --role reader --zone west");
+    cluster.start_member(3);
+    await_leader(&cluster, &[3]);
+    let survivor = cluster.client_address(3).to_string();
+    (4..6).for_each(|id| cluster.kill(id));
+    for id in [4, 5, 0] {
+        let reserve = advice.find(&format!("member reserve {id} ")).unwrap();
+        run(&cluster, advice[reserve..].lines().next().unwrap());
+        fs::remove_dir_all(cluster.data(id)).unwrap();
+        cluster.launch(id, "", &["--join", &survivor]);
+        eventually("it is a member", || listed(&cluster, &["voter", "reader"]).contains(&id));
+    }
+    assert_eq!(places(&cluster), "0 reader west, 3 voter east, 4 voter east, 5 voter east");
+    cluster.kill(3);
+    assert_eq!(run(&cluster, "incr a"), "2\n");
+}
+
+#[test]
+fn the_disks_of_readers_are_combined_and_restored_in_the_layout_of_the_file() {
+    let mut cluster = site_and_copy();
+    (0..6).for_each(|id| cluster.kill(id));
+    (3..5).for_each(|id| expect(&cluster, &format!("recover seal n{id}"), 0, ""));
+    expect(&cluster, "recover build n3 n4 --to recovered.ios", 4, "--accept-loss --dead n0,n1,n2");
+    expect(&cluster, "recover build n3 n4 --to recovered.ios --accept-loss --dead west", 0, "");
+    cluster.edit_config(|text| Vec::from_iter(text.lines().filter(|line| !line.contains("west"))).join("\n"));
+    expect(&cluster, "restore recovered.ios --id 3 --data new", 2, "every member is a reader");
+    cluster.edit_config(|text| text.replacen("reader", "preferred", 1));
+    for id in 3..6 {
+        fs::remove_dir_all(cluster.data(id)).unwrap();
+        expect(&cluster, &format!("restore recovered.ios --id {id} --data n{id}"), 0, "");
+        cluster.start_member(id);
+    }
+    assert_eq!(run(&cluster, "incr a"), "2\n");
+    assert_eq!(places(&cluster), "3 preferred east, 4 reader east, 5 reader east");
+}
