@@ -103,7 +103,7 @@ fn scheme(tls: &Option<TlsSettings>) -> &'static str {
 pub(crate) const VOCABULARY: Vocabulary = Vocabulary {
     request: |request| iosdb_store::Summary::of_request(request).map(summary),
     watch: |watch| iosdb_store::Summary::of_watch(watch).map(summary),
-    is_refusal: |reply| Reply::is_refusal(reply),
+    is_refusal: Reply::is_refusal,
     watch_of_key: |key| Watch::new(Keys::One(key)).to_bytes().into(),
     watch_of_prefix: |prefix| Watch::new(Keys::with_prefix(prefix, b"", &mut Vec::new())).to_bytes().into(),
 };
