@@ -504,7 +504,7 @@ fn a_rehearsal_prints_the_waits_and_the_latencies_in_each_zone() {
 fn a_rehearsal_says_that_the_cluster_stops() {
     let folder = tempfile::tempdir().unwrap();
     let text = "zones east=n0,n1,c0 west=n2,c1\nround-trips east/west=40ms\nsyncs east=20ms\nnetwork delay=10us\n\
-                client-network delay=10us\nworkload ops=100 think=200ms\nat 3s crash east power for=2s\n";
+                client-network delay=10us\nworkload ops=100 reads=0% think=200ms\nat 3s crash east power for=2s\n";
     std::fs::write(folder.path().join("stop.ios"), text).unwrap();
     let report = check(folder.path(), &["replay", "stop.ios"], 0, "lose east     stops: no write is done in ");
     assert!(report.contains("a write takes 20 ms in east, 60 ms in west"), "{report}");

@@ -25,7 +25,7 @@ fn milliseconds(time: Span) -> String {
 /// The median in each zone, the quickest first. `None` if no write both began and was done in the period.
 fn latencies(writes: &[&Write<'_>], from: Time, until: Time) -> Option<String> {
     let mut times: BTreeMap<&String, Vec<Span>> = BTreeMap::new();
-    for write in writes.iter().filter(|write| write.began > from) {
+    for write in writes.iter().filter(|write| write.began >= from) {
         if let Some(done) = write.done.filter(|done| *done <= until) {
             times.entry(write.zone).or_default().push(done.since(write.began));
         }
