@@ -150,7 +150,7 @@ impl CommandError {
             Fault::Disk { .. } => Exit::Disk,
             Fault::State { .. } | Fault::Memory => Exit::Divergence,
 
-            Fault::TooSmall => Exit::Usage,
+            Fault::TooSmall | Fault::Outdated { .. } => Exit::Usage,
             Fault::Superseded { .. } => Exit::Disk,
             // The exit code is 0, so that service managers do not restart a removed member.
             Fault::Removed { .. } => Exit::Ok,

@@ -64,6 +64,7 @@ pub use configuration::{
     capacity::{Capacities, Capacity},
     layout::{Delays, Fate, Layout, Progress, Survival},
     level::{FIRST_LEVEL, NEWEST_LEVEL, SYNTHETIC_LEVEL},
+    program::{Program, Programs, Versions},
     role::{Place, Role},
     roster::{Addresses, ChangeProgress, Edit, EditError, Roster, RosterDisk, Setting},
     units,

@@ -246,6 +246,10 @@ pub enum RecoveryError {
     /// No disk has either an undamaged snapshot or a log that starts at the first index.
     #[error("no disk has an intact snapshot, or a log that starts at index 1. Restore the newest backup instead")]
     NoState,
+    #[error(
+        "this program cannot read the state or a command. The data is intact: run the program that the members ran last"
+    )]
+    Unreadable,
 }
 
 /// Decides and executes the log of a cluster from the surviving disks.
@@ -432,6 +436,7 @@ impl<S: Service> Recovery<S> {
     pub fn finish(self) -> Result<(Machine<S>, ConfigurationHistory), RecoveryError> {
         match (self.unsealed.iter().next(), self.recorded.differs_at) {
             (Some(node), _) => Err(RecoveryError::NotSealed(node)),
+            _ if self.state().is_some_and(Machine::is_corrupt) => Err(RecoveryError::Unreadable),
             (None, Some(index)) => Err(RecoveryError::ReplayDiffers(index)),
             (None, None) => self.state.ok_or(RecoveryError::NoState),
         }

@@ -220,6 +220,7 @@ impl Display for ForwardOutcome {
             }
             ForwardOutcome::Refused { first, count } => write!(f, "{first}+{count} refused"),
             ForwardOutcome::Overloaded { first, count, .. } => write!(f, "{first}+{count} overloaded"),
+            ForwardOutcome::Invalid { first, count, .. } => write!(f, "{first}+{count} invalid"),
             ForwardOutcome::Received => f.write_str("received"),
         }
     }

@@ -156,6 +156,7 @@ pub fn peer_samples() -> Vec<(&'static str, Vec<u8>)> {
         prefix: Default::default(),
         has_syncs: true,
         addresses: None,
+        program: None,
     };
     let unknown = Unknown { view: VIEW, digest: batch().digest(), committed: false };
     let entry = |index, accepted, unknown| {

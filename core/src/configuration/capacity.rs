@@ -13,9 +13,10 @@
 //! Its size then limits neither state nor history, and it stops before they outgrow it. The quota keeps the state
 //! within each voter that counts, so growth alone leaves nobody out.
 
-use crate::ids::NodeId;
+use crate::{configuration::program::Program, ids::NodeId};
 use alloc::{collections::BTreeMap, vec::Vec};
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The ceiling is above the quota by a sixteenth, and by at least this many bytes.
 const HEADROOM_BYTES_MIN: u64 = 2 << 20;
@@ -113,11 +114,20 @@ impl From<Encoded> for Capacity {
     }
 }
 
-/// The capacity of each voter that has announced one.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct Capacities(pub BTreeMap<NodeId, Capacity>);
+/// The capacity of each voter that has announced one, and the program of each member that has.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Capacities(pub BTreeMap<NodeId, Capacity>, pub BTreeMap<NodeId, Program>);
 
 impl Capacities {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty() && self.1.is_empty()
+    }
+
+    /// Zero if there are none.
+    pub(crate) fn hash(&self) -> u64 {
+        if self.is_empty() { 0 } else { xxh3_64(&self.encode()) }
+    }
+
     /// The capacity of the cluster: the lowest value of each limit.
     pub fn lowest(&self) -> Option<Capacity> {
         self.0.values().copied().map(Capacity::binding).reduce(|one, other| Capacity {
@@ -140,11 +150,15 @@ impl Capacities {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).expect("plain values encode")
+        let bytes =
+            if self.1.is_empty() { postcard::to_allocvec(&self.0) } else { postcard::to_allocvec(&(&self.0, &self.1)) };
+        bytes.expect("plain values encode")
     }
 
     /// `None` unless `bytes` are exactly the result of [`Capacities::encode`].
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        postcard::from_bytes::<Self>(bytes).ok().filter(|capacities| capacities.encode() == bytes)
+        let (capacities, programs) = postcard::take_from_bytes(bytes).ok()?;
+        Some(Self(capacities, postcard::from_bytes(programs).unwrap_or_default()))
+            .filter(|capacities| capacities.encode() == bytes)
     }
 }

@@ -5,6 +5,7 @@ pub(crate) mod address;
 pub(crate) mod capacity;
 pub(crate) mod layout;
 pub(crate) mod level;
+pub(crate) mod program;
 pub(crate) mod role;
 pub(crate) mod roster;
 pub mod units;

@@ -8,6 +8,7 @@
 use crate::{
     configuration::{
         Change, Configuration, ConfigurationDraft, ConfigurationError, Lease, Reservation,
+        program::Versions,
         role::{Place, Role},
     },
     ids::{ClusterId, DiskNonce, Epoch, Index, NodeId, NodeSet},
@@ -52,6 +53,8 @@ pub struct Roster {
     /// The [level](crate::configuration::level) of the cluster, which determines the kinds of entries that its log may
     /// contain.
     pub level: u32,
+    /// `None` for a service without versions, such as the store.
+    pub versions: Option<Versions>,
     /// The disk that votes for each member. Empty until the cluster is bootstrapped.
     pub voters: BTreeMap<NodeId, RosterDisk>,
     /// The connected disks that wait to be promoted to voters, keyed by the member id with which they joined.
@@ -368,6 +371,7 @@ mod tests {
             commit_index: Index(9),
             in_force: InForce { epoch: Epoch(3), first: Index(5), draft: draft.clone() },
             level: 1,
+            versions: None,
             voters: (0..3).map(|id| (NodeId(id), disk(id, id))).collect(),
             learners: [(NodeId(1), disk(11, 1)), (NodeId(2), disk(12, 7)), (NodeId(4), disk(14, 4))].into(),
             reservations: BTreeMap::new(),

@@ -24,6 +24,8 @@ pub enum Fault {
     TooSmall,
     /// Data in memory does not match its checksum.
     Memory,
+    /// A peer has refused this program, because the cluster's service has a newer version.
+    Outdated { version: u32 },
 }
 
 impl fmt::Display for Fault {
@@ -52,6 +54,11 @@ impl fmt::Display for Fault {
                 "this member is too small for the data and the history of its cluster, so it stops before it runs out \
                  of memory or disk space. Raise `memory` or the limit of its container, or `disk` or the size of its \
                  volume, then start it again",
+            ),
+            Fault::Outdated { version } => write!(
+                f,
+                "the cluster has version {version} of its service, which this program lacks. The data is intact: run \
+                 a newer program"
             ),
             Fault::Removed { epoch } => write!(
                 f,

@@ -3,7 +3,7 @@
 use crate::{
     batch::Batch,
     caller::Caller,
-    configuration::{Change, capacity::Capacity, level, roster::Addresses},
+    configuration::{Change, capacity::Capacity, level, program::Program, roster::Addresses},
     ids::{ClusterId, Digest, DiskNonce, Epoch, Incarnation, Index, NodeId, View},
     message::{
         Launch, SnapshotMeta,
@@ -374,7 +374,7 @@ impl PeerStatus {
 }
 
 /// The result of forwarding commands.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum ForwardOutcome {
     /// Some of the commands were proposed.
     Proposed {
@@ -395,6 +395,8 @@ pub enum ForwardOutcome {
     Overloaded { first: u32, count: u32, retry_after: Span },
     /// A large `Forward` has arrived, so the follower's send window has room again.
     Received,
+    /// The service has not [admitted](crate::service::Service::admit) some of the commands. They are never executed.
+    Invalid { first: u32, count: u32, why: Box<str> },
 }
 
 impl ForwardOutcome {
@@ -403,6 +405,7 @@ impl ForwardOutcome {
         match self {
             ForwardOutcome::Proposed { first, count, .. }
             | ForwardOutcome::Refused { first, count }
+            | ForwardOutcome::Invalid { first, count, .. }
             | ForwardOutcome::Overloaded { first, count, .. } => (*first as usize, *count as usize),
             ForwardOutcome::Received => (0, 0),
         }
@@ -571,6 +574,7 @@ pub struct Hello {
     pub prefix: Prefix,
     /// The addresses of a sender that has a [name](Addresses::name). etcd's flags tell its peers only its peer URLs.
     pub addresses: Option<Box<Addresses>>,
+    pub program: Option<Program>,
 }
 
 impl Hello {
@@ -601,6 +605,8 @@ pub enum LinkRefusal {
     OldCopy,
     /// Another process of the same disk was connected first and answers, and its incarnation is not higher.
     Clone,
+    /// The cluster's service has this version, which the program lacks.
+    Outdated(u32),
 }
 
 impl fmt::Display for LinkRefusal {
@@ -611,6 +617,7 @@ impl fmt::Display for LinkRefusal {
                 "its members or its cluster-wide settings differ from those of the others, or they were not all \
                  restored from the same backup"
             }
+            LinkRefusal::Outdated(_) => "its program is older than the version of the cluster's service",
             LinkRefusal::Cluster => "it belongs to another cluster",
             LinkRefusal::Stranger => "no member has its id",
             LinkRefusal::Disk => {

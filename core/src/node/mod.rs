@@ -253,8 +253,9 @@ impl<S: Service> Node<S> {
         let epoch_config =
             voting_configuration(&config.configuration, &recovered, journal.level()).ok_or(OpenError::Configuration)?;
         let quarantine = Quarantine::of_mark(recovered.identity.incarnation).map(|why| (why, Some(journal.ticket())));
-        let replica =
+        let mut replica =
             Replica::new(&config, recovered, (history.clone(), epoch_config), journal.ticket(), now, &mut rng);
+        replica.set_program(machine.service().program());
         let scrubber = Scrubber::new(now, config.options.scrub_pause).inspect(|_| journal.read_snapshots_back());
         let node = Self {
             scrubber,
@@ -662,6 +663,7 @@ impl<S: Service> Node<S> {
             if let Some(recorded) = self.recorded_time() {
                 self.replica.set_time_of_day(self.clocks.median(self.id(), self.replica.member.voters()), recorded);
             }
+            self.admit_queued(out);
             let Self { now, rng, journal, replica, machine, .. } = self;
             let has_executed = |session, sequence| machine.has_executed(session, sequence);
             let execution_time = |caller: CallerRef<'_>, payload: &[u8]| {
@@ -854,6 +856,7 @@ impl<S: Service> Node<S> {
     fn execute_all(&mut self, out: &mut Vec<Output>) {
         loop {
             self.execute(out);
+            self.replica.set_version(self.machine.service().version());
             self.replica.set_state_bytes(self.machine.service().size());
             if !self.replica.wants_to_open_window() || self.wants_to_execute() {
                 break;

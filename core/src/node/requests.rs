@@ -255,6 +255,21 @@ impl<S: Service> Node<S> {
         self.metered_check(caller, payload, |service| Ok(service.check_quota(caller, payload)?))
     }
 
+    /// At a leader, refuses the queued writes that some member could not execute. The retry of an executed write only
+    /// fetches its reply.
+    #[inline]
+    pub(super) fn admit_queued(&mut self, out: &mut Vec<Output>) {
+        let Self { now, rng, journal, replica, machine, .. } = self;
+        replica.check_queued(&mut Turn { now: *now, rng, journal, out }, |request, programs| match &request.command {
+            Command::Request { session, sequence, payload, .. }
+                if !payload.is_empty() && !machine.has_executed(*session, *sequence) =>
+            {
+                machine.service().admit(payload, programs).map_err(Refusal::Invalid)
+            }
+            _ => Ok(()),
+        });
+    }
+
     /// A check may read the state. The requests of one [`CHECK_INTERVAL`] share a bound on that work.
     #[inline]
     fn metered_check(

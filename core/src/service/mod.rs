@@ -32,6 +32,7 @@ pub use sweep::{Scrubbed, Sweep};
 
 use crate::{
     caller::CallerRef,
+    configuration::program::{Program, Programs},
     ids::{Index, Revision},
     message::{AlarmKind, Refusal},
     time::Time,
@@ -174,6 +175,22 @@ pub trait Service: Watchable + Rights + Costs + Timed + Integrity {
     /// Checks a request before it is proposed or evaluated: it must be well-formed and within the limits, and for
     /// [`Access::Read`] it must not write, whatever the client claims.
     fn check(&self, access: Access, request: &[u8]) -> Result<(), RequestError>;
+
+    /// What this program can execute. `None` if members never differ in that.
+    fn program(&self) -> Option<Program> {
+        None
+    }
+
+    /// The version of the state, which never decreases. Members refuse a [program](Service::program) with a lower one.
+    fn version(&self) -> u32 {
+        1
+    }
+
+    /// For a service with a [program](Service::program): the leader's check that all members can execute a write. A
+    /// member with another program may have [checked](Service::check) it. The error is the reason for the client.
+    fn admit(&self, _request: &[u8], _programs: &Programs) -> Result<(), String> {
+        Ok(())
+    }
 
     /// A hash of the whole state, maintained incrementally. Equal states have equal fingerprints.
     fn fingerprint(&self) -> u64;

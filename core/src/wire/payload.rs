@@ -154,7 +154,7 @@ impl<P> PeerMessage<P> {
             PeerMessage::Forward { nonce, ref batch, ref forward_options } => {
                 PeerMessage::Forward { nonce, batch: convert(batch)?, forward_options: forward_options.clone() }
             }
-            PeerMessage::Forwarded { nonce, outcome } => PeerMessage::Forwarded { nonce, outcome },
+            PeerMessage::Forwarded { nonce, ref outcome } => PeerMessage::Forwarded { nonce, outcome: outcome.clone() },
             PeerMessage::HighWaterAsk { nonce, prefix } => PeerMessage::HighWaterAsk { nonce, prefix },
             PeerMessage::HighWater { nonce, high, commit_index, view, prefix } => {
                 PeerMessage::HighWater { nonce, high, commit_index, view, prefix }

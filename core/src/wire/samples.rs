@@ -99,6 +99,7 @@ pub(super) fn peer_messages() -> Vec<PeerMessage> {
         recovered: crate::RecoveredVotes { promised: VIEW, last: Index(6) },
         has_syncs: true,
         addresses: None,
+        program: Some(crate::Program { version: 2, names: [9].into() }),
         prefix: PREFIX,
     };
     let hello_before_bootstrap = Hello { bootstrapped: None, complete: false, answer: false, ..hello.clone() };
@@ -160,6 +161,10 @@ fn remaining_peer_messages(request_id: (Incarnation, u64)) -> Vec<PeerMessage> {
             outcome: ForwardOutcome::Overloaded { first: 1, count: 2, retry_after: Span::millis(300) },
         },
         PeerMessage::Forwarded { nonce: request_id, outcome: ForwardOutcome::Received },
+        PeerMessage::Forwarded {
+            nonce: request_id,
+            outcome: ForwardOutcome::Invalid { first: 1, count: 2, why: "too new".into() },
+        },
         PeerMessage::HighWaterAsk { nonce: request_id, prefix: PREFIX },
         PeerMessage::HighWater {
             nonce: request_id,
@@ -301,6 +306,7 @@ fn roster() -> Roster {
         commit_index: Index(12),
         in_force: in_force(),
         level: 2,
+        versions: Some(crate::Versions { cluster: 2, members: [(NodeId(1), 3)].into() }),
         voters: [(NodeId(0), disk(8, None))].into(),
         learners: [(NodeId(5), disk(4, Some(Index(9))))].into(),
         reservations: [(NodeId(5), reservation())].into(),

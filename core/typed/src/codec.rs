@@ -16,9 +16,14 @@ use cbor4ii::{
     serde::{DecodeError, Deserializer},
 };
 use serde::{Serialize, de::DeserializeOwned};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The text of an error may quote its input, so it is cut after this many characters.
 const ERROR_CHARS_MAX: usize = 300;
+
+const FALSE: u8 = 0xf4;
+const NULL: u8 = 0xf6;
+const BREAK: u8 = 0xff;
 
 /// Why a value cannot be encoded, or bytes do not fit a type.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -33,7 +38,9 @@ pub fn encode(value: &impl Serialize, bytes: &mut Vec<u8>) -> Result<(), CodecEr
     Ok(())
 }
 
-/// Fails unless `T` takes all of the data. By itself, serde would silently drop a field that `T` lacks.
+/// Fails unless `T` takes all of the data. By itself, serde would silently drop a field that `T` lacks. Only
+/// an empty one is dropped: `None`, zero, false, or an empty string or collection. So an older program can read a type
+/// with an added field, until that field is used.
 ///
 /// Like [`encode`], this has no limit on nesting, because a state that was saved must load. It is not for bytes from
 /// strangers.
@@ -50,7 +57,7 @@ pub(crate) fn decode_nested<T: Serialize + DeserializeOwned>(bytes: &[u8], level
         Ok(_) if !input.into_inner().bytes.is_empty() => "more data follows the value".into(),
         Ok(value) => match dropped_field(bytes, &value)? {
             None => return Ok(value),
-            Some(name) => format!("unknown field `{}`", String::from_utf8_lossy(name)),
+            Some(name) => format!("unknown field `{name}`"),
         },
     };
     Err(CodecError(why.chars().take(ERROR_CHARS_MAX).collect()))
@@ -84,28 +91,98 @@ impl<'b> Read<'b> for Reader<'b> {
 
 /// The first name in `bytes` that is missing when `value` is encoded again. The crate `serde_ignored` would save that
 /// work, but it cannot read a map whose keys are tuples or structs.
-fn dropped_field<'b>(bytes: &'b [u8], value: &impl Serialize) -> Result<Option<&'b [u8]>, CodecError> {
+fn dropped_field(bytes: &[u8], value: &impl Serialize) -> Result<Option<String>, CodecError> {
     let mut kept = Vec::with_capacity(bytes.len());
     encode(value, &mut kept)?;
     if kept == bytes {
         return Ok(None);
     }
     let mut counts = BTreeMap::<&[u8], usize>::new();
-    texts(&kept).for_each(|text| *counts.entry(text).or_default() += 1);
-    Ok(texts(bytes).find(|text| counts.get_mut(text).filter(|count| **count > 0).map(|count| *count -= 1).is_none()))
+    let filled = |bytes| texts(bytes).filter(|text| text.content == Content::Other && !text.bytes.is_empty());
+    filled(&kept).for_each(|text| *counts.entry(text.bytes).or_default() += 1);
+    let mut is_kept = |text| counts.get_mut(text).filter(|count| **count > 0).map(|count| *count -= 1).is_some();
+    Ok(filled(bytes).find(|text| !is_kept(text.bytes)).map(|text| String::from_utf8_lossy(text.bytes).into()))
 }
 
-/// All text strings in valid CBOR (RFC 8949, section 3). Only strings have content between the heads of two items.
-fn texts(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+/// A text string in CBOR: the name of a field or a variant, or a value.
+pub(crate) struct Text<'b> {
+    pub bytes: &'b [u8],
+    /// A hash of this text, and of the keys that lead to it.
+    pub path: u64,
+    /// What follows a key.
+    pub content: Content,
+}
+
+/// The first two are *empty*. Nearly every `Default` is, so a field with such a value is no data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Content {
+    Null,
+    /// Zero, false, or a string, list or map of length zero.
+    Zero,
+    Other,
+}
+
+pub(crate) fn extend_path(path: u64, key: &[u8]) -> u64 {
+    xxh3_64_with_seed(key, path)
+}
+
+/// An array, a map or a tag, whose items are being read.
+struct Container {
+    path: u64,
+    is_map: bool,
+    /// Counts keys and values. Without a length, it never runs out.
+    left: u64,
+}
+
+/// All text strings in CBOR (RFC 8949, section 3). Invalid bytes end them, or yield nonsense.
+pub(crate) fn texts(mut bytes: &[u8]) -> impl Iterator<Item = Text<'_>> {
+    let (mut open, mut key_path) = (Vec::<Container>::new(), None);
     let items = core::iter::from_fn(move || {
-        let head = *bytes.split_off_first()?;
-        let argument = match head & 31 {
-            small @ ..24 => u64::from(small),
-            size @ 24..28 => bytes.split_off(..1 << (size - 24))?.iter().fold(0, |sum, it| sum << 8 | u64::from(*it)),
-            _ => 0,
-        };
-        let length = if matches!(head >> 5, major::BYTES | major::STRING) { argument.try_into().ok()? } else { 0 };
-        Some((head >> 5, bytes.split_off(..length)?))
+        while open.pop_if(|container| container.left == 0).is_some() {}
+        let (head, argument) = take_head(&mut bytes)?;
+        if head == BREAK {
+            return open.pop().map(|_| None);
+        }
+        let (outer_path, is_key) = open.last_mut().map_or((0, false), |container| {
+            container.left -= 1;
+            (container.path, container.is_map && container.left % 2 == 1)
+        });
+        let path = key_path.take().unwrap_or(outer_path);
+        match head >> 5 {
+            major::ARRAY => open.push(Container { path, is_map: false, left: argument }),
+            major::MAP => open.push(Container { path, is_map: true, left: argument.wrapping_mul(2) }),
+            major::TAG => open.push(Container { path, is_map: false, left: 1 }),
+            major::BYTES => _ = bytes.split_off(..argument.try_into().ok()?)?,
+            major::STRING => {
+                let text = bytes.split_off(..argument.try_into().ok()?)?;
+                let (path, content) =
+                    (extend_path(path, text), if is_key { content_of(bytes) } else { Content::Other });
+                key_path = is_key.then_some(path);
+                return Some(Some(Text { bytes: text, path, content }));
+            }
+            _ => {}
+        }
+        Some(None)
     });
-    items.filter_map(|(kind, content)| (kind == major::STRING).then_some(content))
+    items.flatten()
+}
+
+/// The first byte of an item, and its number or length. An indefinite length is the largest.
+fn take_head(bytes: &mut &[u8]) -> Option<(u8, u64)> {
+    let head = *bytes.split_off_first()?;
+    let argument = match head & 31 {
+        small @ ..24 => u64::from(small),
+        size @ 24..28 => bytes.split_off(..1 << (size - 24))?.iter().fold(0, |sum, it| sum << 8 | u64::from(*it)),
+        _ => u64::MAX,
+    };
+    Some((head, argument))
+}
+
+fn content_of(mut value: &[u8]) -> Content {
+    match take_head(&mut value) {
+        Some((NULL, _)) => Content::Null,
+        Some((FALSE, _)) => Content::Zero,
+        Some((head, 0)) if !matches!(head >> 5, major::NEGATIVE | major::TAG) => Content::Zero,
+        _ => Content::Other,
+    }
 }

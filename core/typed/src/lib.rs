@@ -7,9 +7,11 @@
 
 extern crate alloc;
 
+mod admission;
 mod codec;
 mod machine;
 mod message;
+mod names;
 mod nested_options;
 mod service;
 

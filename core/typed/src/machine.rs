@@ -12,6 +12,9 @@ use serde::{Serialize, de::DeserializeOwned};
 pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned {
     /// Data directories, backups and peers with another name are refused. It has 1 to 64 bytes.
     const NAME: &str;
+    /// The newest version that this program knows. A cluster begins with version 1, and keeps its
+    /// [version](Context::version) until that is raised. So `apply` must keep the rules of all earlier versions.
+    const VERSION: u32 = 1;
     type Command: Serialize + DeserializeOwned;
     type Reply: Serialize + DeserializeOwned;
     type Query: Serialize + DeserializeOwned;
@@ -42,6 +45,11 @@ pub trait StateMachine: Clone + Default + Serialize + DeserializeOwned {
 
     fn may_grow(_command: &Self::Command) -> bool {
         true
+    }
+
+    /// The leader refuses `command` until the cluster has this version.
+    fn required_version(_command: &Self::Command) -> u32 {
+        1
     }
 
     /// Writes the next part of a snapshot. `self` is a clone, so a large state can remove from it what it has written.

@@ -19,6 +19,9 @@ const LEVELS_MAX: usize = 256;
 const COMMAND: u8 = 0;
 const QUERY: u8 = 1;
 const REVISION: u8 = 2;
+/// A command after the version that it needs, which a leader must know even if it cannot read the command.
+const LATER_COMMAND: u8 = 0x10;
+const RAISE: u8 = 0x11;
 
 const VALUE: u8 = 0;
 const TOO_LARGE: u8 = 1;
@@ -32,12 +35,21 @@ pub enum Request<M: StateMachine> {
     Query(M::Query),
     /// A read with an empty reply. Its revision tells what a backup must contain.
     Revision,
+    /// A write with an empty reply. From there on, the cluster has at least this version.
+    Raise(u32),
 }
 
 impl<M: StateMachine> Request<M> {
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
         let mut bytes = match self {
-            Self::Command(command) => tagged(COMMAND, command)?,
+            Self::Command(command) => match M::required_version(command) {
+                ..=1 => tagged(COMMAND, command)?,
+                version => {
+                    let mut bytes = [&[LATER_COMMAND][..], &version.to_le_bytes()].concat();
+                    encode(command, &mut bytes).map(|()| bytes)?
+                }
+            },
+            Self::Raise(version) => tagged(RAISE, version)?,
             Self::Query(query) => tagged(QUERY, query)?,
             Self::Revision => vec![REVISION],
         };
@@ -53,12 +65,29 @@ impl<M: StateMachine> Request<M> {
 
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         let request = match bytes.strip_prefix(&Self::prefix()).unwrap_or_default() {
-            [COMMAND, command @ ..] => decode_nested(command, LEVELS_MAX).map(Self::Command),
+            [COMMAND | LATER_COMMAND, ..] => match split_command::<M>(bytes).unwrap_or_default() {
+                (version, _) if version > M::VERSION => Err(CodecError(format!(
+                    "it needs version {version}, and this program has version {}. Upgrade all members, then call \
+                     `raise_version({version})`",
+                    M::VERSION
+                ))),
+                (_, command) => decode_nested(command, LEVELS_MAX).map(Self::Command),
+            },
+            [RAISE, version @ ..] => decode_nested(version, LEVELS_MAX).map(Self::Raise),
             [QUERY, query @ ..] => decode_nested(query, LEVELS_MAX).map(Self::Query),
             [REVISION] => Ok(Self::Revision),
             _ => Err(CodecError("it is meant for another service, such as the key-value store".into())),
         };
         request.map_err(|why| CodecError(format!("not a request of \"{}\": {why}", M::NAME)))
+    }
+}
+
+/// If `request` is a command: the version that it needs, and its value.
+pub(crate) fn split_command<M: StateMachine>(request: &[u8]) -> Option<(u32, &[u8])> {
+    match request.strip_prefix(&Request::<M>::prefix())? {
+        [COMMAND, command @ ..] => Some((1, command)),
+        [LATER_COMMAND, rest @ ..] => rest.split_first_chunk().map(|(version, it)| (u32::from_le_bytes(*version), it)),
+        _ => None,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Makes a [`Service`] of a [`StateMachine`].
 //!
-//! A snapshot holds the parts of the state, cut into chunks, and ends with the revision, the hash and `pause_end`.
+//! A snapshot holds the parts of the state, cut into chunks, and ends with the revision, the hash and `pause_end`. A
+//! version above 1 comes first, so that an older program names it, and not some field that it lacks.
 //!
 //! The hash covers commands and replies instead of the encoded state. So its cost does not grow with the state, and a
 //! member whose state has a new field still agrees with the others during an upgrade.
@@ -12,13 +13,15 @@
 //! A watch has no keys and needs no history: its one event says that the revision has reached the watch's start.
 
 use crate::{
+    admission::{admit, decode_checked},
     machine::{Context, Saved, StateMachine},
     message::{LOST, PANICKED, REQUEST_MAX, Request, encode_reply},
+    names::names_of,
 };
 use alloc::{format, string::String, sync::Arc, vec::Vec};
 use core::{fmt, mem};
 use iosdb_core::{
-    CallerRef, Capacity, Revision, Span, Time,
+    CallerRef, Capacity, Program, Programs, Revision, Span, Time,
     service::{
         Access, ApplyContext, BRIEF_REPLY_MAX, Captured, ChangeKind, Costs, EventCursor, Integrity, KeyRange,
         RequestError, Rights, SNAPSHOT_COUNTER_MAX, Service, Timed, Watchable, hash_words, word_bytes,
@@ -36,6 +39,7 @@ const OVERDUE_PAUSE: Span = Span::secs(1);
 const CHUNK: u8 = 0xf0;
 const LAST_CHUNK: u8 = 0xf1;
 const END: u8 = 0xf2;
+const VERSION: u8 = 0xf3;
 
 /// Runs a function, and returns `None` if it panics. Only `std` can do that.
 type CatchPanic = fn(&dyn Fn() -> Vec<u8>) -> Option<Vec<u8>>;
@@ -46,6 +50,7 @@ pub struct Typed<M> {
     initial: M,
     state: M,
     revision: Revision,
+    version: u32,
     hash: u64,
     /// The state's own, which the node asks for at every step.
     deadline: Option<Time>,
@@ -66,6 +71,8 @@ pub struct Typed<M> {
 
 #[derive(Clone)]
 struct Snapshot<M> {
+    /// Until the node has got it.
+    version: Option<u32>,
     /// `None` once the last part has been taken from it.
     state: Option<M>,
     part: Vec<u8>,
@@ -86,6 +93,7 @@ impl<M: StateMachine> Typed<M> {
             quota: u64::MAX,
             initial,
             revision: Revision(0),
+            version: 1,
             hash: 0,
             snapshot: None,
             received: Vec::new(),
@@ -121,7 +129,19 @@ impl<M: StateMachine> Typed<M> {
 
     /// What a command at this place in the log sees.
     pub fn context(&self, at: &ApplyContext) -> Context {
-        Context { time: at.log_time, index: at.index, version: 1 }
+        Context { time: at.log_time, index: at.index, version: self.version }
+    }
+
+    fn raise(&mut self, version: u32) {
+        self.version = self.version.max(version);
+        if version > M::VERSION {
+            self.fail(format!(
+                "the cluster has version {version} of \"{}\", and this program has only version {}. The data is \
+                 intact: run a newer program",
+                M::NAME,
+                M::VERSION
+            ));
+        }
     }
 
     fn record_change(&mut self, cause: u64, reply: u64) {
@@ -174,6 +194,10 @@ impl<M: StateMachine> Service for Typed<M> {
                 reply.extend(bytes);
                 self.advance(at);
             }
+            Ok(Request::Raise(version)) => {
+                self.raise(version);
+                self.revision = self.revision.next();
+            }
             Ok(_) => self.fail(format!("the entry at index {} is not a command", at.index)),
             Err(why) => self.fail_to_read(format_args!("the entry at index {} is {why}", at.index)),
         }
@@ -195,22 +219,41 @@ impl<M: StateMachine> Service for Typed<M> {
         if request.len() > REQUEST_MAX {
             return Err(RequestError::TooLarge { limit: REQUEST_MAX as u64, actual: request.len() as u64 });
         }
-        match (access, Request::<M>::decode(request).map_err(|why| RequestError::Invalid(why.0))?) {
-            (Access::Write, Request::Command(_)) | (Access::Read, Request::Query(_) | Request::Revision) => Ok(()),
+        match (access, decode_checked::<M>(request).map_err(RequestError::Invalid)?) {
+            (Access::Write, Request::Command(_) | Request::Raise(_))
+            | (Access::Read, Request::Query(_) | Request::Revision) => Ok(()),
             _ => Err(RequestError::Invalid("a command must be sent as a write, and a query as a read".into())),
         }
     }
 
+    fn program(&self) -> Option<Program> {
+        Some(Program { version: M::VERSION, names: names_of::<M::Command>() })
+    }
+
+    fn version(&self) -> u32 {
+        self.version
+    }
+
+    fn admit(&self, request: &[u8], programs: &Programs) -> Result<(), String> {
+        admit::<M>(request, self.version, programs)
+    }
+
     fn fingerprint(&self) -> u64 {
-        self.hash
+        self.hash ^ u64::from(self.version)
     }
 
     fn snapshot_begin(&mut self) {
         let (state, end) = (Some(self.state.clone()), [self.revision.0, self.hash, self.pause_end.0]);
-        self.snapshot = Some(Snapshot { state, part: Vec::new(), offset: 0, bytes: 0, end });
+        let version = Some(self.version).filter(|version| *version > 1);
+        self.snapshot = Some(Snapshot { version, state, part: Vec::new(), offset: 0, bytes: 0, end });
     }
 
     fn snapshot_next(&mut self, out: &mut Vec<u8>) -> Captured {
+        if let Some(version) = self.snapshot.as_mut().and_then(|snapshot| snapshot.version.take()) {
+            out.push(VERSION);
+            out.extend(version.to_le_bytes());
+            return Captured::Taken;
+        }
         let Some(mut snapshot) = self.snapshot.take() else { return Captured::End };
         if snapshot.offset == snapshot.part.len() {
             snapshot.part.clear();
@@ -248,6 +291,7 @@ impl<M: StateMachine> Service for Typed<M> {
 
     fn restore(&mut self, part: &[u8]) -> bool {
         match part {
+            &[VERSION, a, b, c, d] => self.raise(u32::from_le_bytes([a, b, c, d])),
             [CHUNK, bytes @ ..] => self.received.extend(bytes),
             [LAST_CHUNK, bytes @ ..] => {
                 self.received.extend(bytes);

@@ -1,7 +1,7 @@
 //! Typed calls to a cluster.
 
 use crate::{backup, config::Config, error::Error};
-use iosdb_core::{Configuration, service::Access};
+use iosdb_core::{Configuration, Span, service::Access};
 use iosdb_net::clock::Clock;
 use iosdb_operator::Cluster;
 use iosdb_remote::{Answer, Edit, Operator, Roster, ServiceClient, block_on, monitor::Monitor, park_once_for};
@@ -15,6 +15,9 @@ use std::{
     task::Poll,
     time::Duration,
 };
+
+/// The pause between two attempts while a call waits for a member.
+pub(crate) const RETRY_INTERVAL: Span = Span::millis(20);
 
 /// Calls a cluster that replicates `M`. It finds the leader, and retries after a failover. Clones share one session,
 /// and may be used by many threads at once.
@@ -108,7 +111,20 @@ impl<M: StateMachine> Client<M> {
         .await
     }
 
-    /// The voters and learners, as the leader knows them.
+    /// Makes all later commands see at least this [version](StateMachine::VERSION). From then on, older programs cannot
+    /// run in the cluster. If a voter or a learner lacks the version, nothing changes, and the error names it. The
+    /// call may be repeated.
+    pub fn raise_version(&self, version: u32) -> Result<(), Error> {
+        block_on(self.send(Access::Write, Request::Raise(version)))?;
+        // A follower may have answered. The leader refuses new commands until it has executed the request too.
+        let mut operator = self.operator()?;
+        while operator.roster()?.versions.is_some_and(|versions| versions.cluster < version) {
+            pause(RETRY_INTERVAL);
+        }
+        Ok(())
+    }
+
+    /// The voters and learners and their versions, as the leader knows them.
     pub fn members(&self) -> Result<Roster, Error> {
         Ok(self.operator()?.roster()?)
     }
@@ -155,4 +171,9 @@ pub(crate) fn encode<M: StateMachine>(request: Request<M>) -> Result<Vec<u8>, Er
         return Err(Error::Invalid(format!("the request has {} bytes; the limit is {REQUEST_MAX}", bytes.len())));
     }
     Ok(bytes)
+}
+
+#[expect(clippy::disallowed_methods, reason = "only calls that block use this")]
+pub(crate) fn pause(length: Span) {
+    std::thread::sleep(length.into());
 }

@@ -13,6 +13,7 @@ pub use client::Client;
 pub use config::Config;
 pub use error::Error;
 pub use iosdb_config::ClusterFile;
+pub use iosdb_core::Versions;
 pub use iosdb_remote::{Edit, Effect, NodeId, Roster, Tls};
 pub use iosdb_server::Leaders;
 pub use iosdb_typed::{

@@ -2,7 +2,7 @@
 
 use crate::{
     backup,
-    client::{Client, encode},
+    client::{Client, RETRY_INTERVAL, encode, pause},
     config::Config,
     error::Error,
 };
@@ -39,8 +39,6 @@ use std::{
 
 /// Tells [`Start::Auto`] that the cluster is new. A lost or unmounted disk lacks it.
 const BOOTSTRAP_FILE: &str = "bootstrap";
-/// The pause between two attempts while a member starts.
-const RETRY_INTERVAL: Span = Span::millis(20);
 /// A member whose thread is busy for longer is not healthy.
 const OBSERVER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -405,9 +403,4 @@ fn describe_panic(panic: &dyn Any) -> String {
 
 fn now() -> Time {
     Clock::default().now()
-}
-
-#[expect(clippy::disallowed_methods, reason = "the start of a member blocks")]
-fn pause(length: Span) {
-    thread::sleep(length.into());
 }

@@ -114,6 +114,7 @@ fn peer(id: u8) -> Protocol {
         prefix: Default::default(),
         has_syncs: true,
         addresses: None,
+        program: None,
     };
     Protocol("ios-peer", frame(&PeerMessage::Hello(Box::new(hello))))
 }

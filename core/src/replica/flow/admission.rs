@@ -248,6 +248,8 @@ pub(crate) struct Backlog {
     ordinary_since: Option<Time>,
     /// The queue number of the command that was admitted last.
     last_number: u64,
+    /// The commands up to this queue number have passed [`Backlog::check_new`].
+    last_checked: u64,
     /// The queue number of each write, from its arrival until [`Backlog::finish`].
     writes: RequestNumbers,
     /// The pending session requests, such as registrations and keep-alives, of this node's clients. When a request is
@@ -278,6 +280,7 @@ impl Backlog {
             urgent_since: None,
             ordinary_since: None,
             last_number: 0,
+            last_checked: 0,
             writes: RequestNumbers::default(),
             session_requests: BTreeSet::new(),
             urgent_bytes_by_connection: BTreeMap::new(),
@@ -588,25 +591,40 @@ impl Backlog {
     /// Refuses all expired commands, including those that are queued behind a command that has not expired.
     pub(crate) fn expire(&mut self, turn: &mut Turn) {
         let (now, retry_after) = (turn.now, self.send_window.target());
-        self.remove(|queued| queued.is_expired(now), |waiter| shed(turn, waiter, retry_after));
+        self.remove(|queued| queued.is_expired(now), |queued| shed(turn, queued.request.waiter, retry_after));
     }
 
     /// Drops the commands of a closed connection.
     pub(super) fn forget(&mut self, connection: ConnectionId) {
-        self.remove(|queued| queued.request.waiter.connection() == Some(connection), drop);
+        self.remove(|queued| queued.request.waiter.connection() == Some(connection), |_| ());
     }
 
     /// Like [`Backlog::forget`], but a session is still closed. Its client does not wait for the result.
     pub(super) fn forget_all_but_closes(&mut self, connection: ConnectionId) {
-        self.remove(|queued| queued.waiting_connection() == Some(connection), drop);
+        self.remove(|queued| queued.waiting_connection() == Some(connection), |_| ());
     }
 
     /// Refuses all commands, because this node does not lead or forward any more.
     pub(crate) fn refuse_all(&mut self, turn: &mut Turn, leader: Option<NodeId>) {
-        self.remove(|_| true, |waiter| refuse(turn, waiter, Refusal::NotLeader { leader }));
+        self.remove(|_| true, |queued| refuse(turn, queued.request.waiter, Refusal::NotLeader { leader }));
     }
 
-    fn remove(&mut self, should_remove: impl Fn(&Queued) -> bool, mut on_removed: impl FnMut(Waiter)) {
+    pub(crate) fn has_unchecked(&self) -> bool {
+        self.last_checked < self.last_number
+    }
+
+    /// Refuses the commands that have arrived since the last call, and fail `check`.
+    pub(crate) fn check_new(&mut self, turn: &mut Turn, check: impl Fn(&Request) -> Result<(), Refusal>) {
+        let checked = core::mem::replace(&mut self.last_checked, self.last_number);
+        let new = self.urgent.iter().chain(self.ordinary.iter()).filter(|queued| queued.number > checked);
+        let refusals: BTreeMap<_, _> = new.filter_map(|it| Some((it.number, check(&it.request).err()?))).collect();
+        self.remove(
+            |queued| refusals.contains_key(&queued.number),
+            |queued| refuse(turn, queued.request.waiter, refusals[&queued.number].clone()),
+        );
+    }
+
+    fn remove(&mut self, should_remove: impl Fn(&Queued) -> bool, mut on_removed: impl FnMut(&Queued)) {
         if !self.urgent.iter().chain(self.ordinary.iter()).any(&should_remove) {
             return;
         }
@@ -616,7 +634,7 @@ impl Backlog {
                 if should_remove(queued) {
                     self.release_quota(queued);
                     self.finish(&queued.request.waiter);
-                    on_removed(queued.request.waiter);
+                    on_removed(queued);
                 }
                 !should_remove(queued)
             });

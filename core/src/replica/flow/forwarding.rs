@@ -20,7 +20,7 @@
 //!
 //! # Why clients get correct outcomes
 //! A `Forward` is addressed to the leader of one view, which processes it at most once. So a command that this
-//! leader refuses for overload is *not done*: no other copy of the message can queue it.
+//! leader refuses for overload or as invalid is *not done*: no other copy of the message can queue it.
 //!
 //! After any other failure a forwarded command may still be executed, so its outcome is *unknown* (H15). These are the
 //! other failures:
@@ -418,6 +418,7 @@ impl Forwards {
         // this replica executed that index before the report arrived.
         let refusal = match outcome {
             ForwardOutcome::Overloaded { retry_after, .. } => Refusal::Overloaded { retry_after },
+            ForwardOutcome::Invalid { ref why, .. } => Refusal::Invalid((**why).into()),
             _ => Refusal::Deposed { leader },
         };
         for (offset, waiter) in waiters {
@@ -568,6 +569,7 @@ pub(super) fn report_refusal(
 ) {
     let outcome = |first, count| match *refusal {
         Refusal::Overloaded { retry_after } => ForwardOutcome::Overloaded { first, count, retry_after },
+        Refusal::Invalid(ref why) => ForwardOutcome::Invalid { first, count, why: why.as_str().into() },
         _ => ForwardOutcome::Refused { first, count },
     };
     let to = NodeSet::only(node);

@@ -40,7 +40,7 @@
 
 use super::{Witness, copies::judge_sender};
 use crate::{
-    configuration::{capacity::Capacity, level, roster::Addresses},
+    configuration::{capacity::Capacity, level, program::Program, roster::Addresses},
     history::EpochConfiguration,
     ids::{ClusterId, DiskNonce, Epoch, Incarnation, NodeId, NodeSet, View},
     interface::{Fault, Ignored, Note},
@@ -68,6 +68,9 @@ pub(crate) struct Links {
     nonce: DiskNonce,
     /// The highest [level] that this node supports.
     level: u32,
+    pub(crate) program: Option<Program>,
+    /// The [version](crate::service::Service::version) of this node's state.
+    pub(crate) version: u32,
     /// The hash of the first configuration. For a restored cluster, the hash also covers the backup.
     genesis: u64,
     /// Cluster id and disk nonces, once handed to the journal.
@@ -108,6 +111,7 @@ struct Peer {
     went_down_at: Option<Time>,
     /// The highest level that the peer's binary supports.
     level: Option<u32>,
+    program: Option<Program>,
     /// The capacity in the latest `Hello`, with the disk that sent it.
     capacity: Option<(DiskNonce, Capacity)>,
     /// The settings that the peer was started with, if it has reported them. They are kept when the peer goes down,
@@ -127,6 +131,7 @@ static UNKNOWN: Peer = Peer {
     lagged_at: Time::ZERO,
     went_down_at: None,
     level: None,
+    program: None,
     capacity: None,
     launch: None,
     addresses: None,
@@ -141,6 +146,8 @@ impl Links {
             me: config.node,
             nonce: identity.nonce,
             level: config.options.level,
+            program: None,
+            version: 1,
             genesis: identity.genesis,
             is_bootstrap_durable: identity.bootstrapped.is_some(),
             bootstrap: identity.bootstrapped.clone(),
@@ -277,6 +284,7 @@ impl Links {
         let (is_up, is_bootstrapping) = (self.connected.contains(from), self.bootstrap.is_none());
         let peer = self.peer_mut(from);
         peer.level = Some(hello.levels.1);
+        peer.program.clone_from(&hello.program);
         peer.capacity = hello.capacity.map(|capacity| (hello.nonce, capacity));
         peer.addresses = hello.addresses.clone().filter(|it| it.are_valid()).map(|it| (hello.nonce, it));
         if is_bootstrapping {
@@ -376,6 +384,11 @@ impl Links {
         addresses.as_ref().filter(|(sender, _)| Some(*sender) == *voter).map(|(_, addresses)| &**addresses)
     }
 
+    /// The program in the latest valid `Hello` under this id.
+    pub(crate) fn program_of(&self, id: NodeId) -> Option<&Program> {
+        self.peer(id).program.as_ref()
+    }
+
     /// Whether the peer has announced a highest supported level below `level`.
     pub(crate) fn is_older_than(&self, id: NodeId, level: u32) -> bool {
         self.peer(id).level.is_some_and(|supported| supported < level)
@@ -405,6 +418,8 @@ impl Links {
             Some(LinkRefusal::Stranger)
         } else if matches!((&self.bootstrap, &hello.bootstrapped), (Some(ours), Some(theirs)) if ours != theirs) {
             Some(LinkRefusal::Cluster)
+        } else if hello.bootstrapped.is_some() && hello.program.as_ref().is_some_and(|it| it.version < self.version) {
+            Some(LinkRefusal::Outdated(self.version))
         } else if peer.incarnations.get(&hello.nonce).is_some_and(|known| hello.incarnation < known.incarnation) {
             Some(LinkRefusal::Incarnation)
         } else if self.is_learner(from, hello) {
@@ -473,6 +488,7 @@ impl Witness {
             has_syncs: member.options.has_syncs,
             prefix: member.log().prefix(),
             addresses: member.named_addresses().cloned().map(Box::new),
+            program: member.links.program.clone(),
         })
     }
 }
@@ -650,6 +666,11 @@ impl Replica {
         }
         match why {
             LinkRefusal::Clone => self.retire(Quarantine::OldCopy),
+            LinkRefusal::Outdated(version)
+                if self.member.links.program.as_ref().is_some_and(|it| it.version < version) =>
+            {
+                self.stop_with_fault(Fault::Outdated { version })
+            }
             // A peer that is not admitted may be a copy itself.
             LinkRefusal::Incarnation if self.member.links.is_verified(by) => {
                 self.stop_with_fault(Fault::Superseded { by })

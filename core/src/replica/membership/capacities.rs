@@ -22,7 +22,7 @@ impl Replica {
         self.update_capacities();
     }
 
-    /// Schedules a proposal if the voters' capacities differ from those in the log.
+    /// Schedules a proposal if the members' capacities or programs differ from those in the log.
     pub(crate) fn update_capacities(&mut self) {
         let logged = &self.member.role.leader().capacities;
         let capacity_of = |id| {
@@ -37,7 +37,8 @@ impl Replica {
             }
         };
         let rows = self.member.members().iter().filter_map(|id| Some((id, capacity_of(id)?)));
-        let current = leave_out_small_voters(&self.member, Capacities(rows.collect()));
+        let programs = self.member.programs().into_iter().filter_map(|(id, program)| Some((id, program?.clone())));
+        let current = leave_out_small_voters(&self.member, Capacities(rows.collect(), programs.collect()));
         self.member.role.leader_mut().pending_capacities = (current != *logged).then_some(current);
     }
 

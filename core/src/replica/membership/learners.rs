@@ -137,6 +137,7 @@ impl Member {
             commit_index: self.log().commit_index(),
             in_force: self.in_force(),
             level: self.log().history().level(),
+            versions: self.versions(),
             voters: voters.collect(),
             learners: learners.collect(),
             reservations: self.reservations().clone(),

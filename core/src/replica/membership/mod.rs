@@ -71,6 +71,7 @@
 mod capacities;
 pub(super) mod changes;
 pub(super) mod learners;
+mod programs;
 
 use super::{
     Replica,

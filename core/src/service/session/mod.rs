@@ -78,7 +78,6 @@ use core::num::NonZeroU64;
 use offers::EndedSessions;
 use replies::{CachedReply, Lookup, Payload};
 use table::{CapturedSession, Sessions};
-use xxhash_rust::xxh3::xxh3_64;
 
 /// The result of a command, for its client.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -243,7 +242,7 @@ impl<S: Service> Machine<S> {
     fn set_capacities(&mut self, capacities: Capacities) {
         let lowest = capacities.lowest();
         self.service.set_capacity(lowest);
-        self.capacities_hash = lowest.map_or(0, |_| xxh3_64(&capacities.encode()));
+        self.capacities_hash = capacities.hash();
         (self.capacity, self.capacities) = (lowest.unwrap_or(Capacity::UNLIMITED), capacities);
     }
 
@@ -492,8 +491,7 @@ impl<S: Service> Machine<S> {
 
     /// Checks the ended sessions and the capacities. Both lists are short.
     fn has_intact_lists(&self) -> bool {
-        let capacities_hash = self.capacities.lowest().map_or(0, |_| xxh3_64(&self.capacities.encode()));
-        self.sessions.ended.is_intact() && self.capacities_hash == capacities_hash
+        self.sessions.ended.is_intact() && self.capacities_hash == self.capacities.hash()
     }
 
     pub(crate) fn free_garbage(&mut self) {
@@ -549,7 +547,7 @@ impl<S: Service> Machine<S> {
         self.is_corrupt |= !self.has_intact_lists();
         self.sessions.snapshot_begin();
         self.captured_ended = self.sessions.ended.ids().collect();
-        self.captured_capacities = Some(self.capacities.clone()).filter(|capacities| !capacities.0.is_empty());
+        self.captured_capacities = Some(self.capacities.clone()).filter(|capacities| !capacities.is_empty());
         self.service.snapshot_begin();
         self.capture = SnapshotStage::Sessions;
         if self.origin != Origin::Empty {

@@ -170,10 +170,14 @@ fn all_kinds_of_values_survive_and_a_dropped_field_is_noticed_behind_them() {
     let (map, hashed) = ([((1, 'ü'), u128::MAX)].into(), (0..300).map(|it| ("k".repeat(it), 0x6161_6161)).collect());
     let values: Values = (map, i128::MIN, 0.1, Some(()), Ok(()), hashed, Tagged::One { number: -1 });
     let mut bytes = Vec::new();
-    encode(&(&values, Notes::default()), &mut bytes).unwrap();
+    encode(&(&values, Notes { text: "a".into() }), &mut bytes).unwrap();
     assert_eq!(decode::<(Values, Notes)>(&bytes).unwrap().0, values);
     assert_eq!(decode::<(Values, Empty)>(&bytes).err().unwrap().0, "unknown field `text`");
     assert!(decode::<(Values,)>(&bytes).is_err());
+    // An empty field holds no data.
+    bytes.clear();
+    encode(&(&values, Notes::default()), &mut bytes).unwrap();
+    assert_eq!(decode::<(Values, Empty)>(&bytes).unwrap().0, values);
 }
 
 #[test]

@@ -31,6 +31,7 @@ pub(super) fn roster() -> Roster {
         commit_index: Index(0),
         in_force: InForce { epoch: Epoch(0), first: Index(1), draft: draft.clone() },
         level: 1,
+        versions: None,
         voters: (0..3).map(disk).collect(),
         learners: [disk(3)].into(),
         reservations: [].into(),

@@ -124,6 +124,7 @@ pub(super) fn refused(subject: &Subject<'_>) -> Advice {
         if has_flags { ("--initial-cluster", "--initial-cluster-state=existing") } else { ("configuration", "--join") };
     match subject.report.refusal.expect("the condition holds").1 {
         LinkRefusal::Version => "install the same version of Ios for all members".into(),
+        LinkRefusal::Outdated(version) => format!("run a program that has version {version} of the service").into(),
         LinkRefusal::Genesis | LinkRefusal::Stranger => format!(
             "all members of a new cluster need the same {settings} and the same backup. Stop the one that differs, \
              empty its directory, and start it again. To add it to a running cluster, start it empty and with {join}"

@@ -155,6 +155,7 @@ fn hello(node: NodeId) -> PeerMessage {
         prefix: Default::default(),
         has_syncs: true,
         addresses: None,
+        program: None,
     }))
 }
 

@@ -58,9 +58,9 @@ kinds! {
         SnapshotChunk Diverged Released ReadIndexAsk ReadIndex Launched Standing AcceptDigest Missing BatchesAsk Batches
         Probe ProbeAck ForwardChange ChangeAnswer Progress Clock Ping Pong Challenge ChallengeAck Forked
     } never { Survey };
-    ForwardOutcome { Proposed Refused Overloaded Received };
+    ForwardOutcome { Proposed Refused Overloaded Received } never { Invalid };
     // The gate ends a connection to another cluster before any `Hello`. The other `never` variants are rare.
-    LinkRefusal { Incarnation Disk OldCopy } never { Version Genesis Cluster Stranger Taken Clone };
+    LinkRefusal { Incarnation Disk OldCopy } never { Version Genesis Cluster Stranger Taken Clone Outdated };
     Quarantine { OldCopy Forked Displaced TakenOver };
     // `Login` and `Relay` are not goals: they are for the real driver.
     Body {
@@ -134,7 +134,7 @@ kinds! {
     // `State` is not a goal: a leader whose state has diverged stops only if so many members differ
     // from it that no majority can agree with it. A simulated learner is never `TooSmall`.
     // An old copy usually meets the evidence for its quarantine before it is `Superseded`.
-    Fault { Disk Memory Removed } never { Superseded State TooSmall };
+    Fault { Disk Memory Removed } never { Superseded State TooSmall Outdated };
     QuorumSpec { Majority NonStrictMajority AllIn OneIn Fixed Weighted Grid Explicit };
     Delegate { None Rotate Forwarder };
     Participant { Redirect Forward Refer };

@@ -4,7 +4,7 @@
 #![deny(clippy::missing_trait_methods)]
 
 use iosdb_core::{
-    CallerRef, Configuration, Revision, Span, Time, UnixTime,
+    CallerRef, Configuration, Program, Programs, Revision, Span, Time, UnixTime,
     audit::AuditResult,
     backup::RestoredLeases,
     message::Usage,
@@ -93,6 +93,18 @@ impl Service for AnyService {
 
     fn query_at(&self, leader_time: Time, request: &[u8], reply: &mut Vec<u8>) {
         delegate!(self, service => service.query_at(leader_time, request, reply));
+    }
+
+    fn program(&self) -> Option<Program> {
+        delegate!(self, service => service.program())
+    }
+
+    fn version(&self) -> u32 {
+        delegate!(self, service => service.version())
+    }
+
+    fn admit(&self, request: &[u8], programs: &Programs) -> Result<(), String> {
+        delegate!(self, service => service.admit(request, programs))
     }
 
     fn fingerprint(&self) -> u64 {

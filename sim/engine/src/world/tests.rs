@@ -475,6 +475,7 @@ fn detects_failed_encoding_round_trip() {
             prefix: Default::default(),
             has_syncs: true,
             addresses: None,
+            program: None,
         };
         let (to, message) = (NodeSet::only(NodeId(1)), PeerMessage::Hello(Box::new(hello)));
         world.perform(n0, world.processes[0].incarnation, Output::Send { to, message });

@@ -28,6 +28,7 @@ fn hello(disk: u128, incarnation: u64) -> Hello {
         prefix: Default::default(),
         has_syncs: true,
         addresses: None,
+        program: None,
     }
 }
 

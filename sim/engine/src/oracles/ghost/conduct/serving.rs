@@ -52,10 +52,12 @@ impl Serving {
         let (id, answer) = match *message {
             PeerMessage::ReadIndex { nonce, index: Some(index), .. } => ((false, nonce), (from, None, index)),
             PeerMessage::HighWater { nonce, high, view, .. } => ((true, nonce), (from, Some(view.epoch()), high)),
-            PeerMessage::Forwarded { nonce, outcome } => {
+            PeerMessage::Forwarded { nonce, ref outcome } => {
                 let (commands, (first, count)) = (self.forwarded.get(&nonce).into_iter().flatten(), outcome.range());
                 return commands.skip(first).take(count).flatten().for_each(|write| match outcome {
-                    ForwardOutcome::Overloaded { .. } => *self.unqueued.entry(*write).or_default() += 1,
+                    ForwardOutcome::Overloaded { .. } | ForwardOutcome::Invalid { .. } => {
+                        *self.unqueued.entry(*write).or_default() += 1
+                    }
                     ForwardOutcome::Proposed { .. } => _ = self.proposed.insert(*write),
                     _ => {}
                 });

@@ -81,6 +81,7 @@ fn detects_message_sent_before_incarnation_is_durable() {
             prefix: Default::default(),
             has_syncs: true,
             addresses: None,
+            program: None,
         };
         test.sends(N1, PeerMessage::Hello(Box::new(hello)));
         if valid { test.assert_ok() } else { test.assert_violation(Oracle::Promise, "sends as incarnation 2") }

@@ -109,6 +109,7 @@ fn with_replaced_disk() -> Fixture {
         prefix: Default::default(),
         has_syncs: true,
         addresses: None,
+        program: None,
     };
     test.sends(N2, PeerMessage::Hello(Box::new(hello)));
     test.assert_ok();

@@ -1,0 +1,62 @@
+//! What a member knows of the [programs](crate::configuration::program) in its cluster, and the leader's check of
+//! commands against them.
+
+use crate::{
+    configuration::program::{Program, Programs, Versions},
+    message::Refusal,
+    replica::{
+        Replica,
+        flow::admission::Request,
+        member::{Member, Role},
+        turn::Turn,
+    },
+};
+
+impl Member {
+    /// Empty if the service announces no program.
+    pub(super) fn programs(&self) -> Programs<'_> {
+        let Some(own) = &self.links.program else { return Programs::new() };
+        let logged = match &self.role {
+            Role::Leader(leader) => Some(&leader.pending_capacities.as_ref().unwrap_or(&leader.capacities).1),
+            _ => None,
+        };
+        let program_of = |id| match self.links.program_of(id) {
+            _ if id == self.id => Some(own),
+            announced if self.links.is_known(id) => announced,
+            // An earlier leader may have heard from this member more recently.
+            announced => logged.and_then(|logged| logged.get(&id)).or(announced),
+        };
+        let ids = self.members().union(self.links.learner_ids()).union(self.reservations().keys().copied().collect());
+        let programs = ids.iter().map(|id| (id, program_of(id)));
+        programs.filter(|(id, program)| program.is_some() || self.members().contains(*id)).collect()
+    }
+
+    pub(super) fn versions(&self) -> Option<Versions> {
+        let members = self.programs().into_iter().filter_map(|(id, program)| Some((id, program?.version)));
+        self.links.program.as_ref().map(|_| Versions { cluster: self.links.version, members: members.collect() })
+    }
+}
+
+impl Replica {
+    pub(crate) fn set_program(&mut self, program: Option<Program>) {
+        self.member.links.program = program;
+    }
+
+    #[inline]
+    pub(crate) fn set_version(&mut self, version: u32) {
+        self.member.links.version = version;
+    }
+
+    /// Refuses the newly queued commands that fail `check`. A leader waits with that until it has executed the entries
+    /// of earlier leaders, and proposes no command before.
+    #[inline]
+    pub(crate) fn check_queued(&mut self, turn: &mut Turn, check: impl Fn(&Request, &Programs) -> Result<(), Refusal>) {
+        if self.member.links.program.is_some()
+            && self.member.paxos.has_recovered()
+            && self.requests.backlog.has_unchecked()
+        {
+            let programs = self.member.programs();
+            self.requests.backlog.check_new(turn, |request| check(request, &programs));
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! The names of the variants and fields in a command. Members announce those of their type, and the leader looks for
+//! those of a command, so that no member gets one that it cannot read.
+//!
+//! A name is a hash of its path, such as `Push`, `priority`. So a string in a command is not mistaken for a variant. A
+//! field needs no name while it is [empty](Content), because a program that lacks it drops it.
+//!
+//! A type does not show the names inside a map, after the first struct or enum of a tuple, deep inside itself, or
+//! behind serde's `tag`, `untagged` and `flatten`.
+
+use crate::codec::{Content, extend_path, texts};
+use alloc::{
+    collections::{BTreeSet, VecDeque},
+    vec::Vec,
+};
+use core::{cell::Cell, iter};
+use iosdb_core::Program;
+use serde::de::{
+    self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, VariantAccess, Visitor,
+    value::{Error, MapDeserializer, SeqDeserializer},
+};
+
+/// How often the search enters a type that contains itself, as a command that holds a list of commands does.
+const REPETITIONS_MAX: usize = 3;
+/// Ends the search in a type that contains itself without a name in between.
+const WRAPPERS_MAX: u8 = 32;
+
+type Names = &'static [&'static str];
+
+fn name(path: u64, content: Content) -> u64 {
+    path ^ content as u64
+}
+
+/// The first text in `command` whose name `is_missing`.
+pub(crate) fn find_name(command: &[u8], is_missing: impl Fn(u64) -> bool) -> Option<(&[u8], u64)> {
+    texts(command).map(|text| (text.bytes, name(text.path, text.content))).find(|(_, name)| is_missing(*name))
+}
+
+/// Serde tells the names of one struct or enum to a deserializer that reaches it. So `T` is read once for each name.
+/// If there are too many, the outermost are kept.
+pub(crate) fn names_of<T: DeserializeOwned>() -> BTreeSet<u64> {
+    let mut all = Vec::new();
+    let mut queue = VecDeque::from([(0, Vec::new(), Vec::<Names>::new())]);
+    while let Some((path, route, outer_types)) = queue.pop_front().filter(|_| all.len() < Program::NAMES_MAX) {
+        let found = Cell::default();
+        _ = T::deserialize(Probe { route: &route, wrappers: 0, found: &found });
+        let Found { is_option, is_enum, names } = found.get();
+        all.extend(is_option.then_some(name(path, Content::Zero)));
+        let contents = if is_enum { &[Content::Other, Content::Zero, Content::Null][..] } else { &[Content::Other] };
+        let repetitions = outer_types.iter().filter(|outer| **outer == names).count();
+        for inner in names.iter().filter(|_| repetitions < REPETITIONS_MAX) {
+            let path = extend_path(path, inner.as_bytes());
+            all.extend(contents.iter().map(|content| name(path, *content)));
+            queue.push_back((path, [&route[..], &[*inner]].concat(), [&outer_types[..], &[names]].concat()));
+        }
+    }
+    all.into_iter().take(Program::NAMES_MAX).collect()
+}
+
+/// The type at the end of a route.
+#[derive(Clone, Copy, Default)]
+struct Found {
+    is_option: bool,
+    is_enum: bool,
+    names: Names,
+}
+
+/// Pretends to be a value with the variants and fields of `route`.
+#[derive(Clone, Copy)]
+struct Probe<'a> {
+    route: &'a [&'static str],
+    wrappers: u8,
+    found: &'a Cell<Found>,
+}
+
+impl Probe<'_> {
+    /// Follows the route into a struct or an enum. At its end, notes the names, and stops the deserialization.
+    fn enter(self, names: Names, is_enum: bool) -> Result<(&'static str, Self), Error> {
+        let Some((name, route)) = self.route.split_first() else {
+            self.found.set(Found { is_enum, names, ..self.found.get() });
+            return Err(de::Error::custom("found"));
+        };
+        Ok((name, Self { route, wrappers: 0, ..self }))
+    }
+
+    fn unwrapped(self) -> Result<Self, Error> {
+        if self.wrappers == WRAPPERS_MAX {
+            return Err(de::Error::custom("endless"));
+        }
+        Ok(Self { wrappers: self.wrappers + 1, ..self })
+    }
+}
+
+impl<'de> Deserializer<'de> for Probe<'_> {
+    type Error = Error;
+
+    serde::forward_to_deserialize_any! {
+        i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str bytes byte_buf unit unit_struct map identifier
+        ignored_any
+    }
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_u64(1)
+    }
+
+    fn deserialize_bool<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_bool(true)
+    }
+
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_str("")
+    }
+
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.found.set(Found { is_option: self.route.is_empty(), ..self.found.get() });
+        visitor.visit_some(self.unwrapped()?)
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_newtype_struct(self.unwrapped()?)
+    }
+
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_tuple(1, visitor)
+    }
+
+    fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_seq(SeqDeserializer::new(iter::repeat_n(self.unwrapped()?, length)))
+    }
+
+    fn deserialize_tuple_struct<V: Visitor<'de>>(self, _: &str, length: usize, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_tuple(length, visitor)
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(self, _: &str, fields: Names, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_map(MapDeserializer::new(iter::once(self.enter(fields, false)?)))
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(self, _: &str, variants: Names, visitor: V) -> Result<V::Value, Error> {
+        let (name, content) = self.enter(variants, true)?;
+        visitor.visit_enum(Variant(name, content))
+    }
+}
+
+impl IntoDeserializer<'_> for Probe<'_> {
+    type Deserializer = Self;
+
+    fn into_deserializer(self) -> Self {
+        self
+    }
+}
+
+struct Variant<'a>(&'static str, Probe<'a>);
+
+impl<'de, 'a> EnumAccess<'de> for Variant<'a> {
+    type Error = Error;
+    type Variant = Probe<'a>;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Probe<'a>), Error> {
+        seed.deserialize(self.0.into_deserializer()).map(|variant| (variant, self.1))
+    }
+}
+
+impl<'de> VariantAccess<'de> for Probe<'_> {
+    type Error = Error;
+
+    fn unit_variant(self) -> Result<(), Error> {
+        Err(de::Error::custom("empty"))
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
+        seed.deserialize(self)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_tuple(length, visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(self, fields: Names, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_struct("", fields, visitor)
+    }
+}
