@@ -294,6 +294,7 @@ fn resume_header(sweep: &Sweep) -> String {
     let source = match source {
         ScenarioSource::Generated(profile, Refinement::Off) => profile.name().to_string(),
         ScenarioSource::Generated(profile, setting) => format!("{}, refinement {}", profile.name(), setting.name()),
+        ScenarioSource::Service { version, .. } => format!("a service of version {version}"),
         ScenarioSource::Fixed(scenario) => format!("scenario {:016x}", xxh3_64(scenario.to_string().as_bytes())),
     };
     serde_json::json!({

@@ -7,7 +7,7 @@ use crate::{
     choice::{Chooser, Stream, mix},
     coverage::{CoverageCounts, features::PairCounts},
     failover::FailoverTimes,
-    generator::{Profile, generate},
+    generator::{Profile, generate, upgrades::with_operator},
     oracle::{Checks, Oracle, Violation},
     outcome::{Counters, MessageCounts, Outcome, StepCounts},
     scenario::{Expect, Refinement, Scenario},
@@ -130,6 +130,8 @@ pub enum ScenarioSource {
     Generated(Profile, Refinement),
     /// This scenario, with its own seed replaced by the given one.
     Fixed(Box<Scenario>),
+    /// For a service under test, with an operator who brings its cluster to `version`, perhaps by an upgrade.
+    Service { old_version: Option<u32>, version: u32 },
 }
 
 impl ScenarioSource {
@@ -139,6 +141,9 @@ impl ScenarioSource {
                 Scenario { refinement: *refinement, ..generate(*profile, seed) }
             }
             ScenarioSource::Fixed(scenario) => Scenario { seed, ..Scenario::clone(scenario) },
+            ScenarioSource::Service { old_version, version } => {
+                with_operator(&generate(Profile::Service, seed), *old_version, *version)
+            }
         }
     }
 }

@@ -35,6 +35,7 @@ mod single_faults;
 mod slow;
 mod spared_core;
 mod split_quorums;
+pub(crate) mod upgrades;
 mod users;
 mod zones;
 

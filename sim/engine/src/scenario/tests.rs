@@ -58,6 +58,8 @@ at 20ms full n1 blocked
 at 20ms wipe n0
 at 20ms fail n1 for=10ms
 at 20ms mend n1
+at 20ms upgrade n1
+at 20ms downgrade n1
 at 20ms lie n1
 at 20ms copy n1
 at 20ms restore n1

@@ -6,16 +6,15 @@ mod tests;
 
 use crate::{
     diagram::{self, Window},
-    generator::Profile,
     outcome::Outcome,
     scenario::Scenario,
     shrink::{self, Runner, Shrunk},
     story,
     subject::{
-        Actor, AnyService, Applied, Checked, Model, News, Notation, Random, Request, ServiceUnderTest, TypedActor,
-        TypedModel,
+        Actor, AnyService, Applied, Checked, Model, News, Notation, OldProgram, OldType, Part, Random, Request,
+        ServiceUnderTest, TypedActor, TypedModel,
     },
-    sweep::{FailedRun, Shard, Sweep},
+    sweep::{FailedRun, ScenarioSource, Shard, Sweep},
     world::World,
 };
 use iosdb_core::service::{ApplyContext, Service};
@@ -70,7 +69,9 @@ impl Simulation {
         check: impl FnMut(Applied<'_, M>) + Clone + Send + Sync + 'static,
     ) -> Self {
         let subject = ServiceUnderTest {
-            service: AnyService::Other(Box::new(Typed::new(Checked { state: M::default(), invariant }))),
+            service: Checked::service(invariant, Part::Alone),
+            service_as: Some(Box::new(move |part| Checked::service(invariant, part))),
+            old: None,
             notation: Notation::typed::<M>(),
             actor: Box::new(move || Box::new(TypedActor { decide: Box::new(client.clone()), heard: Vec::new() })),
             model: Some(Box::new(move || Box::new(TypedModel { service: Typed::default(), check: check.clone() }))),
@@ -89,7 +90,9 @@ impl Simulation {
             let request = Arc::clone(&request);
             Box::new(move |random: &mut Random| request(random))
         });
-        Self { subject: Arc::new(ServiceUnderTest { service, notation, actor, model: None }) }
+        Self {
+            subject: Arc::new(ServiceUnderTest { service, service_as: None, old: None, notation, actor, model: None }),
+        }
     }
 
     /// Compares every reply with a sequential model: a state, and a function that executes one request and returns the
@@ -109,11 +112,28 @@ impl Simulation {
         Self { subject: Arc::new(ServiceUnderTest { model: Some(Box::new(model)), ..subject }) }
     }
 
+    /// Makes members begin with the type `Old`. Each seed upgrades all of them, takes them back, upgrades them again,
+    /// and raises the version. Until then, `Old` must be able to read every snapshot and command, and must do the same.
+    ///
+    /// Panics unless this is a new simulation of a type.
+    #[must_use]
+    pub fn upgrading_from<Old: StateMachine + Send + Sync + 'static>(self) -> Self {
+        let subject = Arc::into_inner(self.subject).expect("a simulation gets its old type before it is used");
+        let service = subject.service_as.as_ref().expect("only a type is upgraded")(Part::New(OldType::of::<Old>()));
+        let old = Some(OldProgram { service: Checked::<Old>::service(None, Part::Old), version: Old::VERSION });
+        Self { subject: Arc::new(ServiceUnderTest { service, old, ..subject }) }
+    }
+
+    /// The scenario that [`Simulation::check`] runs for a seed.
+    pub fn scenario(&self, seed: u64) -> Scenario {
+        self.source().scenario(seed)
+    }
+
     /// Runs the scenarios of these seeds on all CPU cores. Of the runs that violate a property, returns the one with
     /// the lowest seed.
     #[must_use]
     pub fn find(&self, seeds: Range<u64>) -> Option<FailedRun> {
-        let sweep = Sweep { source: Profile::Service.into(), seeds, shard: Shard::WHOLE, jobs: jobs() };
+        let sweep = Sweep { source: self.source(), seeds, shard: Shard::WHOLE, jobs: jobs() };
         let failed = AtomicBool::new(false);
         let on_progress = |run_failed| _ = failed.fetch_or(run_failed, Ordering::Relaxed);
         // Threads take seeds in ascending order and finish every seed they start, so no lower failing seed is missed.
@@ -152,6 +172,11 @@ impl Simulation {
     pub fn diagram(&self, scenario: &Scenario) -> String {
         let text = scenario.to_string();
         diagram::html(&diagram::diagram(&mut self.world(), "scenario", &text, scenario, Window::default()).0)
+    }
+
+    fn source(&self) -> ScenarioSource {
+        let version = self.subject.service.program().map_or(1, |program| program.version);
+        ScenarioSource::Service { old_version: self.subject.old.as_ref().map(|old| old.version), version }
     }
 
     fn world(&self) -> World {

@@ -3,8 +3,9 @@
 //! Each request also runs on a copy that has gone through a snapshot. So a field that is not saved, a `HashMap` or a
 //! clock shows at the first request that it affects, and the failure can name its likely cause.
 
+use super::{AnyService, OldType};
 use iosdb_typed::{
-    CodecError, Context, ReplyError, Saved, StateMachine, Time, decode, decode_reply, encode, encode_reply,
+    CodecError, Context, ReplyError, Saved, StateMachine, Time, Typed, decode, decode_reply, encode, encode_reply,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::fmt;
@@ -16,24 +17,81 @@ const PARTS_MAX: usize = 100_000;
 const SHOWN_CHARS_MAX: usize = 400;
 const DIFFERENCE: &str = "a copy of the state from its snapshot behaves differently. Look for a HashMap or a HashSet \
     (use BTreeMap), a field that is not saved, a clock, or random numbers";
+const NEEDS_VERSION: &str = "Give the type a new `VERSION`, and keep the old rule while `context.version` is lower";
 
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Checked<M> {
     pub state: M,
     #[serde(skip)]
     pub invariant: Option<fn(&M) -> bool>,
+    #[serde(skip)]
+    pub part: Part,
+}
+
+/// The part that a type plays in an upgrade.
+#[derive(Clone, Copy, Default)]
+pub(crate) enum Part {
+    #[default]
+    Alone,
+    Old,
+    New(OldType),
+}
+
+/// All that shows of a state.
+#[derive(PartialEq, Eq)]
+pub(crate) struct Facts {
+    snapshot: Vec<Vec<u8>>,
+    checksum: u64,
+    deadline: Option<Time>,
+}
+
+impl Facts {
+    pub fn of<M: StateMachine>(state: &M) -> Self {
+        Self { snapshot: snapshot(state), checksum: state.checksum(), deadline: state.deadline() }
+    }
+
+    pub fn load<M: StateMachine>(&self) -> Result<M, CodecError> {
+        let mut state = M::default();
+        self.snapshot.iter().try_for_each(|part| state.load(part)).map(|()| state)
+    }
+}
+
+impl<M: StateMachine + Send + Sync + 'static> Checked<M> {
+    pub fn service(invariant: Option<fn(&M) -> bool>, part: Part) -> AnyService {
+        AnyService::Other(Box::new(Typed::new(Self { state: M::default(), invariant, part })))
+    }
 }
 
 impl<M: StateMachine> Checked<M> {
     fn restored(&self) -> M {
-        let mut copy = M::default();
-        snapshot(&self.state).iter().for_each(|part| copy.load(part).expect("a snapshot can be loaded"));
-        copy
+        Facts::of(&self.state).load().expect("a snapshot can be loaded")
+    }
+
+    /// While the old program may run: checks that it makes the next change in the same way.
+    fn compare_with_old(&self, command: Option<&M::Command>, context: &Context) {
+        let Part::New(old) = self.part else { return };
+        if context.version > old.version {
+            return;
+        }
+        let (mut new, mut bytes) = (self.state.clone(), Vec::new());
+        let reply = match command {
+            Some(command) => {
+                encode(command, &mut bytes).expect("the command was decoded");
+                encode_reply(&new.apply(duplicate(command), context))
+            }
+            None => {
+                new.expire(context);
+                Vec::new()
+            }
+        };
+        assert_same_state(&(old.initial)(), &M::default());
+        let (old_reply, after) = (old.change)(&Facts::of(&self.state), command.map(|_| &bytes[..]), context);
+        assert!(old_reply == reply, "the old program replies differently. {NEEDS_VERSION}");
+        assert_same_state(&after, &new);
     }
 
     fn check(&self, copy: &M) {
-        let facts = |state: &M| (snapshot(state), state.checksum(), state.deadline());
-        assert!(facts(copy) == facts(&self.state), "{DIFFERENCE}");
+        assert!(Facts::of(copy) == Facts::of(&self.state), "{DIFFERENCE}");
         assert!(self.invariant.is_none_or(|holds| holds(&self.state)), "the invariant is false for {self:?}");
     }
 }
@@ -41,12 +99,14 @@ impl<M: StateMachine> Checked<M> {
 #[deny(clippy::missing_trait_methods)]
 impl<M: StateMachine> StateMachine for Checked<M> {
     const NAME: &str = M::NAME;
+    const VERSION: u32 = M::VERSION;
     type Command = M::Command;
     type Reply = M::Reply;
     type Query = M::Query;
     type Answer = M::Answer;
 
     fn apply(&mut self, command: M::Command, context: &Context) -> M::Reply {
+        self.compare_with_old(Some(&command), context);
         let mut copy = self.restored();
         let reply = same_reply(copy.apply(duplicate(&command), context), self.state.apply(command, context));
         self.check(&copy);
@@ -58,6 +118,7 @@ impl<M: StateMachine> StateMachine for Checked<M> {
     }
 
     fn expire(&mut self, context: &Context) {
+        self.compare_with_old(None, context);
         let mut copy = self.restored();
         copy.expire(context);
         self.state.expire(context);
@@ -81,6 +142,10 @@ impl<M: StateMachine> StateMachine for Checked<M> {
         M::may_grow(command)
     }
 
+    fn required_version(command: &M::Command) -> u32 {
+        M::required_version(command)
+    }
+
     fn save(&mut self, part: &mut Vec<u8>) -> Result<Saved, CodecError> {
         self.state.save(part)
     }
@@ -90,15 +155,33 @@ impl<M: StateMachine> StateMachine for Checked<M> {
     }
 
     fn checksum(&self) -> u64 {
-        snapshot(&self.state).iter().fold(0, |hash, part| xxh3_64_with_seed(part, hash))
+        match self.part {
+            Part::Alone => snapshot(&self.state).iter().fold(0, |hash, part| xxh3_64_with_seed(part, hash)),
+            // The same state has other bytes in the other program.
+            Part::Old | Part::New(_) => self.state.checksum(),
+        }
     }
 }
 
 impl<M: Serialize> fmt::Debug for Checked<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let json = serde_json::to_string(&self.state).unwrap_or_else(|_| "a state that JSON cannot show".into());
-        write!(f, "{json:.SHOWN_CHARS_MAX$}")
+        f.write_str(&show(&self.state))
     }
+}
+
+fn show(state: &impl Serialize) -> String {
+    let json = serde_json::to_string(state).unwrap_or_else(|_| "a state that JSON cannot show".into());
+    format!("{json:.SHOWN_CHARS_MAX$}")
+}
+
+fn assert_same_state<M: StateMachine>(old: &Facts, new: &M) {
+    let loaded: M = old.load().unwrap_or_else(|why| panic!("the new program cannot read an old snapshot: {why}"));
+    assert!(
+        Facts { snapshot: snapshot(&loaded), ..*old } == Facts::of(new),
+        "the old program has another state, checksum or deadline. {NEEDS_VERSION}. Old: {}. New: {}",
+        show(&loaded),
+        show(new)
+    );
 }
 
 fn snapshot<M: StateMachine>(state: &M) -> Vec<Vec<u8>> {

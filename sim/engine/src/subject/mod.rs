@@ -6,13 +6,15 @@ mod any_service;
 mod checked;
 mod model_check;
 mod notation;
+mod upgrade;
 
 pub(crate) use actor::{Actor, TypedActor, TypedModel};
 pub use actor::{Applied, News};
 pub(crate) use any_service::AnyService;
-pub(crate) use checked::{Checked, duplicate};
+pub(crate) use checked::{Checked, Part, duplicate};
 pub(crate) use model_check::{ClientOperation, Model, Step};
 pub(crate) use notation::Notation;
+pub(crate) use upgrade::{OldProgram, OldType, RAISE};
 
 use crate::choice::{Chooser, Stream};
 
@@ -61,6 +63,9 @@ impl Random {
 pub(crate) struct ServiceUnderTest {
     /// The service in its initial state.
     pub service: AnyService,
+    /// Makes the service of a type for another part. `None` for a service without types.
+    pub service_as: Option<Box<dyn Fn(Part) -> AnyService + Send + Sync>>,
+    pub old: Option<OldProgram>,
     pub notation: Notation,
     pub actor: Box<dyn Fn() -> Box<dyn Actor> + Send + Sync>,
     /// Creates the model in its initial state. The model is a sequential implementation that the replies must match.

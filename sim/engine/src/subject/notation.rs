@@ -3,6 +3,7 @@
 //! A typed value is written as the names of its variants, followed by `field=value` pairs or by one value:
 //! `Transfer from=1 to=2`, `Ok 95`. A value is JSON, or else a string. What JSON cannot express is `cbor:` and hex.
 
+use super::upgrade::RAISE;
 use iosdb_core::service::Access;
 use iosdb_typed::{Request, StateMachine, decode, decode_reply, encode};
 use serde::{Serialize, de::DeserializeOwned};
@@ -19,6 +20,8 @@ pub(crate) struct Notation {
     pub parse: fn(Access, &RequestWords) -> Parsed,
     /// The history records a reply in this form.
     pub reply: fn(Access, &[u8]) -> Vec<u8>,
+    /// The version to which a request raises the cluster, if any.
+    pub raised_version: fn(&[u8]) -> Option<u32>,
 }
 
 impl Notation {
@@ -30,6 +33,7 @@ impl Notation {
             _ => Err("expected one word with the bytes of the request".into()),
         },
         reply: |_, bytes| bytes.to_vec(),
+        raised_version: |_| None,
     };
 
     pub fn typed<M: StateMachine>() -> Self {
@@ -37,18 +41,27 @@ impl Notation {
             request: |bytes| match Request::<M>::decode(bytes) {
                 Ok(Request::Command(command)) => to_words(&command),
                 Ok(Request::Query(query)) => to_words(&query),
+                Ok(Request::Raise(version)) => vec![RAISE.into(), version.to_string().into()],
                 _ => vec![bytes.to_vec()],
             },
             parse: |access, words| {
                 let request = match access {
+                    Access::Write if words.first().is_some_and(|it| it == RAISE.as_bytes()) => {
+                        Request::Raise(from_words(&words[1..].to_vec())?)
+                    }
                     Access::Write => Request::<M>::Command(from_words(words)?),
                     Access::Read => Request::Query(from_words(words)?),
                 };
                 request.encode().map_err(|why| why.0)
             },
             reply: |access, bytes| match access {
+                Access::Write if bytes.is_empty() => "raised".into(),
                 Access::Write => reply_text::<M::Reply>(bytes),
                 Access::Read => reply_text::<M::Answer>(bytes),
+            },
+            raised_version: |bytes| match Request::<M>::decode(bytes) {
+                Ok(Request::Raise(version)) => Some(version),
+                _ => None,
             },
         }
     }

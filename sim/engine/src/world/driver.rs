@@ -653,7 +653,12 @@ impl World {
             disk_error: restart_after_disk_error.is_some(),
             rollback: self.is_rolled_back(id),
             miscount: self.leads_after_miscount(id),
+            old_program: self.processes[usize::from(id.0)].level < iosdb_core::SYNTHETIC_LEVEL
+                && self.may_old_program_be_refused(),
         };
+        if injected.old_program {
+            self.processes[usize::from(id.0)].has_old_program = Some(false);
+        }
         if !self.passes(Kind::Fenced { id, fault, injected }) && !self.scenario.cluster.is_unsafe {
             return;
         }

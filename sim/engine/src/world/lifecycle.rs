@@ -15,7 +15,7 @@ use crate::{
     scenario::{Endpoint, SyncEffect, Target},
     subject::AnyService,
 };
-use iosdb_core::{Incarnation, Node, NodeId, OpenError, Span, Time, journal::Recovered};
+use iosdb_core::{Incarnation, Node, NodeId, OpenError, Span, Time, journal::Recovered, service::Integrity};
 use std::mem;
 
 impl World {
@@ -233,13 +233,18 @@ impl World {
     /// data directory needs a newer version, the simulated operator installs that version. Returns the node and the
     /// result of recovery.
     fn open(&mut self, id: NodeId, now: Time, seed: u64) -> (Result<Node<AnyService>, OpenError>, Option<Recovered>) {
-        let may_be_older = self.scenario.cluster.upgrades && !self.is_healed(id);
+        let (is_random, is_healed) = (self.scenario.cluster.upgrades, self.is_healed(id));
         let capacity = self.scenario.cluster.capacities.then(|| self.draw_capacity(id));
-        let service = self.empty_service();
+        let (service, may_be_refused) = (self.empty_service(), self.may_old_program_be_refused());
+        let old_service = self.subject.as_ref().and_then(|subject| Some(subject.old.as_ref()?.service.clone()));
         let (has_syncs, config) = (self.has_witnesses(id), self.config_of(id));
         let process = &mut self.processes[usize::from(id.0)];
         let rng_key = [u64::from(id.0), u64::from(process.incarnation)];
-        let is_older = may_be_older && self.choose.chance(500_000, Stream::SoftwareVersion, &rng_key);
+        let is_older = !is_healed
+            && process.has_old_program.unwrap_or_else(|| match is_random {
+                true => self.choose.chance(500_000, Stream::SoftwareVersion, &rng_key),
+                false => old_service.is_some(),
+            });
         process.level = if is_older { iosdb_core::NEWEST_LEVEL } else { iosdb_core::SYNTHETIC_LEVEL };
         let mut recovered = None;
         loop {
@@ -248,9 +253,16 @@ impl World {
             config.options.capacity = capacity;
             config.options.has_syncs = has_syncs;
             config.options.replace_after = process.new_disk.as_mut().map(|new_disk| new_disk.begin_wait(now));
+            let service =
+                old_service.as_ref().filter(|_| process.level < iosdb_core::SYNTHETIC_LEVEL).unwrap_or(&service);
             let mut keep_recovered = |found: &Recovered| recovered = Some(found.clone());
             match Node::open_with(config, service.clone(), seed, now, &mut process.disk, Some(&mut keep_recovered)) {
                 Err(OpenError::Level(level)) => process.level = level,
+                Ok(node)
+                    if may_be_refused && process.level < iosdb_core::SYNTHETIC_LEVEL && node.service().is_corrupt() =>
+                {
+                    process.level = iosdb_core::SYNTHETIC_LEVEL;
+                }
                 opened => return (opened, recovered),
             }
         }

@@ -362,6 +362,9 @@ impl World {
         options.launch = Some(Box::default());
         let machines = self.scenario.cluster.nodes;
         self.ghost = Some(Ghost::new(&configuration, machines, &options, max_clock_skew(&self.scenario)));
+        if self.subject.as_ref().is_some_and(|subject| subject.old.is_some()) {
+            self.ghost().snapshot_encodings = 2;
+        }
         if self.scenario.refinement != Refinement::Off && !self.is_recording_only() {
             let is_only_oracle = self.scenario.refinement == Refinement::Only;
             self.ghost().check_refinement(&configuration, is_only_oracle);

@@ -31,6 +31,8 @@ pub struct Process {
     pub starts: Vec<MessageId>,
     /// The highest feature level that the member's binary supports (see `core/src/configuration/level.rs`).
     pub level: u32,
+    /// What the next start runs, once an operator has installed a program.
+    pub has_old_program: Option<bool>,
     /// Whether the process is paused.
     pub paused: bool,
     /// Whether a bit has flipped in the memory of the running node.
@@ -104,6 +106,7 @@ impl Process {
         Self {
             id,
             level: iosdb_core::SYNTHETIC_LEVEL,
+            has_old_program: None,
             node: None,
             disk: SimDisk::default(),
             clock: Clock::new(Time::ZERO, Time::ZERO, 0),

@@ -42,6 +42,14 @@ impl World {
         }
     }
 
+    /// Whether a client has asked for a version that the old program lacks.
+    pub(super) fn may_old_program_be_refused(&self) -> bool {
+        let Some(subject) = &self.subject else { return false };
+        let Some(old) = &subject.old else { return false };
+        let is_too_new = |request: &[u8]| (subject.notation.raised_version)(request) > Some(old.version);
+        self.records.iter().any(|it| is_too_new(&it.request))
+    }
+
     fn send_call(&mut self, client_id: u8, call: &Call, bytes: Vec<u8>, origin: Origin) {
         let execution_mode = match call.access {
             Access::Write => ExecutionMode::Write,

@@ -104,8 +104,10 @@ pub struct Ghost {
     effects: BTreeMap<(SessionId, Sequence), Effect>,
     /// For each session whose client was told that it is closed: the index of a batch that closes it.
     closed_sessions: BTreeMap<SessionId, Index>,
-    /// For each index: the metadata of the first durable snapshot at that index.
-    snapshot_metas: BTreeMap<Index, SnapshotMeta>,
+    /// For each index: the metadata of the first durable snapshot at that index, in each encoding.
+    snapshot_metas: BTreeMap<Index, Vec<SnapshotMeta>>,
+    /// In an upgrade of a type, each of the two programs encodes a state in its own way.
+    pub(crate) snapshot_encodings: usize,
     /// The highest index executed anywhere.
     highest_executed: Index,
     stamps: Stamps,
@@ -144,6 +146,7 @@ impl Ghost {
             effects: BTreeMap::new(),
             closed_sessions: BTreeMap::new(),
             snapshot_metas: BTreeMap::new(),
+            snapshot_encodings: 1,
             highest_executed: Index::ZERO,
             stamps: Stamps::default(),
             losses: Losses::default(),

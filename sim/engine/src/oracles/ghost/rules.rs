@@ -160,8 +160,11 @@ impl Ghost {
         let SnapshotMeta { index, state_hash, .. } = meta;
         self.check_commit_index(node, "snapshot", index)?;
         self.check_state_hash(node, "has a snapshot of", index, state_hash)?;
-        let first = *self.snapshot_metas.entry(index).or_insert(meta);
-        if first.length != meta.length || first.block == meta.block && first.checksum != meta.checksum {
+        let known = self.snapshot_metas.entry(index).or_default();
+        if known.iter().all(|it| it.length != meta.length || it.block == meta.block && it.checksum != meta.checksum) {
+            known.push(meta);
+        }
+        if known.len() > self.snapshot_encodings {
             return Err((
                 Oracle::Application,
                 format!("{node} has a snapshot of {index} that differs from another snapshot of that index"),

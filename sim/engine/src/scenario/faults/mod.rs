@@ -110,6 +110,13 @@ faults! {
     /// Starts a node that is down. A role means the member that had it when it went down.
     "restart" Restart { node: Target }
         example "crash leader\nrestart leader"
+    /// Installs the new program, which the node runs from its next start on.
+    "upgrade" Upgrade { node: Target }
+        example "upgrade n0\nstop n0 for=10ms"
+    /// Installs the old program: Ios with a lower level, and the old type of an upgrade of your own service. A node
+    /// that is healed, or whose cluster has gone beyond that program, gets the new one.
+    "downgrade" Downgrade { node: Target }
+        example "downgrade n0\nstop n0 for=10ms"
     /// The node processes no input. Messages and disk completions wait, and time continues.
     "pause" Pause { node: Target, fault_duration: FaultDuration }
         example "pause leader for=1s"

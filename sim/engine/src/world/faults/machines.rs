@@ -6,7 +6,7 @@ use crate::{
     outcome::Counter,
     scenario::{
         Endpoint,
-        faults::{Crash, CrashAll, Pause, Restart, Resume, Stop, Transfer},
+        faults::{Crash, CrashAll, Downgrade, Pause, Restart, Resume, Stop, Transfer, Upgrade},
     },
     world::{World, trace_event::TraceEvent},
 };
@@ -61,6 +61,20 @@ impl Fault for Transfer {
 impl Fault for Restart {
     fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
         world.start(occurrence.node())
+    }
+}
+
+impl Fault for Upgrade {
+    fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
+        world.processes[usize::from(occurrence.node().0)].has_old_program = Some(false);
+        !world.scenario.is_lifecycle
+    }
+}
+
+impl Fault for Downgrade {
+    fn begin(&self, world: &mut World, occurrence: Occurrence) -> bool {
+        world.processes[usize::from(occurrence.node().0)].has_old_program = Some(true);
+        !world.scenario.is_lifecycle
     }
 }
 

@@ -89,6 +89,8 @@ fn behaviour(action: &Action) -> Option<&dyn Fault> {
         Action::Stop(fault) => fault,
         Action::Transfer(fault) => fault,
         Action::Restart(fault) => fault,
+        Action::Upgrade(fault) => fault,
+        Action::Downgrade(fault) => fault,
         Action::Pause(fault) => fault,
         Action::Resume(fault) => fault,
         Action::Partition(fault) => fault,
