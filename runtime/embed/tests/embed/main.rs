@@ -16,6 +16,7 @@ mod engine;
 mod handle;
 mod mistakes;
 mod page;
+mod upgrades;
 mod waiting;
 
 use iosdb_embed::{Config, Error, Member, Start, StateMachine};

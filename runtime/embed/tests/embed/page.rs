@@ -19,7 +19,7 @@ use std::{
 
 const PAGE: &str = include_str!("../../../../docs/recipes/your-own-service.md");
 /// With this variable, the test program is an example.
-const MEMBER_VARIABLE: &str = "EXAMPLE_MEMBER";
+pub const MEMBER_VARIABLE: &str = "EXAMPLE_MEMBER";
 
 /// The code block that contains `text`.
 fn block(text: &str) -> &'static str {
@@ -41,15 +41,24 @@ fn nodes_agree_in_a_loop_of_their_own() {
 }
 
 /// A process of an example. Dropping it kills the process.
-struct Process(Child, Lines<BufReader<ChildStdout>>);
+pub struct Process(Child, Lines<BufReader<ChildStdout>>);
 
 impl Process {
-    fn start(site: &Site, id: usize, start: &str) -> Self {
+    pub fn start(site: &Site, id: usize, start: &str) -> Self {
+        Self::of(&mut Self::command(site, id, start))
+    }
+
+    pub fn command(site: &Site, id: usize, start: &str) -> Command {
         // The test harness takes the example's arguments for names of tests.
         let test = &thread::current().name().unwrap().to_owned();
         let mut command = Command::new(env::current_exe().unwrap());
         command.args([&id.to_string(), start, test, "--exact", "--nocapture", "--quiet"]).env(MEMBER_VARIABLE, "");
-        let mut child = command.current_dir(&site.root).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        command.current_dir(&site.root);
+        command
+    }
+
+    pub fn of(command: &mut Command) -> Self {
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
         let mut output = BufReader::new(child.stdout.take().unwrap()).lines();
         output.find(|line| line.as_ref().unwrap().starts_with("running"));
         Self(child, output)

@@ -1,0 +1,412 @@
+//! A second version of the job queue, with a changed rule, a new command and a new field.
+
+use crate::{
+    Site, assert_fails, eventually,
+    page::{MEMBER_VARIABLE, Process},
+    queue::{self, Queue, Reply},
+};
+use iosdb_core::service::Service;
+use iosdb_embed::{Client, Config, Context, Effect, Member, NodeId, Span, Start, StateMachine, Time};
+use iosdb_sim::{Random, Request, Simulation};
+use iosdb_typed::Typed;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use std::{
+    collections::BTreeMap,
+    env,
+    marker::PhantomData,
+    process::Stdio,
+    sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
+    thread,
+};
+
+// The mistakes that its author may make.
+const NONE: u8 = 0;
+const NO_VERSION: u8 = 1;
+const EARLY_RULE: u8 = 2;
+const EARLY_COMMAND: u8 = 3;
+const EARLY_FIELD: u8 = 4;
+const EARLY_DEADLINE: u8 = 5;
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Second<const MISTAKE: u8 = NONE> {
+    #[serde(flatten)]
+    first: Queue,
+    #[serde(default)]
+    is_paused: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Command {
+    Pause(bool),
+    Push(String),
+    Claim(Span),
+    Ack { id: u64, attempt: u64 },
+}
+
+impl<const MISTAKE: u8> StateMachine for Second<MISTAKE> {
+    const NAME: &str = Queue::NAME;
+    const VERSION: u32 = if MISTAKE == NO_VERSION { 1 } else { 2 };
+    type Command = Command;
+    type Reply = Reply;
+    type Query = ();
+    type Answer = usize;
+
+    fn required_version(command: &Command) -> u32 {
+        if matches!(command, Command::Pause(_)) && MISTAKE != EARLY_COMMAND { Self::VERSION } else { 1 }
+    }
+
+    fn apply(&mut self, command: Command, context: &Context) -> Reply {
+        self.is_paused |= MISTAKE == EARLY_FIELD;
+        let command = match command {
+            Command::Pause(is_paused) => {
+                self.is_paused = is_paused;
+                return Reply::Done;
+            }
+            Command::Push(body) if context.version >= 2 || MISTAKE == EARLY_RULE => {
+                queue::Command::Push(body.trim().into())
+            }
+            Command::Push(body) => queue::Command::Push(body),
+            Command::Claim(_) if self.is_paused => return Reply::Empty,
+            Command::Claim(length) => queue::Command::Claim(length),
+            Command::Ack { id, attempt } => queue::Command::Ack { id, attempt },
+        };
+        self.first.apply(command, context)
+    }
+
+    fn query(&self, (): ()) -> usize {
+        self.first.query(())
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        self.first.deadline().map(|end| end + Span::millis((MISTAKE == EARLY_DEADLINE).into()))
+    }
+
+    fn expire(&mut self, context: &Context) {
+        self.first.expire(context);
+    }
+}
+
+/// Takes a job and acknowledges it, except at the first attempt of every tenth. Returns what it has acknowledged.
+fn work(client: &Client<Queue>) -> Option<(u64, String)> {
+    let Reply::Claimed(job) = client.propose(queue::Command::Claim(Span::millis(500))).unwrap() else { return None };
+    let ack = queue::Command::Ack { id: job.id, attempt: job.attempt };
+    let is_abandoned = job.attempt == 1 && job.id.is_multiple_of(10);
+    (!is_abandoned && matches!(client.propose(ack).unwrap(), Reply::Done)).then_some((job.id, job.body))
+}
+
+/// Ends the load when it is dropped, so also after a panic.
+struct Load<'a>(&'a AtomicBool);
+
+impl Drop for Load<'_> {
+    fn drop(&mut self) {
+        self.0.store(false, Relaxed);
+    }
+}
+
+/// Upgrades the members, takes them back, upgrades them again, and raises the version.
+fn operate(site: &Site, members: &mut [Option<Process>; 3], await_progress: impl Fn()) {
+    let client = Client::<Second>::new(&site.config).unwrap();
+    let mut install = |id: usize, program, version| {
+        members[id] = None;
+        members[id] = Some(Process::of(Process::command(site, id, "restart").env(MEMBER_VARIABLE, program)));
+        let heard = || client.members().ok()?.versions?.members.get(&NodeId(id as u8)).copied();
+        eventually(|| (heard() == Some(version)).then_some(()));
+        await_progress();
+    };
+    for (program, version) in [("second", 2), ("first", 1), ("second", 2)] {
+        for id in 0..3 {
+            assert_fails(client.propose(Command::Pause(true)), "`raise_version(2)`");
+            if version == 2 || id > 0 {
+                assert_fails(client.raise_version(2), "version 2 is missing at");
+            }
+            install(id, program, version);
+        }
+    }
+    client.raise_version(2).unwrap();
+    client.propose(Command::Pause(true)).unwrap();
+    assert!(matches!(client.propose(Command::Claim(Span::secs(1))), Ok(Reply::Empty)));
+    client.propose(Command::Pause(false)).unwrap();
+
+    members[0] = None;
+    let mut first = Process::command(site, 0, "restart");
+    let refused = first.stdin(Stdio::null()).output().unwrap();
+    let error = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && error.contains("the cluster has version 2"), "{error}");
+    members[0] = Some(Process::of(Process::command(site, 0, "restart").env(MEMBER_VARIABLE, "second")));
+    // Now every write needs the member that was refused.
+    members[1] = None;
+    await_progress();
+}
+
+#[test]
+fn three_processes_are_upgraded_under_load_and_can_go_back_until_the_version_is_raised() {
+    match env::var(MEMBER_VARIABLE).as_deref() {
+        Ok("second") => {
+            let (id, config) = (env::args().nth(1).unwrap().parse().unwrap(), Config::load("ios.toml").unwrap());
+            return Member::<Second>::start(&config, id, format!("n{id}"), Start::Restart).unwrap().wait().unwrap();
+        }
+        Ok(_) => return queue::main().unwrap(),
+        Err(_) => {}
+    }
+    let site = Site::new(3, "");
+    let mut members = [0, 1, 2].map(|id| Some(Process::start(&site, id, "bootstrap")));
+    let (client, is_running, done) =
+        (Client::<Queue>::new(&site.config).unwrap(), AtomicBool::new(true), AtomicUsize::new(0));
+    let rounds = || {
+        let (mut pushed, mut acknowledged) = (Vec::new(), Vec::new());
+        while is_running.load(Relaxed) {
+            let Reply::Pushed(id) = client.propose(queue::Command::Push(" job".into())).unwrap() else { panic!() };
+            pushed.push(id);
+            acknowledged.extend(work(&client).into_iter().chain(work(&client)));
+            done.fetch_add(1, Relaxed);
+        }
+        (pushed, acknowledged)
+    };
+    let (pushed, acknowledged): (Vec<_>, Vec<_>) = thread::scope(|scope| {
+        let (load, threads) = (Load(&is_running), [(); 4].map(|()| scope.spawn(rounds)));
+        operate(&site, &mut members, || {
+            let goal = done.load(Relaxed) + 30;
+            eventually(|| (done.load(Relaxed) >= goal).then_some(()));
+        });
+        drop(load);
+        threads.into_iter().map(|thread| thread.join().unwrap()).unzip()
+    });
+    let (mut pushed, mut acknowledged) = (pushed.concat(), acknowledged.concat());
+    eventually(|| {
+        acknowledged.extend(std::iter::from_fn(|| work(&client)));
+        (acknowledged.len() >= pushed.len()).then_some(())
+    });
+    pushed.sort_unstable();
+    acknowledged.sort();
+    let (ids, mut bodies): (Vec<u64>, Vec<String>) = acknowledged.into_iter().unzip();
+    assert_eq!(pushed, Vec::from_iter(1..=pushed.len() as u64));
+    assert_eq!(ids, pushed);
+    bodies.dedup();
+    assert_eq!(bodies, [" job", "job"], "the rule changes at one place in the log");
+    println!("{} jobs", ids.len());
+}
+
+#[test]
+fn restarts_backups_and_takeovers_keep_the_version() {
+    let version = |member: &Member<Second>| eventually(|| member.members().ok()?.versions).cluster;
+    let site = Site::new(3, "");
+    let [first, second, absent] = [0, 1, 2].map(|id| site.start::<Second>(id, Start::Bootstrap).unwrap());
+    first.propose(Command::Push("job".into())).unwrap();
+    first.backup(site.path("before")).unwrap();
+    assert_fails(first.raise_version(3), "version 3 is missing at");
+    eventually(|| first.members().ok()?.versions.filter(|versions| versions.members.len() == 3));
+    // A member that is down does not block the call. Its directory then knows nothing of it, but its peers do.
+    drop(absent);
+    [2, 2, 1].into_iter().for_each(|version| first.raise_version(version).unwrap());
+    assert_fails(site.start::<Queue>(2, Start::Restart).and_then(|it| it.wait()), "version 2 of its service");
+    first.backup(site.path("after")).unwrap();
+    drop((second, first));
+
+    assert_fails(site.start::<Queue>(0, Start::Restart).and_then(|it| it.wait()), "has only version 1");
+    assert_fails(site.start::<Queue>(0, Start::Takeover), "The data is intact");
+    assert_eq!(version(&site.start(0, Start::Takeover).unwrap()), 2);
+
+    let (copy, restore) = (Site::new(1, ""), Start::Restore(site.path("after")));
+    assert_fails(copy.start::<Queue>(0, restore.clone()), "has only version 1");
+    assert_eq!(version(&copy.start(0, restore).unwrap()), 2);
+    let back = Site::new(1, "");
+    assert_eq!(back.start::<Queue>(0, Start::Restore(site.path("before"))).unwrap().query(()).unwrap(), 1);
+}
+
+#[test]
+fn without_versions_a_new_command_is_refused_while_a_member_lacks_it() {
+    type Newer = Second<NO_VERSION>;
+    let site = Site::new(3, "");
+    let client = Client::<Newer>::new(&site.config).unwrap();
+    let mut old = [0, 1, 2].map(|id| Some(site.start::<Queue>(id, Start::Bootstrap).unwrap()));
+    let leader = || eventually(|| client.members().ok()?.leader).0;
+    let assert_refused = |client: &Client<Newer>, why: &str| {
+        client.propose(Command::Push("job".into())).unwrap();
+        let effect = || assert_fails(client.propose(Command::Pause(true)), why).effect();
+        // After a retry, a client cannot know that the first copy was refused too.
+        eventually(|| (effect() == Effect::NotDone).then_some(()));
+    };
+    let mut upgrade = |id: u8| {
+        old[usize::from(id)] = None;
+        site.start::<Newer>(id, Start::Restart).unwrap()
+    };
+    let last = leader();
+    let first = upgrade((last + 1) % 3);
+    assert_refused(&first, "Run the new program at all members");
+    let second = upgrade((last + 2) % 3);
+    second.propose(Command::Push("job".into())).unwrap();
+
+    // Now a new program leads. It knows what the last member lacks, also after a restart while that one is down.
+    old[usize::from(last)].take().unwrap().stop().unwrap();
+    let missing = format!("`Pause` is missing at {}", iosdb_core::NodeSet::only(NodeId(last)));
+    drop((first, second));
+    let newer = [1, 2].map(|step| site.start::<Newer>((last + step) % 3, Start::Restart).unwrap());
+    assert_refused(&newer[0], &missing);
+    let back = site.start::<Queue>(last, Start::Restart).unwrap();
+    newer.iter().for_each(|member| assert_refused(member, "Run the new program at all members"));
+    let jobs = client.query(()).unwrap();
+    eventually(|| (back.query_local(()).ok()? == jobs).then_some(()));
+
+    back.stop().unwrap();
+    let last = site.start::<Newer>(last, Start::Restart).unwrap();
+    eventually(|| last.propose(Command::Pause(true)).ok());
+}
+
+/// A service that takes commands of the type `C`.
+#[derive(Serialize, Deserialize)]
+struct Sink<C>(PhantomData<C>);
+
+impl<C> Default for Sink<C> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
+impl<C> Clone for Sink<C> {
+    fn clone(&self) -> Self {
+        Self::default()
+    }
+}
+
+impl<C: Serialize + DeserializeOwned> StateMachine for Sink<C> {
+    const NAME: &str = "sink";
+    type Command = C;
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: C, _: &Context) {}
+
+    fn query(&self, (): ()) {}
+}
+
+#[test]
+fn the_leader_admits_what_the_old_program_can_read_without_a_loss() {
+    #[derive(Serialize, Deserialize)]
+    enum Old {
+        Say(String),
+        Put { key: u8 },
+        All(Vec<Old>),
+        Paint(Option<OldColor>),
+    }
+    #[derive(Serialize, Deserialize)]
+    enum OldColor {
+        Red,
+    }
+    #[derive(Serialize, Deserialize)]
+    enum New {
+        Clear,
+        Say(String),
+        Put { key: u8, weight: u8, limit: Option<u8> },
+        All(Vec<New>),
+        Paint(Option<NewColor>),
+    }
+    #[derive(Serialize, Deserialize)]
+    enum NewColor {
+        Red,
+        Blue,
+    }
+    let leader = Typed::<Sink<New>>::default();
+    let (old, new) = (Typed::<Sink<Old>>::default().program(), leader.program());
+    let programs = BTreeMap::from([(NodeId(0), new.as_ref()), (NodeId(1), old.as_ref())]);
+    for (command, missing) in [
+        (New::Clear, Some("`Clear`")),
+        (New::Say("Clear".into()), None),
+        (New::Put { key: 0, weight: 0, limit: None }, None),
+        (New::Put { key: 1, weight: 1, limit: None }, Some("`weight`")),
+        (New::Put { key: 1, weight: 0, limit: Some(0) }, Some("`limit`")),
+        (New::All(vec![New::Say(String::new())]), None),
+        (New::All(vec![New::Say(String::new()), New::Clear]), Some("`Clear`")),
+        (New::All(vec![New::All(vec![New::Clear])]), Some("`Clear`")),
+        (New::Paint(Some(NewColor::Red)), None),
+        (New::Paint(Some(NewColor::Blue)), Some("`Blue`")),
+    ] {
+        let request = iosdb_typed::Request::<Sink<New>>::Command(command).encode().unwrap();
+        let refusal = leader.admit(&request, &programs).err();
+        assert_eq!(refusal.as_ref().and_then(|why| why.split(' ').next()), missing);
+        assert!(missing.is_some() || iosdb_typed::Request::<Sink<Old>>::decode(&request).is_ok());
+    }
+}
+
+#[test]
+fn members_of_a_type_with_very_many_names_reach_each_other() {
+    #[derive(Serialize, Deserialize)]
+    enum Wide<T> {
+        A(T),
+        B(T),
+        C(T),
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Fields<T> {
+        a: T,
+        b: T,
+        c: T,
+    }
+    type Huge = Option<Wide<Fields<Wide<Fields<Wide<Fields<Result<u8, u8>>>>>>>>;
+    assert_eq!(Typed::<Sink<Huge>>::default().program().unwrap().names.len(), iosdb_core::Program::NAMES_MAX);
+    let site = Site::new(2, "");
+    let members = [0, 1].map(|id| site.start::<Sink<Huge>>(id, Start::Bootstrap).unwrap());
+    members[0].propose(None).unwrap();
+}
+
+fn request(random: &mut Random) -> Request<Command, ()> {
+    Request::Write(match random.below(8) {
+        0 => return Request::Read(()),
+        1 => Command::Pause(random.below(4) == 0),
+        2 | 3 => Command::Push(" job".into()),
+        4 | 5 => Command::Claim(Span::millis(50)),
+        _ => Command::Ack { id: random.below(8), attempt: 1 },
+    })
+}
+
+fn upgrade<const MISTAKE: u8>() -> Simulation {
+    Simulation::typed::<Second<MISTAKE>>(request, |_| true).upgrading_from::<Queue>()
+}
+
+#[test]
+fn a_correct_upgrade_passes() {
+    assert_eq!(upgrade::<NONE>().find(0..5).map(|run| (run.seed, run.violation)), None);
+}
+
+#[test]
+#[ignore = "nightly"]
+fn a_correct_upgrade_passes_many_seeds() {
+    assert_eq!(upgrade::<NONE>().find(5..100).map(|run| (run.seed, run.violation)), None);
+}
+
+#[test]
+fn seeds_reach_the_new_command_with_and_without_an_upgrade() {
+    let never_pauses = || Simulation::typed(request, |queue: &Second| !queue.is_paused);
+    for simulation in [never_pauses(), never_pauses().upgrading_from::<Queue>()] {
+        let violation = simulation.find(0..20).unwrap().violation;
+        assert!(violation.text.contains("the invariant is false"), "{violation}");
+    }
+}
+
+#[test]
+fn the_simulator_finds_each_change_that_does_not_wait_for_its_version() {
+    let text = "upgrade n0\nupgrade n1\nupgrade n2\ncrash all for=10ms\nwait 2s
+        c0 propose Push \" job\"\nc0 propose Claim 50000000\nc0 propose Pause true";
+    for (simulation, why) in [
+        (upgrade::<EARLY_RULE>(), "Give the type a new `VERSION`"),
+        (upgrade::<EARLY_FIELD>(), "the old program"),
+        (upgrade::<EARLY_DEADLINE>(), "another state, checksum or deadline"),
+        (upgrade::<EARLY_COMMAND>(), "it needs a `required_version`"),
+        (upgrade::<NO_VERSION>(), "it needs a `required_version`"),
+    ] {
+        assert!(simulation.find(0..5).is_some(), "{why}");
+        let violation = simulation.run(&text.parse().unwrap()).violation.expect(why);
+        assert!(violation.text.contains(why), "{violation}");
+    }
+}
+
+#[test]
+fn a_scenario_upgrades_members_and_an_old_one_is_refused() {
+    let text = "upgrade n0\nupgrade n1\ncrash all for=10ms\nwait 2s\nc0 propose raise_version 2 expect not-done
+        upgrade n2\nstop n2 for=10ms\nwait 2s\ncrash n2\nc0 propose raise_version 2 expect raised
+        downgrade n2\nrestart n2\nwait 2s\ncrash n0\nc0 propose Pause true expect Done";
+    let (simulation, scenario) = (upgrade::<NONE>(), text.parse().unwrap());
+    assert_eq!(simulation.run(&scenario).violation, None);
+    let story = simulation.explain(&scenario);
+    assert!(story.contains("which this program lacks"), "{story}");
+}
