@@ -97,7 +97,7 @@ fn roles_and_zones_are_set_in_one_epoch_and_shown_everywhere() {
         ("n0=witness", 2, "write preferred, voter, tiebreaker or reader"),
         ("n0", 2, "write n0=ROLE, or add --zone ZONE"),
         ("n0 --zone n1", 2, "would be taken for a member"),
-        ("west=reader n2=reader --force", 2, "every member is a reader"),
+        ("west=reader n2=reader --force", 4, "every member is a reader"),
     ] {
         expect(&cluster, &format!("member set {words}"), code, why);
     }
