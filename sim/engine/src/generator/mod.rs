@@ -74,10 +74,25 @@ const ROLES_ONE_IN: u64 = 4;
 const SLOW_BACKOFF: Span = Span::millis(50);
 
 pub fn generate(profile: Profile, seed: u64) -> Scenario {
+    let profile = profile.of_seed(seed);
+    let mut scenario = without_roles(profile, seed);
+    let roles_draw = &mut Draw::substream(seed, Substream::Roles);
+    let is_ordinary = profile == Profile::Protocol || profile == Profile::Service && !is_variation(seed);
+    if (profile == Profile::Sites || is_ordinary && roles_draw.one_in(ROLES_ONE_IN)) && roles::allows_roles(&scenario) {
+        roles::add_roles(roles_draw, &mut scenario);
+        if profile == Profile::Sites || roles_draw.coin() {
+            zones::lose_zone(roles_draw, &mut scenario);
+        }
+    }
+    debug_assert_eq!(crate::scenario::check::first_error(&scenario), None, "seed {seed}:\n{scenario}");
+    Scenario { is_generated: true, ..scenario }
+}
+
+fn without_roles(profile: Profile, seed: u64) -> Scenario {
     let mut draw = Draw::new(seed);
-    let mut scenario = match profile {
+    match profile {
         Profile::Sites => sites(&mut draw, seed),
-        Profile::Mixed => return generate(profile.of_seed(seed), seed),
+        Profile::Mixed => without_roles(profile.of_seed(seed), seed),
         Profile::Protocol => {
             let mut scenario = protocol::protocol(&mut draw, seed);
             scenario.cluster.is_varied = is_varied(seed);
@@ -119,17 +134,7 @@ pub fn generate(profile: Profile, seed: u64) -> Scenario {
             seed,
             ..Scenario::default()
         },
-    };
-    let roles_draw = &mut Draw::substream(seed, Substream::Roles);
-    let is_ordinary = profile == Profile::Protocol || profile == Profile::Service && !is_variation(seed);
-    if (profile == Profile::Sites || is_ordinary && roles_draw.one_in(ROLES_ONE_IN)) && roles::allows_roles(&scenario) {
-        roles::add_roles(roles_draw, &mut scenario);
-        if profile == Profile::Sites || roles_draw.coin() {
-            zones::lose_zone(roles_draw, &mut scenario);
-        }
     }
-    debug_assert_eq!(crate::scenario::check::first_error(&scenario), None, "seed {seed}:\n{scenario}");
-    Scenario { is_generated: true, ..scenario }
 }
 
 /// The profile `sites`, before it gets its roles. The best role must lead only after a calm stretch, so many have one.
@@ -481,7 +486,7 @@ pub(super) mod tests {
     /// A scenario to which a test adds faults. Some faults bring reads whose clients expect whole replies. So the
     /// generator shortens replies only after it has added all faults, and this function takes that back.
     pub(super) fn with_whole_replies(seed: u64) -> Scenario {
-        let mut scenario = generate(Profile::Service, seed);
+        let mut scenario = Scenario { is_generated: true, ..without_roles(Profile::Service, seed) };
         for limit in LOWERED.iter().filter(|limit| matches!(limit.cost, Cost::ShortReplies)) {
             let default = Cluster::default().get(limit.key).unwrap();
             scenario.cluster.set(limit.key, &default).unwrap().unwrap();
