@@ -58,10 +58,16 @@ fn bugs_in_the_timeout_and_in_the_acknowledgement_shrink_to_a_few_requests() {
         let shrunk = simulation.shrink(&simulation.find(0..5).unwrap().scenario).unwrap();
         let text = shrunk.scenario.to_string();
         println!("{}\n{text}", shrunk.violation);
-        assert!((1..=8).contains(&text.matches(" propose ").count()), "{text}");
+        assert!((1..=6).contains(&text.matches(" propose ").count()), "{text}");
         let again = simulation.run(&text.parse().unwrap()).violation.unwrap();
         assert!(["claimed twice", "misjudged", "withheld"].iter().any(|it| again.text.contains(it)), "{again}");
     }
+}
+
+#[test]
+#[ignore = "nightly"]
+fn the_queue_passes_many_seeds() {
+    simulation::<Queue>().check(0..100);
 }
 
 /// Counts the calls of `expire`. A command sets the period; with none, the deadline never advances.

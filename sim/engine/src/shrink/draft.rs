@@ -36,7 +36,7 @@ impl Draft {
         self.lines.iter().map(|line| format!("{line}\n")).collect::<String>().parse().ok()
     }
 
-    pub(super) fn size(&self) -> Size {
+    pub(crate) fn size(&self) -> Size {
         let words = self.lines.iter().map(|line| line.split_whitespace().count()).sum();
         Size { lines: self.lines.len(), words, characters: self.lines.iter().map(String::len).sum() }
     }

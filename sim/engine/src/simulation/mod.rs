@@ -1,6 +1,7 @@
 //! Simulates your own replicated service. `docs/recipes/your-own-service.md` shows how, with an example.
 
 mod requests;
+mod sequences;
 #[cfg(test)]
 mod tests;
 
@@ -157,6 +158,9 @@ impl Simulation {
     /// Finds the smallest scenario that fails in the same way, if possible with a line for each request.
     /// Returns `None` if `scenario` does not fail.
     pub fn shrink(&self, scenario: &Scenario) -> Option<Shrunk> {
+        if let Some(shrunk) = sequences::find_shortest(&self.subject, scenario, &mut self.world()) {
+            return Some(shrunk);
+        }
         let shrunk = shrink::shrink(scenario, shrink::SHRINK_BUDGET_EVENTS, &mut self.world())?;
         requests::spell_out(self.world(), &shrunk).or(Some(shrunk))
     }
