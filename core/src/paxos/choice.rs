@@ -240,9 +240,9 @@ pub fn rules_out_later_entries(
     )
 }
 
-/// The members without a complete answer.
+/// The voters without a complete answer. A reader is in no quorum, so no election waits for it.
 fn silent_members(quorums: &QuorumSystem, answers: &BTreeMap<NodeId, Answer>) -> NodeSet {
-    quorums.members().difference(answers.iter().filter(|(_, answer)| answer.complete).map(|(node, _)| *node).collect())
+    quorums.voters().difference(answers.iter().filter(|(_, answer)| answer.complete).map(|(node, _)| *node).collect())
 }
 
 #[cfg(test)]

@@ -135,6 +135,15 @@ fn one_intact_member_of_two_suffices_if_both_have_answered() {
 }
 
 #[test]
+fn a_silent_reader_holds_up_no_election() {
+    let (members, reader) = ((0..3).map(NodeId).collect(), NodeSet::default().with(NodeId(2)));
+    let quorums = QuorumSystem::with_readers(&QuorumSpec::Majority, members, reader).unwrap();
+    let answers = by_member([accepted(1), Answer { lost_through: Index::MAX, ..empty() }]);
+    assert_eq!(pick(K, &quorums, Phase1Quorum, Index::ZERO, &answers, None), Decision::Propose(batch(1)));
+    assert!(rules_out_later_entries(&quorums, Phase1Quorum, &answers));
+}
+
+#[test]
 fn answer_skips_no_chunk_and_keeps_the_doubts_of_each() {
     let chunk = |from, compacted_through, lost_through| Promise {
         view: view(1),
