@@ -50,6 +50,6 @@ pub use payload::Framed;
 /// First byte of every frame. No UTF-8 text starts with it.
 pub const MAGIC: u8 = 0xb5;
 /// Version of the frame layout and of the messages in it.
-pub const VERSION: u8 = 11;
+pub const VERSION: u8 = 12;
 /// The size in bytes of the head, the fixed-size prefix of every frame.
 pub const HEAD_LEN: usize = 20;
