@@ -13,8 +13,8 @@
 //! 60 kind  61 view's node  62 promised view's node  63 lag of the state
 //! 64 view's round   72 index   80 batch digest or log hash   88 promised view's round
 //! ```
-//! A commit record has no view. If it has a [`StateHash`], the hash is at 64, and the lag is 1 plus the distance between
-//! the two indexes. All other records have a lag of 0.
+//! A commit record has no view. If it has a [`StateHash`], the hash is at 64, and the lag is 1 plus the distance
+//! between the two indexes. All other records have a lag of 0.
 //!
 //! A header states its own position. So a misdirected write is never mistaken for a record, and neither is a payload
 //! that imitates a record. The payload (a batch) needs no checksum of its own, because its digest is in the header.

@@ -368,7 +368,7 @@ impl Replica {
         self.fault.take()
     }
 
-    /// See [`Report::lagging`](crate::message::Report::lagging).
+    /// The members that a leader reports as [far behind](crate::message::Report::lagging).
     pub(crate) fn lagging(&self, now: Time) -> NodeSet {
         let member = &self.member;
         let is_behind = |id| matches!(member.role, Role::Leader(_)) && election::transfer::is_far_behind(member, id);

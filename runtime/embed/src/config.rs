@@ -16,8 +16,8 @@ pub struct Config {
     pub timeout: Duration,
     /// How long a new disk may take to catch up and get its vote; 10 minutes by default.
     pub join_timeout: Duration,
-    /// On by default: a member refuses to start if `apply` executes its log differently than before. Turn it off for one
-    /// run to accept the new result, at all members of the cluster.
+    /// On by default: a member refuses to start if `apply` executes its log differently than before. Turn it off for
+    /// one run to accept the new result, at all members of the cluster.
     pub check_replay: bool,
 }
 

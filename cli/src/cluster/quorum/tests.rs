@@ -1,3 +1,5 @@
+//! What `ios quorum` prints for a file.
+
 use super::*;
 use clap::Parser;
 use expect_test::{Expect, expect};

@@ -11,7 +11,7 @@ use iosdb_core::{
 pub trait Tasks: Default + Send + 'static {
     type Command: Send;
 
-    /// See [`Driver::with_urgent`].
+    /// Whether this request [goes first](Driver::with_urgent).
     fn is_urgent(_request: &[u8]) -> bool {
         false
     }

@@ -6,8 +6,7 @@ use iosdb_store::WorkLimits;
 
 impl Default for Cluster {
     fn default() -> Self {
-        let ConfigurationDraft { roles, quorum, window, lease, session_ttl, history_bytes, members: _, application: _ } =
-            Default::default();
+        let ConfigurationDraft { roles, quorum, window, lease, session_ttl, history_bytes, .. } = Default::default();
         let client = ClientOptions::default();
         // Simulated disks are in memory, and segments are small so that a run fills several of them.
         let journal = JournalOptions { segment_bytes: 64 << 10, segment_records: 128, ..JournalOptions::default() };
