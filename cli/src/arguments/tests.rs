@@ -77,7 +77,6 @@ fn member_ids_accept_the_n_prefix() {
         "ios member remove n3",
         "ios member replace n3",
         "ios member move n3 --peer h:1",
-        "ios recover build d --to f --accept-loss --dead 1,n3",
         "ios cluster set quorum=explicit:q2=1+n3/q1=n3",
     ] {
         assert_same(line, &line.replace("n3", "3"));

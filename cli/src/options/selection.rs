@@ -25,3 +25,15 @@ pub fn unknown(word: &str, members: &BTreeMap<NodeId, Addresses>) -> String {
     let names = Vec::from_iter(members.iter().map(name)).join(", ");
     format!("{word:?} is neither a member nor a zone. The members are {names}, and {zones}")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_id_may_have_the_n_prefix() {
+        for word in ["3", "n3"] {
+            assert_eq!(select(word, &BTreeMap::new()), Ok(NodeSet::only(NodeId(3))));
+        }
+    }
+}

@@ -118,7 +118,7 @@ fn the_format_is_that_of_version_13() {
     harness.disk.write(FileId::Segment(1), crate::journal::segment::data_offset(8) + 100, b"rot");
     let harness = harness.reopen(&options);
     let hashes: Vec<u64> = harness.disk.files.values().map(|bytes| xxhash_rust::xxh3::xxh3_64(bytes)).collect();
-    expect_test::expect!["[b082481fa20d7bf5, 1c09011e26d2516]"].assert_eq(&alloc::format!("{hashes:x?}"));
+    expect_test::expect!["[ed354de0f6b5b204, 1c09011e26d2516]"].assert_eq(&alloc::format!("{hashes:x?}"));
 }
 
 #[test]

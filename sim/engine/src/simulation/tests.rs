@@ -139,7 +139,7 @@ fn nondeterminism_is_replayed_explained_and_shrunk_from_its_file_alone() {
     let request = move |_: &mut Random| Request::Write(vec![drawn.fetch_add(1, Ordering::Relaxed)]);
     let simulation = Simulation::new(Adder::default(), request);
     let scenario = "workload ops=3\nat 50ms pause n1 for=10ms\nrun 100ms\nliveness off".parse().unwrap();
-    let source = crate::sweep::ScenarioSource::Fixed(Box::new(scenario));
+    let source = ScenarioSource::Fixed(Box::new(scenario));
     let sweep = Sweep { source, seeds: 0..200, shard: Shard::WHOLE, jobs: 1 };
     let failed = AtomicBool::new(false);
     let campaign = sweep
