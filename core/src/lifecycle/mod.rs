@@ -17,4 +17,4 @@ mod takeover;
 pub use gate::{Gate, Route};
 pub use metadata::Metadata;
 pub use startup::{Contents, Intent, Joiner, NoPlace, StartRefusal, Startup, Step, WhenEmpty};
-pub use takeover::{Survivor, TakeoverRefusal};
+pub use takeover::{Survivor, TakeoverRefusal, role_after_takeover};

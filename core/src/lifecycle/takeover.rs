@@ -57,6 +57,21 @@ pub enum TakeoverRefusal {
     Loss(NodeSet),
 }
 
+/// The role that suits `id` once `survivor` has taken over, or `None` if the old cluster had only voters. Members keep
+/// theirs, unless a reader takes over. Then the sites swap: the readers of its zone vote, and all other members read.
+pub fn role_after_takeover<Z: PartialEq>(
+    old: &ConfigurationDraft,
+    survivor: NodeId,
+    id: NodeId,
+    zone: impl Fn(NodeId) -> Z,
+) -> Option<Role> {
+    (!old.roles.is_empty()).then(|| match (old.role(survivor), old.role(id)) {
+        (Role::Reader, Role::Reader) if zone(id) == zone(survivor) => Role::Voter,
+        (Role::Reader, _) => Role::Reader,
+        (_, role) => role,
+    })
+}
+
 impl<S: Service> Survivor<S> {
     /// Executes all that `disk` holds. The lock must stay until the disk is sealed, so that it accepts nothing more.
     pub fn new(
@@ -184,17 +199,11 @@ impl<S: Service> Survivor<S> {
         &self.metadata.addresses
     }
 
-    /// The roles that suit the new cluster, or none if the old one had only voters. Members keep theirs, unless a
-    /// reader takes over. Then the sites swap: the readers of its zone vote, and all other members read.
+    /// Each member's [`role_after_takeover`].
     pub fn roles_after(&self) -> BTreeMap<NodeId, Role> {
         let (me, old) = (self.introduction.node, &self.latest);
         let zone = |id| self.metadata.addresses.get(&id).map(|addresses| &addresses.zone);
-        let role = |id| match (old.role(me), old.role(id)) {
-            (Role::Reader, Role::Reader) if zone(id) == zone(me) => Role::Voter,
-            (Role::Reader, _) => Role::Reader,
-            (_, role) => role,
-        };
-        old.members.iter().filter(|_| !old.roles.is_empty()).map(|id| (*id, role(*id))).collect()
+        old.members.iter().filter_map(|&id| Some((id, role_after_takeover(old, me, id, zone)?))).collect()
     }
 
     /// The cluster of one to [restore](crate::backup::Restoration). The member keeps its id.

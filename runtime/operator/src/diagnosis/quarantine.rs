@@ -11,6 +11,7 @@ use crate::{
 use iosdb_config::shell_commands::{move_aside, quoted};
 use iosdb_core::{
     Addresses, DiskNonce, NodeId,
+    lifecycle::role_after_takeover,
     message::{Introduction, LinkRefusal, Quarantine, Relation, Report},
 };
 
@@ -64,7 +65,12 @@ fn join(subject: &Subject<'_>, other: &Introduction) -> Advice {
         return stop_and_replace(member, subject.members);
     }
     let endpoint = quoted(other.addresses.client.as_deref().unwrap_or("HOST:PORT"));
-    let reserve = format!("ios member reserve {} --peer {} --promote --endpoints {endpoint}", id.0, quoted(peer));
+    let Report { draft, zones, .. } = subject.report;
+    let role = draft.as_ref().and_then(|old| role_after_takeover(old, other.node, id, |id| zones.get(&id)));
+    let place = role.map(|role| format!(" --role {role}")).unwrap_or_default()
+        + &zones.get(&id).map(|zone| format!(" --zone {zone}")).unwrap_or_default();
+    let reserve =
+        format!("ios member reserve {} --peer {} --promote{place} --endpoints {endpoint}", id.0, quoted(peer));
     let restart = match start.manager() {
         Manager::Shell => format!("{} --join {endpoint}", start.command()),
         Manager::Systemd => start.command(),
