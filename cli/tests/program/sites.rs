@@ -197,7 +197,13 @@ fn a_planned_switch_moves_the_votes_and_the_leader_and_back() {
 fn readers_take_over_from_a_lost_zone() {
     let [command] = claimed(PAGE);
     let mut cluster = site_and_copy();
-    (0..3).for_each(|id| cluster.kill(id));
+    (0..2).for_each(|id| cluster.kill(id));
+    eventually("all miss the leader", || (2..6).all(|id| cluster.status(id).is_some_and(|it| it.leader.is_none())));
+    let position = |id| cluster.status(id).map(|it| (it.commit_index, it.last));
+    if (3..6).all(|id| position(id) <= position(2)) {
+        expect(&cluster, "doctor --timeout 2s", 6, "let n2 take over");
+    }
+    cluster.kill(2);
     eventually("the readers miss the leader", || {
         (3..6).all(|id| cluster.status(id).is_some_and(|it| it.leader.is_none()))
     });

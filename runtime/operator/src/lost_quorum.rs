@@ -89,8 +89,8 @@ fn survivors(members: &[PolledMember]) -> impl Iterator<Item = (&PolledMember, &
 }
 
 fn freshest(members: &[PolledMember]) -> Option<(&PolledMember, &Status)> {
-    survivors(members)
-        .max_by_key(|(_, it)| (it.commit_index, it.last, !matches!(it.role, Role::Quarantined | Role::Learner)))
+    let takes_part = |it: &Status| !matches!(it.role, Role::Quarantined | Role::Learner);
+    survivors(members).max_by_key(|(_, it)| (it.commit_index, it.last, takes_part(it), !is_reader(members, it.node)))
 }
 
 /// Whether another disk may have writes that the freshest lacks, or all together are certain to have every write.
