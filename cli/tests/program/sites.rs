@@ -125,6 +125,22 @@ fn roles_and_zones_are_set_in_one_epoch_and_shown_everywhere() {
 }
 
 #[test]
+fn no_vote_is_given_up_without_force() {
+    let mut cluster = site_and_copy();
+    // Each of these alone leaves three voters.
+    let at_once = ["n0=reader", "n1=reader"].map(|it| cluster.command(&["member", "set", it, "n3=voter"]).spawn());
+    let done = at_once.into_iter().filter_map(|child| child.unwrap().wait().unwrap().success().then_some(()));
+    assert_eq!((done.count(), listed(&cluster, &["reader"]).len()), (1, 3));
+
+    cluster.kill(4);
+    eventually("the leader misses n4", || {
+        let rows: Value = serde_json::from_str(&run(&cluster, "member ls -o json")).unwrap();
+        rows[4]["silent_ms"].as_u64().is_some_and(|silent| silent > 2000)
+    });
+    expect(&cluster, "member set n3=reader n4=voter", 4, "while n4 does not answer");
+}
+
+#[test]
 fn the_leader_returns_to_a_preferred_member() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();

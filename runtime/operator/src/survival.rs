@@ -2,7 +2,7 @@
 
 use crate::{
     diagnosis::Finding,
-    members::{PolledMember, leader},
+    members::{PolledMember, leader, member_names},
 };
 use iosdb_core::{
     Change, Configuration, Delays, Layout, NodeId, NodeSet, Roster, Span,
@@ -13,6 +13,9 @@ use std::collections::BTreeMap;
 
 /// The name of the finding, of its alert, and of its section in the runbook.
 pub const NO_FAILURE_SURVIVED: &str = "no-failure-survived";
+
+/// A member that the leader has not heard for this long counts as down.
+const SILENCE_MAX: Span = Span::secs(2);
 
 /// A layout, with what is known of its members.
 pub struct Situation {
@@ -112,7 +115,12 @@ pub fn shortfall(roster: &Roster, change: &Change) -> Option<String> {
     let zones: BTreeMap<_, _> = addresses.map(|(id, addresses)| (*id, addresses.zone.clone())).collect();
     let [before, after] = [&roster.in_force.draft, &change.draft]
         .map(|draft| Some(Layout::new(Configuration::new(draft.clone()).ok()?, zones.clone())));
-    after?.falls_short_of(&before?)
+    let (before, after) = (before?, after?);
+    let is_down = |id: &NodeId| *id != roster.node && roster.voters[id].silent.is_none_or(|it| it > SILENCE_MAX);
+    let down: NodeSet = roster.voters.keys().copied().filter(is_down).collect();
+    let [old, new] = [&before, &after].map(|layout| layout.survival(down).failures());
+    let now = || format!("the cluster would survive fewer failures while {} does not answer", member_names(down));
+    after.falls_short_of(&before).or_else(|| (new < old).then(now))
 }
 
 /// Refuses a change after which the cluster would survive less, unless it is forced.

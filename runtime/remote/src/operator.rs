@@ -192,16 +192,16 @@ impl Operator {
         self.change_if(edit, force, |_, _| Ok(()))
     }
 
-    /// Like [`Operator::change`], but gives up if `check` refuses the change. `check` is called once, before the change
-    /// is first proposed.
+    /// Like [`Operator::change`], but gives up if `check` refuses the change. `check` is called before the first
+    /// proposal in each epoch, because another change may come first.
     pub fn change_if(
         &mut self,
         edit: &Edit,
         force: bool,
-        check: impl FnOnce(&Roster, &Change) -> Result<(), String>,
+        mut check: impl FnMut(&Roster, &Change) -> Result<(), String>,
     ) -> Result<EditOutcome, ChangeError> {
         self.deadline = self.clock.now() + self.timeout;
-        let (mut check, mut report_at) = (Some(check), Some(self.clock.now() + REPORT_DELAY));
+        let (mut checked_epoch, mut report_at) = (None, Some(self.clock.now() + REPORT_DELAY));
         // The first roster that was read in the current epoch.
         let mut initial: Option<Roster> = None;
         loop {
@@ -216,7 +216,9 @@ impl Operator {
                 _ if !is_from_leader(&roster) => ChangeError::Unreachable(Unreachable::NoLeader(self.errors.clone())),
                 Ok(None) => return Ok(EditOutcome { before: roster.clone(), after: roster }),
                 Ok(Some(change)) => {
-                    check.take().map_or(Ok(()), |check| check(&roster, &change)).map_err(ChangeError::CheckFailed)?;
+                    if checked_epoch.replace(change.epoch) != Some(change.epoch) {
+                        check(&roster, &change).map_err(ChangeError::CheckFailed)?;
+                    }
                     match self.propose(&roster, &change, force) {
                         Ok(()) => {
                             return Ok(EditOutcome {
