@@ -284,6 +284,10 @@ impl Operator {
                         proposed_at = self.clock.now();
                     }
                     ChangeProgress::Pending => {}
+                    // A leader that has become a reader hands over at once. Its site is needed until then.
+                    ChangeProgress::Done
+                        if roster.leader.is_some_and(|id| !roster.in_force.draft.voters().contains(id))
+                            && self.clock.now() + FIRST_TIMEOUT < self.deadline => {}
                     ChangeProgress::Done => return Ok(roster),
                     ChangeProgress::Lost => return Err(ChangeError::Superseded(epoch)),
                     ChangeProgress::Unknown => {
