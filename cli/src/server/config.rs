@@ -200,10 +200,11 @@ fn check(global: &Global, path: Option<&PathBuf>) -> Result<Exit, CommandError> 
     if !advanced.is_empty() {
         notice(format_args!("{name}: advanced settings, which a minor version may change: {}", advanced.join(", ")));
     }
+    let verdict = if warnings.is_empty() { "nothing is wrong" } else { "valid, with warnings" };
     for warning in warnings {
         notice(format_args!("{name}: {warning}"));
     }
-    line(format_args!("{name}: {members}, quorum {}, window {}: nothing is wrong", draft.quorum, draft.window))?;
+    line(format_args!("{name}: {members}, quorum {}, window {}: {verdict}", draft.quorum, draft.window))?;
     Ok(Exit::Ok)
 }
 

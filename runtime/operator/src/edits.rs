@@ -26,7 +26,7 @@ pub fn describe(edit: &Edit, EditOutcome { before, after }: &EditOutcome) -> Vec
             )
         }
         (Some(_), Some(_)) if edit.add.contains(id) || edit.reserve.contains_key(&id) => {
-            format!("{id} is a member already")
+            format!("{id} is a member already, with {}", after.place(id))
         }
         (Some(_), Some(_)) if edit.moves.get(&id).is_none_or(|new| new.iter().next().is_none()) => {
             format!("{id} has {}", after.place(id))

@@ -5,7 +5,7 @@ use crate::{
     members::{PolledMember, leader, member_names},
 };
 use iosdb_core::{
-    Change, Configuration, Delays, Layout, NodeId, NodeSet, Roster, Span,
+    Change, Configuration, Delays, Layout, NodeId, NodeSet, Progress, Roster, Span,
     message::{Report, Role, Storage},
 };
 use iosdb_server::conditions::{BEHIND, REPAIRING};
@@ -70,8 +70,8 @@ impl Situation {
             is_current: false,
             description: format!("it survives no failure: the loss of {} would stop it", survival.stopping),
             next_step: format!(
-                "it has {} voting members and the quorum system {}; a majority of three survives one failure",
-                draft.voters().len(),
+                "its voters are {}, with the quorum system {}; a majority of three survives one failure",
+                member_names(draft.voters()),
                 draft.quorum
             ),
             commands: Vec::new(),
@@ -81,8 +81,12 @@ impl Situation {
     /// What is good to know, but no problem of its own: it follows from other findings, or may be intended.
     pub fn notes(&self) -> Vec<String> {
         let (lost, survival) = (self.lost(), self.layout.survival(self.lost()));
-        if !self.layout.fate(lost).goes_on() {
-            return Vec::new();
+        match (self.layout.fate(lost).progress, self.leader) {
+            (Progress::GoesOn, _) => {}
+            (Progress::UntilElection, Some(leader)) => {
+                return vec![format!("the cluster cannot elect another leader, so do not restart {leader}")];
+            }
+            _ => return Vec::new(),
         }
         let is_used_up = survival.failures() == 0 && self.layout.survival(NodeSet::EMPTY).failures() > 0;
         let zones = survival.zones_where(|fate| !fate.goes_on());
