@@ -1,19 +1,24 @@
-//! The encoding of a configuration in the identity. Explicit quorums name their members by position instead of by id.
-//! With high ids they would take 2.5 KB, and the largest identity would not fit into its block.
+//! The encoding of a configuration in the identity. Explicit quorums and roles name their members by position
+//! instead of by id. With high ids the quorums would take 2.5 KB, and the largest identity would not fit its block.
 
 use crate::{
-    configuration::ConfigurationDraft,
+    configuration::{ConfigurationDraft, role::Role},
     ids::{NodeId, NodeSet},
     quorum::QuorumSpec,
 };
+use alloc::{collections::BTreeMap, vec::Vec};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub(super) fn serialize<W: Serializer>(draft: &ConfigurationDraft, serializer: W) -> Result<W::Ok, W::Error> {
-    rename(draft.clone(), |members, id| Some(NodeId(members.rank(id) as u8))).serialize(serializer)
+    let roles: Vec<Role> = draft.members.iter().map(|id| draft.role(*id)).collect();
+    let rest = ConfigurationDraft { roles: BTreeMap::new(), ..draft.clone() };
+    (rename(rest, |members, id| Some(NodeId(members.rank(id) as u8))), roles).serialize(serializer)
 }
 
 pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ConfigurationDraft, D::Error> {
-    Ok(rename(Deserialize::deserialize(deserializer)?, |members, position| members.iter().nth(position.0.into())))
+    let (mut draft, roles): (ConfigurationDraft, Vec<Role>) = Deserialize::deserialize(deserializer)?;
+    draft.roles = draft.members.iter().copied().zip(roles).filter(|(_, role)| *role != Role::Voter).collect();
+    Ok(rename(draft, |members, position| members.iter().nth(position.0.into())))
 }
 
 fn rename(mut draft: ConfigurationDraft, name: fn(NodeSet, NodeId) -> Option<NodeId>) -> ConfigurationDraft {
@@ -36,10 +41,10 @@ mod tests {
         message::lineage::STARTS_MAX,
         quorum::{MEMBERS_MAX, SETS_MAX},
     };
-    use alloc::{vec, vec::Vec};
+    use alloc::vec;
 
-    /// For the manifest (1137 bytes) and the rest of a slot, and for the longest numbers in a configuration.
-    const RESERVED_BYTES: usize = 1300;
+    /// For the manifest, for the rest of a slot, and for the longest numbers in a configuration.
+    const RESERVED_BYTES: usize = 1137 + 118 + 26;
 
     #[test]
     fn largest_identity_fits_into_a_block() {
@@ -48,7 +53,7 @@ mod tests {
         let sets = vec![members[1..].iter().copied().collect(); SETS_MAX];
         let quorum = QuorumSpec::Explicit { phase2: sets.clone(), phase1: sets };
         let application = "a".repeat(APPLICATION_NAME_MAX);
-        let roles = members.iter().map(|id| (*id, crate::Role::Preferred)).collect();
+        let roles = members.iter().map(|id| (*id, Role::Preferred)).collect();
         let draft = ConfigurationDraft { members, roles, quorum, application, ..Default::default() };
         let (promised, first, disks) = (View { round: u64::MAX, node }, Index(u64::MAX), vec![disk; MEMBERS_MAX]);
         let seen = Sighting { node, disk, start: Start { incarnation, token: u32::MAX }, promised, accepted: first };
