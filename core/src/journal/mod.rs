@@ -151,7 +151,7 @@ pub const DISK_FULL_RETRY_INTERVAL: Span = Span::millis(500);
 const TIME_PER_KIB: Span = Span::millis(20);
 
 /// Version of every file format in this module.
-const FORMAT_VERSION: u32 = 13;
+const FORMAT_VERSION: u32 = 14;
 
 /// A position in the journal. Once the ticket is durable, so is everything that was appended before the ticket was
 /// taken.

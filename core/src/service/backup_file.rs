@@ -1,7 +1,7 @@
 //! The format of a backup, as written by `ios backup` and read by `ios restore`.
 //!
 //! ```text
-//! {"cluster":"5a0c...","format":"ios-backup-6","index":41,"member":0,"revision":42,"time":"2026-12-22T13:40:06Z"}
+//! {"cluster":"5a0c...","format":"ios-backup-7","index":41,"member":0,"revision":42,"time":"2026-12-22T13:40:06Z"}
 //! the snapshot taken by `member`           without history and sessions: see `backup_filter.rs`
 //! a part of length 0                       4 bytes
 //! empty lines                              up to a multiple of 512 bytes
@@ -21,7 +21,7 @@ use alloc::{
 use serde_json::{Value, json};
 
 /// The name of this format, in the first line.
-pub const FORMAT: &str = "ios-backup-6";
+pub const FORMAT: &str = "ios-backup-7";
 /// The maximum length of the first line in bytes, including its line break.
 pub const HEAD_MAX: usize = 1024;
 /// The bytes before the checksum are padded to a multiple of this length.

@@ -105,7 +105,7 @@ fn facts_are_parsed_from_the_bytes_of_a_write() {
 
 /// If the hashes of the files change, the format has changed: increase `FORMAT_VERSION`.
 #[test]
-fn the_format_is_that_of_version_13() {
+fn the_format_is_that_of_version_14() {
     let options = options(8, 4096);
     let mut harness = Harness::open_until_ready(Disk::formatted(), &options);
     harness.journal.promise(view(2));
@@ -118,7 +118,7 @@ fn the_format_is_that_of_version_13() {
     harness.disk.write(FileId::Segment(1), crate::journal::segment::data_offset(8) + 100, b"rot");
     let harness = harness.reopen(&options);
     let hashes: Vec<u64> = harness.disk.files.values().map(|bytes| xxhash_rust::xxh3::xxh3_64(bytes)).collect();
-    expect_test::expect!["[ed354de0f6b5b204, 1c09011e26d2516]"].assert_eq(&alloc::format!("{hashes:x?}"));
+    expect_test::expect!["[16106bf1c7fa86fb, d0730ee84e172c0]"].assert_eq(&alloc::format!("{hashes:x?}"));
 }
 
 #[test]

@@ -396,13 +396,13 @@ fn open_errors_state_cause_and_remedy() {
     check_open_error(
         |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Identity).unwrap())[..BLOCK_BYTES]),
         expect![[r#"
-            identity has format 8, and this version of Ios reads format 13 only. Start the
+            identity has format 8, and this version of Ios reads format 14 only. Start the
             version of Ios that wrote the file"#]],
     );
     check_open_error(
         |disk| set_other_version(&mut Rc::make_mut(disk.files.get_mut(&FileId::Segment(1)).unwrap())[..BLOCK_BYTES]),
         expect![[r#"
-            log/00000001.seg has format 8, and this version of Ios reads format 13 only.
+            log/00000001.seg has format 8, and this version of Ios reads format 14 only.
             Start the version of Ios that wrote the file"#]],
     );
     check_open_error(
@@ -428,7 +428,7 @@ fn another_node_or_configuration_is_refused() {
         .assert_eq(&refusal(NodeId(2), configuration().genesis_hash()));
     expect![[r#"
         the data directory was formatted with other members or other settings of the
-        cluster (hash 0a188ba5d844ec80, now 0000000000000001). Give the configuration
+        cluster (hash 0013226cf66f73c5, now 0000000000000001). Give the configuration
         that the directory was formatted with, or copy the file `member/ios/genesis`
         from another member. Remove the directory and format it again only if this
         member has never been in a running cluster"#]]
