@@ -38,6 +38,7 @@ macro_rules! display_as_debug {
 display_as_debug!(Ignored, StepDown, Learned);
 
 impl Display for Note {
+    #[expect(clippy::too_many_lines, reason = "one short arm for each event")]
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
             Note::Opened { incarnation, promised, unknown, loss } => {

@@ -70,6 +70,7 @@ fn a_tidy_tree_breaks_no_rule() {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "one case for each rule")]
 fn every_rule_fires() {
     let long = format!("//! {}\n", "x".repeat(117));
     let half_done = concat!("//! Half done.\nfn f() {\n    to", "do!()\n}\n");

@@ -21,9 +21,11 @@ pub(crate) struct OldProgram {
 pub(crate) struct OldType {
     pub version: u32,
     pub initial: fn() -> Facts,
-    /// Applies a command to a snapshot, or else calls `expire`. Returns the reply and the state.
-    pub change: fn(&Facts, Option<&[u8]>, &Context) -> (Vec<u8>, Facts),
+    pub change: Transition,
 }
+
+/// Applies a command to a snapshot, or else calls `expire`. Returns the reply and the state.
+type Transition = fn(&Facts, Option<&[u8]>, &Context) -> (Vec<u8>, Facts);
 
 impl OldType {
     pub fn of<Old: StateMachine>() -> Self {
