@@ -145,6 +145,9 @@ impl Simulation {
     #[track_caller]
     pub fn check(&self, seeds: Range<u64>) {
         let Some(FailedRun { seed, violation, scenario, .. }) = self.find(seeds) else { return };
+        // A test captures `eprintln!`, and shrinking may take minutes.
+        let notice = format!("seed {seed} fails: {violation}\nshrinking it...\n");
+        _ = std::io::Write::write_all(&mut std::io::stderr(), notice.as_bytes());
         let (violation, scenario) =
             self.shrink(&scenario).map_or((violation, scenario), |it| (it.violation, it.scenario));
         panic!("seed {seed} fails: {violation}\n\n{scenario}");
