@@ -257,7 +257,7 @@ impl<S: Service> Node<S> {
             Replica::new(&config, recovered, (history.clone(), epoch_config), journal.ticket(), now, &mut rng);
         replica.set_program(machine.service().program());
         let scrubber = Scrubber::new(now, config.options.scrub_pause).inspect(|_| journal.read_snapshots_back());
-        let node = Self {
+        let mut node = Self {
             scrubber,
             watches: Watches::new(config.options.watch_memory),
             check_debts: (now, Debts::new(&config.options.limits)),
@@ -294,6 +294,7 @@ impl<S: Service> Node<S> {
             answers: Vec::new(),
             latencies: Latencies::default(),
         };
+        node.replica.witness.record_state_hash(node.applied, node.memory.state_hash);
         node.check_replay(recorded)
     }
 

@@ -8,8 +8,6 @@ use iosdb_core::{
 };
 use iosdb_store::{Operation, Store};
 
-/// The documented number of indexes between two comparisons of the states.
-const INDEXES_PER_COMPARISON: u64 = 64;
 const LEASE: LeaseId = LeaseId(7);
 const GRANT: Operation<'static> = Operation::Grant { lease: LEASE, ttl: Span::secs(3600) };
 
@@ -34,13 +32,6 @@ fn states_with_the_same_revision_differ_in_their_fingerprints() {
         &[GRANT, put, Operation::Compact { revision: Revision(1) }],
     ] {
         assert_ne!(fingerprint(wrong), fingerprint(&[GRANT, put]), "{wrong:?}");
-    }
-}
-
-fn write_until_comparison(cluster: &mut Cluster) {
-    let compared = (leader(cluster).applied().0 + 1).next_multiple_of(INDEXES_PER_COMPARISON);
-    while leader(cluster).applied().0 < compared && cluster.observer.faults.is_empty() {
-        write(cluster, Operation::put(b"key", b"value"));
     }
 }
 
@@ -70,14 +61,16 @@ fn only_the_member_with_a_wrong_state_stops_whatever_the_quorum_system() {
         leader(cluster);
         // Neither an earlier agreement nor a restart with a snapshot may hide the difference.
         absent.iter().for_each(|id| cluster.stop(NodeId(*id)));
-        write_until_comparison(cluster);
+        for _ in 0..64 {
+            write(cluster, Operation::put(b"key", b"value"));
+        }
         absent.iter().for_each(|id| start(cluster, *id));
         run_timeouts(cluster, 2);
         assert_eq!(cluster.observer.faults, []);
 
         assert_eq!(leader(cluster).id(), NodeId(0));
+        // No write follows.
         ask(cluster, Body::Register);
-        write_until_comparison(cluster);
         run_timeouts(cluster, 1);
         let faults = &cluster.observer.faults;
         assert!(matches!(faults[..], [(id, Fault::State { .. })] if id.0 == *stops), "{faults:?}");

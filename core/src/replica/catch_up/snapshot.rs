@@ -334,7 +334,7 @@ impl Replica {
             self.catch_up.retention.exempt = (0, 0);
         }
         self.member.paxos.install(meta, history);
-        self.witness.clear_checkpoints();
+        self.witness.record_state_hash(index, state_hash);
         let leader = self.member.other_leader();
         self.requests.refuse_up_to(turn, index, leader);
         self.forwards.refuse_up_to(turn, index, leader);

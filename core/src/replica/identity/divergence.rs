@@ -2,9 +2,9 @@
 //!
 //! Replicas that executed the same batches have the same state, unless memory was damaged, a service is not
 //! deterministic, or Ios has a bug. Nothing else in the protocol would notice: reads would be answered from a wrong
-//! state, and snapshots would spread it. So each replica records the hash of its state at every [`CHECKPOINT_EVERY`]th
-//! index, and sends the newest of these *checkpoints* with its heartbeat acknowledgements. The leader compares the
-//! reported hash with its own hash at that index.
+//! state, and snapshots would spread it. So each replica records the hash of its state after every index, and sends the
+//! newest of these *checkpoints* with its heartbeat acknowledgements. The leader compares the reported hash with its
+//! own hash at that index. So a difference shows within a few heartbeats, however quiet the cluster is.
 //!
 //! Two different hashes do not show which replica is wrong. So a majority of the members decides, regardless of the
 //! quorum system. Readers are compared too, but do not count:
@@ -27,48 +27,52 @@ use crate::{
 };
 use alloc::collections::{BTreeMap, VecDeque};
 
-/// The state hash is recorded at every index that is a multiple of this.
-pub const CHECKPOINT_EVERY: u64 = 64;
 /// Maximum number of checkpoints kept. If the leader does not have the checkpoint that a follower reports, the follower
 /// is not compared until it reports a checkpoint that the leader has.
-const CHECKPOINTS_MAX: usize = 128;
+const CHECKPOINTS_MAX: usize = 8192;
 
 /// This replica's checkpoints and, if it leads, the results of comparing them with those of the followers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Checkpoints {
-    /// The latest checkpoints of this replica, in ascending order. Each is an index and the state hash after that
-    /// index.
-    own: VecDeque<(Index, u64)>,
-    /// At a leader: the index at which each follower was last compared, and whether it agreed.
-    compared: BTreeMap<NodeId, (Index, bool)>,
+    /// The state hashes after consecutive indexes, up to `last`.
+    own: VecDeque<u64>,
+    last: Index,
+    compared: BTreeMap<NodeId, Comparison>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Comparison {
+    Agrees(Index),
+    /// The disputed index, with the leader's hash. It stays until it is decided. Otherwise a follower that is always a
+    /// little ahead of the others would never be contradicted by them.
+    Differs(Index, u64),
 }
 
 impl Checkpoints {
     fn at(&self, index: Index) -> Option<u64> {
-        let position = self.own.binary_search_by_key(&index, |(at, _)| *at).ok()?;
-        Some(self.own[position].1)
+        let age = self.last.0.checked_sub(index.0)?;
+        self.own.iter().nth_back(age.try_into().ok()?).copied()
     }
 }
 
 impl Witness {
-    /// Records the hash of the state after `index`.
+    /// Records the hash of the state after `index`, which an execution or a snapshot has brought about.
+    #[inline]
     pub fn record_state_hash(&mut self, index: Index, state_hash: u64) {
-        if index.0.is_multiple_of(CHECKPOINT_EVERY) {
-            if self.checkpoints.own.len() == CHECKPOINTS_MAX {
-                self.checkpoints.own.pop_front();
-            }
-            self.checkpoints.own.push_back((index, state_hash));
+        let Checkpoints { own, last, .. } = &mut self.checkpoints;
+        if index != last.next() {
+            own.clear();
+        } else if own.len() == CHECKPOINTS_MAX {
+            own.pop_front();
         }
-    }
-
-    /// Drops all checkpoints, because a snapshot has replaced the state.
-    pub(crate) fn clear_checkpoints(&mut self) {
-        self.checkpoints.own.clear();
+        own.push_back(state_hash);
+        *last = index;
     }
 
     /// The newest checkpoint, for the acknowledgement of a heartbeat.
     pub(crate) fn checkpoint(&self) -> Option<(Index, u64)> {
-        self.checkpoints.own.back().copied()
+        let Checkpoints { own, last, .. } = &self.checkpoints;
+        own.back().filter(|_| *last > Index::ZERO).map(|state_hash| (*last, *state_hash))
     }
 
     /// Drops the results of the state hash comparisons that this node made as leader of an earlier view.
@@ -82,21 +86,29 @@ impl Replica {
     pub(crate) fn compare_state(&mut self, turn: &mut Turn, from: NodeId, checkpoint: Option<(Index, u64)>) {
         let Some((index, follower_hash)) = checkpoint else { return };
         let Some(state_hash) = self.witness.checkpoints.at(index) else { return };
-        let (voters, member_count) = (self.member.voters(), self.member.voters().len());
-        let majority = member_count / 2 + 1;
-        self.witness.checkpoints.compared.insert(from, (index, follower_hash == state_hash));
+        let compared = &mut self.witness.checkpoints.compared;
         if follower_hash == state_hash {
+            compared.insert(from, Comparison::Agrees(index));
             return;
         }
         turn.note(Note::StateDiffers { from, index });
-        let compared =
-            self.witness.checkpoints.compared.iter().filter(|(id, _)| voters.contains(**id)).map(|(_, it)| it);
-        let differing_count = compared.clone().filter(|(_, agrees)| !agrees).count();
+        let newest = Comparison::Differs(index, state_hash);
+        let (index, state_hash) = match compared.get(&from) {
+            Some(&Comparison::Differs(disputed, state_hash)) => (disputed, state_hash),
+            _ => (index, state_hash),
+        };
+        compared.insert(from, Comparison::Differs(index, state_hash));
+        let voters = self.member.voters();
+        let majority = voters.len() / 2 + 1;
+        let of_voters = || compared.iter().filter(|(id, _)| voters.contains(**id)).map(|(_, it)| it);
+        let differing_count = of_voters().filter(|it| matches!(it, Comparison::Differs(..))).count();
         let agreeing_count = usize::from(voters.contains(self.member.id))
-            + compared.filter(|(at, agrees)| *agrees && *at >= index).count();
-        if member_count - differing_count < majority {
+            + of_voters().filter(|it| matches!(it, Comparison::Agrees(at) if *at >= index)).count();
+        if voters.len() - differing_count < majority {
             self.stop_with_fault(Fault::State { index });
         } else if agreeing_count >= majority {
+            // The follower may no longer have the disputed checkpoint.
+            compared.insert(from, newest);
             turn.send_to(from, PeerMessage::Diverged { index, state_hash });
         }
     }
@@ -121,11 +133,12 @@ mod tests {
 
     #[test]
     fn only_the_newest_checkpoints_are_kept() {
-        let (mut witness, last) = (Witness::new(RecoveredVotes::NONE), CHECKPOINT_EVERY * CHECKPOINTS_MAX as u64);
-        let oldest = |witness: &Witness| [1, 2].map(|nth| witness.checkpoints.at(Index(nth * CHECKPOINT_EVERY)));
-        (1..last + CHECKPOINT_EVERY).for_each(|index| witness.record_state_hash(Index(index), index));
-        assert_eq!((oldest(&witness), witness.checkpoint()), ([Some(64), Some(128)], Some((Index(last), last))));
-        witness.record_state_hash(Index(last + CHECKPOINT_EVERY), 0);
-        assert_eq!(oldest(&witness), [None, Some(128)]);
+        let (mut witness, last) = (Witness::new(RecoveredVotes::NONE), CHECKPOINTS_MAX as u64 + 1);
+        let hashes = |witness: &Witness| [1, 2, last, last + 1].map(|index| witness.checkpoints.at(Index(index)));
+        (0..=last).for_each(|index| witness.record_state_hash(Index(index), index));
+        assert_eq!(hashes(&witness), [None, Some(2), Some(last), None]);
+        // A snapshot skips indexes.
+        witness.record_state_hash(Index(last + 2), 7);
+        assert_eq!((hashes(&witness), witness.checkpoint()), ([None; 4], Some((Index(last + 2), 7))));
     }
 }
