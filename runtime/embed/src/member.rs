@@ -370,9 +370,10 @@ fn start_error<M: StateMachine>(error: ServerError) -> Error {
             Error::Invalid(format!("data directory {data} is of another cluster, or of another `NAME` than {name:?}"))
         }
         ServerError::Open { error: OpenError::ReplayDiffers(_), .. } => Error::Invalid(format!(
-            "{error}. `apply` has changed, or is not deterministic. Run the previous program, which finds its data \
-             intact, and make the change depend on a new `VERSION`. If this program is the right one, empty the \
-             directory and `join`; or accept its result with one run in which `Config::check_replay` is false"
+            "{error}. `apply` has changed, or is not deterministic. If the other members run this program, the data \
+             of this one is wrong: empty its directory, and start it with `join`. Otherwise run their program, which \
+             finds the data intact, and make the change depend on a new `VERSION`. To accept the new result instead, \
+             run all members once with `Config::check_replay` set to false"
         )),
         other => other.into(),
     }
@@ -385,9 +386,9 @@ fn explain(end: thread::Result<End>, failure: Option<&String>) -> Result<(), Str
         (Ok(End::Fenced(Fault::Memory)), Some(why)) => why.clone(),
         (Ok(End::Fenced(Fault::State { index })), _) => format!(
             "up to index {index}, its replies or checksums differ from those of other members. Either `apply` is not \
-             deterministic (a HashMap, a clock, a field that is not saved), or the members run different versions of it"
+             deterministic (a HashMap, a clock, a field that is not saved), or it has changed without a new `VERSION`. \
+             Empty the directory of this member, and start it with `join` and the program that the others run"
         ),
-
         (Ok(End::Fenced(fault)), _) => fault.to_string(),
         (Ok(End::Poll(error)), _) => format!("cannot wait for events: {error}"),
         (Err(panic), _) => describe_panic(&*panic),

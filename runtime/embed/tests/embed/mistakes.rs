@@ -230,8 +230,10 @@ fn a_member_that_panics_or_replies_differently_stops_and_says_why() {
     let site = Site::new(3, "");
     let members = [0, 1].map(|id| site.start::<Notes>(id, Start::Bootstrap).unwrap());
     let odd = site.start::<Odd>(2, Start::Bootstrap).unwrap();
-    (0..130).for_each(|_| drop(members[0].propose("a".into()).unwrap()));
-    assert_fails(odd.wait(), "`apply` is not deterministic");
+    members[0].propose("a".into()).unwrap();
+    assert_fails(odd.wait(), "start it with `join` and the program that the others run");
+    std::fs::remove_dir_all(site.path("n2")).unwrap();
+    assert_eq!(site.start::<Notes>(2, Start::Join).unwrap().propose("b".into()).unwrap(), "ab");
 
     let site = Site::new(1, "");
     let fragile = site.start::<Fragile>(0, Start::Bootstrap).unwrap();
