@@ -386,9 +386,11 @@ fn id_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
 
 fn state_mismatch(subject: &Subject<'_>) -> Option<Diagnosis> {
     let Status { applied, state_hash, .. } = subject.status;
-    let diverged =
-        subject.others().find(|other| other.status.applied == *applied && other.status.state_hash != *state_hash)?;
-    let description = format!("its data differs from that of {} at index {applied}", diverged.status.node);
+    let comparable = subject.others().map(|other| &other.status).filter(|other| other.applied == *applied);
+    let (agreeing, differing): (Vec<&Status>, _) = comparable.partition(|other| other.state_hash == *state_hash);
+    // If most members agree, only the others are to blame.
+    let diverged = differing.first().filter(|_| agreeing.len() < differing.len())?;
+    let description = format!("its data differs from that of {} at index {applied}", diverged.node);
     problem(description, "keep copies of both data directories: each may hold writes that the other lacks")
 }
 

@@ -290,11 +290,13 @@ fn advice_for_a_foreign_cluster_at_a_member_address_has_stop_and_start_commands(
 }
 
 #[test]
-fn state_divergence_reports_both_members() {
+fn state_divergence_is_blamed_on_the_minority_or_on_both_sides_of_a_tie() {
     let members = [member(0, |_| ()), member(1, |report| report.status.state_hash = 2)];
     let findings = diagnose(&members);
     assert_eq!(findings.iter().map(|finding| finding.member).collect::<Vec<_>>(), [Some(0), Some(1)]);
     assert!(findings[1].description.contains("differs from that of n0 at index 10"), "{findings:?}");
+    let findings = diagnose(&[0, 1, 2].map(|id| member(id, |report| report.status.state_hash = u64::from(id % 2))));
+    assert_eq!(findings.iter().map(|finding| finding.member).collect::<Vec<_>>(), [Some(1)]);
 }
 
 #[test]
