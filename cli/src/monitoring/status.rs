@@ -8,7 +8,7 @@ use crate::{
 use iosdb_core::{Index, Place, message::Report};
 use iosdb_operator::{
     diagnosis::{Finding, diagnose, merge_shared},
-    members::{PolledMember, ask_all, place, statuses},
+    members::{PolledMember, ask_all, is_embedded, place, statuses},
 };
 use serde_json::{Value, json};
 
@@ -83,11 +83,18 @@ impl StatusReport<'_> {
         let mut heading = HEADING[..column_count].to_vec();
         let has_zones = self.members.iter().any(|member| self.place(member).is_some_and(|it| it.zone().is_some()));
         heading.extend(has_zones.then_some("ZONE"));
+        let has_programs = is_embedded(self.members);
+        heading.extend(has_programs.then_some("PROGRAM"));
         for (row, member) in rows.iter_mut().zip(self.members) {
             let place = self.place(member).unwrap_or_default();
             row.truncate(column_count);
             row[ROLE_COLUMN] = place.qualify(&row[ROLE_COLUMN]);
             row.extend(has_zones.then(|| place.zone().unwrap_or("-").to_owned()));
+            row.extend(has_programs.then(|| match program_versions(member) {
+                Some((own, cluster)) if own != cluster => format!("v{own}, acts as v{cluster}"),
+                Some((own, _)) => format!("v{own}"),
+                None => "?".to_owned(),
+            }));
         }
         let mut text = columns(&heading, &rows);
         self.problems().for_each(|finding| text += &format!("\n{}\n", finding.paragraph(self.members)));
@@ -136,6 +143,7 @@ impl StatusReport<'_> {
                 .map(|(heading, cell)| format!("{}={cell}", name(heading)))
                 .collect();
             named.extend(self.place(member).map(|it| format!("member_role={} zone={}", it.role, it.zone)));
+            named.extend(program_versions(member).map(|it| format!("program={} cluster_program={}", it.0, it.1)));
             named.join(" ")
         };
         let problems = self.problems().map(|finding| finding.to_line(self.members));
@@ -160,7 +168,7 @@ impl StatusReport<'_> {
         Value::from_iter(self.members.iter().enumerate().map(member_to_json))
     }
 
-    fn report_to_json(&self, Report { status, host, .. }: &Report) -> Value {
+    fn report_to_json(&self, Report { status, host, program, .. }: &Report) -> Value {
         json!({
             "node": status.node.0,
             "incarnation": status.incarnation.0,
@@ -183,8 +191,14 @@ impl StatusReport<'_> {
             "sync_p99_ns": host.sync_p99.0,
             "uptime_ns": host.uptime.0,
             "version": host.version,
+            "program": program.map(|(own, _)| own),
+            "cluster_program": program.map(|(_, cluster)| cluster),
         })
     }
+}
+
+fn program_versions(member: &PolledMember) -> Option<(u32, u32)> {
+    member.answer.as_ref().ok()?.program
 }
 
 #[cfg(test)]
@@ -196,6 +210,22 @@ mod tests {
 
     fn exit_code(members: &[PolledMember]) -> Exit {
         exit_code_of(members, &diagnose(members))
+    }
+
+    #[test]
+    fn embedded_members_show_their_versions_and_get_advice_for_their_program() {
+        let embedded = |id, own| PolledMember { start: None, ..member(id, |report| report.program = Some((own, 1))) };
+        let members = [embedded(0, 1), embedded(1, 2), PolledMember { start: None, ..silent(2) }];
+        expect![[r#"
+            NODE  ADDRESS         ROLE      VIEW  LEADER  COMMITTED  APPLIED  LAG  PROGRAM
+            n0    127.0.0.1:8080  leader    1.n0  n0      10         10       0    v1
+            n1    127.0.0.1:8081  follower  1.n0  n0      10         10       0    v2, acts as v1
+            n2    127.0.0.1:8082  ?         ?     ?       ?          ?        ?    ?
+
+            wrong  n2 at 127.0.0.1:8082: it does not answer (refused)
+                   start its program again, with `restart` (if its data is lost, let an empty directory take its place: start it with `join`)
+        "#]]
+            .assert_eq(&StatusReport { members: &members, findings: &diagnose(&members) }.table(NARROW_COLUMN_COUNT));
     }
 
     #[test]

@@ -150,6 +150,8 @@ pub struct Report {
     /// This setting and the next are the member's own.
     pub heartbeat: Span,
     pub election_timeout: Span,
+    /// For an embedded member: the newest version that its program knows, and the version of the cluster.
+    pub program: Option<(u32, u32)>,
     /// Filled in by the driver.
     pub host: Host,
 }
@@ -157,7 +159,7 @@ pub struct Report {
 tagged!(Report {
     1 status, 2 client_addresses, 3 queued, 4 kept, 5 kept_bytes, 6 lag, 7 usage, 8 launches, 9 host, 10 quotas,
     15 scrub, 16 behind_for, 17 quarantine, 18 forks, 19 refusal, 20 foreigners, 21 addresses, 30 is_left_out,
-    40 draft, 41 zones, 42 lagging, 43 heartbeat, 44 election_timeout,
+    40 draft, 41 zones, 42 lagging, 43 heartbeat, 44 election_timeout, 45 program,
 });
 
 impl Report {

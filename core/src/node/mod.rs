@@ -597,6 +597,7 @@ impl<S: Service> Node<S> {
             lagging: self.replica.lagging(self.now).iter().collect(),
             heartbeat: options.heartbeat,
             election_timeout: options.election_timeout,
+            program: self.replica.member.program_version(),
             host: Host::default(),
         }
     }

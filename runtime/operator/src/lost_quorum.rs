@@ -6,7 +6,7 @@ use crate::{
         Finding,
         advice::{Advice, is_new_cluster, recover},
     },
-    members::{PolledMember, StartInfo, is_reader, leader, member_names, statuses},
+    members::{PolledMember, StartInfo, is_embedded, is_reader, leader, member_names, statuses},
     serve_command::{Manager, pod_of},
 };
 use iosdb_config::{
@@ -74,7 +74,9 @@ pub fn lost_quorum(cluster: &Cluster, members: &[PolledMember]) -> Option<Findin
         "the data of {} is gone or may not vote, and the remaining members are not a quorum",
         member_names(lost_members)
     );
-    match takeover(members).filter(|_| sealed.is_empty() && !combining_saves_more(members, quorums)) {
+    // `ios recover` combines only disks of the store.
+    let combines = !sealed.is_empty() || !is_embedded(members) && combining_saves_more(members, quorums);
+    match takeover(members).filter(|_| !combines) {
         Some(advice) => Some(finding(&cause, advice.preceded_by("make sure that no newer disk can be brought back"))),
         None if members.iter().all(|it| it.lacks_data() || it.answer.is_ok()) && freshest(members).is_none() => None,
         None => Some(recovery_finding(&cause, lost_members, members)),

@@ -400,6 +400,11 @@ pub fn statuses(members: &[PolledMember]) -> impl Iterator<Item = &Status> {
     members.iter().filter_map(PolledMember::status)
 }
 
+/// Whether the members are programs with a type of their own, for which the commands of the store's server do nothing.
+pub fn is_embedded(members: &[PolledMember]) -> bool {
+    members.iter().any(|member| member.answer.as_ref().is_ok_and(|report| report.program.is_some()))
+}
+
 /// The leader of `cluster`. If several members claim to lead, the one with the highest view.
 pub fn leader_of(members: &[PolledMember], cluster: ClusterId) -> Option<&PolledMember> {
     let leads = |status: &&Status| status.role == Role::Leader && status.cluster == Some(cluster);

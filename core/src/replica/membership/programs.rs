@@ -31,6 +31,11 @@ impl Member {
         programs.filter(|(id, program)| program.is_some() || self.members().contains(*id)).collect()
     }
 
+    /// The version of this member's program, and that of the cluster.
+    pub(crate) fn program_version(&self) -> Option<(u32, u32)> {
+        self.links.program.as_ref().map(|program| (program.version, self.links.version))
+    }
+
     pub(super) fn versions(&self) -> Option<Versions> {
         let members = self.programs().into_iter().filter_map(|(id, program)| Some((id, program?.version)));
         self.links.program.as_ref().map(|_| Versions { cluster: self.links.version, members: members.collect() })

@@ -54,7 +54,7 @@ fn diagnose_loopback(subject: &Subject<'_>) -> Option<Diagnosis> {
 }
 
 /// Detects an endpoint that is not a client port, or that does not serve this client.
-pub(super) fn wrong_port(member: &PolledMember) -> Option<Diagnosis> {
+pub(super) fn wrong_port(member: &PolledMember, all: &[PolledMember]) -> Option<Diagnosis> {
     let error = member.error()?;
     if let Some(advice) = access_advice(error) {
         return Some((error.to_string(), advice.into()));
@@ -62,7 +62,7 @@ pub(super) fn wrong_port(member: &PolledMember) -> Option<Diagnosis> {
     let port = member.endpoint.rsplit_once(':').filter(|_| member.has_wrong_port())?.1.parse().ok()?;
     let next_step = if member.node.is_some() {
         let mut next_step =
-            start(member).preceded_by("if its `client` address is right, stop the process that uses that port");
+            start(member, all).preceded_by("if its `client` address is right, stop the process that uses that port");
         next_step.commands.insert(0, find_listener(port));
         next_step
     } else {

@@ -2,7 +2,7 @@
 
 use super::statuses;
 use crate::{
-    members::{PolledMember, StartInfo},
+    members::{PolledMember, StartInfo, is_embedded},
     package,
     serve_command::{Manager, pod_of},
 };
@@ -40,7 +40,7 @@ impl Advice {
 }
 
 /// Advice to start a stopped member.
-pub fn start(member: &PolledMember) -> Advice {
+pub fn start(member: &PolledMember, all: &[PolledMember]) -> Advice {
     match (&member.start, member.node) {
         (Some(start), _) => match (start.manager(), pod_of(&start.launch.client)) {
             (Manager::Container, _) => "start its container; if that stops again, its log says why".into(),
@@ -50,6 +50,7 @@ pub fn start(member: &PolledMember) -> Advice {
             }
             _ => Advice::at(member, "start it again", [start.command()]),
         },
+        (None, Some(_)) if is_embedded(all) => "start its program again, with `restart`".into(),
         (None, Some(node)) => format!(
             "start it on its machine as before: by its service or container, or as in `ios serve --id {} --config \
              FILE --data DIRECTORY`",
@@ -101,7 +102,10 @@ pub fn is_new_cluster(all: &[PolledMember]) -> bool {
 }
 
 /// Advice to prepare the empty directory of a member of a new cluster.
-fn prepare(member: &PolledMember, id: &str) -> Advice {
+fn prepare(member: &PolledMember, all: &[PolledMember], id: &str) -> Advice {
+    if is_embedded(all) {
+        return "if it has never run, start its program like the others: with `bootstrap` or `restore=FILE`".into();
+    }
     let text = "if the others were restored from a backup, repeat that `ios restore` for this member; otherwise, if it \
         has never run, format its directory";
     match &member.start {
@@ -135,7 +139,7 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
             .into();
     }
     if is_new_cluster(all) {
-        return prepare(member, &id);
+        return prepare(member, all, &id);
     }
     if is_bootstrap_incomplete(all) {
         return REBUILD.into();
@@ -143,8 +147,7 @@ pub fn replace(member: &PolledMember, all: &[PolledMember]) -> Advice {
     let join_options = format!("--join {} --replace", other_endpoint(member, all));
     let text = "if its data is lost, let an empty directory take its place";
     let Some(start) = &member.start else {
-        // Only an embedded member answers without saying how it was started.
-        if member.quarantine().is_some() {
+        if is_embedded(all) {
             return format!("{text}: start it with `join`").into();
         }
         return format!("{text}: `ios serve --id {id} --config FILE --data DIRECTORY {join_options}`").into();

@@ -257,7 +257,7 @@ impl Subject<'_> {
 // ---- Current problems.
 
 fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -> Diagnosis {
-    if let Some(problem) = addresses::wrong_port(member) {
+    if let Some(problem) = addresses::wrong_port(member, all) {
         return problem;
     }
     if member.waits_without_data() {
@@ -301,11 +301,11 @@ fn unresponsive(member: &PolledMember, error: &NoReport, all: &[PolledMember]) -
     let port = member.endpoint.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     if let Some(port) = port.filter(|_| member.is_connected) {
         let description = format!("a process listens at its address, but does not answer as a member ({error})");
-        let mut advice = start(member).preceded_by("find that process and stop it");
+        let mut advice = start(member, all).preceded_by("find that process and stop it");
         advice.commands.insert(0, find_listener(port));
         return (description, advice);
     }
-    let mut advice = start(member);
+    let mut advice = start(member, all);
     if let Some((systemctl, unit)) = member.start.as_ref().and_then(StartInfo::service) {
         let journalctl = systemctl.replace("systemctl", "journalctl");
         advice.text += &format!(
