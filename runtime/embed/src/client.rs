@@ -54,22 +54,27 @@ impl<M: StateMachine> Client<M> {
     }
 
     /// Repeats `query` whenever the state has changed since its last answer, until `is_enough` accepts an answer. No
-    /// change is overlooked, but one answer may cover several. Returns `None` after `timeout`.
+    /// change is overlooked, but one answer may cover several.
+    ///
+    /// After `timeout`, one last query decides. So `None` is an answer of the cluster, and a lost quorum is an error.
     pub fn query_until(
         &self,
         query: M::Query,
         timeout: Duration,
-        is_enough: impl FnMut(&M::Answer) -> bool,
+        mut is_enough: impl FnMut(&M::Answer) -> bool,
     ) -> Result<Option<M::Answer>, Error> {
-        let (mut clock, mut wait) = (Clock::default(), pin!(self.query_until_async(query, is_enough)));
+        let (request, mut clock) = (encode(Request::<M>::Query(query))?, Clock::default());
         let deadline = clock.now() + timeout.into();
-        loop {
-            match park_once_for(wait.as_mut(), deadline.since(clock.now()).into()) {
-                Poll::Ready(answer) => return answer.map(Some),
-                Poll::Pending if clock.now() >= deadline => return Ok(None),
-                Poll::Pending => {}
+        {
+            let mut wait = pin!(self.repeat_until(&request, &mut is_enough));
+            while clock.now() < deadline {
+                if let Poll::Ready(answer) = park_once_for(wait.as_mut(), deadline.since(clock.now()).into()) {
+                    return answer.map(Some);
+                }
             }
         }
+        let last = block_on(self.while_running(async { Ok(self.service.send(Access::Read, request.into()).await?) }))?;
+        Ok(Some(decode_reply(&last.reply)?).filter(is_enough))
     }
 
     /// Like [`Client::propose`], on any executor. The command of a dropped future may still be executed.
@@ -85,12 +90,19 @@ impl<M: StateMachine> Client<M> {
     pub async fn query_until_async(
         &self,
         query: M::Query,
+        is_enough: impl FnMut(&M::Answer) -> bool,
+    ) -> Result<M::Answer, Error> {
+        self.repeat_until(&encode(Request::<M>::Query(query))?, is_enough).await
+    }
+
+    async fn repeat_until(
+        &self,
+        request: &[u8],
         mut is_enough: impl FnMut(&M::Answer) -> bool,
     ) -> Result<M::Answer, Error> {
-        let request = encode(Request::<M>::Query(query))?;
         self.while_running(async {
             loop {
-                let Answer { revision, reply } = self.service.send(Access::Read, request.clone().into()).await?;
+                let Answer { revision, reply } = self.service.send(Access::Read, request.to_vec().into()).await?;
                 if let Some(answer) = Some(decode_reply(&reply)?).filter(&mut is_enough) {
                     return Ok(answer);
                 }

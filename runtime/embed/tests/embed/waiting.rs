@@ -4,7 +4,7 @@ use crate::{
     Site, assert_fails, eventually,
     queue::{Command, Queue, Reply, simulation::simulation},
 };
-use iosdb_embed::{Client, Context, Span, Start, StateMachine, Time};
+use iosdb_embed::{Client, Config, Context, Span, Start, StateMachine, Time};
 use iosdb_sim::{Applied, News, Random, Request, Simulation};
 use serde::{Deserialize, Serialize};
 use std::{fs, sync::mpsc, thread, time::Duration};
@@ -166,6 +166,8 @@ fn waits_and_claims_outlast_a_failover_and_a_restore() {
     eventually(|| (other.query_local(()).unwrap() == 1).then_some(()));
     members[(leader + 2) % 3].stop().unwrap();
     assert_eq!(other.query_local(()).unwrap(), 1);
+    let impatient = Client::<Queue>::new(&Config { timeout: Duration::from_millis(300), ..site.config }).unwrap();
+    assert!(impatient.query_until((), Duration::from_millis(50), |_| false).is_err(), "there is no quorum");
 }
 
 #[test]
