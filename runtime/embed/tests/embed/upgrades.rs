@@ -386,7 +386,7 @@ fn seeds_reach_the_new_command_with_and_without_an_upgrade() {
 #[test]
 fn the_simulator_finds_each_change_that_does_not_wait_for_its_version() {
     let text = "upgrade n0\nupgrade n1\nupgrade n2\ncrash all for=10ms\nwait 2s
-        c0 propose Push \" job\"\nc0 propose Claim 50000000\nc0 propose Pause true";
+        c0 propose Push \" job\"\nc0 propose Claim 50ms\nc0 propose Pause true";
     for (simulation, why) in [
         (upgrade::<EARLY_RULE>(), "Give the type a new `VERSION`"),
         (upgrade::<EARLY_FIELD>(), "the old program"),
