@@ -3,13 +3,14 @@
 //! a slow task does not delay tasks of other kinds.
 
 use crate::{
+    durable::remove_unlocked_parts,
     error::{BackupError, Mistake, RequestError},
     input::is_encrypted,
     job::{Destination, Job, ask, copy_from_any_source},
     keys,
     location::Location,
     notice::Notice,
-    target::{Target, Writer, remove_unlocked_parts},
+    target::{Target, Writer},
     timeline::timelines,
 };
 use bytes::Bytes;

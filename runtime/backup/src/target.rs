@@ -1,7 +1,7 @@
 //! The target of a backup: a stream, an object in S3, or a file that has a temporary name until it is complete.
 
 use crate::{
-    durable::{directory_of, sync_parent},
+    durable::{directory_of, remove_unlocked_parts, sync_parent},
     error::{BackupError, Mistake, io_error},
     input::{is_backup, is_encrypted},
     keys::{Output, Recipient},
@@ -16,7 +16,7 @@ use rustix::fs::{FlockOperation, OFlags, flock};
 use std::{
     collections::BTreeMap,
     fs::{self, File, Metadata},
-    io::{self, ErrorKind, IsTerminal, Write},
+    io::{self, IsTerminal, Write},
     os::{
         fd::AsFd,
         unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt},
@@ -290,26 +290,6 @@ pub fn remove_abandoned(path: &Path) {
     remove_unlocked_parts(directory_of(path), |name| {
         path.file_name() == Some(name.as_ref()) || Dated::parse(path, name).is_some()
     });
-}
-
-pub(crate) fn remove_unlocked_parts(directory: &Path, is_ours: impl Fn(&str) -> bool) {
-    let is_unfinished = |name: &str| {
-        name.strip_suffix(".part")
-            .and_then(|name| name.rsplit_once('.'))
-            .is_some_and(|(name, pid)| pid.parse::<u32>().is_ok() && is_ours(name))
-    };
-    // An unreadable directory is ignored here. The error surfaces when the backup is written.
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        if is_unfinished(&entry.file_name().to_string_lossy())
-            && entry.file_type().is_ok_and(|kind| kind.is_file())
-            && let Ok(file) = open_file(&entry.path(), OFlags::WRONLY)
-            && flock(&file, FlockOperation::NonBlockingLockExclusive).is_ok()
-            && let Err(error) = fs::remove_file(entry.path())
-            && error.kind() != ErrorKind::NotFound
-        {
-            tracing::error!("cannot remove the unfinished backup {}: {error}", entry.path().display());
-        }
-    }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use iosdb_core::{
 use iosdb_operator::{
     Cluster,
     backup::{self, CopyError, Sha256, Source, not_a_snapshot},
-    durable::sync_parent,
+    durable::{directory_of, remove_unlocked_parts, sync_parent},
 };
 use iosdb_remote::driver::find_cluster;
 use iosdb_typed::{StateMachine, Typed};
@@ -35,7 +35,8 @@ pub(crate) fn take(access: &Cluster, revision: Revision, path: &Path) -> Result<
     }
     let cluster = find_cluster(&access.endpoints, access.tls.as_ref(), access.timeout)
         .map_err(|why| Error::Backup(format!("no backup was taken: {why}")))?;
-    let part = path.with_added_extension(format!("{:08x}.part", iosdb_net::random().map_err(unwritable(path))? as u32));
+    remove_unlocked_parts(directory_of(path), |name| path.file_name() == Some(name.as_ref()));
+    let part = path.with_added_extension(format!("{}.part", iosdb_net::random().map_err(unwritable(path))? as u32));
     backup::copy_from_any(access, cluster, revision, |source| {
         copy(source, (access, cluster), (&part, path)).inspect_err(|_| _ = fs::remove_file(&part))
     })
@@ -48,6 +49,8 @@ fn copy(
 ) -> Result<(), CopyError<Error>> {
     let fatal = |error| CopyError::Fatal(unwritable(path)(error));
     let file = File::options().write(true).create_new(true).mode(0o600).open(part).map_err(fatal)?;
+    // Where this fails for lack of locks, `remove_unlocked_parts` cannot lock the file either.
+    _ = file.try_lock();
     let (snapshot, head) = source.begin(access, cluster)?;
     let (mut encoder, line) = Encoder::<(), Sha256>::begin(&head);
     let (mut output, mut unsynced) = (GzEncoder::new(&file, Compression::fast()), 0);

@@ -1,7 +1,9 @@
 //! Makes the names of new files and directories survive a power loss. A sync of a file does not cover its name.
 
+use iosdb_server::GuardedPath;
+use rustix::fs::OFlags;
 use std::{
-    fs::{DirBuilder, File},
+    fs::{self, DirBuilder, File},
     io::{self, ErrorKind},
     os::unix::fs::DirBuilderExt,
     path::Path,
@@ -41,6 +43,27 @@ pub fn create_directory(path: &Path, mode: u32) -> io::Result<()> {
 pub fn create_ancestors(path: &Path) -> io::Result<()> {
     let ancestors: Vec<&Path> = path.ancestors().skip(1).filter(|it| it.file_name().is_some()).collect();
     ancestors.into_iter().rev().try_for_each(|directory| create_directory(directory, 0o777))
+}
+
+/// Removes the files `NAME.NUMBER.part` of killed processes. A process that still writes such a file holds its lock.
+pub fn remove_unlocked_parts(directory: &Path, is_ours: impl Fn(&str) -> bool) {
+    let is_unfinished = |name: &str| {
+        name.strip_suffix(".part")
+            .and_then(|name| name.rsplit_once('.'))
+            .is_some_and(|(name, pid)| pid.parse::<u32>().is_ok() && is_ours(name))
+    };
+    // An unreadable directory is ignored here. The error surfaces when the backup is written.
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        if is_unfinished(&entry.file_name().to_string_lossy())
+            && entry.file_type().is_ok_and(|kind| kind.is_file())
+            && let Ok(file) = GuardedPath::new(&entry.path()).and_then(|path| path.open(OFlags::WRONLY))
+            && file.try_lock().is_ok()
+            && let Err(error) = fs::remove_file(entry.path())
+            && error.kind() != ErrorKind::NotFound
+        {
+            tracing::error!("cannot remove the unfinished backup {}: {error}", entry.path().display());
+        }
+    }
 }
 
 #[cfg(all(test, target_os = "linux"))]

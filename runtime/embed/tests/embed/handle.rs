@@ -51,7 +51,9 @@ fn a_follower_with_tls_proposes_reads_backs_up_and_removes_the_leader() {
     let (old, follower) = (&members[usize::from(leader.0)], &members[usize::from(leader.0 + 1) % 3]);
     thread::scope(|scope| (0..20).for_each(|_| _ = scope.spawn(|| follower.propose(transfer(1, 2, 1)).unwrap())));
     assert_eq!(follower.query(2).unwrap(), 130);
+    fs::write(site.path("backup.7.part"), "of a killed process").unwrap();
     follower.backup(site.path("backup")).unwrap();
+    assert!(!site.path("backup.7.part").exists());
 
     let leaders = follower.leaders();
     let successor = thread::spawn(move || leaders.flatten().find(|id| *id != leader));
