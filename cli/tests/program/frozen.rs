@@ -55,19 +55,6 @@ fn unpack(from: &Path, to: &Path) {
     }
 }
 
-/// Unpacks the data directory of a folder. One with the old layout is never taken for empty, and the advice moves it.
-fn unpack_data(cluster: &Cluster, folder: &Path) {
-    unpack(&folder.join("data"), &cluster.data(0));
-    if !cluster.disk(0).exists() {
-        let [advice, ..] = ["serve --init --data n0", "init --data n0", "fsck n0"].map(|line| {
-            let (code, text) = code_and_text(&mut command(cluster, line));
-            assert!(code == 2 && text.contains("the layout of an earlier version"), "{line}: {text}");
-            text
-        });
-        stdout(Command::new("sh").args(["-c", advice.lines().last().unwrap()]).current_dir(&cluster.root));
-    }
-}
-
 /// The first difference that a script which parses the JSON could notice. `new` may have additional fields. Without
 /// `is_exact`, only the names and types of fields are compared, not their values.
 fn difference(old: &Value, new: &Value, is_exact: bool) -> Option<String> {
@@ -126,7 +113,7 @@ fn assert_has_the_users(cluster: &Cluster) {
 fn data_directories_open_and_json_keeps_its_fields() {
     for folder in folders() {
         let mut cluster = blank(1);
-        unpack_data(&cluster, &folder);
+        unpack(&folder.join("data"), &cluster.data(0));
         std::os::unix::fs::symlink(folder.join("archive"), cluster.root.path().join("archive")).unwrap();
         assert_success(&command(&cluster, "fsck").arg(cluster.data(0)).output().unwrap());
         cluster.start_member(0);
