@@ -84,6 +84,7 @@ pub(crate) struct HostInfo {
     pub(crate) usage_sampler: UsageSampler,
     /// Whether records are synced to disk.
     pub(crate) is_durable: bool,
+    pub(crate) configured_role: iosdb_core::Role,
     /// The peer address of every member, as `host:port`.
     pub(crate) peers: BTreeMap<NodeId, String>,
     /// How many open files the member needs when it has the maximum number of connections.
@@ -163,6 +164,7 @@ impl HostInfo {
             recent_elections: recent.count() as u64,
             peer_addresses: self.peers.clone(),
             durable: self.is_durable,
+            configured_role: self.configured_role,
             sync_p99: sync_times.p99(),
             sync_median: sync_times.recent.median(),
             disk,
@@ -314,6 +316,7 @@ mod tests {
         let mut host_info = HostInfo {
             usage_sampler: UsageSampler::start(&std::env::temp_dir()).unwrap(),
             is_durable: true,
+            configured_role: Default::default(),
             peers: BTreeMap::new(),
             open_files_needed: 20,
             started_at: Time(5),

@@ -320,6 +320,7 @@ fn open<S: Service + Send>(
     let host_info = HostInfo {
         usage_sampler: UsageSampler::start(&config.data).map_err(system_error("start a thread"))?,
         is_durable: config.persistence != Persistence::None,
+        configured_role: config.configuration.role(config.node),
         peers: config.peers.clone(),
         open_files_needed: open_files::needed(config.limits),
         started_at: clock.now(),

@@ -125,7 +125,8 @@ pub fn run(global: &Global, command: &MemberCommand) -> Result<Exit, CommandErro
         MemberCommand::Ls => return list(global, &operator.roster()?),
         MemberCommand::Reserve(reserve) => (reserve.edit(global, &operator.roster()?)?, false),
         MemberCommand::Add { members, place, force } => {
-            (place.apply(global, &operator.roster()?, Edit { add: members.ids(), ..members.edit() })?, force)
+            let edit = Edit { add: members.ids(), ..members.edit() };
+            (place.apply(global, &operator.roster_for(&edit)?, edit)?, force)
         }
         MemberCommand::Set(set) => (set.edit(&operator.roster()?)?, false),
         MemberCommand::Remove(members) => (Edit { remove: members.ids(), ..members.edit() }, false),

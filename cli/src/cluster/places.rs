@@ -7,15 +7,17 @@ use crate::{
         Global,
         selection::{select, unknown},
     },
+    process::output::notice,
 };
 use clap::Args;
+use iosdb_client::driver::ask_report;
 use iosdb_core::{Addresses, Edit, NodeId, QuorumSpec, Role, Roster, Setting};
 use std::collections::BTreeMap;
 
 /// The role and the zone of new members.
 #[derive(Args, Clone, Debug)]
 pub struct NewPlace {
-    /// preferred, voter, tiebreaker or reader. By default that of the reservation or the configuration file, or voter
+    /// preferred, voter, tiebreaker or reader. By default the role in their reservations or configuration files
     #[arg(long)]
     role: Option<Role>,
     /// Their site. By default the zone in their own configuration files
@@ -50,7 +52,14 @@ fn in_zone(zone: &str) -> Addresses {
 
 impl NewPlace {
     pub fn role(&self, global: &Global, roster: &Roster, id: NodeId) -> Result<Role, CommandError> {
-        Ok(match self.role.or(roster.reservations.get(&id).map(|reservation| reservation.role)) {
+        let reserved = roster.reservations.get(&id).map(|reservation| reservation.role);
+        let configured = || {
+            let (cluster, address) = (global.cluster(), roster.learners.get(&id)?.addresses.client.as_ref()?);
+            let report = ask_report(cluster.at(address), cluster.member_timeout());
+            let report = report.inspect_err(|why| notice(format_args!("warning: {id} does not tell its role: {why}")));
+            Some(report.ok()?.host.configured_role).filter(|role| *role != Role::Voter)
+        };
+        Ok(match self.role.or(reserved).or_else(configured) {
             Some(role) => role,
             None if global.config.is_some() => connection::file(global)?.configuration.role(id),
             None => Role::Voter,

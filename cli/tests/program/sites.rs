@@ -79,6 +79,18 @@ fn the_layouts_of_the_page_survive_what_it_says() {
 }
 
 #[test]
+fn a_new_member_gets_the_role_in_its_own_file() {
+    let mut cluster = Cluster::start(3, "");
+    cluster.leader();
+    let id = cluster.add_machine();
+    cluster.edit_config(|text| text + "role = \"reader\"\n");
+    cluster.start_new_disk(id, &[]);
+    eventually("it has read its file", || cluster.status(id).is_some());
+    cluster.edit_config(|text| text.replace("role = \"reader\"\n", ""));
+    expect(&cluster, "member add 3", 0, "the role reader");
+}
+
+#[test]
 fn roles_and_zones_are_set_in_one_epoch_and_shown_everywhere() {
     let mut cluster = Cluster::start(3, "");
     cluster.leader();

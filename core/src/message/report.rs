@@ -336,12 +336,14 @@ pub struct Host {
     pub certificate: Option<Certificate>,
     /// Whether programs on the member's machine are `root` without a login.
     pub root_on_loopback: bool,
+    /// The role in the member's own configuration. A new member gets it by default.
+    pub configured_role: crate::Role,
 }
 
 tagged!(Host {
     1 version, 2 uptime, 3 unix_ns, 4 recent_elections, 5 peer_addresses, 6 durable, 7 sync_p99, 8 disk, 9 memory,
     10 clients, 11 files, 12 storage, 13 loopback, 14 commit_wait, 15 client_memory, 16 refusals, 17 certificate,
-    19 root_on_loopback, 30 sync_median, 31 round_trips,
+    19 root_on_loopback, 30 sync_median, 31 round_trips, 32 configured_role,
 });
 
 /// How many times a member has refused clients because it had reached one of its limits.

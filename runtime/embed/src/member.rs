@@ -327,7 +327,7 @@ impl<M: StateMachine + Send> Program for Embedded<'_, M> {
             let reservation = Reservation {
                 addresses: self.settings.options.addresses[id].clone(),
                 promotes: true,
-                role: iosdb_core::Role::Voter,
+                role: self.settings.configuration.role(*id),
             };
             let edit = Edit { reserve: [(*id, reservation)].into(), ..Edit::default() };
             if let Err(why) = self.others.operator().and_then(|mut operator| Ok(operator.change(&edit, false)?)) {

@@ -144,6 +144,20 @@ impl Operator {
         self.errors.errors().any(|error| matches!(error, MemberError::TimedOut))
     }
 
+    /// The roster in which all new members of `edit` have joined as learners. Waits for that until the timeout.
+    pub fn roster_for(&mut self, edit: &Edit) -> Result<Roster, ChangeError> {
+        let deadline = self.clock.now() + self.timeout;
+        loop {
+            let roster = self.roster()?;
+            self.deadline = deadline;
+            match roster.edited(edit) {
+                Err(EditError::NotJoined(_)) if self.wait_before_retry() => {}
+                Err(error @ EditError::NotJoined(_)) => return Err(ChangeError::Edit(error)),
+                _ => return Ok(roster),
+            }
+        }
+    }
+
     fn poll_roster(&mut self) -> Result<Roster, ChangeError> {
         let started = self.clock.now();
         let result = self.race_for_roster(self.patience.min(self.deadline.since(started)).max(FIRST_TIMEOUT));
