@@ -6,10 +6,9 @@ use crate::{
     files::write,
     hosts::{Host, enter_router},
     outcome::{RunError, ensure, system_error, violation},
-    relay::Relay,
 };
 use iosdb::{options::variables, own_path};
-use iosdb_harness::{LocalCluster, MemberProcess, describe_exit};
+use iosdb_harness::{LocalCluster, MemberProcess, describe_exit, relay::Relay};
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
     fs::File,

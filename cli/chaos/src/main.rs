@@ -25,7 +25,6 @@
 
 mod arguments;
 mod plan;
-mod relay;
 mod members;
 mod slow_disk;
 mod test_cluster;

@@ -1,9 +1,8 @@
 //! Prepares members whose peer connections go through the relay, a TCP proxy that injects network faults. Clients
 //! connect directly.
 
-use crate::relay::Relay;
 use iosdb::{exit::CommandError, own_path};
-use iosdb_harness::{Addresses, LocalCluster, configuration, unique_loopback_address};
+use iosdb_harness::{Addresses, LocalCluster, configuration, relay::Relay, unique_loopback_address};
 use std::{cmp::Ordering, fs, net::SocketAddr, path::Path};
 
 /// A port on which nothing listens.

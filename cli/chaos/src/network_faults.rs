@@ -3,10 +3,10 @@
 
 use crate::{
     outcome::{FaultOutcome, RunError},
-    relay::{Delivery, LinkConditions},
     test_cluster::{TestCluster, no_effect, took_effect},
 };
 use iosdb_core::Span;
+use iosdb_harness::relay::{Delivery, LinkConditions};
 use rand::{Rng, seq::SliceRandom};
 
 /// Shortest and longest duration of a network fault.

@@ -7,11 +7,10 @@ use crate::{
     deployment::Deployment,
     load::{Load, Observations},
     outcome::{FaultOutcome, RunError, system_error, violation},
-    relay::Relay,
 };
 use iosdb::{exit::CommandError, signals::stop_flag};
 use iosdb_core::{Index, Revision, Span, Time};
-use iosdb_harness::{LocalCluster, MemberProcess};
+use iosdb_harness::{LocalCluster, MemberProcess, relay::Relay};
 use iosdb_net::clock::{Clock, until};
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};

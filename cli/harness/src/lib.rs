@@ -23,6 +23,7 @@ mod addresses;
 mod cluster;
 mod error;
 mod member;
+pub mod relay;
 
 pub use addresses::{Addresses, configuration, unique_loopback_address};
 pub use cluster::LocalCluster;

@@ -20,9 +20,8 @@ use iosdb_net::clock::{Clock, until};
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
 use rustix::net::sockopt::set_socket_recv_buffer_size;
-use socket2::SockRef;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io::{self, Read, Write},
     net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream},
     sync::{
@@ -197,7 +196,7 @@ impl Link {
 pub struct Relay {
     /// By the higher and the lower id.
     pairs: BTreeMap<(u8, u8), Arc<PairProxy>>,
-    /// The listening addresses: one for each pair in the order of `pairs`, or one for all.
+    /// The listening addresses: one for each dialer and listener in the order of their ids, or one for all.
     addresses: Vec<SocketAddr>,
     is_stopped: Arc<AtomicBool>,
 }
@@ -221,7 +220,7 @@ impl Relay {
     /// Starts a proxy for each pair of members. `members` are the real peer addresses. The proxies listen on `ip`.
     pub fn start(members: &[SocketAddr], ip: Ipv4Addr, seed: u64) -> io::Result<Self> {
         let mut relay = Self::new(members.len() as u8, seed);
-        for ids in relay.pairs.clone().into_keys() {
+        for ids in relay.routes() {
             relay.serve(TcpListener::bind((ip, 0))?, members.to_vec(), move |_| Some(ids))?;
         }
         Ok(relay)
@@ -229,10 +228,11 @@ impl Relay {
 
     /// Starts a transparent proxy for members that have a host each and the same port. They dial each other's real
     /// addresses, and the routes of this host must deliver those connections locally.
+    #[cfg(target_os = "linux")]
     pub fn intercept(members: &[SocketAddr], seed: u64) -> io::Result<Self> {
         let (mut relay, hosts) = (Self::new(members.len() as u8, seed), members.to_vec());
         let socket = TcpListener::bind((Ipv4Addr::UNSPECIFIED, members[0].port()))?;
-        SockRef::from(&socket).set_ip_transparent_v4(true)?;
+        socket2::SockRef::from(&socket).set_ip_transparent_v4(true)?;
         let id = move |address: SocketAddr| hosts.iter().position(|host| host.ip() == address.ip()).map(|id| id as u8);
         relay
             .serve(socket, members.to_vec(), move |end| id(end.peer_addr().ok()?).zip(id(end.local_addr().ok()?)))?;
@@ -274,9 +274,13 @@ impl Relay {
         })
     }
 
-    /// The address of the proxy through which member `dialer` reaches member `listener`. The listener has the lower id.
+    /// The address of the proxy through which member `dialer` reaches member `listener`.
     pub fn address(&self, dialer: u8, listener: u8) -> SocketAddr {
-        self.addresses[self.pairs.range(..(dialer, listener)).count()]
+        self.addresses[self.routes().range(..(dialer, listener)).count()]
+    }
+
+    fn routes(&self) -> BTreeSet<(u8, u8)> {
+        self.pairs.keys().flat_map(|&(higher, lower)| [(higher, lower), (lower, higher)]).collect()
     }
 
     /// Sets the conditions of the link from one member to another.
