@@ -14,7 +14,7 @@ const README: &str = include_str!("../../README.md");
 /// The client port of n0 in the README's cluster.
 const DEFAULT_BASE_PORT: u16 = 8080;
 
-/// Runs the transcript with the process id and ports of this test's cluster in place of those in the README.
+/// Runs the transcript with the ports of this test's cluster in place of those in the README.
 #[test]
 fn readme_transcript_matches() {
     tool("curl");
@@ -29,15 +29,14 @@ fn readme_transcript_matches() {
         let typed = pair[0].strip_prefix("Enter command: ");
         steps.extend(typed.map(|typed| (format!("echo '{typed}' | ios"), format!("{}\n", pair[1]))));
     }
-    assert!(steps.iter().any(|(command, _)| command.starts_with("kill -9 4711 ")), "a member is killed");
+    assert!(steps.iter().any(|(command, _)| command.starts_with("ios dev fault crash ")), "a member crashes");
     let (script, expected) = script(&steps);
-    let script = script.replace("4711", &dev.pid(0).as_raw_nonzero().to_string());
     let script = script.replace("127.0.0.1:12346", &format!("127.0.0.1:{}", dev.http_port(1)));
 
     let mut shell = Command::new("sh");
     clean(&mut shell);
     let endpoints: Vec<String> = (0..3).map(|id| format!("127.0.0.1:{}", dev.port + id)).collect();
-    shell.env("IOS_ENDPOINTS", endpoints.join(",")).env("IOS_TIMEOUT", "20s");
+    shell.env("IOS_ENDPOINTS", endpoints.join(",")).env("IOS_TIMEOUT", "20s").env("IOS_DEV_SOCKET", dev.socket());
     let output = shell.args(["-c", &script]).current_dir(root.path()).output().unwrap();
     let (printed, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert_eq!(printed, expected, "{errors}");
@@ -48,7 +47,5 @@ fn readme_transcript_matches() {
     let answer = tool("curl").args(["--fail", &console]).output().unwrap();
     assert!(answer.status.success(), "the console of n{member} does not answer after the transcript");
 
-    let data = dev.root();
     dev.stop();
-    fs::remove_dir_all(data).unwrap();
 }

@@ -139,7 +139,7 @@ fn warn_if_unoptimised(command: Option<&Command>) {
     match command {
         _ if !cfg!(debug_assertions) => {}
         Some(Command::Serve(_)) => tracing::warn!("{UNOPTIMISED}"),
-        Some(Command::Dev(_) | Command::Bench(_)) => output::notice(UNOPTIMISED),
+        Some(Command::Dev(dev::Dev { action: None, .. }) | Command::Bench(_)) => output::notice(UNOPTIMISED),
         _ => {}
     }
 }

@@ -86,6 +86,8 @@ pub struct ServerConfig {
     pub peers: BTreeMap<NodeId, String>,
     /// Where to listen for peers. If empty, at this member's address in `peers`.
     pub listen_peers: Vec<Port>,
+    /// The addresses of proxies, by the peer address that each stands for.
+    pub detours: BTreeMap<SocketAddr, SocketAddr>,
     /// TLS between members. If present, its field [`TlsSettings::peers`] must be set.
     pub peer_tls: Option<TlsSettings>,
     /// A certificate for one of these hosts passes as that of any member.
@@ -118,6 +120,7 @@ impl ServerConfig {
             options: Options::default(),
             peers,
             listen_peers: Vec::new(),
+            detours: BTreeMap::new(),
             peer_tls: None,
             admit_hosts: Vec::new(),
             insecure: false,
@@ -342,6 +345,7 @@ fn open<S: Service + Send>(
     let mut peers = Peers::new(config.node, &config.peers, &config.options, listener, &waker, &metrics, clock.now());
 
     peers.admit_hosts(&config.admit_hosts);
+    peers.detours.clone_from(&config.detours);
     let registered = peers.listener().register(poll.registry(), Source::PeerListener.token());
     registered.map_err(system_error("poll a listening socket"))?;
     if let Some(etcd) = listen(etcd, certificates.clients.as_ref())? {

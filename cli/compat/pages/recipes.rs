@@ -22,9 +22,8 @@ fn ten_minutes_page_works() {
     let mut terminal = Terminal::open(&Network::enter());
     terminal.follow(&start);
     tour.iter().for_each(|block| terminal.follow(block));
-    let pid = terminal.pid_of(2);
-    terminal.follow(&kill.replace("4711", &pid));
-    terminal.run("sh -c \"$(ios doctor | grep ' serve ')\" &");
+    terminal.follow(&kill);
+    terminal.run("ios dev fault restart n2");
     terminal.run("ios health --wait");
 }
 
@@ -112,9 +111,9 @@ fn release_patroni_fails_over() {
     terminal.follow(&second);
     let sql = |port, query| format!("psql -h 127.0.0.1 -p {port} -U postgres -Atc '{query}'");
 
-    let (pid, election) = (cluster.pid_of(0), "ios get /service/shop/leader -o json | grep -o '\"created\":[0-9]*'");
+    let election = "ios get /service/shop/leader -o json | grep -o '\"created\":[0-9]*'";
     let before = cluster.run(election);
-    cluster.run(&format!("kill -9 {pid}; sleep 25"));
+    cluster.run("ios dev fault crash n0 && sleep 25");
     assert_eq!(cluster.run(election), before, "Patroni keeps its lock although the leader of Ios was killed");
     terminal.run(&sql(5441, "create table orders as select 42 as id"));
     terminal.follow(&format!("$ {}\n42", sql(5442, "select id from orders")));

@@ -54,8 +54,7 @@ fn monitoring_page_finds_a_dead_member() {
     terminal.start_cluster();
     terminal.elect_n0();
     terminal.follow(&healthy);
-    let pid = terminal.pid_of(2);
-    terminal.run(&format!("kill -9 {pid}"));
+    terminal.run("ios dev fault crash n2");
     // The output shows how to restart the dead member. That command includes the member's environment variables.
     let settings = SLOW_ELECTIONS.trim_start_matches("export ");
     terminal.follow(&degraded.replace("ios serve", &format!("{settings} ios serve")));

@@ -137,12 +137,6 @@ impl Terminal {
         self.run("ios health --wait");
     }
 
-    /// The process id of a member that runs in this terminal.
-    pub fn pid_of(&mut self, id: u8) -> String {
-        let file = self.run(&format!("grep -lzPx -- '.*/n{id}' /proc/[0-9]*/cmdline; true"));
-        file.lines().find_map(|line| line.strip_prefix("/proc/")?.strip_suffix("/cmdline")).unwrap().to_owned()
-    }
-
     /// Types a code block. A block that begins with `$ ` is a transcript: each command must print the lines that follow
     /// it. In any other block, each command must succeed.
     pub fn follow(&mut self, block: &str) {
@@ -219,7 +213,8 @@ fn text_of(path: &Path) -> String {
 }
 
 fn is_server(command: &str) -> bool {
-    command.ends_with(" &") || SERVERS.iter().any(|part| command.contains(part))
+    let ends_by_itself = command.contains("ios dev") && (command.contains(" fault ") || command.contains(" -- "));
+    command.ends_with(" &") || !ends_by_itself && SERVERS.iter().any(|part| command.contains(part))
 }
 
 /// Returns the expected output, which is normally `page`. But under the load of other tests, `ios doctor` may report

@@ -1,9 +1,10 @@
 //! The addresses of members, and the configuration file that lists them.
 
 use crate::error::LaunchError;
+use socket2::{Domain, Socket, Type};
 use std::{
     hash::{BuildHasher, RandomState},
-    net::{Ipv4Addr, SocketAddr, TcpListener},
+    net::{Ipv4Addr, SocketAddr},
 };
 
 /// The addresses of one member, named as in the configuration file.
@@ -13,6 +14,12 @@ pub struct Addresses {
     pub client: SocketAddr,
     pub http: SocketAddr,
     pub etcd: SocketAddr,
+}
+
+/// Sockets that are bound, but do not listen.
+#[derive(Debug, Default)]
+pub struct ReservedPorts {
+    _sockets: Vec<Socket>,
 }
 
 impl Addresses {
@@ -25,16 +32,27 @@ impl Addresses {
     /// Addresses for `member_count` members, with free ports on 127.0.0.1, which is the only loopback address on some
     /// systems.
     pub fn with_free_ports(member_count: u8) -> Result<Vec<Self>, LaunchError> {
-        // All ports stay bound until this function returns, so that no port is returned twice.
-        let mut listeners = Vec::new();
+        Ok(Self::reserve(member_count)?.0)
+    }
+
+    /// Like [`Addresses::with_free_ports`]. On Linux, the system gives the ports to nobody else while the second value
+    /// lives, so a member finds them free at each start.
+    pub fn reserve(member_count: u8) -> Result<(Vec<Self>, ReservedPorts), LaunchError> {
+        let mut sockets = Vec::new();
         let mut next = || {
-            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-            let address = listener.local_addr();
-            listeners.push(listener);
+            let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+            socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
+            socket.set_reuse_address(true)?;
+            let address = socket.local_addr().map(|address| address.as_socket().expect("the socket has IPv4"));
+            sockets.push(socket);
             address
         };
         let all = (0..member_count).map(|_| Ok(Self { peer: next()?, client: next()?, http: next()?, etcd: next()? }));
-        all.collect::<std::io::Result<_>>().map_err(|error| LaunchError::cannot("find a free port", error))
+        let all =
+            all.collect::<std::io::Result<_>>().map_err(|error| LaunchError::cannot("find a free port", error))?;
+        // Other systems let nobody listen on a port that is bound.
+        sockets.retain(|_| cfg!(target_os = "linux"));
+        Ok((all, ReservedPorts { _sockets: sockets }))
     }
 
     /// This member's `[[member]]` table for a configuration file.

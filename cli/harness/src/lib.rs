@@ -25,7 +25,7 @@ mod error;
 mod member;
 pub mod relay;
 
-pub use addresses::{Addresses, configuration, unique_loopback_address};
+pub use addresses::{Addresses, ReservedPorts, configuration, unique_loopback_address};
 pub use cluster::LocalCluster;
 pub use error::LaunchError;
 pub use member::{MemberProcess, describe_exit};

@@ -187,8 +187,9 @@ pub enum Command {
         #[arg(allow_hyphen_values = true)]
         flags: Vec<OsString>,
     },
-    /// Run a whole cluster on this machine
-    #[command(before_help = "Examples:\n  ios dev -n 3\n  ios dev -n 5 --base-port 9000 --data ./cluster")]
+    /// Run a whole cluster on this machine, alone or for one command
+    #[command(before_help = "Examples:\n  ios dev -n 3\n  ios dev -n 5 --base-port 9000 --data ./cluster\n  \
+                             ios dev -- pytest")]
     Dev(Dev),
     /// Open the interactive client
     ///

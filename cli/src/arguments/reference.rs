@@ -87,7 +87,7 @@ fn arguments(path: &str, command: &Command, described: &mut Described) -> String
 }
 
 fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
-    command.get_subcommands().filter(|it| it.get_name() != "help")
+    command.get_subcommands().filter(|it| it.get_name() != "help" && !it.is_hide_set())
 }
 
 /// The sections of a command and of its subcommands. `path` is the command as a user types it.

@@ -15,7 +15,7 @@ use iosdb_core::{
     units,
 };
 use iosdb_store::{TTL_MAX, TTL_MIN};
-use std::{ffi::OsString, path::PathBuf};
+use std::{ffi::OsString, net::SocketAddr, path::PathBuf};
 
 /// The heading of the global options in the program's help.
 pub const GLOBAL_HEADING: &str = "Global options";
@@ -161,6 +161,14 @@ pub struct Serve {
     /// Stop cleanly when standard input ends, for example when the parent process dies
     #[arg(long)]
     pub until_eof: bool,
+    /// For `ios dev`: connect to the second address in place of a peer at the first
+    #[arg(long, hide = true, value_name = "PEER=RELAY", value_parser = detour)]
+    pub detour: Vec<(SocketAddr, SocketAddr)>,
+}
+
+fn detour(text: &str) -> Result<(SocketAddr, SocketAddr), String> {
+    let parsed = text.split_once('=').and_then(|(peer, relay)| peer.parse().ok().zip(relay.parse().ok()));
+    parsed.ok_or_else(|| "write IP:PORT=IP:PORT".to_owned())
 }
 
 pub fn address(text: &str) -> Result<String, String> {

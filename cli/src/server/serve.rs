@@ -137,6 +137,7 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     measure_disk(&mut file, &data).map_err(|error| start_error(ServerError::Directory(error), &file, &command))?;
     let reserved = reservations(&file)?;
     let mut config = iosdb_service::server_config(&file, &reserved, id, data.clone());
+    config.detours.extend(serve.detour.iter().copied());
     if serve.root_on_loopback {
         tracing::warn!("--root-on-loopback: every program on this machine is root; restart without it soon");
         config.clients.root_on_loopback = true;
@@ -527,6 +528,10 @@ fn stop_on_signals(stopper: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> 
 }
 
 fn stop_at_end_of_input(stopper: Arc<OnceLock<Stopper>>) -> Result<(), CommandError> {
+    // A member that is paused when its parent dies would never see the end.
+    #[cfg(target_os = "linux")]
+    rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::CONT))
+        .map_err(|error| CommandError::system("request the parent-death signal", error))?;
     spawn_thread("input", move || {
         let mut ignored = [0; 256];
         while !matches!(io::stdin().read(&mut ignored), Ok(0) | Err(_)) {}

@@ -2,16 +2,43 @@
 //! member needs that data.
 
 use crate::fixture::{
-    IOS, assert_success, clean,
-    dev::{Dev, HTTP_PORT_OFFSET, dev},
+    IOS, Process, assert_success, clean, code_and_text,
+    dev::{Dev, HTTP_PORT_OFFSET, dev, free_ports},
     eventually, shell,
 };
-use rustix::process::{Signal, kill_process};
+use rustix::{
+    process::{Pid, Signal, kill_process},
+    pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
+};
 use std::{
-    fs,
+    fs::{self, File},
+    io::Write,
     net::{Ipv4Addr, TcpListener},
+    os::unix::fs::PermissionsExt,
+    path::Path,
     process::Command,
 };
+
+fn is_alive(pid: Pid) -> bool {
+    Path::new(&format!("/proc/{}", pid.as_raw_nonzero())).exists()
+}
+
+/// `ios dev OPTIONS -- sh -ec SCRIPT`, with `temporary` for its temporary files. The script can call `ios`.
+pub fn with_script(temporary: &Path, options: &str, script: &str) -> Command {
+    let mut command = Command::new(IOS);
+    clean(&mut command);
+    command.arg("dev").args(options.split_whitespace()).env("TMPDIR", temporary).env("IOS_TIMEOUT", "20s");
+    command.args(["--", "sh", "-ec", &format!("ios() {{ '{IOS}' \"$@\"; }}\n{script}")]);
+    command
+}
+
+/// Whether no file is in `temporary`, and no process has inherited its path.
+fn is_clean(temporary: &Path) -> bool {
+    let variable = format!("TMPDIR={}\0", temporary.display());
+    let environments = fs::read_dir("/proc").unwrap().filter_map(|it| fs::read(it.ok()?.path().join("environ")).ok());
+    environments.into_iter().all(|it| !String::from_utf8_lossy(&it).contains(&variable))
+        && fs::read_dir(temporary).unwrap().next().is_none()
+}
 
 #[test]
 fn temporary_data_is_removed_on_sighup() {
@@ -71,17 +98,24 @@ fn temporary_data_is_announced_and_removed() {
 }
 
 #[test]
-fn data_of_a_manually_restarted_member_is_kept() {
+fn cluster_of_members_that_were_restarted_by_hand_goes_on_and_keeps_its_data() {
     let mut dev = Dev::start(&[]);
     let root = dev.root();
-    kill_process(dev.pid(0), Signal::TERM).unwrap();
-    let member = shell(&dev.restart_command());
-    let is_back = || shell(&format!("{IOS} health --endpoints 127.0.0.1:{}", dev.port)).wait_for_success();
-    eventually("the member has rejoined", is_back);
+    let members = [0, 1, 2].map(|id| {
+        kill_process(dev.pid(id), Signal::KILL).unwrap();
+        eventually("the member has ended", || !is_alive(dev.pid(id)));
+        let member = shell(&format!("{IOS} serve --id {id} --config {0}/ios.toml --data {0}/n{id}", root.display()));
+        let is_back = || shell(&format!("{IOS} health --config {}/ios.toml", root.display())).wait_for_success();
+        eventually("the member has rejoined", is_back);
+        member
+    });
+    assert!(dev.fault("restart n2").1.contains("perhaps n2 started by hand"));
+    assert!(dev.child.try_wait().unwrap().is_none());
     let printed = dev.stop();
+    assert!(printed.contains("to start it again:  ios dev fault restart n1"), "{printed}");
     assert!(printed.contains("n0 was restarted by hand and is still running, so the data is kept"), "{printed}");
-    assert!(root.join("n0/member/ios/identity").exists());
-    drop(member);
+    assert!(root.join("n0/member/ios/identity").exists() && !printed.contains("rm -r"), "{printed}");
+    drop(members);
     fs::remove_dir_all(&root).unwrap();
 }
 
@@ -90,10 +124,77 @@ fn data_is_kept_after_a_crash() {
     let dev = Dev::start(&[]);
     let root = dev.root();
     kill_process(dev.pid(1), Signal::KILL).unwrap();
-    eventually("`ios dev` reaps n1", || fs::read_dir(format!("/proc/{}", dev.pid(1).as_raw_nonzero())).is_err());
+    eventually("`ios dev` reaps n1", || !is_alive(dev.pid(1)));
     let printed = dev.stop();
     assert!(printed.contains("n1 did not stop cleanly, so the data is kept"), "{printed}");
     assert!(printed.contains(&format!("--data {}", root.display())), "{printed}");
     assert!(root.join("n1/member/ios/identity").exists());
     fs::remove_dir_all(&root).unwrap();
+}
+
+#[test]
+fn ten_commands_have_a_cluster_each_and_pass_on_their_codes() {
+    let temporary = tempfile::tempdir().unwrap();
+    std::thread::scope(|scope| {
+        for number in 20..30 {
+            let script = format!(
+                "[ $IOS_ENDPOINTS = $ETCDCTL_ENDPOINTS ]; ios put {number} x; [ $(ios count) = 1 ]; exit {number}"
+            );
+            let mut command = with_script(temporary.path(), if number == 20 { "--tls" } else { "-n 1" }, &script);
+            scope.spawn(move || {
+                let (code, printed) = code_and_text(&mut command);
+                assert_eq!(code, number, "{printed}");
+            });
+        }
+    });
+    assert!(is_clean(temporary.path()));
+}
+
+#[test]
+fn a_signal_leaves_nothing_behind_even_of_a_paused_member() {
+    for (signal, code) in [(Signal::INT, Some(130)), (Signal::KILL, None)] {
+        let (temporary, own) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let script = "ios dev fault pause follower; touch started; exec sleep 600";
+        let mut dev = Process::start(with_script(temporary.path(), "", script).current_dir(&own));
+        eventually("the command runs", || own.path().join("started").exists());
+        assert!(!is_clean(temporary.path()));
+        assert_eq!(dev.stop(signal).0, code);
+        eventually("nothing is left", || is_clean(temporary.path()));
+    }
+}
+
+#[test]
+fn each_fault_takes_effect_and_ends() {
+    let script = "
+        works() { until ios put a 1 >/dev/null; do :; done; }
+        fails() { if ios put a 2 --timeout 1s 2>/dev/null; then exit 9; fi; }
+        for verbs in 'crash restart' 'stop restart' 'pause resume'; do
+            set -- $verbs
+            ios dev fault $1 follower; works; ios dev fault $1 leader; fails
+            ios dev fault $2 leader; works; ios dev fault $2 follower
+        done
+        ios dev fault 'partition leader | follower | rest'; fails; ios dev fault heal; works
+        for fault in 'crash all' 'pause all' 'partition n0 | n1 | n2'; do ios dev fault $fault for=300ms; works; done
+        ios dev fault restart n1";
+    let temporary = tempfile::tempdir().unwrap();
+    let (code, printed) = code_and_text(&mut with_script(temporary.path(), "", script));
+    assert!(code == 2 && printed.contains("no member is down"), "{code}: {printed}");
+    assert!(printed.contains("s: n0 n1 n2 crashed for 300ms"), "{printed}");
+}
+
+#[test]
+fn faults_come_from_the_terminal_or_from_the_same_user() {
+    let keyboard = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
+    grantpt(&keyboard).and_then(|()| unlockpt(&keyboard)).unwrap();
+    let terminal = File::open(ptsname(&keyboard, Vec::new()).unwrap().to_str().unwrap()).unwrap();
+    let (port, temporary, mut keyboard) = (free_ports(), tempfile::tempdir().unwrap(), File::from(keyboard));
+    let dev = Dev::start_with(port, dev(port).args(["-n", "1"]).env("TMPDIR", temporary.path()).stdin(terminal));
+    assert_eq!(dev.socket().parent().unwrap().metadata().unwrap().permissions().mode() & 0o077, 0);
+    keyboard.write_all(b"crash n7\ncrash leader\n").unwrap();
+    eventually("n0 has crashed", || !is_alive(dev.pid(0)));
+    let restart = format!("TMPDIR={} {IOS} dev fault restart n0", temporary.path().display());
+    assert!(shell(&restart).wait_for_success());
+    let printed = dev.stop();
+    assert!(printed.contains("n0, leader, follower, all") && printed.contains("data is removed"), "{printed}");
+    assert!(!shell(&restart).wait_for_success());
 }

@@ -258,6 +258,7 @@ impl ClusterFile {
             options: reserved.options.clone(),
             peers,
             listen_peers: member.listen.peer.iter().map(Port::tcp).collect(),
+            detours: Default::default(),
             insecure: self.tls.insecure,
             peer_tls: self.tls.for_peers(id),
             admit_hosts: self.admit_hosts.clone().unwrap_or_default(),

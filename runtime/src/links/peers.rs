@@ -100,6 +100,7 @@ pub(crate) struct Peers {
     /// For each peer, the number of the connection that carries its messages.
     links: BTreeMap<NodeId, u64>,
     dials: BTreeMap<NodeId, Dial>,
+    pub(crate) detours: BTreeMap<SocketAddr, SocketAddr>,
     resolver: Resolver<NodeId>,
     hints: hints::Hints,
     /// Connections of [new members](super::joining) that have asked for the roster.
@@ -193,6 +194,7 @@ impl Peers {
             next_deadline: Time::ZERO,
             links: BTreeMap::new(),
             dials: BTreeMap::new(),
+            detours: BTreeMap::new(),
             resolver: Resolver::new(waker.clone()),
             hints: hints::Hints::default(),
             askers: BTreeSet::new(),
@@ -566,7 +568,8 @@ impl Peers {
     fn connect_to(&mut self, now: Time, peer: NodeId, name: &str, address: SocketAddr, registry: &Registry) {
         self.dials.entry(peer).and_modify(|dial| dial.last_address = Some(address));
         let certificates = self.listener.certificates().filter(|it| it.dials_with_tls(name, self.https.contains(peer)));
-        let pipe = TcpStream::connect(address).map(Pipe::new).and_then(|pipe| match certificates {
+        let first_hop = *self.detours.get(&address).unwrap_or(&address);
+        let pipe = TcpStream::connect(first_hop).map(Pipe::new).and_then(|pipe| match certificates {
             Some(certificates) => Ok(pipe.with_tls(certificates.session_to(name)?)),
             None => Ok(pipe),
         });

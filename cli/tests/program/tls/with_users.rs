@@ -153,7 +153,7 @@ fn a_recovered_cluster_keeps_its_users() {
 
 #[test]
 fn dev_restarts_with_authentication_enabled() {
-    for (options, ready) in [(&["--tls"][..], "ready: n0 leads"), (&[], "ready: authentication is on")] {
+    for options in [&["--tls"][..], &[]] {
         let directory = tempfile::tempdir().unwrap();
         let options = [&["-n", "1", "--data", directory.path().to_str().unwrap()], options].concat();
         let dev = Dev::start(&options);
@@ -166,7 +166,7 @@ fn dev_restarts_with_authentication_enabled() {
         let port = dev.port;
         dev.stop();
         let dev = Dev::start_at(port, &options);
-        assert!(dev.printed.contains(ready), "{}", dev.printed);
+        assert!(dev.printed.contains("ready: n0 leads"), "{}", dev.printed);
         dev.stop();
     }
 }

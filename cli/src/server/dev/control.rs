@@ -1,0 +1,108 @@
+//! How a fault reaches `ios dev`: from its terminal, or from `ios dev fault` through a socket.
+//!
+//! The socket is in a directory that only its user can enter. A connection carries one line, and then the answer.
+
+use super::scratch;
+use crate::{
+    exit::{CommandError, Exit},
+    process::output::line,
+};
+use rustix::{io::ioctl_fionread, process, termios::tcgetpgrp};
+use std::{
+    fs,
+    io::{self, BufRead, BufReader, IsTerminal, Read, Write},
+    os::unix::{
+        fs::MetadataExt,
+        net::{UnixListener, UnixStream},
+    },
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+pub const VARIABLE: &str = "IOS_DEV_SOCKET";
+/// The socket of a cluster without a command. Only these are found without [`VARIABLE`].
+const PUBLIC_NAME: &str = "socket";
+const LINE_BYTES_MAX: usize = 1024;
+const LINE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub struct Control {
+    pub path: PathBuf,
+    listener: UnixListener,
+}
+
+pub struct Request {
+    pub line: String,
+    /// `None` for a line from the terminal.
+    pub sender: Option<UnixStream>,
+}
+
+impl Control {
+    pub fn listen(directory: &Path, has_command: bool) -> Result<Self, CommandError> {
+        let path = directory.join(if has_command { "command" } else { PUBLIC_NAME });
+        let listener = UnixListener::bind(&path).and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
+        let advice = |error| format!("{error}; set TMPDIR to another directory");
+        let failed = |error| CommandError::system(&format!("listen at {}", path.display()), advice(error));
+        Ok(Self { listener: listener.map_err(failed)?, path })
+    }
+
+    pub fn next(&self) -> Option<Request> {
+        let typed = || typed_line().filter(|line| !line.trim().is_empty());
+        self.receive().or_else(|| Some(Request { line: typed()?, sender: None }))
+    }
+
+    fn receive(&self) -> Option<Request> {
+        let ((sender, _), mut line) = (self.listener.accept().ok()?, String::new());
+        sender.set_nonblocking(false).and_then(|()| sender.set_read_timeout(Some(LINE_TIMEOUT))).ok()?;
+        BufReader::new((&sender).take(LINE_BYTES_MAX as u64)).read_line(&mut line).ok()?;
+        Some(Request { line, sender: Some(sender) })
+    }
+}
+
+/// Never blocks, because the system suspends a background job that reads from its terminal.
+fn typed_line() -> Option<String> {
+    let (terminal, mut bytes) = (io::stdin(), [0; LINE_BYTES_MAX]);
+    let is_foreground = || tcgetpgrp(&terminal).ok().is_none_or(|group| group == process::getpgrp());
+    if !terminal.is_terminal() || !is_foreground() || ioctl_fionread(&terminal).ok()? == 0 {
+        return None;
+    }
+    let length = rustix::io::read(&terminal, &mut bytes).ok()?;
+    Some(String::from_utf8_lossy(&bytes[..length]).into_owned())
+}
+
+pub fn answer(mut sender: UnixStream, result: &Result<String, String>) {
+    // The sender may have gone.
+    let _ = sender.write_all(&serde_json::to_vec(result).expect("texts encode"));
+}
+
+/// `ios dev fault`.
+pub fn send(socket: Option<&Path>, words: &[String]) -> Result<Exit, CommandError> {
+    let path = socket.map_or_else(find, |path| Ok(path.to_owned()))?;
+    let exchange = || -> io::Result<Result<String, String>> {
+        let mut stream = UnixStream::connect(&path)?;
+        stream.write_all(format!("{}\n", words.join(" ")).as_bytes())?;
+        Ok(serde_json::from_str(&io::read_to_string(stream)?)?)
+    };
+    let result = exchange().map_err(|error| {
+        CommandError::new(Exit::Unreachable, format!("`ios dev` does not answer at {}: {error}", path.display()))
+    })?;
+    line(result.map_err(|why| CommandError::new(Exit::Usage, why))?)?;
+    Ok(Exit::Ok)
+}
+
+/// The socket of this user's only `ios dev` without a command.
+fn find() -> Result<PathBuf, CommandError> {
+    let is_own = |entry: &fs::DirEntry| {
+        entry.file_name().as_encoded_bytes().starts_with(scratch::NAME.as_bytes())
+            && entry.metadata().is_ok_and(|it| it.is_dir() && it.uid() == process::geteuid().as_raw())
+    };
+    let directories = fs::read_dir(std::env::temp_dir()).into_iter().flatten().flatten().filter(is_own);
+    let sockets = directories.map(|entry| entry.path().join(PUBLIC_NAME));
+    match &Vec::from_iter(sockets.filter(|path| UnixStream::connect(path).is_ok()))[..] {
+        [only] => Ok(only.clone()),
+        [] => Err(CommandError::new(Exit::Unreachable, "no `ios dev` of this user runs; start one: ios dev -n 3")),
+        several => {
+            let options: String = several.iter().map(|path| format!("\n  --socket {}", path.display())).collect();
+            Err(CommandError::new(Exit::Usage, format!("several `ios dev` run. Choose one by its pid:{options}")))
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! The private directory of one `ios dev`, with its socket and, unless `--data` is given, the files of the members.
+//!
+//! A second process, the *janitor*, removes the directory if `ios dev` is killed. Its standard input names the
+//! directory, and ends with `ios dev`.
+
+use crate::{
+    children::program::own_path,
+    exit::{CommandError, Exit},
+    process::temp_dir,
+};
+use iosdb_core::{NodeId, Span};
+use iosdb_net::clock::Clock;
+use iosdb_server::{Directory, DirectoryError, MemberFolder};
+use std::{
+    ffi::OsStr,
+    fs,
+    io::{self, Read, Write},
+    os::unix::{ffi::OsStrExt, process::CommandExt},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+};
+
+pub const NAME: &str = "ios-dev";
+/// A member ends within this time after its parent.
+const STOP_TIMEOUT: Span = Span::secs(25);
+
+/// Dropping this keeps the directory.
+pub struct Scratch {
+    pub path: PathBuf,
+    janitor: Child,
+}
+
+impl Scratch {
+    pub fn create() -> Result<Self, CommandError> {
+        let mut janitor = Command::new(own_path()?);
+        let path = temp_dir::create(&std::env::temp_dir(), NAME)?;
+        janitor.args(["dev", "janitor"]).process_group(0);
+        let janitor = janitor.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+        let tell = |janitor: Child| {
+            janitor.stdin.as_ref().expect("it is a pipe").write_all(path.as_os_str().as_bytes()).map(|()| janitor)
+        };
+        let janitor = janitor.and_then(tell).map_err(|error| CommandError::system("start a process", error))?;
+        Ok(Self { path, janitor })
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = self.janitor.kill().and_then(|()| self.janitor.wait());
+    }
+}
+
+/// Keeps all members from starting in `root`. Fails while one runs there.
+pub fn lock(root: &Path) -> Result<Vec<Option<MemberFolder>>, DirectoryError> {
+    (0..NodeId::LIMIT).map(|id| Directory::lock_for_removal(&root.join(format!("n{id}")))).collect()
+}
+
+pub fn run_janitor() -> Result<Exit, CommandError> {
+    let mut bytes = Vec::new();
+    io::stdin().read_to_end(&mut bytes).map_err(|error| CommandError::system("read standard input", error))?;
+    let root = Path::new(OsStr::from_bytes(&bytes));
+    if !root.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(format!("{NAME}-").as_bytes())) {
+        return Err(CommandError::new(Exit::Usage, "`ios dev janitor` is started by `ios dev`, not by hand"));
+    }
+    let mut clock = Clock::default();
+    let deadline = clock.now() + STOP_TIMEOUT;
+    while clock.now() < deadline {
+        // A member that has just been started has no lock yet, and may create its directory again.
+        #[expect(clippy::disallowed_methods, reason = "other processes can only be polled")]
+        std::thread::sleep(Span::millis(200).into());
+        if !root.exists() {
+            return Ok(Exit::Ok);
+        }
+        let _ = lock(root).map(|_locks| fs::remove_dir_all(root));
+    }
+    Ok(Exit::Error)
+}

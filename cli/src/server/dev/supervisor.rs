@@ -1,0 +1,151 @@
+//! The loop of `ios dev`: waits for the cluster, runs the command, and injects faults until the end.
+
+use super::{
+    control::{self, Control, Request},
+    members::{Members, POLL_INTERVAL},
+    words::MemberFault,
+};
+use crate::{
+    children::{CommandEvent, Deadline, GRACE_MAX, Launcher},
+    exit::{CommandError, Exit},
+    process::{
+        output::{line, notice},
+        signals,
+    },
+};
+use iosdb_core::{Span, Time};
+use signal_hook::consts::SIGHUP;
+use std::{
+    ffi::OsString,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+        mpsc::{Receiver, Sender, channel},
+    },
+};
+
+/// A command is not started if the cluster takes longer than this.
+const START_TIMEOUT: Span = Span::secs(60);
+
+enum Event {
+    Signal(i32),
+    Command(CommandEvent),
+}
+
+pub struct Events {
+    sender: Sender<Event>,
+    receiver: Receiver<Event>,
+    /// Whether a signal to stop waits among the events.
+    pub has_stop_signal: Arc<AtomicBool>,
+}
+
+impl Events {
+    /// From now on, no signal ends this process before it has cleaned up.
+    pub fn new() -> Result<Self, CommandError> {
+        let (sender, receiver) = channel();
+        let has_stop_signal = Arc::<AtomicBool>::default();
+        let (forward, flag) = (sender.clone(), has_stop_signal.clone());
+        signals::handle(&signals::FORWARDED, move |signal| {
+            flag.fetch_or(is_stop(signal), Ordering::AcqRel);
+            drop(forward.send(Event::Signal(signal)));
+        })?;
+        Ok(Self { sender, receiver, has_stop_signal })
+    }
+}
+
+fn is_stop(signal: i32) -> bool {
+    signal == SIGHUP || signals::is_stop(signal)
+}
+
+pub struct Supervisor<'a> {
+    pub members: &'a mut Members,
+    pub control: &'a Control,
+    pub events: &'a Events,
+    /// The times of faults count from here.
+    pub started_at: Time,
+}
+
+impl Supervisor<'_> {
+    /// Runs until a signal stops the cluster.
+    pub fn run_alone(&mut self) -> Result<i32, CommandError> {
+        let Ok(leader) = self.await_service(1, Time::NEVER)? else { return Ok(0) };
+        line(format_args!("ready: n{leader} leads"))?;
+        while !matches!(self.next_event(), Some(Event::Signal(signal)) if is_stop(signal)) {}
+        Ok(0)
+    }
+
+    /// Returns the exit code of the command.
+    pub fn run_command(&mut self, launcher: &Launcher, variables: &[(&str, OsString)]) -> Result<i32, CommandError> {
+        let deadline = self.members.clock.now() + START_TIMEOUT;
+        if let Err(signal) = self.await_service(self.members.cluster.ids().len(), deadline)? {
+            return Ok(128 + signal);
+        }
+        let sender = self.events.sender.clone();
+        let command = launcher.start(variables, Deadline::NEVER, move |it| drop(sender.send(Event::Command(it))))?;
+        let mut is_stopping = false;
+        loop {
+            match self.next_event() {
+                // The command may ignore the first signal.
+                Some(Event::Signal(signal)) if is_stop(signal) && std::mem::replace(&mut is_stopping, true) => {
+                    command.stop(GRACE_MAX);
+                }
+                Some(Event::Signal(signal)) => command.signal(signal),
+                Some(Event::Command(CommandEvent::Notice(text))) => notice(format_args!("ios: {text}")),
+                Some(Event::Command(CommandEvent::Survivors(names))) => {
+                    return Err(CommandError::new(Exit::StillRunning, format!("still running after SIGKILL: {names}")));
+                }
+                Some(Event::Command(CommandEvent::Ended(exit))) => return Ok(exit.code),
+                None => {}
+            }
+        }
+    }
+
+    /// Returns the leader once all running members follow it, or the signal that has come first. Fails if fewer than
+    /// `needed` members are left.
+    fn await_service(&mut self, needed: usize, deadline: Time) -> Result<Result<u8, i32>, CommandError> {
+        while self.members.clock.now() < deadline {
+            match self.next_event() {
+                Some(Event::Signal(signal)) if is_stop(signal) => return Ok(Err(signal)),
+                _ if self.members.first_failed.is_some() && self.members.running().count() < needed => {
+                    return Err(CommandError::new(Exit::Error, "the cluster has not started"));
+                }
+                _ => {}
+            }
+            if let Some((leader, true)) = self.members.leader() {
+                self.started_at = self.members.clock.now();
+                return Ok(Ok(leader));
+            }
+        }
+        let members = self.members.cluster.members().iter();
+        let logs: String = members.map(|it| format!("\nn{}: {}", it.id, it.last_log_line())).collect();
+        Err(CommandError::new(Exit::Error, format!("not all members serve after {START_TIMEOUT}. They logged:{logs}")))
+    }
+
+    fn next_event(&mut self) -> Option<Event> {
+        // A signal comes first: Ctrl-C also ends the members, which is no news.
+        if let Ok(event) = self.events.receiver.recv_timeout(POLL_INTERVAL) {
+            self.events.has_stop_signal.store(false, Ordering::Release);
+            return Some(event);
+        }
+        self.members.advance();
+        if let Some(Request { line, sender }) = self.control.next() {
+            let result = self.inject(&line);
+            match (sender, result) {
+                (Some(sender), result) => control::answer(sender, &result),
+                (None, Err(why)) => notice(why),
+                (None, Ok(_)) => {}
+            }
+        }
+        None
+    }
+
+    fn inject(&mut self, line: &str) -> Result<String, String> {
+        let fault = MemberFault::parse(line, self.members.cluster.ids().end)?;
+        self.members.inject(&fault).inspect(|done| self.print(done))
+    }
+
+    fn print(&mut self, fault: &str) {
+        let millis = self.members.clock.now().since(self.started_at).0 / 1_000_000;
+        notice(format_args!("fault at {}.{:02}s: {fault}", millis / 1000, millis % 1000 / 10));
+    }
+}

@@ -1,0 +1,105 @@
+//! Faults of members, in the words of scenarios.
+
+use crate::options::span;
+use iosdb_core::Span;
+
+pub const EXAMPLES: &str =
+    "crash leader for=2s, stop n1, restart n1, pause follower, resume follower, partition leader | rest, heal";
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Target {
+    Member(u8),
+    Leader,
+    /// The running member with the lowest id that does not lead. In a partition, each mention is another one.
+    Follower,
+    /// `all`, or in a partition `rest`: the members that no other word names.
+    Others,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verb {
+    Crash,
+    Stop,
+    Restart,
+    Pause,
+    Resume,
+}
+
+/// With a span, the fault ends by itself after that time.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MemberFault {
+    Process(Verb, Target, Option<Span>),
+    Partition(Vec<Vec<Target>>, Option<Span>),
+    Heal,
+}
+
+impl MemberFault {
+    pub fn parse(line: &str, nodes: u8) -> Result<Self, String> {
+        let line = line.replace('|', " | ");
+        let mut words = Vec::from_iter(line.split_whitespace());
+        let length = words.pop_if(|word| word.starts_with("for="));
+        let length = length.map(|word| span(&word[4..]).map_err(|why| format!("{word}: {why}"))).transpose()?;
+        let (name, members) = words.split_first().unwrap_or((&"", &[]));
+        let verb = match *name {
+            "restart" | "resume" | "heal" if length.is_some() => return Err(format!("`{name}` takes no `for=`")),
+            "crash" => Verb::Crash,
+            "stop" => Verb::Stop,
+            "restart" => Verb::Restart,
+            "pause" => Verb::Pause,
+            "resume" => Verb::Resume,
+            "heal" if members.is_empty() => return Ok(Self::Heal),
+            "heal" => return Err("`heal` takes no member: it ends all partitions".to_owned()),
+            "partition" => {
+                let group = |words: &[&str]| words.iter().map(|word| target(word, "rest", nodes)).collect();
+                let groups = members.split(|word| *word == "|").map(group).collect::<Result<Vec<Vec<_>>, _>>()?;
+                if groups.len() < 2 || groups.iter().any(Vec::is_empty) {
+                    return Err("a partition needs two or more groups, as in: partition leader | rest".to_owned());
+                }
+                return Ok(Self::Partition(groups, length));
+            }
+            _ => return Err(format!("`{name}` is not a fault of members. The faults are, for example: {EXAMPLES}")),
+        };
+        match members {
+            [word] => Ok(Self::Process(verb, target(word, "all", nodes)?, length)),
+            _ => Err(format!("`{name}` takes one of these: {}", choices("all", nodes))),
+        }
+    }
+}
+
+fn target(word: &str, others: &str, nodes: u8) -> Result<Target, String> {
+    match word {
+        "leader" => Ok(Target::Leader),
+        "follower" => Ok(Target::Follower),
+        _ if word == others => Ok(Target::Others),
+        _ => (0..nodes)
+            .find(|id| word == format!("n{id}"))
+            .map(Target::Member)
+            .ok_or_else(|| format!("`{word}` is not a member. Choose one of these: {}", choices(others, nodes))),
+    }
+}
+
+fn choices(others: &str, nodes: u8) -> String {
+    Vec::from_iter((0..nodes).map(|id| format!("n{id}"))).join(", ") + ", leader, follower, " + others
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_word_gets_the_right_ones() {
+        EXAMPLES.split(", ").for_each(|line| _ = MemberFault::parse(line, 2).unwrap());
+        for (line, hint) in [
+            ("kill n0", EXAMPLES),
+            ("crash n2", "n0, n1, leader, follower, all"),
+            ("pause", "n0, n1, leader, follower, all"),
+            ("partition n0|all", "n0, n1, leader, follower, rest"),
+            ("partition n0 n1 |", "partition leader | rest"),
+            ("crash n0 for=soon", "for=soon: "),
+            ("restart n0 for=1s", "takes no `for=`"),
+        ] {
+            let error = MemberFault::parse(line, 2).unwrap_err();
+            assert!(error.contains(hint), "{line}: {error}");
+        }
+    }
+}
