@@ -14,9 +14,10 @@ pub fn run(addresses: impl IntoIterator<Item = String>) -> Result<(), StoreError
     lock.release();
 
     for change in watch {
-        let change = change?;
-        println!("the owner is {:?}", change.value.as_ref().map(|value| value.text()));
-        if change.revision == written.revision {
+        // A compaction may overtake a watch. Then only a new read helps.
+        let owner = if let Ok(change) = &change { change.value.clone() } else { store.get("owner")? };
+        println!("the owner is {:?}", owner.as_ref().map(|value| value.text()));
+        if change.map_or(true, |change| change.revision == written.revision) {
             break;
         }
     }
