@@ -255,6 +255,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }}: every program on the member's machine is root"
           runbook: docs/operations/runbook.md#root-on-loopback
+      - alert: IosForTests
+        expr: ios_condition{name="for-tests"} == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }}: the cluster was created to test clients, and may fail their calls on purpose"
+          runbook: docs/operations/runbook.md#for-tests
       - alert: IosListensOnLoopback
         expr: ios_condition{name="listens-on-loopback"} == 1
         for: 5m

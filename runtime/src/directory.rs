@@ -5,6 +5,7 @@
 //! genesis                   the configuration that the cluster was bootstrapped with; its hash is in the identity
 //! metadata, metadata.copy   the token, the addresses of the members, and a quarantine
 //! space                     the most disk space that the member has found at a start
+//! for-tests                 empty; only such a member may fail calls on purpose
 //! events                    what has happened to the member, for `ios events`
 //! log/00000001.seg          segments of the journal
 //! snap/000000000001.snap    snapshots
@@ -53,6 +54,7 @@ const LOCK: &str = "LOCK";
 const IDENTITY: &str = "identity";
 const GENESIS: &str = "genesis";
 const SPACE: &str = "space";
+const FOR_TESTS: &str = "for-tests";
 pub(crate) const EVENTS: &str = "events";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snap";
@@ -251,6 +253,15 @@ impl Directory {
     /// Whether the disk has joined a running cluster, and has had no vote yet.
     pub fn is_joining(data: &Path) -> bool {
         Self::peek_identity(data).is_some_and(|identity| identity.awaits_vote())
+    }
+
+    /// Marks the disk for good. A disk that replaces it, as in a restore, has no mark.
+    pub fn mark_for_tests(&self) -> Result<(), DirectoryError> {
+        self.folder.replace(FOR_TESTS, b"")
+    }
+
+    pub fn is_for_tests(data: &Path) -> bool {
+        Self::disk_path(data).join(FOR_TESTS).is_file()
     }
 
     /// Whether the path does not exist, or holds no data.

@@ -6,7 +6,10 @@
 
 use crate::seam::NodeStatus;
 use bytes::Bytes;
-use iosdb_core::{Caller, ConnectionId, Credentials, Input, Time, message::ClientResponse};
+use iosdb_core::{
+    Caller, ConnectionId, Credentials, Input, Time,
+    message::{ClientRequest, ClientResponse},
+};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// The requests that a connection may make. Every scope allows health checks and metrics.
@@ -32,6 +35,15 @@ pub struct Remote {
 /// The caller of a native connection after its login. An error means that the password could not be checked.
 pub type Login = (ConnectionId, Result<Caller, String>);
 
+/// What passes on a native connection.
+#[derive(Debug)]
+pub enum Traffic {
+    Request(ClientRequest),
+    Response(ClientResponse),
+    /// The connection must break.
+    Break,
+}
+
 /// Protocols other than the native one, for one thread. The server may name any connection, also a native or a closed
 /// one. The defaults suit a gateway that keeps no connection.
 pub trait Gateway {
@@ -44,6 +56,19 @@ pub trait Gateway {
 
     /// Checks the password of a native connection. [`Gateway::serve`] returns the result.
     fn log_in(&mut self, id: ConnectionId, remote: Remote, credentials: Credentials);
+
+    /// Whether all traffic of native connections goes to [`Gateway::intercept`]. The server asks once.
+    fn intercepts(&self) -> bool {
+        false
+    }
+    /// Returns what may pass at once.
+    fn intercept(&mut self, _now: Time, _id: ConnectionId, traffic: Traffic) -> Option<Traffic> {
+        Some(traffic)
+    }
+    /// What was held back until the last [`Gateway::serve`].
+    fn take_released(&mut self) -> Vec<(ConnectionId, Traffic)> {
+        Vec::new()
+    }
 
     /// The connections with new output.
     fn take_unsent(&mut self) -> BTreeSet<ConnectionId> {

@@ -85,6 +85,7 @@ pub(crate) struct HostInfo {
     /// Whether records are synced to disk.
     pub(crate) is_durable: bool,
     pub(crate) configured_role: iosdb_core::Role,
+    pub(crate) is_for_tests: bool,
     /// The peer address of every member, as `host:port`.
     pub(crate) peers: BTreeMap<NodeId, String>,
     /// How many open files the member needs when it has the maximum number of connections.
@@ -158,7 +159,7 @@ impl HostInfo {
         let Usage { disk, memory, .. } = self.usage_sampler.latest();
         let recent = self.elections.times.iter().filter(|at| now.since(**at) < Host::ELECTIONS_PERIOD);
         Host {
-            version: crate::VERSION.to_owned(),
+            version: crate::VERSION.to_owned() + if self.is_for_tests { crate::VERSION_FOR_TESTS } else { "" },
             uptime: now.since(self.started_at),
             unix_ns: unix_ns(),
             recent_elections: recent.count() as u64,
@@ -317,6 +318,7 @@ mod tests {
             usage_sampler: UsageSampler::start(&std::env::temp_dir()).unwrap(),
             is_durable: true,
             configured_role: Default::default(),
+            is_for_tests: false,
             peers: BTreeMap::new(),
             open_files_needed: 20,
             started_at: Time(5),

@@ -72,6 +72,8 @@ pub use usage::{Summary, Vocabulary};
 
 /// The version of this build.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// A member that may fail calls on purpose reports its version with this ending.
+const VERSION_FOR_TESTS: &str = "+faults";
 
 // The tests of the client side need a real gateway. As a dependency, it would fit another copy of this crate.
 #[cfg(test)]

@@ -324,6 +324,7 @@ fn open<S: Service + Send>(
         usage_sampler: UsageSampler::start(&config.data).map_err(system_error("start a thread"))?,
         is_durable: config.persistence != Persistence::None,
         configured_role: config.configuration.role(config.node),
+        is_for_tests: Directory::is_for_tests(&config.data),
         peers: config.peers.clone(),
         open_files_needed: open_files::needed(config.limits),
         started_at: clock.now(),

@@ -189,7 +189,7 @@ pub enum Command {
     },
     /// Run a whole cluster on this machine, alone or for one command
     #[command(before_help = "Examples:\n  ios dev -n 3\n  ios dev -n 5 --base-port 9000 --data ./cluster\n  \
-                             ios dev -- pytest")]
+                             ios dev --faults -- pytest")]
     Dev(Dev),
     /// Open the interactive client
     ///

@@ -87,7 +87,7 @@ fn arguments(path: &str, command: &Command, described: &mut Described) -> String
 }
 
 fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
-    command.get_subcommands().filter(|it| it.get_name() != "help" && !it.is_hide_set())
+    command.get_subcommands().filter(|it| it.get_name() != "help")
 }
 
 /// The sections of a command and of its subcommands. `path` is the command as a user types it.
@@ -104,7 +104,8 @@ fn sections(path: &str, command: &Command, described: &mut Described) -> String 
         text += "\n";
     }
     text += &arguments(path, command, described);
-    text.extend(subcommands(command).map(|it| sections(&format!("{path} {}", it.get_name()), it, described)));
+    let visible = subcommands(command).filter(|it| !it.is_hide_set());
+    text.extend(visible.map(|it| sections(&format!("{path} {}", it.get_name()), it, described)));
     text
 }
 

@@ -3,7 +3,7 @@
 use super::{
     auto_tls,
     etcd_data::{self, Source},
-    etcd_log, serve,
+    etcd_log, fault_variable, serve,
 };
 use crate::{
     exit::{CommandError, Exit},
@@ -16,6 +16,7 @@ use iosdb_core::{
     lifecycle::{Contents, Joiner, Metadata, NoPlace, StartRefusal, WhenEmpty},
     service::Machine,
 };
+use iosdb_gateway::faults::Plan;
 use iosdb_net::ListenError;
 use iosdb_operator::{new_disk::advice, serve_command::describe_etcd};
 use iosdb_server::{
@@ -98,12 +99,12 @@ impl Member {
         Ok(Self { id, file, ports: flags.ports(needs_peer_tls, &|wanted| auto_tls::provide(&flags.data(), wanted))? })
     }
 
-    fn config(self, flags: &Flags) -> Result<ServerConfig, CommandError> {
+    fn config(self, flags: &Flags, faults: Option<Plan>) -> Result<ServerConfig, CommandError> {
         let Self { id, file, ports: Ports { clients, http_rules, token_ttl, peers: listen_peers, peer_tls, .. } } =
             self;
         let reserved = serve::reservations(&file)?;
         let protocols =
-            Protocols { http_rules, token_ttl, has_public_metrics: true, ..Protocols::of(&file, &reserved) };
+            Protocols { http_rules, token_ttl, faults, has_public_metrics: true, ..Protocols::of(&file, &reserved) };
         let mut config = protocols.added_to(file.server_config(&reserved, id, flags.data()));
         // The member may have moved since its first start, and its certificate is checked against this address.
         if flags.given("initial-advertise-peer-urls").is_some() {
@@ -146,7 +147,7 @@ impl Program for EtcdProgram<'_> {
     type Error = CommandError;
 
     fn config(&mut self, contents: &Contents) -> Result<ServerConfig, CommandError> {
-        Member::new(self.0, contents)?.config(self.0)
+        Member::new(self.0, contents)?.config(self.0, None)
     }
 
     fn find_place(&mut self) -> Result<Place, CommandError> {
@@ -204,7 +205,12 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
         Ok(Found::Nothing) => etcd_data::check_no_wal(flags)?,
         _ => {}
     }
-    let mut member = Member::new(flags, &lifecycle::prepare(&mut EtcdProgram(flags), data, intent)?)?;
+    let is_single = flags.initial_cluster().is_ok_and(|(_, cluster)| cluster.0.len() == 1);
+    let (contents, faults) =
+        fault_variable::guard(data, is_single && intent.when_empty == WhenEmpty::Bootstrap, || {
+            lifecycle::prepare(&mut EtcdProgram(flags), data, intent)
+        })?;
+    let mut member = Member::new(flags, &contents)?;
     member.ports.warnings.iter().for_each(|line| tracing::warn!("{line}"));
     let file = &mut member.file;
     serve::prepare_memory(file)?;
@@ -220,7 +226,7 @@ fn run_member(flags: &Flags, variables: &[(String, String)]) -> Result<(), Comma
     if file.history_time == Span::ZERO {
         tracing::info!("even without --auto-compaction-retention, Ios compacts a history that outgrows its memory");
     }
-    let server = serve::start(member.config(flags)?, &reserved, &stopper, |error| start_error(error, data))?;
+    let server = serve::start(member.config(flags, faults)?, &reserved, &stopper, |error| start_error(error, data))?;
     if server.await_first_service() {
         // Test libraries wait for these words of etcd.
         tracing::info!("ready to serve client requests");

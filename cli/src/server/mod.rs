@@ -6,5 +6,6 @@ pub mod dev;
 pub mod etcd;
 pub mod etcd_data;
 mod etcd_log;
+mod fault_variable;
 pub mod inspect;
 pub mod serve;

@@ -1,5 +1,6 @@
 //! `ios init` formats the data directory of a member, `ios serve` runs the member.
 
+use super::fault_variable;
 use crate::{
     cluster::address_checks,
     connection::file,
@@ -28,6 +29,7 @@ use iosdb_server::{
     Directory, DirectoryError, End, Owner, Server, ServerConfig, ServerError, Stopper,
     lifecycle::{self, Place, Program},
 };
+use iosdb_service::Protocols;
 use iosdb_store::Store;
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -119,24 +121,24 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     if serve.init && global.config.is_none() && Directory::is_blank(&data).unwrap_or(false) {
         warn_about_new_cluster(&file, id, &data);
     }
+    let others_of_dev = serve.detour.iter().filter(|(peer, _)| peer.ip().is_loopback()).count();
+    let founds_test_cluster = when_empty == WhenEmpty::Bootstrap && file.members.len() == 1 + others_of_dev;
     let program = &mut ServeProgram { file: &file, command, cluster, is_automatic: serve.join.is_none() };
-    lifecycle::prepare(
-        program,
-        &data,
-        Intent {
-            when_empty,
-            first_members: config.map(|_| file.configuration.genesis_hash().to_string()),
-            forces_new_cluster: serve.force_new_cluster == Some(id),
-            ..Intent::default()
-        },
-    )?;
+    let intent = Intent {
+        when_empty,
+        first_members: config.map(|_| file.configuration.genesis_hash().to_string()),
+        forces_new_cluster: serve.force_new_cluster == Some(id),
+        ..Intent::default()
+    };
+    let (_, faults) = fault_variable::guard(&data, founds_test_cluster, || lifecycle::prepare(program, &data, intent))?;
     file.options.replace_after =
         if serve.replace { Some(Span::ZERO) } else { (file.replace == Replace::Auto).then_some(file.replace_after) };
     warn_if_readable_by_all(&data);
     file.options.launch = command.describe(file.options.addresses[&id].client.as_ref()).map(Box::new);
     measure_disk(&mut file, &data).map_err(|error| start_error(ServerError::Directory(error), &file, &command))?;
     let reserved = reservations(&file)?;
-    let mut config = iosdb_service::server_config(&file, &reserved, id, data.clone());
+    let protocols = Protocols { faults, ..Protocols::of(&file, &reserved) };
+    let mut config = protocols.added_to(file.server_config(&reserved, id, data.clone()));
     config.detours.extend(serve.detour.iter().copied());
     if serve.root_on_loopback {
         tracing::warn!("--root-on-loopback: every program on this machine is root; restart without it soon");
@@ -148,16 +150,19 @@ pub fn serve(global: &Global, serve: &Serve) -> Result<Exit, CommandError> {
     let server = start(config, &reserved, &stopper, |error| start_error(error, &file, &command))?;
     systemd::notify_ready(&format!("{id} has read its data and listens"));
     if Directory::is_joining(&data) {
-        let (id, wait) =
-            (id.0, file.options.replace_after.map(|wait| format!(", or once the old disk has been silent for {wait}")));
-        tracing::info!(
-            "this disk waits to become a voter: by `ios member add {id}` or `ios member replace {id}`{}. With TLS, a \
-             new host first needs `ios member reserve`, or for the id of a member `ios member move`",
-            wait.unwrap_or_default()
-        );
+        log_way_to_vote(id, file.options.replace_after);
     }
     let end = server.join().map_err(|_| CommandError::new(Exit::Invariant, "the member panicked"))?;
     exit_code_of(end, &file, &command)
+}
+
+fn log_way_to_vote(NodeId(id): NodeId, replace_after: Option<Span>) {
+    let wait = replace_after.map(|wait| format!(", or once the old disk has been silent for {wait}"));
+    tracing::info!(
+        "this disk waits to become a voter: by `ios member add {id}` or `ios member replace {id}`{}. With TLS, a new \
+         host first needs `ios member reserve`, or for the id of a member `ios member move`",
+        wait.unwrap_or_default()
+    );
 }
 
 /// Installs the handlers for panics and signals. That comes before startup, which can be slow. Otherwise, a member that

@@ -3,7 +3,7 @@
 
 use crate::fixture::{
     IOS, Process, assert_success, clean, code_and_text,
-    dev::{Dev, HTTP_PORT_OFFSET, dev, free_ports},
+    dev::{Dev, HTTP_PORT_OFFSET, dev, free_ports, with_script},
     eventually, shell,
 };
 use rustix::{
@@ -21,15 +21,6 @@ use std::{
 
 fn is_alive(pid: Pid) -> bool {
     Path::new(&format!("/proc/{}", pid.as_raw_nonzero())).exists()
-}
-
-/// `ios dev OPTIONS -- sh -ec SCRIPT`, with `temporary` for its temporary files. The script can call `ios`.
-pub fn with_script(temporary: &Path, options: &str, script: &str) -> Command {
-    let mut command = Command::new(IOS);
-    clean(&mut command);
-    command.arg("dev").args(options.split_whitespace()).env("TMPDIR", temporary).env("IOS_TIMEOUT", "20s");
-    command.args(["--", "sh", "-ec", &format!("ios() {{ '{IOS}' \"$@\"; }}\n{script}")]);
-    command
 }
 
 /// Whether no file is in `temporary`, and no process has inherited its path.

@@ -11,7 +11,7 @@ use iosdb_checker::{
 };
 use iosdb_client::driver::Driver;
 use iosdb_core::{
-    Span,
+    Credentials, Span,
     client::{ClientOptions, Outcome},
     service::Access,
 };
@@ -26,7 +26,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-const CLIENTS: u64 = 8;
+pub const CLIENTS: u64 = 8;
 const KILLS: usize = 5;
 /// Journal segments are small, so that the log spans several of them. Timeouts are short, so that five elections take
 /// little time.
@@ -44,7 +44,7 @@ fn a_history_with_faults_is_linearizable_and_no_acknowledged_write_is_lost() {
     let begun = Instant::now();
     let mut cluster = Cluster::start(3, SETTINGS);
     cluster.leader();
-    let clients = Clients::start(&cluster.client_addresses());
+    let clients = Clients::start(&cluster.client_addresses(), None);
     clients.wait_for_progress();
 
     for round in 0..KILLS {
@@ -73,36 +73,36 @@ fn a_history_with_faults_is_linearizable_and_no_acknowledged_write_is_lost() {
 
     let lost: Vec<&String> = acknowledged_keys.iter().filter(|key| !found.contains(key)).collect();
     assert!(lost.is_empty(), "acknowledged writes were lost: {lost:?}");
-    let history = History::merge(histories, &LeftOut::default());
+    let done = assert_linearizable(&History::merge(histories, &LeftOut::default()));
+    let durable = acknowledged_keys.len();
+    assert!(done > 500 && durable > 50, "too few operations: {done} done, {durable} durable keys");
+    println!("{durable} durable keys, in {:?}", begun.elapsed());
+}
+
+/// Returns how many operations are done.
+pub fn assert_linearizable(history: &History) -> usize {
     let done =
         history.operations().iter().filter(|operation| matches!(operation.outcome, history::Outcome::Done { .. }));
     let (all, done) = (history.operations().len(), done.count());
-    match check(&history) {
-        Verdict::Ok { layer, .. } => {
-            println!("{all} operations, {done} done, {} durable keys: linearizable by {layer}", acknowledged_keys.len())
-        }
-        Verdict::Illegal(illegal) => panic!("{}", illegal.describe(&history)),
+    match check(history) {
+        Verdict::Ok { layer, .. } => println!("{all} operations, {done} done: linearizable by {layer}"),
+        Verdict::Illegal(illegal) => panic!("{}", illegal.describe(history)),
         Verdict::Unknown { why } => panic!("undecided: {why}"),
     }
-    assert!(
-        done > 500 && acknowledged_keys.len() > 50,
-        "too few operations: {done} of {all} done, {} durable keys",
-        acknowledged_keys.len()
-    );
-    println!("in {:?}", begun.elapsed());
+    done
 }
 
-struct Clients {
+pub struct Clients {
     threads: Vec<JoinHandle<(History, Vec<String>)>>,
     stop: Arc<AtomicBool>,
     done_count: Arc<AtomicU64>,
 }
 
 impl Clients {
-    fn start(addresses: &[String]) -> Self {
+    pub fn start(addresses: &[String], credentials: Option<Credentials>) -> Self {
         let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let threads = (0..CLIENTS).map(|number| {
-            let mut worker = Worker::new(number, addresses);
+            let mut worker = Worker::new(number, addresses, credentials.clone());
             let (stop, done) = (stop.clone(), done.clone());
             std::thread::spawn(move || {
                 while !stop.load(Ordering::Acquire) {
@@ -122,7 +122,7 @@ impl Clients {
         });
     }
 
-    fn stop(self) -> (Vec<History>, Vec<String>) {
+    pub fn stop(self) -> (Vec<History>, Vec<String>) {
         self.stop.store(true, Ordering::Release);
         let mut acknowledged_keys = Vec::new();
         let parts = self.threads.into_iter().map(|thread| {
@@ -148,8 +148,8 @@ struct Worker {
 }
 
 impl Worker {
-    fn new(number: u64, addresses: &[String]) -> Self {
-        let options = ClientOptions { try_timeout: Span::millis(500), ..Default::default() };
+    fn new(number: u64, addresses: &[String], credentials: Option<Credentials>) -> Self {
+        let options = ClientOptions { try_timeout: Span::millis(500), credentials, ..Default::default() };
         Self {
             number,
             client: Driver::new(addresses, options.into()).unwrap(),
@@ -223,7 +223,7 @@ impl Worker {
 
 /// Lists all keys with a new client after the restart. Returns that client's history, and the keys.
 fn list_all_keys(addresses: &[String]) -> (History, Vec<String>) {
-    let mut reader = Worker::new(CLIENTS, addresses);
+    let mut reader = Worker::new(CLIENTS, addresses, None);
     let begun = Instant::now();
     while !reader.execute(vec![Verb::list("", u32::MAX)]) {
         assert!(begun.elapsed() < TIMEOUT, "the cluster does not recover");

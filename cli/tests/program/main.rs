@@ -22,6 +22,7 @@ mod lost_disks;
 mod automatic_replacement;
 mod deploy;
 mod dev;
+mod dev_faults;
 mod unwritable_disks;
 mod usage;
 mod users;

@@ -4,10 +4,10 @@
 
 #[path = "../../../runtime/client/examples/lock_and_watch.rs"]
 #[allow(dead_code, reason = "the tests do not call `main`")]
-mod lock_and_watch;
+pub mod lock_and_watch;
 #[path = "../../../runtime/client/examples/lock_and_watch_tokio.rs"]
 #[allow(dead_code, reason = "the tests do not call `main`")]
-mod lock_and_watch_tokio;
+pub mod lock_and_watch_tokio;
 
 use crate::fixture::{Cluster, eventually};
 use futures_core::Stream;

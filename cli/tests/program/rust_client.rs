@@ -1,9 +1,9 @@
 //! The Rust client and its example programs, against real members. `docs/recipes/rust-client.md` describes the client.
 
 #[path = "../../../runtime/client/examples/jobs.rs"]
-mod jobs;
+pub mod jobs;
 #[path = "../../../runtime/client/examples/tickets.rs"]
-mod tickets;
+pub mod tickets;
 
 use crate::fixture::{Cluster, eventually};
 use iosdb_client::{

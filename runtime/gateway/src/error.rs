@@ -113,6 +113,7 @@ pub(crate) const TOO_MANY_REQUESTS: Error =
 pub(crate) const ONLY_MONITORING: Error =
     Error::new(Code::PermissionDenied, "this address serves only health checks and metrics; use the `client` address");
 pub(crate) const NO_LEADER: Error = Error::new(Unavailable, "etcdserver: no leader").of_kind(Kind::Unanswered);
+pub(crate) const LEADER_CHANGED: Error = Error::new(Unavailable, "etcdserver: leader changed");
 pub(crate) const NOT_LEADER: Error = Error::new(FailedPrecondition, "etcdserver: not leader");
 pub(crate) const BAD_TRANSFEREE: Error = Error::new(FailedPrecondition, "etcdserver: bad leader transferee");
 pub(crate) const TIMED_OUT: Error = Error::new(Unavailable, "etcdserver: request timed out").of_kind(Kind::Unanswered);

@@ -4,11 +4,12 @@
 use crate::{
     browsers::HttpRules,
     call_counts::{CallCounts, StartedCall},
-    calls::{Call, CallEvent, CallOutput, Calls, Need, credentials_of},
+    calls::{Call, CallEvent, CallOutput, Calls, Injector, Need, Traffic, credentials_of},
     compaction::{CompactionCause, Compactor, Retention},
     connection::{Connection, Scope},
     error,
     exchange::refusal_of_stranger,
+    faults::{Decider, Plan},
     grpc::CallOptions,
     http2::STREAM_OVERHEAD_BYTES,
     ids::{CallId, HttpOrigin, HttpRequestId, RequestId, StreamId},
@@ -26,7 +27,7 @@ use crate::{
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response};
 use iosdb_core::{
-    Caller, ConnectionId, Credentials, Input, Time,
+    Caller, ConnectionId, Credentials, Input, NodeId, Time,
     client::{ExecutionMode, Outcome},
     fair::{FairQueue, Tenant},
     message::ClientResponse,
@@ -99,6 +100,7 @@ pub struct Gateway {
     outcomes: Vec<(HttpRequestId, Outcome)>,
     unverified: BTreeMap<CallId, Unverified>,
     logins: Vec<(ConnectionId, Result<Caller, String>)>,
+    released: Vec<(ConnectionId, Traffic)>,
     /// Requests that have no response yet, whether or not the driver has taken them. Each has its last request to the
     /// store, if any.
     unanswered_requests: BTreeMap<StreamId, Option<RequestId>>,
@@ -128,6 +130,7 @@ impl Gateway {
             outcomes: Vec::new(),
             unverified: BTreeMap::new(),
             logins: Vec::new(),
+            released: Vec::new(),
             stream_by_call: BTreeMap::new(),
             call_by_stream: BTreeMap::new(),
             requests: Vec::new(),
@@ -601,6 +604,29 @@ impl Gateway {
         });
     }
 
+    // ---- Faults.
+
+    /// Makes this member test its clients. No request can turn that on or off.
+    pub fn with_faults(mut self, plan: Option<Plan>, member: NodeId) -> Self {
+        self.calls.injector = plan.map(|plan| Injector::new(Decider::new(plan, member)));
+        self
+    }
+
+    /// If so, the driver gives each request and response of the native protocol to [`Gateway::intercept`].
+    pub fn intercepts(&self) -> bool {
+        self.calls.injector.is_some()
+    }
+
+    /// Returns what may pass at once.
+    pub fn intercept(&mut self, now: Time, connection: ConnectionId, traffic: Traffic) -> Option<Traffic> {
+        self.calls.intercept(now, connection, traffic)
+    }
+
+    /// What the faults have held back until the last turn. The connections may be closed by now.
+    pub fn take_released(&mut self) -> Vec<(ConnectionId, Traffic)> {
+        std::mem::take(&mut self.released)
+    }
+
     // ---- The cluster.
 
     /// Whether [`Gateway::turn`] has pending work.
@@ -838,7 +864,7 @@ impl Gateway {
         stream: StreamId,
         path: &str,
         caller: Caller,
-        credentials: Option<HeaderValue>,
+        mut credentials: Option<HeaderValue>,
         options: CallOptions,
         undecoded_json: Option<&'static json::Method>,
     ) {
@@ -857,6 +883,9 @@ impl Gateway {
             error::NO_LEADER
         } else if let Some((need, serve)) = services::find(path) {
             let needs_auth_check = need != Need::Nothing && (credentials.is_some() || self.is_auth_enabled());
+            let injection =
+                self.calls.injector.as_ref().map(|it| it.begin(path, &mut credentials, options.needs_leader));
+            let can_serve_at_once = !needs_auth_check && undecoded_json.is_none() && injection.is_none();
             let admit = async move |mut call: Call| {
                 if needs_auth_check {
                     call.admit(credentials, need).await?;
@@ -865,10 +894,12 @@ impl Gateway {
                 if let Some(method) = undecoded_json {
                     call.decode_json(method).await?;
                 }
-                serve(call).await
+                match injection {
+                    Some(injection) => Box::pin(injection.serve(call, serve, services::is_valid)).await,
+                    None => serve(call).await,
+                }
             };
             let client = (caller, self.is_confidential(stream.connection));
-            let can_serve_at_once = !needs_auth_check && undecoded_json.is_none();
             let call = self
                 .calls
                 .start(client, options, |call| if can_serve_at_once { serve(call) } else { Box::pin(admit(call)) });
@@ -955,6 +986,12 @@ impl Gateway {
                     });
                 }
                 CallOutput::Executed(id, outcome) => self.outcomes.push((id, outcome)),
+                CallOutput::Break(call) => {
+                    if let Some(stream) = self.detach(call, Some(&error::CANCELLED)) {
+                        self.close(stream.connection, "a fault breaks it".to_owned());
+                    }
+                }
+                CallOutput::Release(connection, traffic) => self.released.push((connection, traffic)),
             }
         }
     }

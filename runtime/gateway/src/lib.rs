@@ -52,6 +52,7 @@ mod connection;
 pub mod database;
 mod error;
 mod exchange;
+pub mod faults;
 mod gateway;
 mod grpc;
 mod http1;
@@ -72,7 +73,7 @@ mod version;
 mod tests;
 
 pub use call_counts::{CODE_COUNT, CallCounts, MethodCounts};
-pub use calls::REQUEST_TIMEOUT;
+pub use calls::{REQUEST_TIMEOUT, Traffic};
 pub use code::Code;
 pub use compaction::{CompactionCause, Retention};
 pub use connection::Scope;

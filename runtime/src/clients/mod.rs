@@ -13,6 +13,7 @@
 mod certificate_checks;
 mod connection;
 mod deadlines;
+mod interception;
 mod native;
 mod pressure;
 mod receive;
@@ -30,7 +31,7 @@ pub(crate) use workers::Workers;
 
 use crate::{
     certificates::PortCertificates,
-    gateway::{Gateway, Login, Scope},
+    gateway::{Gateway, Login, Scope, Traffic},
     metrics::{Counter, Registry},
     seam::{ClientUsage, ConnectionStatus, Detail, NodeStatus},
     source::Source,
@@ -89,6 +90,8 @@ pub(crate) struct Clients {
     for_workers: Option<Vec<Accepted>>,
     table: Table,
     gateway: Box<dyn Gateway>,
+    /// The constant result of [`Gateway::intercepts`].
+    is_intercepted: bool,
     pub(crate) root_on_loopback: bool,
     /// False while the node is still reading its state from disk.
     is_open: bool,
@@ -119,6 +122,7 @@ impl Clients {
             listeners: Vec::new(),
             for_workers: None,
             table: Table::new(limits, metrics.evictions),
+            is_intercepted: gateway.intercepts(),
             gateway,
             root_on_loopback: false,
             is_open: false,
@@ -237,6 +241,9 @@ impl Clients {
     pub(crate) fn serve(&mut self, now: Time, status: NodeStatus, inputs: &mut VecDeque<Input>) {
         let logins = self.gateway.serve(now, status, inputs);
         self.finish_logins(now, logins, inputs);
+        if self.is_intercepted {
+            self.deliver_released(now, inputs);
+        }
     }
 
     fn finish_logins(&mut self, now: Time, logins: Vec<Login>, inputs: &mut VecDeque<Input>) {
@@ -271,6 +278,8 @@ impl Clients {
     ) {
         if to.is_local() {
             self.gateway.node_responded(now, to, response);
+        } else if self.is_intercepted {
+            self.intercept(now, to, Traffic::Response(response), inputs);
         } else {
             self.queue_response(now, to, &response, inputs);
         }

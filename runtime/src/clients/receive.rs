@@ -54,6 +54,7 @@ impl Clients {
             }
         }
         self.check_certificates(now, inputs);
+        let first_request = inputs.len();
         self.read_round_robin(now, inputs);
         let mut budget = strangers::BYTES_PER_TURN;
         while let Some(id) = self.strangers.readable.pop_front_if(|_| budget > 0) {
@@ -62,6 +63,9 @@ impl Clients {
             }
             // An HTTP request may have arrived with the end of the handshake.
             self.promote(now, id, inputs);
+        }
+        if self.is_intercepted {
+            self.intercept_requests(now, first_request, inputs);
         }
     }
 

@@ -95,6 +95,7 @@ conditions! {
     CLIENT_MEMORY = warning("client-memory", client_memory);
     NOT_DURABLE = warning("not-durable", not_durable);
     ROOT_ON_LOOPBACK = warning("root-on-loopback", root_on_loopback);
+    FOR_TESTS = warning("for-tests", for_tests);
     DISK_DAMAGED = warning("disk-damaged", disk_damaged);
     DISK_SLOW = warning("disk-slow", disk_slow);
     DISK_NEARLY_FULL = warning("disk-nearly-full", disk_nearly_full);
@@ -163,6 +164,11 @@ fn not_durable(report: &Report) -> Option<String> {
 
 fn root_on_loopback(report: &Report) -> Option<String> {
     describe_if(report.host.root_on_loopback, "with --root-on-loopback, every program on its machine is root")
+}
+
+fn for_tests(report: &Report) -> Option<String> {
+    let sentence = "its cluster was created to test clients, and may fail their calls on purpose";
+    describe_if(report.host.version.ends_with(crate::VERSION_FOR_TESTS), sentence)
 }
 
 fn disk_damaged(report: &Report) -> Option<String> {

@@ -42,12 +42,27 @@ impl Question {
     }
 }
 
+fn changes_disks(body: &Body) -> bool {
+    let request = match body {
+        Body::Admin(request) => request,
+        Body::Relay { request, .. } => request,
+        _ => return false,
+    };
+    let Admin::ChangeMembers { change, .. } = request else { return false };
+    !change.disks.is_empty() || !change.reservations.is_empty()
+}
+
 impl<S: Service> EventLoop<S> {
     /// Passes an input to the node, the surveys or the relays.
     #[inline]
     pub(super) fn feed(&mut self, input: Input) {
         let now = self.clock.tick();
         match input {
+            Input::Client { connection, request } if self.host_info.is_for_tests && changes_disks(&request.body) => {
+                let refusal = Refusal::NoChange("this cluster was created for tests, so it keeps its members".into());
+                let response = ClientResponse::Refused { request: request.key(), refusal };
+                self.state.out.push(Output::Reply { connection, response });
+            }
             Input::Peer { from, message: PeerMessage::Survey(message) } => {
                 if self.node.is_linked(from) {
                     self.receive_survey(from, *message);

@@ -1,12 +1,13 @@
 //! The processes of the members and the links between them, and what faults do to both.
 
 use super::words::{MemberFault, Target, Verb};
-use crate::{exit::CommandError, process::output::notice};
+use crate::{exit::CommandError, process::output::notice, server::fault_variable};
 use iosdb_client::driver::ask;
 use iosdb_core::{
     Span, Time,
     message::{Body, ClientRequest, ClientResponse},
 };
+use iosdb_gateway::faults::LOG_TARGET;
 use iosdb_harness::{
     LocalCluster, describe_exit,
     relay::{Delivery, LinkConditions, Relay},
@@ -32,6 +33,8 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How the members are run.
 pub struct Launch {
     pub log: String,
+    /// The faults of calls.
+    pub faults: Option<String>,
     /// Whether Ctrl-C and Ctrl-Z reach the members. A command needs its cluster until it has cleaned up.
     pub shares_terminal: bool,
     /// Ends the wait of a fault.
@@ -72,7 +75,12 @@ impl Members {
 
     fn spawn(&mut self, id: u8) -> Result<(), CommandError> {
         let mut command = self.cluster.get(id).serve_command();
-        command.args(["--init", "--log", &self.launch.log]);
+        let mut log = self.launch.log.clone();
+        if let Some(faults) = &self.launch.faults {
+            command.env(fault_variable::VARIABLE, faults);
+            log += &format!(",{LOG_TARGET}=warn");
+        }
+        command.args(["--init", "--log", &log]);
         for (other, peer) in (0..).zip(&self.peers).filter(|(other, _)| *other != id) {
             command.arg(format!("--detour={peer}={}", self.relay.address(id, other)));
         }
@@ -116,6 +124,10 @@ impl Members {
         }
         self.outages.remove(&id);
         Ok(self.cluster.get(id).signal(Signal::CONT)?)
+    }
+
+    pub fn is_whole(&self) -> bool {
+        self.outages.is_empty() && self.cuts.is_empty()
     }
 
     pub fn running(&self) -> impl Iterator<Item = u8> {

@@ -4,6 +4,7 @@
 //! or cut off a member. All members stop when `ios dev` ends.
 
 mod control;
+mod faults;
 mod members;
 mod scratch;
 mod supervisor;
@@ -21,6 +22,7 @@ use crate::{
 };
 use clap::{Args, Subcommand};
 use control::Control;
+use faults::{FaultOptions, Faults};
 use iosdb_client::Tls;
 use iosdb_config::{
     ClusterFile,
@@ -65,6 +67,8 @@ pub struct Dev {
     /// Make certificates, and require TLS with these certificates on every port
     #[arg(long)]
     pub tls: bool,
+    #[command(flatten)]
+    pub faults: FaultOptions,
     /// Run this command once the cluster serves, and exit with its code. IOS_ENDPOINTS and ETCDCTL_ENDPOINTS lead it to
     /// the cluster
     #[arg(last = true, value_name = "COMMAND")]
@@ -213,13 +217,14 @@ pub fn run(global: &Global, dev: &Dev) -> Result<Exit, CommandError> {
         None => {}
     }
     let cluster = DevCluster::new(global, dev)?;
+    let faults = Faults::new(&dev.faults, cluster.nodes)?;
     let policy = Policy { grace: GRACE_MAX, allows_daemons: false };
     let launcher = (!dev.command.is_empty()).then(|| Launcher::new(global, &dev.command, policy)).transpose()?;
     let events = Events::new()?;
     let data = dev.data.as_deref().map(create_data).transpose()?;
     let scratch = Scratch::create()?;
     let root = data.as_ref().unwrap_or(&scratch.path);
-    let mut run = Run { global, dev, cluster: &cluster, root, scratch: &scratch.path, members: None };
+    let mut run = Run { global, dev, cluster: &cluster, root, scratch: &scratch.path, members: None, faults };
     let code = run.supervise(launcher.as_ref(), &events);
     run.shut_down();
     drop(scratch);
@@ -250,6 +255,7 @@ struct Run<'a> {
     root: &'a Path,
     scratch: &'a Path,
     members: Option<Members>,
+    faults: Option<Faults>,
 }
 
 impl Run<'_> {
@@ -267,10 +273,15 @@ impl Run<'_> {
         let control = &Control::listen(self.scratch, launcher.is_some())?;
         let log = self.global.log.as_deref().unwrap_or("info").to_owned();
         let peers = self.cluster.addresses.iter().map(|member| member.peer).collect();
-        let launch =
-            Launch { log, shares_terminal: launcher.is_none(), has_stop_signal: events.has_stop_signal.clone() };
+        let launch = Launch {
+            log,
+            faults: self.faults.as_ref().and_then(Faults::variable),
+            shares_terminal: launcher.is_none(),
+            has_stop_signal: events.has_stop_signal.clone(),
+        };
         let members = self.members.insert(Members::start(local, peers, launch)?);
-        let mut supervisor = Supervisor { started_at: members.clock.now(), members, control, events };
+        self.faults.iter_mut().try_for_each(|faults| faults.open_logs(&members.cluster))?;
+        let mut supervisor = Supervisor { started_at: None, members, control, events, faults: self.faults.as_mut() };
         let local = &supervisor.members.cluster;
         let Some(launcher) = launcher else {
             announce(self.cluster, local, self.dev.data.is_none(), client_files.as_ref())?;

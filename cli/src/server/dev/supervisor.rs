@@ -2,6 +2,7 @@
 
 use super::{
     control::{self, Control, Request},
+    faults::Faults,
     members::{Members, POLL_INTERVAL},
     words::MemberFault,
 };
@@ -61,16 +62,21 @@ pub struct Supervisor<'a> {
     pub members: &'a mut Members,
     pub control: &'a Control,
     pub events: &'a Events,
-    /// The times of faults count from here.
-    pub started_at: Time,
+    pub faults: Option<&'a mut Faults>,
+    /// When the cluster began to serve. The times of faults count from here.
+    pub started_at: Option<Time>,
 }
 
 impl Supervisor<'_> {
     /// Runs until a signal stops the cluster.
     pub fn run_alone(&mut self) -> Result<i32, CommandError> {
         let Ok(leader) = self.await_service(1, Time::NEVER)? else { return Ok(0) };
+        if let Some(faults) = &self.faults {
+            line(format_args!("calls or members fail on purpose, with seed {}", faults.seed()))?;
+        }
         line(format_args!("ready: n{leader} leads"))?;
         while !matches!(self.next_event(), Some(Event::Signal(signal)) if is_stop(signal)) {}
+        self.sum_up(false);
         Ok(0)
     }
 
@@ -94,7 +100,10 @@ impl Supervisor<'_> {
                 Some(Event::Command(CommandEvent::Survivors(names))) => {
                     return Err(CommandError::new(Exit::StillRunning, format!("still running after SIGKILL: {names}")));
                 }
-                Some(Event::Command(CommandEvent::Ended(exit))) => return Ok(exit.code),
+                Some(Event::Command(CommandEvent::Ended(exit))) => {
+                    self.sum_up(exit.code != 0);
+                    return Ok(exit.code);
+                }
                 None => {}
             }
         }
@@ -112,7 +121,7 @@ impl Supervisor<'_> {
                 _ => {}
             }
             if let Some((leader, true)) = self.members.leader() {
-                self.started_at = self.members.clock.now();
+                self.started_at = Some(self.members.clock.now());
                 return Ok(Ok(leader));
             }
         }
@@ -128,6 +137,15 @@ impl Supervisor<'_> {
             return Some(event);
         }
         self.members.advance();
+        self.print_logged();
+        let now = self.elapsed();
+        if let Some((kind, line)) = self.faults.as_mut().and_then(|faults| faults.next_due(now))
+            // A fault that was typed may have taken the leader already.
+            && self.members.is_whole()
+            && self.inject(line).is_ok()
+        {
+            self.faults.iter_mut().for_each(|faults| faults.count(kind));
+        }
         if let Some(Request { line, sender }) = self.control.next() {
             let result = self.inject(&line);
             match (sender, result) {
@@ -144,8 +162,24 @@ impl Supervisor<'_> {
         self.members.inject(&fault).inspect(|done| self.print(done))
     }
 
+    fn print_logged(&mut self) {
+        while let Some(fault) = self.faults.as_mut().and_then(|faults| faults.next_logged()) {
+            self.print(&fault);
+        }
+    }
+
+    fn sum_up(&mut self, has_failed: bool) {
+        self.print_logged();
+        self.faults.iter().for_each(|faults| notice(faults.summary(has_failed)));
+    }
+
+    fn elapsed(&mut self) -> Time {
+        let now = self.members.clock.now();
+        Time::ZERO + now.since(self.started_at.unwrap_or(now))
+    }
+
     fn print(&mut self, fault: &str) {
-        let millis = self.members.clock.now().since(self.started_at).0 / 1_000_000;
+        let millis = self.elapsed().0 / 1_000_000;
         notice(format_args!("fault at {}.{:02}s: {fault}", millis / 1000, millis % 1000 / 10));
     }
 }

@@ -53,6 +53,8 @@ pub(crate) struct Call {
     pub(super) is_confidential: bool,
     /// Whether all reads are local, and writes are refused.
     pub(super) is_stale: bool,
+    /// No header shows a later revision. Only the fault of a stale read lowers it.
+    pub(super) revision_max: Revision,
     /// When the caller gives up. It is the start of the call if the caller has not said so.
     pub(super) deadline: Time,
     pub(super) inbox: Rc<RefCell<Inbox>>,
@@ -98,7 +100,7 @@ impl Call {
             Some(ResponseHeader {
                 cluster_id: member.cluster_id(),
                 member_id: member_id(member.status.node),
-                revision: revision.0.cast_signed(),
+                revision: revision.min(self.revision_max).0.cast_signed(),
                 raft_term: member.term(),
             })
         })

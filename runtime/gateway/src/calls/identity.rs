@@ -307,11 +307,11 @@ impl Call {
     }
 
     /// A handle to this call that sends requests with the member's own identity.
-    fn as_member(&self) -> Call {
+    pub(super) fn as_member(&self) -> Call {
         self.with_caller(self.caller.as_member())
     }
 
-    fn with_caller(&self, caller: Caller) -> Call {
+    pub(super) fn with_caller(&self, caller: Caller) -> Call {
         Call { caller, inbox: self.inbox.clone(), shared: self.shared.clone(), ..*self }
     }
 }

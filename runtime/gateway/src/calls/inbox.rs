@@ -18,7 +18,7 @@ use std::{
 const EVENT_OVERHEAD: usize = 64;
 
 /// An input for a call.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) enum CallEvent {
     Message(Bytes),
     /// The client has sent its last message.
@@ -145,6 +145,20 @@ impl Inbox {
             _ => {}
         }
         self.events.push_back(event);
+    }
+
+    /// Makes `message` the next event.
+    pub fn put_back(&mut self, message: Bytes) {
+        self.push(CallEvent::Message(message));
+        self.events.rotate_right(1);
+    }
+
+    pub fn peek(&self, position: usize) -> Option<&CallEvent> {
+        self.events.get(position)
+    }
+
+    pub fn event_count(&self) -> usize {
+        self.events.len()
     }
 
     pub fn next_size(&self) -> Option<usize> {

@@ -13,6 +13,7 @@
 mod call;
 mod identity;
 mod inbox;
+mod injection;
 mod long_replies;
 mod requests;
 mod state;
@@ -20,6 +21,8 @@ mod state;
 pub(crate) use call::{Call, translating};
 pub(crate) use identity::{Need, auth_reply, credentials_of};
 pub(crate) use inbox::CallEvent;
+pub(crate) use injection::Injector;
+pub use injection::Traffic;
 pub(crate) use long_replies::LongReply;
 pub use requests::REQUEST_TIMEOUT;
 pub(crate) use state::CallOutput;
@@ -39,7 +42,7 @@ use crate::{
 use call::MESSAGE_WORK;
 use inbox::{Completion, Inbox};
 use iosdb_core::{
-    Caller, ConnectionId, Input, Span, Time,
+    Caller, ConnectionId, Input, Revision, Span, Time,
     client::{ExecutionMode, Outcome, WhyNotDone},
     fair::FairQueue,
     message::{ClientResponse, ReadMode, Refusal, RequestKey, Role},
@@ -80,6 +83,7 @@ pub(crate) struct Calls {
     leader_required: BTreeSet<CallId>,
     leaderless_since: Option<Time>,
     pub compactor: Option<Compactor>,
+    pub injector: Option<Injector>,
 }
 
 impl Calls {
@@ -93,6 +97,7 @@ impl Calls {
             leader_required: BTreeSet::new(),
             leaderless_since: None,
             compactor: None,
+            injector: None,
         }
     }
 
@@ -292,6 +297,7 @@ impl Calls {
             deadline,
             is_confidential,
             is_stale,
+            revision_max: Revision(u64::MAX),
             inbox: inbox.clone(),
             shared: self.shared.clone(),
         });

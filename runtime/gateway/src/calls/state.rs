@@ -1,6 +1,6 @@
 //! The state that all calls share with their scheduler.
 
-use super::{identity::CachedToken, long_replies::LongReplies};
+use super::{identity::CachedToken, injection::Traffic, long_replies::LongReplies};
 use crate::{
     error::Error,
     ids::{CallId, HttpRequestId, RequestId},
@@ -12,7 +12,7 @@ use crate::{
     transport::ReplyPart,
     version::Version,
 };
-use iosdb_core::{Caller, Span, Time, client::Outcome, fair::Shares, work::Work};
+use iosdb_core::{Caller, ConnectionId, Span, Time, client::Outcome, fair::Shares, work::Work};
 use iosdb_store::auth::TokenHash;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +28,10 @@ pub(crate) enum CallOutput {
     Identified(CallId, Caller),
     /// The outcome of a store request that was executed for the driver.
     Executed(HttpRequestId, Outcome),
+    /// A fault breaks the connection of this call. The call itself may go on.
+    Break(CallId),
+    /// A fault no longer holds this back, on a connection of the native protocol.
+    Release(ConnectionId, Traffic),
 }
 
 /// The recipient of the responses to a request or watch.

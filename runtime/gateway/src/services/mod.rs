@@ -32,6 +32,8 @@ use iosdb_core::rights::Right;
 use iosdb_store::{Keys, Operation, OperationReply as OperationResult, Pair, Reply, encode_list};
 use prost::Message;
 
+pub(crate) use transactions::is_valid;
+
 pub(crate) type Serve = fn(Call) -> CallFuture;
 
 const ANYONE: Need = Need::Nothing;

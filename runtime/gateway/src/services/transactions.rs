@@ -74,6 +74,15 @@ pub(super) fn check(transaction: &TxnRequest, list_max: usize) -> Result<bool, E
     if count + usize::from(has_overlap) > OPERATIONS_MAX { Err(error::TOO_MANY_OPERATIONS) } else { Ok(has_overlap) }
 }
 
+/// Whether a request passes the checks that need no state.
+pub(crate) fn is_valid(call: &Call, request: Request) -> bool {
+    let transaction = match request {
+        Request::RequestTxn(transaction) => transaction,
+        request => TxnRequest { success: vec![RequestOp { request: Some(request) }], ..TxnRequest::default() },
+    };
+    check(&transaction, call.limits().transaction_operations_max).is_ok()
+}
+
 /// Checks the operations one by one. `limit` bounds each of the three lists: the compares and the two branches. The
 /// limit of a nested transaction is its parent's limit minus the length of the parent's longest list. Returns how many
 /// operations and compares will be sent to the store.

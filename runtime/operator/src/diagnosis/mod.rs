@@ -132,6 +132,7 @@ const INDEPENDENT_CHECKS: &[Check] = &[
     Local(&conditions::CLIENT_MEMORY, remedies::client_memory),
     Local(&conditions::NOT_DURABLE, remedies::not_durable),
     Local(&conditions::ROOT_ON_LOOPBACK, remedies::root_on_loopback),
+    Local(&conditions::FOR_TESTS, remedies::for_tests),
     Local(&conditions::DISK_DAMAGED, remedies::disk_damaged),
     Local(&conditions::DISK_SLOW, remedies::disk_slow),
     Local(&conditions::DISK_NEARLY_FULL, remedies::disk_nearly_full),

@@ -74,6 +74,10 @@ pub(super) fn root_on_loopback(subject: &Subject<'_>) -> Advice {
     restart_changed(subject, "remove --root-on-loopback from the command that starts it")
 }
 
+pub(super) fn for_tests(_: &Subject<'_>) -> Advice {
+    "keep no real data in it; for that, bootstrap a cluster without IOS_FAULTS or --faults".to_owned().into()
+}
+
 fn restart_changed(subject: &Subject<'_>, change: &str) -> Advice {
     let mut advice = restart(subject.member).preceded_by(change);
     // Otherwise systemd would start the unit as it was before the change.

@@ -18,11 +18,11 @@ use bytes::Bytes;
 use gateway_metrics::GatewayMetrics;
 use http::Router;
 use iosdb_core::{Addresses, Caller, ConnectionId, Credentials, Input, Time, message::ClientResponse};
-use iosdb_gateway::{Limits, Retention, TokenTtl, Version, browsers::HttpRules};
+use iosdb_gateway::{Limits, Retention, TokenTtl, Version, browsers::HttpRules, faults::Plan};
 use iosdb_net::tls::{TlsMode, TlsSettings};
 use iosdb_server::{
     ClientLimits, ClientThread, Extension, MemberStatus, NewGateway, NodeStatus, ServerConfig, Summary, Vocabulary,
-    gateway::{Gateway, Login, Remote, Scope},
+    gateway::{Gateway, Login, Remote, Scope, Traffic},
     metrics::Registry,
 };
 use iosdb_store::{Keys, Reply, Watch};
@@ -46,11 +46,17 @@ pub struct Protocols {
     pub http_rules: HttpRules,
     /// As in etcd, `/metrics` needs no login at any port.
     pub has_public_metrics: bool,
+    /// Faults for the calls of clients. The caller checks [`iosdb_server::Directory::is_for_tests`].
+    pub faults: Option<Plan>,
 }
 
 impl Protocols {
     /// Lets the member of `config` speak these protocols.
-    pub fn added_to(self, config: ServerConfig) -> ServerConfig {
+    pub fn added_to(self, mut config: ServerConfig) -> ServerConfig {
+        if self.faults.is_some() {
+            // The faults of all connections share one state.
+            config.limits.threads = 0;
+        }
         ServerConfig { extension: Some(Arc::new(self)), ..config }
     }
 
@@ -79,9 +85,11 @@ impl Extension for Protocols {
         let this = Self { http_rules: self.http_rules.clone().with_addresses(names), ..self.clone() };
         let (client_scheme, peer_scheme) = (scheme(&config.clients.tls), scheme(&config.peer_tls));
         let (participant_read, metrics) = (config.options.participant_read, GatewayMetrics::new(metrics));
+        let member = config.node;
         Arc::new(move |ClientThread { number, limits, seed, waker }| {
             let etcd = iosdb_gateway::Gateway::new(client_scheme, this.limits(&limits), seed)
                 .with_http_rules(this.http_rules.clone())
+                .with_faults(this.faults.clone(), member)
                 .with_version(this.etcd_version)
                 .with_peer_scheme(peer_scheme);
             let etcd = if number == 0 { etcd.with_retention(this.retention) } else { etcd };
@@ -111,6 +119,14 @@ pub(crate) const VOCABULARY: Vocabulary = Vocabulary {
 fn summary(iosdb_store::Summary { operation, keys }: iosdb_store::Summary<'_>) -> Summary<'_> {
     let is_range = matches!(keys, Some(Keys::Between(..) | Keys::From(_)));
     Summary { operation, key: keys.map(|keys| keys.first()), is_range }
+}
+
+fn for_server(traffic: iosdb_gateway::Traffic) -> Traffic {
+    match traffic {
+        iosdb_gateway::Traffic::Request(request) => Traffic::Request(request),
+        iosdb_gateway::Traffic::Response(response) => Traffic::Response(response),
+        iosdb_gateway::Traffic::Break => Traffic::Break,
+    }
 }
 
 pub(crate) struct StoreGateway {
@@ -164,6 +180,19 @@ impl Gateway for StoreGateway {
         self.etcd.log_in(id, (remote.caller, remote.is_confidential), credentials);
     }
 
+    fn intercept(&mut self, now: Time, id: ConnectionId, traffic: Traffic) -> Option<Traffic> {
+        let traffic = match traffic {
+            Traffic::Request(request) => iosdb_gateway::Traffic::Request(request),
+            Traffic::Response(response) => iosdb_gateway::Traffic::Response(response),
+            Traffic::Break => iosdb_gateway::Traffic::Break,
+        };
+        self.etcd.intercept(now, id, traffic).map(for_server)
+    }
+
+    fn take_released(&mut self) -> Vec<(ConnectionId, Traffic)> {
+        self.etcd.take_released().into_iter().map(|(id, traffic)| (id, for_server(traffic))).collect()
+    }
+
     fn is_due(&self, now: Time) -> bool {
         self.etcd.is_active() || self.passwords.has_result() || self.etcd.deadline().is_some_and(|at| at <= now)
     }
@@ -209,6 +238,7 @@ impl Gateway for StoreGateway {
         fn take_unsent(&mut;) -> BTreeSet<ConnectionId>;
         fn take_output(&mut; id: ConnectionId) -> Bytes;
         fn take_closed(&mut;) -> Vec<(ConnectionId, String)>;
+        fn intercepts(&;) -> bool;
         fn is_active(&;) -> bool;
         fn deadline(&;) -> Option<Time>;
         fn node_responded(&mut; now: Time, local: ConnectionId, response: ClientResponse);

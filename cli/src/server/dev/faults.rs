@@ -1,0 +1,172 @@
+//! `ios dev --faults`: chooses faults of members, collects the faults of calls from the members' logs, and sums up.
+
+use crate::{
+    exit::{CommandError, Exit},
+    server::fault_variable::{self, VARIABLE},
+};
+use clap::Args;
+use iosdb_config::shell_commands::{program, quoted};
+use iosdb_core::{Span, Time};
+use iosdb_gateway::faults::{Kind, LOG_TARGET, Plan};
+use iosdb_harness::LocalCluster;
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{BufRead, BufReader, Seek, SeekFrom},
+};
+
+/// Each kind of fault of members, with its words.
+const OF_MEMBERS: [(&str, &str); 3] = [
+    ("crash", "crash leader for=1s"),
+    ("pause", "pause leader for=2s"),
+    ("partition", "partition leader | rest for=2s"),
+];
+/// Between this time and its double passes before each fault of a member.
+const INTERVAL: Span = Span::secs(5);
+
+#[derive(Args, Clone, Debug)]
+pub struct FaultOptions {
+    /// Fail calls and members on purpose, to test a client. KINDS is `all`, or a list of lost-reply, late-write,
+    /// refusal, broken-watch, compacted-watch, late-events, stale-read, expired-lease, expired-token, crash, pause and
+    /// partition. Only for temporary data
+    #[arg(long, value_name = "KINDS", num_args = 0..=1, require_equals = true, default_missing_value = "all")]
+    // A directory that is kept may hold real data.
+    #[arg(conflicts_with = "data")]
+    faults: Option<String>,
+    /// Make the same decisions about faults as the run that has printed this seed [default: random]
+    #[arg(long, value_name = "N", requires = "faults")]
+    seed: Option<u64>,
+    /// Fail only calls about keys with this prefix. Then `all` includes no faults of members
+    #[arg(long, value_name = "KEY", requires = "faults")]
+    prefix: Option<String>,
+}
+
+pub struct Faults {
+    /// It has no kinds if only members fail.
+    plan: Plan,
+    of_members: Vec<(&'static str, &'static str)>,
+    has_own_seed: bool,
+    /// The state of the generator for faults of members.
+    random: u64,
+    /// Counted from the start of the service.
+    next_at: Time,
+    /// The log of each member, and its last line if that is incomplete.
+    logs: Vec<(BufReader<File>, Vec<u8>)>,
+    counts: BTreeMap<String, u64>,
+}
+
+impl Faults {
+    pub fn new(options: &FaultOptions, nodes: u8) -> Result<Option<Self>, CommandError> {
+        let refuse = |why: String| CommandError::new(Exit::Usage, why);
+        if fault_variable::value().is_some() {
+            return Err(refuse(format!("{VARIABLE} is for a single member. Unset it, and use:  ios dev --faults")));
+        }
+        let Some(names) = &options.faults else { return Ok(None) };
+        let seed = options.seed.map_or_else(fault_variable::random_seed, Ok)?;
+        let mut plan = Plan { kinds: [].into(), seed, prefix: options.prefix.clone().unwrap_or_default() };
+        let mut of_members = Vec::new();
+        for name in names.split(',') {
+            match OF_MEMBERS.into_iter().find(|(kind, _)| *kind == name) {
+                Some(("partition", _)) if nodes == 1 => return Err(refuse("a partition needs -n 2 or more".into())),
+                None if name.contains(' ') => return Err(refuse("--faults: use commas, --seed and --prefix".into())),
+                Some(kind) => of_members.push(kind),
+                None => {
+                    let listed = |why| refuse(format!("--faults: {why}, {}", OF_MEMBERS.map(|it| it.0).join(", ")));
+                    plan.kinds.extend(Plan::parse(name, seed).map_err(listed)?.kinds);
+                }
+            }
+            if name == "all" && plan.prefix.is_empty() {
+                of_members.extend(OF_MEMBERS.into_iter().filter(|(kind, _)| *kind != "partition" || nodes > 1));
+            }
+        }
+        let (logs, counts) = Default::default();
+        let has_own_seed = options.seed.is_some();
+        let mut faults = Self { plan, of_members, has_own_seed, random: seed, next_at: Time::ZERO, logs, counts };
+        faults.schedule(Time::ZERO);
+        Ok(Some(faults))
+    }
+
+    /// The value of [`VARIABLE`] for the members.
+    pub fn variable(&self) -> Option<String> {
+        (!self.plan.kinds.is_empty()).then(|| self.plan.to_string())
+    }
+
+    /// From now on, [`Faults::next_logged`] finds what the members log.
+    pub fn open_logs(&mut self, cluster: &LocalCluster) -> Result<(), CommandError> {
+        for member in cluster.members() {
+            let log = File::open(&member.log_file).and_then(|mut log| log.seek(SeekFrom::End(0)).map(|_| log));
+            let log =
+                log.map_err(|error| CommandError::system(&format!("read {}", member.log_file.display()), error))?;
+            self.logs.push((BufReader::new(log), Vec::new()));
+        }
+        Ok(())
+    }
+
+    /// The next fault of a call that a member has logged.
+    pub fn next_logged(&mut self) -> Option<String> {
+        for id in 0..self.logs.len() {
+            while let (log, line) = &mut self.logs[id]
+                && log.read_until(b'\n', line).is_ok()
+                && line.ends_with(b"\n")
+            {
+                let entry: serde_json::Value = serde_json::from_slice(&std::mem::take(line)).unwrap_or_default();
+                if let Some(text) = entry["fields"]["message"].as_str().filter(|_| entry["target"] == LOG_TARGET) {
+                    self.count(text.split(':').next().unwrap_or_default());
+                    return Some(format!("n{id} {text}"));
+                }
+            }
+        }
+        None
+    }
+
+    /// The kind and the words of a fault of members, if one is due.
+    pub fn next_due(&mut self, now: Time) -> Option<(&'static str, &'static str)> {
+        if now < self.next_at || self.of_members.is_empty() {
+            return None;
+        }
+        self.schedule(now);
+        let choice = self.draw(self.of_members.len() as u64);
+        Some(self.of_members[choice as usize])
+    }
+
+    fn schedule(&mut self, now: Time) {
+        self.next_at = now + INTERVAL + Span(self.draw(INTERVAL.0));
+    }
+
+    /// SplitMix64, so that a seed keeps its meaning in later versions.
+    fn draw(&mut self, limit: u64) -> u64 {
+        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.random ^ self.random >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (mixed ^ mixed >> 31) % limit
+    }
+
+    pub fn count(&mut self, kind: &str) {
+        *self.counts.entry(kind.to_owned()).or_default() += 1;
+    }
+
+    pub fn seed(&self) -> u64 {
+        self.plan.seed
+    }
+
+    pub fn summary(&self, has_failed: bool) -> String {
+        let kinds = Kind::all().map(Kind::name).chain(OF_MEMBERS.map(|(kind, _)| kind));
+        let kinds = Vec::from_iter(kinds.filter(|kind| self.counts.contains_key(*kind)));
+        let counts = Vec::from_iter(kinds.iter().map(|kind| format!("{} {kind}", self.counts[*kind])));
+        let counts = if counts.is_empty() {
+            "none, so this run has tested nothing about them".to_owned()
+        } else {
+            counts.join(", ")
+        };
+        let mut words = Vec::from_iter(std::env::args_os().skip(1).map(|word| quoted(&word.to_string_lossy())));
+        if let Some(position) = words.iter().position(|word| word.starts_with("--faults"))
+            && !self.has_own_seed
+        {
+            words.insert(position + 1, format!("--seed {}", self.plan.seed));
+        }
+        let one = (has_failed && kinds.len() > 1)
+            .then(|| format!("\nto find the cause, try --faults=KIND with each of these: {}", kinds.join(", ")));
+        let (seed, ios) = (self.plan.seed, quoted(&program()));
+        format!("faults (seed {seed}): {counts}\nagain:  {ios} {}{}", words.join(" "), one.unwrap_or_default())
+    }
+}

@@ -1,0 +1,334 @@
+//! Faults of calls: each does what its line says, the cluster keeps its guarantees, and real data never gets them.
+
+use crate::{
+    fixture::{
+        Cluster, IOS, Process, TIMEOUT, clean, code_and_text,
+        dev::{Dev, with_script},
+        eventually, eventually_within,
+        http::ask,
+    },
+    linearizability::{CLIENTS, Clients, assert_linearizable},
+    rust_async::{lock_and_watch, lock_and_watch_tokio},
+    rust_client::{jobs, tickets},
+};
+use iosdb::EtcdClient;
+use iosdb_checker::history::{Answer, Data, History, LeftOut, Metadata, Outcome, Verb, store::change_count};
+use iosdb_client::{ClientOptions, Credentials, Store, StoreError};
+use iosdb_core::{Revision, Span};
+use iosdb_gateway::{
+    client::CallError,
+    faults::Kind,
+    messages::etcdserverpb::{
+        AuthUserAddRequest, AuthUserGrantRoleRequest, AuthenticateRequest, AuthenticateResponse, PutRequest,
+        PutResponse, RangeRequest, RangeResponse,
+    },
+};
+use iosdb_net::clock::Clock;
+use prost::Message;
+use std::{
+    error::Error,
+    fs,
+    process::Command,
+    sync::atomic::{AtomicBool, Ordering},
+    thread,
+    time::Duration,
+};
+
+fn start(options: &str) -> Dev {
+    Dev::start(&Vec::from_iter(options.split(' ')))
+}
+
+fn address(dev: &Dev, id: u16) -> String {
+    format!("127.0.0.1:{}", dev.port + id)
+}
+
+/// A client of etcd at this address, with a token unless that is empty. Each call has a connection of its own.
+struct Etcd(String, String);
+
+impl Etcd {
+    fn at(address: &str) -> Self {
+        Self(address.to_owned(), String::new())
+    }
+
+    fn call<R: Message + Default>(&self, method: &str, request: impl Message) -> Result<R, CallError> {
+        let mut client = EtcdClient::connect(&format!("http://{}", self.0), &None, Span::secs(10))?;
+        if !self.1.is_empty() {
+            client.set_token(self.1.clone());
+        }
+        client.call(&format!("/etcdserverpb.{method}"), &request)
+    }
+
+    fn put(&self, key: &str, value: &str) -> Result<PutResponse, CallError> {
+        let (key, value) = (key.to_owned().into(), value.to_owned().into());
+        self.call("KV/Put", PutRequest { key, value, ..Default::default() })
+    }
+
+    fn get(&self, key: &str, serializable: bool) -> Result<RangeResponse, CallError> {
+        self.call("KV/Range", RangeRequest { key: key.to_owned().into(), serializable, ..Default::default() })
+    }
+}
+
+#[test]
+fn a_failed_write_takes_effect_at_once_or_later_or_never() {
+    for (kind, at_once, later) in [("lost-reply", 1, 1), ("late-write", 0, 1), ("refusal", 0, 0)] {
+        let dev = start(&format!("-n 1 --faults={kind} --seed 1 --prefix app/"));
+        let member = Etcd::at(&address(&dev, 0));
+        (0..30).for_each(|number| _ = member.put(&format!("other/{number}"), "").unwrap());
+        let invalid = PutRequest { key: "app/".into(), value: "a".into(), ignore_value: true, ..Default::default() };
+        let errors = (0..30).map(|_| member.call::<()>("KV/Put", invalid.clone()).unwrap_err());
+        errors.for_each(|error| assert!(error.text.contains("value is provided"), "{kind}: {}", error.text));
+        let key = (0..100).map(|number| format!("app/{number}")).find(|key| member.put(key, "").is_err()).unwrap();
+        let count = || member.get(&key, true).unwrap().count;
+        assert_eq!(count(), at_once, "{kind}");
+        thread::sleep(Duration::from_secs(2));
+        eventually(kind, || count() == later);
+        let printed = dev.stop();
+        assert!(printed.contains(&format!("s: n0 {kind}: Put {key}: ")), "{printed}");
+        assert_eq!(printed.contains(&format!("the late write go on: Put {key}\n")), at_once != later, "{printed}");
+        assert!(printed.contains(&format!("faults (seed 1): 1 {kind}\n")), "{printed}");
+    }
+}
+
+#[test]
+fn a_stale_read_lags_but_never_goes_back() {
+    let dev = start("-n 2 --faults=stale-read");
+    let (mut shown, mut stale_reads) = (0, 0);
+    eventually("three reads are stale", || {
+        let written = Etcd::at(&address(&dev, 0)).put("a", "").unwrap().header.unwrap().revision;
+        // Unlike a read by a client of etcd, this shows nobody the revision of n1.
+        let applied = format!("\netcd_debugging_mvcc_current_revision {written}\n");
+        let metrics = || ask(address(&dev, 1).parse().unwrap(), "GET /metrics", "", b"").2;
+        eventually("n1 has the write", || String::from_utf8_lossy(&metrics()).contains(&applied));
+        let read = Etcd::at(&address(&dev, 1)).get("a", true).unwrap();
+        let revision = read.header.unwrap().revision;
+        assert!(revision >= shown && read.kvs[0].mod_revision == revision, "{read:?} after {shown}");
+        (shown, stale_reads) = (revision, stale_reads + u8::from(revision < written));
+        stale_reads == 3
+    });
+    assert!(dev.stop().contains("): 3 stale-read\n"));
+}
+
+#[test]
+fn a_rust_program_meets_unknown_outcomes_compactions_and_lost_locks() {
+    let dev = start("-n 1 --faults=lost-reply,compacted-watch,expired-lease");
+    let store = Store::new([address(&dev, 0)], TIMEOUT).unwrap();
+    let (hasty, mut count) = (store.with_timeout(Duration::from_secs(2)), 0);
+    eventually("an outcome is unknown", || {
+        count += 1;
+        matches!(hasty.increment("counter", 1), Err(StoreError::Unknown(_)))
+    });
+    assert_eq!(store.increment("counter", 0).unwrap(), count);
+    let mut watch = store.watch("counter").unwrap();
+    let watcher = thread::spawn(move || watch.find_map(Result::err).unwrap().to_string());
+    eventually("the watch ends", || store.increment("counter", 1).is_ok() && watcher.is_finished());
+    assert!(watcher.join().unwrap().contains("compacted"));
+    let lock = store.lock("job").ttl(Duration::from_secs(2)).acquire().unwrap();
+    eventually_within(3 * TIMEOUT, "the lock is lost", || !lock.is_held());
+    assert!(dev.stop().contains("expired-lease: LeaseKeepAlive job/"));
+}
+
+fn run_rust_examples(members: &[String]) -> Result<(), Box<dyn Error>> {
+    lock_and_watch::run(members.to_vec())?;
+    tokio::runtime::Builder::new_current_thread().build()?.block_on(lock_and_watch_tokio::run(members.to_vec()))?;
+    assert_eq!(tickets::run(members, 5)?.len(), 20);
+    let store = Store::new(members, TIMEOUT)?;
+    let lease = store.grant_with_keep_alive(Duration::from_secs(30))?;
+    store.put("jobs/1", "sweep")?;
+    let (job, _) = jobs::take(&store, "ada", lease.id())?.ok_or("the job is not free")?;
+    assert!(jobs::finish(&store, lease.id(), &job)?);
+    Ok(())
+}
+
+#[test]
+#[ignore = "nightly"]
+fn the_rust_examples_pass_with_ten_seeds() {
+    for seed in 1..=10 {
+        let (dev, mut clock) = (start(&format!("--faults --seed {seed}")), Clock::default());
+        // By then a member has failed.
+        let (members, end) = ([0, 1, 2].map(|id| address(&dev, id)), clock.now() + Span::secs(12));
+        let result = (0..).take_while(|_| clock.now() < end).try_for_each(|_| run_rust_examples(&members));
+        let printed = dev.stop();
+        assert!(result.is_ok() && !printed.contains("): none"), "{result:?}\n{printed}");
+        println!("{}", summary(&printed));
+    }
+}
+
+fn summary(printed: &str) -> &str {
+    printed.lines().find(|line| line.starts_with("faults (seed")).expect(printed)
+}
+
+fn written(revision: Revision) -> Outcome {
+    let revision = Some(change_count(revision));
+    Outcome::Done { revision, answers: vec![Answer::Written { modified: revision }] }
+}
+
+fn found(mut read: RangeResponse) -> Outcome {
+    let count = |revision: i64| change_count(Revision(revision.cast_unsigned()));
+    let answer = read.kvs.pop().map_or(Answer::Missing, |it| {
+        let (created, modified) = (count(it.create_revision), count(it.mod_revision));
+        let metadata = Some(Metadata { created, modified, version: it.version.cast_unsigned() });
+        Answer::Value { value: Data(it.value), metadata }
+    });
+    Outcome::Done { revision: Some(count(read.header.unwrap().revision)), answers: vec![answer] }
+}
+
+/// A refusal counts as not done, so the checker sees it if one takes effect.
+fn history_by_etcd(mut etcd: Etcd, client: u64, is_over: &AtomicBool) -> History {
+    let (mut history, mut clock) = (History::new(), Clock::default());
+    for number in (client..).take_while(|_| !is_over.load(Ordering::Acquire)) {
+        let login = AuthenticateRequest { name: "root".into(), password: "secret".into() };
+        if etcd.1.is_empty() {
+            etcd.1 = etcd.call("Auth/Authenticate", login).map_or(String::new(), |it: AuthenticateResponse| it.token);
+        }
+        let (key, value) = (format!("k{}", number % 5), format!("e{client}-{number}"));
+        let (is_write, is_stale, now) = (number % 7 < 3, number % 7 > 4, clock.now().0);
+        let (id, result) = if is_write {
+            let id =
+                history.invoke(now, client, vec![Verb::Put { key: key.as_str().into(), value: value.as_str().into() }]);
+            (id, etcd.put(&key, &value).map(|it| written(Revision(it.header.unwrap().revision.cast_unsigned()))))
+        } else {
+            let invoke = if is_stale { History::invoke_stale } else { History::invoke };
+            let id = invoke(&mut history, now, client, vec![Verb::Get { key: key.as_str().into() }]);
+            (id, etcd.get(&key, is_stale).map(found))
+        };
+        let outcome = result.unwrap_or_else(|error| {
+            let has = |words: &str| error.text.contains(words);
+            if has("invalid auth token") {
+                etcd.1.clear();
+            }
+            let is_refusal = ["too many requests", "no leader", "invalid auth token"].into_iter().any(has);
+            if is_refusal || !is_write { Outcome::NotDone } else { Outcome::Unknown }
+        });
+        history.end(clock.now().0, id, outcome);
+        thread::sleep(Duration::from_millis(20));
+    }
+    history
+}
+
+/// Holds a key for as long as its lease lasts. The end counts as a deletion that begins when the last refresh runs
+/// out, so the checker sees it if a lease ends early.
+fn history_of_lease(store: &Store, key: &str, is_over: &AtomicBool) -> History {
+    let (mut history, mut clock) = (History::new(), Clock::default());
+    let mut refreshed_at = clock.now();
+    let Ok(lease) = store.grant(Duration::from_secs(1)) else { return history };
+    let id = history.invoke(clock.now().0, 0, vec![Verb::Put { key: key.into(), value: "".into() }]);
+    let outcome = store.put_with_lease(key, "", lease).map_or(Outcome::Unknown, written);
+    history.end(clock.now().0, id, outcome);
+    while let now = clock.now()
+        && !is_over.load(Ordering::Acquire)
+        && store.refresh(lease).unwrap_or(false)
+    {
+        refreshed_at = now;
+        thread::sleep(Duration::from_millis(100));
+    }
+    history.invoke((refreshed_at + Span::millis(990)).0, 0, vec![Verb::Delete { key: key.into() }]);
+    history
+}
+
+#[test]
+fn a_history_under_all_faults_is_linearizable() {
+    let dev = start("--faults");
+    let (members, is_over) = ([0, 1, 2].map(|id| address(&dev, id)), &AtomicBool::new(false));
+    let (etcd, root, secret) = (Etcd::at(&members[0]), || "root".to_owned(), || "secret".to_owned());
+    let user = AuthUserAddRequest { name: root(), password: secret(), ..Default::default() };
+    etcd.call::<()>("Auth/UserAdd", user).unwrap();
+    etcd.call::<()>("Auth/UserGrantRole", AuthUserGrantRoleRequest { user: root(), role: root() }).unwrap();
+    etcd.call::<()>("Auth/AuthEnable", ()).unwrap();
+    let credentials = Some(Credentials { user: root(), password: secret() });
+    let native = Clients::start(&members, credentials.clone());
+    let store = Store::with_options(&members, TIMEOUT, ClientOptions { credentials, ..Default::default() }).unwrap();
+    let watcher = store.clone();
+    thread::spawn(move || while watcher.watch("k").is_ok_and(|mut watch| watch.any(|change| change.is_err())) {});
+    let mut histories = thread::scope(|scope| {
+        let by_etcd = [0, 1, 2].map(|id| {
+            let etcd = Etcd::at(&members[id]);
+            scope.spawn(move || history_by_etcd(etcd, CLIENTS + id as u64, is_over))
+        });
+        let of_leases = scope.spawn(|| {
+            let numbers = (0..).take_while(|_| !is_over.load(Ordering::Acquire));
+            Vec::from_iter(numbers.map(|number| history_of_lease(&store, &format!("held/{number}"), is_over)))
+        });
+        let log = |id| fs::read_to_string(dev.root().join(format!("n{id}.log"))).unwrap();
+        let has_struck = |kind: Kind| (0..3).any(|id| log(id).contains(&format!("{}: ", kind.name())));
+        let mut of_members = ["crash leader", "pause leader", "partition leader | rest"].into_iter();
+        for _ in 0..30 {
+            thread::sleep(Duration::from_secs(2));
+            match of_members.next() {
+                Some(fault) => _ = dev.fault(&format!("{fault} for=1s")),
+                None if Kind::all().all(has_struck) => break,
+                None => {}
+            }
+        }
+        is_over.store(true, Ordering::Release);
+        Vec::from_iter(by_etcd.map(|thread| thread.join().unwrap()).into_iter().chain(of_leases.join().unwrap()))
+    });
+    histories.extend(native.stop().0);
+    store.close();
+    let printed = dev.stop();
+    println!("{}", summary(&printed));
+    assert!(Kind::all().all(|kind| summary(&printed).contains(kind.name())), "{printed}");
+    assert!(["crashed for", "paused for", "partitioned"].iter().all(|it| printed.contains(it)), "{printed}");
+    assert!(assert_linearizable(&History::merge(histories, &LeftOut::default())) > 100);
+}
+
+#[test]
+fn the_summary_has_the_command_to_repeat_and_a_wrong_kind_gets_the_right_ones() {
+    let temporary = tempfile::tempdir().unwrap();
+    let script = "pid() { cat $(dirname $IOS_CONFIG)/n0/member/LOCK; }; first=$(pid)
+        while [ \"$(pid)\" = $first ]; do sleep 0.2; done; exit 7";
+    let (code, printed) = code_and_text(&mut with_script(temporary.path(), "-n 1 --faults=crash", script));
+    let seed = printed.split_once("faults (seed ").unwrap().1.split_once("): 1 crash\n").expect(&printed).0;
+    assert!(code == 7 && printed.contains(&format!(" dev -n 1 --faults=crash --seed {seed} -- sh -ec")), "{printed}");
+    let (code, printed) = code_and_text(&mut with_script(temporary.path(), "--faults=refusal,lost", ""));
+    assert!(code == 2 && printed.contains("stale-read, expired-lease, expired-token, crash, pause"), "{printed}");
+    let (code, printed) = code_and_text(&mut with_script(temporary.path(), "--faults=crash --data kept", ""));
+    assert!(code == 2 && printed.contains("cannot be used with"), "{printed}");
+}
+
+#[test]
+fn the_variable_is_refused_on_real_data_and_for_several_members() {
+    let mut cluster = Cluster::start(1, "");
+    cluster.ios(&["put", "real", "data"]);
+    cluster.kill(0);
+    let several = Cluster::prepare(3, "");
+    fs::remove_dir_all(several.data(0)).unwrap();
+    for (cluster, words) in [(&cluster, "may hold real data"), (&several, "not the bootstrap of a single member")] {
+        let mut serve = cluster.command(&["serve", "--init", "--id", "0"]);
+        serve.arg("--data");
+        let mut etcd = Command::new(IOS);
+        etcd.args(["etcd", "--initial-cluster-state=existing", "--data-dir"]);
+        for command in [&mut serve, &mut etcd] {
+            let (code, printed) = code_and_text(command.arg(cluster.data(0)).env("IOS_FAULTS", "all"));
+            assert!(code == 2 && printed.contains(words), "{printed}");
+        }
+        assert!(!cluster.disk(0).join("for-tests").exists());
+    }
+}
+
+#[test]
+fn faults_need_variable_and_mark_and_the_mark_stays() {
+    let (root, host) = (tempfile::tempdir().unwrap(), crate::fixture::unique_loopback_address());
+    let member = format!("{host}:2379");
+    let ios = |line: String| {
+        let mut command = Command::new(IOS);
+        clean(&mut command);
+        command.args(line.split_whitespace()).current_dir(&root).env("IOS_ENDPOINTS", &member);
+        command
+    };
+    for variable in ["refusal seed=1", "", "refusal seed=1"] {
+        let urls = format!("--listen-client-urls http://{member} --advertise-client-urls http://{member}");
+        let mut etcd = ios(format!("etcd {urls} --listen-peer-urls http://{host}:2380"));
+        let log = root.path().join("log");
+        let _etcd = Process::start(etcd.env("IOS_FAULTS", variable).stderr(fs::File::create(&log).unwrap()));
+        for words in ["ready to serve", "was created to test clients"] {
+            eventually(words, || fs::read_to_string(&log).unwrap().contains(words));
+        }
+        assert_eq!((0..50).any(|_| Etcd::at(&member).put("a", "").is_err()), !variable.is_empty());
+        for command in ["status", "doctor"] {
+            assert!(code_and_text(&mut ios(command.into())).1.contains("was created to test clients"), "{command}");
+        }
+        let body = br#"{"peerURLs": ["http://127.0.0.1:1"], "isLearner": true}"#;
+        let refusal = ask(member.parse().unwrap(), "POST /v3/cluster/member/add", "", body).2;
+        assert!(String::from_utf8_lossy(&refusal).contains("it keeps its members"), "{refusal:?}");
+    }
+}

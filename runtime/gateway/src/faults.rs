@@ -1,0 +1,197 @@
+//! Decides which calls get a fault, in a member that tests its clients. `calls/injection/` performs the faults, and
+//! `docs/recipes/testing.md` says how real etcd comes to show each kind.
+//!
+//! A draw is a hash of the seed, the member, the kind, the call, its key, and the number of earlier such calls. So
+//! calls about other keys do not change it. Two rules leave room for progress: no two such calls in a row get a fault,
+//! and each kind pauses after it has struck. Only the pauses depend on time.
+
+use iosdb_core::{NodeId, Span, Time};
+use std::{collections::BTreeSet, fmt};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The target of the log lines that report faults. The first of a fault begins with its kind and a colon.
+pub const LOG_TARGET: &str = "faults";
+/// Each kind that a call can meet strikes it once in this many times.
+const ODDS: u64 = 6;
+/// Calls and keys share this many counters.
+const COUNTERS: usize = 1 << 16;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Kind {
+    LostReply,
+    LateWrite,
+    Refusal,
+    BrokenWatch,
+    CompactedWatch,
+    LateEvents,
+    StaleRead,
+    ExpiredLease,
+    ExpiredToken,
+}
+
+/// Each kind with its name, and the pause after it in milliseconds.
+const KINDS: [(Kind, &str, u64); 9] = [
+    (Kind::LostReply, "lost-reply", 1000),
+    (Kind::LateWrite, "late-write", 2000),
+    (Kind::Refusal, "refusal", 1000),
+    (Kind::BrokenWatch, "broken-watch", 3000),
+    (Kind::CompactedWatch, "compacted-watch", 6000),
+    (Kind::LateEvents, "late-events", 6000),
+    (Kind::StaleRead, "stale-read", 500),
+    (Kind::ExpiredLease, "expired-lease", 5000),
+    (Kind::ExpiredToken, "expired-token", 5000),
+];
+
+impl Kind {
+    pub fn all() -> impl Iterator<Item = Self> {
+        KINDS.into_iter().map(|(kind, ..)| kind)
+    }
+
+    pub fn name(self) -> &'static str {
+        KINDS[self as usize].1
+    }
+}
+
+/// Which faults a member injects. Its text is `KIND,KIND [seed=N] [prefix=KEY]`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Plan {
+    pub kinds: BTreeSet<Kind>,
+    pub seed: u64,
+    /// Unless this is empty, only calls about keys with this prefix get a fault.
+    pub prefix: String,
+}
+
+impl Plan {
+    /// `seed` counts if the text has none.
+    pub fn parse(text: &str, seed: u64) -> Result<Self, String> {
+        let (text, prefix) = text.split_once(" prefix=").unwrap_or((text, ""));
+        let (names, seed) = match text.split_once(" seed=") {
+            Some((names, seed)) => (names, seed.parse().map_err(|_| format!("the seed `{seed}` is not a number"))?),
+            None if prefix.contains(" seed=") => return Err("write seed= before prefix=".to_owned()),
+            None => (text, seed),
+        };
+        let mut kinds = BTreeSet::new();
+        for name in names.split(',') {
+            let named = Vec::from_iter(Kind::all().filter(|kind| name == "all" || name == kind.name()));
+            if named.is_empty() {
+                let known = Vec::from_iter(Kind::all().map(Kind::name)).join(", ");
+                return Err(format!("`{name}` is not among the kinds of faults here. Choose from: all, {known}"));
+            }
+            kinds.extend(named);
+        }
+        Ok(Self { kinds, seed, prefix: prefix.to_owned() })
+    }
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = Vec::from_iter(self.kinds.iter().map(|kind| kind.name())).join(",");
+        write!(f, "{names} seed={}", self.seed)?;
+        if self.prefix.is_empty() { Ok(()) } else { write!(f, " prefix={}", self.prefix) }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Fault {
+    pub kind: Kind,
+    /// Two random bits, which choose among the forms of a kind.
+    pub coins: [bool; 2],
+}
+
+pub(crate) struct Decider {
+    plan: Plan,
+    /// The number of such calls so far, and whether the last one got a fault.
+    counters: Vec<(u32, bool)>,
+    paused_until: [Time; KINDS.len()],
+}
+
+impl Decider {
+    pub fn new(plan: Plan, member: NodeId) -> Self {
+        // With equal draws, a client that retries at the next member would meet the same fault at each.
+        let seed = xxh3_64_with_seed(&[member.0], plan.seed);
+        Self {
+            plan: Plan { seed, ..plan },
+            counters: vec![(0, false); COUNTERS],
+            paused_until: [Time::ZERO; KINDS.len()],
+        }
+    }
+
+    pub fn covers(&self, key: &[u8]) -> bool {
+        key.starts_with(self.plan.prefix.as_bytes())
+    }
+
+    /// The fault for a call, if any. `possible` has the kinds that the call can meet.
+    pub fn decide(&mut self, now: Time, call: &str, key: &[u8], possible: &[Kind]) -> Option<Fault> {
+        if !self.covers(key) {
+            return None;
+        }
+        // The key of a lock has the id of its lease, which differs from run to run.
+        let key = if possible == [Kind::ExpiredLease] { &[] } else { key };
+        let subject = xxh3_64_with_seed(key, xxh3_64_with_seed(call.as_bytes(), self.plan.seed));
+        let (count, has_struck) = &mut self.counters[subject as usize % COUNTERS];
+        *count = count.wrapping_add(1);
+        let draw = |kind: Kind| xxh3_64_with_seed(&count.to_le_bytes(), subject ^ kind as u64);
+        let is_ready = |kind: &Kind| self.plan.kinds.contains(kind) && now >= self.paused_until[*kind as usize];
+        let mut ready = possible.iter().copied().filter(is_ready).map(|kind| (kind, draw(kind)));
+        let drawn = ready.find(|(_, draw)| draw.is_multiple_of(ODDS)).filter(|_| !*has_struck);
+        *has_struck = drawn.is_some();
+        let (kind, draw) = drawn?;
+        self.pause(kind, now);
+        Some(Fault { kind, coins: [draw & (1 << 16) != 0, draw & (1 << 17) != 0] })
+    }
+
+    /// Begins the pause of a kind anew, for a fault that lasts until `end`.
+    pub fn pause(&mut self, kind: Kind, end: Time) {
+        self.paused_until[kind as usize] = end + Span::millis(KINDS[kind as usize].2);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const OF_WRITES: [Kind; 3] = [Kind::LostReply, Kind::LateWrite, Kind::Refusal];
+
+    /// The faults of 1000 puts of `app/a`, which come `interval` apart. Each follows a put of `other`.
+    fn faults(plan: &str, interval: Span, other: &[u8]) -> Vec<Option<Kind>> {
+        let mut decider = Decider::new(Plan::parse(plan, 0).unwrap(), NodeId(0));
+        let put = |number: u64| {
+            decider.decide(Time::ZERO + interval.times(2 * number), "Put", other, &OF_WRITES);
+            decider.decide(Time::ZERO + interval.times(2 * number + 1), "Put", b"app/a", &OF_WRITES).map(|it| it.kind)
+        };
+        (0..1000).map(put).collect()
+    }
+
+    #[test]
+    fn the_seed_fixes_the_faults_of_a_key_whatever_happens_to_others() {
+        let of = |plan, other| faults(plan, Span::secs(5), other);
+        assert_eq!(of("all seed=7", b"b"), of("all seed=7", b"c"));
+        assert_ne!(of("all seed=7", b"b"), of("all seed=8", b"b"));
+    }
+
+    #[test]
+    fn faults_leave_pauses() {
+        let slow = faults("all", Span::secs(5), b"b");
+        assert!((250..350).contains(&slow.iter().flatten().count()));
+        assert!(slow.windows(2).all(|pair| pair.contains(&None)));
+        // These calls take ten seconds.
+        assert_eq!(faults("lost-reply prefix=app/", Span::millis(5), b"b").iter().flatten().count(), 10);
+    }
+
+    #[test]
+    fn only_the_chosen_kinds_strike_and_only_below_the_prefix() {
+        let kinds = |plan| Vec::from_iter(BTreeSet::from_iter(faults(plan, Span::secs(5), b"b").into_iter().flatten()));
+        assert_eq!(kinds("all prefix=app/"), OF_WRITES);
+        assert_eq!(kinds("refusal,stale-read"), [Kind::Refusal]);
+        assert!(kinds("all prefix=b").is_empty() && kinds("stale-read").is_empty());
+    }
+
+    #[test]
+    fn a_plan_is_read_as_it_is_printed() {
+        let text = "lost-reply,expired-token seed=7 prefix=a seed=b";
+        assert_eq!(Plan::parse(text, 0).unwrap().to_string(), text);
+        assert!(Kind::all().enumerate().all(|(position, kind)| kind as usize == position));
+        assert!(Plan::parse("refusal,lost", 0).unwrap_err().contains("all, lost-reply, late-write,"));
+        assert!(Plan::parse("all seed=x", 0).is_err() && Plan::parse("all prefix=a seed=1", 0).is_err());
+    }
+}
