@@ -18,7 +18,7 @@ const TTL: usize = 10;
 const ROOT_FILES: [&str; 3] = ["tls/trust/ca.crt", "tls/users/root.crt", "tls/users/root.key"];
 
 /// Built with Debian's copy of the library, which has older import paths.
-static GO_PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
+pub static GO_PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| {
     let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join("go-example");
     fs::create_dir_all(&directory).unwrap();
     for file in ["example.go", "coordination.go"] {

@@ -21,6 +21,7 @@ mod etcd_files;
 mod etcd_import;
 mod etcd_python;
 mod etcdctl;
+mod faults;
 mod http_clients;
 mod kubernetes;
 mod mounts;
