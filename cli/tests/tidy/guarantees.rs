@@ -5,7 +5,7 @@ use crate::{
     tree::Tree,
 };
 
-pub const PAGE: &str = "docs/reference/faults.md";
+pub const PAGE: &str = "docs/internals/guarantees.md";
 const ORACLES: &str = "sim/engine/src/oracle.rs";
 
 pub fn checked_guarantees(tree: &Tree) -> Vec<String> {
