@@ -110,7 +110,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }}: writes wait, and nothing is committed"
+          summary: "{{ $labels.instance }}: writes are waiting, and cannot be committed"
           runbook: docs/operations/runbook.md#commits-stalled
       - alert: IosLogFull
         expr: ios_condition{name="log-full"} == 1

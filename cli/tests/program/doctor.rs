@@ -62,7 +62,7 @@ fn health_prints_members_and_cluster_and_sets_the_exit_code() {
     let why = lines[3]["why_not"].as_str().unwrap();
     assert!(code == 6 && why.contains("there is no leader, and 1 of 3 members answer"), "{code}: {lines:?}");
     let (found, code) = ask(&cluster, &["doctor"]);
-    assert!(code == 6 && found[0]["what"].as_str().unwrap().starts_with("nothing is committed"), "{found:?}");
+    assert!(code == 6 && found[0]["what"].as_str().unwrap().starts_with("new writes cannot be committed"), "{found:?}");
 }
 
 #[test]

@@ -90,8 +90,8 @@ fn all_findings(
 pub fn summary(findings: &[Finding], members: &[PolledMember], commit: &Result<Span, NoCommit>) -> String {
     let cluster_state = match (leader(members), commit) {
         (Some(leader), Ok(latency)) => format!("{} leads, and a commit took {}", leader.name(), format_span(*latency)),
-        _ if statuses(members).next().is_none() => "none answers".to_owned(),
-        _ => "nothing is committed".to_owned(),
+        _ if statuses(members).next().is_none() => "no member answers".to_owned(),
+        _ => "new writes cannot be committed".to_owned(),
     };
     let problem_summary = match findings.len() {
         0 => "no problems found".to_owned(),
@@ -128,14 +128,14 @@ mod tests {
         let mut text: String = findings.iter().map(|finding| finding.paragraph(&members) + "\n").collect();
         text.push_str(&(summary(&findings, &members, &commit) + "\n"));
         expect![[r#"
-            wrong  cluster: nothing is committed: n0, the leader, does not answer: timed out
+            wrong  cluster: new writes cannot be committed: n0, the leader, does not answer: timed out
                    start the stopped members below until a quorum runs; only if too many are lost for good, see `ios recover --help`
             wrong  n1 at 127.0.0.1:8081: it runs, but does not answer from here (refused)
                    check that it listens on 127.0.0.1:8081 (`ss -ltn` there), and check the firewalls
             soon   n0 at 127.0.0.1:8080: a power loss destroys writes that it has acknowledged
                    remove `persistence` from [unsafe] in /c/ios.toml, then restart it:
                      kill 100 && ios serve --id 0 --config /c/ios.toml --data /d/n0
-            3 problems found; members asked: 2; nothing is committed
+            3 problems found; members asked: 2; new writes cannot be committed
         "#]]
         .assert_eq(&text);
     }
@@ -145,7 +145,7 @@ mod tests {
         let (members, commit) = ([silent(0)], Err(NoCommit::NoAnswer));
         let findings = all_findings(&members, &commit, None);
         assert!(findings.iter().all(|finding| finding.name == MEMBER_DOWN), "{findings:?}");
-        assert_eq!(summary(&findings, &members, &commit), "2 problems found; members asked: 1; none answers");
+        assert_eq!(summary(&findings, &members, &commit), "2 problems found; members asked: 1; no member answers");
     }
 
     #[test]

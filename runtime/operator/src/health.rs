@@ -103,12 +103,12 @@ pub enum NoCommit {
     NoAnswer,
     /// The first two numbers leave readers out. `readers` is how many of those answer.
     #[error(
-        "nothing is committed: there is no leader, and {answered} of {member_count} members answer{}",
+        "new writes cannot be committed: there is no leader, and {answered} of {member_count} members answer{}",
         if *readers > 0 { ", not counting readers" } else { "" }
     )]
     NoLeader { answered: usize, member_count: usize, readers: usize },
     #[error(
-        "nothing is committed: {leader}, the leader, {}: {error}",
+        "new writes cannot be committed: {leader}, the leader, {}: {error}",
         if matches!(error, MemberError::Refused(_)) { "refuses" } else { "does not answer" }
     )]
     Leader { leader: String, error: MemberError },
@@ -324,9 +324,9 @@ mod tests {
     }
 
     #[test]
-    fn without_a_leader_nothing_is_committed() {
+    fn the_test_commit_fails_without_a_leader() {
         let why = test_commit(&cluster(), &[silent(0), member(1, |_| ())], Span::secs(1)).unwrap_err().to_string();
-        assert_eq!(why, "nothing is committed: there is no leader, and 1 of 2 members answer");
+        assert_eq!(why, "new writes cannot be committed: there is no leader, and 1 of 2 members answer");
     }
 
     #[test]

@@ -140,7 +140,8 @@ pub fn takeover(members: &[PolledMember]) -> Option<Advice> {
 }
 
 fn finding(cause: &str, Advice { text: next_step, commands }: Advice) -> Finding {
-    let (name, description) = (iosdb_server::conditions::NO_LEADER.name, format!("nothing is committed: {cause}"));
+    let (name, description) =
+        (iosdb_server::conditions::NO_LEADER.name, format!("new writes cannot be committed: {cause}"));
     Finding { name, member: None, is_current: true, description, next_step, commands }
 }
 
