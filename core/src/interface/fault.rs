@@ -38,7 +38,8 @@ impl fmt::Display for Fault {
             ),
             Fault::Superseded { by } => write!(
                 f,
-                "{by} has met a later start of this member. Unless a copy of it runs elsewhere, start it again"
+                "{by} has seen a newer process of this member, so this one stops. Unless a copy of the member runs \
+                 elsewhere, start it again"
             ),
             Fault::State { index } => write!(
                 f,

@@ -159,7 +159,7 @@ fn out_of_resources(report: &Report) -> Option<String> {
 }
 
 fn not_durable(report: &Report) -> Option<String> {
-    describe_if(!report.host.durable, "a power loss destroys writes that it has acknowledged")
+    describe_if(!report.host.durable, "it skips fsync, so a power loss destroys writes that it has acknowledged")
 }
 
 fn root_on_loopback(report: &Report) -> Option<String> {
@@ -366,7 +366,7 @@ pub fn smallest_voters(report: &Report) -> Vec<String> {
 
 fn quota_origin(report: &Report) -> String {
     let smallest = smallest_voters(report).join(" and ");
-    if smallest.is_empty() { smallest } else { format!("; the quota follows the size of {smallest}") }
+    if smallest.is_empty() { smallest } else { format!("; the memory or disk of {smallest} sets the quota") }
 }
 
 /// Machines of one type differ a little in their memory, so only a clear difference is reported.
@@ -374,12 +374,15 @@ fn smallest_member(report: &Report) -> Option<String> {
     let (id, quotas) = (report.status.node, &report.quotas);
     let (own, lowest, highest) = (*quotas.get(&id)?, *quotas.values().min()?, *quotas.values().max()?);
     (own == lowest && own < highest / 100 * WARN_PERCENT).then(|| {
-        format!("the size of {id} limits the quota of the cluster to {own} bytes; another member could hold {highest}")
+        format!("the memory or disk of {id} limits the quota to {own} bytes; another member could hold {highest}")
     })
 }
 
 fn too_small(report: &Report) -> Option<String> {
-    describe_if(report.is_left_out, "it is too small for the data of its cluster, and will stop if that keeps growing")
+    describe_if(
+        report.is_left_out,
+        "its memory or disk is too small for the data of its cluster, so it will stop if the data keeps growing",
+    )
 }
 
 fn alarm(report: &Report) -> Option<String> {

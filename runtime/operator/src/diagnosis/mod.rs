@@ -401,8 +401,10 @@ fn stale_view(subject: &Subject<'_>) -> Option<Diagnosis> {
     if subject.status.view >= leader.view || subject.status.leader == Some(leader.node) {
         return None;
     }
-    let description =
-        format!("it is in view {}, while {} leads view {}", subject.status.view, leader.node, leader.view);
+    let description = format!(
+        "it has missed an election: it is in view {}, while {} leads view {}",
+        subject.status.view, leader.node, leader.view
+    );
     problem(description, format!("check the network between it and {}", leader.node))
 }
 
