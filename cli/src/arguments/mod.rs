@@ -232,7 +232,7 @@ pub enum Command {
     /// Find current and imminent problems, and print how to solve each
     ///
     /// The exit code is 0 if there are none, 8 if there are some, and 6 if the cluster does not commit.
-    #[command(before_help = "Examples:\n  ios doctor\n  ios doctor -o simple | grep ^wrong")]
+    #[command(before_help = "Examples:\n  ios doctor\n  ios doctor -o simple | grep ^error")]
     Doctor {
         /// Instead, check who can access the data: TLS at every port, and file permissions on this machine
         #[arg(long)]

@@ -22,7 +22,7 @@ pub fn run(global: &Global) -> Result<Exit, CommandError> {
         Format::Table | Format::Wide => {
             findings.iter().map(|finding| finding.paragraph(&members)).try_for_each(line)?;
             let notes = Situation::of(&members).map(|situation| situation.notes()).unwrap_or_default();
-            notes.iter().try_for_each(|note| line(format_args!("note   {note}; see `ios quorum`")))?;
+            notes.iter().try_for_each(|note| line(format_args!("note     {note}; see `ios quorum`")))?;
             line(summary(&findings, &members, &commit))?;
         }
     }

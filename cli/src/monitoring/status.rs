@@ -222,8 +222,8 @@ mod tests {
             n1    127.0.0.1:8081  follower  1.n0  n0      10         10       0    v2, acts as v1
             n2    127.0.0.1:8082  ?         ?     ?       ?          ?        ?    ?
 
-            wrong  n2 at 127.0.0.1:8082: it does not answer (refused)
-                   start its program again, with `restart` (if its data is lost, let an empty directory take its place: start it with `join`)
+            error    n2 at 127.0.0.1:8082: it does not answer (refused)
+                     start its program again, with `restart` (if its data is lost, let an empty directory take its place: start it with `join`)
         "#]]
             .assert_eq(&StatusReport { members: &members, findings: &diagnose(&members) }.table(NARROW_COLUMN_COUNT));
     }
@@ -262,7 +262,7 @@ mod tests {
         assert_eq!(exit_code(&members), Exit::Unhealthy);
         let report = StatusReport { members: &members, findings: &diagnose(&members) };
         let table = report.table(NARROW_COLUMN_COUNT);
-        let command = "start it again:\n         ios serve --id 0 --config /c/ios.toml --data /d/n0\n";
+        let command = "start it again:\n           ios serve --id 0 --config /c/ios.toml --data /d/n0\n";
         assert!(table.contains(command), "{table}");
         assert_eq!(report.rows()[0][1..4], ["127.0.0.1:8080", "?", "?"]);
     }
@@ -272,6 +272,6 @@ mod tests {
         let members = [member(0, |report| report.host.durable = false)];
         assert_eq!(exit_code(&members), Exit::Ok);
         let table = StatusReport { members: &members, findings: &diagnose(&members) }.table(NARROW_COLUMN_COUNT);
-        assert!(table.contains("soon   n0 at 127.0.0.1:8080") && table.contains("[unsafe]"), "{table}");
+        assert!(table.contains("warning  n0 at 127.0.0.1:8080") && table.contains("[unsafe]"), "{table}");
     }
 }

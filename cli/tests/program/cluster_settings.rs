@@ -178,7 +178,7 @@ fn to_survive_less_needs_force_and_is_reported() {
     cluster.ios(&["member", "set", "n2=voter"]);
     // A label moves no machine.
     cluster.ios(&["member", "set", "n0", "n1", "--zone", "west"]);
-    eventually("doctor has a note", || doctor(&cluster).contains("note   the loss of west would stop the cluster"));
+    eventually("doctor has a note", || doctor(&cluster).contains("note     the loss of west would stop the cluster"));
     assert!(!is_found(&cluster));
     cluster.ios(&["cluster", "set", "quorum=all-in", "--force"]);
     survives(&cluster, 0);
@@ -190,7 +190,7 @@ fn to_survive_less_needs_force_and_is_reported() {
     cluster.kill(follower);
     survives(&cluster, 0);
     assert!(cluster.ios(&["quorum"]).contains(&format!("n{follower} counts as lost: it does not answer")));
-    assert!(doctor(&cluster).contains("note   the cluster survives no further failure"));
+    assert!(doctor(&cluster).contains("note     the cluster survives no further failure"));
     let removed = cluster.command(&["member", "remove", &follower.to_string()]).output().unwrap();
     assert!(String::from_utf8_lossy(&removed.stderr).contains("will survive no failure"), "{removed:?}");
 }

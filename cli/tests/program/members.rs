@@ -144,7 +144,7 @@ fn every_member_moves_to_other_ports() {
     let advice = format!("ios member move 2 --client {new}");
     eventually("doctor advises the move", || doctor(&cluster).contains(&advice));
     cluster.ios(&["member", "move", "2", "--client", &new]);
-    eventually("doctor no longer complains", || !doctor(&cluster).contains("wrong"));
+    eventually("doctor no longer complains", || !doctor(&cluster).contains("error    "));
 }
 
 #[test]

@@ -62,7 +62,7 @@ fn doctor_and_recovery_page_rebuild_a_cluster_from_one_disk() {
     let mut finding = String::new();
     eventually("the doctor notices that a quorum is lost", || {
         let printed = cluster.command(&["doctor", "--timeout", "1s"]).output().unwrap().stdout;
-        finding = String::from_utf8(printed).unwrap().split("wrong  ").nth(1).unwrap_or_default().to_owned();
+        finding = String::from_utf8(printed).unwrap().split("error    ").nth(1).unwrap_or_default().to_owned();
         finding.contains("the data of n0,n1 is gone")
     });
     let takeover = PAGE.split(" && ").find(|part| part.starts_with("ios recover takeover")).unwrap();

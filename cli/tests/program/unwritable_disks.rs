@@ -47,7 +47,7 @@ fn the_other_members_stay_healthy_when_one_loses_its_directory() {
     let member_label = format!("n{lost} at ");
     assert!(findings.contains("let an empty directory take its place"), "{findings}");
     assert!(
-        findings.lines().filter(|line| line.starts_with("wrong")).all(|line| line.contains(&member_label)),
+        findings.lines().filter(|line| line.starts_with("error")).all(|line| line.contains(&member_label)),
         "{findings}"
     );
     cluster.signal(lost, Signal::TERM);

@@ -128,13 +128,13 @@ mod tests {
         let mut text: String = findings.iter().map(|finding| finding.paragraph(&members) + "\n").collect();
         text.push_str(&(summary(&findings, &members, &commit) + "\n"));
         expect![[r#"
-            wrong  cluster: new writes cannot be committed: n0, the leader, does not answer: timed out
-                   start the stopped members below until a quorum runs; only if too many are lost for good, see `ios recover --help`
-            wrong  n1 at 127.0.0.1:8081: it runs, but does not answer from here (refused)
-                   check that it listens on 127.0.0.1:8081 (`ss -ltn` there), and check the firewalls
-            soon   n0 at 127.0.0.1:8080: it skips fsync, so a power loss destroys writes that it has acknowledged
-                   remove `persistence` from [unsafe] in /c/ios.toml, then restart it:
-                     kill 100 && ios serve --id 0 --config /c/ios.toml --data /d/n0
+            error    cluster: new writes cannot be committed: n0, the leader, does not answer: timed out
+                     start the stopped members below until a quorum runs; only if too many are lost for good, see `ios recover --help`
+            error    n1 at 127.0.0.1:8081: it runs, but does not answer from here (refused)
+                     check that it listens on 127.0.0.1:8081 (`ss -ltn` there), and check the firewalls
+            warning  n0 at 127.0.0.1:8080: it skips fsync, so a power loss destroys writes that it has acknowledged
+                     remove `persistence` from [unsafe] in /c/ios.toml, then restart it:
+                       kill 100 && ios serve --id 0 --config /c/ios.toml --data /d/n0
             3 problems found; members asked: 2; new writes cannot be committed
         "#]]
         .assert_eq(&text);

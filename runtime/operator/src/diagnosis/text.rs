@@ -8,7 +8,7 @@ impl Finding {
     /// Several lines for people: the member, the problem, the next step and its commands.
     pub fn paragraph(&self, members: &[PolledMember]) -> String {
         let mut text = format!(
-            "{:<5}  {}: {}\n       {}",
+            "{:<7}  {}: {}\n         {}",
             self.urgency(),
             self.subject(members),
             self.description,
@@ -17,7 +17,7 @@ impl Finding {
         if !self.commands.is_empty() {
             text.push(':');
         }
-        self.commands.iter().for_each(|command| text += &format!("\n         {command}"));
+        self.commands.iter().for_each(|command| text += &format!("\n           {command}"));
         text
     }
 
@@ -35,9 +35,9 @@ impl Finding {
         }
     }
 
-    /// The label of the finding: `wrong` for a current problem, and `soon` for a warning about a future problem.
+    /// The label of the finding: `error` for a current problem, and `warning` for a future one.
     fn urgency(&self) -> &'static str {
-        if self.is_current { "wrong" } else { "soon" }
+        if self.is_current { "error" } else { "warning" }
     }
 
     fn subject(&self, members: &[PolledMember]) -> String {
