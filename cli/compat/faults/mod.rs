@@ -121,7 +121,9 @@ fn the_page_finds_its_bug() {
     let (command, shown) = failure.strip_prefix("$ ").unwrap().split_once('\n').unwrap();
     let printed = terminal.run(&format!("! {command}"));
     let ends = shown.lines().map(|line| line.split_once("s: ").map_or(line, |(_, after_time)| after_time));
-    ends.filter(|end| *end != "...").for_each(|end| assert!(printed.contains(end), "{end}\n{printed}"));
+    // The summary depends on time: a slow run also meets a fault of a member.
+    let is_certain = |end: &&str| !["...", "faults (", "to find"].iter().any(|start| end.starts_with(start));
+    ends.filter(is_certain).for_each(|end| assert!(printed.contains(end), "{end}\n{printed}"));
     terminal.write("crash", &crash);
     terminal.run("ios dev -- sh -e crash");
     terminal.start_server(harness.trim());

@@ -224,7 +224,7 @@ fn allow_for_load(page: &str, printed: &str) -> String {
         return page.to_owned();
     }
     let findings = page.trim_end().rsplit_once('\n').map_or(String::new(), |(findings, _)| format!("{findings}\n"));
-    format!("...\n{findings}...")
+    format!("...\n{}...", findings.replace("\nnote ", "\n...\nnote "))
 }
 
 /// The words of each line. With `numbers_vary`, every word that contains a digit becomes "0", and double quotes also
