@@ -8,6 +8,7 @@ import itertools
 import os
 import sys
 import time
+import traceback
 from contextlib import suppress
 
 import aetcd
@@ -167,7 +168,13 @@ async def stale_token(etcd):
 
 
 async def main():
-    await globals()[NAME](connect())
+    # aetcd can swallow the cancellation of a watching task, and an orderly exit would then wait for ever.
+    try:
+        await globals()[NAME](connect())
+    except Exception:
+        traceback.print_exc()
+        os._exit(1)
+    os._exit(0)
 
 
 asyncio.run(main())
