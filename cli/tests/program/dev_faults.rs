@@ -127,6 +127,16 @@ fn a_rust_program_meets_unknown_outcomes_compactions_and_lost_locks() {
     assert!(dev.stop().contains("expired-lease: LeaseKeepAlive job/"));
 }
 
+#[test]
+fn a_long_lease_is_never_starved() {
+    let dev = start("-n 1 --faults=expired-lease --seed 1");
+    let store = Store::new([address(&dev, 0)], TIMEOUT).unwrap();
+    let lease = store.grant(Duration::from_secs(61)).unwrap();
+    store.put_with_lease("job", "", lease).unwrap();
+    assert!((0..100).all(|_| store.refresh(lease).unwrap()));
+    assert!(dev.stop().contains("): none"));
+}
+
 fn run_rust_examples(members: &[String]) -> Result<(), Box<dyn Error>> {
     lock_and_watch::run(members.to_vec())?;
     tokio::runtime::Builder::new_current_thread().build()?.block_on(lock_and_watch_tokio::run(members.to_vec()))?;
