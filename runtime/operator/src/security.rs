@@ -32,7 +32,7 @@ impl Verdict {
     pub fn words(&self) -> (&'static str, &str) {
         match self {
             Self::Pass => ("ok", ""),
-            Self::Fail(why) => ("wrong", why),
+            Self::Fail(why) => ("error", why),
             Self::Unknown(why) => ("unknown", why),
         }
     }

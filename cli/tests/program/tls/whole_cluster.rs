@@ -218,7 +218,7 @@ fn doctor_reports_insecure_settings() {
     cluster.start_member(0);
     cluster.leader();
     let (checks, code) = ask(&cluster, &["doctor", "--security"]);
-    assert!(code == 8 && checks[0]["check"] == "authentication is on" && checks[0]["result"] == "wrong", "{checks:?}");
+    assert!(code == 8 && checks[0]["check"] == "authentication is on" && checks[0]["result"] == "error", "{checks:?}");
     run_as_root(&cluster, "ios user add root; ios auth enable");
     cluster.kill(0);
     // Returns the failed checks, each by its number in the CIS Kubernetes Benchmark.
