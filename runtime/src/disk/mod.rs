@@ -164,11 +164,6 @@ impl Disk {
         worker.busy_since.get_or_insert(now);
         let jobs = worker.jobs.as_ref().expect("a job queue is closed only when `Disk` is dropped");
         jobs.send((op, action)).expect("a worker runs until its job queue is closed");
-        if kind == WorkerKind::Journal {
-            // The kernel may have scheduled the worker on this processor, even if other processors are idle. Yielding
-            // lets the worker start the write before the loop executes a large batch.
-            std::thread::yield_now();
-        }
     }
 
     /// The next completed operation, if any.
