@@ -49,7 +49,7 @@ impl Default for JournalOptions {
             segment_records: 32 * 1024,
             log_bytes: None,
             seal: Seal::Lazy,
-            seal_idle: Span::millis(5),
+            seal_idle: Span::millis(50),
         }
     }
 }

@@ -64,8 +64,9 @@ pub struct Transcript {
 /// The default options of a script's members: segments are small, every batch is sent to all members, and slow
 /// requests are not reported.
 fn default_options() -> Options {
+    let seal_idle = Span::millis(5);
     Options {
-        journal: JournalOptions { segment_records: 256, segment_bytes: 1 << 18, ..Default::default() },
+        journal: JournalOptions { segment_records: 256, segment_bytes: 1 << 18, seal_idle, ..Default::default() },
         slow_request: Span::ZERO,
         scrub_pause: Span::ZERO,
         explicit_commit: false,
