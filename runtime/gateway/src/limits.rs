@@ -69,7 +69,7 @@ pub struct Limits {
     /// Maximum number of ended watches that a stream remembers, so that their client can still cancel them.
     pub ended_watches_max: usize,
     /// The [work](iosdb_core::work) of one turn for calls, and again for gzip and JSON. The last item may exceed
-    /// the limit.
+    /// the limit. No heartbeat leaves during a turn, and a CPU limit of 0.05 cores makes a turn twenty times as long.
     pub work_per_turn: usize,
 }
 
@@ -118,7 +118,7 @@ impl Default for Limits {
             sessions_max: 1024,
             refresh_batch_max: 10_000,
             ended_watches_max: 1024,
-            work_per_turn: 8 << 20,
+            work_per_turn: 2 << 20,
         }
     }
 }

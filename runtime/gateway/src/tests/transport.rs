@@ -324,6 +324,7 @@ fn bad_compressed_messages_are_refused() {
 #[test]
 fn decompression_is_limited_per_turn() {
     let mut world = World::new();
+    world.reconnect_with(crate::Limits { work_per_turn: 8 << 20, ..Default::default() });
     world.put("a", "opens the session");
     let put = PutRequest { key: bytes("a"), value: vec![0; 1 << 20].into(), ..Default::default() };
     let message = gzipped(&put.encode_to_vec());
