@@ -10,7 +10,7 @@ use iosdb_core::Span;
 use std::path::PathBuf;
 
 /// The maximum duration of a run. The clients' history stays in memory until it is checked, so runs must be limited.
-const DURATION_MAX: Span = Span::secs(3600);
+const DURATION_MAX: Span = Span::secs(4 * 3600);
 
 #[derive(Args, Clone, Debug)]
 pub struct ChaosOptions {
@@ -19,10 +19,15 @@ pub struct ChaosOptions {
     pub nodes: u8,
     /// Run the cluster as it is deployed: a host for each member, TLS, users, worker threads and an archive. This adds
     /// the operator's procedures and further faults, and needs root
-    #[arg(long)]
+    #[arg(long, default_value_if("soak", "true", "true"))]
     pub deployed: bool,
+    /// Look for leaks: a deployed run of two hours with default settings, few faults and the load of Kubernetes. Member
+    /// 0 is never restarted. The plot is soak.svg in --dir
+    #[arg(long, requires = "dir", conflicts_with = "cycles")]
+    pub soak: bool,
     /// How long to inject faults. The run takes longer, because the last fault must end and the final checks follow
     #[arg(long = "for", value_name = "TIME", default_value = "3m", value_parser = parse_duration)]
+    #[arg(default_value_if("soak", "true", "2h"))]
     pub length: Span,
     /// Inject every fault this many times, instead of running for a fixed time
     #[arg(long, value_name = "N", conflicts_with = "length", value_parser = clap::value_parser!(u32).range(1..=100))]
@@ -49,14 +54,16 @@ pub struct ChaosOptions {
 }
 
 impl ChaosOptions {
-    /// Without `--deployed`, `all` leaves out the faults that need it. Naming one of them is an error.
+    /// `all` leaves out the faults that do not fit the kind of run. Naming one of them is an error.
     pub fn with_possible_faults(mut self) -> Result<Self, CommandError> {
-        let is_possible = |fault: &Fault| self.deployed || !fault.needs_deployment();
+        let is_possible =
+            |fault: &Fault| if self.soak { fault.suits_a_soak() } else { self.deployed || !fault.needs_deployment() };
+        let problem = if self.soak { "does not work with --soak" } else { "needs --deployed" };
         if self.faults.0 == Fault::ALL {
             self.faults.0.retain(is_possible);
         }
         match self.faults.0.iter().find(|fault| !is_possible(fault)) {
-            Some(fault) => Err(CommandError::new(Exit::Usage, format!("the fault {fault} needs --deployed"))),
+            Some(fault) => Err(CommandError::new(Exit::Usage, format!("the fault {fault} {problem}"))),
             None => Ok(self),
         }
     }
@@ -77,8 +84,8 @@ mod tests {
     #[test]
     fn durations_accept_minutes_and_are_bounded() {
         assert_eq!((parse_duration("3m"), parse_duration("90s")), (Ok(Span::secs(180)), Ok(Span::secs(90))));
-        assert_eq!(parse_duration("60m"), Ok(Span::secs(3600)));
-        for invalid in ["61m", "0m", "0s", "m", "3 moments", "99999999999999999999m"] {
+        assert_eq!(parse_duration("4h"), Ok(DURATION_MAX));
+        for invalid in ["241m", "0m", "0s", "m", "3 moments", "99999999999999999999m"] {
             assert!(parse_duration(invalid).is_err(), "{invalid}");
         }
     }

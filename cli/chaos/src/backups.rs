@@ -6,6 +6,7 @@ use crate::{
     outcome::{FaultOutcome, RunError, ensure, violation},
     process_faults::kill_member,
     test_cluster::{ANSWER_TIMEOUT, TestCluster, took_effect},
+    watchers::abridge,
 };
 use iosdb_client::{Change, Operation, Value};
 use iosdb_core::{LeaseId, Revision, Span, Time, UnixTime};
@@ -72,7 +73,8 @@ fn restore(
     let (expected, store) = (lasting_state(changes, revision), cluster.access.store(ANSWER_TIMEOUT)?);
     // The keys with a lease have to expire first.
     cluster.retry(|_| {
-        let found = BTreeMap::from_iter(store.range("").entries().map_err(violation)?);
+        let mut found = BTreeMap::from_iter(store.range("").entries().map_err(violation)?);
+        found.values_mut().for_each(|value| value.bytes = abridge(&value.bytes));
         match found.keys().chain(expected.keys()).find(|key| found.get(*key) != expected.get(*key)) {
             Some(key) => Err(violation(format!("{source} does not restore {} as at {revision}", key.escape_ascii()))),
             None => Ok(()),
@@ -145,18 +147,19 @@ fn compare(
     let mut archived = BTreeMap::new();
     for line in history.lines() {
         let change = parse(line)?;
-        archived.insert((change["revision"].as_u64(), change["key"].as_str().map(Vec::from)), change);
+        let value = change["value"].as_str().map(|value| abridge(value.as_bytes()));
+        let time = change["time"].as_str().unwrap_or_default().to_owned();
+        archived.insert((change["revision"].as_u64(), change["key"].as_str().map(Vec::from)), (value, time));
     }
     for (Change { revision, key, value, .. }, arrival) in watched.changes.iter().zip(&watched.arrival_times) {
         let name = format!("the change of {} at revision {revision}", key.escape_ascii());
         let change = archived.get(&(Some(revision.0), Some(key.clone())));
-        let change = change.ok_or_else(|| violation(format!("the archive lacks {name}")))?;
-        let is_equal = change["value"].as_str().map(str::as_bytes) == value.as_ref().map(|value| &value.bytes[..]);
+        let (archived_value, time) = change.ok_or_else(|| violation(format!("the archive lacks {name}")))?;
+        let is_equal = archived_value.as_ref() == value.as_ref().map(|value| &value.bytes);
         ensure(is_equal, format!("the archive has another value for {name}"))?;
         let Some(seen) = time_of_day(*arrival) else { continue };
-        let time = change["time"].as_str().unwrap_or_default().to_owned();
         let [earliest, latest] = [-1, 1].map(|sign| seen.shifted(sign * TIME_ERROR_MAX_MILLIS).to_string());
-        ensure((earliest..latest).contains(&time), format!("the archive dates {name} {time}, not near {seen}"))?;
+        ensure((earliest..latest).contains(time), format!("the archive dates {name} {time}, not near {seen}"))?;
     }
     ensure(history.lines().count() == watched.changes.len(), "the archive has changes that no watch has received")
 }

@@ -17,6 +17,8 @@ pub const FENCED_KEY: &[u8] = b"guarded";
 pub const LEASED_PREFIX: &[u8] = b"lease/";
 /// The key to which bursts of large values are written.
 pub const BURST_KEY: &[u8] = b"burst";
+/// The prefix of all keys of Kubernetes' load.
+pub const KUBERNETES_PREFIX: &[u8] = b"/registry/";
 /// The longest allowed delay between the end of a lease's TTL and the deletion of its keys. Time during faults does not
 /// count.
 const EXPIRY_DELAY_MAX: Span = Span::secs(10);
@@ -57,7 +59,7 @@ pub struct LockAndLeaseRecords {
 /// The changes that the watches received.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WatchedChanges {
-    /// All changes, in order.
+    /// All changes, in order, with [abridged](crate::watchers::abridge) values.
     pub changes: Vec<Change>,
     /// For each change, when it first arrived at any watch.
     pub arrival_times: Vec<Time>,
@@ -183,13 +185,13 @@ fn check_tokens(changes: &[Change]) -> Result<(), String> {
     Ok(())
 }
 
-/// Collects the changes to the keys of locks, leases and bursts. The history that is recorded for the linearizability
-/// check omits these changes.
+/// Collects the changes to the keys of locks, leases, bursts and Kubernetes. The history that is recorded for the
+/// linearizability check omits these changes.
 pub fn changes_outside_history(start: Revision, changes: &[Change]) -> LeftOut {
     let (mut left_out, mut existing_keys) = (LeftOut::first(change_count(start)), BTreeSet::new());
     let is_left_out = |change: &&Change| {
         [FENCED_KEY, BURST_KEY].contains(&&change.key[..])
-            || [LOCK_PREFIX, LEASED_PREFIX].iter().any(|prefix| change.key.starts_with(prefix))
+            || [LOCK_PREFIX, LEASED_PREFIX, KUBERNETES_PREFIX].iter().any(|prefix| change.key.starts_with(prefix))
     };
     for change in changes.iter().filter(is_left_out) {
         let exists = change.value.is_some();

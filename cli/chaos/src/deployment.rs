@@ -3,6 +3,7 @@
 
 use crate::{
     access::{APP_PASSWORD, APP_USER, GUEST, Secrets, TOKEN_USER},
+    arguments::ChaosOptions,
     files::write,
     hosts::{Host, enter_router},
     outcome::{RunError, ensure, system_error, violation},
@@ -38,10 +39,13 @@ scrub_pause = \"50ms\"
 segment_bytes = 1048576
 segment_records = 256
 ";
+/// The load needs this one setting.
+const SOAK_SETTINGS: &str = "[node]\nparticipant_read = true\n";
 
 #[derive(Debug)]
 pub struct Deployment {
     root: PathBuf,
+    is_soak: bool,
     pub secrets: Secrets,
     /// One for each member, and last a spare one.
     hosts: Vec<Host>,
@@ -53,7 +57,8 @@ pub struct Deployment {
 
 impl Deployment {
     /// Returns once the cluster serves its users.
-    pub fn start(root: &Path, nodes: u8, seed: u64) -> Result<(LocalCluster, Relay, Self), RunError> {
+    pub fn start(root: &Path, chaos: &ChaosOptions, seed: u64) -> Result<(LocalCluster, Relay, Self), RunError> {
+        let (nodes, is_soak) = (chaos.nodes, chaos.soak);
         let hosts = enter_router(PEER_PORT).and_then(|()| (1..=nodes).chain([SPARE_HOST]).map(Host::new).collect());
         let action = "make network namespaces (--deployed needs root, util-linux and iproute2)";
         let hosts: Vec<Host> = hosts.map_err(|error| system_error(action, error))?;
@@ -61,7 +66,8 @@ impl Deployment {
         let relay = Relay::intercept(&peers, seed).map_err(|error| system_error("start the relay", error))?;
         symlink(own_path()?, root.join("ios")).map_err(|error| system_error("link to this program", error))?;
         let secrets = Secrets { directory: root.join("tls"), password_changes: Arc::default() };
-        let mut deployment = Self { root: root.to_owned(), secrets, hosts, tls_table: String::new(), archiver: None };
+        let mut deployment =
+            Self { root: root.to_owned(), is_soak, secrets, hosts, tls_table: String::new(), archiver: None };
         deployment.configure(nodes)?;
         deployment.tls_table = deployment.ios("tls init")?;
         deployment.configure(nodes)?;
@@ -85,7 +91,8 @@ impl Deployment {
         let tables = (0..member_count).zip(&self.hosts).map(|(id, Host { address, .. })| {
             format!("\n[[member]]\nid = {id}\npeer = \"{address}:{PEER_PORT}\"\nclient = \"{address}:{CLIENT_PORT}\"\n")
         });
-        write(&self.root.join("ios.toml"), [SETTINGS, &String::from_iter(tables), &self.tls_table].concat())
+        let settings = if self.is_soak { SOAK_SETTINGS } else { SETTINGS };
+        write(&self.root.join("ios.toml"), [settings, &String::from_iter(tables), &self.tls_table].concat())
     }
 
     /// Makes the certificates of all clients with the authority in `directory`.
@@ -108,6 +115,10 @@ impl Deployment {
         self.ios("role grant writers readwrite --all")?;
         self.ios_with_input(&format!("user add {APP_USER} --role writers"), APP_PASSWORD)?;
         self.ios_with_input(&format!("user add {TOKEN_USER} --role writers"), &self.secrets.password())?;
+        if self.is_soak {
+            // The API server of Kubernetes compacts, which only root may do.
+            self.ios(&format!("user grant {APP_USER} root"))?;
+        }
         self.ios("auth enable").map(drop)
     }
 
@@ -168,7 +179,8 @@ impl Deployment {
     }
 
     pub fn start_archiver(&mut self) -> Result<(), RunError> {
-        let mut command = self.command("backup", "backup --follow archive/ --every 30s --keep-for 1d");
+        let interval = if self.is_soak { "20m" } else { "30s" };
+        let mut command = self.command("backup", &format!("backup --follow archive/ --every {interval} --keep-for 1d"));
         let log = File::options().create(true).append(true).open(self.root.join("archiver.log"));
         let child = log.and_then(|log| command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn());
         self.archiver = Some(child.map_err(|error| system_error("start the archiver", error))?);

@@ -11,6 +11,7 @@ use crate::{
     claims::LockAndLeaseClients,
     etcd_client::FailoverClient,
     gaps::Gaps,
+    kubernetes::Kubernetes,
     watchers::Watchers,
 };
 use iosdb::exit::CommandError;
@@ -94,6 +95,8 @@ pub struct Load {
     stop_senders: Vec<Sender<()>>,
     /// The clients that take locks and leases, and those that watch. `None` after [`Load::finish`].
     extra_clients: Option<(LockAndLeaseClients, Watchers)>,
+    /// Only in a soak.
+    pub kubernetes: Option<Kubernetes>,
 }
 
 /// The result of one client.
@@ -109,8 +112,7 @@ struct ClientRecord {
 /// The results of all clients together.
 #[derive(Debug)]
 pub struct Observations {
-    /// The merged history. It omits the changes made by the lock and lease clients, and by the fault that writes bursts
-    /// of large values. All clients use the same clock.
+    /// The merged history. It omits the [`changes_outside_history`]. All clients use the same clock.
     pub history: History,
     /// Write-once keys whose put was acknowledged, but which do not exist at the end.
     pub lost_keys: Vec<String>,
@@ -124,6 +126,8 @@ pub struct Observations {
     pub watched: Result<WatchedChanges, String>,
     /// The records of the lock and lease clients, or a violation that one of them saw.
     pub locks_and_leases: Result<LockAndLeaseRecords, String>,
+    /// An error is a violation that a client of Kubernetes' load saw.
+    pub kubernetes: Result<(), String>,
 }
 
 impl Load {
@@ -145,7 +149,8 @@ impl Load {
         }
         let extra_clients =
             (LockAndLeaseClients::start(access, chaos.pace, seed)?, Watchers::start(access, Revision(start.0 + 1))?);
-        Ok(Self { start, shared, threads, stop_senders, extra_clients: Some(extra_clients) })
+        let kubernetes = chaos.soak.then(|| Kubernetes::start(access, chaos.length, seed)).transpose()?;
+        Ok(Self { start, shared, threads, stop_senders, extra_clients: Some(extra_clients), kubernetes })
     }
 
     /// The operations so far, by outcome.
@@ -161,7 +166,9 @@ impl Load {
     /// Whether a client thread has ended early.
     pub fn has_ended(&self) -> bool {
         let has_extra_client_ended = self.extra_clients.as_ref().is_some_and(|(clients, _)| clients.has_ended());
-        has_extra_client_ended || self.threads.iter().any(JoinHandle::is_finished)
+        has_extra_client_ended
+            || self.kubernetes.as_ref().is_some_and(Kubernetes::has_ended)
+            || self.threads.iter().any(JoinHandle::is_finished)
     }
 
     pub fn is_running(&self) -> bool {
@@ -185,6 +192,7 @@ impl Load {
         }
         let (lock_and_lease_clients, watchers) = self.extra_clients.take().expect("the load finishes once");
         let locks_and_leases = lock_and_lease_clients.finish(is_aborted);
+        let kubernetes = self.kubernetes.take().map_or(Ok(()), Kubernetes::finish);
         let watched = watchers.finish(&write_once_keys, is_aborted);
         let left_out =
             watched.as_ref().map(|seen| changes_outside_history(self.start, &seen.changes)).unwrap_or_default();
@@ -197,6 +205,7 @@ impl Load {
             longest_gap,
             watched,
             locks_and_leases,
+            kubernetes,
         })
     }
 }

@@ -33,7 +33,7 @@ pub fn replace_disk(cluster: &mut TestCluster) -> Result<FaultOutcome, RunError>
     lose_and_replace(cluster, |cluster, id| {
         cluster.start_with_env(id, &[("IOS_NODE_REPLACE", "auto".into())])?;
         await_learner(cluster)?;
-        cluster.ios(&format!("member replace {id}"))?;
+        cluster.ios(&format!("member replace {id} --timeout {RECOVERY_TIMEOUT}"))?;
         cluster.ios("health --wait").map(drop)
     })
 }

@@ -16,6 +16,7 @@
 //! - Locks and leases must have kept their guarantees.
 //!
 //! With `--deployed`, the cluster is a [`deployment`], and the operator's [`procedures`] are among the faults.
+//! A [`soak`] is such a run of hours, with the load of [`kubernetes`] added.
 //!
 //! The seed decides the faults and their targets. Everything else depends on real time, so a seed reproduces the
 //! faults but not the run. Only the simulator reproduces a run exactly.
@@ -36,6 +37,8 @@ mod gaps;
 mod claim_rules;
 mod claims;
 mod watchers;
+mod kubernetes;
+mod soak;
 mod process_faults;
 mod network_faults;
 mod data_faults;
@@ -70,6 +73,7 @@ Examples:
   ios-chaos
   ios-chaos -n 5 --for 5m --seed 7
   ios-chaos --deployed --cycles 1
+  ios-chaos --soak --dir ./soak
   ios-chaos --cycles 1 --faults kill,partition,disk-error --dir ./chaos";
 
 /// Run a cluster of Ios on this machine, inject faults, and check that its clients saw consistent answers.

@@ -15,8 +15,7 @@ use std::ops::RangeInclusive;
 
 /// The size range of one large value, in bytes.
 const VALUE_SIZE: RangeInclusive<usize> = 50_000..=250_000;
-/// The size of a burst in bytes, if there is no bottleneck. The size is modest, because the watch clients keep all
-/// values in memory until the end of the run.
+/// The size of a burst in bytes, if there is no bottleneck.
 const BURST_BYTES: usize = 4_000_000;
 /// The bytes per second of a narrow link or a slow disk. A burst is then sized to take one second at this rate.
 const BOTTLENECK_RATE: RangeInclusive<u64> = 1_000_000..=2_500_000;

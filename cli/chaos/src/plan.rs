@@ -114,6 +114,12 @@ impl Fault {
         self >= ClonedMachine
     }
 
+    /// Whether the fault can spare one member, and works with the file sizes of the default settings.
+    pub fn suits_a_soak(self) -> bool {
+        matches!(self, Kill | Pause | Stop | Partition | OneWay | NetworkStall | SlowNetwork | ConnectionReset)
+            || matches!(self, KillArchiver | Transfer | ReplaceDisk | RenewCertificates | ChangePassword | Doctor)
+    }
+
     /// Whether the fault leaves the network alone, and needs no transfer of the whole state.
     pub fn suits_a_slow_network(self) -> bool {
         matches!(self, Kill | KillAll | Pause | Stop)

@@ -1,6 +1,6 @@
 //! The report of a run, as text and as JSON.
 
-use crate::{claim_rules::LockAndLeaseCounts, load::OutcomeCounts, outcome::FaultOutcome, plan::Fault};
+use crate::{claim_rules::LockAndLeaseCounts, load::OutcomeCounts, outcome::FaultOutcome, plan::Fault, soak::Summary};
 use iosdb::{
     exit::CommandError,
     options::{Format, Global},
@@ -35,7 +35,7 @@ pub enum RunVerdict {
 }
 
 /// The results of a finished run.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Debug)]
 pub struct Report {
     pub seed: u64,
     /// The number of members.
@@ -58,6 +58,7 @@ pub struct Report {
     pub locks_and_leases: LockAndLeaseCounts,
     /// The result of the linearizability check, as a sentence.
     pub linearizability: String,
+    pub soak: Option<Summary>,
     pub verdict: RunVerdict,
     /// The directory with data, logs and history; `None` if it was removed.
     pub saved_in: Option<PathBuf>,
@@ -149,6 +150,7 @@ impl Report {
             self.watched_changes,
             self.linearizability,
         );
+        text.extend(self.soak.iter().map(|soak| format!("\n{}", soak.to_text())));
         text += &match &self.verdict {
             RunVerdict::Ok => "verdict: ok\n".to_owned(),
             RunVerdict::Stopped => "verdict: ok as far as it went; stopped early\n".to_owned(),
@@ -191,6 +193,7 @@ impl Report {
             "refused_writes": self.locks_and_leases.refused_writes,
             "leases": self.locks_and_leases.leases,
             "judged": self.linearizability,
+            "soak": self.soak.as_ref().map(Summary::to_json),
             "verdict": verdict,
             "why": why,
             "kept_in": self.saved_in,

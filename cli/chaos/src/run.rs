@@ -9,11 +9,12 @@ use crate::{
     disk_faults,
     load::Observations,
     lost_disk, members, network_faults,
-    outcome::{FaultOutcome, RunError},
+    outcome::{FaultOutcome, RunError, violation},
     overload_faults,
     plan::{Fault, Plan},
     procedures, process_faults,
     report::{FaultRecord, Report, RunVerdict, check_history, format_seconds},
+    soak::{FAULTS_PER_RUN, Recorder},
     test_cluster::TestCluster,
 };
 use iosdb::{
@@ -22,7 +23,7 @@ use iosdb::{
     output::notice,
     temp_dir,
 };
-use iosdb_core::{Revision, Time};
+use iosdb_core::{Revision, Span, Time};
 use iosdb_net::clock::unix_ns;
 use rand::Rng;
 use rand_chacha::{ChaCha8Rng, rand_core::SeedableRng};
@@ -85,7 +86,7 @@ fn make_root(chaos: &ChaosOptions) -> Result<PathBuf, CommandError> {
 /// Starts the relay (a TCP proxy between the members), the members and, once there is a leader, the clients.
 fn set_up(chaos: &ChaosOptions, seed: u64, root: &Path) -> Result<TestCluster, RunError> {
     let (members, relay, deployment) = if chaos.deployed {
-        let (members, relay, deployment) = Deployment::start(root, chaos.nodes, seed)?;
+        let (members, relay, deployment) = Deployment::start(root, chaos, seed)?;
         (members, relay, Some(deployment))
     } else {
         let (mut members, relay) = members::prepare(root, chaos.nodes, SETTINGS, seed)?;
@@ -130,6 +131,9 @@ fn inject_faults(
         };
         notice(format_args!("{:>8}  {fault:13} {outcome_text}", format_seconds(recovered_at.since(started_at))));
         injections.push(FaultRecord { fault, began_at, recovered_at, outcome });
+        if chaos.soak {
+            cluster.wait((began_at + Span(chaos.length.0 / FAULTS_PER_RUN)).since(recovered_at))?;
+        }
     }
     Ok(())
 }
@@ -190,6 +194,7 @@ fn evaluate(
 ) -> Result<Report, CommandError> {
     let duration = cluster.now().since(began_at);
     cluster.relay.heal();
+    let soak = cluster.recorder.as_ref().map(|recorder| recorder.report(cluster.members.root())).transpose()?;
     if cluster.load.is_running() {
         cluster.finish_load(injection_result.is_err())?;
     }
@@ -198,6 +203,9 @@ fn evaluate(
         Ok(sentences) => (sentences.join("\nafter a restore: "), RunVerdict::Ok),
         Err(why) => ("see the verdict".to_owned(), RunVerdict::Violation(why)),
     };
+    // A client that sees a violation ends early, which is then all that `injection_result` says.
+    let injection_result =
+        cluster.observed.iter().try_for_each(|load| load.kubernetes.clone().map_err(violation)).and(injection_result);
     if verdict == RunVerdict::Ok {
         verdict = match injection_result.and_then(|()| check_all_and_stop(&mut cluster, &injections)) {
             Ok(()) => RunVerdict::Ok,
@@ -223,6 +231,7 @@ fn evaluate(
         watched_changes: loads().flat_map(|load| &load.watched).map(|watched| watched.changes.len()).sum(),
         locks_and_leases: locks_and_leases.counts(),
         linearizability,
+        soak,
         verdict,
         saved_in: chaos.dir.is_some().then(|| root.clone()),
     };
@@ -261,7 +270,8 @@ fn check_all_and_stop(cluster: &mut TestCluster, injections: &[FaultRecord]) -> 
         cluster.deployment().end_archiver(Signal::TERM)?;
     }
     cluster.await_agreement()?;
-    cluster.members.ids().try_for_each(|id| cluster.stop(id))
+    cluster.members.ids().try_for_each(|id| cluster.stop(id))?;
+    cluster.recorder.iter().try_for_each(Recorder::check_growth)
 }
 
 /// Checks that no acknowledged write is lost, and that watches, locks and leases have kept their guarantees.

@@ -7,6 +7,7 @@ use crate::{
     deployment::Deployment,
     load::{Load, Observations},
     outcome::{FaultOutcome, RunError, system_error, violation},
+    soak::{Recorder, SURVIVOR},
 };
 use iosdb::{exit::CommandError, signals::stop_flag};
 use iosdb_core::{Index, Revision, Span, Time};
@@ -47,6 +48,8 @@ pub struct TestCluster {
     pub observed: Vec<Observations>,
     /// The moments at which a monotonic clock has jumped.
     pub clock_jumps: Vec<Time>,
+    /// Only in a soak.
+    pub recorder: Option<Recorder>,
     options: ChaosOptions,
     /// Chooses the faults, their targets and their times. Its seed is the seed of the run.
     pub rng: ChaCha8Rng,
@@ -76,6 +79,7 @@ impl TestCluster {
             access,
             observed: Vec::new(),
             clock_jumps: Vec::new(),
+            recorder: options.soak.then(|| Recorder::new(Clock::default().now(), options.length, options.nodes)),
             options: options.clone(),
             rng: ChaCha8Rng::seed_from_u64(seed),
             clock: Clock::default(),
@@ -114,6 +118,9 @@ impl TestCluster {
             let now = self.now();
             if self.should_stop.load(Ordering::Acquire) {
                 return Err(RunError::Stopped);
+            }
+            if let Some((recorder, kubernetes)) = self.recorder.as_mut().zip(self.load.kubernetes.as_ref()) {
+                recorder.observe(now, &self.members, &kubernetes.latencies);
             }
             if now >= end {
                 return Ok(());
@@ -172,10 +179,11 @@ impl TestCluster {
     }
 
     /// Picks the leader half of the time, if there is one. Otherwise picks a random member, which may also be the
-    /// leader.
+    /// leader. A soak never picks its survivor.
     pub fn pick_member(&mut self) -> u8 {
-        let leader = self.members.leader().filter(|_| self.rng.random_bool(0.5));
-        leader.unwrap_or_else(|| self.rng.random_range(self.members.ids()))
+        let candidates = if self.options.soak { SURVIVOR + 1..self.members.ids().end } else { self.members.ids() };
+        let leader = self.members.leader().filter(|leader| candidates.contains(leader) && self.rng.random_bool(0.5));
+        leader.unwrap_or_else(|| self.rng.random_range(candidates))
     }
 
     /// Names a member for reports. The text also says whether the member is the leader.

@@ -11,11 +11,13 @@ use iosdb_gateway::messages::mvccpb::{Event, event::EventType};
 use iosdb_net::clock::{Clock, until};
 use std::{
     collections::BTreeMap,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     sync::mpsc::{Receiver, channel},
 };
 
 /// This key is written last, to mark the end of the run. The clients stop when they see it.
 const END_KEY: &[u8] = b"end";
+const KEPT_VALUE_BYTES_MAX: usize = 64;
 const TIMEOUT: Span = Span::secs(60);
 /// A shorter timeout for a run that was aborted, because the cluster may then no longer answer.
 const ABORTED_RUN_TIMEOUT: Span = Span::secs(10);
@@ -30,10 +32,20 @@ pub struct Watchers {
     access: Access,
 }
 
+/// Replaces a long value by its hash, so that the changes of hours fit into memory.
+pub fn abridge(value: &[u8]) -> Vec<u8> {
+    if value.len() <= KEPT_VALUE_BYTES_MAX {
+        return value.to_vec();
+    }
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(value).to_le_bytes().into()
+}
+
 fn watch(store: &Store, first: Revision) -> Result<TimedChanges, StoreError> {
     let (mut timed_changes, mut clock) = (Vec::new(), Clock::default());
     for change in store.watch_from("", first)? {
-        timed_changes.push((change?, clock.now()));
+        let mut change = change?;
+        change.value.iter_mut().for_each(|value| value.bytes = abridge(&value.bytes));
+        timed_changes.push((change, clock.now()));
         if timed_changes.last().is_some_and(|(change, _)| change.key == END_KEY) {
             break;
         }
@@ -72,7 +84,7 @@ fn to_change(event: Event) -> Change {
     let (is_put, pair) = (event.r#type() == EventType::Put, event.kv.unwrap_or_default());
     let [created, modified] = [pair.create_revision, pair.mod_revision].map(|number| Revision(number.cast_unsigned()));
     let (version, lease) = (pair.version.cast_unsigned(), LeaseId(pair.lease.cast_unsigned()));
-    let value = is_put.then(|| Value { bytes: pair.value.to_vec(), created, modified, version, lease });
+    let value = is_put.then(|| Value { bytes: abridge(&pair.value), created, modified, version, lease });
     Change { revision: modified, key: pair.key.to_vec(), value, previous: None }
 }
 

@@ -28,6 +28,7 @@ fn report() -> Report {
         watched_changes: 900,
         locks_and_leases: LockAndLeaseCounts { lock_holds: 80, refused_writes: 70, leases: 60 },
         linearizability: "905 operations are linearizable, by revision".to_owned(),
+        soak: None,
         verdict: RunVerdict::Ok,
         saved_in: None,
     }
