@@ -19,7 +19,9 @@ impl Fault for Flip {
         let Some(AnyService::Store(store)) = process.node.as_mut().map(|node| node.service_to_damage()) else {
             return false;
         };
-        if !store.flip_bit([MemoryPart::Value, MemoryPart::PastValue][choice % 2], choice / 2) {
+        // The chosen change may have created its key, and then has no past value.
+        let has_hit_past_value = choice % 2 == 1 && store.flip_bit(MemoryPart::PastValue, choice / 2);
+        if !has_hit_past_value && !store.flip_bit(MemoryPart::Value, choice / 2) {
             return false;
         }
         process.has_flipped_bit = true;
