@@ -147,6 +147,9 @@ pub struct Follower {
     unverified_base: Option<Point>,
     /// Where the archive ended at the last report, unless that has failed.
     reported_position: Option<u64>,
+    /// Where the archive ended at the start, or at the last report. No earlier state is reported: while a restarted
+    /// follower reads the archive back, the cluster would take the age of its base for the age of the last backup.
+    report_floor: Option<Point>,
     next_periodic_base: Time,
     base_retry_delay: Span,
     /// How many more reads must reach the end of the stream before the shutdown. `None` until [`Follower::drain`].
@@ -178,6 +181,7 @@ impl Follower {
             base_retry_delay: options.retry_after,
             reads_left: None,
             reported_position: None,
+            report_floor: catalog.end(),
             catalog,
         }
     }
@@ -224,12 +228,13 @@ impl Follower {
         }
         // A report is a write, so it also advances the time of an idle cluster. That lets the end time of the archive
         // advance too. To spare the members' disks, an idle cluster gets one report, just before each empty segment.
-        let position = self.verifier.restorable.map(|end| end.position);
+        let restorable = self.verifier.restorable.filter(|end| Some(*end) >= self.report_floor);
+        let position = restorable.map(|end| end.position);
         let has_news = !self.is_idle() || self.open_segment.is_none() || position != self.reported_position;
         let is_due = has_news || now + self.options.segment_every >= self.sealed.0 + self.options.empty_segment_every;
         if is_due && begin(&mut self.timers.write) {
-            self.reported_position = position;
-            let time = self.verifier.restorable.map_or(UnixTime::UNKNOWN, |end| end.time);
+            (self.reported_position, self.report_floor) = (position, self.report_floor.max(restorable));
+            let time = restorable.map_or(UnixTime::UNKNOWN, |end| end.time);
             let report = BackupRequest::Report { time, warn_after: self.options.warn_after };
             tasks.push(Task::Write(if self.open_segment.is_some() { report } else { BackupRequest::Follow }));
         }

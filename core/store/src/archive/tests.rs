@@ -79,6 +79,17 @@ fn pruning_and_reports_rely_only_on_objects_that_were_read_back() {
 }
 
 #[test]
+fn a_restarted_follower_does_not_move_the_last_backup_into_the_past() {
+    let tasks = tasks(catalog(&[1], &[(1, 5), (5, 9), (9, 15)]), 15, |_| Some(Verdict::Intact));
+    let mut times = Vec::from_iter(tasks.into_iter().filter_map(|task| match task {
+        Task::Write(BackupRequest::Report { time, .. }) => Some(time),
+        _ => None,
+    }));
+    times.dedup();
+    assert_eq!(times, [UnixTime::UNKNOWN, point(15).time]);
+}
+
+#[test]
 fn a_base_is_pruned_only_if_it_is_old_by_both_the_cluster_clock_and_the_local_clock() {
     let prunes = |cluster_seconds: u64, local_seconds: u64| {
         let catalog = catalog(&[1, 5], &[(1, cluster_seconds)]);
