@@ -16,6 +16,8 @@ use iosdb_core::{
     },
 };
 
+/// By how many entries a member may lag and still be up to date. This equals the largest possible window.
+pub const LAG_MAX: u64 = 4096;
 /// A member is reported once it has been behind for this long, so that a burst does not take it out of service.
 const BEHIND_GRACE: Span = Span::secs(2);
 /// A disk slows all clients down if its p99 sync latency exceeds this.
@@ -195,7 +197,8 @@ fn disk_nearly_full(report: &Report) -> Option<String> {
 
 fn backup_overdue(report: &Report) -> Option<String> {
     let (backup, now) = (report.usage.backup?, report.status.time_of_day);
-    (now > backup.overdue_at?).then(|| match backup.time.is_known() {
+    // A member that catches up has not yet seen the reports of later backups.
+    (report.lag? <= LAG_MAX && now > backup.overdue_at?).then(|| match backup.time.is_known() {
         true => format!("a backup is overdue: the last one has the state as of {}", backup.time),
         false => "a backup is overdue: `ios backup` has not stored one of this cluster yet".to_owned(),
     })

@@ -30,8 +30,6 @@ use iosdb_server::conditions::{self, Condition, names, unreachable_peers};
 
 /// Clock skew above this value causes a warning. More skew makes it hard to correlate the logs of several members.
 const CLOCK_SKEW_MAX: Span = Span::secs(1);
-/// By how many entries the reports of two members may differ. This equals the largest possible window.
-const LAG_MAX: u64 = 4096;
 /// The name of the finding about a member that does not answer.
 pub const MEMBER_DOWN: &str = "member-down";
 
@@ -412,7 +410,7 @@ fn lagging(subject: &Subject<'_>) -> Option<Diagnosis> {
     // The lag is computed here, because a partitioned member does not know the commit index of the others.
     let highest_commit = subject.others().map(|other| other.status.commit_index.0).max().unwrap_or(0);
     let lag = highest_commit.saturating_sub(subject.status.applied.0);
-    let description = (lag > LAG_MAX).then(|| format!("it is {lag} entries behind"));
+    let description = (lag > conditions::LAG_MAX).then(|| format!("it is {lag} entries behind"));
     let next_step =
         "wait for it to catch up; if its lag in `ios status` does not fall, the member's disk or network is too slow";
     problem(description.or_else(|| conditions::BEHIND.describe(subject.report))?, next_step)

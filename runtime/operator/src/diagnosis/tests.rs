@@ -6,8 +6,8 @@ use crate::{
     sample::{member, silent},
 };
 use iosdb_core::{
-    ClusterId, Index, NodeId, View,
-    message::{Launch, Utilization},
+    ClusterId, Index, NodeId, UnixTime, View,
+    message::{LastBackup, Launch, Utilization},
 };
 
 /// Changes the report of the second member, and returns the findings about that member as `(is_current, text)`.
@@ -39,6 +39,18 @@ fn check(is_current: bool, expected: &str, change: impl FnOnce(&mut Report)) {
 #[test]
 fn healthy_cluster_has_no_findings() {
     assert_eq!(diagnose(&[member(0, |_| ()), member(1, |_| ())]), []);
+}
+
+#[test]
+fn a_member_that_catches_up_does_not_report_an_overdue_backup() {
+    let with_lag = |lag| {
+        move |report: &mut Report| {
+            report.usage.backup = Some(LastBackup { time: UnixTime(1), overdue_at: Some(UnixTime(2)) });
+            (report.lag, report.status.time_of_day) = (Some(lag), UnixTime(3));
+        }
+    };
+    check(false, "a backup is overdue", with_lag(0));
+    assert_eq!(findings_after_change(with_lag(50_000)), []);
 }
 
 #[test]
