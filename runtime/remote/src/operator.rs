@@ -12,11 +12,14 @@ use iosdb_core::{
     Change, ChangeProgress, ClusterId, Edit, EditError, Epoch, NodeId, Roster, Span, Time,
     message::{Admin, Body, ClientRequest, ClientResponse, Refusal},
 };
-use iosdb_net::clock::Clock;
+use iosdb_net::clock::{Clock, until};
 use std::{collections::VecDeque, time::Duration};
 
 /// Delay before a request to a member is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// The same for a change that has been refused for [`REPORT_DELAY`]. Each attempt costs the leader two TLS handshakes
+/// and two lines in its log.
+const SLOW_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const PATIENCE_MIN: Span = Span::millis(50);
 /// The interval at which a change is proposed again until it takes effect.
 const PROPOSAL_INTERVAL: Span = Span::secs(1);
@@ -246,7 +249,7 @@ impl Operator {
                 Err(error @ EditError::NotJoined(_)) => ChangeError::Edit(error),
                 Err(error) => return Err(ChangeError::Edit(error)),
             };
-            if !self.wait_before_retry() {
+            if !self.wait_for(if report_at.is_some() { RETRY_INTERVAL } else { SLOW_RETRY_INTERVAL }) {
                 return Err(retryable_error);
             }
             if let ChangeError::Refused(Refusal::NoChange(why)) = &retryable_error
@@ -318,9 +321,13 @@ impl Operator {
     }
 
     /// Waits before a retry. Returns false once the deadline has passed.
-    #[expect(clippy::disallowed_methods, reason = "this client blocks")]
     fn wait_before_retry(&mut self) -> bool {
-        std::thread::sleep(RETRY_INTERVAL);
+        self.wait_for(RETRY_INTERVAL)
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "this client blocks")]
+    fn wait_for(&mut self, interval: Duration) -> bool {
+        std::thread::sleep(interval.min(until(self.clock.now(), self.deadline)));
         self.clock.now() < self.deadline
     }
 }
