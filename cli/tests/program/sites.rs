@@ -123,7 +123,11 @@ fn roles_and_zones_are_set_in_one_epoch_and_shown_everywhere() {
 
     // The others know the place of a silent member.
     cluster.kill(3);
-    let overview: Value = serde_json::from_str(&get(cluster.http_address(0), "/overview").1).unwrap();
+    let mut overview = Value::Null;
+    eventually("a survey of n0 misses n3", || {
+        overview = serde_json::from_str(&get(cluster.http_address(0), "/overview").1).unwrap();
+        overview["members"][3]["silence"].is_string()
+    });
     assert_eq!(
         summary(&overview["members"], "name"),
         "n0 tiebreaker west, n1 preferred west, n2 voter null, n3 reader east"
