@@ -174,6 +174,18 @@ fn each_fault_takes_effect_and_ends() {
 }
 
 #[test]
+fn doctor_blames_the_network_for_a_partition_that_leaves_connections_open() {
+    // Each run asks the members about each other many times, and those questions stay unanswered.
+    let script = "
+        ios dev fault 'partition n0 | n1 | n2'
+        for run in 1 2 3 4; do ios doctor --timeout 3s || :; done";
+    let temporary = tempfile::tempdir().unwrap();
+    let (code, printed) = code_and_text(&mut with_script(temporary.path(), "", script));
+    assert!(code == 0 && printed.contains("any proxy between them"), "{code}: {printed}");
+    assert!(!printed.contains("as overloaded"), "{printed}");
+}
+
+#[test]
 fn faults_come_from_the_terminal_or_from_the_same_user() {
     let keyboard = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
     grantpt(&keyboard).and_then(|()| unlockpt(&keyboard)).unwrap();

@@ -250,7 +250,9 @@ fn foreign_member(report: &Report) -> Option<String> {
 fn bootstrapping(Report { status, .. }: &Report) -> Option<String> {
     (status.cluster.is_none() || status.role == Role::Bootstrapping).then(|| {
         let (count, missing) = (status.members.len(), names(&unreachable_peers(status)));
-        let missing = if missing.is_empty() { "none" } else { &missing };
+        if missing.is_empty() {
+            return "first start: the members are up, and are forming the cluster".to_owned();
+        }
         format!("first start: waiting until all {count} members have been up once; missing: {missing}")
     })
 }
@@ -269,7 +271,7 @@ fn learner(Report { status, .. }: &Report) -> Option<String> {
 
 fn no_leader(Report { status, .. }: &Report) -> Option<String> {
     (status.cluster.is_some() && status.leader.is_none()).then(|| match &unreachable_peers(status)[..] {
-        [] => "it knows no leader, although it reaches all members".to_owned(),
+        [] => "it knows no leader, although its connections to all members are open".to_owned(),
         missing => format!("it knows no leader, and has no link to {}", names(missing)),
     })
 }

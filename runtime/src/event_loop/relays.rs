@@ -108,7 +108,8 @@ impl<S: Service> EventLoop<S> {
         self.relays.abandon(|relay| now.since(relay.at) >= TIMEOUT, &mut self.state.out);
         match self.relays.insert(Relay { client, tenant: caller.borrowed().tenant(), to, at: now }) {
             Some(number) => self.send_survey(to, SurveyMessage::Request { number, caller, request }),
-            None => self.state.out.push(refuse(client, Refusal::OVERLOADED)),
+            // The peer is silent, and this member is not overloaded. So the refusal is that for a peer without a link.
+            None => self.state.out.push(refuse(client, Refusal::NotLeader { leader: None })),
         }
     }
 

@@ -163,7 +163,8 @@ pub(super) fn no_leader(subject: &Subject<'_>) -> Advice {
         "keep every directory: only a leader can repair lost data. If none is elected within a minute, too many disks \
          have lost data; then rebuild the cluster from the disks or from a backup, see `ios recover --help`"
     } else {
-        "an election is under way: run this command again in a few seconds"
+        "an election may be under way: run this command again in a few seconds. If this lasts, messages between the \
+         members are lost: check the network, and any proxy between them"
     };
     advice.into()
 }
