@@ -74,8 +74,8 @@ fn reservations_check(roster: Result<&Roster, &ClusterError>) -> Check {
 }
 
 fn authentication_check(global: &Global) -> Check {
-    let why = "every client may do everything; add root and the users in ios.env and backup.env with \
-        `ios user add`, then run `ios auth enable`";
+    let why = "every client may do everything; add root and your other users with `ios user add` (with the \
+        package, also those in ios.env and backup.env), then run `ios auth enable`";
     let verdict = users::is_enabled(global).map(|is_enabled| Verdict::fail_if(!is_enabled, why.to_owned()));
     ("-", "authentication is on", verdict.unwrap_or_else(|error| Verdict::Unknown(error.message)))
 }

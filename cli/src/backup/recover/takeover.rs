@@ -68,6 +68,7 @@ pub fn run(global: &Global, data: &Path, loss: &Loss) -> Result<Exit, CommandErr
     );
     line(if is_json(global) { report.to_string() } else { text })?;
     notice("start this member as before, and restart its clients: sessions have ended, and leases have new ids");
+    notice("as after a restore, the revision has jumped ahead, and earlier revisions cannot be read or watched");
     notice("old members go into quarantine when they reach it. A site that is only cut off goes on taking writes");
     advise_joins(data, id, &Metadata { former_roles, ..metadata });
     Ok(Exit::Ok)

@@ -43,8 +43,9 @@ pub(super) fn way_back(subject: &Subject<'_>) -> Advice {
         }
         Quarantine::TakenOver(other) => {
             let text = format!(
-                "only to abandon the new cluster with its writes, stop that and run `{resume}`. The files here end \
-                 at revision {revision}, and may have writes that the takeover has lost. To go on with the new cluster"
+                "this member should join the new cluster. Its files end at revision {revision}, and may have writes \
+                 that the takeover has lost. Only to abandon the new cluster with its writes, stop that cluster and \
+                 run `{resume}`. Otherwise"
             );
             (text, join(subject, other))
         }
