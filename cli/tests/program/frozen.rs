@@ -2,7 +2,7 @@
 //!
 //! The script `cli/tests/frozen/record` writes a folder of sample files once for each level (format version).
 //! `UPDATE_EXPECT` does not touch these files. If a test here fails, the program has broken a promise of
-//! `docs/reference/compatibility.md`.
+//! `docs/internals/formats.md`.
 
 use crate::fixture::{Cluster, IOS, assert_success, backups::blank, clean, code_and_text, http::exchange_bytes};
 use iosdb_core::{
