@@ -5,14 +5,14 @@
 //! *gaps*: no answer claims to have created them. Each gap must be filled by a write with an unknown outcome. That
 //! write is the gap's *filler*. If an answer shows that a key was last written at a gap's revision, the filler must
 //! write that key, and must write the observed value if one is known. The remaining possibilities are searched depth
-//! first, with a budget.
+//! first, with a budget. Of several writes that differ only in values that nobody observes, a gap tries just one.
 //!
 //! If this search rejects a history, the verdict is final. Revisions are part of every answer, so an order that
 //! contradicts the revisions cannot reproduce the answers either.
 
 use super::{Illegal, Layer, Mismatch, REAL_TIME_VIOLATION, Replay, Savepoint};
 use crate::history::{Answer, Data, History, Operation, Outcome, Verb};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The budget of the search for fillers, in replayed operations per position in the order.
 const REPLAYS_PER_POSITION: u64 = 64;
@@ -122,6 +122,8 @@ struct Search<'a> {
     steps: Vec<Step>,
     /// For each gap: operations that could fill it, most likely first.
     fillers: BTreeMap<u64, Vec<usize>>,
+    /// The [`effects`] of the operations that could fill a gap.
+    effects: BTreeMap<usize, Effect>,
     is_used: Vec<bool>,
     order: Vec<usize>,
     choices: Vec<Choice>,
@@ -149,6 +151,7 @@ impl<'a> Search<'a> {
             is_used: vec![false; history.operations().len()],
             choices: Vec::new(),
             farthest_contradiction: None,
+            effects: if fillers.is_empty() { BTreeMap::new() } else { effects(history) },
             fillers,
             steps,
         }
@@ -191,7 +194,7 @@ impl<'a> Search<'a> {
     fn fill(&mut self, at: usize, revision: u64, skipped: usize, savepoint: Savepoint) -> bool {
         for filler in skipped..self.fillers[&revision].len() {
             let id = self.fillers[&revision][filler];
-            if self.is_used[id] || self.has_tried_same_request(revision, filler) {
+            if self.is_used[id] || self.has_tried_same_effect(revision, filler) {
                 continue;
             }
             let fits = self.replay.step(id).is_ok();
@@ -217,12 +220,10 @@ impl<'a> Search<'a> {
         false
     }
 
-    /// Whether an earlier unused candidate has the same request, so that trying `filler` as well is pointless.
-    fn has_tried_same_request(&self, revision: u64, filler: usize) -> bool {
-        let operations = self.replay.history.operations();
+    /// Whether an earlier unused candidate has the same effect, so that trying `filler` as well is pointless.
+    fn has_tried_same_effect(&self, revision: u64, filler: usize) -> bool {
         let fillers = &self.fillers[&revision];
-        let request = &operations[fillers[filler]].request;
-        fillers[..filler].iter().any(|id| !self.is_used[*id] && operations[*id].request == *request)
+        fillers[..filler].iter().any(|id| !self.is_used[*id] && self.effects[id] == self.effects[&fillers[filler]])
     }
 
     /// Undoes choices, latest first, until a gap can take another filler. Returns false if no gap can.
@@ -249,6 +250,50 @@ impl<'a> Search<'a> {
             self.farthest_contradiction = Some((at, illegal(self)));
         }
     }
+}
+
+/// A request without its unobserved values. The flag says that the value of that verb is left out.
+type Effect = Vec<(Verb, bool)>;
+
+/// The effect of each write with an unknown outcome. Writes with equal effects can swap places in any order: both have
+/// begun before the earlier gap, and no answer or comparison tells them apart.
+fn effects(history: &History) -> BTreeMap<usize, Effect> {
+    let observed = observed_values(history);
+    let effect = |verb: &Verb| {
+        let mut verb = verb.clone();
+        match (&mut verb, &observed) {
+            (Verb::Put { value, .. } | Verb::Cas { value, .. }, Some(observed)) if !observed.contains(value) => {
+                *value = Data::default();
+                (verb, true)
+            }
+            _ => (verb, false),
+        }
+    };
+    let writes = history.operations().iter().enumerate().filter(|(_, operation)| may_fill(operation));
+    writes.map(|(id, operation)| (id, operation.request.iter().map(effect).collect())).collect()
+}
+
+/// The values that are read or compared. `None` if any value may matter: as a part of a longer one, or by its length.
+fn observed_values(history: &History) -> Option<BTreeSet<&Data>> {
+    let mut observed = BTreeSet::new();
+    for Operation { request, outcome, .. } in history.operations() {
+        let answers = if let Outcome::Done { answers, .. } = outcome { &answers[..] } else { &[] };
+        for (position, verb) in request.iter().enumerate() {
+            match (verb, answers.get(position)) {
+                (Verb::Append { .. }, _) | (_, Some(Answer::Omitted)) => return None,
+                (Verb::List { limit, .. }, Some(Answer::List { pairs, more })) => {
+                    if *more && pairs.len() < *limit as usize {
+                        return None;
+                    }
+                    observed.extend(pairs.iter().map(|(_, value, _)| value));
+                }
+                (Verb::Cas { expected, .. }, _) => observed.extend(expected),
+                (_, Some(Answer::Value { value, .. })) => _ = observed.insert(value),
+                _ => {}
+            }
+        }
+    }
+    Some(observed)
 }
 
 /// For each gap: writes with unknown outcomes that began early enough and match the evidence.

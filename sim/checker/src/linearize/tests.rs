@@ -423,6 +423,16 @@ fn revision_without_possible_writer_is_illegal() {
 }
 
 #[test]
+fn unknown_writes_of_unread_values_are_not_tried_in_every_order() {
+    for (version, is_legal) in [(11, true), (12, false)] {
+        let unknown = (0..30).map(|at| (at, None, put(&at.to_string()), Outcome::Unknown));
+        let known = [(40, Some(41), put("a"), written(11)), (42, Some(43), get(), value("a", 11, (1, 11, version)))];
+        let verdict = check(&history(unknown.chain(known).collect()));
+        assert_eq!((verdict.is_ok(), matches!(verdict, Verdict::Illegal(_))), (is_legal, !is_legal), "{verdict:?}");
+    }
+}
+
+#[test]
 fn search_over_budget_is_undecided() {
     let done = |answer| Outcome::Done { revision: None, answers: vec![answer] };
     let written = || done(Answer::Written { modified: None });
