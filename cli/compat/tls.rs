@@ -137,6 +137,8 @@ fn invalid_certificates_are_refused() {
     member.issue("expired", "ca", P256, -1, "");
     member.self_sign("stranger", P256);
     member.start("good", "ca.crt good.crt only-server.crt expired.crt");
+    // A poll during the start may have timed out in its handshake.
+    let before = member.metric("ios_tls_handshake_failures_total");
     for (client, why) in [
         ("forged", "has X.509 version 1"),
         ("by-a-client", "has X.509 version 1"),
@@ -147,7 +149,7 @@ fn invalid_certificates_are_refused() {
         assert_eq!(member.accepts_client(client), [false; 2], "{client}");
         member.wait_for_log(why);
     }
-    assert_eq!(member.metric("ios_tls_handshake_failures_total"), 10.0);
+    assert_eq!(member.metric("ios_tls_handshake_failures_total") - before, 10.0);
     let log = member.0.log(0);
     member.run(log.split_once("To issue a valid one: ").unwrap().1.split_once('"').unwrap().0);
     assert_eq!(member.accepts_client("new"), [true; 2], "the command in the log issues a valid certificate");

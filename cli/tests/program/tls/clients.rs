@@ -125,7 +125,8 @@ fn failed_handshakes_are_counted_and_logged_at_a_limited_rate() {
     let setup = format!("export IOS_TLS_CERTIFICATE={root}/cert IOS_TLS_KEY={root}/key IOS_METRICS={metrics}");
     cluster.use_tls(["ca", "cert", "key"]);
     cluster.start_member_with_setup(0, &setup);
-    cluster.leader();
+    // Without TLS: a poll that times out in its handshake would be counted too.
+    eventually("the member is ready", || get(metrics, "/readyz").0 == 200);
     drop(connect(cluster.etcd_address(0)));
     for _ in 0..100 {
         connect(cluster.etcd_address(0)).write_all(b"GET /livez HTTP/1.1\r\n\r\n").unwrap();
