@@ -206,7 +206,8 @@ fn history_by_etcd(mut etcd: Etcd, client: u64, is_over: &AtomicBool) -> History
             if has("invalid auth token") {
                 etcd.1.clear();
             }
-            let is_refusal = ["too many requests", "no leader", "invalid auth token"].into_iter().any(has);
+            let is_refusal =
+                ["too many requests", "no leader", "invalid auth token", "Connection refused"].into_iter().any(has);
             if is_refusal || !is_write { Outcome::NotDone } else { Outcome::Unknown }
         });
         history.end(clock.now().0, id, outcome);

@@ -87,7 +87,11 @@ pub fn assert_linearizable(history: &History) -> usize {
     match check(history) {
         Verdict::Ok { layer, .. } => println!("{all} operations, {done} done: linearizable by {layer}"),
         Verdict::Illegal(illegal) => panic!("{}", illegal.describe(history)),
-        Verdict::Unknown { why } => panic!("undecided: {why}"),
+        Verdict::Unknown { why } => {
+            let file = format!("{}/history-{}.jsonl", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+            std::fs::write(&file, history.to_string()).unwrap();
+            panic!("undecided: {why}; see `sim check {file}`")
+        }
     }
     done
 }
