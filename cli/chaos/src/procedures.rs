@@ -22,7 +22,7 @@ pub fn rolling_restart(cluster: &mut TestCluster) -> Result<FaultOutcome, RunErr
     for id in cluster.members.ids() {
         cluster.stop(id)?;
         cluster.start(id)?;
-        cluster.ios("health --wait")?;
+        cluster.retry(|cluster| cluster.ios("health --wait"))?;
     }
     took_effect("each member stopped with exit code 0, and was healthy before the next")
 }

@@ -33,6 +33,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// How long a slow network accompanies another fault. A member behind a link that is narrower than the load falls
+/// behind for that long, and some procedures wait for an answer from every member.
+const SLOW_NETWORK_MAX: Span = Span::secs(15);
+
 /// Small segments and frequent snapshots, so that even a short run creates many segments and snapshots. With
 /// `disk`, a member that moves to a small disk does not lower the quota.
 const SETTINGS: &str = "\
@@ -118,6 +122,7 @@ fn inject_faults(
         notice(format_args!("{:>8}  {fault}", format_seconds(began_at.since(started_at))));
         let outcome = inject(fault, cluster)?;
         cluster.relay.heal();
+        cluster.heal_at = Time::NEVER;
         cluster.await_recovery()?;
         if chaos.deployed {
             cluster.deployment().check_archiver()?;
@@ -142,6 +147,7 @@ fn inject_faults(
 fn inject(fault: Fault, cluster: &mut TestCluster) -> Result<FaultOutcome, RunError> {
     if fault.suits_a_slow_network() && cluster.rng.random_bool(0.5) {
         network_faults::slow_all_links(cluster);
+        cluster.heal_at = cluster.now() + SLOW_NETWORK_MAX;
     }
     match fault {
         Fault::Kill => process_faults::kill(cluster),

@@ -48,6 +48,8 @@ pub struct TestCluster {
     pub observed: Vec<Observations>,
     /// The moments at which a monotonic clock has jumped.
     pub clock_jumps: Vec<Time>,
+    /// When a wait heals the network, even if the fault that it accompanies goes on.
+    pub heal_at: Time,
     /// Only in a soak.
     pub recorder: Option<Recorder>,
     options: ChaosOptions,
@@ -79,6 +81,7 @@ impl TestCluster {
             access,
             observed: Vec::new(),
             clock_jumps: Vec::new(),
+            heal_at: Time::NEVER,
             recorder: options.soak.then(|| Recorder::new(Clock::default().now(), options.length, options.nodes)),
             options: options.clone(),
             rng: ChaCha8Rng::seed_from_u64(seed),
@@ -118,6 +121,9 @@ impl TestCluster {
             let now = self.now();
             if self.should_stop.load(Ordering::Acquire) {
                 return Err(RunError::Stopped);
+            }
+            if now >= self.heal_at {
+                self.relay.heal();
             }
             if let Some((recorder, kubernetes)) = self.recorder.as_mut().zip(self.load.kubernetes.as_ref()) {
                 recorder.observe(now, &self.members, &kubernetes.latencies);
