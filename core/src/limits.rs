@@ -53,7 +53,7 @@ limits! {
     PromiseBytes promise_bytes = 4 << 10;
     /// Payload bytes in one answer to a request for omitted batches; the last batch may exceed the limit.
     OmittedBytes omitted_bytes = 256 << 10;
-    /// Proposals in one retransmission. The oldest proposals go first.
+    /// Proposals in one retransmission, oldest first. The number doubles while the leader finds all of them lost.
     ResendProposals resend_proposals = 16;
     /// The largest distance, in indexes, between a replica's last entry and a new batch that it stores. A replica that
     /// is further behind fetches the missing entries first, unless it receives a snapshot.

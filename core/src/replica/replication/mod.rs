@@ -4,6 +4,11 @@
 //! [`crate::paxos`] to propose, to accept, to count and to commit. A batch is retransmitted to members that have not
 //! answered. A repeated `Accept` is answered again but not stored again.
 //!
+//! A late proposal may be lost or only slow, and copies of slow ones would congest the link. So a retransmission takes
+//! few proposals, and the others wait until those are chosen. If the log then stops exactly at the first one that was
+//! left out, the rest are lost too, and the next retransmission takes twice as many. So a whole window that a broken
+//! link has lost returns in a few round trips.
+//!
 //! # Large batches
 //! A [large](crate::batch::LARGE_PAYLOAD_BYTES) batch is retransmitted by its digest (`AcceptDigest`), and a new leader
 //! proposes a recovered large batch by its digest too. A member that holds a batch with that digest at that index
@@ -64,6 +69,8 @@ pub(crate) struct Replication {
     pub(super) latency: PeerLatency,
     /// When a proposal that went only to a delegate or to one quorum is late.
     overdue_at: Option<Time>,
+    /// The first late proposal for which the last retransmission had no room, and how many proposals that one had.
+    left_out: Option<(Index, usize)>,
 }
 
 /// The batches in flight to one follower.
@@ -171,6 +178,24 @@ impl Replication {
         (with_batch, with_digest)
     }
 
+    /// The oldest late proposals, as many as one retransmission takes.
+    fn select_late(&mut self, turn: &mut Turn, member: &Member) -> Vec<Proposal> {
+        let (now, timeout) = (turn.now, self.latency.retry_timeout(&member.options));
+        let late = self.proposals.unchosen().filter(|flight| flight.is_late(member, now, timeout));
+        let mut late = late.map(|flight| flight.tally.proposal());
+        let count_max = match self.left_out.zip(self.proposals.unchosen().next().map(Flight::index)) {
+            Some(((left_out, count), first)) if first < left_out => {
+                return late.take_while(|proposal| proposal.index < left_out).take(count).collect();
+            }
+            Some(((left_out, count), first)) if first == left_out => 2 * count,
+            _ => member.options.limits.resend_proposals,
+        };
+        let selected: Vec<Proposal> = late.by_ref().take(count_max).collect();
+        turn.at_limit(Limit::ResendProposals, selected.len() == count_max);
+        self.left_out = late.next().map(|proposal| (proposal.index, count_max));
+        selected
+    }
+
     /// Handles the answer of a member that lacks the batch of a proposal.
     pub(super) fn missing_received(
         &mut self,
@@ -272,12 +297,7 @@ impl Replica {
     /// Retransmits late proposals. A delegated proposal goes to another delegate; a proposal that the leader runs
     /// itself goes to every member that has not answered.
     fn retry_proposals(&mut self, turn: &mut Turn) {
-        let Self { member, replication: Replication { proposals, latency, .. }, .. } = &*self;
-        let (timeout, count_max) = (latency.retry_timeout(&member.options), member.options.limits.resend_proposals);
-        let late = proposals.unchosen().filter(|flight| flight.is_late(member, turn.now, timeout));
-        let late: Vec<Proposal> = late.map(|flight| flight.tally.proposal()).take(count_max).collect();
-        turn.at_limit(Limit::ResendProposals, late.len() == count_max);
-        for Proposal { view, index, .. } in late {
+        for Proposal { view, index, .. } in self.replication.select_late(turn, &self.member) {
             let (batch, commit_index) =
                 (self.member.log().accepted_batch(index).clone(), self.member.paxos.advertised_commit_index());
             let reassigned = self.replication.reassign(turn, &self.member, index, &batch);
