@@ -215,7 +215,8 @@ pub enum PeerMessage<P = Batch> {
     },
     /// Reports the sender's start-up settings. Sent once on each link.
     Launched(Box<Launch>),
-    /// The sender's [`PeerStatus`], sent periodically on links where the sender or the receiver has no vote.
+    /// The sender's [`PeerStatus`], sent periodically on links where the sender or the receiver has no vote. A member
+    /// that cannot lead also sends it in place of a pre-vote.
     Standing(Box<PeerStatus>),
     /// Like `Accept`, but with only the batch's digest, for a receiver that may have the batch already. This message
     /// never overtakes an earlier message that carries the batch.

@@ -3,7 +3,7 @@
 //! [`Replica::wake`] and [`Replica::deadline`] read the same list, so no expired timer is missed. The next proposal is
 //! not in the list, because it also depends on conditions other than time. [`Replica::proposal_at`] computes it.
 
-use super::{Replica, member::Role, membership::learners::report_status, turn::Turn};
+use super::{Replica, member::Role, membership::learners::report_on_learner_links, turn::Turn};
 use crate::time::{Expiries, Span, Time};
 
 /// The log is quiet after this long without a write, or after the member's timeout if that is longer.
@@ -75,7 +75,7 @@ impl Replica {
             self.reads.retry_quorum_reads(turn, &self.member);
             self.reads.retry_read_index(turn, &self.member);
             self.observe_old_disk(turn.now);
-            report_status(turn, &self.member);
+            report_on_learner_links(turn, &self.member);
             self.witness.exchange_progress(turn, &self.member);
             self.leave_if_removed(turn);
             if self.member.paxos.is_leader() && !self.member.links.learner_ids().is_empty() {

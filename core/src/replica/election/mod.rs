@@ -31,6 +31,7 @@ use super::{
     Replica,
     catch_up::CatchUp,
     member::{Member, Role},
+    membership::learners::report_status,
     turn::Turn,
 };
 use crate::{
@@ -144,6 +145,9 @@ impl Replica {
         }
         if can_lead(turn, &self.member, &self.catch_up) {
             self.start_pre_vote(turn);
+        } else if self.member.votes() {
+            // A pre-vote would have told the others of this epoch. Those that can lead may not have entered it yet.
+            report_status(turn, &self.member, self.member.others());
         }
     }
 

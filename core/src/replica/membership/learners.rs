@@ -176,8 +176,12 @@ impl Replica {
             if status.commit_index > self.member.commit_index() {
                 self.catch_up.fetch_if_missing(turn, &self.member, from);
             }
-        } else if self.member.leader().is_none() && status.commit_index > self.member.commit_index() {
-            // The election may wait for a batch that no reachable voter has.
+        } else if self.member.leader().is_none()
+            && status.commit_index > self.member.commit_index()
+            && !(self.member.links.is_verified(from) && self.member.quorums().readers().contains(from))
+        {
+            // The election may wait for a batch that no reachable voter has. But readers report at every election,
+            // and may be far or slow. The regular fetch asks them last.
             self.catch_up.fetch_up_to(turn, &self.member, from, status.commit_index);
         }
         // A learner may fetch from another member. The leader then sees only the learner's status, not its requests.
@@ -238,8 +242,11 @@ impl Replica {
 }
 
 /// Reports this replica's status on all links at which one end has no vote.
-pub(crate) fn report_status(turn: &mut Turn, member: &Member) {
-    let to = if member.votes() { member.links.learner_ids() } else { member.links.known() };
+pub(crate) fn report_on_learner_links(turn: &mut Turn, member: &Member) {
+    report_status(turn, member, if member.votes() { member.links.learner_ids() } else { member.links.known() });
+}
+
+pub(crate) fn report_status(turn: &mut Turn, member: &Member, to: NodeSet) {
     if to.is_empty() {
         return;
     }

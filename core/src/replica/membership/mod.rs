@@ -59,10 +59,13 @@
 //!   next epoch is active, one of the members that answer has accepted b, so the quorum read waits for b as well.
 //!
 //! # Why it is live
-//! If a member that has entered can be reached, the others fetch the end of the old epoch from it. If no member has
-//! entered, none rejects the old epoch, so the voters of the old epoch can finish it. There is one exception, which
-//! needs two conditions. First, disk damage destroys the same entry of the old epoch at every member that has entered.
-//! Second, the remaining members contain no phase 2 quorum of the old epoch.
+//! If a member that has entered can be reached, the others fetch the end of the old epoch from it. They hear of the new
+//! epoch, because a member without a leader never stays silent. It sends pre-votes or, if it cannot lead, its status.
+//! That matters when all votes move: a member that has entered may be a reader now, and one that has not may still be.
+//!
+//! If no member has entered, none rejects the old epoch, so the voters of the old epoch can finish it. There is one
+//! exception, which needs two conditions. First, disk damage destroys the same entry of the old epoch at every member
+//! that has entered. Second, the remaining members contain no phase 2 quorum of the old epoch.
 //!
 //! Then nobody can serve that entry as committed, and nobody can commit it again. With `all-in` quorums, phase 2 needs
 //! every member. So one damaged member is enough to cause this, if that member fails before it has told the others that
