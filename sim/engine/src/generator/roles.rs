@@ -54,8 +54,25 @@ pub(super) fn add_roles(draw: &mut Draw, scenario: &mut Scenario) {
                 add(scenario, draw.uniform_nanos(run / 10, run * 9 / 10), fault);
             }
         }
+        if scenario.cluster.roles.values().any(|role| *role == Role::Reader) && draw.one_in(3) {
+            change_if_valid(scenario, |scenario| interrupted_switch(draw, scenario));
+        }
     }
     size_timeouts_for_all_epochs(scenario);
+}
+
+/// All votes move to the readers, which are cut off before they hear of it. Then each side knows itself as readers.
+fn interrupted_switch(draw: &mut Draw, scenario: &mut Scenario) {
+    let (run, timeout) = (scenario.run.0, scenario.cluster.options.election_timeout.0);
+    let is_reader = |id: &NodeId| scenario.cluster.roles.get(id) == Some(&Role::Reader);
+    let (readers, voters): (Vec<_>, Vec<_>) = scenario.cluster.members().into_iter().partition(is_reader);
+    let roles = Some(voters.into_iter().map(|id| (id, Role::Reader)).collect());
+    let at = draw.uniform_nanos(run / 10, run * 8 / 10);
+    add(scenario, at, Change { node: Target::Leader, settings: Settings { roles, ..Settings::default() } });
+    for id in readers {
+        let fault_duration = Some(Span(draw.uniform_nanos(timeout / 2, timeout * 4))).into();
+        add(scenario, at + 1_000, Isolate { node: Target::Node(id), fault_duration });
+    }
 }
 
 /// Tries a random edit a few times. Other readers may not fit the quorum system, or leave the stable members too few.
