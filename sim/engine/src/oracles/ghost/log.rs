@@ -103,6 +103,10 @@ impl Log {
         self.slot(index).is_some_and(|slot| slot.proposals.iter().any(|proposal| proposal.digest == digest))
     }
 
+    pub fn was_proposed_in(&self, view: View, index: Index, digest: Digest) -> bool {
+        self.slot(index).is_some_and(|slot| slot.proposals.iter().any(|p| p.view == view && p.digest == digest))
+    }
+
     /// The result of executing `index`.
     pub fn outcome(&self, index: Index) -> Option<Outcome> {
         if index == self.base { self.base_outcome } else { self.slot(index)?.outcome }

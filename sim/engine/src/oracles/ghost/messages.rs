@@ -250,9 +250,13 @@ impl Ghost {
         self.check_reported_entries(node, scope, reported, "promises")?;
         for entry in &promise.entries {
             let Some((view, digest)) = entry.acceptance() else { continue };
+            // Damage can hide the record of an interrupted write from one start, and not from the next (seed
+            // 270104106337 of `protocol`). The ghost never saw that record become durable. But the member does not
+            // vouch for it, and phase 1 only needs it to be a real proposal.
+            let is_uncertain = entry.index <= promise.lost_through && !entry.certain;
             if entry.committed {
                 self.check_chosen(node, "promises", entry.index, digest)?;
-            } else {
+            } else if !(is_uncertain && self.log.was_proposed_in(view, entry.index, digest)) {
                 self.check_acceptance_durable(node, "promises", view, entry.index, digest)?;
             }
         }

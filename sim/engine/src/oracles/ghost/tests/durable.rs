@@ -158,6 +158,21 @@ fn acceptance_from_another_view_counts_only_if_the_batch_is_chosen() {
 }
 
 #[test]
+fn a_promise_may_report_a_proposal_without_a_completed_write_only_as_uncertain() {
+    let (old, new) = (view(1, N0), view(2, N2));
+    let cases = [(old, 1, false, true), (old, 1, true, false), (old, 0, false, false), (view(1, N2), 1, false, false)];
+    for (accepted_in, lost_through, certain, valid) in cases {
+        let mut test = Fixture::with_leader(N0, N1, 1);
+        test.proposes(old, 1, 1);
+        test.stores_identity(N1, new, 1);
+        let entries = vec![PromiseEntry { certain, ..entry(1, Some((accepted_in, 1))) }];
+        let promise = Promise { lost_through: Index(lost_through), ..promise(new, entries) };
+        test.sends(N1, PeerMessage::Promise(Box::new(promise)));
+        if valid { test.assert_ok() } else { test.assert_violation(Oracle::Durability, "not durable on its") }
+    }
+}
+
+#[test]
 fn detects_promise_that_omits_an_acceptance() {
     let (old, older, new) = (view(1, N0), view(0, N1), view(2, N2));
     let unknown = |view| Unknown { view, digest: digest(1), committed: false };
