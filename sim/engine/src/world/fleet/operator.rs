@@ -6,6 +6,7 @@
 //! | a leader | keeps the cluster with the highest revision, and lets all machines join that are not fit for it |
 //! | members across a fork from the leader | stops them all, before they join anew |
 //! | a voter at another address than its cluster lists | moves it |
+//! | a machine that has joined, but whose former disk has the vote | replaces that disk |
 //! | a member that is refused as a copy, but not in quarantine | restarts it |
 //! | no leader, and the freshest member in a quarantine that can be lifted | lifts it |
 //! | no leader, but data | takes over on the freshest member |
@@ -135,6 +136,11 @@ impl World {
             let is_reserved = roster.reservations.values().any(|it| machine_at(&it.addresses) == Some(at));
             let task = ("join", at, operator.kept);
             if operator.done.contains(&task) {
+                // The reservation may have promoted the machine's former disk just before it was wiped.
+                if listed.is_some() && !votes && !replaces {
+                    let edit = Edit { replace: NodeSet::only(reports[&at].status.node), ..Edit::default() };
+                    self.edit_members(leader, &edit, &format!("replace the disk of {at}"));
+                }
                 continue;
             } else if !replaces && !is_reserved {
                 self.make_room(leader, at);
