@@ -131,14 +131,17 @@ impl Draft {
 }
 
 fn line_without_endpoint(line: &str, kind: char, removed: u8) -> Option<String> {
+    let others =
+        |list: &str| list.split(',').filter_map(|entry| renumbered(entry, kind, removed)).collect::<Vec<_>>().join(",");
     let mut words: Vec<String> = Vec::new();
     for word in line.split(' ') {
         match renumbered(word, kind, removed) {
             Some(word) => words.push(word),
             // The word names the removed member or client. If the mention is in a list, only that entry is dropped.
-            None if word.starts_with("core=") => {
-                let rest = word["core=".len()..].split(',').filter_map(|name| renumbered(name, kind, removed));
-                words.push(format!("core={}", rest.collect::<Vec<_>>().join(",")));
+            None if word.starts_with("core=") => words.push(format!("core={}", others(&word["core=".len()..]))),
+            None if word.starts_with("roles=") && line.starts_with("cluster ") => {
+                let roles = others(&word["roles=".len()..]);
+                words.extend((!roles.is_empty()).then(|| format!("roles={roles}")));
             }
             None if has_word(line, "partition") || line.starts_with("clocks ") => {}
             // A list of links also loses only that entry. Any other mention, such as one in the condition of a `when`
@@ -269,6 +272,14 @@ mod tests {
         let after = "ios-scenario 1\nexpect ok\nat 1ms cut n0>n1 for=2ms times=3 gap=1ms\n\
                      when n1 sends Accept clog n1>n0";
         assert_eq!(text(&before.without_endpoint('n', 1)), after);
+    }
+
+    #[test]
+    fn removing_a_member_keeps_the_other_roles_and_settings() {
+        let with_roles = |roles: &str| format!("ios-scenario 1\nexpect ok\ncluster{roles} window=1");
+        let before = draft(&with_roles(" roles=n1:reader,n3:preferred"));
+        assert_eq!(text(&before.without_endpoint('n', 1)), with_roles(" roles=n2:preferred"));
+        assert_eq!(text(&before.without_endpoint('n', 3).without_endpoint('n', 1)), with_roles(""));
     }
 
     #[test]

@@ -309,6 +309,7 @@ pub(super) fn tiny_draft(original: &Scenario, number: u64) -> Option<Draft> {
     let mut scenario = draft.with_setting("cluster", "quorum", &quorum.to_string()).read()?;
     if number % 2 == 1 && !checks_liveness {
         scenario.cluster = Cluster { nodes, clients, quorum, ..original.cluster.clone() };
+        scenario.cluster.roles.retain(|id, _| id.0 < nodes);
         if scenario.cluster.lease.is_some() {
             scenario.plan.retain(|line| !matches!(line.action, Action::Jump(_)));
         }
