@@ -133,13 +133,17 @@ fn unreachable_old_leaders(draw: &mut Draw, scenario: &mut Scenario) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{coverage::Mark, generator::tests::check_situations};
+    use crate::{
+        coverage::Mark,
+        generator::tests::{check_situations, check_situations_in},
+    };
 
     #[test]
     #[ignore = "nightly"]
     fn each_transfer_situation_is_reached() {
         check_situations(damaged_successor, &[(Mark::TransferToIncomplete, 4), (Mark::TransferToStateless, 4)]);
         check_situations(blocked_quorum, &[(Mark::TransferWithoutQuorum, 12)]);
-        check_situations(unreachable_old_leaders, &[(Mark::TransferFromUnreachableLeader, 4)]);
+        // The situation needs a leader lease, which only one seed in seven has.
+        check_situations_in(500, unreachable_old_leaders, &[(Mark::TransferFromUnreachableLeader, 4)]);
     }
 }

@@ -69,6 +69,7 @@ mod tests {
             lowered::LOWERED,
         },
         generator::{Profile, generate},
+        scenario::NODES_MAX,
     };
 
     /// Numeric settings that the tables of limits do not list: their boundary values depend on other settings, or the
@@ -133,8 +134,10 @@ mod tests {
     #[ignore = "nightly"]
     fn seeds_cover_limits_of_all_numeric_settings() {
         let mut runs = [0; COUNT];
-        (0..2000).for_each(|seed| covered(&generate(Profile::Service, seed)).for_each(|limit| runs[limit] += 1));
-        let rare: Vec<(String, i32)> = names().zip(runs).filter(|(_, runs)| *runs < 7).collect();
+        (0..6000).for_each(|seed| covered(&generate(Profile::Service, seed)).for_each(|limit| runs[limit] += 1));
+        // The largest cluster is costly, so only one seed in 400 has it.
+        let runs_min = |name: &str| if name == format!("nodes={NODES_MAX}") { 7 } else { 21 };
+        let rare: Vec<(String, i32)> = names().zip(runs).filter(|(name, runs)| *runs < runs_min(name)).collect();
         assert!(rare.is_empty(), "{rare:?}");
     }
 }

@@ -678,8 +678,8 @@ pub(super) mod tests {
         "replace n",
         "replace auto",
         "upgrades=on",
-        "wall_clocks=on",
-        "capacities=on",
+        "wall_clocks=off",
+        "capacities=off",
         "level=2",
         "users=on",
         "shared_keys=on",
@@ -722,9 +722,8 @@ pub(super) mod tests {
             assert!(scenarios.iter().any(|scenario| scenario.cluster.nodes == nodes), "{nodes} nodes");
         }
         let text: String = scenarios.iter().map(Scenario::to_string).collect();
-        for word in WORDS {
-            assert!(text.contains(word), "{word} appears in no scenario of 500");
-        }
+        let missing: Vec<_> = WORDS.iter().filter(|word| !text.contains(**word)).collect();
+        assert!(missing.is_empty(), "{missing:?} appear in no scenario of 500");
         let calm = scenarios.iter().filter(|scenario| scenario.plan.is_empty()).count();
         assert!(calm > 0, "some seeds have no plan at all");
     }

@@ -567,7 +567,9 @@ fn swarm_seeds_inject_every_kind_of_fault() {
 fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
     let mut world = World::default();
     let scenarios = (0..).map(|seed| generate(Profile::Service, seed));
-    let mut scenarios = scenarios.filter(|scenario| scenario.liveness != Liveness::Off);
+    // A weight belongs to a voter, so a scenario with readers has no place for the quorums below.
+    let has_readers = |scenario: &Scenario| scenario.to_string().contains(":reader");
+    let mut scenarios = scenarios.filter(|scenario| scenario.liveness != Liveness::Off && !has_readers(scenario));
     for nodes in 1..=7_u8 {
         let pairs = (1..=nodes).flat_map(|q2| (nodes + 1 - q2..=nodes).map(move |q1| (q2, q1)));
         for (q2, q1) in pairs {
