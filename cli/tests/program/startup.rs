@@ -2,7 +2,8 @@
 //! that nobody reads.
 
 use crate::fixture::{
-    Cluster, IOS, Process, TIMEOUT, clean, connect, dev::free_ports, eventually, http::get, unique_loopback_address,
+    Cluster, IOS, Process, TIMEOUT, clean, code_and_text, connect, dev::free_ports, eventually, http::get,
+    unique_loopback_address,
 };
 use iosdb_client::driver::ask_report;
 use iosdb_core::{NodeId, Span};
@@ -23,6 +24,20 @@ fn full_pipe() -> (PipeReader, Stdio) {
     while writer.write(b"\n").is_ok() {}
     rustix::io::ioctl_fionbio(&writer, false).unwrap();
     (reader, writer.into())
+}
+
+/// A service manager reports the start before the bootstrap has ended, and the next line of a script runs at once.
+#[test]
+fn commands_wait_for_a_bootstrap_until_their_timeout() {
+    let mut cluster = Cluster::prepare(2, "");
+    cluster.start_member(0);
+    eventually("n0 answers", || cluster.status(0).is_some());
+    let mut commands = [&["member", "ls"][..], &["export"], &["transfer"]]
+        .map(|arguments| Process::start(cluster.command(arguments).stdout(Stdio::null())));
+    let (code, text) = code_and_text(&mut cluster.command(&["member", "ls", "--timeout", "3s"]));
+    assert!(code != 0 && text.contains("not bootstrapped yet"), "{code}: {text}");
+    cluster.start_member(1);
+    assert_eq!(commands.each_mut().map(|command| command.end().0), [Some(0); 3]);
 }
 
 #[test]

@@ -24,6 +24,7 @@ use iosdb_net::{
 use std::{
     io::{self, Read, Write},
     net::TcpStream,
+    time::Duration,
 };
 
 /// How long each node gets in the first attempt, so that a hung one does not use up the caller's timeout. Later
@@ -31,6 +32,7 @@ use std::{
 pub(crate) const FIRST_TIMEOUT: Span = Span::secs(1);
 /// How often a new connection is made after a hang-up, so that a balancer can choose another member.
 const RECONNECTS_MAX: usize = 8;
+const BOOTSTRAP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A node's client address, and how to connect to it. Converting an address with `From` gives a target without TLS.
 #[derive(Clone, Debug)]
@@ -110,30 +112,46 @@ pub fn ask_member(
     DirectConnection::to_member(cluster, &target.into(), timeout).map_err(AskError::NotDelivered)?.ask(request)
 }
 
-/// Finds the cluster that these addresses belong to, by the same rules as all clients: see [`ClusterChoice`]. The error
-/// says which address belongs to which cluster, or why no node answers.
+/// Finds the cluster that these addresses belong to, by the same rules as all clients: see [`ClusterChoice`]. Waits for
+/// a bootstrap until the timeout. The error says which address belongs to which cluster, or why no node answers.
 pub fn find_cluster(addresses: &[String], tls: Option<&Tls>, timeout: Span) -> Result<ClusterId, Unreachable> {
     let mut clock = Clock::default();
     let (deadline, mut attempt) = (clock.now() + timeout, timeout.min(FIRST_TIMEOUT));
     loop {
-        let result = find_cluster_once(addresses, tls.cloned(), attempt);
-        let is_silence = |why: &Unreachable| why.errors().any(|error| matches!(error, MemberError::TimedOut));
+        let NotFound { why, awaits_bootstrap } = match find_cluster_once(addresses, tls.cloned(), attempt) {
+            Ok(cluster) => return Ok(cluster),
+            Err(not_found) => not_found,
+        };
+        let has_met_silence = why.errors().any(|error| matches!(error, MemberError::TimedOut));
         let left = deadline.since(clock.now());
-        if !result.as_ref().is_err_and(is_silence) || left <= attempt {
-            return result;
+        if !(has_met_silence || awaits_bootstrap) || left <= attempt {
+            return Err(why);
         }
-        attempt = attempt.times(4).min(left);
+        if has_met_silence {
+            attempt = attempt.times(4).min(left);
+        } else {
+            #[expect(clippy::disallowed_methods, reason = "this client blocks")]
+            std::thread::sleep(BOOTSTRAP_POLL_INTERVAL);
+        }
     }
 }
 
-fn find_cluster_once(addresses: &[String], tls: Option<Tls>, timeout: Span) -> Result<ClusterId, Unreachable> {
-    let (mut choice, mut errors) = (ClusterChoice::new(addresses), MemberErrors::default());
+struct NotFound {
+    why: Unreachable,
+    /// Whether a node has answered that it belongs to no cluster yet.
+    awaits_bootstrap: bool,
+}
+
+fn find_cluster_once(addresses: &[String], tls: Option<Tls>, timeout: Span) -> Result<ClusterId, NotFound> {
+    let (mut choice, mut errors, mut awaits_bootstrap) =
+        (ClusterChoice::new(addresses), MemberErrors::default(), false);
     let identify = move |address: &str| {
         ask(Target { address: address.into(), tls: tls.clone() }, &ClientRequest::new(0, Body::Members), timeout)
     };
     for (ref address, answer) in Race::new(addresses.to_vec(), identify) {
         match answer {
             Ok(ClientResponse::Members { node, cluster, members, .. }) => {
+                awaits_bootstrap |= cluster.is_none();
                 choice.record_response(address, node, cluster, &members)
             }
             Ok(_) => choice.record_silence(address),
@@ -146,7 +164,7 @@ fn find_cluster_once(addresses: &[String], tls: Option<Tls>, timeout: Span) -> R
             return Ok(cluster);
         }
     }
-    Err(choice.explain_failure().map_or(errors.into(), Unreachable::Ambiguous))
+    Err(NotFound { why: choice.explain_failure().map_or(errors.into(), Unreachable::Ambiguous), awaits_bootstrap })
 }
 
 /// A connection to one node, for one request at a time.
