@@ -566,22 +566,20 @@ fn swarm_seeds_inject_every_kind_of_fault() {
 #[ignore = "nightly"]
 fn every_legal_pair_of_quorum_sizes_survives_a_swarm_of_faults() {
     let mut world = World::default();
-    let scenarios = (0..).map(|seed| generate(Profile::Service, seed));
-    // A weight belongs to a voter, so a scenario with readers has no place for the quorums below.
-    let has_readers = |scenario: &Scenario| scenario.to_string().contains(":reader");
-    let mut scenarios = scenarios.filter(|scenario| scenario.liveness != Liveness::Off && !has_readers(scenario));
+    let mut scenarios = (0..20_000).map(|seed| generate(Profile::Service, seed));
     for nodes in 1..=7_u8 {
         let pairs = (1..=nodes).flat_map(|q2| (nodes + 1 - q2..=nodes).map(move |q1| (q2, q1)));
         for (q2, q1) in pairs {
-            let mut scenario = scenarios
-                .find(|scenario| (scenario.cluster.nodes, scenario.cluster.spares) == (nodes, 0))
-                .expect("the seed iterator is infinite");
-            let (phase2, phase1) = (u32::from(q2), u32::from(q1));
-            scenario.cluster.quorum = QuorumSpec::Weighted { weights: vec![1; usize::from(nodes)], phase2, phase1 };
-            let Liveness::Core { within, .. } = scenario.liveness else {
-                panic!("the filter above keeps only scenarios with a liveness phase")
+            let with_pair = |mut scenario: Scenario| {
+                let Liveness::Core { within, .. } = scenario.liveness else { return None };
+                let (weights, phase2, phase1) = (vec![1; usize::from(nodes)], u32::from(q2), u32::from(q1));
+                scenario.cluster.quorum = QuorumSpec::Weighted { weights, phase2, phase1 };
+                scenario.liveness = Liveness::Core { nodes: Vec::new(), within };
+                // Readers have no weight, so the pair does not fit a scenario that has any.
+                let has_size = (scenario.cluster.nodes, scenario.cluster.spares) == (nodes, 0);
+                (has_size && crate::scenario::check::first_error(&scenario).is_none()).then_some(scenario)
             };
-            scenario.liveness = Liveness::Core { nodes: Vec::new(), within };
+            let scenario = scenarios.find_map(with_pair).expect("some seed fits each pair");
             let outcome = world.run(&scenario);
             assert_eq!(outcome.violation, None, "n = {nodes}, Q2 = {q2}, Q1 = {q1}, seed {}", scenario.seed);
         }
