@@ -4,11 +4,14 @@ use crate::{
     addresses::{Addresses, configuration},
     error::LaunchError,
     member::MemberProcess,
+    relay::Relay,
+    unique_loopback_address,
 };
 use iosdb_client::Tls;
 use iosdb_core::{Span, message::Role};
 use iosdb_net::clock::Clock;
 use std::{
+    cmp::Ordering,
     fs,
     net::SocketAddr,
     ops::Range,
@@ -17,6 +20,8 @@ use std::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// A port on which nothing listens.
+const CLOSED_PORT: u16 = 7999;
 
 /// A cluster of local processes. Dropping it kills the members but keeps their files: `ios.toml`, and a data directory
 /// and a log for each member, such as `n0` and `n0.log`.
@@ -40,6 +45,36 @@ impl LocalCluster {
         written.map_err(|error| LaunchError::cannot(format_args!("write {}", cluster.config().display()), error))?;
         members.iter().try_for_each(|member| cluster.add(member.client).format())?;
         Ok(cluster)
+    }
+
+    /// Starts a [`Relay`], and routes all connections between members through it. Clients still connect directly. Each
+    /// member gets a configuration file of its own, which begins with `settings`. Call this before the members start.
+    pub fn route_through_relay(
+        &mut self,
+        settings: &str,
+        members: &[Addresses],
+        seed: u64,
+    ) -> Result<Relay, LaunchError> {
+        let peers: Vec<SocketAddr> = members.iter().map(|member| member.peer).collect();
+        let relay = Relay::start(&peers, unique_loopback_address(), seed)
+            .map_err(|error| LaunchError::cannot("start the relay", error))?;
+        for id in self.ids() {
+            let mut relayed_addresses = members.to_vec();
+            for (other, addresses) in (0..).zip(&mut relayed_addresses) {
+                match id.cmp(&other) {
+                    Ordering::Greater => addresses.peer = relay.address(id, other),
+                    Ordering::Equal => {}
+                    // In each pair, only the member with the higher id connects, through the relay. So hide the real
+                    // address of `other`, or member `id` would connect to that address directly and bypass the relay.
+                    Ordering::Less => addresses.peer.set_port(CLOSED_PORT),
+                }
+            }
+            let config = self.root.join(format!("n{id}.toml"));
+            let written = fs::write(&config, configuration(settings, &relayed_addresses));
+            written.map_err(|error| LaunchError::cannot(format_args!("write {}", config.display()), error))?;
+            self.get_mut(id).config = config;
+        }
+        Ok(relay)
     }
 
     /// Adds a member with the next id. This touches no file and starts no process.
